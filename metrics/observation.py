@@ -10,7 +10,7 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from enum import IntEnum, StrEnum
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -183,6 +183,16 @@ class RouteCounts:
     bad_of_peer: Floats
 
 
+class ProvenFaults(NamedTuple):
+    """The faults that sequential tests have found, float64[N] each; 0 for a node without one."""
+
+    excess: Floats  # above 1 if the fault is proven
+    bad: Floats  # requests since it began
+    share: Floats  # of the node's requests since then that were bad
+    peers_share: Floats
+    age_s: Floats
+
+
 @dataclass(frozen=True, slots=True, eq=False)
 class RequestCounts:
     """Bad and total requests of each node, in windows that all end at the time of the observation.
@@ -201,6 +211,7 @@ class RequestCounts:
         above_ms: float64[N], where periods of time are counted instead of requests: the mean duration above which a
             period is bad. A node with few requests has none of them, and is judged by its other signals.
         meanings: what makes a request bad in services where that is another duration than in others.
+        proven: what tests of each single reading have found; None without a fault, or without such tests.
     """
 
     name: str
@@ -214,13 +225,13 @@ class RequestCounts:
     warms_up: bool = False
     unknown: str = ""
     above_ms: Floats | None = None
+    meanings: Mapping[ServiceId, str] = field(default_factory=dict)
+    proven: ProvenFaults | None = None
 
     @property
     def counted(self) -> str:
         """What `bad` and `of` count, worded to follow a share."""
         return "requests" if self.above_ms is None else "the time"
-
-    meanings: Mapping[ServiceId, str] = field(default_factory=dict)
 
     def meaning_in(self, service: ServiceId) -> str:
         """What makes a request of this service bad."""
@@ -311,6 +322,9 @@ class FleetSignals:
         missing_data: what sources that answer lack.
         rollbacks: for the nodes of a recent rollout, the command that undoes it.
         disposable: isolated nodes that others replace, and that are deleted when their isolation ends.
+        adjustable: nodes whose weight IACE can lower.
+        reduced: nodes whose weight this controller has lowered, as an isolation in part.
+        reweighted: nodes that it had reduced, until an operator changed one of the weights.
     """
 
     counts: tuple[RequestCounts, ...]
@@ -336,6 +350,9 @@ class FleetSignals:
     unused: Mapping[NodeId, BalancerNote] = field(default_factory=dict)
     rollbacks: Mapping[NodeId, str] = field(default_factory=dict)
     disposable: frozenset[NodeId] = frozenset()
+    adjustable: frozenset[NodeId] = frozenset()
+    reduced: frozenset[NodeId] = frozenset()
+    reweighted: frozenset[NodeId] = frozenset()
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -8,11 +8,13 @@ import math
 import re
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import takewhile
 from typing import Any, Protocol
 
 import numpy as np
+from numpy.typing import NDArray
 
 from controller.fleet.balancers.kind import Member, ServerCounters
 from controller.fleet.nodes import Admission, Services, all_admitted, within_evidence
@@ -22,7 +24,7 @@ from metrics.errors import IaceError, NotPermittedError, PlantError, PlantUnavai
 from metrics.fleet.activity import MEMORY_S, STEP_S, ActivityEvidence, learned_warm_up_s
 from metrics.fleet.peers import fleet_of, look_bad
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
-from metrics.observation import Activity, Capability, FleetSignals, Observation, PerNode, Topology, columns_of
+from metrics.observation import Activity, Capability, Count, FleetSignals, Observation, PerNode, Topology, columns_of
 from metrics.store.activity_store import ROW_S, ActivityStore
 
 _log = logging.getLogger(f"iace.{__name__}")
@@ -110,6 +112,7 @@ class EvidenceSource(Protocol):
 
 
 INTERVAL_S = 1.0
+CLOSER_S = (0.25, 0.5, 0.75)  # after a reading, for a closer look at a server that has begun to fail
 KEPT_MIN = 10  # seconds; shorter histories, such as those of read-only commands, are not stored
 FLUSH_S = 60.0  # interval of writes; a killed process loses at most this much
 DIFFERENT = "it has been slower than the others since IACE first saw it, which may be normal for it"
@@ -126,6 +129,7 @@ class BalancerEvidence(EvidenceSource):
         services: has the limits of each service.
         store: stores the counts; None to store nothing.
         now_s: the clock, time of day in s; the default ignores clock changes.
+        wait: waits for so many seconds; None to take no closer looks, as in virtual time.
     """
 
     past_interval_s = INTERVAL_S
@@ -136,6 +140,7 @@ class BalancerEvidence(EvidenceSource):
         services: Services,
         store: ActivityStore | None = None,
         now_s: Callable[[], float] | None = None,
+        wait: Callable[[float], None] | None = None,
     ) -> None:
         self.name = counters.name
         self._counters = counters
@@ -143,7 +148,9 @@ class BalancerEvidence(EvidenceSource):
         self._warm_up_s: float | None = None  # for how long slowness is normal after a start; None if none was seen
         self._store = store
         self._clock_s = now_s or SteadyClock().now_s
+        self._wait = wait or (time.sleep if now_s is None else None)
         self._evidence = ActivityEvidence()
+        self._parts: list[Activity] = []  # of this second, which closer looks have read
         self._unsaved: list[Activity] = []
         self._saved_s = 0.0
 
@@ -177,14 +184,32 @@ class BalancerEvidence(EvidenceSource):
     def latest(self, span: Span, admission: Admission | None, ends_s: float) -> Sequence[Observation]:
         """Read the counters now, for the last tick of the span; earlier ticks cannot be read any more."""
         members = () if admission is None else admission.members
+        read_s, group_of = self._clock_s(), self._services.of_members(members)[0].cluster_of
+        parts, self._parts = self._parts, []
         activity = self._counters.read(_names(members), span.end_s, ends_s)
+        if parts and parts[0].servers == activity.servers:
+            self._evidence.look_closer(activity, group_of)
+            activity = _joined([*parts, activity])
         self._keep(activity)
         self._add(self._evidence, activity, members)
         self._evidence.note_trials(
             drained=np.array([member.drained and not member.held for member in members], np.bool_),
             partly=np.array([member.partly for member in members], np.bool_),
         )
+        with suppress(PlantError):  # the next tick reports it
+            self._look_closer(activity, read_s, group_of, ends_s)
         return [self._observation(self._evidence, activity.at_s, members, admission)]
+
+    def _look_closer(self, latest: Activity, read_s: float, group_of: NDArray[np.int32], ends_s: float) -> None:
+        """Read the counters again within the second after `read_s`, until a new fault is proven or over."""
+        for after_s in CLOSER_S:
+            pause_s = read_s + after_s - self._clock_s()
+            has_time = pause_s > 0.0 and time.monotonic() + pause_s + CLOSER_S[0] < ends_s
+            if self._wait is None or not has_time or not self._evidence.needs_closer_look:
+                return
+            self._wait(pause_s)
+            self._parts.append(self._counters.read(latest.servers, latest.at_s + after_s, ends_s))
+            self._evidence.look_closer(self._parts[-1], group_of)
 
     def past(self, span: Span, members: Sequence[Member] | None, ends_s: float) -> Iterator[Observation]:
         """Read the stored counts of these servers; the usual values are learned from the time before."""
@@ -202,7 +227,8 @@ class BalancerEvidence(EvidenceSource):
 
     def _add(self, evidence: ActivityEvidence, activity: Activity, members: Sequence[Member]) -> None:
         """Add counts of these servers to the evidence."""
-        evidence.add(activity, self._services.of_members(members)[0].service_of)
+        topology, _ = self._services.of_members(members)
+        evidence.add(activity, topology.service_of, topology.cluster_of)
 
     def _observation(
         self, evidence: ActivityEvidence, at_s: float, members: Sequence[Member], admission: Admission | None
@@ -260,6 +286,13 @@ class BalancerEvidence(EvidenceSource):
 
 def _names(members: Sequence[Member]) -> tuple[str, ...]:
     return tuple(member.name for member in members)
+
+
+def _joined(parts: Sequence[Activity]) -> Activity:
+    """The counts of consecutive readings of the same servers together."""
+    counts = np.sum([part.counts for part in parts], axis=0)
+    counts[Count.WAITING] = parts[-1].counts[Count.WAITING]
+    return replace(parts[-1], length_s=sum(part.length_s for part in parts), counts=counts)
 
 
 def _until(ends_s: float, activities: Iterable[Activity]) -> Iterator[Activity]:

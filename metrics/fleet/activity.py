@@ -25,6 +25,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.fleet.evidence import best_quarter, ended_faults
+from metrics.fleet.sequential import Hypothesis, SequentialTest, clearest
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Activity, Count, Floats, RequestCounts
 
@@ -100,7 +101,8 @@ class UsualDurations:
             if own.any():
                 middle = float(_row_medians(means[:, own].reshape(1, -1))[0])
                 usual = float(np.median(highest[own]))
-                self.limit_ms[due[own]] = limit = max(usual, middle + max(SLOWER_MS, SLOWER_SHARE * middle))
+                limit = max(usual, middle + max(SLOWER_MS, SLOWER_SHARE * middle))
+                self.limit_ms[due[service_of[due] == service]] = limit
                 self.has_been_usual[due[own]] |= median[own] <= limit
         self.has_been_usual[due[samples == 0]] = True
 
@@ -132,6 +134,14 @@ ERRORS_WORSE_BY = 0.02
 FAILURES_MIN = 5.0  # in a window, from which a server counts as failing
 SLOW_WORSE_BY = 0.25  # of the seconds
 TOOK_ERROR_MS = 512.0  # by which a sum of durations may be too high, as HAProxy rounds its averages
+
+FAR_SLOWER_MS = 40.0  # than the peers, and at least twice as slow, for the sequential test
+
+# A test of errors counts requests, and only those that the server has answered itself: refused connections may be a
+# restart, which the health check is about to see. The other tests count seconds.
+_ONLY_ERRORS = Hypothesis(added_share=0.9, lasts_s=1.5, worse_by=ERRORS_WORSE_BY)
+_SOME_ERRORS = Hypothesis(added_share=0.05, lasts_s=0.0, worse_by=ERRORS_WORSE_BY, readings_min=4, once_a_reading=True)
+_BAD_SECONDS = Hypothesis(added_share=0.9, lasts_s=2.5, worse_by=SLOW_WORSE_BY, by_seconds=True)
 
 _ALL = slice(None)
 
@@ -194,21 +204,39 @@ class ActivityEvidence:
         self._service_of = np.zeros(0, np.int32)
         self._since_s = np.zeros(0)  # time of day from which there are counts of each server
         self._busy_s = np.zeros(0)  # time of day of its latest request
-        self._drained_s = np.zeros(0)  # time of day at which the controller still had drained it; infinite before that
-        self._on_trial = np.zeros(0, np.bool_)  # it is back, with a part of its requests
+        self._drained_s = np.zeros(0)  # time of day at which the controller still had drained it; -inf before that
+        self._on_trial = np.zeros(0, np.bool_)  # it gets a part of its requests: on probation, or for a fault
         self._counts = _Rows(WINDOWS_S[-1] + ANSWER_S + GAP_MAX_S)
         self._durations = _Rows(_PERIODS[-1].windows_s[-1])  # number of answers, and the sum of their durations
         self._slow = {periods: _Rows(periods.windows_s[-1]) for periods in _PERIODS}
         self._usual = {periods: UsualDurations(periods.length_s) for periods in _PERIODS}
-        self._at_s = 0.0
+        self._only_errors, self._some_errors = SequentialTest(_ONLY_ERRORS), SequentialTest(_SOME_ERRORS)
+        self._hanging, self._far_slower = SequentialTest(_BAD_SECONDS), SequentialTest(_BAD_SECONDS)
+        self._surplus_ms = np.zeros(0)  # by which its latest requests took longer than is tolerated
+        self._at_s = self._looked_s = 0.0
 
     @property
     def evidence_s(self) -> Floats:
         """float64[N], for how long there have been counts of each server, s."""
         return self._at_s - self._since_s
 
-    def add(self, activity: Activity, service_of: NDArray[np.int32]) -> None:
-        """Take the latest counts in; `service_of` is int32[N], servers of one number do the same work."""
+    @property
+    def needs_closer_look(self) -> bool:
+        """Whether a server has just begun to fail all requests, so that the rest of this second may prove its fault."""
+        return bool(self._only_errors.only_time_lacks.any())
+
+    def look_closer(self, activity: Activity, group_of: NDArray[np.int32]) -> None:
+        """Take in a part of a second, of the same servers. After its last part, `add` needs the whole second."""
+        counts = np.nan_to_num(activity.counts).astype(np.float64)
+        self._only_errors.add(activity.at_s, activity.length_s, *_answered_errors(counts), group_of)
+        self._looked_s = activity.at_s
+
+    def add(self, activity: Activity, service_of: NDArray[np.int32], group_of: NDArray[np.int32] | None = None) -> None:
+        """Take the latest counts in.
+
+        Both arrays are int32[N]: servers of one service do the same work, and those of one group are peers. By default
+        each service is one group.
+        """
         self._arrange(activity)
         self._at_s, self._service_of = activity.at_s, service_of
         is_new = np.isnan(activity.counts).any(axis=0) | np.bool_(activity.length_s > GAP_MAX_S)
@@ -227,12 +255,35 @@ class ActivityEvidence:
             answered, took_ms = latest[Count.ANSWERED], latest[Count.TOOK_MS]
             is_known = (answered >= REQUESTS_MIN) & (activity.at_s - self._since_s >= periods.length_s)
             mean_ms = np.where(is_known, took_ms / np.maximum(answered, 1.0), np.nan)
-            limit_ms = self._usual[periods].update(activity.at_s, mean_ms, service_of)
+            usual_ms = np.where(self._on_trial, np.nan, mean_ms)  # or a bad one of two servers would become usual
+            limit_ms = self._usual[periods].update(activity.at_s, usual_ms, service_of)
             is_known &= np.isfinite(limit_ms)
             # Periods that are longer than the time between two readings overlap, so each counts in part.
             part = min(1.0, activity.length_s / periods.length_s)
             flags = np.array([is_known & (mean_ms > limit_ms), is_known], dtype=np.float32)
             self._slow[periods].add(activity.at_s, flags * np.float32(part))
+        self._test(activity.length_s, counts.astype(np.float64), service_of if group_of is None else group_of)
+
+    def _test(self, length_s: float, counts: Floats, group_of: NDArray[np.int32]) -> None:
+        """Add the latest counts to the sequential tests."""
+        at_s, answered = self._at_s, counts[Count.ANSWERED]
+        errors = _answered_errors(counts)
+        if self._looked_s != at_s:
+            self._only_errors.add(at_s, length_s, *errors, group_of)
+        self._some_errors.add(at_s, length_s, *errors, group_of)
+
+        started = counts[Count.STARTED]
+        is_stuck = (counts[Count.ENDED] <= counts[Count.ERRORS]) & (counts[Count.WAITING] >= started)
+        self._hanging.add(at_s, length_s, started * is_stuck, started, group_of)
+
+        # A second is slow if the time that its requests took beyond the tolerated one is no error of rounding.
+        recent, recent_ms = self._durations.total(at_s - WINDOWS_S[0], at_s).astype(np.float64)
+        usual_ms = _group_medians(np.where(recent > 0.0, recent_ms / np.maximum(recent, 1.0), np.nan), group_of)
+        usual_ms = np.fmax(usual_ms, 0.0)
+        surplus_ms = counts[Count.TOOK_MS] - answered * (usual_ms + np.maximum(FAR_SLOWER_MS, usual_ms))
+        self._surplus_ms = np.clip(self._surplus_ms, 0.0, TOOK_ERROR_MS) + surplus_ms
+        is_slow = (surplus_ms > 0.0) & (self._surplus_ms > TOOK_ERROR_MS)
+        self._far_slower.add(at_s, length_s, answered * is_slow, answered, group_of)
 
     def note_trials(self, *, drained: NDArray[np.bool_], partly: NDArray[np.bool_]) -> None:
         """Note which servers the controller has drained, and which ones get only a part of their requests.
@@ -240,7 +291,7 @@ class ActivityEvidence:
         The pause of a drained server is no restart, so its slowness counts as soon as it is back. Both are bool[N].
         """
         self._busy_s[drained] = self._drained_s[drained] = self._at_s
-        self._on_trial = partly & ~drained & np.isfinite(self._drained_s)
+        self._on_trial = partly & ~drained
 
     def signals(self) -> tuple[RequestCounts, ...]:
         """The signals at the time of the latest counts."""
@@ -276,15 +327,18 @@ class ActivityEvidence:
         self._since_s, self._busy_s = (
             np.append(times_s, activity.at_s)[positions] for times_s in (self._since_s, self._busy_s)
         )
-        self._drained_s = np.append(self._drained_s, np.inf)[positions]
+        self._drained_s = np.append(self._drained_s, -np.inf)[positions]
         self._on_trial = np.append(self._on_trial, np.False_)[positions]
+        self._surplus_ms = np.append(self._surplus_ms, 0.0)[positions]
+        for test in (self._only_errors, self._some_errors, self._hanging, self._far_slower):
+            test.rearrange(positions)
         self._servers = activity.servers
 
     def _errors(self) -> RequestCounts:
         totals = self._totals(self._counts, WINDOWS_S)
         bad, ended = totals[:, Count.ERRORS] - self._ended_faults(Count.ERRORS), totals[:, Count.ENDED]
-        meaning = "answered with an error"
-        return RequestCounts("errors", meaning, ERROR_RATIO, WINDOWS_S, bad, ended, ERRORS_WORSE_BY)
+        meaning, proven = "answered with an error", clearest(self._only_errors.faults, self._some_errors.faults)
+        return RequestCounts("errors", meaning, ERROR_RATIO, WINDOWS_S, bad, ended, ERRORS_WORSE_BY, proven=proven)
 
     def _unanswered(self) -> RequestCounts:
         """Requests that have waited for over `ANSWER_S`.
@@ -304,8 +358,8 @@ class ActivityEvidence:
         in_flight_before = np.array([self._counts.at(until_s - window_s)[Count.WAITING] for window_s in WINDOWS_S])
         stuck = np.clip(old - in_flight_before, 0.0, None)
         bad = np.minimum(stuck + given_up, np.clip(began - latest[:, Count.ENDED], 0.0, None))
-        meaning = f"without an answer for over {ANSWER_S:g} s"
-        return RequestCounts("unanswered", meaning, ERROR_RATIO, WINDOWS_S, bad, began, ERRORS_WORSE_BY)
+        meaning, proven = f"without an answer for over {ANSWER_S:g} s", self._hanging.faults
+        return RequestCounts("unanswered", meaning, ERROR_RATIO, WINDOWS_S, bad, began, ERRORS_WORSE_BY, proven=proven)
 
     def _totals(self, rows: _Rows, windows_s: Sequence[float]) -> Floats:
         """float64[windows, rows, N], the sums in these windows."""
@@ -333,7 +387,10 @@ class ActivityEvidence:
                 answered, took_ms = self._durations.total(self._at_s - window_s, self._at_s, suspects)
                 slow[number, suspects] *= took_ms - TOOK_ERROR_MS > limit_ms[suspects] * answered
                 self._level_alike(slow[number], measured[number], window_s)
+        proven = None
         if periods is _PERIODS[0]:
+            if (proven := self._far_slower.faults) is not None:  # until a limit is known, it may be slow by design
+                proven = proven._replace(excess=proven.excess * np.isfinite(limit_ms))
             for server in np.flatnonzero(self._on_trial).tolist():
                 slow[:, server], measured[:, server] = self._judge_trial(server, float(limit_ms[server]))
         return RequestCounts(
@@ -346,6 +403,7 @@ class ActivityEvidence:
             SLOW_WORSE_BY,
             warms_up=True,
             above_ms=limit_ms,
+            proven=proven,
         )
 
     def _level_alike(self, slow: Floats, measured: Floats, window_s: float) -> None:
@@ -383,6 +441,21 @@ class ActivityEvidence:
         others_ms, others = took_ms.sum() - took_ms[worst], requests - answered[worst]
         is_slow = others_ms - TOOK_ERROR_MS > limit_ms * others
         return (seconds, seconds) if is_slow else (0.0, 0.0)
+
+
+def _answered_errors(counts: Floats) -> tuple[Floats, Floats]:
+    """float64[N] each: the answers with an error, and all answers."""
+    good = np.maximum(counts[Count.ENDED] - counts[Count.ERRORS], 0.0)
+    errors = np.clip(counts[Count.ANSWERED] - good, 0.0, counts[Count.ERRORS])
+    return errors, errors + good
+
+
+def _group_medians(values: Floats, group_of: NDArray[np.int32]) -> Floats:
+    """float64[N], the lower median of the known values in each server's group; NaN without any."""
+    sizes = np.bincount(group_of)
+    ordered, starts = values[np.lexsort((values, group_of))], np.cumsum(sizes) - sizes  # unknown ones come last
+    known = np.bincount(group_of[np.isfinite(values)], minlength=len(sizes))
+    return np.asarray(ordered[(starts + np.maximum(known - 1, 0) // 2)[group_of]])
 
 
 # Measures how long servers are slow after a start, from what their balancer counted.

@@ -286,6 +286,10 @@ def compare_counts(
         updated = usable & ~((excess < result[0]) & (result[0] > NEGLIGIBLE))
         latest = excess, window.bad / window.total, window.peers_bad / window.peers_total
         result = np.where(updated, latest, result)
+    if (proven := counts.proven) is not None:
+        excess = np.minimum(proven.excess, (proven.bad + 0.5) / bad_min)
+        is_clearer = (excess > np.maximum(result[0], 1.0)) & (proven.age_s <= evidence_s)
+        result = np.where(is_clearer, (excess, proven.share, proven.peers_share), result)
     if counts.warms_up:  # an empty cache slows some routes down far more than others
         return result
     bad_min = np.broadcast_to(bad_min, len(group))
@@ -383,12 +387,16 @@ def _excess(window: _Window, chance: float) -> Floats:
     window = window._replace(peers_bad=window.peers_bad + 1.0, peers_total=window.peers_total + 2.0)
     effect = window.effect()
     at = np.flatnonzero(effect > 0.0)
-    bad, total, theirs, all_theirs, _ = window.of_nodes(at)
-    common = (bad + theirs) / (total + all_theirs)
-    nats = _likelihood(bad, total, common) + _likelihood(theirs, all_theirs, common)
     excess = np.zeros_like(effect)
-    excess[at] = np.minimum(effect[at], np.abs(nats) / chance)  # rounding may make it negative
+    excess[at] = np.minimum(effect[at], nats_between(*window.of_nodes(at)[:4]) / chance)
     return excess
+
+
+def nats_between(bad: Floats, total: Floats, peers_bad: Floats, peers_total: Floats) -> Floats:
+    """The log-likelihood ratio of two different shares of bad requests against a common one."""
+    common = np.clip((bad + peers_bad) / (total + peers_total), _TINY_SHARE, 1.0 - _TINY_SHARE)
+    nats = _likelihood(bad, total, common) + _likelihood(peers_bad, peers_total, common)
+    return np.asarray(np.abs(nats))  # rounding may make it negative
 
 
 def _confirmed_excess(excess: Floats, window: _Window, shorter: Sequence[_Window]) -> Floats:
@@ -434,7 +442,7 @@ def _effect_at_same_times(windows: Sequence[_Window]) -> Floats:
 
 def _likelihood(bad: Floats, total: Floats, common: Floats) -> Floats:
     """Log-likelihood ratio, in nats, of `bad` among `of` requests: under their own share against the common one."""
-    good = total - bad
+    good = np.maximum(total - bad, 0.0)
     worse = bad * np.log(bad / (total * common) + _TINY)
     return np.asarray(worse + good * np.log(good / (total * (1.0 - common)) + _TINY))
 

@@ -81,6 +81,7 @@ class PeerField:
             components=components.T,
             samples=self._samples,
             trusted=trusted,
+            proven=_has_proven_fault(signals),
             cluster_gravity=groups.excess * GRAVITY_CRITICAL,
             cluster_order=np.full(len(groups.excess), np.nan),
             names=(*(counts.name for counts in signals.counts), *(gauge.name for gauge in signals.gauges)),
@@ -104,6 +105,13 @@ class PeerField:
         trusted = has_evidence & (tick != self._tick)
         self._tick, self._nodes, self._samples = tick, nodes, samples + trusted
         return trusted
+
+
+def _has_proven_fault(signals: FleetSignals) -> Bools | None:
+    """bool[N], the nodes with a fault that has lasted for longer than a pause; None if there is none."""
+    proven = [counts.proven for counts in signals.counts if counts.proven is not None]
+    is_proven = [(faults.excess > 1.0) & (faults.age_s <= signals.evidence_s) for faults in proven]
+    return np.asarray(np.any(is_proven, axis=0)) if proven else None
 
 
 def fleet_shares(signals: FleetSignals, topology: Topology) -> dict[str, float]:

@@ -98,7 +98,7 @@ class PeerReading(FieldReading):
     def _figure(self, node: int, signal: int) -> NodeFigure:
         own, peers, counts = float(self.own[node, signal]), float(self.peers[node, signal]), self.signals.counts
         if (share := signal < len(counts)) and (above_ms := counts[signal].above_ms) is not None:
-            text = f"{percent(own)} of the time above {above_ms[node]:.0f} ms on average, peers {percent(peers)}"
+            text = f"response time above {above_ms[node]:.0f} ms for {percent(own)} of the time, peers {percent(peers)}"
         elif share:
             route = next(filter(None, (evidence.worst_route(routes, node) for routes in counts[signal].by_route)), "")
             meaning = counts[signal].meaning_in(self.topology.services[self.topology.service_of[node]])
@@ -252,7 +252,7 @@ class GroupFailures:
             service = topology.services[topology.service_of[np.argmax(topology.cluster_of == group)]]
             share_text = f"{share[group]:.0%} of {counts.counted} {counts.meaning_in(service)}"
             usually = f", usually {usual_share[group]:.1%}" if is_known[group] else ""
-            return f"{counts.name}: {share_text} even by the better half of its servers{usually}"
+            return f"{counts.name}: {share_text} on more than half of its servers{usually}"
 
         return GroupFigures(excess, text)
 

@@ -176,6 +176,7 @@ class FieldReading:
         silent: bool[N], no evidence for more than `SILENT_TICKS`, or too little in total; None if that is not
             tracked, and then nodes without any evidence count as silent.
         clusters_judged: bool[M], clusters about which this tick has evidence; None if that follows from their nodes.
+        proven: bool[N], nodes whose fault is known to last, so that no further tick must confirm it; None for no node.
         signals: the signals of a fleet that were compared.
         topology: the fleet's nodes and their groups.
         requests_of: float64[2, S, C], bad and all requests of the serving nodes of each service, for each signal of a
@@ -195,6 +196,7 @@ class FieldReading:
     names: tuple[str, ...] = COMPONENTS
     silent: Bools | None = None
     clusters_judged: Bools | None = None
+    proven: Bools | None = None
     signals: FleetSignals = NO_FLEET
     topology: Topology = NO_NODES
     requests_of: Floats = field(default_factory=lambda: np.zeros((2, 1, 0)))

@@ -32,6 +32,7 @@ from state.nodes.isolation import ROUNDING, IsolationPolicy, lasting_ticks
 
 
 PATIENCE_TICKS = SILENT_TICKS
+PROVEN_TICKS = 3  # that a proven fault counts for: all that the default requires, and a part of a longer confirmation
 
 
 class Confirmation:
@@ -57,6 +58,7 @@ class Confirmation:
         trusted: NDArray[np.bool_],
         *,
         suspect: NDArray[np.bool_] | None = None,
+        proven: NDArray[np.bool_] | None = None,
     ) -> NDArray[np.bool_]:
         """Count one tick; returns where it looked bad.
 
@@ -64,6 +66,7 @@ class Confirmation:
             value: float64[n], |g|; NaN and infinity are never trusted.
             trusted: bool[n].
             suspect: bool[n], subjects whose counters stay unchanged in this tick; None if there are none.
+            proven: bool[n], subjects whose fault has lasted before this tick, if they look bad; None if there are none.
         """
         valid = trusted & np.isfinite(value)
         bad = valid & (value > self._critical)
@@ -79,6 +82,8 @@ class Confirmation:
             self._blind += 1
             self._blind *= ~valid
             self._counts *= (self._blind <= PATIENCE_TICKS) & (increments | ~valid)
+        if proven is not None:
+            self.bad[proven & bad & (self.bad > 0) & (self.bad < PROVEN_TICKS)] = PROVEN_TICKS
         self._bad_now = bad
         if suspect is not None:
             self._counts[:, suspect], self._blind[suspect] = saved_counts
@@ -280,14 +285,13 @@ class BadNodeDetector:
         if doubted:
             self.suspect = np.ones_like(self.suspect)
         suspect = self.suspect if np.count_nonzero(self.suspect) else None
-        self.nodes.update(gravity, trusted, suspect=suspect)
+        self.nodes.update(gravity, trusted, suspect=suspect, proven=view.reading.proven)
         if suspect is not None:
             unconfirmed = (self.nodes.bad >= 0) & (self.nodes.bad < self._policy.confirm_ticks)
             self.nodes.delay_confirmation(self.looking_bad & suspect & unconfirmed, extra_ticks)
         if view.held is not None:
-            self.nodes.restart(
-                np.flatnonzero(view.held)
-            )  # evidence from before a node is restored by hand does not count
+            # Evidence from before a node is restored by hand does not count.
+            self.nodes.restart(np.flatnonzero(view.held))
         self._drift_ticks = DRIFT_TICKS if view.reading.spread >= DRIFT_SPREAD else max(0, self._drift_ticks - 1)
         doubted = doubted or (self.storm is not None and not self._policy.storm_by_cluster)
         self.clusters.update(

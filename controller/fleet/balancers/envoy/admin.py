@@ -216,6 +216,7 @@ class _Server:
         self.samples: deque[tuple[float, int, int]] = deque()  # time, waiting requests, answers in progress
         self._counts = np.zeros(len(Count))
         self._durations: tuple[float, float] | None = None
+        self._mean_ms = 0.0  # by the latest update of its histogram
 
     @property
     def long_requests(self) -> int:
@@ -234,8 +235,10 @@ class _Server:
         waiting = min(expected, host.active)
         errors = host.errors - before.errors
         ended = errors + host.succeeded - before.succeeded
-        self._counts[Count.STARTED] += host.sent + host.refused - before.sent - before.refused
-        self._counts[[Count.ENDED, Count.ANSWERED]] += ended
+        refused = host.refused - before.refused
+        self._counts[Count.STARTED] += host.sent - before.sent + refused
+        self._counts[Count.ENDED] += ended
+        self._counts[Count.ANSWERED] += max(ended - refused, 0)
         self._counts[Count.ERRORS] += errors
         self._counts[Count.GIVEN_UP] += expected - waiting
         self._counts[Count.TOOK_MS] += 1000.0 * length_s * (self._waiting + waiting) / 2.0
@@ -248,7 +251,10 @@ class _Server:
         """float64[len(Count)], the counts since the last call; `durations` are the totals of its histogram, if any."""
         counts, self._counts = self._counts, np.zeros(len(Count))
         if durations is not None:
-            counts[[Count.ANSWERED, Count.TOOK_MS]] = np.subtract(durations, self._durations or durations).clip(min=0)
+            # Histograms are updated once a second, and so cover other requests than the counters.
+            answers, took_ms = np.subtract(durations, self._durations or durations).tolist()
+            self._mean_ms = took_ms / answers if answers > 0 else self._mean_ms
+            counts[Count.TOOK_MS] = self._mean_ms * counts[Count.ANSWERED]
         # At first it is not known when the requests in flight began.
         counts[Count.WAITING] = self._waiting if self._at_s - self._since_s > ANSWER_S + 1.0 else 0.0
         self._durations = durations
