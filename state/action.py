@@ -60,7 +60,7 @@ class EndDeployment(Command):
 
 @dataclass(frozen=True, slots=True)
 class Approve(Command):
-    """Carry out the isolation of `node` that waits for approval."""
+    """Carry out the isolation of `node` that waits for approval, or leave the zone of this name."""
 
     node: NodeId
 
@@ -227,12 +227,16 @@ RESTART, RELOAD = "the controller was restarted", "the configuration was reloade
 
 @dataclass(frozen=True, slots=True)
 class IsolateNode:
-    """Isolate `node` for at most `ttl_s` plant seconds; renews the limit if it is already isolated."""
+    """Isolate `node` for at most `ttl_s` plant seconds; renews the limit if it is already isolated.
+
+    With a `weight_share` the node is not drained: it keeps this share of its usual requests, by a lower weight.
+    """
 
     key: str
     node: NodeId
     ttl_s: float
     reason: str = field(default="", compare=False)  # for operators; "" for a renewal
+    weight_share: float | None = None
 
 
 @dataclass(frozen=True, slots=True)

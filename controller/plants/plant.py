@@ -170,6 +170,11 @@ class Plant(Protocol):
         del node, key, epoch, ttl_s, reason
         raise UnsupportedError(Capability.ISOLATE)
 
+    def reduce(self, node: NodeId, share: float, *, key: str, epoch: int, ttl_s: float) -> None:
+        """Isolate a node in part: it keeps `share` of its usual requests until `restore`."""
+        del node, share, key, epoch, ttl_s
+        raise UnsupportedError(Capability.ISOLATE)
+
     def restore(self, node: NodeId, *, key: str, epoch: int) -> None:
         """Restore a node; the same key again has no further effect."""
         del node, key, epoch
@@ -227,7 +232,7 @@ class Plant(Protocol):
 
 
 READING = ("connect", "epoch_seen", "observe", "past", "isolated", "parameters", "ledger", "blocks", "balance")
-CHANGING = ("isolate", "restore", "apply", "keep_trial", "inject", "clear", "commit")
+CHANGING = ("isolate", "reduce", "restore", "apply", "keep_trial", "inject", "clear", "commit")
 
 
 class WrappedPlant(Plant):

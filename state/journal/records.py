@@ -84,6 +84,10 @@ class NodeRecord:
             and without this node.
         service: the service that it belongs to; None if there is a single one.
         harm: how much its requests suffered when it was isolated, see `state.nodes.isolation.harm`; None if unknown.
+        weight_share: the share of its usual requests that it keeps, if its latest isolation is a reduction of its
+            weight; None for a drain.
+        fault_signal, fault_share: the signal for which it was reduced, and its share of bad requests at the time.
+        zone: the zone with which it was reduced; None if the fault is its own.
     """
 
     status: NodeStatus
@@ -101,6 +105,15 @@ class NodeRecord:
     share_without: float | None = None
     service: str | None = None
     harm: float | None = None
+    weight_share: float | None = None
+    fault_signal: str | None = None
+    fault_share: float | None = None
+    zone: str | None = None
+
+    @property
+    def is_reduced(self) -> bool:
+        """Whether it is isolated by a lower weight, and so still gets some requests."""
+        return self.weight_share is not None and self.status in OUT
 
     def left_s(self, now_s: float, clock_s: float | None) -> float:
         """How long its isolation still lasts; 0 or less once it is over."""
@@ -185,6 +198,8 @@ class IsolationRequest:
         reason: what is wrong with the node.
         since_s, until_s: plant times at which it was requested, and at which it expires.
         service, cluster: where the node belongs.
+        weight_share: the share of its usual requests that it would keep; None if it would be drained.
+        servers: if the request is to leave a whole zone, the nodes of that zone; else None.
     """
 
     reason: str
@@ -192,6 +207,28 @@ class IsolationRequest:
     until_s: float
     service: str
     cluster: str
+    weight_share: float | None = None
+    servers: Sequence[str] | None = None
+
+
+@dataclass(slots=True)
+class ZoneShift:
+    """A bad zone whose requests are moved to the other zones of its service.
+
+    Attributes:
+        service: the service that it belongs to.
+        by: the policy, or the operator who approved it.
+        reason: what is wrong with the zone.
+        since_s: plant time of the decision.
+        fault_signal, fault_share: the signal by which it is bad, and its share of bad requests at the time.
+    """
+
+    service: str
+    by: Actor
+    reason: str
+    since_s: float
+    fault_signal: str
+    fault_share: float
 
 
 @dataclass(slots=True)
@@ -373,6 +410,11 @@ ADDED = (  # to records since version 4
     "service",
     "harm",
     "moved_from",
+    "weight_share",
+    "fault_signal",
+    "fault_share",
+    "zone",
+    "servers",
 )
 STATE_VERSION = 4  # of the fields and the effect of events; snapshots of other versions cannot be compared
 
@@ -411,7 +453,8 @@ class DurableState:
         proposals: the improvement proposals by id, the oldest first.
         left_in: bad nodes that stay in service because isolating them did not help, by name.
         services: the state of each service, if there are several.
-        requests: isolations that wait for an operator's approval, by node.
+        requests: isolations that wait for an operator's approval, by node or zone.
+        zones: the zones that requests are moved away from, by the names of their groups.
     """
 
     machine: PhaseMachine
@@ -447,6 +490,7 @@ class DurableState:
     left_in: dict[str, IneffectiveIsolation] = field(default_factory=dict)
     services: dict[str, ServiceRecord] = field(default_factory=dict)
     requests: dict[str, IsolationRequest] = field(default_factory=dict)
+    zones: dict[str, ZoneShift] = field(default_factory=dict)
 
     @property
     def phase(self) -> Phase:
@@ -465,7 +509,7 @@ class DurableState:
     def as_plain(self) -> dict[str, Any]:
         """The state as JSON values; `restored` is the way back."""
         plain = {item.name: _plain(getattr(self, item.name)) for item in fields(self)[1:]}
-        for name in ("left_in", "services", "requests"):
+        for name in ("left_in", "services", "requests", "zones"):
             if not plain[name]:  # added since version 4, and omitted so that older journals give the same bytes
                 del plain[name]
         commands = [{"key": key, **command} for key, command in self.commands.items()]
@@ -485,9 +529,13 @@ class DurableState:
         return record.tokens, record.tokens_at_s
 
     def out_of_service(self) -> set[str]:
-        """Nodes that are isolated, being isolated, or in an unknown state: all of them count towards every budget."""
+        """Nodes that are isolated, being isolated, or in an unknown state, including those with a reduced weight."""
         out = {name for name, record in self.nodes.items() if record.status in OUT}
         return out | {intent.node for intent in self.intents.values() if intent.kind is not IntentKind.RESTORE}
+
+    def reduced(self) -> set[str]:
+        """Nodes that are isolated by a lower weight; the budgets of drains do not count them."""
+        return {name for name, record in self.nodes.items() if record.is_reduced}
 
 
 def _plain(value: Any) -> Any:  # noqa: ANN401 - records, and what they hold

@@ -33,6 +33,7 @@ _EFFECTS: dict[E, Effect] = {
     E.LEFT_IN_ENDED: lambda state, event: state.left_in.pop(event.data["node"]),
     E.NODE_FORGOTTEN: lambda state, event: state.nodes.pop(event.data["node"]),
     E.ISOLATION_REQUEST_ENDED: lambda state, event: state.requests.pop(event.data["node"]),
+    E.ZONE_SHIFT_ENDED: lambda state, event: state.zones.pop(event.data["zone"]),
     E.EXEMPTION_ENDED: lambda state, event: state.exemptions.pop(event.data["node"]),
     E.PROBE_INTENDED: lambda state, event: state.probes.update({event.data["probe"]: dict(event.data)}),
 }
@@ -131,6 +132,12 @@ def _service(state: DurableState, event: Event) -> records.ServiceRecord:
 @_on(E.ISOLATION_REQUESTED)
 def _requested(state: DurableState, event: Event) -> None:
     state.requests[event.data["node"]] = _record(records.IsolationRequest, event, since_s=event.at_s)
+
+
+@_on(E.ZONE_SHIFT_STARTED)
+def _zone_shift_started(state: DurableState, event: Event) -> None:
+    state.zones[event.data["zone"]] = _record(records.ZoneShift, event, since_s=event.at_s)
+    state.requests.pop(event.data["zone"], None)
 
 
 @_on(E.ACTION_APPLIED, E.ACTION_REFUSED, E.ACTION_UNKNOWN)
