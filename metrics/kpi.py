@@ -74,6 +74,7 @@ class Kpi:
         limit: None for a KPI that is only reported.
         aliases: names under which existing QECS clients know it, at the border only.
         meaning: a few words for operators, where the name does not explain itself.
+        warning_limit: a limit for alerts alone, instead of `limit`: the result of a run does not depend on it.
     """
 
     name: str
@@ -83,6 +84,12 @@ class Kpi:
     limit: Limit | None = None
     aliases: tuple[str, ...] = ()
     meaning: str = ""
+    warning_limit: Limit | None = None
+
+    @property
+    def alert_limit(self) -> Limit | None:
+        """The limit that alerts use, and that the configuration can change."""
+        return self.limit or self.warning_limit
 
 
 def _at_least(healthy: float, critical: float | None = None) -> Limit:
@@ -132,6 +139,15 @@ _FLEET_KPIS = (
     Kpi("unseen_nodes", "node", _UNSEEN, meaning="nodes without evidence"),
 )
 FLEET_CATALOGUE: Mapping[str, Kpi] = {kpi.name: kpi for kpi in _FLEET_KPIS}
+# A balancer's counters have only mean durations. These are unknown in the first minute and with few requests, and a
+# healthy server's are unusual in up to a tenth of the time.
+SLOW_TIME = Kpi(
+    SLOW_RATIO,
+    "1",
+    "Share of the time in which the mean duration of a server's requests was unusual for its service.",
+    meaning="time in which requests were slow",
+    warning_limit=_at_most(0.25, 0.50),
+)
 EVERY_KPI: Mapping[str, Kpi] = {**FLEET_CATALOGUE, **CATALOGUE}  # for tools that monitor all kinds of plants
 
 
@@ -154,10 +170,11 @@ def with_limits(
     """
     moved = dict(catalogue)
     for name, bounds in overrides.items():
-        limit = moved[name].limit
-        if limit is None:
+        kpi = moved[name]
+        if kpi.alert_limit is None:
             raise KeyError(name)
-        moved[name] = replace(moved[name], limit=limit.moved(**bounds))
+        limit = kpi.alert_limit.moved(**bounds)
+        moved[name] = replace(kpi, limit=limit) if kpi.limit else replace(kpi, warning_limit=limit)
     return moved
 
 

@@ -65,7 +65,7 @@ class NodeIndex:
         """
         positions = [self._places.get(text, NO_NODE) for text in texts]
         if NO_NODE in positions:
-            hosts = Counter(_host(_normalised(text)) for text in set(texts))
+            hosts = Counter(map(host_of, set(texts)))
             for number, text in enumerate(texts):
                 if positions[number] == NO_NODE and text:
                     positions[number] = self._search(text, hosts, add=add)
@@ -108,6 +108,24 @@ class NodeIndex:
 def node_text(labels: Labels, node_labels: Sequence[str]) -> str:
     """The name of a series' node: the values of the labels that identify it; "" if it has none."""
     return _SEPARATOR.join(value for label in node_labels if (value := labels.get(label)))
+
+
+def with_unique_nodes(
+    fleet: FleetSettings, series: Sequence[Labels], members: Sequence[Member] | None
+) -> FleetSettings:
+    """The settings with the labels of the service in `fleet.node`, if servers of several services share a name."""
+    labels = tuple(dict.fromkeys((*fleet.service_labels, *fleet.node)))
+    names, full_names = ({node_text(own, node) for own in series} for node in (fleet.node, labels))
+    is_complete = all(own.get(label) for own in series for label in labels)
+    is_ambiguous = bool(fleet.node) and is_complete and len(full_names) > len(names)
+    # With balancers, an address may stand for a process in several services.
+    is_known = members is None or not full_names.isdisjoint(member.name for member in members)
+    return fleet.model_copy(update={"node": labels}) if is_ambiguous and is_known else fleet
+
+
+def host_of(address: str) -> str:
+    """The host of an address, normalised."""
+    return _host(_normalised(address))
 
 
 @lru_cache(maxsize=65_536)

@@ -1,0 +1,136 @@
+"""Collects what is known about each server besides its measurements: where it runs, what it runs, and since when.
+
+Attributes come from the balancers, from the servers' addresses, and from labels in Prometheus. They are compared if
+several servers are bad, see `metrics/fleet/common_causes.py`. A label of `fleet.group` that has no other meaning is an
+attribute under its own name.
+"""
+
+import math
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from controller.fleet import promql
+from controller.fleet.balancers.kind import Member
+from controller.fleet.missing_data import Scrape
+from controller.fleet.nodes import Labels, host_of
+from controller.fleet.prometheus_client import Moment
+from controller.fleet.signal_kinds import LOOK_S
+from metrics.errors import PlantError
+from metrics.fleet.common_causes import Attribute, Attributes
+from metrics.fleet.peers import fleet_of
+from metrics.observation import NodeId, Observation
+
+READ_EVERY_S = 60.0
+NEW_EVERY_S = 10.0  # while servers come and go
+
+# The labels that usually have each attribute; the first one that a series has counts.
+LABELS: Mapping[str, Sequence[str]] = {
+    Attribute.NODE: ("k8s_node_name", "kubernetes_node", "kubernetes_node_name", "pod_node_name", "node_name", "node"),
+    Attribute.HOST: ("host_name", "hostname", "nodename", "host", "machine"),
+    Attribute.RACK: ("rack",),
+    Attribute.ZONE: ("zone", "availability_zone", "az", "cloud_availability_zone", "topology_kubernetes_io_zone"),
+    Attribute.REGION: ("region", "cloud_region", "datacenter", "dc"),
+    Attribute.VERSION: ("version", "service_version", "app_version", "app_kubernetes_io_version"),
+    Attribute.IMAGE: ("image", "container_image_tag"),
+    Attribute.KERNEL: ("kernel",),
+    Attribute.CPU: ("cpu_model", "host_cpu_model_name"),
+    Attribute.MACHINE_TYPE: ("instance_type", "host_type"),
+}
+_INFO = promql.parse_selector('{__name__=~"target_info|(.+_)?build_info"}')  # of the servers themselves
+_OF_HOSTS = {Attribute.KERNEL: ("node_uname_info", "release"), Attribute.CPU: ("node_cpu_info", "model_name")}
+_OF_PODS = frozenset({"pod", "namespace"})  # without these, a label `node` may be any machine
+
+_Fact = tuple[NodeId, str, str]  # a server, an attribute and its value
+
+
+class LabelAttributes:
+    """Reads attributes from Prometheus, and keeps them until the next reading; `group` is `fleet.group`."""
+
+    def __init__(self, group: Sequence[str]) -> None:
+        known = {label for labels in LABELS.values() for label in labels}
+        self._labels = {**LABELS, **{label: (label,) for label in group if label not in known}}
+        self._latest: Attributes = {}
+        self._nodes: Sequence[NodeId] = ()
+        self._read_s = -math.inf
+
+    def added_to(self, observation: Observation, scrape: Scrape, moment: Moment) -> Observation:
+        """The latest observation with the attributes; the earlier ones if Prometheus does not answer in time."""
+        signals, topology = fleet_of(observation)
+        if abs(moment.now_s - self._read_s) >= (READ_EVERY_S if topology.nodes == self._nodes else NEW_EVERY_S):
+            self._read_s, self._nodes = moment.now_s, topology.nodes
+            with suppress(PlantError):
+                self._latest = _unambiguous(self._read(scrape, moment))
+        return replace(observation, fleet=replace(signals, attributes=self._latest))
+
+    def _read(self, scrape: Scrape, moment: Moment) -> Iterator[_Fact]:
+        signal, jobs = scrape.signals[0], promql.one_of(scrape.survey.jobs)
+        names = [*signal.node, "instance", *sorted(_OF_PODS), *(name for own in self._labels.values() for name in own)]
+        names, window_s = list(dict.fromkeys(names)), scrape.survey.scraped[-1].windows_s[-1]
+        measured, described, *of_hosts = moment.ask(
+            promql.label_sets(signal.measure, window_s, names),
+            f"count by ({','.join(names)}) ({_INFO.where('job', '=~', jobs)})",
+            *(
+                promql.label_sets(promql.parse_selector(metric), LOOK_S, ("instance", label))
+                for metric, label in _OF_HOSTS.values()
+            ),
+        )
+        answer = scrape.nodes.series([*measured.labels, *described.labels], signal.node)
+        on_host = defaultdict[str, set[NodeId]](set)
+        for number, position in zip(answer.series.tolist(), answer.positions.tolist(), strict=True):
+            server, labels = scrape.nodes.names[position], answer.labels[number]
+            if "server" not in signal.node:  # a balancer's exporter has the address of the balancer
+                on_host[host_of(labels.get("instance", ""))].add(server)
+            yield from ((server, attribute, value) for attribute, value in self._of_series(labels))
+        for (attribute, (_, label)), table in zip(_OF_HOSTS.items(), of_hosts, strict=True):
+            for labels in table.labels:
+                servers = on_host[host_of(labels.get("instance", ""))]
+                yield from ((server, attribute, labels.get(label, "")) for server in servers)
+
+    def _of_series(self, labels: Labels) -> Iterator[tuple[str, str]]:
+        for attribute, names in self._labels.items():
+            if name := next((name for name in names if labels.get(name)), None):
+                is_machine = name in ("node", "node_name") and _OF_PODS.isdisjoint(labels)
+                yield Attribute.HOST if is_machine else attribute, labels[name]
+
+
+def _unambiguous(facts: Iterable[_Fact]) -> Attributes:
+    """The attributes of each server; a label with several values, such as `host`, describes its requests instead."""
+    values: dict[NodeId, dict[str, str]] = {}
+    for server, attribute, value in facts:
+        own = values.setdefault(server, {})
+        own[attribute] = value if own.get(attribute, value) == value else ""
+    return {server: {name: value for name, value in own.items() if value} for server, own in values.items()}
+
+
+class ServerAttributes:
+    """Joins the attributes from all sources."""
+
+    def __init__(self) -> None:
+        self._started_s: dict[NodeId, float] = {}
+        self._latest: Attributes = {}
+        self._sources: object = None
+        self._joined_s = -math.inf
+
+    def of(self, observation: Observation, members: Sequence[Member]) -> Attributes:
+        """The attributes of each server of an observation; `members` is empty without balancers."""
+        (signals, topology), now_s = fleet_of(observation), observation.plant_time_s
+        sources = topology.nodes, signals.attributes, signals.serving.tobytes()
+        if sources == self._sources and abs(now_s - self._joined_s) < NEW_EVERY_S:
+            return self._latest
+        by_name, started_s, joined = {member.name: member for member in members}, {}, {}
+        for index, server in enumerate(topology.nodes):
+            # The age of a server that is out of service is that of its drain, which says nothing about a cause.
+            age_s = math.inf if signals.up_s is None or not signals.serving[index] else float(signals.up_s[index])
+            started_s[server] = now_s - age_s if math.isfinite(age_s) else self._started_s.get(server, -math.inf)
+            member = by_name.get(server)
+            address = server if member is None else member.address or ""
+            joined[server] = {
+                **({Attribute.ADDRESS: address, Attribute.HOST: host_of(address)} if address else {}),
+                **({Attribute.STARTED: f"{started_s[server]:.0f}"} if math.isfinite(started_s[server]) else {}),
+                **signals.attributes.get(server, {}),
+                **({} if member is None else member.attributes),
+            }
+        self._started_s, self._latest, self._sources, self._joined_s = started_s, joined, sources, now_s
+        return joined
