@@ -126,11 +126,11 @@ class ServerAttributes:
             started_s[server] = now_s - age_s if math.isfinite(age_s) else self._started_s.get(server, -math.inf)
             member = by_name.get(server)
             address = server if member is None else member.address or ""
-            joined[server] = {
-                **({Attribute.ADDRESS: address, Attribute.HOST: host_of(address)} if address else {}),
-                **({Attribute.STARTED: f"{started_s[server]:.0f}"} if math.isfinite(started_s[server]) else {}),
-                **signals.attributes.get(server, {}),
-                **({} if member is None else member.attributes),
-            }
+            own: dict[str, str] = {Attribute.ADDRESS: address, Attribute.HOST: host_of(address)}
+            if math.isfinite(started_s[server]):
+                own[Attribute.STARTED] = f"{started_s[server]:.0f}"
+            for source in (signals.attributes.get(server, {}), {} if member is None else member.attributes):
+                own |= {name: value for name, value in source.items() if value}
+            joined[server] = own
         self._started_s, self._latest, self._sources, self._joined_s = started_s, joined, sources, now_s
         return joined
