@@ -23,7 +23,7 @@ from state.exit_codes import ExitCode, code_of
 # The commands by the module of `controller.commands` that adds them, in the order of the help.
 COMMANDS = {
     "preparation": ("init", "doctor", "backtest", "notify", "canary"),
-    "run": ("govern", "run", "config", "release"),
+    "run": ("govern", "run", "config", "release", "haproxy"),
     "daemon": (
         *("status", "nodes", "clusters", "watch", "explain", "isolate", "restore", "exempt", "pause", "resume"),
         *("step-down", "reload", "safe-mode", "approve", "deploy-started", "deploy-ended", "report", "proposals"),

@@ -9,8 +9,10 @@ import glob
 import json
 import math
 import os
+import re
 import shlex
 import sys
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -37,6 +39,9 @@ _KEYS = {"plant": "kind", "source": "recording", "reading": "recording_as"}
 _KEYS |= {"interval": "interval_s", "deadline": "deadline_s"}
 # New objects before Python looks for garbage. A run makes little of it, and its usual 700 take a twentieth of the time.
 GARBAGE_OBJECTS = 200_000
+HAPROXY_TIMEOUT_S = 10.0
+_SILENT_COMMAND = re.compile(r"(enable|disable) |set weight |set server \S+ (state|weight) ")  # answers only if it fails
+_REFUSALS = ("Unknown command", "Permission denied", "No such", "Can't find", "Require")
 
 
 def add_commands(commands: cli.Commands) -> None:
@@ -84,6 +89,10 @@ def add_commands(commands: cli.Commands) -> None:
     cli.add_argument(release, "--program COMMAND", text)
     cli.add_options(release, "--config", "--data-dir")
     release.set_defaults(data_dir=None)
+
+    haproxy = cli.add_command(commands, "haproxy", _haproxy)
+    cli.add_argument(haproxy, "socket SOCKET", "HAProxy's `stats socket`, /path or host:port")
+    cli.add_argument(haproxy, "request COMMAND", "a command of HAProxy's runtime API", type=cli.name, nargs="+")
 
 
 def _scenarios(prefix: str, **_context: object) -> list[str]:
@@ -275,6 +284,27 @@ def _release(options: argparse.Namespace) -> int:
     from controller.commands.release import release
 
     return release(options)
+
+
+def _haproxy(options: argparse.Namespace) -> int:
+    """Send a command to HAProxy, and print its answer.
+
+    Send a command to HAProxy's `stats socket`, as socat would. IACE treats the change like any other that you make at
+    the load balancer: it does not undo it. The exit code is 1 if HAProxy refuses the command.
+
+    Examples:
+      iace haproxy /run/haproxy/admin.sock 'enable server shop/web5'
+      iace haproxy /run/haproxy/admin.sock 'show servers state' >/var/lib/haproxy/state
+    """
+    from controller.fleet.balancers.haproxy.stats import StatsSocket
+
+    socket = options.socket if ":" in options.socket or "@" in options.socket else str(Path(options.socket).absolute())
+    command = " ".join(" ".join(options.request).split())
+    answer = StatsSocket(socket).ask(command, time.monotonic() + HAPROXY_TIMEOUT_S)
+    if answer and (_SILENT_COMMAND.match(command) or answer.startswith(_REFUSALS)):
+        sys.stderr.write(f"iace: HAProxy refuses `{command}`: {answer.splitlines()[0]}\n")
+        return 1
+    return cli.output(f"{answer}\n" if answer else "")
 
 
 def _release_command(options: argparse.Namespace) -> str:
