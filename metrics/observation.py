@@ -325,6 +325,7 @@ class FleetSignals:
         adjustable: nodes whose weight IACE can lower.
         reduced: nodes whose weight this controller has lowered, as an isolation in part.
         reweighted: nodes that it had reduced, until an operator changed one of the weights.
+        attributes: what else is known of each node, such as its zone, by the names in `common_causes.Attribute`.
     """
 
     counts: tuple[RequestCounts, ...]
@@ -353,6 +354,7 @@ class FleetSignals:
     adjustable: frozenset[NodeId] = frozenset()
     reduced: frozenset[NodeId] = frozenset()
     reweighted: frozenset[NodeId] = frozenset()
+    attributes: Mapping[NodeId, Mapping[str, str]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, eq=False)

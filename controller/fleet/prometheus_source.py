@@ -15,6 +15,7 @@ from functools import reduce
 import numpy as np
 
 from controller.fleet import promql
+from controller.fleet.attributes import LabelAttributes
 from controller.fleet.balancers.kind import BalancerKind, Member
 from controller.fleet.missing_data import MissingDataFinder, Scrape, ServerNotes
 from controller.fleet.nodes import Admission, Labels, NodeIndex, NodeSeries, NodesOfSeries, Services, all_admitted
@@ -57,6 +58,7 @@ class PrometheusEvidence(EvidenceSource):
         self._usually_slow = UsuallySlow()
         self._missing_data = MissingDataFinder(can_isolate=fleet.actuator.balancer is not None)
         self._notes = ServerNotes()
+        self._attributes = LabelAttributes(fleet.group)
         # Those of the latest part: the nodes in the answers, the signals as queried, and the series of each by its
         # name.
         self._nodes = NodesOfSeries()
@@ -131,8 +133,8 @@ class PrometheusEvidence(EvidenceSource):
         moment = Moment(self._prometheus, observations[-1].plant_time_s, ends_s)
         observations = self._with_habits(observations, observations[-1:], moment)
         scrape = Scrape(self._survey, self._signals, self._series, self._nodes.index)
-        observations[-1] = self._missing_data.added_to(observations[-1], scrape, moment)
-        observations[-1] = self._notes.added_to(observations[-1], scrape, moment)
+        for addition in (self._missing_data, self._notes, self._attributes):
+            observations[-1] = addition.added_to(observations[-1], scrape, moment)
         return observations
 
     def past(self, span: Span, members: Sequence[Member] | None, ends_s: float) -> Iterator[Observation]:

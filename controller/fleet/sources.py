@@ -479,6 +479,7 @@ class CombinedEvidence(EvidenceSource):
             wider=metrics.wider,
             bad_min=metrics.bad_min,
             load=metrics.load,
+            attributes=metrics.attributes,
             warm_up_s=metrics.warm_up_s,
             missing=tuple(missing),
             missing_data=tuple(item for item in metrics.missing_data if not item.may_hang),  # the counters see that

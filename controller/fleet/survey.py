@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 from controller.fleet import promql
 from controller.fleet.balancers.kind import Member
 from controller.fleet.balancers.kubernetes import of_namespace
-from controller.fleet.nodes import NO_NODE, Labels, NodeIndex, Placed, group_name, node_text
+from controller.fleet.nodes import NO_NODE, Labels, NodeIndex, Placed, group_name, node_text, with_unique_nodes
 from controller.fleet.prometheus_client import NODE_LABELS, Moment, scrape_interval_s
 from controller.fleet.promql import TARGET, Selector, of_targets, parse_selector
 from controller.fleet.settings import FleetSettings
@@ -174,7 +174,9 @@ def survey(fleet: FleetSettings, members: Sequence[Member] | None, moment: Momen
     tables = moment.ask(*(promql.label_sets(selector, LOOK_S, label_names) for selector in selectors.values()))
     matched = {text: table.labels for text, table in zip(selectors, tables, strict=True)}
     _raise_if_any(problem for signal in signals for problem in signal.mismatches(matched, moment))
-    _raise_if_any(_unknown_labels(fleet, [labels for series in matched.values() for labels in series]))
+    all_series = [labels for series in matched.values() for labels in series]
+    _raise_if_any(_unknown_labels(fleet, all_series))
+    fleet = with_unique_nodes(fleet, all_series, members)
     signal_series = [_with_nodes(signal, matched[str(signal.measure)], fleet, members) for signal in signals]
     index = NodeIndex(members)
     _raise_if_any(_unrelated_nodes(signal_series, index, members))

@@ -101,8 +101,7 @@ class UsualDurations:
             if own.any():
                 middle = float(_row_medians(means[:, own].reshape(1, -1))[0])
                 usual = float(np.median(highest[own]))
-                limit = max(usual, middle + max(SLOWER_MS, SLOWER_SHARE * middle))
-                self.limit_ms[due[service_of[due] == service]] = limit
+                self.limit_ms[due[own]] = limit = max(usual, middle + max(SLOWER_MS, SLOWER_SHARE * middle))
                 self.has_been_usual[due[own]] |= median[own] <= limit
         self.has_been_usual[due[samples == 0]] = True
 
