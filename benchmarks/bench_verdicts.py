@@ -196,11 +196,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--fleets", type=int, default=40, help="how many are judged (default 40)")
     parser.add_argument("--seed", type=int, default=0, help="that of the first fleet (default 0)")
-    parser.add_argument("--only", type=int, metavar="SEED", help="judge this fleet alone, and list its events")
+    parser.add_argument("--only", type=int, nargs="+", metavar="SEED", help="judge these; a single one with its events")
     parser.add_argument("--iace-only", action="store_true", help="leave HAProxy's and Envoy's rules out")
     parser.add_argument("--verbose", action="store_true", help="list every wrong verdict, with IACE's reason")
     options = parser.parse_args()
-    seeds = range(options.seed, options.seed + options.fleets) if options.only is None else [options.only]
+    seeds = options.only or range(options.seed, options.seed + options.fleets)
     scores: defaultdict[str, Score] = defaultdict(Score)
     server_hours, began_s = 0.0, time.monotonic()
     for seed in seeds:
@@ -212,7 +212,7 @@ def main() -> int:
         if not options.iace_only:
             for name, isolations_ in ejections(fleet, counts, LEAD_S).items():
                 judge(scores[name], fleet, isolations_, {})
-        if options.only is not None:
+        if len(options.only or ()) == 1:
             print(*fleet.events, *isolations, sep="\n")
         if options.verbose:
             print(*lines, sep="\n", end="\n" if lines else "")

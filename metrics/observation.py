@@ -173,7 +173,9 @@ class RouteCounts:
         of: all requests.
         bad: bad requests.
         bad_of_peer: the bad requests of a node in its role as a peer. These are more than `bad` if a node must be
-        clearly slower than its peers, and not just a little.
+            clearly slower than its peers, and not just a little.
+        far_slower: the same requests, of which only those are bad that no slower machine explains; None for errors.
+        like_cold_cache: bool[M], nodes that are slow as with an empty cache; None for errors.
     """
 
     nodes: NDArray[np.intp]
@@ -181,6 +183,8 @@ class RouteCounts:
     of: Floats
     bad: Floats
     bad_of_peer: Floats
+    far_slower: RouteCounts | None = None
+    like_cold_cache: NDArray[np.bool_] | None = None
 
 
 class ProvenFaults(NamedTuple):

@@ -19,24 +19,29 @@ from controller.fleet.attributes import LabelAttributes
 from controller.fleet.balancers.kind import BalancerKind, Member
 from controller.fleet.missing_data import MissingDataFinder, Scrape, ServerNotes
 from controller.fleet.nodes import Admission, Labels, NodeIndex, NodeSeries, NodesOfSeries, Services, all_admitted
+from controller.fleet.normal_slowness import ColdCaches, UsuallySlow, WarmUpTimes, only_slow_nodes
 from controller.fleet.prometheus_client import Moment, Prometheus, Span, Table, TokenRefusedError, scrape_interval_s
 from controller.fleet.settings import FleetSettings
-from controller.fleet.signal_kinds import READ_EVERY_S, RouteCube, Signal, Slow, SlowBound
+from controller.fleet.signal_kinds import READ_EVERY_S, RouteCube, Signal, Slow
 from controller.fleet.sources import EvidenceSource, Pace, observe
 from controller.fleet.survey import Restarts, Survey, falling_counters, survey
 from metrics.errors import NotPermittedError, PlantError, PlantUnavailableError
-from metrics.fleet.activity import LONGEST_S, STARTS_MAX, STEP_S, longest_warm_up_s
-from metrics.fleet.peers import fleet_of, look_bad, suspicious_services
-from metrics.observation import Floats, GaugeValues, NodeId, Observation, PerNode, RequestCounts, ServiceId, Topology
+from metrics.fleet.peers import fleet_of, suspicious_services
+from metrics.observation import (
+    Floats,
+    GaugeValues,
+    NodeId,
+    Observation,
+    RequestCounts,
+    ServiceId,
+    Topology,
+)
 
 WARM_UP_MAX_S = 1.0  # for measuring a service's warm-up time, since a tick waits for it
 PART_S = 60.0  # for a part of the past, which is up to 600 ticks, and again for its details
 VALUES_MAX = 200_000  # in one answer, some 5 MB
 CHECK_EVERY_S = 15.0  # for another scrape interval
 CHANGE_MIN = 1.4  # a change from 15 s to 10 s, or back, counts; a late scrape does not
-
-SeriesOf = Callable[[Sequence[NodeId]], Sequence[Labels]]
-"""Returns the labels of the series that a signal has of some nodes."""
 
 _log = logging.getLogger(f"iace.{__name__}")
 
@@ -56,6 +61,7 @@ class PrometheusEvidence(EvidenceSource):
         self._next_check_s = math.inf  # of the scrape interval
         self._warm_ups = WarmUpTimes(self._services, Restarts())
         self._usually_slow = UsuallySlow()
+        self._cold_caches = ColdCaches()
         self._missing_data = MissingDataFinder(can_isolate=fleet.actuator.balancer is not None)
         self._notes = ServerNotes()
         self._attributes = LabelAttributes(fleet.group)
@@ -285,8 +291,14 @@ class PrometheusEvidence(EvidenceSource):
         completed = []
         for observation in observations:
             signals, topology = fleet_of(observation)
-            usual = self._usually_slow.among(observation, slow, series_of, moment)
-            signals = replace(signals, watched_only=usual, warm_up_s=self._warm_ups.limits(topology))
+            signals = replace(signals, warm_up_s=self._warm_ups.limits(topology))
+            counts = next(counts for counts in signals.counts if counts.name == slow.name)
+            only_slow = only_slow_nodes(signals, topology, counts)
+            watched_only = {
+                **self._cold_caches.among(observation, counts, only_slow),
+                **self._usually_slow.among(observation, counts, only_slow, slow, series_of, moment),
+            }
+            signals = replace(signals, watched_only=watched_only)
             completed.append(replace(observation, fleet=signals))
         return completed
 
@@ -394,152 +406,3 @@ class RouteAnswers:
             for total in signals.counts
         )
         return replace(observation, fleet=replace(signals, counts=counts))
-
-
-LOOK_BACK_S = 7 * 86_400.0
-LOOK_EVERY_S = 3600.0
-SERVERS_MAX = 50  # of a service, in a query for starts
-WINDOW_S = 60.0
-
-
-class WarmUpTimes:
-    """For how long slowness after a start is normal, by service.
-
-    After a start, caches and connection pools are empty, and code is compiled. When a server has recently returned to a
-    service, the first 15 minutes after the latest starts of the last week are read: a server has warmed up once its
-    share of slow requests is no longer clearly above that of all servers. A server that is still slow after that has
-    another fault, and does not count.
-    """
-
-    def __init__(self, services: Services, restarts: Restarts) -> None:
-        self._services = services
-        self._restarts = restarts
-        self._measured_s: dict[ServiceId, float | None] = {}  # None if no start has shown it
-
-    def limits(self, topology: Topology) -> PerNode:
-        """The time for each node, s: the configured or measured one, or `nodes.WARM_UP_S`."""
-        return self._services.warm_up_s(topology, self._measured_s)
-
-    def measure_next(self, observation: Observation, slow: Slow, series_of: SeriesOf, moment: Moment) -> None:
-        """Measure one of the services with a recently returned server, unless its time is configured or measured.
-
-        Args:
-            observation: the latest tick.
-            slow: the signal with the bounds that hold now.
-            series_of: returns its series.
-            moment: when, and until when.
-        """
-        signals, topology = fleet_of(observation)
-        is_new = np.zeros(0, np.bool_) if signals.up_s is None else signals.up_s < LONGEST_S
-        for number in np.unique(topology.service_of[is_new]).tolist():
-            service = topology.services[number]
-            bound, is_set = slow.bounds.get(service), self._services.settings(service).warm_up_s is not None
-            if service not in self._measured_s and not is_set and isinstance(bound, SlowBound):
-                nodes = [topology.nodes[node] for node in np.flatnonzero(topology.service_of == number)]
-                self._measured_s[service] = None  # also if Prometheus is too slow, so that later ticks do not wait
-                with suppress(PlantError):
-                    self._measured_s[service] = self._measured(slow, bound, series_of(nodes), moment)
-                return
-
-    def _measured(self, slow: Slow, bound: SlowBound, series: Sequence[Labels], moment: Moment) -> float | None:
-        """The time of a service, whose nodes have these `series`, s; None if no recent start shows it."""
-        starts, node = self._restarts.among(series[:SERVERS_MAX]).starts, self._restarts.node
-        if starts is None or not series:
-            return None
-        count = int(LOOK_BACK_S / LOOK_EVERY_S)
-        times = Span(moment.now_s - (count - 1) * LOOK_EVERY_S, LOOK_EVERY_S, count)
-        query = promql.current(starts, LOOK_EVERY_S, node, how="max")
-        (table,) = moment.prometheus.ask([query], times, moment.ends_s)
-        started = [
-            (float(at_s), labels)
-            for labels, column in zip(table.labels, table.values.T, strict=True)
-            for at_s in np.unique(column[np.isfinite(column)])
-            if times.start_s < at_s < moment.now_s - LONGEST_S
-        ]
-        service, after_starts = slow.among(series), []
-        for at_s, labels in sorted(started, key=lambda start: start[0])[-STARTS_MAX:]:
-            span = Span(at_s + STEP_S, STEP_S, int(LONGEST_S / STEP_S))
-            own, everyone = _slow_shares((slow.among([labels]), service), bound, WINDOW_S, span, moment)
-            # Without requests, a start shows nothing, like one after which the server stayed slow.
-            after_starts.append((own - everyone > slow.worse_by) | ~np.isfinite(own).any())
-        return longest_warm_up_s(after_starts, WINDOW_S)
-
-
-USUAL_S = 86_400.0  # in which a server has always been slower
-USUAL_MIN = 6  # of the ten minutes in that time that are known,
-KNOWN_SHARE = 0.9  # and least part of those in which its peers are known
-CHANCE_DEVIATIONS = 3.0
-ALWAYS_SLOWER = "it has been slower than the others for as long as Prometheus shows, which may be normal for it"
-
-
-class UsuallySlow:
-    """Finds servers that have always been slower than their service, such as older machines.
-
-    That is no fault: they are only watched, unless they fail by other signals, or become slower than usual. Such a
-    server was slower in each ten minutes of the last day that Prometheus knows: an hour at least, and as long as its
-    peers have been known. A server that has been slow since its start may have a fault.
-    """
-
-    def __init__(self) -> None:
-        # When each was looked at, time of day, s, and its usual share of slow requests; 0 if it was not always slower.
-        self._known: dict[NodeId, tuple[float, float]] = {}
-
-    def among(self, observation: Observation, slow: Slow, series_of: SeriesOf, moment: Moment) -> Mapping[NodeId, str]:
-        """Such servers in an observation, each with the reason; the arguments are those of `measure_next`."""
-        signals, topology = fleet_of(observation)
-        counts = next(counts for counts in signals.counts if counts.name == slow.name)
-        if not _has_outlier(counts):
-            return {}
-        others = replace(signals, counts=tuple(own for own in signals.counts if own is not counts))
-        usual = {}
-        for number in np.flatnonzero(look_bad(signals, topology) & ~look_bad(others, topology)).tolist():
-            node, looked_s = topology.nodes[number], observation.plant_time_s
-            if node not in self._known or abs(looked_s - self._known[node][0]) >= READ_EVERY_S:
-                share = 0.0
-                with suppress(PlantError):  # then it may be a fault
-                    share = self._usual_share(number, topology, slow, series_of, moment)
-                self._known[node] = looked_s, share
-            share, requests = self._known[node][1], counts.of[-1, number]
-            # Up to twice as many slow requests are usual, and never nearly all.
-            most = min(2.0 * share, (1.0 + share) / 2.0) * requests * (share > 0.0)
-            if counts.bad[-1, number] <= most + CHANCE_DEVIATIONS * math.sqrt(requests * share * (1.0 - share)):
-                usual[node] = ALWAYS_SLOWER
-        return usual
-
-    @staticmethod
-    def _usual_share(number: int, topology: Topology, slow: Slow, series_of: SeriesOf, moment: Moment) -> float:
-        service = topology.service_of[number]
-        bound = slow.bounds.get(topology.services[service])
-        peers = [topology.nodes[node] for node in np.flatnonzero(topology.service_of == service) if node != number]
-        if not isinstance(bound, SlowBound) or not peers:
-            return 0.0
-        server, others = (slow.among(series_of(own)) for own in ([topology.nodes[number]], peers[:SERVERS_MAX]))
-        span = Span(moment.now_s - USUAL_S, READ_EVERY_S, int(USUAL_S / READ_EVERY_S))
-        own, usual = _slow_shares((server, others), bound, READ_EVERY_S, span, moment)
-        known, of_peers_known = np.isfinite(own) & np.isfinite(usual), np.count_nonzero(np.isfinite(usual))
-        if np.count_nonzero(known) < max(USUAL_MIN, KNOWN_SHARE * of_peers_known):
-            return 0.0
-        return float(np.median(own[known])) if np.all(own[known] - usual[known] > slow.worse_by / 4) else 0.0
-
-
-def _has_outlier(counts: RequestCounts) -> bool:
-    """Whether some server has far more bad requests than most, which is quickly found out."""
-    with np.errstate(invalid="ignore", divide="ignore"):
-        shares = counts.bad[-1] / counts.of[-1]
-    shares = shares[np.isfinite(shares)]
-    return bool(shares.size and shares.max() - np.median(shares) > np.min(counts.worse_by))
-
-
-def _slow_shares(
-    signals: Sequence[Slow], bound: SlowBound, window_s: float, span: Span, moment: Moment
-) -> list[Floats]:
-    """The share of slow requests by each of these signals, at the times of the span; NaN without requests."""
-    shares = [
-        f"1 - {promql.increase_up_to(signal.buckets, bound.labels, window_s, (), signal.node)}"
-        f" / {promql.increase(signal.measure, window_s, ())}"
-        for signal in signals
-    ]
-    return [
-        table.values[:, 0] if table.values.size else np.full(span.count, np.nan)
-        for table in moment.prometheus.ask(shares, span, moment.ends_s)
-    ]

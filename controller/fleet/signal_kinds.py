@@ -22,6 +22,7 @@ from controller.fleet import promql
 from controller.fleet.prometheus_client import NATIVE_HISTOGRAM, Moment, Prometheus, Span
 from controller.fleet.promql import Selector, parse_selector
 from controller.fleet.settings import FleetSettings, SignalKind, SignalSettings
+from metrics.fleet.histograms import median_duration, slow_requests
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Floats, GaugeValues, RequestCounts, RouteCounts, Topology
 
@@ -29,6 +30,9 @@ if TYPE_CHECKING:
     from controller.fleet.nodes import Services
 
 LOOK_S = 300.0  # as long as Prometheus returns a series without new samples
+# Counters of requests that lack failed ones: Envoy does not count refused requests as sent, Triton only successes.
+WITHOUT_FAILURES = ("envoy_cluster_endpoint_rq_total", "nv_inference_request_success")
+IN_MILLISECONDS = ("_milliseconds", "_millis", "_ms", "apisix_http_latency")  # how the names of such histograms end
 
 Matched = Mapping[str, Sequence[Mapping[str, str]]]  # by selector, the labels of the series that it has matched
 
@@ -167,8 +171,8 @@ class Errors(Signal):
         """Convert the answers to the requests of each node."""
         del topology
         total, bad = rows[: len(windows_s)], rows[len(windows_s) :]
-        # `of` may lack failed requests: Envoy does not count refused ones as sent, and Triton counts only successes.
-        total = np.where(bad > 2.0 * total, bad, total)
+        if self.measure.name.startswith(WITHOUT_FAILURES):
+            total = np.where(bad > 2.0 * total, bad, total)
         meaning = "answered with an error" if self.name == "errors" else f"counted as {self.name}"
         return RequestCounts(self.name, meaning, ERROR_RATIO, tuple(windows_s), bad, total, self.worse_by)
 
@@ -396,7 +400,7 @@ class Slow(Signal):
     def unit_s(self) -> float:
         """The unit of the histogram's bounds, s, by its name: seconds, unless that says milliseconds."""
         name = self.buckets.name.removesuffix("_bucket")
-        return 0.001 if name.endswith(("_milliseconds", "_millis", "_ms", "apisix_http_latency")) else 1.0
+        return 0.001 if name.endswith(IN_MILLISECONDS) else 1.0
 
     def at(self, span: Span, services: Services, prometheus: Prometheus, ends_s: float) -> Self:
         """Return the signal with the bounds for the times of `span`; raises `PlantError` like a query."""
@@ -461,7 +465,8 @@ class Slow(Signal):
 
     def read_routes(self, cube: RouteCube, nodes: NDArray[np.intp], fleet: FleetSettings) -> RouteCounts:
         """Convert the answers to `route_queries` for one tick and service."""
-        return slow_requests(cube, nodes, fleet.signals[self.name].slower_by_s, self.unit_s)
+        bounds_s = np.array([float(bound) for bound in cube.buckets]) * self.unit_s
+        return slow_requests(nodes, cube.routes, cube.values, bounds_s, fleet.signals[self.name].slower_by_s)
 
     def mismatches(self, matched: Matched, moment: Moment) -> Iterator[str]:
         """Describe the problems of its selectors, each with its remedy."""
@@ -522,7 +527,8 @@ def find_bound(readings: Sequence[Buckets], slower_by_s: float, unit_s: float = 
             return None
         enough = [together]
     medians = [
-        _median(np.array([window[bound] for bound in sorted(window)]), np.array(sorted(window))) for window in enough
+        median_duration(np.array([window[bound] for bound in sorted(window)]), np.array(sorted(window)))
+        for window in enough
     ]
     least_s = median_low(medians) * unit_s + slower_by_s
     bounds = {bound for window in enough for bound in window if math.isfinite(bound) and bound * unit_s >= least_s}
@@ -539,84 +545,6 @@ def _counts(reading: Buckets) -> dict[float, float]:
         if math.isfinite(requests):
             counts[float(label)] = counts.get(float(label), 0.0) + requests
     return counts
-
-
-def _median(upto: Floats, bounds: Floats) -> float:
-    """The median duration as `histogram_quantile` has it, from the requests up to each bound, ascending.
-
-    Requests are evenly spread within a bucket. It is infinite above the last finite bound, and without requests.
-    """
-    half = upto[-1] / 2
-    bucket = int(np.argmax(upto >= half))
-    if upto[-1] <= 0.0 or bucket == len(bounds) - 1:
-        return math.inf
-    low, below = (0.0, 0.0) if bucket == 0 else (bounds[bucket - 1], upto[bucket - 1])
-    return float(low + (bounds[bucket] - low) * (half - below) / max(upto[bucket] - below, 1e-9))
-
-
-# Where requests are compared by route, each route has its own threshold: the first bucket above its median plus a
-# tolerance. A node only stands out if it is clearly slower than its peers, not just a little: the peers' requests count
-# as slow from a shorter duration on, so that a node whose requests take up to `TIMES_SLOWER` as long looks like its
-# peers, wherever the buckets end.
-
-TIMES_SLOWER = 1.3
-BOUNDS_TRIED = 4
-
-
-def slow_requests(cube: RouteCube, nodes: NDArray[np.intp], slower_by_s: float, unit_s: float) -> RouteCounts:
-    """Count the requests above each route's threshold; routes without a bucket above it are left out.
-
-    If a few requests hang and the others are as fast as usual, a larger threshold shows it better. So the first few
-    thresholds are tried, and the one by which a node stands out most is used.
-
-    Args:
-        cube: requests of the nodes up to each bucket's bound, by route.
-        nodes: indices of its nodes.
-        slower_by_s: by how much a route's median may be exceeded, s.
-        unit_s: unit of the buckets, s.
-    """
-    bounds_s = np.array([float(bound) for bound in cube.buckets]) * unit_s
-    order = np.argsort(bounds_s, kind="stable")
-    bounds_s, upto = bounds_s[order], np.maximum.accumulate(cube.values[..., order], axis=-1)
-    least_s = [_median(upto[-1, :, route].sum(axis=0), bounds_s) + slower_by_s for route in range(len(cube.routes))]
-    first = np.searchsorted(bounds_s, np.array(least_s) - 1e-9)
-    has_threshold = first < len(bounds_s) - 1
-    total = np.where(has_threshold, upto[..., -1], 0.0)
-    bad, bad_of_peer = max(
-        (
-            _count_slow(upto, bounds_s, np.minimum(first + more, len(bounds_s) - 2), has_threshold)
-            for more in range(BOUNDS_TRIED)
-        ),
-        key=lambda counts: _largest_surplus(counts[0][-1], counts[1][-1], total[-1]),
-    )
-    return RouteCounts(nodes, cube.routes, total, bad, bad_of_peer)
-
-
-def _count_slow(
-    upto: Floats, bounds_s: Floats, thresholds: NDArray[np.intp], has_threshold: NDArray[np.bool_]
-) -> tuple[Floats, Floats]:
-    """How many requests took longer than each route's threshold: `bad` and `bad_of_peer` of `RouteCounts`."""
-    bad, bad_of_peer = np.zeros((2, *upto.shape[:-1]))
-    for route in np.flatnonzero(has_threshold):
-        bound_s, counts = bounds_s[thresholds[route]], upto[..., route, :]
-        bad[..., route] = counts[..., -1] - counts[..., thresholds[route]]
-        bad_of_peer[..., route] = counts[..., -1] - _upto(counts, bounds_s, bound_s / TIMES_SLOWER)
-    return bad, bad_of_peer
-
-
-def _largest_surplus(bad: Floats, bad_of_peer: Floats, total: Floats) -> float:
-    """The largest share by which a node has more slow requests than the average of all nodes on its routes."""
-    usual = total * (bad_of_peer.sum(axis=0) / np.maximum(total.sum(axis=0), 1.0))
-    return float(((bad - usual).sum(axis=1) / np.maximum(total.sum(axis=1), 1.0)).max(initial=0.0))
-
-
-def _upto(upto: Floats, bounds_s: Floats, duration_s: float) -> Floats:
-    """How many requests took no longer than a duration, spread evenly within each bucket."""
-    bucket = int(np.searchsorted(bounds_s, duration_s))
-    low_s, high_s = (0.0 if bucket == 0 else bounds_s[bucket - 1]), bounds_s[bucket]
-    below = np.zeros_like(upto[..., 0]) if bucket == 0 else upto[..., bucket - 1]
-    part = 0.0 if math.isinf(high_s) else (duration_s - low_s) / (high_s - low_s)
-    return np.asarray(below + part * (upto[..., bucket] - below))
 
 
 def make_signal(name: str, settings: SignalSettings) -> Signal:

@@ -56,6 +56,7 @@ class UsualDurations:
         self._means: deque[tuple[float, NDArray[np.float32]]] = deque()
         self._ticks = 0
         self.limit_ms = np.zeros(0)  # float64[N], infinite until there are enough samples
+        self.median_ms = np.zeros(0)  # float64[N], M of each one's service; 0 until then
         self.has_been_usual = np.zeros(0, np.bool_)  # bool[N], False for servers that differ
 
     def update(self, at_s: float, mean_ms: Floats, service_of: NDArray[np.int32]) -> Floats:
@@ -65,6 +66,7 @@ class UsualDurations:
         """
         if len(self.limit_ms) != len(mean_ms):
             self.limit_ms, self.has_been_usual = np.full(len(mean_ms), np.inf), np.zeros(len(mean_ms), np.bool_)
+            self.median_ms = np.zeros(len(mean_ms))
         if not self._means or at_s - self._means[-1][0] >= self._every_s:
             self._means.append((at_s, mean_ms.astype(np.float32)))
         while self._means[0][0] <= at_s - MEMORY_S:
@@ -79,6 +81,7 @@ class UsualDurations:
         is_new = positions < 0
         self._means = deque((at_s, np.where(is_new, np.float32(np.nan), row[positions])) for at_s, row in self._means)
         self.limit_ms = np.where(is_new, np.inf, self.limit_ms[positions])
+        self.median_ms = np.where(is_new, 0.0, self.median_ms[positions])
         self.has_been_usual = is_new | self.has_been_usual[positions]  # a new server is expected to be like the others
 
     def _learn(self, service_of: NDArray[np.int32]) -> None:
@@ -99,7 +102,7 @@ class UsualDurations:
         for service in np.unique(service_of[due]):
             own = (service_of[due] == service) & (samples > 0)
             if own.any():
-                middle = float(_row_medians(means[:, own].reshape(1, -1))[0])
+                self.median_ms[due[own]] = middle = float(_row_medians(means[:, own].reshape(1, -1))[0])
                 usual = float(np.median(highest[own]))
                 self.limit_ms[due[own]] = limit = max(usual, middle + max(SLOWER_MS, SLOWER_SHARE * middle))
                 self.has_been_usual[due[own]] |= median[own] <= limit
@@ -134,6 +137,7 @@ FAILURES_MIN = 5.0  # in a window, from which a server counts as failing
 SLOW_WORSE_BY = 0.25  # of the seconds
 TOOK_ERROR_MS = 512.0  # by which a sum of durations may be too high, as HAProxy rounds its averages
 
+LONG_PART = 0.2  # of the readings, which single long requests may rule
 FAR_SLOWER_MS = 40.0  # than the peers, and at least twice as slow, for the sequential test
 
 # A test of errors counts requests, and only those that the server has answered itself: refused connections may be a
@@ -211,7 +215,8 @@ class ActivityEvidence:
         self._usual = {periods: UsualDurations(periods.length_s) for periods in _PERIODS}
         self._only_errors, self._some_errors = SequentialTest(_ONLY_ERRORS), SequentialTest(_SOME_ERRORS)
         self._hanging, self._far_slower = SequentialTest(_BAD_SECONDS), SequentialTest(_BAD_SECONDS)
-        self._surplus_ms = np.zeros(0)  # by which its latest requests took longer than is tolerated
+        self._tolerated_ms = np.zeros(0)  # the mean duration from which it is far slower than its peers are now
+        self._surplus_ms = np.zeros(0)  # by which its latest requests took longer than that
         self._at_s = self._looked_s = 0.0
 
     @property
@@ -278,8 +283,9 @@ class ActivityEvidence:
         # A second is slow if the time that its requests took beyond the tolerated one is no error of rounding.
         recent, recent_ms = self._durations.total(at_s - WINDOWS_S[0], at_s).astype(np.float64)
         usual_ms = _group_medians(np.where(recent > 0.0, recent_ms / np.maximum(recent, 1.0), np.nan), group_of)
-        usual_ms = np.fmax(usual_ms, 0.0)
-        surplus_ms = counts[Count.TOOK_MS] - answered * (usual_ms + np.maximum(FAR_SLOWER_MS, usual_ms))
+        usual_ms = np.fmax(usual_ms, self._usual[_PERIODS[-1]].median_ms)
+        self._tolerated_ms = usual_ms + np.maximum(FAR_SLOWER_MS, usual_ms)
+        surplus_ms = counts[Count.TOOK_MS] - answered * self._tolerated_ms
         self._surplus_ms = np.clip(self._surplus_ms, 0.0, TOOK_ERROR_MS) + surplus_ms
         is_slow = (surplus_ms > 0.0) & (self._surplus_ms > TOOK_ERROR_MS)
         self._far_slower.add(at_s, length_s, answered * is_slow, answered, group_of)
@@ -383,13 +389,15 @@ class ActivityEvidence:
         suspects = np.flatnonzero((slow > SLOW_WORSE_BY * measured).any(axis=0))
         if suspects.size:
             for number, window_s in enumerate(periods.windows_s):
-                answered, took_ms = self._durations.total(self._at_s - window_s, self._at_s, suspects)
-                slow[number, suspects] *= took_ms - TOOK_ERROR_MS > limit_ms[suspects] * answered
+                slow[number, suspects] *= self._is_slower(suspects, self._at_s - window_s, limit_ms[suspects])
                 self._level_alike(slow[number], measured[number], window_s)
         proven = None
         if periods is _PERIODS[0]:
-            if (proven := self._far_slower.faults) is not None:  # until a limit is known, it may be slow by design
-                proven = proven._replace(excess=proven.excess * np.isfinite(limit_ms))
+            if (proven := self._far_slower.faults) is not None:
+                servers = np.flatnonzero(proven.excess)
+                # Until its limit is known, a server may be slow by design.
+                tolerated_ms = np.where(np.isfinite(limit_ms), self._tolerated_ms, np.inf)[servers]
+                proven.excess[servers] *= self._is_slower(servers, self._at_s - proven.age_s[servers], tolerated_ms)
             for server in np.flatnonzero(self._on_trial).tolist():
                 slow[:, server], measured[:, server] = self._judge_trial(server, float(limit_ms[server]))
         return RequestCounts(
@@ -426,20 +434,28 @@ class ActivityEvidence:
     def _judge_trial(self, server: int, limit_ms: float) -> tuple[float, float]:
         """Seconds with answers since the return of a server, slow ones and all.
 
-        It gets too few requests for a mean of each second. So all of them are slow if the mean of the whole trial is,
-        even without its worst reading, which a single long request may have ruled.
+        It gets too few requests for a mean of each second. So all of them are slow if the mean of the whole trial is.
         """
-        from_s = max(self._drained_s[server], self._at_s - WINDOWS_S[-1])
-        nodes = np.array([server])
-        answered, took_ms = (self._durations.since(from_s, row, nodes)[1][:, 0] for row in (0, 1))
-        requests = float(answered.sum())
+        from_s, servers = max(self._drained_s[server], self._at_s - WINDOWS_S[-1]), np.array([server])
+        requests, took_ms = self._durations.total(from_s, self._at_s, servers)[:, 0].tolist()
         seconds = min(requests, self._at_s - from_s) if requests >= REQUESTS_MIN else 0.0
-        if seconds == 0.0 or took_ms.sum() <= limit_ms * requests:
+        if seconds == 0.0 or took_ms <= limit_ms * requests:
             return 0.0, seconds
-        worst = int(np.argmax(took_ms))
-        others_ms, others = took_ms.sum() - took_ms[worst], requests - answered[worst]
-        is_slow = others_ms - TOOK_ERROR_MS > limit_ms * others
-        return (seconds, seconds) if is_slow else (0.0, 0.0)
+        return (seconds, seconds) if self._is_slower(servers, from_s, np.array([limit_ms]))[0] else (0.0, 0.0)
+
+    def _is_slower(self, servers: NDArray[np.intp], from_s: float | Floats, limit_ms: Floats) -> NDArray[np.bool_]:
+        """bool[n], the servers whose mean duration after `from_s` clearly exceeds the limit, without long requests.
+
+        These may have ruled the worst reading, and a few more in which far more time than usual was counted.
+        """
+        earliest_s = float(np.min(from_s, initial=self._at_s - 0.001))
+        (times_s, answered), (_, took_ms) = (self._durations.since(earliest_s, row, servers) for row in (0, 1))
+        is_known, is_recent = np.isfinite(limit_ms), times_s[:, None] > from_s
+        surplus_ms = (took_ms - np.where(is_known, limit_ms, 0.0) * answered) * is_recent
+        surplus_ms = np.sort(surplus_ms, axis=0)[::-1]
+        rank = np.arange(len(times_s))[:, None]
+        is_long = (rank == 0) | ((rank < LONG_PART * is_recent.sum(axis=0)) & (surplus_ms > 2.0 * TOOK_ERROR_MS))
+        return np.asarray(is_known & (surplus_ms.sum(axis=0, where=~is_long) > TOOK_ERROR_MS))
 
 
 def _answered_errors(counts: Floats) -> tuple[Floats, Floats]:

@@ -59,6 +59,7 @@ MOST = 0.6  # of the unexpected bad requests must be on one route for it to be n
 ROUTE_CHANCE_DEVIATIONS = 2.0
 ROUTE_WORSE_BY = 0.2  # by how much a node's share of failures on a single route may exceed its peers', at least
 ROUTE_BAD_MIN = 3.0  # fewest failures on a single route that can be critical, in multiples of `bad_min`
+FAR_SLOWER_PART = 0.4  # of `worse_by` that is tolerated of requests that are far slower
 SURPLUS_DEVIATIONS = 4.0  # by which a node's failures exceed the expected ones if one of its routes may fail
 _TINY_COUNT = 1e-12
 
@@ -117,24 +118,42 @@ def worst_route(counts: RouteCounts, node: int) -> str:
 
 
 def may_fail_on_a_route(counts: RequestCounts, group: Indices, able: Bools, bad_min: PerNode) -> Bools:
-    """bool[N], which nodes have more failures than chance explains, however few of all requests these are."""
+    """bool[N], which nodes have more bad requests than chance explains, however few of all requests these are."""
     usable = able & has_requests(counts.bad[-1], counts.of[-1])
     total = np.where(usable, counts.of[-1], 0.0)
     bad = np.where(usable, np.fmax(counts.bad[-1], 0.0), 0.0)
     usual = total * _sum_of_others(bad, usable, group) / np.maximum(_sum_of_others(total, usable, group), 1.0)
     least = np.maximum(ROUTE_BAD_MIN * np.asarray(bad_min), SURPLUS_DEVIATIONS * np.sqrt(usual + 1.0))
+    if counts.warms_up:  # healthy servers differ in their share of slow requests
+        least = np.maximum(least, FAR_SLOWER_PART / 2.0 * counts.worse_by * total)
     return np.asarray(bad - usual >= least)
 
 
+def _parts(counts: RequestCounts, routes: RouteCounts, worse_by: Floats, bad_min: Floats) -> Iterator[RequestCounts]:
+    """The signals for faults that affect few requests of the nodes in `routes`: far slower ones, or a single route."""
+    counts = replace(counts, by_route=())
+    if (far_slower := routes.far_slower) is not None:
+        routes, bad, total = far_slower, far_slower.bad.sum(axis=2), far_slower.of.sum(axis=2)
+        yield replace(counts, bad=bad, of=total, worse_by=FAR_SLOWER_PART * worse_by, by_route=(far_slower,))
+    for bad, total in _failing_routes(routes, bad_min):
+        yield replace(counts, bad=bad, of=total, worse_by=np.maximum(worse_by, ROUTE_WORSE_BY))
+
+
 def _failing_routes(counts: RouteCounts, bad_min: Floats) -> Iterator[tuple[Floats, Floats]]:
-    """The bad and all requests, float64[W, M] each, on every route on which some node clearly fails more often."""
+    """The bad and all requests, float64[W, M] each, on every route on which some node clearly has more bad ones."""
+    if (counts.bad_of_peer > counts.bad).any():
+        # Only the slow requests count that its peers would not have had at a shorter threshold either.
+        others = np.maximum(counts.of.sum(axis=1, keepdims=True) - counts.of, 1.0)
+        margin = counts.bad_of_peer - counts.bad
+        usual = counts.of * (margin.sum(axis=1, keepdims=True) - margin) / others
+        counts = replace(counts, bad=np.maximum(counts.bad - usual, 0.0))
     others = np.maximum(counts.of.sum(axis=1, keepdims=True) - counts.of, 0.0)
     own_part = counts.of.sum(axis=2, keepdims=True) / np.maximum(others.sum(axis=2, keepdims=True), 1.0)
     good = counts.of - counts.bad
     bad = np.clip(others * own_part - good, 0.0, counts.bad)
     total = good + bad
     usual = counts.bad[-1].sum(axis=0) / np.maximum(counts.of[-1].sum(axis=0), 1.0)
-    is_failing = (bad[-1] >= ROUTE_BAD_MIN * bad_min[:, None]) & (bad[-1] > (usual + ROUTE_WORSE_BY / 2) * total[-1])
+    is_failing = (bad[-1] >= bad_min[:, None]) & (bad[-1] > (usual + ROUTE_WORSE_BY / 2) * total[-1])
     for route in np.flatnonzero(is_failing.any(axis=0)).tolist():
         yield bad[..., route], total[..., route]
 
@@ -260,6 +279,27 @@ def compare_counts(
         evidence_s: float64[N], the longest window that is valid for the node.
         bad_min: fewest bad requests in a window that can be critical.
     """
+    result = _compare_windows(counts, group, able, evidence_s, bad_min)
+    if (proven := counts.proven) is not None:
+        excess = np.minimum(proven.excess, (proven.bad + 0.5) / bad_min)
+        is_clearer = (excess > np.maximum(result[0], 1.0)) & (proven.age_s <= evidence_s)
+        result = np.where(is_clearer, (excess, proven.share, proven.peers_share), result)
+    from_s = counts.windows_s[-1] if counts.warms_up else 0.0  # pauses also delay a few requests by a lot
+    for routes in counts.by_route:
+        nodes = routes.nodes
+        worse_by, least = (np.broadcast_to(limit, len(group))[nodes] for limit in (counts.worse_by, bad_min))
+        for part in _parts(counts, routes, worse_by, ROUTE_BAD_MIN * least):
+            own = _compare_windows(part, group[nodes], able[nodes], evidence_s[nodes], ROUTE_BAD_MIN * least, from_s)
+            if counts.warms_up:  # by the usual threshold it may have no more slow requests than its peers
+                result[1:, nodes] = np.where(own[0] > np.maximum(result[0, nodes], 1.0), own[1:], result[1:, nodes])
+            result[0, nodes] = np.fmax(result[0, nodes], own[0])
+    return result
+
+
+def _compare_windows(
+    counts: RequestCounts, group: Indices, able: Bools, evidence_s: Floats, bad_min: PerNode, from_s: float = 0.0
+) -> Floats:
+    """The result of `compare_counts` by all requests together, in the windows of at least `from_s`."""
     result = np.full((3, len(group)), np.nan)
     chance = NATS_MIN + math.log(max(len(group), 1))
     worse_by = np.broadcast_to(counts.worse_by, len(group))
@@ -275,7 +315,7 @@ def compare_counts(
         requests = np.where(np.isnan(by_route[:, number]), window[:4], by_route[:, number])
         window = _Window._make([*requests, worse_by])
         usable &= has_peers
-        excess = np.minimum(_excess(window, chance), window.bad / bad_min)
+        excess = np.minimum(_excess(window, chance), window.bad / bad_min) * (window_s >= from_s)
         if shorter:
             at = np.flatnonzero(usable & (excess > np.fmax(result[0], NEGLIGIBLE)))
             excess[at] = _confirmed_excess(
@@ -286,21 +326,6 @@ def compare_counts(
         updated = usable & ~((excess < result[0]) & (result[0] > NEGLIGIBLE))
         latest = excess, window.bad / window.total, window.peers_bad / window.peers_total
         result = np.where(updated, latest, result)
-    if (proven := counts.proven) is not None:
-        excess = np.minimum(proven.excess, (proven.bad + 0.5) / bad_min)
-        is_clearer = (excess > np.maximum(result[0], 1.0)) & (proven.age_s <= evidence_s)
-        result = np.where(is_clearer, (excess, proven.share, proven.peers_share), result)
-    if counts.warms_up:  # an empty cache slows some routes down far more than others
-        return result
-    bad_min = np.broadcast_to(bad_min, len(group))
-    for routes in counts.by_route:
-        nodes = routes.nodes
-        for bad, total in _failing_routes(routes, bad_min[nodes]):
-            tolerated = np.maximum(worse_by[nodes], ROUTE_WORSE_BY)
-            route = replace(counts, bad=bad, of=total, worse_by=tolerated, by_route=())
-            least = ROUTE_BAD_MIN * bad_min[nodes]
-            excess = compare_counts(route, group[nodes], able[nodes], evidence_s[nodes], bad_min=least)[0]
-            result[0, nodes] = np.fmax(result[0, nodes], excess)
     return result
 
 

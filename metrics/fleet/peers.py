@@ -146,12 +146,19 @@ def requests_by_service(signals: FleetSignals, topology: Topology) -> tuple[Floa
     without = np.empty((len(service_of), len(signals.counts)))
     for column, counts in enumerate(signals.counts):
         own = np.array(evidence.served(signals, counts))
+        if counts.above_ms is not None:  # its seconds would count in full, although it gets few requests
+            own[:, _reduced(signals, topology)] = 0.0
         for kind in (0, 1):
             requests[kind, :, column] = np.bincount(service_of, own[kind], services)
         peer_requests = np.maximum(requests[:, service_of, column] - own, 0.0)
         with np.errstate(invalid="ignore", divide="ignore"):
             without[:, column] = np.where(peer_requests[1] > 0.0, peer_requests[0] / peer_requests[1], np.nan)
     return requests, without
+
+
+def _reduced(signals: FleetSignals, topology: Topology) -> list[int]:
+    """The indices of the nodes whose weight IACE has lowered."""
+    return [topology.index[node] for node in signals.reduced if node in topology.index]
 
 
 def suspicious_services(observation: Observation, signal: str) -> frozenset[ServiceId]:
@@ -161,9 +168,8 @@ def suspicious_services(observation: Observation, signal: str) -> frozenset[Serv
     if topology is None or signals is None or not own:
         return frozenset()
     suspicious = _compare_nodes(replace(signals, counts=own, gauges=()), topology)[0] > SUSPICIOUS * GRAVITY_CRITICAL
-    if not own[0].warms_up:
-        able = signals.admitted & signals.serving & ~signals.held
-        suspicious |= evidence.may_fail_on_a_route(own[0], topology.cluster_of.astype(np.intp), able, signals.bad_min)
+    able = signals.admitted & signals.serving & ~signals.held
+    suspicious |= evidence.may_fail_on_a_route(own[0], topology.cluster_of.astype(np.intp), able, signals.bad_min)
     return frozenset(topology.services[service] for service in np.unique(topology.service_of[suspicious]).tolist())
 
 
@@ -319,9 +325,9 @@ class _FleetLife:
         """Number of nodes far worse than their peers, NaN if no node has evidence, and of nodes without evidence."""
         serving = signals.admitted & signals.serving & ~signals.held
         comparable = serving & _known(signals, reading)
-        outliers = (
-            np.count_nonzero(comparable & (reading.gravity > self._gravity_critical)) if comparable.any() else math.nan
-        )
+        is_bad = comparable & (reading.gravity > self._gravity_critical)
+        is_bad[_reduced(signals, topology)] = False  # like an isolated node, it has been dealt with
+        outliers = np.count_nonzero(is_bad) if comparable.any() else math.nan
         unseen = serving & ~comparable & ~evidence.incomparable(signals, topology)
         unseen &= ~evidence.idle_by_chance(signals, topology)
         return {"gravity_wells": float(outliers), "unseen_nodes": float(np.count_nonzero(unseen))}

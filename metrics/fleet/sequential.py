@@ -103,11 +103,13 @@ class SequentialTest:
         state.lasted_s[:] += np.where(is_first, first_s, further_s)
         state.last_bad_s[is_bad], state.last_request_s[total > 0.0] = at_s, at_s
         state.readings[:] += is_bad
-        for own, peers, values in ((state.bad, state.peers_bad, bad), (state.total, state.peers_total, total)):
-            own += values
-            peers += _of_others(values, group)
-        for sums, values in ((state.usual_bad, bad), (state.usual_total, total)):
-            sums[:] = sums * math.exp(-length_s / MEMORY_S) + values
+        for own, peers, usual_sum, values in (
+            (state.bad, state.peers_bad, state.usual_bad, bad),
+            (state.total, state.peers_total, state.usual_total, total),
+        ):
+            own[:] += values
+            peers[:] += _of_others(values, group)
+            usual_sum[:] = usual_sum * math.exp(-length_s / MEMORY_S) + values
 
         # The first bad request only starts a test. That happens `usual` times as often as a request comes.
         rate = state.total / np.maximum(at_s - state.began_s, GAP_MAX_S)

@@ -72,6 +72,7 @@ class CountedServers:
         *,
         slower_ms: Mapping[int, float] | None = None,
         errors: Mapping[int, float] | None = None,
+        refusing: int | None = None,
         hanging: int | None = None,
         open_sockets: float = 0.0,
     ) -> Iterator[Activity]:
@@ -81,6 +82,7 @@ class CountedServers:
             seconds: how many.
             slower_ms: by how much the answers of some servers are late.
             errors: the share of requests that some servers answer with an error.
+            refusing: a server that refuses all connections.
             hanging: a server that answers nothing.
             open_sockets: the share of requests that stay open after their answer, such as WebSockets.
         """
@@ -92,7 +94,7 @@ class CountedServers:
             late_ms = np.array([(slower_ms or {}).get(number, 0.0) for number in range(count)])
             took_ms = np.rint(self._draw(self._chance, requests) + late_ms[server])
             started = np.bincount(server, minlength=count).astype(float)
-            answers = server != hanging
+            answers = (server != hanging) & (server != refusing)
             answered_before, average_before = self._answered.copy(), self._average
             for number, duration_ms in zip(server[answers], took_ms[answers], strict=True):
                 self._answered[number] += 1
@@ -100,12 +102,14 @@ class CountedServers:
                 self._sum[number] += duration_ms - faded
             self._average = np.ceil(self._sum / np.clip(self._answered, 1, SAMPLES))
             answered = self._answered - answered_before
-            self._waiting += started - answered + self._chance.binomial(answered.astype(int), open_sockets)
+            refused = started * (np.arange(count) == refusing)
+            self._waiting += started - answered - refused + self._chance.binomial(answered.astype(int), open_sockets)
             shares = np.array([(errors or {}).get(number, 0.0) for number in range(count)])
             counts = np.zeros((len(Count), count), np.float32)
             counts[Count.STARTED] = started
             counts[Count.ENDED] = counts[Count.ANSWERED] = answered
             counts[Count.ERRORS] = self._chance.binomial(answered.astype(int), shares)
+            counts[[Count.ENDED, Count.ERRORS]] += refused
             counts[Count.WAITING] = self._waiting
             counts[Count.TOOK_MS] = total_duration_ms(
                 answered_before, self._answered, average_before, self._average, answered

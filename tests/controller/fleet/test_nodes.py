@@ -10,8 +10,8 @@ from fleet_nodes import seen, slow
 from controller.fleet.balancers.kind import Member
 from controller.fleet.balancers.kubernetes import KubernetesKind, by_pod, of_namespace
 from controller.fleet.nodes import NO_NODE, WARM_UP_S, Admission, Admissions, NodeIndex, Services, remaining_requests
+from controller.fleet.normal_slowness import WarmUpTimes
 from controller.fleet.prometheus_client import Moment, Table
-from controller.fleet.prometheus_source import WarmUpTimes
 from controller.fleet.promql import Selector, parse_selector
 from controller.fleet.settings import FleetSettings
 from controller.fleet.signal_kinds import SignalSettings, SlowBound, make_signal

@@ -17,9 +17,10 @@ from controller.fleet.sources import READINGS_REQUIRED, RETRY_S, BalancerEvidenc
 from controller.plants.fleet_plant import FleetPlant
 from controller.plants.plant import PlantInfo
 from metrics.errors import PlantUnavailableError
-from metrics.fleet.peers import look_bad
+from metrics.fleet.peers import PeerField, look_bad
+from metrics.gravity.node_comparison import GRAVITY_CRITICAL
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
-from metrics.observation import BalancerNote, RequestCounts, Topology
+from metrics.observation import Activity, BalancerNote, Count, RequestCounts, Topology
 from metrics.store.activity_store import ActivityStore
 
 
@@ -65,6 +66,46 @@ def watch(evidence, members, seconds, begin_s=1000.0):
     for second in range(1, seconds + 1):
         (observation,) = evidence.latest(Span(begin_s + second, 1.0), all_admitted(members), 0.0)
     return observation
+
+
+class FailingCounters(ServerCounters):
+    """Five servers with 20 requests a second each, of which the first answers errors between two times."""
+
+    name = "a balancer"
+    watched_only = MappingProxyType({})
+
+    def __init__(self, from_s, to_s):
+        self.now_s = self._read_s = 1000.0
+        self._from_s, self._to_s = from_s, to_s
+
+    def wait(self, seconds):
+        self.now_s += seconds
+
+    def read(self, servers, at_s, ends_s):
+        del ends_s
+        length_s, counts = self.now_s - self._read_s, np.zeros((len(Count), len(servers)), np.float32)
+        counts[[Count.STARTED, Count.ENDED, Count.ANSWERED]] = round(20 * length_s)
+        counts[Count.ERRORS, 0] = round(20 * max(0.0, min(self.now_s, self._to_s) - max(self._read_s, self._from_s)))
+        self._read_s = self.now_s
+        return Activity(at_s, length_s, tuple(servers), counts)
+
+
+@pytest.mark.parametrize("begins_s", [1020.0, 1020.25, 1020.5, 1020.75])
+@pytest.mark.parametrize(("lasts_s", "is_proven"), [(1.0, False), (9.0, True)])
+def test_a_closer_look_tells_a_fault_from_a_pause_within_two_seconds(begins_s, lasts_s, is_proven):
+    """The additional readings lose no request, and count none twice."""
+    counters, members = FailingCounters(begins_s, begins_s + lasts_s), members_of(f"s{n}" for n in range(5))
+    evidence = BalancerEvidence(counters, Services(FleetSettings()), None, lambda: counters.now_s, counters.wait)
+    evidence.connect(members, np.inf)
+    field, proven_after_s = PeerField(), []
+    for second in range(1001, 1026):
+        counters.now_s = float(second)
+        (observation,) = evidence.latest(Span(second, 1.0), all_admitted(members), np.inf)
+        reading = field.update(observation)
+        if reading.proven is not None and reading.proven[0] and reading.gravity[0] > GRAVITY_CRITICAL:
+            proven_after_s.append(counters.now_s - begins_s)
+    assert (1.5 <= proven_after_s[0] < 2.0) if is_proven else not proven_after_s
+    assert observation.fleet.counts[0].of[1].tolist() == [300.0] * 5
 
 
 def test_groups_by_labels_are_kept_without_metrics(source):

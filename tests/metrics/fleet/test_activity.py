@@ -12,6 +12,7 @@ from metrics.fleet.evidence import idle_by_chance, incomparable
 from metrics.fleet.peers import PeerField
 from metrics.gravity.node_comparison import GRAVITY_CRITICAL
 from metrics.observation import Activity, Count, FleetSignals, Observation, Topology
+from state.nodes.bad_nodes import Confirmation
 
 CONFIRM_TICKS = 3
 
@@ -24,7 +25,7 @@ class Watch:
         self.evidence = ActivityEvidence()
         self.field = PeerField()
         self.topology = Topology(servers.names, ("all",), np.zeros(len(servers.names), np.int32))
-        self.bad_ticks = np.zeros(len(servers.names))
+        self.confirmation = Confirmation(len(servers.names), critical=GRAVITY_CRITICAL, clean_below=0.75)
         self.found = {}  # server to the second at which it was confirmed, and the reason
         self.reading = None
 
@@ -36,8 +37,8 @@ class Watch:
             tick = round(activity.at_s)
             observation = Observation(tick, activity.at_s, activity.at_s, {}, self.topology, fleet=signals)
             self.reading = self.field.update(observation)
-            self.bad_ticks = np.where(self.reading.gravity > GRAVITY_CRITICAL, self.bad_ticks + 1, 0)
-            for node in np.flatnonzero(self.bad_ticks >= CONFIRM_TICKS).tolist():
+            self.confirmation.update(self.reading.gravity, self.reading.trusted, proven=self.reading.proven)
+            for node in np.flatnonzero(self.confirmation.confirmed(CONFIRM_TICKS)).tolist():
                 self.found.setdefault(node, (activity.at_s, self.reading.reason(node)))
         return self
 
@@ -46,11 +47,11 @@ class Watch:
 @pytest.mark.parametrize(
     ("fault", "within_s", "signal"),
     [
-        ({"errors": {3: 1.0}}, 6, "errors"),
-        ({"errors": {3: 0.3}}, 12, "errors"),
-        ({"errors": {3: 0.05}}, 60, "errors"),
-        ({"hanging": 3}, 8, "unanswered"),
-        ({"slower_ms": {3: 150.0}}, 14, "slow"),
+        ({"errors": {3: 1.0}}, 2, "errors"),
+        ({"errors": {3: 0.3}}, 6, "errors"),
+        ({"errors": {3: 0.05}}, 30, "errors"),
+        ({"hanging": 3}, 3, "unanswered"),
+        ({"slower_ms": {3: 150.0}}, 4, "slow"),
         ({"slower_ms": {3: 40.0}}, 60, "slightly slow"),
     ],
 )
@@ -80,9 +81,28 @@ def test_a_rolling_restart_accuses_no_server(rate, down_s):
     servers = CountedServers(seed=4, rate=rate)
     watch = Watch(servers).take(servers.seconds(90))
     for server in range(len(servers.names)):
-        watch.take(servers.seconds(down_s, errors={server: 1.0}))
+        watch.take(servers.seconds(down_s, refusing=server))
         watch.take(servers.seconds(6 - down_s))
     assert watch.found == {}
+
+
+@pytest.mark.parametrize("rate", [50.0, 300.0])
+@pytest.mark.parametrize(
+    ("seconds", "fault"),
+    [
+        (1, {"errors": {3: 1.0}}),
+        (2, {"slower_ms": {3: 1000.0}}),
+        (20, {"errors": dict.fromkeys(range(10), 0.05)}),
+        (20, {"errors": dict.fromkeys(range(10), 1.0)}),
+        (20, {"slower_ms": dict.fromkeys(range(10), 150.0)}),
+    ],
+)
+@pytest.mark.proof
+def test_a_pause_or_a_fault_of_all_servers_proves_nothing(seconds, fault, rate):
+    """However many requests it affects."""
+    servers = CountedServers(seed=6, rate=rate)
+    watch = Watch(servers).take(servers.seconds(75)).take(servers.seconds(seconds, **fault))
+    assert watch.take(servers.seconds(10)).found == {}
 
 
 def test_a_server_that_crashes_again_and_again_is_found():
@@ -155,7 +175,7 @@ def test_a_slow_server_is_explained_in_milliseconds():
     """The reason names the limit that the service's own durations give."""
     servers = CountedServers(seed=4)
     watch = Watch(servers).take(servers.seconds(120)).take(servers.seconds(20, slower_ms={3: 150.0}))
-    limit_ms = re.search(r"of the time above (\d+) ms on average, peers \d", watch.found[3][1])
+    limit_ms = re.search(r"response time above (\d+) ms for \d+", watch.found[3][1])
     assert 30 < int(limit_ms[1]) < 60
 
 

@@ -38,7 +38,7 @@ def test_a_group_whose_nodes_all_fail_alike_is_named_by_its_past():
     assert ill(reading) == [0]
     assert (reading.gravity < GRAVITY_CRITICAL).all()
     assert reading.cluster_reason(0) == (
-        "errors: 20% of requests answered with an error even by the better half of its servers, usually 0.0%"
+        "errors: 20% of requests answered with an error on more than half of its servers, usually 0.0%"
     )
 
 

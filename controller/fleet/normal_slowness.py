@@ -1,0 +1,235 @@
+"""Learns from Prometheus which slowness is no fault: after a start, on slower machines, and while a cache fills."""
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+import numpy as np
+
+from controller.fleet import promql
+from controller.fleet.nodes import Labels, Services
+from controller.fleet.prometheus_client import Moment, Span
+from controller.fleet.signal_kinds import READ_EVERY_S, Slow, SlowBound
+from controller.fleet.survey import Restarts
+from metrics.errors import PlantError
+from metrics.fleet.activity import LONGEST_S, STARTS_MAX, STEP_S, longest_warm_up_s
+from metrics.fleet.peers import fleet_of, look_bad
+from metrics.observation import (
+    FleetSignals,
+    Floats,
+    NodeId,
+    Observation,
+    PerNode,
+    RequestCounts,
+    ServiceId,
+    Topology,
+)
+
+SeriesOf = Callable[[Sequence[NodeId]], Sequence[Labels]]
+"""Returns the labels of the series that a signal has of some nodes."""
+
+LOOK_BACK_S = 7 * 86_400.0
+LOOK_EVERY_S = 3600.0
+SERVERS_MAX = 50  # of a service, in a query for starts
+WINDOW_S = 60.0
+
+
+class WarmUpTimes:
+    """For how long slowness after a start is normal, by service.
+
+    After a start, caches and connection pools are empty, and code is compiled. When a server has recently returned to a
+    service, the first 15 minutes after the latest starts of the last week are read: a server has warmed up once its
+    share of slow requests is no longer clearly above that of all servers. A server that is still slow after that has
+    another fault, and does not count.
+    """
+
+    def __init__(self, services: Services, restarts: Restarts) -> None:
+        self._services = services
+        self._restarts = restarts
+        self._measured_s: dict[ServiceId, float | None] = {}  # None if no start has shown it
+
+    def limits(self, topology: Topology) -> PerNode:
+        """The time for each node, s: the configured or measured one, or `nodes.WARM_UP_S`."""
+        return self._services.warm_up_s(topology, self._measured_s)
+
+    def measure_next(self, observation: Observation, slow: Slow, series_of: SeriesOf, moment: Moment) -> None:
+        """Measure one of the services with a recently returned server, unless its time is configured or measured.
+
+        Args:
+            observation: the latest tick.
+            slow: the signal with the bounds that hold now.
+            series_of: returns its series.
+            moment: when, and until when.
+        """
+        signals, topology = fleet_of(observation)
+        is_new = np.zeros(0, np.bool_) if signals.up_s is None else signals.up_s < LONGEST_S
+        for number in np.unique(topology.service_of[is_new]).tolist():
+            service = topology.services[number]
+            bound, is_set = slow.bounds.get(service), self._services.settings(service).warm_up_s is not None
+            if service not in self._measured_s and not is_set and isinstance(bound, SlowBound):
+                nodes = [topology.nodes[node] for node in np.flatnonzero(topology.service_of == number)]
+                self._measured_s[service] = None  # also if Prometheus is too slow, so that later ticks do not wait
+                with suppress(PlantError):
+                    self._measured_s[service] = self._measured(slow, bound, series_of(nodes), moment)
+                return
+
+    def _measured(self, slow: Slow, bound: SlowBound, series: Sequence[Labels], moment: Moment) -> float | None:
+        """The time of a service, whose nodes have these `series`, s; None if no recent start shows it."""
+        starts, node = self._restarts.among(series[:SERVERS_MAX]).starts, self._restarts.node
+        if starts is None or not series:
+            return None
+        count = int(LOOK_BACK_S / LOOK_EVERY_S)
+        times = Span(moment.now_s - (count - 1) * LOOK_EVERY_S, LOOK_EVERY_S, count)
+        query = promql.current(starts, LOOK_EVERY_S, node, how="max")
+        (table,) = moment.prometheus.ask([query], times, moment.ends_s)
+        started = [
+            (float(at_s), labels)
+            for labels, column in zip(table.labels, table.values.T, strict=True)
+            for at_s in np.unique(column[np.isfinite(column)])
+            if times.start_s < at_s < moment.now_s - LONGEST_S
+        ]
+        service, after_starts = slow.among(series), []
+        for at_s, labels in sorted(started, key=lambda start: start[0])[-STARTS_MAX:]:
+            span = Span(at_s + STEP_S, STEP_S, int(LONGEST_S / STEP_S))
+            own, everyone = _slow_shares((slow.among([labels]), service), bound, WINDOW_S, span, moment)
+            # Without requests, a start shows nothing, like one after which the server stayed slow.
+            after_starts.append((own - everyone > slow.worse_by) | ~np.isfinite(own).any())
+        return longest_warm_up_s(after_starts, WINDOW_S)
+
+
+USUAL_S = 86_400.0  # in which a server has always been slower
+USUAL_MIN = 6  # of the ten minutes in that time that are known,
+KNOWN_SHARE = 0.9  # and least part of those in which its peers are known
+CHANCE_DEVIATIONS = 3.0
+ALWAYS_SLOWER = "it has been slower than the others for as long as Prometheus shows, which may be normal for it"
+
+
+class UsuallySlow:
+    """Finds servers that have always been slower than their service, such as older machines.
+
+    That is no fault: they are only watched, unless they fail by other signals, or become slower than usual. Such a
+    server was slower in each ten minutes of the last day that Prometheus knows: an hour at least, and as long as its
+    peers have been known. A server that has been slow since its start may have a fault.
+    """
+
+    def __init__(self) -> None:
+        # When each was looked at, time of day, s; its usual share of slow requests, and that of its peers.
+        self._known: dict[NodeId, tuple[float, tuple[float, float] | None]] = {}
+
+    def among(
+        self,
+        observation: Observation,
+        counts: RequestCounts,
+        only_slow: Sequence[int],
+        slow: Slow,
+        series_of: SeriesOf,
+        moment: Moment,
+    ) -> Mapping[NodeId, str]:
+        """Such servers among those that are `only_slow` by the `counts` of an observation, each with the reason."""
+        topology, usual = fleet_of(observation)[1], {}
+        for number in only_slow:
+            node, looked_s = topology.nodes[number], observation.plant_time_s
+            if node not in self._known or abs(looked_s - self._known[node][0]) >= READ_EVERY_S:
+                self._known[node] = looked_s, None
+                with suppress(PlantError):  # then it may be a fault
+                    self._known[node] = looked_s, self._usual_shares(number, topology, slow, series_of, moment)
+            if (shares := self._known[node][1]) is None:
+                continue
+            (share, peers_share), requests = shares, counts.of[-1, number]
+            # It may be twice as far from its peers as usual, and never have nearly all requests slow.
+            peers_now = _peers_share(counts, topology, number, -1)
+            most = min(max(peers_now, peers_share) + 2.0 * (share - peers_share), (1.0 + share) / 2.0) * requests
+            if counts.bad[-1, number] <= most + CHANCE_DEVIATIONS * math.sqrt(requests * share * (1.0 - share)):
+                usual[node] = ALWAYS_SLOWER
+        return usual
+
+    @staticmethod
+    def _usual_shares(
+        number: int, topology: Topology, slow: Slow, series_of: SeriesOf, moment: Moment
+    ) -> tuple[float, float] | None:
+        """The usual shares of slow requests of a server and of its peers; None unless it was always slower."""
+        service = topology.service_of[number]
+        bound = slow.bounds.get(topology.services[service])
+        peers = [topology.nodes[node] for node in np.flatnonzero(topology.service_of == service) if node != number]
+        if not isinstance(bound, SlowBound) or not peers:
+            return None
+        server, others = (slow.among(series_of(own)) for own in ([topology.nodes[number]], peers[:SERVERS_MAX]))
+        span = Span(moment.now_s - USUAL_S, READ_EVERY_S, int(USUAL_S / READ_EVERY_S))
+        own, usual = _slow_shares((server, others), bound, READ_EVERY_S, span, moment)
+        known, of_peers_known = np.isfinite(own) & np.isfinite(usual), np.count_nonzero(np.isfinite(usual))
+        if np.count_nonzero(known) < max(USUAL_MIN, KNOWN_SHARE * of_peers_known):
+            return None
+        is_slower = np.all(own[known] - usual[known] > slow.worse_by / 4)
+        return (float(np.median(own[known])), float(np.median(usual[known]))) if is_slower else None
+
+
+CACHE_WAIT_S = 180.0
+FILLING = 0.9  # of the earlier surplus of slow requests, below which the latest one shows that a cache fills
+COLD_CACHE = "it is slower on some routes only, as after its cache was emptied; IACE waits as long as it improves"
+
+
+class ColdCaches:
+    """Finds servers that may be slow because their cache was emptied, which a drain would keep from filling.
+
+    They are only watched for `CACHE_WAIT_S`, and as long again each time they have improved. A server that was isolated
+    gets the same time after each return, so a cache fills in the end even if it was taken for a fault.
+    """
+
+    def __init__(self) -> None:
+        # For each such server: the end of the wait, and when it last looked slow; time of day, s.
+        self._waits: dict[NodeId, tuple[float, float]] = {}
+
+    def among(self, observation: Observation, counts: RequestCounts, only_slow: Sequence[int]) -> Mapping[NodeId, str]:
+        """Such servers among those that are `only_slow` by the `counts` of an observation, each with the reason."""
+        (signals, topology), now_s = fleet_of(observation), observation.plant_time_s
+        self._waits = {node: wait for node, wait in self._waits.items() if 0 <= now_s - wait[1] < CACHE_WAIT_S}
+        alike = {number for routes in counts.by_route for number in routes.nodes[routes.like_cold_cache].tolist()}
+        warm_up_s, watched = np.broadcast_to(signals.warm_up_s, len(topology.nodes)), {}
+        for number in only_slow:
+            node = topology.nodes[number]
+            if number not in alike or warm_up_s[number] == 0.0:
+                continue
+            until_s, _ = self._waits.get(node, (now_s + CACHE_WAIT_S, now_s))
+            latest, longest = (
+                counts.bad[window, number] - _peers_share(counts, topology, number, window) * counts.of[window, number]
+                for window in (counts.middle, -1)
+            )
+            requests, all_requests = counts.of[[counts.middle, -1], number]
+            if now_s >= until_s and latest * (all_requests - requests) < FILLING * (longest - latest) * requests:
+                until_s = now_s + CACHE_WAIT_S
+            self._waits[node] = until_s, now_s
+            if now_s < until_s:
+                watched[node] = COLD_CACHE
+        return watched
+
+
+def only_slow_nodes(signals: FleetSignals, topology: Topology, counts: RequestCounts) -> list[int]:
+    """The nodes that look bad by these counts of slow requests, and by no other signal."""
+    if not counts.by_route:  # they are read whenever a node may look bad
+        return []
+    others = replace(signals, counts=tuple(own for own in signals.counts if own is not counts))
+    is_bad = look_bad(replace(signals, counts=(counts,), gauges=()), topology)
+    return np.flatnonzero(is_bad & ~look_bad(others, topology)).tolist() if is_bad.any() else []
+
+
+def _peers_share(counts: RequestCounts, topology: Topology, number: int, window: int) -> float:
+    """The share of bad requests of the other servers in a server's group."""
+    is_peer = (topology.cluster_of == topology.cluster_of[number]) & np.isfinite(counts.bad[window] + counts.of[window])
+    is_peer[number] = False
+    return float(counts.bad[window, is_peer].sum() / max(counts.of[window, is_peer].sum(), 1.0))
+
+
+def _slow_shares(
+    signals: Sequence[Slow], bound: SlowBound, window_s: float, span: Span, moment: Moment
+) -> list[Floats]:
+    """The share of slow requests by each of these signals, at the times of the span; NaN without requests."""
+    shares = [
+        f"1 - {promql.increase_up_to(signal.buckets, bound.labels, window_s, (), signal.node)}"
+        f" / {promql.increase(signal.measure, window_s, ())}"
+        for signal in signals
+    ]
+    return [
+        table.values[:, 0] if table.values.size else np.full(span.count, np.nan)
+        for table in moment.prometheus.ask(shares, span, moment.ends_s)
+    ]

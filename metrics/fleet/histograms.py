@@ -1,0 +1,124 @@
+"""Decides which requests in a histogram of durations are slow, route by route.
+
+Each route has its own threshold: the first bucket above its median plus a tolerance. A node only stands out if it is
+clearly slower than its peers, not just a little: the peers' requests count as slow from a shorter duration on, so that
+a node whose requests take up to `TIMES_SLOWER` as long looks like its peers, wherever the buckets end.
+
+Lost packets and memory pressure delay few requests, but by a lot. So requests are counted a second time, with
+`TIMES_FAR_SLOWER`. Older machines and nightly jobs stay below that, and so a smaller share of requests can be a fault.
+"""
+
+import math
+
+import numpy as np
+from numpy.typing import NDArray
+
+from metrics.observation import Floats, RouteCounts
+
+TIMES_SLOWER = 1.3
+TIMES_FAR_SLOWER = 1.7
+BOUNDS_TRIED = 4
+
+CACHE_MISS_TIMES = 8.0  # as long as a usual request; a fault is more likely if many take longer
+CACHE_MISS_SHARE = 0.4  # "many"
+ROUTE_REQUESTS_MIN = 15.0  # for a statement about the speed of a route
+# Shares of a node's requests that take longer than the median of their route.
+AS_FAST_SHARE = 0.6
+SLOWER_SHARE = 0.63
+
+
+def slow_requests(
+    nodes: NDArray[np.intp], routes: tuple[str, ...], upto: Floats, bounds_s: Floats, slower_by_s: float
+) -> RouteCounts:
+    """Count the requests above each route's threshold; routes without a bucket above it are left out.
+
+    If a few requests hang and the others are as fast as usual, a larger threshold shows it better. So the first few
+    thresholds are tried, and the one by which a node stands out most is used.
+
+    Args:
+        nodes: intp[M], their indices.
+        routes: the name of each.
+        upto: float64[W, M, R, B], the requests up to each bucket's bound in each window.
+        bounds_s: float64[B], these bounds in any order.
+        slower_by_s: by how much a route's median may be exceeded.
+    """
+    order = np.argsort(bounds_s, kind="stable")
+    bounds_s, upto = bounds_s[order], np.maximum.accumulate(upto[..., order], axis=-1)
+    medians_s = np.array([median_duration(own, bounds_s) for own in upto[-1].sum(axis=0)])
+    first = np.searchsorted(bounds_s, medians_s + slower_by_s - 1e-9)
+    above = np.where((first < len(bounds_s) - 1)[:, None], upto[..., -1:] - upto, 0.0)
+    total = np.where(first < len(bounds_s) - 1, upto[..., -1], 0.0)
+    tried = [np.minimum(first + more, max(len(bounds_s) - 2, 0)) for more in range(BOUNDS_TRIED)]
+
+    def counted(times: float, *, is_tail: bool) -> tuple[Floats, Floats]:
+        """`bad` and `bad_of_peer` by the best thresholds."""
+        counts = [
+            (_in_buckets(above, at), _longer_than(above, total, bounds_s, bounds_s[at] / times, is_tail=is_tail))
+            for at in tried
+        ]
+        return max(counts, key=lambda own: _largest_surplus(own[0][-1], own[1][-1], total[-1]))
+
+    middle = len(total) // 2
+    return RouteCounts(
+        nodes,
+        routes,
+        total,
+        *counted(TIMES_SLOWER, is_tail=False),
+        far_slower=RouteCounts(np.arange(len(nodes)), routes, total, *counted(TIMES_FAR_SLOWER, is_tail=True)),
+        like_cold_cache=_like_cold_cache(above[middle : middle + 1], total[middle : middle + 1], bounds_s, medians_s),
+    )
+
+
+def median_duration(upto: Floats, bounds: Floats) -> float:
+    """The median as `histogram_quantile` has it, from the requests up to each bound, ascending.
+
+    Requests are evenly spread within a bucket. It is infinite above the last finite bound, and without requests.
+    """
+    half = upto[-1] / 2
+    bucket = int(np.argmax(upto >= half))
+    if upto[-1] <= 0.0 or bucket == len(bounds) - 1:
+        return math.inf
+    low, below = (0.0, 0.0) if bucket == 0 else (bounds[bucket - 1], upto[bucket - 1])
+    return float(low + (bounds[bucket] - low) * (half - below) / max(upto[bucket] - below, 1e-9))
+
+
+def _in_buckets(above: Floats, buckets: NDArray[np.intp]) -> Floats:
+    """float64[W, M, R], the requests above one bucket of each route."""
+    return np.asarray(above[..., np.arange(len(buckets)), buckets])
+
+
+def _longer_than(
+    above: Floats, total: Floats, bounds_s: Floats, durations_s: Floats, *, is_tail: bool = False
+) -> Floats:
+    """float64[W, M, R], the requests that took longer than a duration of each route.
+
+    They are spread evenly within a bucket. In the tail they thin out, as fast as from this bucket to the next.
+    """
+    bucket = np.minimum(np.searchsorted(bounds_s, durations_s), len(bounds_s) - 1)
+    low_s, high_s = np.append(0.0, bounds_s)[bucket], bounds_s[bucket]
+    from_low, from_high = np.where(bucket > 0, _in_buckets(above, bucket - 1), total), _in_buckets(above, bucket)
+    part = np.divide(durations_s - low_s, high_s - low_s, out=np.zeros(len(bucket)), where=np.isfinite(high_s))
+    if is_tail:
+        left = np.minimum((from_high[-1].sum(axis=0) + 1.0) / (from_low[-1].sum(axis=0) + 1.0), 0.99)
+        part = (1.0 - left**part) / (1.0 - left)
+    return np.asarray(from_low + part * (from_high - from_low))
+
+
+def _largest_surplus(bad: Floats, bad_of_peer: Floats, total: Floats) -> float:
+    """The largest share by which a node has more slow requests than the average of all nodes on its routes."""
+    usual = total * (bad_of_peer.sum(axis=0) / np.maximum(total.sum(axis=0), 1.0))
+    return float(((bad - usual).sum(axis=1) / np.maximum(total.sum(axis=1), 1.0)).max(initial=0.0))
+
+
+def _like_cold_cache(above: Floats, total: Floats, bounds_s: Floats, medians_s: Floats) -> NDArray[np.bool_]:
+    """bool[M], nodes that are a few times slower on some routes, and as fast as their peers on others."""
+    slower, far_slower = (
+        _longer_than(above, total, bounds_s, times * medians_s)[0] / np.maximum(total[0], 1.0)
+        for times in (1.0, CACHE_MISS_TIMES)
+    )
+    is_busy = total[0] >= ROUTE_REQUESTS_MIN
+    has_fast, has_slower, has_far_slower = (
+        (is_busy & holds).any(axis=1)
+        for holds in (slower < AS_FAST_SHARE, slower > SLOWER_SHARE, far_slower > CACHE_MISS_SHARE)
+    )
+    return np.asarray(has_fast & has_slower & ~has_far_slower)
