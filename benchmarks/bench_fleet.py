@@ -7,6 +7,7 @@ error-limit 10 on-error mark-down`), and only checks health in the fourth.
 
     python benchmarks/bench_fleet.py                                      # a minute for each fault, ten or more in all
     python benchmarks/bench_fleet.py --fault hangs 'only 500s' --seconds 20 --backoff-s 20
+    python benchmarks/bench_fleet.py --rounds 9 --backoff-s 10            # only the times, nine of each fault
 
 The drained servers, with their times, are read from HAProxy. An isolation is wrong if the server had no fault at that
 moment, or all had the same. IACE is ahead of another fleet if fewer requests were poor (failed, or slower than
@@ -17,8 +18,10 @@ Debian packages haproxy and prometheus.
 from __future__ import annotations
 
 import argparse
+import itertools
 import math
 import signal
+import statistics
 import sys
 import tempfile
 import time
@@ -55,6 +58,8 @@ READY_S = 120.0  # time for IACE until it governs
 CALM_S = 10.0  # between two faults, and longer until every server is back in service
 RETURN_S = 180.0  # but not longer than this
 SECONDS_MAX = 300.0
+LIFE_MAX_S = 7200.0  # of the servers and their clients
+LEARN_S = 90.0  # before the first timed fault
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +94,7 @@ FAULTS: Mapping[str, Callable[[float], Sequence[Spell]]] = {
     "all slow": lasting(SLOW, None),
     "rolling restart": rolling_restart,
 }
+TIMED = {"5 % errors": SOME_ERRORS, "150 ms slower": SLOW, "hangs": HANGING, "only 500s": ONLY_ERRORS}
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,17 +195,32 @@ class Trials:
             self._stack.suffer(fault, server=server)
         self._watch.wait(begun_s + seconds)
         ended_s = time.time()
-        self._watch.wait(ended_s + CALM_S)
-        while any(self._watch.out.values()) and time.time() < ended_s + RETURN_S:
-            self._watch.wait(time.time() + 1)
-        for governor in self._governors:
-            governor.check()
+        self._wait_for_returns()
         return {
             fleet: result(
                 fleet, spells, begun_s, self._watch.moves, self._stack.outcomes(fleet).between(begun_s, ended_s)
             )
             for fleet in FLEETS
         }
+
+    def time_to_drain(self, fault: Fault, server: str, seconds: float) -> list[float]:
+        """After how many seconds each IACE has drained the server, infinite if never; the fault ends then."""
+        begun_s, fleets = time.time(), (IACE, COUNTERS)
+        self._stack.suffer(fault, server=server)
+        while time.time() < begun_s + seconds and not all(server in self._watch.out[fleet] for fleet in fleets):
+            self._watch.wait(time.time() + 0.1)
+        self._stack.suffer(HEALTHY, server=server)
+        self._wait_for_returns()
+        drains = [move for move in self._watch.moves if move.out and move.server == server and move.at_s >= begun_s]
+        return [next((move.at_s - begun_s for move in drains if move.fleet == fleet), math.inf) for fleet in fleets]
+
+    def _wait_for_returns(self) -> None:
+        ended_s = time.time()
+        self._watch.wait(ended_s + CALM_S)
+        while any(self._watch.out.values()) and time.time() < ended_s + RETURN_S:
+            self._watch.wait(time.time() + 1)
+        for governor in self._governors:
+            governor.check()
 
     def still_out(self) -> str:
         """The servers that are still drained, "" without any."""
@@ -208,9 +229,20 @@ class Trials:
         )
 
 
-def compare(directory: Path, faults: Sequence[str], seconds: float, rate: float, more: str) -> bool:
-    """Print the table; returns whether IACE is behind nowhere."""
-    life_s = READY_S + (1 + len(faults)) * (seconds + RETURN_S + CALM_S)
+def print_times(trials: Trials, faults: Sequence[str], seconds: float, rounds: int) -> None:
+    """Print the median and the range of the times until a drain; the faults hit one server after the other."""
+    print("| fault | IACE, s | IACE with HAProxy alone, s |\n|---|---|---|")
+    trials.run((), LEARN_S)
+    servers = itertools.cycle(f"s{number}" for number in range(1, SERVERS))
+    for name in [name for name in TIMED if name in faults]:
+        times_s = zip(*(trials.time_to_drain(TIMED[name], next(servers), seconds) for _ in range(rounds)), strict=True)
+        cells = [f"{statistics.median(own):.1f} ({min(own):.1f} to {max(own):.1f})" for own in times_s]
+        print(f"| {name} | {' | '.join(cells)} |", flush=True)
+
+
+def compare(directory: Path, faults: Sequence[str], seconds: float, rate: float, more: str, *, rounds: int) -> bool:
+    """Print the table, or with `rounds` only the times; returns whether IACE is behind nowhere."""
+    life_s = min(LIFE_MAX_S, READY_S + (1 + len(faults) * max(rounds, 1)) * (seconds + RETURN_S + CALM_S))
     with FleetStack(directory, FLEETS, servers=SERVERS, rate=rate, seconds=life_s) as stack:
         for fleet in FLEETS:
             stack.ask_haproxy(f"set server {fleet}/{QUIET} weight {QUIET_WEIGHT}")
@@ -221,6 +253,9 @@ def compare(directory: Path, faults: Sequence[str], seconds: float, rate: float,
             governors.append(iace_govern(config, life_s))
             stack.start(governors[-1], READY_S)
         trials = Trials(stack, governors)
+        if rounds:
+            print_times(trials, faults, seconds, rounds)
+            return True
         print(f"Each cell: {' / '.join(FLEETS)}; each fault: {seconds:g} s; each fleet: {rate:g} requests a second.\n")
         print(f"| {' | '.join(COLUMNS)} |\n|{'---|' * len(COLUMNS)}")
         ahead = True
@@ -248,6 +283,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=60.0, help="how long each fault lasts")
     parser.add_argument("--rate", type=float, default=rate_max, help="requests a second of each fleet")
     parser.add_argument("--backoff-s", type=float, help="for which IACE leaves a server out, instead of its default")
+    parser.add_argument("--rounds", type=int, default=0, help="measure only the time until a drain, so many times")
     options = parser.parse_args()
     if not 0 < options.seconds <= SECONDS_MAX:
         parser.error(f"--seconds: expected at most {SECONDS_MAX:.0f}, got {options.seconds:g}")
@@ -260,12 +296,13 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # end the programs then as well
     with tempfile.TemporaryDirectory(prefix="iace-") as directory:
         try:
-            return 0 if compare(Path(directory), options.fault, options.seconds, options.rate, more) else 1
+            ahead = compare(Path(directory), options.fault, options.seconds, options.rate, more, rounds=options.rounds)
         except RuntimeError as error:
             print(error, file=sys.stderr)
             return 1
         except KeyboardInterrupt:
             return 130
+    return 0 if ahead else 1
 
 
 if __name__ == "__main__":

@@ -102,6 +102,7 @@ USUAL_S = 86_400.0  # in which a server has always been slower
 USUAL_MIN = 6  # of the ten minutes in that time that are known,
 KNOWN_SHARE = 0.9  # and least part of those in which its peers are known
 CHANCE_DEVIATIONS = 3.0
+FEW = 0.02  # share of slow requests below which differences mean nothing
 ALWAYS_SLOWER = "it has been slower than the others for as long as Prometheus shows, which may be normal for it"
 
 
@@ -137,9 +138,10 @@ class UsuallySlow:
             if (shares := self._known[node][1]) is None:
                 continue
             (share, peers_share), requests = shares, counts.of[-1, number]
-            # It may be twice as far from its peers as usual, and never have nearly all requests slow.
-            peers_now = _peers_share(counts, topology, number, -1)
-            most = min(max(peers_now, peers_share) + 2.0 * (share - peers_share), (1.0 + share) / 2.0) * requests
+            # The odds of a slow request may be twice the usual ones, and rise further with those of its peers.
+            peers_now = max(_peers_share(counts, topology, number, -1), peers_share)
+            times = 2.0 * _odds(peers_now + FEW) / _odds(peers_share + FEW)
+            most = requests * times * share / (times * share + 1.0 - share)
             if counts.bad[-1, number] <= most + CHANCE_DEVIATIONS * math.sqrt(requests * share * (1.0 - share)):
                 usual[node] = ALWAYS_SLOWER
         return usual
@@ -218,6 +220,10 @@ def _peers_share(counts: RequestCounts, topology: Topology, number: int, window:
     is_peer = (topology.cluster_of == topology.cluster_of[number]) & np.isfinite(counts.bad[window] + counts.of[window])
     is_peer[number] = False
     return float(counts.bad[window, is_peer].sum() / max(counts.of[window, is_peer].sum(), 1.0))
+
+
+def _odds(share: float) -> float:
+    return share / max(1.0 - share, FEW)
 
 
 def _slow_shares(

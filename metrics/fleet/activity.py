@@ -138,7 +138,6 @@ SLOW_WORSE_BY = 0.25  # of the seconds
 TOOK_ERROR_MS = 512.0  # by which a sum of durations may be too high, as HAProxy rounds its averages
 
 LONG_PART = 0.2  # of the readings, which single long requests may rule
-FAR_SLOWER_MS = 40.0  # than the peers, and at least twice as slow, for the sequential test
 
 # A test of errors counts requests, and only those that the server has answered itself: refused connections may be a
 # restart, which the health check is about to see. The other tests count seconds.
@@ -284,10 +283,10 @@ class ActivityEvidence:
         recent, recent_ms = self._durations.total(at_s - WINDOWS_S[0], at_s).astype(np.float64)
         usual_ms = _group_medians(np.where(recent > 0.0, recent_ms / np.maximum(recent, 1.0), np.nan), group_of)
         usual_ms = np.fmax(usual_ms, self._usual[_PERIODS[-1]].median_ms)
-        self._tolerated_ms = usual_ms + np.maximum(FAR_SLOWER_MS, usual_ms)
+        self._tolerated_ms = usual_ms + np.maximum(SLOWER_MS, usual_ms)
         surplus_ms = counts[Count.TOOK_MS] - answered * self._tolerated_ms
         self._surplus_ms = np.clip(self._surplus_ms, 0.0, TOOK_ERROR_MS) + surplus_ms
-        is_slow = (surplus_ms > 0.0) & (self._surplus_ms > TOOK_ERROR_MS)
+        is_slow = (surplus_ms > TOOK_ERROR_MS / 4.0) & (self._surplus_ms > TOOK_ERROR_MS)
         self._far_slower.add(at_s, length_s, answered * is_slow, answered, group_of)
 
     def note_trials(self, *, drained: NDArray[np.bool_], partly: NDArray[np.bool_]) -> None:

@@ -16,8 +16,9 @@ from numpy.typing import NDArray
 from metrics.observation import Floats, RouteCounts
 
 TIMES_SLOWER = 1.3
-TIMES_FAR_SLOWER = 1.7
+TIMES_FAR_SLOWER = 1.5
 BOUNDS_TRIED = 4
+CHANCE_DEVIATIONS = 4.0
 
 CACHE_MISS_TIMES = 8.0  # as long as a usual request; a fault is more likely if many take longer
 CACHE_MISS_SHARE = 0.4  # "many"
@@ -56,7 +57,7 @@ def slow_requests(
             (_in_buckets(above, at), _longer_than(above, total, bounds_s, bounds_s[at] / times, is_tail=is_tail))
             for at in tried
         ]
-        return max(counts, key=lambda own: _largest_surplus(own[0][-1], own[1][-1], total[-1]))
+        return max(counts, key=lambda own: _clearest_surplus(own[0][-1], own[1][-1], total[-1]))
 
     middle = len(total) // 2
     return RouteCounts(
@@ -104,10 +105,12 @@ def _longer_than(
     return np.asarray(from_low + part * (from_high - from_low))
 
 
-def _largest_surplus(bad: Floats, bad_of_peer: Floats, total: Floats) -> float:
-    """The largest share by which a node has more slow requests than the average of all nodes on its routes."""
-    usual = total * (bad_of_peer.sum(axis=0) / np.maximum(total.sum(axis=0), 1.0))
-    return float(((bad - usual).sum(axis=1) / np.maximum(total.sum(axis=1), 1.0)).max(initial=0.0))
+def _clearest_surplus(bad: Floats, bad_of_peer: Floats, total: Floats) -> float:
+    """The largest share by which a node has more slow requests than the others on its routes, beyond chance."""
+    others_bad, others_total = (values.sum(axis=0) - values for values in (bad_of_peer, total))
+    usual = (total * others_bad / np.maximum(others_total, 1.0)).sum(axis=1)
+    surplus = bad.sum(axis=1) - usual - CHANCE_DEVIATIONS * np.sqrt(np.abs(usual))
+    return float((surplus / np.maximum(total.sum(axis=1), 1.0)).max(initial=-1.0))
 
 
 def _like_cold_cache(above: Floats, total: Floats, bounds_s: Floats, medians_s: Floats) -> NDArray[np.bool_]:

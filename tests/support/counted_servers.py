@@ -284,7 +284,7 @@ def usual_ms(draw: random.Random) -> float:
     return 1000.0 * draw.lognormvariate(-4.0, 0.3)
 
 
-LOOK_EVERY_S = 0.2
+LOOK_EVERY_S = 0.1
 
 
 @dataclass(frozen=True, slots=True)

@@ -183,18 +183,18 @@ def _host(values: Mapping[str, str]) -> Host:
 # Requests in flight do not show their age, and one that takes a minute adds as much time as six hundred of 100 ms. So
 # the requests that a server has had in flight throughout the last `LONG_S` are not counted, as far as its peers have
 # fewer of them, and as far as chance explains the difference. In clusters with WebSockets, downloads or gRPC, any
-# difference may be chance.
+# difference may be chance. Where no other server has had a long request lately, only one is.
 #
 # Few samples hit a short request, so the estimate is noisy. A server whose estimate is within chance of its peers' gets
 # their common mean instead. Otherwise some would look slower than the rest whenever all are close to the limit.
 
 
 SAMPLE_S = 0.2
-BUSY_SHARE = (
-    0.1  # of the time that Envoy's main thread may spend on samples; those of many servers are taken less often
-)
+BUSY_SHARE = 0.1  # of the time that Envoy's main thread may spend on samples; with many servers there are fewer
 IDLE_S = 5.0  # without a reading, after which no more samples are taken
 LONG_S = 2.0
+LONG_READINGS = 10  # in which only further long requests are new, as those of a slow server seem to come and go
+LONG_MEMORY_S = 600.0
 LONG_BY_CHANCE = 3.0  # long requests, and standard deviations of their number
 DEVIATIONS = 2.5  # by which an estimate may exceed that of the peers by chance
 LIGHT_SHARE = 1 / 3  # of the peers' requests; a server with fewer, as on probation, keeps its own estimate
@@ -210,8 +210,8 @@ class _Server:
 
     def __init__(self, host: Host, at_s: float) -> None:
         self.host, self._at_s = host, at_s
-        self.ignored = 0.0  # long requests at the latest reading
-        self._since_s = at_s
+        self.ignored = deque([0.0], maxlen=LONG_READINGS)  # its long requests at the latest readings
+        self._since_s, self._long_s = at_s, -math.inf
         self._waiting = min(max(_unanswered(host), 0), host.active)  # requests whose answer has not begun
         self.samples: deque[tuple[float, int, int]] = deque()  # time, waiting requests, answers in progress
         self._counts = np.zeros(len(Count))
@@ -222,6 +222,11 @@ class _Server:
     def long_requests(self) -> int:
         """The requests that have been waiting in all recent samples."""
         return min(waiting for _, waiting, _ in self.samples)
+
+    @property
+    def has_had_long(self) -> bool:
+        """Whether it has had a long request in the last `LONG_MEMORY_S`."""
+        return self._at_s - self._long_s < LONG_MEMORY_S
 
     @property
     def is_streaming(self) -> bool:
@@ -246,6 +251,8 @@ class _Server:
         self.samples.append((at_s, waiting, host.active - waiting))
         while self.samples[0][0] < at_s - LONG_S:
             self.samples.popleft()
+        if at_s - self._since_s > LONG_S and self.long_requests:
+            self._long_s = at_s
 
     def take(self, durations: tuple[float, float] | None) -> Floats:
         """float64[len(Count)], the counts since the last call; `durations` are the totals of its histogram, if any."""
@@ -342,6 +349,9 @@ class _Balancer:
             return
         long = np.array([server.long_requests for server in servers])
         most = math.inf if cluster in self._streaming else LONG_BY_CHANCE * (1.0 + math.sqrt(np.median(long)))
+        have_had_long = np.array([server.has_had_long for server in servers])
+        if most == LONG_BY_CHANCE and np.count_nonzero(have_had_long) <= 1:
+            most = 1.0
         usual_ms, sample_ms = (
             answered * np.median(took_ms[answered > 0] / answered[answered > 0]),
             1000.0 * LONG_S / len(servers[0].samples),
@@ -354,8 +364,9 @@ class _Balancer:
                 own_ms = common_ms[number] if is_usual[number] else max(own_ms, common_ms[number])
             # The time before a request was known to be long has been counted, and is taken back.
             if not is_usual[number]:
-                own_ms -= 1000.0 * (LONG_S - length_s / 2) * max(ignored - server.ignored, 0.0)
-            counts[number][Count.TOOK_MS], server.ignored = own_ms, ignored
+                own_ms -= 1000.0 * (LONG_S - length_s / 2) * max(ignored - max(server.ignored), 0.0)
+            counts[number][Count.TOOK_MS] = own_ms
+            server.ignored.append(ignored)
 
 
 class EnvoyCounters(ServerCounters):
