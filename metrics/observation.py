@@ -176,6 +176,7 @@ class RouteCounts:
             clearly slower than its peers, and not just a little.
         far_slower: the same requests, of which only those are bad that no slower machine explains; None for errors.
         like_cold_cache: bool[M], nodes that are slow as with an empty cache; None for errors.
+        has_stuck_route: bool[M], nodes that are far slower on some routes, and usual on others; None for errors.
     """
 
     nodes: NDArray[np.intp]
@@ -185,6 +186,7 @@ class RouteCounts:
     bad_of_peer: Floats
     far_slower: RouteCounts | None = None
     like_cold_cache: NDArray[np.bool_] | None = None
+    has_stuck_route: NDArray[np.bool_] | None = None
 
 
 class ProvenFaults(NamedTuple):

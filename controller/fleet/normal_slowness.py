@@ -129,7 +129,9 @@ class UsuallySlow:
     ) -> Mapping[NodeId, str]:
         """Such servers among those that are `only_slow` by the `counts` of an observation, each with the reason."""
         topology, usual = fleet_of(observation)[1], {}
-        for number in only_slow:
+        # No machine is slow in this way. If it has always had more slow requests, it gets more of a slow route.
+        stuck = {number for routes in counts.by_route for number in routes.nodes[routes.has_stuck_route].tolist()}
+        for number in set(only_slow) - stuck:
             node, looked_s = topology.nodes[number], observation.plant_time_s
             if node not in self._known or abs(looked_s - self._known[node][0]) >= READ_EVERY_S:
                 self._known[node] = looked_s, None

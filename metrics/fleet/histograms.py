@@ -20,8 +20,8 @@ TIMES_FAR_SLOWER = 1.5
 BOUNDS_TRIED = 4
 CHANCE_DEVIATIONS = 4.0
 
-CACHE_MISS_TIMES = 8.0  # as long as a usual request; a fault is more likely if many take longer
-CACHE_MISS_SHARE = 0.4  # "many"
+CACHE_MISS_TIMES = 12.0  # as long as a usual request; a fault is more likely if many take longer
+CACHE_MISS_SHARE = 0.25  # "many"
 ROUTE_REQUESTS_MIN = 15.0  # for a statement about the speed of a route
 # Shares of a node's requests that take longer than the median of their route.
 AS_FAST_SHARE = 0.6
@@ -59,14 +59,16 @@ def slow_requests(
         ]
         return max(counts, key=lambda own: _clearest_surplus(own[0][-1], own[1][-1], total[-1]))
 
-    middle = len(total) // 2
+    middle = slice(len(total) // 2, len(total) // 2 + 1)
+    has_fast, has_slower, has_far_slower = _route_speeds(above[middle], total[middle], bounds_s, medians_s)
     return RouteCounts(
         nodes,
         routes,
         total,
         *counted(TIMES_SLOWER, is_tail=False),
         far_slower=RouteCounts(np.arange(len(nodes)), routes, total, *counted(TIMES_FAR_SLOWER, is_tail=True)),
-        like_cold_cache=_like_cold_cache(above[middle : middle + 1], total[middle : middle + 1], bounds_s, medians_s),
+        like_cold_cache=has_fast & has_slower & ~has_far_slower,
+        has_stuck_route=has_fast & has_far_slower,
     )
 
 
@@ -113,15 +115,11 @@ def _clearest_surplus(bad: Floats, bad_of_peer: Floats, total: Floats) -> float:
     return float((surplus / np.maximum(total.sum(axis=1), 1.0)).max(initial=-1.0))
 
 
-def _like_cold_cache(above: Floats, total: Floats, bounds_s: Floats, medians_s: Floats) -> NDArray[np.bool_]:
-    """bool[M], nodes that are a few times slower on some routes, and as fast as their peers on others."""
+def _route_speeds(above: Floats, total: Floats, bounds_s: Floats, medians_s: Floats) -> NDArray[np.bool_]:
+    """bool[3, M], which nodes have a route that is as fast as usual, one that is slower, and one that is far slower."""
     slower, far_slower = (
         _longer_than(above, total, bounds_s, times * medians_s)[0] / np.maximum(total[0], 1.0)
         for times in (1.0, CACHE_MISS_TIMES)
     )
-    is_busy = total[0] >= ROUTE_REQUESTS_MIN
-    has_fast, has_slower, has_far_slower = (
-        (is_busy & holds).any(axis=1)
-        for holds in (slower < AS_FAST_SHARE, slower > SLOWER_SHARE, far_slower > CACHE_MISS_SHARE)
-    )
-    return np.asarray(has_fast & has_slower & ~has_far_slower)
+    speeds = np.array([slower < AS_FAST_SHARE, slower > SLOWER_SHARE, far_slower > CACHE_MISS_SHARE])
+    return np.asarray((speeds & (total[0] >= ROUTE_REQUESTS_MIN)).any(axis=2))
