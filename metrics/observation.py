@@ -331,6 +331,7 @@ class FleetSignals:
         adjustable: nodes whose weight IACE can lower.
         reduced: nodes whose weight this controller has lowered, as an isolation in part.
         reweighted: nodes that it had reduced, until an operator changed one of the weights.
+        has_backup: nodes that serve alone, and whose requests a healthy backup would get if they were drained.
         attributes: what else is known of each node, such as its zone, by the names in `common_causes.Attribute`.
     """
 
@@ -360,6 +361,7 @@ class FleetSignals:
     adjustable: frozenset[NodeId] = frozenset()
     reduced: frozenset[NodeId] = frozenset()
     reweighted: frozenset[NodeId] = frozenset()
+    has_backup: frozenset[NodeId] = frozenset()
     attributes: Mapping[NodeId, Mapping[str, str]] = field(default_factory=dict)
 
 

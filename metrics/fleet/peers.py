@@ -167,9 +167,11 @@ def suspicious_services(observation: Observation, signal: str) -> frozenset[Serv
     own = () if signals is None else tuple(counts for counts in signals.counts if counts.name == signal)
     if topology is None or signals is None or not own:
         return frozenset()
-    suspicious = _compare_nodes(replace(signals, counts=own, gauges=()), topology)[0] > SUSPICIOUS * GRAVITY_CRITICAL
     able = signals.admitted & signals.serving & ~signals.held
-    suspicious |= evidence.may_fail_on_a_route(own[0], topology.cluster_of.astype(np.intp), able, signals.bad_min)
+    suspicious = evidence.may_fail_on_a_route(own[0], topology.cluster_of.astype(np.intp), able, signals.bad_min)
+    if np.any(own[0].bad > SUSPICIOUS * own[0].worse_by * own[0].of):  # or no node can exceed its peers by that much
+        gravity, _, _ = _compare_nodes(replace(signals, counts=own, gauges=()), topology)
+        suspicious |= gravity > SUSPICIOUS * GRAVITY_CRITICAL
     return frozenset(topology.services[service] for service in np.unique(topology.service_of[suspicious]).tolist())
 
 

@@ -87,7 +87,7 @@ class SequentialTest:
         is_bad, is_first = bad > 0.0, state.readings == 0.0
         state.requests[:] += bad
         if hypothesis.by_seconds:
-            bad, total = 1.0 * is_bad, 1.0 * (total > 0.0)
+            bad, total = is_bad.astype(np.float64), (total > 0.0).astype(np.float64)
         counted = np.minimum(bad, 1.0) if hypothesis.once_a_reading else bad
         usual = self._usual_share(state, group)
         nats_of_bad = np.log1p(hypothesis.added_share * (1.0 - usual) / usual)
