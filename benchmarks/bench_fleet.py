@@ -8,6 +8,7 @@ error-limit 10 on-error mark-down`), and only checks health in the fourth.
     python benchmarks/bench_fleet.py                                      # a minute for each fault, ten or more in all
     python benchmarks/bench_fleet.py --fault hangs 'only 500s' --seconds 20 --backoff-s 20
     python benchmarks/bench_fleet.py --rounds 9 --backoff-s 10            # only the times, nine of each fault
+    python benchmarks/bench_fleet.py --weights                            # with and without lower weights
 
 The drained servers, with their times, are read from HAProxy. An isolation is wrong if the server had no fault at that
 moment, or all had the same. IACE is ahead of another fleet if fewer requests were poor (failed, or slower than
@@ -26,6 +27,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -53,13 +55,15 @@ COLUMNS = (
     "p99, ms",
     "IACE is",
 )
+BEYOND_LIMIT = {2: 1, 3: 2, 10: 5}  # servers, and how many of them become bad: more than may be drained
+APART_S = 8.0  # between the faults of two servers, and twice that before requests are counted
 CHANCE = 3.0  # standard errors
 READY_S = 120.0  # time for IACE until it governs
 CALM_S = 10.0  # between two faults, and longer until every server is back in service
 RETURN_S = 180.0  # but not longer than this
 SECONDS_MAX = 300.0
 LIFE_MAX_S = 7200.0  # of the servers and their clients
-LEARN_S = 90.0  # before the first timed fault
+LEARN_S = 90.0  # for IACE to learn the usual response times
 
 
 @dataclass(frozen=True, slots=True)
@@ -268,6 +272,42 @@ def compare(directory: Path, faults: Sequence[str], seconds: float, rate: float,
     return ahead
 
 
+def compare_weights(directory: Path, servers: int, fault: Fault, seconds: float, rate: float) -> str:
+    """The cells for failed and slow requests, with and without lower weights, and without IACE."""
+    settings = {"weights": "", "drains": "[isolation]\nreduced_share = 1"}
+    life_s = 2 * READY_S + LEARN_S + (BEYOND_LIMIT[servers] + 1) * APART_S + seconds
+    fleets = dict.fromkeys((*settings, CHECKS), "")
+    directory.mkdir()
+    with FleetStack(directory, fleets, servers=servers, rate=rate, seconds=life_s, watched=False) as stack:
+        for fleet, more in settings.items():
+            (directory / fleet).mkdir()
+            stack.start(iace_govern(stack.write_config(fleet, directory / fleet / "iace.toml", more), life_s), READY_S)
+        time.sleep(LEARN_S)
+        for number in range(BEYOND_LIMIT[servers]):
+            stack.suffer(fault, server=f"s{number + 1}")
+            time.sleep(APART_S)
+        begun_s = time.time() + APART_S
+        time.sleep(APART_S + seconds + 1)
+        outcomes = [stack.outcomes(fleet).between(begun_s, begun_s + seconds) for fleet in fleets]
+    failed = " / ".join(f"{100 * own.bad_share:.1f}" for own in outcomes)
+    return f"{failed} | {' / '.join(f'{100 * (own.latency_s > POOR_S).mean():.1f}' for own in outcomes)}"
+
+
+def print_weights(directory: Path, seconds: float, rate: float) -> None:
+    """Print the table of what lower weights achieve for two, three and ten servers."""
+    print("Each cell: IACE / IACE without weights / health checks alone.\n")
+    print(f"| bad servers | fault | failed, % | over {1000 * POOR_S:.0f} ms, % |\n|---|---|---|---|")
+    faults = {"150 ms slower": SLOW, "30 % errors": MANY_ERRORS}
+    with ThreadPoolExecutor(len(faults)) as pool:
+        for servers, bad in BEYOND_LIMIT.items():
+            cells = [
+                pool.submit(compare_weights, directory / f"{servers}-{number}", servers, fault, seconds, rate)
+                for number, fault in enumerate(faults.values())
+            ]
+            for name, own in zip(faults, cells, strict=True):
+                print(f"| {bad} of {servers} | {name} | {own.result()} |", flush=True)
+
+
 def main() -> int:
     """Print the table; 1 if IACE is behind in a row, or has ended."""
     rate_max = RATE_MAX / len(FLEETS)
@@ -284,6 +324,7 @@ def main() -> int:
     parser.add_argument("--rate", type=float, default=rate_max, help="requests a second of each fleet")
     parser.add_argument("--backoff-s", type=float, help="for which IACE leaves a server out, instead of its default")
     parser.add_argument("--rounds", type=int, default=0, help="measure only the time until a drain, so many times")
+    parser.add_argument("--weights", action="store_true", help="measure lower weights instead, beyond the limits")
     options = parser.parse_args()
     if not 0 < options.seconds <= SECONDS_MAX:
         parser.error(f"--seconds: expected at most {SECONDS_MAX:.0f}, got {options.seconds:g}")
@@ -296,6 +337,9 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # end the programs then as well
     with tempfile.TemporaryDirectory(prefix="iace-") as directory:
         try:
+            if options.weights:
+                print_weights(Path(directory), options.seconds, options.rate)
+                return 0
             ahead = compare(Path(directory), options.fault, options.seconds, options.rate, more, rounds=options.rounds)
         except RuntimeError as error:
             print(error, file=sys.stderr)
