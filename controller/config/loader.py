@@ -674,9 +674,9 @@ def _notify(config: Config) -> Problems:
 
 def _kpis(config: Config) -> Problems:
     catalogue = config.known_kpis()
-    limited = ", ".join(kpi.name for kpi in catalogue.values() if kpi.limit is not None)
+    limited = ", ".join(kpi.name for kpi in catalogue.values() if kpi.alert_limit is not None)
     for name, limits in config.kpi.items():
-        path, default = f"kpi.{name}", catalogue[name].limit if name in catalogue else None
+        path, default = f"kpi.{name}", catalogue[name].alert_limit if name in catalogue else None
         if default is None:
             yield path, f"{'this KPI has no limits' if name in catalogue else 'unknown KPI'}; expected one of {limited}"
             continue

@@ -16,7 +16,7 @@ from controller.fleet.settings import FleetSettings, SignalKind, SignalSettings
 from controller.system.endpoint import Endpoint
 from controller.system.settings_section import Section, number as _number
 from controller.system.text import suggestion
-from metrics.kpi import CATALOGUE, ERROR_RATIO, FLEET_CATALOGUE, SLOW_RATIO, Kpi, with_limits
+from metrics.kpi import CATALOGUE, ERROR_RATIO, FLEET_CATALOGUE, SLOW_RATIO, SLOW_TIME, Kpi, with_limits
 
 PAIR = 2
 SMALL = 4  # nodes up to which the usual budgets forbid every isolation
@@ -568,7 +568,8 @@ class Config(Section):
         if self.plant.kind != "fleet":
             return CATALOGUE
         missing = {ERROR_RATIO, SLOW_RATIO} - self.fleet.kpis
-        return {name: kpi for name, kpi in FLEET_CATALOGUE.items() if name not in missing}
+        kpis = {name: kpi for name, kpi in FLEET_CATALOGUE.items() if name not in missing}
+        return kpis | {SLOW_RATIO: SLOW_TIME} if self.fleet.has_counters and SLOW_RATIO in missing else kpis
 
     def catalogue(self) -> Mapping[str, Kpi]:
         """The KPIs of the plant, with the configured limits."""

@@ -13,6 +13,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from controller.fleet.attributes import ServerAttributes
 from controller.fleet.balancers.kind import Actuator, Mark, Member
 from controller.fleet.nodes import Admission, Admissions, all_admitted, remaining_requests
 from controller.fleet.prometheus_client import Prometheus, Span
@@ -67,6 +68,7 @@ class FleetPlant(Plant):
         self._ours = ours or (lambda: self._isolated)
         self._monotonic_s = monotonic_s
         self._admissions = Admissions()
+        self._attributes = ServerAttributes()
         self._info: PlantInfo | None = None
         self._last: int | None = None
         self._delay_s = 0.0
@@ -288,6 +290,7 @@ class FleetPlant(Plant):
                 unused=self._unused,
                 rollbacks=self._rollbacks,
                 disposable=self._disposable,
+                attributes=self._attributes.of(observation, () if standing is None else standing.members),
                 watched_only={**signals.watched_only, **self._drain_problems},
             ),
         )

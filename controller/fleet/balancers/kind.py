@@ -73,6 +73,8 @@ class Member:
     drain_problem: str = ""  # why IACE must not drain it, although it may be bad; "" if it may
     rollback: str = ""  # the command that undoes the recent rollout which has started it; "" without one
     is_disposable: bool = False  # another server replaces it, and it is deleted when its isolation ends
+    # Where and what it runs, by the names in `common_causes.Attribute`.
+    attributes: Mapping[str, str] = field(default_factory=dict, hash=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -258,9 +258,9 @@ def remedies(actuator, isolated=NO_NODES):
 
 
 @pytest.mark.parametrize("is_replaced", [False, True], ids=["label", "replace"])
-@pytest.mark.parametrize("sequel", ["goes on", "is undone", "older pod fails"])
+@pytest.mark.parametrize("sequel", ["goes on", "is undone"])
 def test_faulty_rollout_is_named(stage, is_replaced, sequel):
-    """If all isolated pods come from the latest rollout, a note says how to undo it, until that is done."""
+    """The pods of the latest rollout have the command that undoes it, until that is done."""
     add_older_version(stage, "web-x")
     if is_replaced:
         stage.server.services = {"shop": service("shop", {"app": "shop"})}
@@ -268,18 +268,18 @@ def test_faulty_rollout_is_named(stage, is_replaced, sequel):
             stage.server.set_label(name, None)
     actuator, isolated = stage.actuator(replace=is_replaced), {"web-a", "web-b"}
     actuator.isolate("web-a", MARK, DEADLINE_S)
-    assert remedies(actuator, isolated) == {}
     actuator.isolate("web-b", MARK, DEADLINE_S)
-    undo = dict.fromkeys(isolated, "Undo the rollout: kubectl rollout undo deployment/web --namespace shop")
-    assert remedies(actuator, isolated) == undo
-    assert {name for name, member in members(actuator, isolated).items() if member.rollback} == set(stage.nodes)
+
+    def rollbacks():
+        return {name: member.rollback for name, member in members(actuator, isolated).items() if member.rollback}
+
+    undo = dict.fromkeys(stage.nodes, "kubectl rollout undo deployment/web --namespace shop")
+    assert rollbacks() == undo
     if sequel == "goes on":
         del stage.server.pods["web-x"]
-    elif sequel == "is undone":
-        add_older_version(stage, "web-y", created="2200-01-01T00:00:00Z")
     else:
-        actuator.isolate("web-x", MARK, DEADLINE_S)
-    assert remedies(actuator, {*isolated, "web-x"}) == (undo if sequel == "goes on" else {})
+        add_older_version(stage, "web-y", created="2200-01-01T00:00:00Z")
+    assert rollbacks() == (undo if sequel == "goes on" else {})
 
 
 @pytest.mark.parametrize(
@@ -377,16 +377,12 @@ def test_services_can_opt_in_and_out_at_any_time(services):
         actuator.isolate("shop/web-a", MARK, DEADLINE_S)
 
 
-@pytest.mark.parametrize(("nodes", "is_named"), [("12212", True), ("12222", False), ("11111", False)])
-def test_node_that_isolated_pods_share_is_named(services, nodes, is_named):
-    """They may be of different Services. The only node of a cluster explains nothing."""
-    for pod, node in zip(services.server.pods.values(), nodes, strict=True):
+def test_pods_have_their_node_as_an_attribute(services):
+    """So that a node which bad pods share can be named, also if they belong to different Services."""
+    for pod, node in zip(services.server.pods.values(), "12212", strict=True):
         pod["spec"]["nodeName"] = f"node-{node}"
-    actuator, isolated = services.opted_in(), {"shop/web-a", "api/api-a"}
-    for name in isolated:
-        actuator.isolate(name, MARK, DEADLINE_S)
-    named = {name for name, to_do in remedies(actuator, isolated).items() if "kubectl cordon node-1" in to_do}
-    assert named == (isolated if is_named else set())
+    on_nodes = {name: member.attributes["kubernetes_node"] for name, member in members(services.opted_in()).items()}
+    assert {name for name, node in on_nodes.items() if node == "node-1"} == {"shop/web-a", "api/api-a"}
 
 
 def test_namespace_alone_names_its_services(services, monkeypatch):

@@ -34,7 +34,7 @@ from controller.fleet.balancers.kubernetes.pods import (
     held_note,
 )
 from metrics.errors import PlantError, PlantUnavailableError
-from metrics.observation import BalancerNote, ServiceId
+from metrics.observation import ServiceId
 
 Metadata = dict[str, Any]
 
@@ -133,16 +133,13 @@ class Kubernetes(Actuator):
         fleets = {service: snapshot.pods_of(fleet) for service, fleet in self._fleets.items()}
         governed = {pod.key: pod for pods in fleets.values() for pod in pods}.values()
         undo_commands = self._rollouts.undo_commands(governed, snapshot.now_s)
-        bad_nodes = kubernetes.bad_nodes(governed)
         for service, pods in fleets.items():
             self._note_labels(pods, snapshot)
             if not self._replace and (problem := kubernetes.isolation_problem(pods, self._label, self._remedy)):
                 self._problems[service] = problem
-            bad_version = kubernetes.bad_version(pods, undo_commands)
             is_labelled = any(pod.serving_label == SERVES and not pod.removed for pod in pods)
             for pod in pods:
-                cause = bad_version.get(pod.key) or bad_nodes.get(pod.key)
-                member = self._member(service, pod, snapshot, cause, is_labelled=is_labelled)
+                member = self._member(service, pod, snapshot, is_labelled=is_labelled)
                 command = undo_commands.get(pod.key)
                 members.setdefault(pod.key, dataclasses.replace(member, rollback=command) if command else member)
         for pod in self._abandoned(members.keys(), snapshot):
@@ -267,16 +264,8 @@ class Kubernetes(Actuator):
             snapshot.read_pods("", labelSelector=f"{self._label}={ISOLATED}", resourceVersion="0")
         return snapshot
 
-    def _member(
-        self,
-        service: ServiceId,
-        pod: Pod,
-        snapshot: Snapshot,
-        cause: BalancerNote | None = None,
-        *,
-        is_labelled: bool = True,
-    ) -> Member:
-        """The state of a pod, with a note on its state, or else on the likely `cause` of its fault.
+    def _member(self, service: ServiceId, pod: Pod, snapshot: Snapshot, *, is_labelled: bool = True) -> Member:
+        """The state of a pod.
 
         `is_labelled` says whether any pod of its fleet has the serving label. If none has, none was isolated by it.
         """
@@ -286,7 +275,7 @@ class Kubernetes(Actuator):
             admitted = not is_labelled or not any(self._label in own.selector for own in snapshot.services_of(pod))
         held = not admitted and not (pod.isolated and name in self._ours)
         endpoints = snapshot.endpoints(pod.namespace) or {}
-        note = held_note(pod, self._label) if held else kubernetes.state_note(pod, self._label, snapshot) or cause
+        note = held_note(pod, self._label) if held else kubernetes.state_note(pod, self._label, snapshot)
         return Member(
             name=name,
             address=pod.address,
@@ -301,6 +290,7 @@ class Kubernetes(Actuator):
             passes_check=pod.ready,
             is_disposable=pod.isolated and bool(pod.removed),
             drain_problem=self._problems.get(service, ""),
+            attributes=pod.attributes,
         )
 
     def _note_labels(self, pods: Sequence[Pod], snapshot: Snapshot) -> None:

@@ -7,7 +7,7 @@ mark. If a pod has no label, another value or no mark, an operator has taken it 
 
 import math
 import re
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -17,6 +17,7 @@ from functools import cache
 from controller.fleet.balancers.kind import Mark
 from controller.fleet.balancers.kubernetes.api import MANAGER, Document, KubernetesApi
 from metrics.errors import PlantRefusedError
+from metrics.fleet.common_causes import Attribute
 from metrics.observation import BalancerNote, ServiceId
 
 PodKey = tuple[str, str]  # namespace and name
@@ -51,7 +52,7 @@ class Pod:
     annotations: Mapping[str, str]
     set_by_us: frozenset[str]  # the annotations for Kubernetes' controllers that IACE has set
     address: str | None  # "IP:port", or the IP alone where it has not exactly one port; None before it has an IP
-    node: str  # the machine on which it runs; "" before it is scheduled
+    attributes: Mapping[str, str]  # where and what it runs; "" where that is unknown
     ready: bool  # passes its readiness checks
     has_restarted: bool  # one of its containers has
     # Time of day at which the label or the readiness was last changed, s; None if unknown.
@@ -144,7 +145,13 @@ def _pod(metadata: Document, spec: Document, status: Document, label: str) -> Po
             if {manager for manager, _ in _changes(metadata, "f:annotations", name)} == {MANAGER}
         ),
         address=_address(spec, status),
-        node=spec.get("nodeName", ""),
+        attributes={
+            Attribute.NODE: spec.get("nodeName", ""),
+            Attribute.ZONE: labels.get("topology.kubernetes.io/zone", ""),
+            Attribute.VERSION: labels.get("app.kubernetes.io/version") or labels.get("version", ""),
+            Attribute.IMAGE: ", ".join(container.get("image", "") for container in spec.get("containers") or ()),
+            Attribute.REVISION: labels.get(TEMPLATE_HASH) or labels.get("controller-revision-hash", ""),
+        },
         ready=ready is not None and ready["status"] == "True",
         has_restarted=any(container.get("restartCount") for container in status.get("containerStatuses") or ()),
         changed_s=max((datetime.fromisoformat(time).timestamp() for time in times), default=None),
@@ -357,13 +364,11 @@ def isolation_problem(pods: Sequence[Pod], label: str, remedy: str) -> str:
     )
 
 
-# Tells operators about pods: why one gets no requests or still gets some, and what isolated pods have in common.
+# Tells operators about pods: why one gets no requests or still gets some, and how a rollout is undone.
 
 
 STARTING_S = 300.0  # after its creation, in which a pod need not be ready
 RECENT_S = 900.0  # after its end, in which a rollout is a likely cause of faults
-_PODS_MIN = 2  # a single bad pod is no evidence against its version or its node
-_TIMES = 4  # as large as elsewhere, the share of isolated pods on a bad node
 
 
 def state_note(pod: Pod, label: str, snapshot: Snapshot) -> BalancerNote | None:
@@ -399,30 +404,6 @@ def held_note(pod: Pod, label: str) -> BalancerNote:
     command = f"kubectl label pod {pod.name} --namespace {pod.namespace} --overwrite {label}={SERVES}"
     text = f"its label {label} is {value}, which this IACE has not set"
     return BalancerNote(text, f"Nothing, if that is intended. To readmit it: {command}")
-
-
-def bad_version(pods: Collection[Pod], undo_commands: Mapping[PodKey, str]) -> Mapping[PodKey, BalancerNote]:
-    """A note for the isolated pods of a fleet, if all of them belong to the same recent rollout."""
-    isolated = [pod for pod in pods if pod.isolated]
-    commands = {undo_commands.get(pod.key) for pod in isolated}
-    if len(isolated) < _PODS_MIN or len(commands) > 1 or None in commands:
-        return {}
-    text = f"all {len(isolated)} isolated pods are of the latest rollout of {isolated[0].deployment}"
-    return dict.fromkeys((pod.key for pod in isolated), BalancerNote(text, f"Undo the rollout: {commands.pop()}"))
-
-
-def bad_nodes(pods: Collection[Pod]) -> Mapping[PodKey, BalancerNote]:
-    """A note for the isolated pods of all fleets that share a node, if the pods there fail more often than others."""
-    totals, isolated = Counter(pod.node for pod in pods), Counter(pod.node for pod in pods if pod.isolated)
-    notes = {}
-    for node, count in isolated.items():
-        others = len(pods) - totals[node]
-        if count >= _PODS_MIN and others and count / totals[node] > _TIMES * (isolated.total() - count) / others:
-            notes[node] = BalancerNote(
-                f"{count} of the {totals[node]} governed pods on the node {node} are isolated",
-                f"Look at the node: kubectl describe node {node}. To keep new pods off it: kubectl cordon {node}",
-            )
-    return {pod.key: notes[pod.node] for pod in pods if pod.isolated and pod.node in notes}
 
 
 class Rollouts:
