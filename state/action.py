@@ -155,6 +155,8 @@ class Guard(StrEnum):
     FLAPPING = "flapping"
     BACKOFF = "backoff"
     NOT_CLEAN = "not_clean"
+    STILL_BAD = "still_bad"
+    ZONE_SHIFT = "zone_shift"
     RETURN_RATE = "return_rate"
     WORSE = "worse_since_return"
     STALE = "stale_evidence"

@@ -245,7 +245,7 @@ def decide(facts: Facts) -> Outcome:
     if not causes and not any(result.phase is Phase.PHASE_IV for result in facts.phases):
         return Outcome(ExitCode.INCONCLUSIVE, ("the run ended before Phase IV",))
     if not causes:
-        return Outcome(ExitCode.COHERENT_LOCK, ("every phase passed and the KPIs are within limits",))
+        return Outcome(ExitCode.COHERENT_LOCK, ("every phase passed, and no KPI stayed outside its limits",))
     return Outcome(causes[0][0], tuple(text for _, text in causes))
 
 
@@ -262,7 +262,7 @@ def _causes(facts: Facts) -> list[tuple[ExitCode, str]]:
             causes.append((ExitCode.INCONCLUSIVE, f"{result.phase} is undecided: {texts}"))
     causes += [(ExitCode.INCONCLUSIVE, reason) for reason in facts.undecided]
     if facts.safe_mode is not None:
-        causes.append((ExitCode.SAFE_MODE, f"holding fail-static: {facts.safe_mode}"))
+        causes.append((ExitCode.SAFE_MODE, f"in SAFE_MODE: {facts.safe_mode}"))
     if facts.blocked:
         causes.append((ExitCode.ISOLATION_BLOCKED, f"isolation blocked by a guard: {', '.join(facts.blocked)}"))
     if facts.unhealthy:

@@ -277,6 +277,17 @@ class NodeView:
         assessed: NDArray[np.bool_] = self.active & self.reading.trusted
         return assessed
 
+    @property
+    def reduced(self) -> NDArray[np.bool_]:
+        """bool[N], nodes that the plant shows with a weight that this controller has lowered."""
+        return self.among(self.reading.signals.reduced)
+
+    def among(self, nodes: Iterable[NodeId]) -> NDArray[np.bool_]:
+        """bool[N], the nodes with these names."""
+        index, mask = self.topology.index, np.zeros(len(self.topology.nodes), dtype=np.bool_)
+        mask[[index[node] for node in nodes if node in index]] = True
+        return mask
+
     def not_serving(self) -> NDArray[np.bool_]:
         """bool[N], nodes that cannot serve although this controller has not isolated them.
 
@@ -291,13 +302,17 @@ class NodeView:
         return not_serving
 
     def is_admitted(self, node: str) -> bool | None:
-        """Whether the plant shows `node` enabled; None for a missing node.
+        """Whether the plant shows `node` enabled, and not reduced; None for a missing node.
 
         A restored node that fails its health check gets no requests yet, but its restoration has succeeded.
         """
         index = self.topology.index.get(node)
         admitted = self.active if self.admitted is None else self.admitted
-        return None if index is None else bool(admitted[index])
+        return None if index is None else bool(admitted[index]) and not self.is_reduced(node)
+
+    def is_reduced(self, node: str) -> bool:
+        """Whether the plant shows `node` with a weight that this controller has lowered."""
+        return node in self.reading.signals.reduced
 
     def is_drained(self, node: str) -> bool:
         """Whether `node` was drained by others."""

@@ -150,7 +150,8 @@ def _require(name: str, detail: str | None) -> None:
 
 
 def _ours(state: DurableState, topology: Topology) -> list[int]:
-    return [topology.index[node] for node in sorted(state.out_of_service()) if node in topology.index]
+    drained = state.out_of_service() - state.reduced()
+    return [topology.index[node] for node in sorted(drained) if node in topology.index]
 
 
 def _counted(

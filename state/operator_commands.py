@@ -24,6 +24,7 @@ from state.journal import records
 from state.journal.records import POLICY, DurableState, NodeStatus, ProposalRecord, ProposalStatus
 from state.journal.replay import SELF_ENDING
 from state.machine.event import PAUSABLE, EventKind, Phase
+from state.nodes import zones
 from state.nodes.isolation import AllowedActions
 from state.nodes.node_governance import NodeGovernance
 from state.nodes.readmission import restore
@@ -283,12 +284,13 @@ class OperatorCommands:
 
     def _resume(self, draft: Draft, command: cmd.Resume, commanded: Commanded, _allowed: AllowedActions) -> Answer:
         state = draft.state
-        if command.service is not None:
-            record = state.services.get(command.service)
-            _check(record and record.pause, f"{_named(command.service)} is not paused")
-            draft.record(EventKind.SERVICE_RESUMED, service=command.service, by=commanded.actor)
-            return _accepted(f"{_named(command.service)} is no longer paused")
-        paused = sorted(name for name, service in state.services.items() if name and service.pause)
+        paused = sorted(name for name, record in state.services.items() if record.pause)
+        # The only service of a fleet may have no name.
+        service = "" if command.service is None and not state.pause and "" in paused else command.service
+        if service is not None:
+            _check(service in paused, f"{_named(service)} is not paused")
+            draft.record(EventKind.SERVICE_RESUMED, service=service, by=commanded.actor)
+            return _accepted(f"{_named(service)} is no longer paused")
         advice = f"; to resume a service: iace resume {paused[0]}" if paused else ""
         _check(state.pause, f"the controller is not paused{advice}")
         _check(
@@ -351,17 +353,27 @@ class OperatorCommands:
         if node not in draft.state.requests:
             _check(record is None or record.status not in records.OUT, f"{node} is isolated already")
             raise _RefusedError(f"no isolation of {node} waits for approval; iace approve lists those that do")
+        if draft.state.requests[node].servers is not None:
+            _check(allowed.forbidden_by is None, _forbidden(draft.state, str(allowed.forbidden_by), node))
+            problem = f"{node} is no longer worse than the other zones, or they cannot take its requests"
+            _check(self._nodes.leave_zone(draft, node, commanded.actor), problem, Guard.NOT_BAD)
+            return _accepted(f"requests move away from {node} step by step, and return once it has recovered")
         order = IsolationOrder(approver=commanded.actor)
         _check_guards(self._nodes.isolate_for_operator(draft, node, allowed, order), draft.state)
+        if (share := draft.state.nodes[node].weight_share) is not None:
+            return _accepted(f"{node} will get {100 * share:.0f} % of its requests until it has recovered")
         return _accepted(f"{node} will be isolated until it has recovered")
 
     def _restore(self, draft: Draft, command: cmd.Restore, commanded: Commanded, allowed: AllowedActions) -> Answer:
         node, state = command.node, draft.state
+        if node in state.zones:
+            zones.end(draft, node, commanded.reason, left_alone_by=commanded.actor)
+            return _accepted(f"the servers of {node} get all of their requests again, one after the other")
         in_flight = any(intent.node == node for intent in state.intents.values())
         _check(not in_flight, f"an action on {node} is in flight; try again in a moment", Guard.IN_FLIGHT)
         if node not in state.nodes or state.nodes[node].status is not NodeStatus.ISOLATED:
             _check(not self._nodes.drained_by_others(node), _drained_by_others_text(node), Guard.MAINTENANCE)
-            raise _RefusedError(f"{node} is not isolated by this controller")
+            raise _RefusedError(f"IACE has not isolated {node}: see iace explain {node}")
         self._check_node(node)
         guard = allowed.forbidden_by
         _check(guard is not Guard.TRIAL_OPEN, "a trial is under way: pause, or wait for its end", guard)
@@ -502,7 +514,7 @@ def _forbidden(state: DurableState, guard: str, node: str) -> str:
     """Name the guard that refuses, and what to do about it."""
     text = f"guard {guard} forbids it"
     if guard == Guard.IN_FLIGHT:
-        return f"{text}: the node is already out, or down, or an action on it is not verified yet"
+        return f"{text}: it is out of service already, or an earlier action on it is still in progress"
     if guard == Guard.VETO:
         return f"{text}: end the exemption first (iace exempt {node} --end)"
     if guard != Guard.STATE:

@@ -64,7 +64,13 @@ def release(options: argparse.Namespace) -> int:
         on_probation = frozenset(name for name, record in nodes.items() if record.status is NodeStatus.PROBATION)
         marks = _marks(nodes)
         at_balancer = partial(
-            release_at_each, balancer, marks, now_s=now_s, deadline_s=deadline_s, on_probation=on_probation
+            release_at_each,
+            balancer,
+            marks,
+            now_s=now_s,
+            deadline_s=deadline_s,
+            on_probation=on_probation,
+            data_dir=data_dir or DATA_DIR,
         )
         possible_lock = None if is_shared else lock
         for result in _release_at(balancer, at_balancer, possible_lock, deadline_s, options):
@@ -192,7 +198,7 @@ def daemon_end(data_dir: Path) -> list[str]:
     if events[-1].event.kind is not EventKind.STOPPED:
         other = "replaced by another controller, or runs with another API address (--api)"
         lines.append(f"the journal records no stop: IACE was killed, {other}")
-    lines += [f"not done: {by_name()['IaceControllerAbsent'].does_not}", *_to_do(events[-1], daemon=True)]
+    lines += [f"meanwhile: {by_name()['IaceControllerAbsent'].does_not}", *_to_do(events[-1], daemon=True)]
     return [*lines, f"to do: start IACE again: `{command}`; it continues from its journal"]
 
 
@@ -248,8 +254,9 @@ def still_drained(data_dir: Path, deadline_s: float = _STATUS_S) -> list[str]:
     if is_governed(file):
         return []
     marks = _marks(nodes)
-    results = list(release_at_each(balancer, marks, now_s=0.0, grace_s=0.0, deadline_s=deadline_s, dry_run=True))
-    drained = {r.node: r.mark for r in results if isinstance(r, Release) and r.outcome is Outcome.WAITING}
+    look = partial(release_at_each, now_s=0.0, grace_s=0.0, data_dir=data_dir, dry_run=True)
+    results, waiting = list(look(balancer, marks, deadline_s=deadline_s)), (Outcome.WAITING, Outcome.REDUCED)
+    drained = {r.node: r.mark for r in results if isinstance(r, Release) and r.outcome in waiting}
     if any(isinstance(result, PlantError) for result in results):
         drained = {**marks, **drained}
     returns = {
@@ -270,8 +277,9 @@ def _journaled(data_dir: Path) -> Mapping[str, NodeRecord]:
 
 
 def _marks(nodes: Mapping[str, NodeRecord]) -> dict[str, Mark]:
-    """The marks of the isolated servers."""
-    return {name: Mark(DAEMON, 0, record.until_s) for name, record in nodes.items() if record.status in OUT}
+    """The marks of the drained servers."""
+    drained = {name: record for name, record in nodes.items() if record.status in OUT and not record.is_reduced}
+    return {name: Mark(DAEMON, 0, record.until_s) for name, record in drained.items()}
 
 
 def _sentence(release: Release, now_s: float, *, dry_run: bool) -> str:
@@ -279,12 +287,14 @@ def _sentence(release: Release, now_s: float, *, dry_run: bool) -> str:
     until = f"{'was' if until_s < now_s else 'is'} {date_time_and_age(until_s, now_s)}"
     match release.outcome:
         case Outcome.RELEASED:
-            reason = f"its time limit {until}" if until_s < now_s else "its drain ends early"
+            reason = f"its time limit {until}" if until_s < now_s else "its isolation ends early"
             return f"{release.node} {'would be' if dry_run else 'is'} readmitted: {reason}"
         case Outcome.COMPLETED:
             return f"{release.node} {'would get' if dry_run else 'gets'} its full share of requests again"
         case Outcome.WAITING:
             return f"{release.node} stays isolated: its time limit {until}; --all readmits it now"
+        case Outcome.REDUCED:
+            return f"{release.node} keeps its lower weight: its time limit {until}; --all restores the weight now"
         case Outcome.HELD:
             return f"{release.node} stays out of service: it was not drained by IACE, or an operator has taken it over"
         case _:

@@ -586,8 +586,11 @@ def _services(config: Config) -> Problems:
             path = f"services.{service}.fleet.signals.{name}"
             if name in signals:
                 yield from ((f"{path}{key}", problem) for key, problem in signals[name].problems(name))
+            elif signals:
+                yield path, f"there is no such signal: [fleet.signals] has {', '.join(signals)}"
             else:
-                yield path, f"there is no such signal: [fleet.signals] has {', '.join(signals) or 'none'}"
+                remedy = "remove it, or add the signal: `iace init --prometheus URL` proposes some"
+                yield path, f"there is no such signal: a balancer's own counters need no settings, so {remedy}"
         own = merged(IsolationSettings, config.isolation, [settings.isolation])
         for path, problem in _order(config.model_copy(update={"isolation": own})):
             if path not in common:

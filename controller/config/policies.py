@@ -35,7 +35,7 @@ def governor_settings(
     @cache
     def policy(service: ServiceId, nodes: int, texts: tuple[tuple[str, str], ...]) -> IsolationPolicy:
         own = config.model_copy(update={"services": annotated(config.services, service, dict(texts))})
-        settings = own.isolation_of(service, nodes if service else None)
+        settings = own.isolation_of(service, nodes)
         return replace(common, **settings.model_dump(), mode=Mode(own.mode_of(service)))
 
     def own_isolation(service: ServiceId, nodes: int) -> IsolationPolicy:

@@ -70,6 +70,12 @@ class IsolationSettings(Section):
     probation_ticks: int = _number(60, "ticks", ge=1)
     """Healthy ticks before a node is readmitted, and again before its probation ends: some faults do not show at first.
     If ticks are longer than 15 s, the time that these would take at 15 s, but at least 3 of them."""
+    reduced_share: float = _number(0.1, "1", gt=0, le=1)
+    """Share of its usual requests that a slow server keeps, by a lower weight, if a limit forbids its drain; one that
+    fails keeps fewer. Above 0.5 IACE lowers no weight."""
+    zone_mode: Literal["observe", "approve", "act"] = "approve"
+    """What IACE does about a group of `fleet.group` that is bad as a whole: nothing, or it moves the requests to the
+    other groups of the service, after `iace approve` or automatically."""
     storm_fraction: float = _number(0.55, "1", gt=0, lt=1)
     """If this share of the assessed nodes looks bad in the same tick, the sensors are suspected instead."""
     storm_cooldown_s: float = _number(60.0, "s", ge=0)
@@ -83,12 +89,12 @@ class IsolationSettings(Section):
 def for_size(nodes: int, quorum: int | None = None) -> dict[str, float]:
     """Budgets that allow one isolation among few nodes, where the defaults allow none.
 
-    One of two nodes is only isolated if a `quorum` of 1 is configured.
+    One of two nodes is only drained if a `quorum` of 1 is configured; otherwise it gets a lower weight.
     """
     if nodes == PAIR and quorum == 1:
         return {"evidence_nodes_min": 2, "cluster_fraction_max": 0.5, "fraction_max": 0.5}
     if nodes <= SMALL:
-        return {"quorum": 2, "evidence_nodes_min": 3, "fraction_max": 0.34}
+        return {"quorum": 2, "evidence_nodes_min": min(max(nodes, PAIR), 3), "fraction_max": 0.34}
     # One less, so that the others are assessed while one is isolated.
     return {"evidence_nodes_min": nodes - 1} if nodes == IsolationSettings().evidence_nodes_min else {}
 

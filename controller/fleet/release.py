@@ -2,8 +2,8 @@
 
 A running controller renews the time limits of the nodes that it has isolated. If a limit passed longer ago than the
 grace period, no controller manages the node any more. The grace period must exceed the difference between the clocks of
-both machines. Nodes that an operator or another program has drained stay out. Nodes on probation, which get only a part
-of their requests, get all of them.
+both machines. Nodes that an operator or another program has drained stay out. Nodes on probation, and reduced nodes get
+all of their requests again.
 
 `iace release` and the process that a controller leaves behind (`readmission_process`) use `release_at_each`. A
 controller that takes over a fleet ends the isolations that are missing in its journal with `LeftIsolations`.
@@ -12,14 +12,16 @@ controller that takes over a fleet ends the isolations that are missing in its j
 import logging
 import math
 import time
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from enum import StrEnum
+from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
 from controller.fleet.balancers.kind import Actuator, BalancerKind, HeldByOthersError, Mark, Member
+from controller.fleet.balancers.weights import Reductions
 from controller.leadership.plant_lease import LEASE_S, Claim, Identity, LeaseKeeper, PlantHeldError
 from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError, StoreFailedError
 from metrics.observation import BalancerNote, NodeId
@@ -30,7 +32,8 @@ class Outcome(StrEnum):
     """What happened to a node that has IACE's mark."""
 
     RELEASED = "released"
-    COMPLETED = "completed"  # it was on probation, and gets all of its requests now
+    COMPLETED = "completed"  # it was on probation or reduced, and gets all of its requests now
+    REDUCED = "reduced"  # it gets a part of its requests, and its time limit has not passed yet
     WAITING = "waiting"  # its time limit has not passed yet
     HELD = "held"  # drained by an operator or another program
     REFUSED = "refused"
@@ -82,12 +85,17 @@ def release_overdue(
         PlantUnavailableError: the balancer does not answer. Nodes that were not yielded are unchanged, or their
                 state is unknown.
     """
-    marks = {
-        node: replace(mark, until_s=min(mark.until_s, returns[node]))
-        if node in returns and mark.until_s is not None and mark.epoch <= epoch
-        else mark
-        for node, mark in {**journaled, **actuator.marks(deadline_s)}.items()
-    }
+
+    def shortened(marks: Mapping[str, Mark]) -> dict[str, Mark]:
+        return {
+            node: replace(mark, until_s=min(mark.until_s, returns[node]))
+            if node in returns and mark.until_s is not None and mark.epoch <= epoch
+            else mark
+            for node, mark in marks.items()
+        }
+
+    marks = shortened({**journaled, **actuator.marks(deadline_s)})
+    yield from _end_reductions(actuator, shortened, now_s - grace_s, deadline_s, dry_run=dry_run)
     partial_until_s = {
         node: min(until_s, returns.get(node, math.inf)) for node, until_s in actuator.partly_in(deadline_s).items()
     }
@@ -117,6 +125,26 @@ def release_overdue(
         yield Release(node, Mark("probation", 0, partial_until_s[node]), Outcome.COMPLETED)
 
 
+def _end_reductions(
+    actuator: Actuator,
+    shortened: Callable[[Mapping[str, Mark]], Mapping[str, Mark]],
+    due_s: float,
+    deadline_s: float,
+    *,
+    dry_run: bool,
+) -> Iterator[Release]:
+    """Restore the weights of reductions whose time limit is before `due_s`, and yield all reduced nodes."""
+    reductions = Reductions(actuator)
+    marks = shortened(reductions.marks(deadline_s))
+    waiting = {node for node, mark in marks.items() if due_s < (mark.until_s or 0.0)}
+    for node, mark in sorted(marks.items()):
+        if node not in waiting and not dry_run:
+            reductions.end(node, deadline_s)
+        yield Release(node, mark, Outcome.REDUCED if node in waiting else Outcome.COMPLETED)
+    if not dry_run:
+        reductions.keep(waiting, deadline_s)
+
+
 def _released(actuator: Actuator, node: str, mark: Mark, deadline_s: float) -> Release:
     try:
         actuator.restore(node, Mark(f"{mark.key}/release", mark.epoch), deadline_s)
@@ -132,18 +160,21 @@ def release_at_each(
     journaled: Mapping[str, Mark],
     *,
     deadline_s: float,
+    data_dir: Path | None = None,
     **options: Any,  # noqa: ANN401 - those of `release_overdue`
 ) -> Iterator[Release | PlantError]:
     """Do the same at each of the balancers that share the work; one that fails yields its error.
 
-    A server that an operator has drained at one of them stays drained at all. The arguments are those of
-    `release_overdue`.
+    A server that an operator has drained at one of them stays drained at all. `data_dir` may have a copy of the
+    notes on weights, and the other arguments are those of `release_overdue`.
     """
     actuators = [part.make_actuator() for part in balancer.each()]  # separate, since some may not answer
     drained = _drained_by_operators(actuators, deadline_s) if len(actuators) > 1 else frozenset()
     for actuator in actuators:
         try:
             with closing(actuator):
+                if data_dir is not None and data_dir.is_dir():
+                    actuator.keep_notes_in(data_dir)
                 yield from release_overdue(actuator, journaled, deadline_s=deadline_s, taken=drained, **options)
         except PlantError as error:
             yield error
@@ -199,14 +230,14 @@ def readmit_due(left: Mapping[str, Any], returns: Mapping[str, float]) -> Mappin
     balancer = KINDS[left["kind"]].model_validate_json(left["settings"])
     epoch, deadline_s = int(left["epoch"]), float(left["deadline_s"])
     claim = Claim(left["holder"], "the readmission after the end of IACE", epoch, LEASE_S)
-    journaled = {
-        node: Mark("govern", epoch, at_s) for node, at_s in returns.items() if node not in left["on_probation"]
-    }
+    in_service = {*left["on_probation"], *left.get("reduced", ())}
+    journaled = {node: Mark("govern", epoch, at_s) for node, at_s in returns.items() if node not in in_service}
     now_s, repeated = time.time(), set[str]()
     try:
         with leased(balancer.make_lease_keeper(), claim, deadline_s):
             options = {"now_s": now_s, "grace_s": 0.0, "returns": returns, "epoch": epoch}
-            for result in release_at_each(balancer, journaled, deadline_s=deadline_s, **options):
+            data_dir = Path(left["data_dir"]) if left.get("data_dir") else None
+            for result in release_at_each(balancer, journaled, deadline_s=deadline_s, data_dir=data_dir, **options):
                 if isinstance(result, PlantError):
                     repeated |= returns.keys()
                 elif result.outcome is Outcome.REFUSED:

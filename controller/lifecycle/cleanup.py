@@ -151,9 +151,10 @@ class ReadmissionProcess:
         file: tells `iace status` how to reach the balancer, and is locked while this controller governs.
         command: the command that readmits them immediately.
         holder: this controller's name for its lease.
+        data_dir: has the copy of the notes on weights.
     """
 
-    def __init__(self, config: Config, file: Path, *, command: str, holder: str) -> None:
+    def __init__(self, config: Config, file: Path, *, command: str, holder: str, data_dir: Path | None = None) -> None:
         balancer = config.fleet.actuator.balancer
         if balancer is None:
             raise ValueError("without a balancer no server is drained")
@@ -163,6 +164,7 @@ class ReadmissionProcess:
             "settings": balancer.model_dump_json(),
             "import_path": [str(Path(__file__).resolve().parents[2]), *sys.path],
             "file": str(file.absolute()),
+            "data_dir": "" if data_dir is None else str(data_dir.absolute()),
             "holder": holder,
             "epoch": 0,
             "deadline_s": config.plant.connect_s,
@@ -171,6 +173,7 @@ class ReadmissionProcess:
             "isolated": {},
             "isolated_by_operators": {},
             "on_probation": [],
+            "reduced": [],
         }
         self._sent = b"\n"
         self._process: subprocess.Popen[bytes] | None = None
@@ -205,6 +208,7 @@ class ReadmissionProcess:
                     for node, record in by_operators.items()
                 },
                 "on_probation": on_probation,
+                "reduced": sorted(state.reduced()),
             }
             self._send()
 
@@ -289,9 +293,9 @@ def describe_returns(returns: Mapping[NodeId, float], command: str) -> list[str]
         return []
     now_s = time.time()
     lines = [
-        f"{node} is still drained; it returns at {date_time_and_age(at_s, now_s)}, unless IACE is started before"
+        f"{node} is still isolated; it returns at {date_time_and_age(at_s, now_s)}, unless IACE is started before"
         if at_s > now_s - _LATE_S
-        else f"{node} is still drained, although it was due at {date_time_and_age(at_s, now_s)}"
+        else f"{node} is still isolated, although it was due at {date_time_and_age(at_s, now_s)}"
         for node, at_s in sorted(returns.items(), key=lambda item: item[1])
     ]
     return [*lines, f"to readmit {'it' if len(lines) == 1 else 'them'} now: {command}"]

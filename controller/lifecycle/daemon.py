@@ -473,7 +473,7 @@ class Daemon(DaemonQueries):
                 self._unreachable = str(silence)
                 self._console.say(f"{silence}; retrying until it answers")
         elif self._is_silent(self._runner):
-            self._console.say(f"the plant is lost: {silence}")
+            self._console.say(f"no measurements, so IACE judges no server: {silence}")
             self._runner.checks = None
             self._attempt(lambda: self._submit(inputs.PlantLost(str(silence))))
             self._runner, self._unreachable = None, str(silence)

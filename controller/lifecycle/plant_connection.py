@@ -217,7 +217,8 @@ class PlantConnection:
             runner.loop.submit(Restarted(epoch, info.capabilities, self.plant_clock.monotonic_s(), facts, cause))
         self._claim(info, epoch)
         runner.undo_probes()
-        self.console.say(f"governing {info.name} ({info.system}), epoch {epoch}, {state.phase}")
+        details = f"governing {info.name} ({info.system}), epoch {epoch}, {state.phase}"
+        self.console.say(f"connected to {info.name}" if info.system == "fleet" else details)
         if state.phase not in QECS:  # the phases that consist of checks, whatever the plant
             self.console.phase_started(state.phase)
         return runner
@@ -252,6 +253,7 @@ class PlantConnection:
                 self._directory / readmission_process.FILE,
                 command=job.release_command,
                 holder=identify(job.data_dir).name,
+                data_dir=job.data_dir,
             )
         plant = ReadOnlyPlant(self.plant) if self.dry_run else self.plant
         loop = Loop(

@@ -495,7 +495,7 @@ class _Run:
         cause = f"{spared['heading']} {'; '.join([*reasons[:ROWS_MAX], *more])}"
         if self._fail_on_isolation and outcome.coherent:
             return Outcome(ExitCode.ISOLATION_BLOCKED, (cause,))
-        return replace(outcome, causes=(*outcome.causes, cause))
+        return replace(outcome, causes=(cause,) if outcome.coherent else (*outcome.causes, cause))
 
     def _write_down(self, failures: list[BaseException]) -> Finished:
         """Write the report, and a crash report for a bug; a failure of this changes the outcome, too."""

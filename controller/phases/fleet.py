@@ -15,7 +15,7 @@ from dataclasses import replace
 import numpy as np
 
 from controller.backtest.fleet import DIFFERENT_SHARE_MAX, JudgedPast, isolation_summary, judge_past
-from controller.config.settings import IsolationSettings
+from controller.config.settings import PAIR, IsolationSettings
 from controller.loop.loop import ProcessedTick
 from controller.phases.session import Session, Ticking, connection_checks, ticks, warm_up, within_limits
 from controller.system.doctor_findings import listed
@@ -98,7 +98,7 @@ def _evidence(session: Session, last: Assessment | None) -> CheckResult:
         unseen[topology.nodes[node]] = reading.reason(node)
         if (service := int(topology.service_of[node])) not in assessed_services:
             services[topology.services[service]] = reading.reason(node)
-    text = f"{assessed} of {len(topology.nodes)} nodes give evidence"
+    text = f"{assessed} of {len(topology.nodes)} servers have measurements"
     if len(services) > 1 or (services and assessed):
         text += f"; services that cannot be judged, and stay as they are: {first_nodes(services)}"
     elif unseen:
@@ -107,10 +107,10 @@ def _evidence(session: Session, last: Assessment | None) -> CheckResult:
     enough = assessed >= needed or len(topology.services) > 1
     status = CheckStatus.PASSED if enough else CheckStatus.INCONCLUSIVE
     if not enough:
-        text += f". It takes {needed} (isolation.evidence_nodes_min) before any node is judged"
+        text += f". IACE needs {needed} to compare them (isolation.evidence_nodes_min)"
     check = CheckResult(name, status, text, assessed, needed, "nodes", {"unseen": unseen, "services": services})
-    # A fleet that is too small for isolations never gets enough nodes, and is watched.
-    return replace(check, dry_run=session.daemon and len(topology.nodes) < needed)
+    # A fleet that is too small never gets enough nodes, and of a pair one may be down for long. Both are watched.
+    return replace(check, dry_run=session.daemon and len(topology.nodes) <= max(needed - 1, PAIR))
 
 
 def _size(session: Session) -> CheckResult:
@@ -126,8 +126,9 @@ def _size(session: Session) -> CheckResult:
     if not small or not session.offers(Capability.ISOLATE):
         return CheckResult(name, CheckStatus.PASSED, f"{len(topology.clusters)} groups", len(topology.clusters))
     text = (
-        f"{', '.join(small[:NAMED_MAX])}{' and more' if len(small) > NAMED_MAX else ''}: too small for a node to be "
-        f"isolated, as {max(quorums)} nodes must stay in service (isolation.quorum): they are only observed"
+        f"{', '.join(small[:NAMED_MAX])}{' and more' if len(small) > NAMED_MAX else ''}: too small for a server to be "
+        f"drained, as {max(quorums)} servers must stay in service (isolation.quorum): a bad one gets a lower weight, "
+        "if the balancer has weights"
     )
     return CheckResult(name, CheckStatus.INCONCLUSIVE, text, len(small), 0, "groups", required=False, dry_run=True)
 
@@ -156,7 +157,7 @@ def check_past(session: Session) -> CheckResult:
     if assessed.isolated:
         text += f": {first_nodes(assessed.isolated)}"
     evidence = {"isolated": assessed.isolated, "different": assessed.different, "ticks": assessed.ticks}
-    if assessed.is_comparable:
+    if assessed.is_comparable or session.daemon:
         text += _pause_incomparable(session, assessed)
         return CheckResult(name, CheckStatus.PASSED, text, share, DIFFERENT_SHARE_MAX, "1", evidence)
     text += (

@@ -15,6 +15,7 @@ import numpy as np
 
 from controller.fleet.attributes import ServerAttributes
 from controller.fleet.balancers.kind import Actuator, Mark, Member
+from controller.fleet.balancers.weights import Reductions
 from controller.fleet.nodes import Admission, Admissions, all_admitted, remaining_requests
 from controller.fleet.prometheus_client import Prometheus, Span
 from controller.fleet.prometheus_source import PrometheusEvidence
@@ -58,6 +59,8 @@ class FleetPlant(Plant):
         self._fleet = fleet
         self._actuator = actuator
         self._left = None if actuator is None else LeftIsolations(actuator)
+        self._reductions = None if actuator is None else Reductions(actuator)
+        self._weights: Mapping[str, frozenset[NodeId]] = {}  # the fields of `FleetSignals` on weights
         self._left_notes: Mapping[NodeId, BalancerNote] = {}
         self._unused: Mapping[NodeId, BalancerNote] = {}
         self._drain_problems: Mapping[NodeId, str] = {}
@@ -171,9 +174,10 @@ class FleetPlant(Plant):
 
         If no signal counts requests, all of them get all, because gauges cannot judge a node with a part of the load.
         """
-        if self._actuator is not None and self._left is not None:
+        if self._actuator is not None and self._left is not None and self._reductions is not None:
             self._left.end_expired(deadline_s)
             self._actuator.complete(on_probation if self._fleet.kpis else frozenset(), deadline_s)
+            self._reductions.keep(self._ours(), deadline_s)
 
     def service_settings(self) -> Mapping[ServiceId, Mapping[str, str]]:
         """The settings of services that are stored at the balancer."""
@@ -228,6 +232,16 @@ class FleetPlant(Plant):
         """
         self._isolated |= {node}  # before the command, so that our isolation is recognised even if the answer is lost
         self._balancer().isolate(node, Mark(key, epoch, time.time() + ttl_s, reason), self._deadline_s)
+        self._weighted().end(node, self._deadline_s)
+
+    def reduce(self, node: NodeId, share: float, *, key: str, epoch: int, ttl_s: float) -> None:
+        """Send a node `share` of its usual requests.
+
+        Raises:
+            HeldByOthersError: others have changed the weights since it was reduced.
+        """
+        self._isolated |= {node}
+        self._weighted().reduce(node, share, Mark(key, epoch, time.time() + ttl_s), self._deadline_s)
 
     def restore(self, node: NodeId, *, key: str, epoch: int) -> None:
         """End our isolation of a node.
@@ -235,7 +249,9 @@ class FleetPlant(Plant):
         Raises:
             HeldByOthersError: others have drained it since; it is not restored.
         """
-        self._balancer().restore(node, Mark(key, epoch), self._deadline_s)
+        self._weighted().end(node, self._deadline_s)
+        if node not in self._weights.get("reduced", ()):  # a drain of such a node would be an operator's
+            self._balancer().restore(node, Mark(key, epoch), self._deadline_s)
         self._isolated -= {node}
 
     def close(self) -> None:
@@ -253,10 +269,24 @@ class FleetPlant(Plant):
             raise UnsupportedError(Capability.ISOLATE)
         return self._actuator
 
+    def _weighted(self) -> Reductions:
+        if self._reductions is None:
+            raise UnsupportedError(Capability.ISOLATE)
+        return self._reductions
+
+    def _with_weights(self, members: Sequence[Member], ends_s: float) -> Sequence[Member]:
+        """Note what the weights show; the reduced servers get a part of their requests."""
+        reduced, reweighted = self._weighted().shown(max(0.0, ends_s - time.monotonic()))
+        reduced &= self._ours() & {member.name for member in members if member.admitted and member.name in reduced}
+        adjustable = frozenset(member.name for member in members if member.has_weight)
+        adjustable = adjustable.difference(self._weighted().refused())
+        self._weights = {"adjustable": adjustable, "reduced": reduced, "reweighted": reweighted}
+        return [replace(member, partly=True) if member.name in reduced else member for member in members]
+
     def _members(self, ends_s: float) -> Sequence[Member] | None:
         if self._actuator is None:
             return None
-        members = self._actuator.nodes(self._ours(), max(0.0, ends_s - time.monotonic()))
+        members = self._with_weights(self._actuator.nodes(self._ours(), max(0.0, ends_s - time.monotonic())), ends_s)
         self._unused = {member.name: member.note for member in members if member.waiting and member.note}
         self._drain_problems = {member.name: member.drain_problem for member in members if member.drain_problem}
         self._rollbacks = {member.name: member.rollback for member in members if member.rollback}
@@ -292,5 +322,6 @@ class FleetPlant(Plant):
                 disposable=self._disposable,
                 attributes=self._attributes.of(observation, () if standing is None else standing.members),
                 watched_only={**signals.watched_only, **self._drain_problems},
+                **self._weights,  # type: ignore[arg-type]  # all are sets of nodes
             ),
         )

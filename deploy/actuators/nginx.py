@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Takes servers of an nginx `upstream` out of it.
+"""Takes servers of an nginx `upstream` out of it, or gives them a lower weight.
 
     command = ["/etc/iace/nginx.py", "/etc/nginx/shop.servers"]
 
 The upstream has `include /etc/nginx/shop.servers;`, and that file a line for each server, such as
 `server 10.0.0.1:8080;`. Who writes `down` into a line, or takes our mark away, keeps that server out.
 
-Each isolation and each return reloads nginx, which reads all of its configuration. It then closes idle connections, and
+Each change reloads nginx, which reads all of its configuration. It then closes idle connections, and
 tries servers again that had failed `max_fails` times. If the configuration has an error, nothing is changed.
 """
 
@@ -20,8 +20,10 @@ from pathlib import Path
 REFUSED = 77
 REMEDY = "correct that, until `nginx -t` succeeds for this user"
 SERVER = re.compile(
-    r"^(\s*server\s+([^\s;]+))([^;#]*);(?:[^\S\n]*#\s*(iace/\S+))?([^\S\n]*(?:#.*)?)$", re.MULTILINE
-)  # with the mark, and the comment of others behind it
+    r"^(\s*server\s+([^\s;]+))([^;#]*);(?:[^\S\n]*#\s*(iace/\S+))?(?: # iace-weight (\S+))?([^\S\n]*(?:#.*)?)$",
+    re.MULTILINE,
+)  # with the mark, the note on its weight, and the comment of others behind them
+WEIGHT = re.compile(r"(?<=\s)weight=(\d+)")
 COMMENT = re.compile(r"[^\S\n]*#.*$", re.MULTILINE)
 file, verb, *chosen = sys.argv[1:]
 servers = Path(file).resolve()
@@ -44,11 +46,22 @@ def refuse(reason: str) -> None:
 
 
 def changed(line: re.Match[str]) -> str:
-    """The server's line, out with our mark or in."""
-    if line[2] != chosen[0]:
+    """The server's line: out with our mark, in, or with another weight."""
+    start, name, parameters, mark, note, comment = line.groups("")
+    if name not in chosen[::3]:
         return line[0]
-    others = "".join(f" {word}" for word in line[3].split() if word != "down")
-    return f"{line[1]}{others}{f' down; # {chosen[1]}' if verb == 'isolate' else ';'}{line[5]}"
+    if verb == "weigh":
+        weight, note = chosen[chosen.index(name) + 1 :][:2]
+        if note == "-" and weight == "1":  # the default
+            parameters = re.sub(rf"\s+{WEIGHT.pattern}", "", parameters)
+        else:
+            parameters, count = WEIGHT.subn(f"weight={weight}", parameters)
+            parameters += "" if count else f" weight={weight}"
+    else:
+        mark = chosen[1] if verb == "isolate" else ""
+        parameters = "".join(f" {word}" for word in parameters.split() if word != "down") + " down" * bool(mark)
+    notes = (f" # {mark}" if mark else "") + (f" # iace-weight {note}" if note.strip("-") else "")
+    return f"{start}{parameters};{notes}{comment}"
 
 
 problem = load() if loaded.exists() else ""  # an earlier call was interrupted
@@ -59,8 +72,9 @@ if verb == "nodes":
             sys.exit(f"nginx rejects its configuration, so it could not be reloaded: {REMEDY}")
         if not all(os.access(folder, os.W_OK) for folder in (Path(file).parent, servers.parent)):
             sys.exit(f"this user may not write to the folder of {file}, where a change begins as a new file")
-    for _, name, parameters, mark, _ in SERVER.findall(before):
-        print(name, ("isolated" if mark else "held") if "down" in parameters.split() else "in", mark)
+    for _, name, parameters, mark, note, _ in SERVER.findall(before):
+        state = ("isolated" if mark else "held") if "down" in parameters.split() else "in"
+        print(name, state, mark, f"weight={[*WEIGHT.findall(parameters), 1][0]}", note and f"note={note}")
 else:
     if problem:
         refuse(problem)

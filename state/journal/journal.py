@@ -77,7 +77,7 @@ def _typed(kind: Any, raw: Any) -> Any:  # noqa: ANN401 - the annotation of a fi
 # write-ahead log at its size, so that it needs no space either.
 
 
-RESERVE_BYTES = 8 * 1024 * 1024  # more than 10,000 events
+RESERVE_BYTES = 1024 * 1024  # more than 1,000 events
 
 
 def keep_free_pages(connection: sqlite3.Connection, size: int) -> None:
@@ -86,6 +86,7 @@ def keep_free_pages(connection: sqlite3.Connection, size: int) -> None:
     connection.commit()
     (pages,) = connection.execute("PRAGMA freelist_count").fetchone()
     (page_bytes,) = connection.execute("PRAGMA page_size").fetchone()
+    connection.execute(f"PRAGMA wal_autocheckpoint={size // page_bytes // 2}")  # before the log would have to grow
     if pages * page_bytes >= size / 2:
         return
     with connection:

@@ -115,6 +115,11 @@ class NodeRecord:
         """Whether it is isolated by a lower weight, and so still gets some requests."""
         return self.weight_share is not None and self.status in OUT
 
+    @property
+    def reduction(self) -> dict[str, float]:
+        """What marks an event as being about a reduction; empty for a drain."""
+        return {} if self.weight_share is None else {"weight_share": self.weight_share}
+
     def left_s(self, now_s: float, clock_s: float | None) -> float:
         """How long its isolation still lasts; 0 or less once it is over."""
         return left_s(self.until_s, self.until_clock_s, now_s, clock_s)

@@ -138,6 +138,7 @@ def _requested(state: DurableState, event: Event) -> None:
 def _zone_shift_started(state: DurableState, event: Event) -> None:
     state.zones[event.data["zone"]] = _record(records.ZoneShift, event, since_s=event.at_s)
     state.requests.pop(event.data["zone"], None)
+    state.blocked.pop(event.data["zone"], None)
 
 
 @_on(E.ACTION_APPLIED, E.ACTION_REFUSED, E.ACTION_UNKNOWN)

@@ -161,10 +161,11 @@ class ServingChanges:
             previous is not None
             and previous.topology.same_as(view.topology)
             and np.array_equal(previous.active, view.active)
+            and previous.reading.signals.reduced == view.reading.signals.reduced
         ):
             return
         before, self._serving = self._serving, {service: set() for service in view.topology.services}
-        for index in np.flatnonzero(view.active).tolist():
+        for index in np.flatnonzero(view.active & ~view.reduced).tolist():
             service = view.topology.services[view.topology.service_of[index]]
             self._serving[service].add(view.topology.nodes[index])
         for service, serving in self._serving.items():
@@ -237,7 +238,7 @@ def healthy_share(part: ServicePart, signal: str, clean_below: float, before: Sh
     if part.members is not None:
         bad, requests = bad * part.members, requests * part.members
     component, cluster_of = reading.components[:, reading.names.index(signal)], part.view.topology.cluster_of
-    in_service = np.bincount(cluster_of, part.view.active)[cluster_of]
+    in_service = np.bincount(cluster_of, part.view.active & ~part.view.reduced)[cluster_of]
     has_data = np.isfinite(component) | (part.view.active & (in_service == 1))
     unhealthy = ~has_data | (component > clean_below)
     if before is not None:
@@ -252,6 +253,7 @@ def healthy_share(part: ServicePart, signal: str, clean_below: float, before: Sh
             | (requests - expected_requests < DEVIATIONS_MIN * deviation)
             | (expected_requests == 0.0)
         )
+    unhealthy |= part.view.reduced
     total = float(requests[~unhealthy].sum())
     share = float(bad[~unhealthy].sum()) / total if total else math.nan
     return Share(share, total, _by_node(part.view, requests))
@@ -300,6 +302,21 @@ class _Before(NamedTuple):
     healthy: Share
     bad: Mapping[NodeId, float]
     requests: Mapping[NodeId, float]
+
+
+def _ineffective(node: str, record: NodeRecord) -> Verdict:
+    """The verdict that the isolation of this node did not help."""
+    before, without = record.share_before or 0.0, record.share_without or 0.0
+    return Verdict(node, helped=False, well_below=without + ENOUGH * (before - without))
+
+
+def _total_share(part: ServicePart, signal: str, total: FleetFigure) -> Share:
+    """The service's share of bad requests; without reduced nodes if the signal counts time, since theirs is as long."""
+    reading = part.view.reading
+    if not any(counts.name == signal and counts.above_ms is not None for counts in reading.signals.counts):
+        return Share(total.share, total.requests, {})
+    bad, periods = (float(values[part.of(~part.view.reduced)].sum()) for values in reading.requests(signal))
+    return Share(bad / periods if periods else math.nan, periods, {})
 
 
 class BenefitWatch:
@@ -375,6 +392,14 @@ class BenefitWatch:
         restoring = any(i.kind is IntentKind.RESTORE and i.node in group for i in draft.state.intents.values())
         return None if recently_returned or restoring else NOT_EFFECTIVE
 
+    def notice_others_bad(self, draft: Draft, part: ServicePart, node: str) -> None:
+        """Record that a reduction did not help since the other nodes have become bad right after it."""
+        record, view = draft.state.nodes[node], part.view
+        total = view.reading.totals(part.index).get(record.signals[0]) if record.signals else None
+        if record.signals and total is not None:
+            verdict = _ineffective(node, record)
+            self._record_verdict(draft, view, verdict, view.topology.index[node], record.signals[0], total.share)
+
     def min_isolation_s(self, record: NodeRecord, isolated_for_s: float) -> float:
         """Shortest isolation: the back-off, or slightly longer if the benefit is about to be judged."""
         quiet_s = self._changes.quiet_s(self._service)
@@ -411,9 +436,7 @@ class BenefitWatch:
                 continue
             if not self._have_moved(view, index, before, source, draft.now_s - record.isolated_s, totals[signal]):
                 continue
-            share_before, share_without = record.share_before or 0.0, record.share_without or 0.0
-            well_below = share_without + ENOUGH * (share_before - share_without)
-            verdict = Verdict(source, helped=False, well_below=well_below)
+            verdict = _ineffective(source, record)
             self._record_verdict(draft, view, verdict, index, signal, totals[signal].share, moved_to=node)
             self._moved_rates[source] = before.bad.get(source, 0.0)
             return
@@ -454,9 +477,9 @@ class BenefitWatch:
         first = self._before.get(effects[0].node) if effects else None
         before = None if first is None else first.healthy
         healthy = healthy_share(part, signal, self.policy.readmit_gravity, before)
-        since = Share(total.share, total.requests, {})
+        since = _total_share(part, signal, total)
         for verdict in judge(effects, since, healthy, None if before is None else before.share):
-            self._record_verdict(draft, view, verdict, view.topology.index[verdict.node], signal, total.share)
+            self._record_verdict(draft, view, verdict, view.topology.index[verdict.node], signal, since.share)
 
     def _record_verdict(
         self, draft: Draft, view: NodeView, verdict: Verdict, index: int, signal: str, after: float, **moved: str
@@ -481,6 +504,7 @@ class BenefitWatch:
             before=record.share_before or 0.0,
             without=record.share_without or 0.0,
             after=after,
+            **record.reduction,
             **details,
         )
 

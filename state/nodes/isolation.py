@@ -81,7 +81,8 @@ class IsolationPolicy:
         load_max: highest average utilisation of the remaining nodes, as a share of their capacity; None for no limit.
         minute_share_max: share of the nodes of all services together that may be isolated within a minute, if there are
             several services; it limits the damage of an error in the controller.
-        mode: what is done about a bad node.
+        reduced_share: share of its requests that a slow node keeps if it may not be drained; over a half for all.
+        mode, zone_mode: what is done about a bad node, and about a bad zone.
     """
 
     gravity_critical: float = 1.5
@@ -112,7 +113,9 @@ class IsolationPolicy:
     judges_benefit: bool = False
     load_max: float | None = None
     minute_share_max: float = 0.05
+    reduced_share: float = 0.1
     mode: Mode = Mode.ACT
+    zone_mode: str = Mode.APPROVE
 
     def rate(self, nodes: int) -> tuple[float, float]:
         """Tokens a second, and the size of the bucket, for a plant of `nodes`."""
@@ -168,12 +171,13 @@ class BudgetState:
 
     Attributes:
         topology: the plant's nodes and clusters.
-        out: bool[N], isolated by this controller, in flight or unknown.
+        out: bool[N], drained by this controller, in flight or unknown.
         assessed: trusted active nodes in this tick.
         tokens: isolation tokens left.
         at_s: plant time.
         not_serving: bool[N], nodes that are not `out` but cannot serve; None if there are none.
         members: bool[N], the nodes of the service that the figures are about; None for all nodes.
+        reduced: bool[N], nodes whose weight this controller has lowered, or is lowering; they are not `out`.
         sizes: int64[M], how many nodes of each cluster could serve now.
         total: how many nodes of the service could serve now.
         cluster_out: int64[M], how many nodes of each cluster are out.
@@ -187,6 +191,7 @@ class BudgetState:
     at_s: float
     not_serving: NDArray[np.bool_] | None = None
     members: NDArray[np.bool_] | None = None
+    reduced: NDArray[np.bool_] = field(default_factory=lambda: np.zeros(1, dtype=np.bool_))  # broadcasts to none
     sizes: NDArray[np.int64] = field(init=False)
     total: int = field(init=False)
     cluster_out: NDArray[np.int64] = field(init=False)
@@ -215,8 +220,13 @@ class BudgetState:
         out[list(returning)], out[list(leaving)] = False, True
         return replace(self, out=out, assessed=self.assessed + len(returning))
 
+    def add_reduced(self, node: int) -> None:
+        """Count the node at index `node` as reduced, and spend a token."""
+        self.reduced[node] = True
+        self.tokens -= 1
+
     def add_isolated(self, node: int) -> None:
-        """Count the node at index `node` as isolated, and spend a token."""
+        """Count the node at index `node` as drained, and spend a token."""
         self.out[node] = True
         self.cluster_out[self.topology.cluster_of[node]] += 1
         self.total_out += 1
@@ -228,12 +238,11 @@ def budget_state(
 ) -> BudgetState:
     """Count a service's isolated nodes, and those that could serve, from the durable state and the latest tick."""
     view = part.view
-    isolated = np.zeros(len(view.topology.nodes), dtype=np.bool_)
-    isolated[[view.topology.index[node] for node in state.out_of_service() if node in view.topology.index]] = True
-    not_serving = view.not_serving() & ~isolated
-    budget = BudgetState(
-        view.topology, isolated | ~(view.active | not_serving), assessed, 0.0, at_s, not_serving, part.members
-    )
+    reduced = view.among(state.reduced())
+    drained = view.among(state.out_of_service()) & ~reduced
+    not_serving = view.not_serving() & ~drained
+    out = drained | ~(view.active | not_serving)
+    budget = BudgetState(view.topology, out, assessed, 0.0, at_s, not_serving, part.members, reduced)
     tokens, tokens_at_s = state.tokens_of(part.name)
     budget.tokens = policy.tokens(tokens, at_s - tokens_at_s, budget.total)
     return budget
@@ -285,7 +294,7 @@ def forbid_overload(
     count = int(np.count_nonzero(serving))
     if len(known_load) <= KNOWN_MIN * count:
         return Refusal("isolate", Guard.LOAD_UNKNOWN, subject, len(known_load), count, budget.at_s)
-    staying = serving & ~budget.out
+    staying = serving & ~budget.out & ~budget.reduced
     staying[node] = False
     work = float(known_load.sum()) + (count - len(known_load)) * float(known_load.max())
     share = work / max(int(np.count_nonzero(staying)), 1)

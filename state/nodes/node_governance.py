@@ -15,8 +15,9 @@ from metrics.assessment import Assessment
 from metrics.observation import NodeId, ServiceId
 from state.action import RESTART, Guard, Refusal, Reply
 from state.governor_inputs import Draft, NodeView, ServicePart, known, parts, view_nodes
-from state.journal.records import POLICY, Intent, IntentKind, NodeStatus
+from state.journal.records import POLICY, Actor, Intent, IntentKind, NodeStatus
 from state.machine.event import EventKind
+from state.nodes import zones
 from state.nodes.bad_nodes import PULLED_MAX, BadNodeDetector, EvidenceDoubts
 from state.nodes.benefit import Evidence
 from state.nodes.isolation import AllowedActions, Mode, ServicePolicies, lasting_ticks
@@ -45,6 +46,7 @@ _DOING = {IntentKind.ISOLATE: "isolating", IntentKind.RESTORE: "restoring"}  # a
 FAILED_S = 600.0  # pause of a service after its balancer has failed to carry out an action
 GONE = "the node no longer exists"
 DRAINED_BY_OTHERS = "the node was drained by others"
+REWEIGHTED = "an operator has changed the weights"
 RESTORED_BY_OTHERS = "the node was isolated, and others have restored it"
 
 
@@ -120,14 +122,18 @@ class ActionVerification:
             if record.status is NodeStatus.ISOLATED and node not in in_flight
         }
         returned = [node for node in isolated if view.is_admitted(node)]
-        for node in returned:
-            draft.record(EventKind.ISOLATION_EXPIRED, node=node, reason="the plant shows it in service")
-        for node in [node for node in isolated if node not in returned and view.is_drained(node)]:
-            draft.record(EventKind.NODE_TAKEN_OVER, node=node, reason=DRAINED_BY_OTHERS)
-            del isolated[node]
         for node, record in isolated.items():
-            if view.is_admitted(node) is None and draft.now_s >= record.until_s:
-                draft.record(EventKind.ISOLATION_EXPIRED, node=node, reason=GONE)
+            admitted = view.is_admitted(node)
+            if node in view.reading.signals.reweighted:
+                draft.record(EventKind.NODE_TAKEN_OVER, node=node, reason=REWEIGHTED, **record.reduction)
+                zones.leave_alone(draft, node, REWEIGHTED)
+            elif admitted:
+                reason = "the plant shows it in service"
+                draft.record(EventKind.ISOLATION_EXPIRED, node=node, reason=reason, **record.reduction)
+            elif view.is_drained(node) or (admitted is False and record.is_reduced and not view.is_reduced(node)):
+                draft.record(EventKind.NODE_TAKEN_OVER, node=node, reason=DRAINED_BY_OTHERS)
+            elif admitted is None and draft.now_s >= record.until_s:
+                draft.record(EventKind.ISOLATION_EXPIRED, node=node, reason=GONE, **record.reduction)
         return returned
 
     def _has_ended(self, draft: Draft, view: NodeView, intent: Intent) -> bool:
@@ -138,14 +144,21 @@ class ActionVerification:
             return False
         # The plant does not show time limits, so a renewal is verified by its reply alone.
         renewal_unconfirmed = intent.kind is IntentKind.RENEW and intent.reply is not Reply.APPLIED
+        record, is_restoration = draft.state.nodes[intent.node], intent.kind is IntentKind.RESTORE
+        is_shown = admitted is is_restoration and (is_restoration or view.is_reduced(intent.node) == record.is_reduced)
         if view.is_drained(intent.node):
             self._abandon(draft, intent, DRAINED_BY_OTHERS)  # a change by others is not a failure of the plant
+        elif record.is_reduced and not is_restoration and intent.node in view.reading.signals.reweighted:
+            self._abandon(draft, intent, REWEIGHTED)
+            zones.leave_alone(draft, intent.node, REWEIGHTED)
+        elif intent.reply is Reply.REFUSED and isolates and record.is_reduced:  # some balancers show only now that
+            self._abandon(draft, intent, self._refused.get(key, "it was refused"))  # they have no weights
         elif intent.reply is Reply.REFUSED and admitted is not None:
             self._fail(draft, intent, self._refused.get(key, "it was refused"))
         elif intent.reply is Reply.REFUSED:
             self._abandon(draft, intent, GONE)  # a node that has left can be neither isolated nor restored
-        elif not renewal_unconfirmed and admitted is (intent.kind is IntentKind.RESTORE):
-            draft.record(_VERIFIED[intent.kind], key=key, node=intent.node)
+        elif is_shown and not renewal_unconfirmed:
+            draft.record(_VERIFIED[intent.kind], key=key, node=intent.node, **record.reduction)
             self._forget(key)
         elif observed_for_s < self._verify_s:
             return False
@@ -228,7 +241,7 @@ class NodeGovernance:
         return self._detector.assessed > 0
 
     def count(self, assessment: Assessment, maintained: frozenset[str] = frozenset()) -> None:
-        """Count the tick's evidence, in any phase; that of `maintained` nodes does not count."""
+        """Count the tick's evidence, in any phase; that of `maintained` nodes and of reduced ones does not count."""
         if self._latest_tick is not None and assessment.tick > self._latest_tick[0]:
             step_s = (assessment.plant_time_s - self._latest_tick[1]) / (assessment.tick - self._latest_tick[0])
             # The shorter of the last two, so that a stall or a clock jump does not make ticks seem long.
@@ -238,7 +251,7 @@ class NodeGovernance:
         self._view, self._maintained = view_nodes(assessment), maintained
         self._detector.count(
             self._view,
-            maintained,
+            maintained if self._view is None else maintained | self._view.reading.signals.reduced,
             doubted=assessment.sensors_doubted,
             extra_ticks=self.doubts.extra_ticks(self.evidence.tick_s),
         )
@@ -301,7 +314,7 @@ class NodeGovernance:
         record = draft.state.nodes.get(intent.node)
         if record is None or intent.kind is not IntentKind.ISOLATE or record.status is not NodeStatus.ISOLATED:
             return
-        if record.by == POLICY and record.offences >= self._policy.flap_offences:
+        if record.by == POLICY and not record.is_reduced and record.offences >= self._policy.flap_offences:
             draft.record(EventKind.NODE_FLAPPING, node=intent.node, offences=record.offences)
 
     def govern(self, draft: Draft, assessment: Assessment, allowed: AllowedActions) -> None:
@@ -325,7 +338,8 @@ class NodeGovernance:
         nodes = {**state.nodes, **state.left_in, **dict.fromkeys(node for node in state.wells if node in index)}
         services = {view.topology.cluster_service(cluster) for cluster in self._detector.confirmed_clusters().tolist()}
         simulated = {name for name, service in self._services.items() if service.has_dry_run_isolations}
-        services |= {number for number, name in enumerate(view.topology.services) if name in simulated}
+        shifting = {shift.service for shift in state.zones.values()}
+        services |= {number for number, name in enumerate(view.topology.services) if name in simulated | shifting}
         return [self._governance(part) for part in parts(view, nodes, services)]
 
     def _governance(self, part: ServicePart) -> tuple[ServicePart, ServiceGovernance]:
@@ -348,14 +362,18 @@ class NodeGovernance:
         return Refusal("isolate", Guard.MINUTE_RATE, node, count, limit, draft.now_s) if count > limit else None
 
     def end_outages(self, draft: Draft) -> None:
-        """Restore isolated nodes of services that have no node in service."""
+        """Restore isolated nodes of services that have no node in service, and reduced nodes that are needed."""
         view = self._view
         if view is None or not draft.state.nodes:
             return
         for part in parts(view, draft.state.nodes):
             service = draft.state.services.get(part.name)
-            if not np.count_nonzero(part.of(view.active)) and (service is None or service.pause is None):
+            if service is not None and service.pause is not None:
+                continue
+            if not np.count_nonzero(part.of(view.active)):
                 end_outage(draft, part)
+            elif any(record.is_reduced for record in part.nodes(draft.state).values()):
+                self._governance(part)[1].end_useless_reductions(draft, part)
 
     @property
     def shortest_s(self) -> float:
@@ -415,6 +433,15 @@ class NodeGovernance:
             return Refusal("isolate", Guard.EVIDENCE_NODES, node, 0.0, self._policy.evidence_nodes_min, draft.now_s)
         part, service = self._service_of_node(self._view, node)
         return service.isolate_for_operator(draft, part, index, allowed, order)
+
+    def leave_zone(self, draft: Draft, zone: str, approver: Actor) -> bool:
+        """Start the shift of a zone that an operator has approved; returns False if it is not possible any more."""
+        node = next(filter(self.has_node, draft.state.requests[zone].servers or ()), None)
+        if self._view is None or node is None:
+            return False
+        part, service = self._service_of_node(self._view, node)
+        budget = service.current_budget(draft, part)
+        return zones.start(service.policy, draft, part, self.evidence, budget, zone=zone, actor=approver)
 
     def needs_approval(self, node: str) -> bool:
         """Whether the isolation of `node` waits for approval in the present mode of its service."""

@@ -22,7 +22,7 @@ from state.action import Guard, IsolateNode, Refusal, RestoreNode
 from state.governor_inputs import Draft, NodeView, ServicePart, known, parts
 from state.journal.records import POLICY, Actor, DurableState, IntentKind, NodeRecord, NodeStatus
 from state.machine.event import EventKind, Phase
-from state.nodes import isolation
+from state.nodes import isolation, reduction
 from state.nodes.benefit import NOT_EFFECTIVE, BenefitWatch, Evidence
 from state.nodes.isolation import AllowedActions, IsolationPolicy, ServicePolicies
 
@@ -133,6 +133,8 @@ class Readmission:
         reason_in_vain = self._benefit.was_ineffective(draft, node, record)
         if reason_in_vain is not None and allowed.forbidden_by is None:
             return reason_in_vain
+        if record.is_reduced:
+            return self._reduced_return_reason(draft, node, view, allowed)
         clean_min_s, isolated_s = self._probation_ticks * self._evidence.tick_s, draft.now_s - record.isolated_s
         clean_s = self._clean_ticks(index, isolated_s) * self._evidence.tick_s
         trusted = policy.blind_when_out or bool(view.reading.trusted[index])
@@ -154,6 +156,27 @@ class Readmission:
         draft.refuse(Refusal("restore", str(guard), node, observed, limit, draft.now_s))
         if blocked is not None or allowed.static:
             self._renew_if_due(draft, node, allowed, trusted=trusted)
+        return None
+
+    def _reduced_return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
+        """The same for a reduced node. Without evidence it is not renewed, and returns at its time limit."""
+        record, cluster_of = draft.state.nodes[node], view.topology.cluster_of
+        reduced_s, reason = draft.now_s - record.isolated_s, "it has recovered"
+        group = cluster_of == cluster_of[view.topology.index[node]]
+        refusal = reduction.forbid_return(draft, view, node, view.among([node]), group, reduction.fault_of(record))
+        has_evidence = refusal is None or refusal.guard is Guard.STILL_BAD
+        if not has_evidence and draft.now_s >= record.until_s:
+            refusal, reason = None, "its time limit has passed"
+        elif record.zone is not None and record.zone not in draft.state.zones:
+            refusal, reason = None, f"requests return to {record.zone}"
+        elif record.zone is not None and has_evidence:
+            refusal = Refusal("restore", Guard.ZONE_SHIFT, node, 0.0, 0.0, draft.now_s)
+        elif refusal is None and reduced_s < record.backoff_s:
+            refusal = Refusal("restore", Guard.BACKOFF, node, reduced_s, record.backoff_s, draft.now_s)
+        if refusal is None and allowed.forbidden_by is None:
+            return reason
+        draft.refuse(refusal or Refusal("restore", str(allowed.forbidden_by), node, 0.0, 0.0, draft.now_s))
+        self._renew_if_due(draft, node, allowed, trusted=has_evidence)
         return None
 
     def _clean_ticks(self, index: int, waited_s: float) -> int:
@@ -197,9 +220,9 @@ class Readmission:
             draft.refuse(Refusal("renew", guard, node, draft.now_s, record.until_s, draft.now_s))
             return
         key, ttl_s = f"renew-{draft.state.actions + 1}", self.ttl_s(record.backoff_s)
-        operator_limit = known(until_clock_s=record.until_clock_s)
-        draft.record(EventKind.RENEWAL_INTENDED, key=key, node=node, until_s=draft.now_s + ttl_s, **operator_limit)
-        draft.act(IsolateNode(key, node, ttl_s))
+        details = known(until_clock_s=record.until_clock_s, weight_share=record.weight_share)
+        draft.record(EventKind.RENEWAL_INTENDED, key=key, node=node, until_s=draft.now_s + ttl_s, **details)
+        draft.act(IsolateNode(key, node, ttl_s, weight_share=record.weight_share))
 
     def _forget_if_gone(self, draft: Draft, node: str, record: NodeRecord) -> None:
         """Drop the record of a node that has been missing for longer than the longest back-off."""
@@ -226,6 +249,7 @@ class Readmission:
 def restore(draft: Draft, node: str, reason: str, actor: Actor = POLICY, **facts: float) -> None:
     """Start the restoration of a node; `facts` are journaled: see `BenefitWatch.share` and `end_outage`."""
     key = f"restore-{draft.state.actions + 1}"
+    facts |= draft.state.nodes[node].reduction
     draft.record(EventKind.RESTORATION_INTENDED, key=key, node=node, reason=reason, by=actor, **facts)
     draft.act(RestoreNode(key, node))
 
@@ -243,7 +267,7 @@ def nodes_with_partial_load(
         tick_s: length of a tick in plant time.
     """
     coming = {intent.node for intent in state.intents.values() if intent.kind is IntentKind.RESTORE}
-    back = {node: record.since_s for node, record in state.nodes.items() if record.status is NodeStatus.PROBATION}
+    back = {node: record.since_s for node, record in state.nodes.items() if _is_on_trial(record)}
     if not back or view is None or state.phase in (Phase.PAUSED, Phase.SAFE_MODE):  # in which nothing is changed
         return frozenset(coming | back.keys())
     for part in parts(view, back):
@@ -263,6 +287,11 @@ def nodes_with_partial_load(
                 budget.add_isolated(index)
                 coming.add(node)
     return frozenset(coming)
+
+
+def _is_on_trial(record: NodeRecord) -> bool:
+    """Whether a node is on probation after a drain; one that was reduced has shown its health already."""
+    return record.status is NodeStatus.PROBATION and record.weight_share is None
 
 
 def _latest_return_s(draft: Draft, part: ServicePart) -> float | None:

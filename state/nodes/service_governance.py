@@ -2,7 +2,7 @@
 
 Each cluster has one isolation at a time, and its other nodes are then confirmed again unless they exceed twice the
 critical value, because one bad node raises the gravity of its healthy peers. Services have separate budgets and rate
-limits, and are judged separately.
+limits, and are judged separately. Where a limit forbids a drain, the node gets a lower weight: see `reduction.py`.
 
 Source: docs/model.md sections 3 and 5, docs/isolation.md.
 """
@@ -18,14 +18,17 @@ from state.action import BUDGET_GUARDS, SAFETY_GUARDS, WATCHING_GUARDS, Exemptio
 from state.governor_inputs import Draft, NodeView, ServicePart, known
 from state.journal.records import POLICY, Actor, IntentKind, NodeStatus
 from state.machine.event import EventKind
-from state.nodes import isolation
+from state.nodes import isolation, reduction, zones
 from state.nodes.bad_nodes import PULLED_MAX
 from state.nodes.benefit import BenefitWatch, Evidence
 from state.nodes.isolation import AllowedActions, BudgetState, IsolationPolicy, Mode
 from state.nodes.readmission import Readmission, restore
+from state.nodes.reduction import Reduction
 
 FAR_WORSE = 6.0  # times the harm; nodes that are about equally bad never take turns
-APPROVAL_MAX_S = 3600.0  # after which a request for approval expires; it is made again while the node is bad
+LIMITS = BUDGET_GUARDS | {Guard.LOAD}  # where one of these forbids a drain, the node may get a lower weight
+UNCHANGED = 0.8  # of its part of the requests; a reduced node that still gets more has a weight without effect
+NO_EFFECT = "its lower weight has no effect: clients keep their server, or the balancer ignores weights"
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +71,8 @@ class ServiceGovernance:
         self._detector = evidence.detector
         self._check_minute_rate = check_minute_rate
         self._simulated: dict[NodeId, float] = {}  # since when a dry run counts these nodes as isolated
+        self._parts_before: dict[NodeId, float | None] = {}  # of its group's requests, before a node was reduced
+        self._no_effect_until_s: dict[NodeId, float] = {}  # nodes that are not reduced again before then
         self._benefit = BenefitWatch(policy, service, evidence)
         self.readmission = Readmission(policy, evidence, self._benefit)
 
@@ -90,6 +95,27 @@ class ServiceGovernance:
             budget = self.current_budget(draft, part)
             self._isolate(draft, budget, part, allowed)
             self._refuse_clusters(draft, budget, part)
+        if allowed.forbidden_by is None and not self._is_simulated(allowed):
+            self._drain_reduced(draft, part, allowed)
+            self._shift_zones(draft, part)
+
+    def end_useless_reductions(self, draft: Draft, part: ServicePart) -> None:
+        """Give reduced nodes their full weight at once if the others cannot take their requests, or do not get them."""
+        reasons = {
+            node: reduction.reason_to_share_equally(self.policy, draft, part, node, self._detector)
+            or self._notice_no_effect(draft, part.view, node)
+            for node in _settled_reductions(draft, part)
+        }
+        for node, reason in reasons.items():
+            zone = draft.state.nodes[node].zone
+            if reason is None:
+                continue
+            if zone in draft.state.zones:
+                zones.end(draft, zone, reason, left_alone_by=POLICY)
+            has_others = np.count_nonzero(part.of(part.view.active & ~part.view.reduced))
+            if reason == reduction.OTHERS_BAD and has_others and not self._has_settled(draft, part.view, node):
+                self._benefit.notice_others_bad(draft, part, node)
+            restore(draft, node, reason, outage=True)
 
     def readmit(self, draft: Draft, part: ServicePart, allowed: AllowedActions) -> None:
         """Restore isolated nodes, renew the isolation of others, and end probations."""
@@ -100,22 +126,23 @@ class ServiceGovernance:
     ) -> Refusal | None:
         """Carry out an isolation that an operator has ordered or approved; returns the refusal if a guard forbids."""
         view, budget = part.view, self.current_budget(draft, part)
-        is_out = bool(budget.out[index] or not view.active[index])
+        in_flight = any(intent.node == view.topology.nodes[index] for intent in draft.state.intents.values())
+        is_out, planned = bool(budget.out[index] or not view.active[index] or in_flight), None
         refusal = self._forbid_by_exemption(draft, view, index)
         if order.approver is None:
             guard = Guard.IN_FLIGHT if is_out else allowed.forbidden_by
             refusal = refusal or self._forbid_by_budgets(budget, view, index)
         else:
             guard = Guard.NOT_BAD if is_out or not self._detector.confirmed()[index] else None
-            refusal = (
-                refusal
-                or self._forbid(budget, view, index, self._allowed_in_service(draft, part, allowed), busy=False)
-                or self._check_minute_rate(draft, view, view.topology.nodes[index])
-            )
+            allowed = self._allowed_in_service(draft, part, allowed)
+            refusal = refusal or self._forbid(budget, view, index, allowed, busy=False)
+            planned = self._reduction_instead(draft, budget, part, index, refusal, allowed)
+            if refusal is None or planned is not None:
+                refusal = self._check_minute_rate(draft, view, view.topology.nodes[index])
         if guard is not None:
             return self._refusal(view, index, guard, draft.now_s)
         if refusal is None:
-            self._intend_isolation(draft, budget, part, index, order)
+            self._intend_isolation(draft, budget, part, index, order, planned)
         return refusal
 
     def _refusal(self, view: NodeView, index: int, guard: Guard, at_s: float, times: float = 1.0) -> Refusal:
@@ -125,7 +152,9 @@ class ServiceGovernance:
 
     def current_budget(self, draft: Draft, part: ServicePart) -> BudgetState:
         """The figures that the budgets check."""
-        assessed = int(np.count_nonzero(part.of(self._detector.assessed_nodes)))
+        assessed = int(
+            np.count_nonzero(part.of(self._detector.assessed_nodes | (part.view.reduced & part.view.active)))
+        )
         return isolation.budget_state(self.policy, draft.state, part, assessed=assessed, at_s=draft.now_s)
 
     def _allowed_in_service(self, draft: Draft, part: ServicePart, allowed: AllowedActions) -> AllowedActions:
@@ -143,7 +172,7 @@ class ServiceGovernance:
         on_trial = self._harm_on_trial(draft, part)
         if self._is_simulated(allowed):
             self._add_simulated(budget)
-        candidates = np.flatnonzero(part.of(self._detector.confirmed() & view.active & ~budget.out))
+        candidates = np.flatnonzero(part.of(self._detector.confirmed() & view.active & ~budget.out & ~budget.reduced))
         waiting = {intent.node for intent in part.intents(draft.state)} | draft.state.requests.keys()
         busy = {int(topology.cluster_of[topology.index[node]]) for node in waiting if node in topology.index}
         for index in worst_first(candidates, gravity):
@@ -157,18 +186,95 @@ class ServiceGovernance:
                 or self._forbid_by_mode(draft, view, index)
                 or self._check_minute_rate(draft, view, node)
             )
+            gives_way = (
+                refusal is not None
+                and refusal.guard in BUDGET_GUARDS
+                and self._return_better(draft, budget, part, index, allowed)
+            )
+            planned = None if gives_way else self._reduction_instead(draft, budget, part, index, refusal, allowed)
+            if planned is not None:
+                refusal = self._forbid_by_mode(draft, view, index) or self._check_minute_rate(draft, view, node)
             if refusal is None:
-                self._intend_isolation(draft, budget, part, index, IsolationOrder())
+                self._intend_isolation(draft, budget, part, index, IsolationOrder(), planned)
             else:
                 self._refuse(draft, refusal, value)
                 if refusal.guard in WATCHING_GUARDS:
                     budget.add_isolated(index)
                     self._simulated[node] = draft.now_s
                 elif refusal.guard is Guard.APPROVAL:
-                    self._request_approval(draft, part, index)
-                elif refusal.guard not in BUDGET_GUARDS or not self._return_better(draft, budget, part, index, allowed):
+                    self._request_approval(draft, part, index, planned)
+                elif not gives_way:
                     continue
             busy.add(cluster)
+
+    def _reduction_instead(
+        self,
+        draft: Draft,
+        budget: BudgetState,
+        part: ServicePart,
+        index: int,
+        refusal: Refusal | None,
+        allowed: AllowedActions,
+    ) -> Reduction | None:
+        """The reduction that takes the place of a drain that a limit has refused; None if there is none."""
+        if refusal is None or refusal.guard not in LIMITS or allowed.forbidden_by or self._is_simulated(allowed):
+            return None
+        if part.intents(draft.state) or part.view.reading.watched_because(index):
+            return None
+        if draft.now_s < self._no_effect_until_s.get(refusal.subject, -np.inf):
+            return None
+        planned = reduction.plan_instead_of_drain(self.policy, budget, part.view, index, self._detector)
+        return None if planned is None else planned._replace(instead_of=refusal.guard)
+
+    def _drain_reduced(self, draft: Draft, part: ServicePart, allowed: AllowedActions) -> None:
+        """Drain a reduced node that is still bad, once the limits allow it and no other node may need its place."""
+        view, records = part.view, part.nodes(draft.state)
+        for node in _settled_reductions(draft, part):
+            if part.intents(draft.state) or any(record.status is NodeStatus.PROBATION for record in records.values()):
+                return
+            index, budget = view.topology.index[node], self.current_budget(draft, part)
+            is_bad = view.assessed()[index] and view.reading.gravity[index] > self.policy.gravity_critical
+            if not is_bad or records[node].zone is not None or node in draft.state.left_in:
+                continue
+            if not (
+                self._forbid_by_exemption(draft, view, index)
+                or self._forbid(budget, view, index, allowed, busy=False)
+                or self._forbid_by_mode(draft, view, index)
+                or self._check_minute_rate(draft, view, node)
+            ):
+                self._intend_isolation(draft, budget, part, index, IsolationOrder())
+
+    def _shift_zones(self, draft: Draft, part: ServicePart) -> None:
+        """Start, continue and end the shifts of bad zones."""
+        view = part.view
+        if not draft.state.zones and not self._detector.confirmed_clusters().size:
+            return
+        budget = self.current_budget(draft, part)
+        zones.propose(self.policy, draft, part, self._evidence, budget)
+        for index, planned in zones.next_step(self.policy, draft, part, self._evidence, budget):
+            node = view.topology.nodes[index]
+            if not (
+                self._forbid_by_exemption(draft, view, index)
+                or _forbid_by_deployment(draft, part, index)
+                or self._check_minute_rate(draft, view, node)
+                or any(intent.node == node for intent in draft.state.intents.values())
+            ):
+                order = IsolationOrder(reason=f"requests move away from {planned.zone}")
+                self._intend_isolation(draft, budget, part, index, order, planned)
+
+    def _has_settled(self, draft: Draft, view: NodeView, node: NodeId) -> bool:
+        """Whether the measurements show the whole effect of a node's reduction."""
+        return draft.now_s - draft.state.nodes[node].since_s >= reduction.settling_s(view, self._evidence.tick_s)
+
+    def _notice_no_effect(self, draft: Draft, view: NodeView, node: NodeId) -> str | None:
+        """Once after a reduction, check that the node gets fewer requests; returns the reason if it does not."""
+        if not self._has_settled(draft, view, node) or not view.is_reduced(node):
+            return None
+        before, now = self._parts_before.pop(node, None), reduction.part_of_requests(view, view.topology.index[node])
+        if before is None or now is None or now < UNCHANGED * before:
+            return None
+        self._no_effect_until_s[node] = draft.now_s + self.policy.backoff_max_s
+        return NO_EFFECT
 
     def _add_simulated(self, budget: BudgetState) -> None:
         """Count the nodes as isolated that a dry run would have isolated, since the budgets depend on them.
@@ -220,6 +326,7 @@ class ServiceGovernance:
             for node, record in part.nodes(draft.state).items()
             if record.status is NodeStatus.ISOLATED
             and record.by == POLICY
+            and not record.is_reduced
             and record.harm is not None
             and own_harm >= FAR_WORSE * record.harm
             and node in topology.index
@@ -245,7 +352,7 @@ class ServiceGovernance:
         guard = Guard.OBSERVE_ONLY if mode is Mode.OBSERVE else Guard.APPROVAL
         return self._refusal(view, index, guard, draft.now_s)
 
-    def _request_approval(self, draft: Draft, part: ServicePart, index: int) -> None:
+    def _request_approval(self, draft: Draft, part: ServicePart, index: int, planned: Reduction | None) -> None:
         """Request approval of an isolation, unless it is already requested."""
         view, node = part.view, part.view.topology.nodes[index]
         if node not in draft.state.requests:
@@ -255,7 +362,8 @@ class ServiceGovernance:
                 service=part.name,
                 cluster=view.topology.clusters[view.topology.cluster_of[index]],
                 reason=view.reading.reason(index) or "",
-                until_s=draft.now_s + APPROVAL_MAX_S,
+                until_s=draft.now_s + zones.APPROVAL_MAX_S,
+                **known(weight_share=planned and planned.weight_share),
             )
 
     def _forbid_by_budgets(self, budget: BudgetState, view: NodeView, index: int) -> Refusal | None:
@@ -287,11 +395,21 @@ class ServiceGovernance:
         return self._refusal(view, index, guard, draft.now_s)
 
     def _intend_isolation(
-        self, draft: Draft, budget: BudgetState, part: ServicePart, index: int, order: IsolationOrder
+        self,
+        draft: Draft,
+        budget: BudgetState,
+        part: ServicePart,
+        index: int,
+        order: IsolationOrder,
+        planned: Reduction | None = None,
     ) -> None:
         view, topology, policy, state = part.view, part.view.topology, self.policy, draft.state
         node, gravity = topology.nodes[index], _finite(view.reading.gravity[index])
-        budget.add_isolated(index)
+        if planned is None:
+            budget.add_isolated(index)
+        else:
+            budget.add_reduced(index)
+            self._parts_before[node] = None if planned.zone else reduction.part_of_requests(view, index)
         self._evidence.renewals_due.discard(node)
         record = state.nodes.get(node)
         offence = (record.offences if record else 0) + (order.actor == POLICY)
@@ -320,10 +438,11 @@ class ServiceGovernance:
             tokens=budget.tokens,
             reason=reason,
             **known(service=part.name or None, approved_by=order.approver, harm=own_harm),
+            **({} if planned is None else known(**planned._asdict())),
             **limits,
             **figures,
         )
-        draft.act(IsolateNode(key, node, ttl_s, reason))
+        draft.act(IsolateNode(key, node, ttl_s, reason, None if planned is None else planned.weight_share))
 
     def _refuse(self, draft: Draft, refusal: Refusal, gravity: float) -> None:
         draft.refuse(refusal)
@@ -344,8 +463,15 @@ class ServiceGovernance:
             if optional is not None and not np.count_nonzero(optional & (topology.cluster_of == index)):
                 continue
             refusal = isolation.forbid_cluster(self.policy, budget, index)
-            if refusal is not None:
+            if refusal is not None and refusal.subject not in draft.state.zones:
                 self._refuse(draft, refusal, float(part.view.reading.cluster_gravity[index]))
+
+
+def _settled_reductions(draft: Draft, part: ServicePart) -> list[NodeId]:
+    """The reduced nodes of a service that the tick shows, and that have no action in flight."""
+    in_flight = {intent.node for intent in draft.state.intents.values()}
+    reduced = (node for node, record in part.nodes(draft.state).items() if record.is_reduced and part.has(node))
+    return sorted(node for node in reduced if node not in in_flight)
 
 
 def _forbid_by_deployment(draft: Draft, part: ServicePart, index: int) -> Refusal | None:

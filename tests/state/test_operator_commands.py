@@ -125,7 +125,7 @@ def test_the_oldest_keys_are_forgotten():
             "expected an exemption of more than 0 s that ends within 366 days",
         ),
         ([cmd.Isolate("n99"), cmd.Exempt("n99", VETO, 60.0)], "there is no node n99"),
-        ([cmd.Restore("n0")], "n0 is not isolated by this controller"),
+        ([cmd.Restore("n0")], "IACE has not isolated n0"),
         ([cmd.EndExemption("n3")], "n3 is not exempted"),
         ([cmd.ClearSafeMode()], "the controller is in GOVERNING, not in SAFE_MODE"),
         ([cmd.DecideProposal("p-9", approve=True)], "cannot be decided: there is no proposal with that id"),

@@ -78,7 +78,7 @@ def test_no_reason_is_coherent_lock():
         Facts(phases=(phase(Phase.PHASE_I, CheckStatus.PASSED), phase(Phase.PHASE_IV, CheckStatus.PASSED)))
     )
     assert (int(outcome.code), outcome.coherent, outcome.status_code) == (0, True, "200_COHERENT_LOCK")
-    assert outcome.causes == ("every phase passed and the KPIs are within limits",)
+    assert outcome.causes == ("every phase passed, and no KPI stayed outside its limits",)
 
 
 def test_only_some_codes_are_verdicts():
@@ -110,7 +110,7 @@ def test_causes_are_sentences_with_their_values():
         "ZeroDivisionError: division by zero",
         "PHASE_II failed: a.check: it was tried",
         "PHASE_III is undecided: a.check error: it was tried",
-        "holding fail-static: storm: 30 of 50",
+        "in SAFE_MODE: storm: 30 of 50",
         "isolation blocked by a guard: n1 (quorum), c2 (budget_cluster)",
         "outside limits at the end: gas, coherence",
     )

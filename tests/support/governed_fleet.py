@@ -301,8 +301,12 @@ class FleetStage:
         topology = None if self.seen is None else self.seen.topology
         invariants.check(self.state, self.governor.policies, topology, isolated=())
         for action in decision.actions:
-            change = self.plant.isolate if isinstance(action, IsolateNode) else self.plant.restore
-            change(action.node)
+            if not isinstance(action, IsolateNode):
+                self.plant.restore(action.node)
+            elif action.weight_share is None:
+                self.plant.isolate(action.node)
+            else:
+                self.plant.reduce(action.node, action.weight_share)
             self.submit(Replied(action.key, Reply.APPLIED, "", self.now_s))
         return decision
 

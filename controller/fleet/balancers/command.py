@@ -5,6 +5,8 @@ The program is called without a shell, with one of these after the arguments tha
     nodes               print a line for each node: NAME STATE [ADDRESS] [MARK]; a name may be the address
     isolate NAME MARK   stop new requests to it, and store the mark if possible; may be repeated
     restore NAME        end the isolation; may be repeated
+    weigh NAME WEIGHT NOTE [NAME WEIGHT NOTE …]     only if `nodes` adds `weight=WEIGHT [note=NOTE]` to its lines:
+                        set weights, and store a note with each; "-" is no note
 
 STATE is `in`, `down` (in, but its health check fails), `isolated` (by `isolate`) or `held` (out of service for another
 reason). The exit code is 0 for success and 77 for a refusal, with the reason on standard error. After any other code
@@ -14,9 +16,10 @@ the effect is unknown. `iace doctor` sets IACE_DOCTOR for `nodes`: the program c
 import re
 import shlex
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
+from typing import NamedTuple
 
 from pydantic import Field
 
@@ -27,6 +30,9 @@ from controller.fleet.balancers.kind import (
     HeldByOthersError,
     Mark,
     Member,
+    Weight,
+    WeightNote,
+    WeightTable,
 )
 from controller.system.doctor_findings import remedy, require
 from metrics.errors import ConfigInvalidError, PlantError, PlantUnavailableError
@@ -36,8 +42,14 @@ _REFUSED = 77
 _LINE = "NAME STATE [ADDRESS] [MARK], with a state of " + ", ".join(_STATES)
 _TEXT_MAX = 500
 _ADDRESS = re.compile(r".+:[0-9]+")
-_Node = tuple[Member, Mark | None]
+_WEIGHT_MAX = 256  # up to which weights are multiplied
 _SHARED_S = 1.0  # for which changes of several nodes share a listing, as that of thousands takes long
+
+
+class _Node(NamedTuple):
+    member: Member
+    mark: Mark | None
+    weight: Weight | None
 
 
 class CommandKind(BalancerKind):
@@ -78,6 +90,7 @@ class Command(Actuator):
         self._ours: frozenset[str] = frozenset()
         self._unchanged: dict[str, _Node] = {}  # the nodes in the latest listing that were not changed since
         self._unchanged_until_s = 0.0
+        self._weights: dict[str, Weight] = {}  # as of the latest listing or change
 
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """The nodes in the program's order."""
@@ -85,13 +98,13 @@ class Command(Actuator):
         listed = self._listed(time.monotonic() + deadline_s)
         return [
             replace(member, held=True) if member.drained and name not in ours else member
-            for name, (member, _) in listed.items()
+            for name, (member, *_) in listed.items()
         ]
 
     def isolate(self, node: str, mark: Mark, deadline_s: float) -> None:
         """Let the program isolate the node, even if it is isolated, because the mark is new."""
         request, ends_s = f"to isolate {node!r}", time.monotonic() + deadline_s
-        member, _ = self._find(node, request, ends_s)
+        member = self._find(node, request, ends_s).member
         if member.drained and node not in self._ours:
             raise self._held(request)
         self._ours |= {node}  # before the command, so that our isolation is recognised even if the answer is lost
@@ -101,7 +114,7 @@ class Command(Actuator):
         """Let the program restore the node, unless it is in service without a mark."""
         del mark
         request, ends_s = f"to restore {node!r}", time.monotonic() + deadline_s
-        member, stored = self._find(node, request, ends_s)
+        member, stored, _ = self._find(node, request, ends_s)
         if member.drained or stored is not None:
             self._run(request, ends_s, "restore", node)
         self._ours -= {node}
@@ -109,7 +122,19 @@ class Command(Actuator):
     def marks(self, deadline_s: float) -> Mapping[str, Mark]:
         """The marks that the program has stored."""
         listed = self._listed(time.monotonic() + deadline_s)
-        return {name: mark for name, (_, mark) in listed.items() if mark is not None}
+        return {name: mark for name, (_, mark, _) in listed.items() if mark is not None}
+
+    def weights(self, nodes: Collection[str], deadline_s: float) -> Sequence[WeightTable]:
+        """The weights of the nodes, if the program lists any."""
+        if nodes:
+            self._listed(time.monotonic() + deadline_s)
+        is_needed = self._weights and (nodes or any(weight.note for weight in self._weights.values()))
+        return [WeightTable(dict(self._weights), _WEIGHT_MAX, self._weigh)] if is_needed else ()
+
+    def _weigh(self, weights: Mapping[str, Weight], ends_s: float) -> None:
+        triples = [(name, str(own.value), own.note.text if own.note else "-") for name, own in weights.items()]
+        self._run("to set weights", ends_s, "weigh", *(word for triple in triples for word in triple))
+        self._weights |= weights
 
     def _find(self, node: str, request: str, ends_s: float) -> _Node:
         """A node that was not drained by others."""
@@ -135,6 +160,7 @@ class Command(Actuator):
             raise PlantUnavailableError(f"{self._called('nodes')}: {error}") from error
         if len(listed) < len(lines):
             raise PlantUnavailableError(f"{self._called('nodes')} lists a node twice: names must be unique")
+        self._weights = {name: node.weight for name, node in listed.items() if node.weight}
         return listed
 
     def _called(self, verb: str) -> str:
@@ -164,9 +190,17 @@ class Command(Actuator):
 def _parse(line: str) -> _Node:
     """A node, as if an isolation were ours, with its mark."""
     name, state, *rest = [*line.split(), ""]
+    options = dict(word.split("=", 1) for word in rest if word.startswith(("weight=", "note=")))
+    rest = [word for word in rest if word.partition("=")[0] not in options]
     marks = [mark for word in rest if (mark := Mark.read(word))]
     addresses = [word for word in rest if word and not Mark.read(word)]
-    if state not in _STATES or name.startswith("-") or len(marks) > 1 or len(addresses) > 1:
+    if (
+        state not in _STATES
+        or name.startswith("-")
+        or len(marks) > 1
+        or len(addresses) > 1
+        or not options.get("weight", "1").isdecimal()
+    ):
         raise ValueError(f"expected {_LINE}, got {line[:_TEXT_MAX]!r}")
     member = Member(
         name=name,
@@ -176,5 +210,7 @@ def _parse(line: str) -> _Node:
         serving=state == "in",
         held=state == "held",
         drained=state == "isolated",
+        has_weight="weight" in options,
     )
-    return member, next(iter(marks), None)
+    weight = Weight(int(options.get("weight", 1)), WeightNote.read(options.get("note", "")), serves=member.serving)
+    return _Node(member, next(iter(marks), None), weight if member.has_weight else None)

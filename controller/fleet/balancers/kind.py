@@ -8,8 +8,9 @@ The kind's flag is in `balancer_flags.py`, and its page of documentation is docs
 from __future__ import annotations
 
 import math
+import re
 from abc import abstractmethod
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -23,6 +24,8 @@ from controller.system.settings_section import Section
 from metrics.errors import PlantRefusedError
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from controller.fleet.nodes import Labels, Placed
     from controller.fleet.signal_kinds import Signal
     from controller.leadership.plant_lease import LeaseKeeper
@@ -61,7 +64,7 @@ class Member:
     held: bool  # out of service for another reason: maintenance, a weight of 0, or a drain that is not ours
     drained: bool  # drained at every balancer, by IACE or by others
     unchanged_s: float = math.inf  # seconds since its state changed at any balancer; infinite if unknown
-    partly: bool = False  # readmitted recently, with a part of its requests
+    partly: bool = False  # readmitted recently, or reduced: it gets a part of its requests
     # A backup, which gets requests only if no other server can take them, or an unused entry such as a free slot.
     waiting: bool = False
     # Further information from the balancers: why it is out of service or waiting, or how clients still reach it.
@@ -71,6 +74,7 @@ class Member:
     # the balancer takes the node out.
     passes_check: bool | None = None
     drain_problem: str = ""  # why IACE must not drain it, although it may be bad; "" if it may
+    has_weight: bool = False  # whether IACE can give it fewer requests, see `Actuator.weights`
     rollback: str = ""  # the command that undoes the recent rollout which has started it; "" without one
     is_disposable: bool = False  # another server replaces it, and it is deleted when its isolation ends
     # Where and what it runs, by the names in `common_causes.Attribute`.
@@ -109,6 +113,54 @@ class Mark:
             return cls(unquote(parts[3]), int(parts[2]), until_s)
         except ValueError:
             return None
+
+
+@dataclass(frozen=True, slots=True)
+class WeightNote:
+    """What is stored beside a weight that IACE has set, see `weights.py`."""
+
+    original: int
+    weight: int
+    # For a reduced server, the share of its usual requests and the mark of that isolation; not for its peers.
+    share: float = 1.0
+    mark: Mark | None = None
+
+    @property
+    def text(self) -> str:
+        """The note as a single word, such as "1/20" or "100/5/0.1/iace/…", with the characters of a mark."""
+        reduction = "" if self.mark is None else f"/{self.share:g}/{self.mark.text}"
+        return f"{self.original}/{self.weight}{reduction}"
+
+    @classmethod
+    def read(cls, text: str) -> Self | None:
+        """Parse a note; None for any other text."""
+        match = re.fullmatch(r"(\d{1,10})/(\d{1,10})(?:/(0\.\d+)/(.+))?", text)
+        return match and cls(int(match[1]), int(match[2]), float(match[3] or 1), Mark.read(match[4] or ""))
+
+
+@dataclass(frozen=True, slots=True)
+class Weight:
+    """The weight of a server at one balancer."""
+
+    value: int
+    note: WeightNote | None = None
+    serves: bool = True  # whether it gets new requests
+    is_stored: bool = True  # False if the balancer has lost the note
+
+    @property
+    def original(self) -> int:
+        """The weight without IACE's change; one that an operator has set since then stays."""
+        return self.note.original if self.note and self.note.weight == self.value else self.value
+
+
+@dataclass(frozen=True, slots=True)
+class WeightTable:
+    """The weights of the servers that share the requests of one backend, at one balancer."""
+
+    weights: Mapping[str, Weight]
+    maximum: int
+    # Sets some of them in this order, each together with its note, by a deadline in monotonic time.
+    write: Callable[[Mapping[str, Weight], float], None]
 
 
 class BalancerRefusedError(PlantRefusedError):
@@ -186,6 +238,18 @@ class Actuator(Protocol):
         """
         del deadline_s
         return {}
+
+    def weights(self, nodes: Collection[str], deadline_s: float) -> Sequence[WeightTable]:
+        """The tables with these nodes, read now, or without nodes all that had notes at the latest reading.
+
+        Further tables may be included. There are none if the balancer has no weights.
+        """
+        del nodes, deadline_s
+        return ()
+
+    def keep_notes_in(self, directory: Path) -> None:
+        """Keep a copy of the notes on weights in this directory, if the balancer may lose them."""
+        del directory
 
     def service_settings(self) -> Mapping[ServiceId, Mapping[str, str]]:
         """The settings of services that are stored at the balancer, as of the latest `nodes`, as texts.

@@ -21,6 +21,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -29,13 +30,23 @@ import yaml
 from controller.fleet.balancers.envoy import EnvoyKind
 from controller.fleet.balancers.envoy.admin import Admin, Cluster, Host, ServerKey
 from controller.fleet.balancers.haproxy.stats import ask_each
-from controller.fleet.balancers.kind import Actuator, BalancerRefusedError, HeldByOthersError, Mark, Member
+from controller.fleet.balancers.kind import (
+    Actuator,
+    BalancerRefusedError,
+    HeldByOthersError,
+    Mark,
+    Member,
+    Weight,
+    WeightNote,
+    WeightTable,
+)
 from controller.fleet.watched_file import FileChangedError, WatchedFile, below, check_writable, end_of
 from controller.system.doctor_findings import listed
 from metrics.errors import PlantError, PlantUnavailableError
 from metrics.observation import BalancerNote
 
 PROBATION_S = 900.0  # time limit of a reduced weight, which the controller renews
+WEIGHT_MAX = 10_000  # up to which weights are multiplied; Envoy only limits their sum
 _POLL_S = 0.02
 _BY_FILE = frozenset({"eds_status_draining", "failed_eds_health"})  # older releases report the latter for both
 _EJECTED = BalancerNote(
@@ -162,6 +173,32 @@ class Envoy(Actuator):
         servers = self._read(time.monotonic() + deadline_s)
         return {name: until_s for name, own in servers.items() if (until_s := own.entry.probation_until_s) is not None}
 
+    def weights(self, nodes: Collection[str], deadline_s: float) -> Sequence[WeightTable]:
+        """The weights of each cluster, as they are in its file."""
+        servers = self._read(time.monotonic() + deadline_s) if nodes else self._servers
+        chosen = {own.key[0] for name, own in servers.items() if name in nodes or own.entry.has_weight_note}
+        tables = []
+        for cluster in sorted(chosen):
+            members = {name: own for name, own in servers.items() if own.key[0] == cluster and own.entry.fields}
+            first = min((own.hosts[0].priority for own in members.values()), default=0)
+            weights = {
+                name: replace(own.entry.weight, serves=own.hosts[0].is_available and own.hosts[0].priority == first)
+                for name, own in members.items()
+            }
+            tables.append(WeightTable(weights, WEIGHT_MAX, partial(self._set_weights, weights)))
+        return tables
+
+    def _set_weights(self, before: Mapping[str, Weight], weights: Mapping[str, Weight], ends_s: float) -> None:
+        def weighted(name: str, server: _Server) -> Entry:
+            if server.entry.weight.value != before[name].value:
+                raise PlantUnavailableError(f"the weight of {name} has just been changed in {server.cluster.path}")
+            if weights[name].note and (problem := server.problem or self._unloaded(server)):
+                raise BalancerRefusedError(f"to set the weight of {name!r}", problem)
+            return server.entry.with_weight(weights[name])
+
+        for name in weights:
+            self._change(name, f"to set the weight of {name!r}", partial(weighted, name), ends_s - time.monotonic())
+
     def close(self) -> None:
         """Close the connections."""
         for admin in self._admins:
@@ -188,6 +225,7 @@ class Envoy(Actuator):
             service=self._governed.service(cluster),
             passes_check="failed_active_hc" not in host.flags if server.cluster.has_health_check else None,
             drain_problem=server.problem or ("" if is_out else panic_problem),
+            has_weight=not server.problem,
         )
 
     def _panic_problem(self, server: _Server) -> str:
@@ -314,6 +352,7 @@ def _write(server: _Server, entry: Entry, request: str) -> bool:
 
 
 _OUT = ("DRAINING", 3, "UNHEALTHY", 2, "TIMEOUT", 4)  # by name and by number
+_WEIGHT, _WEIGHT_NOTE = "load_balancing_weight", "iace.weight"
 _LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 _Keys = tuple[str | int, ...]
 
@@ -329,6 +368,19 @@ def _get(value: Any, *names: str) -> Any:  # noqa: ANN401 - any document
     for name in names:
         value = value.get(_key(value, name)) or {}
     return value
+
+
+def _without_notes(entry: Mapping[str, Any], key: str) -> dict[str, Any]:
+    """A copy of an entry without these notes of IACE, and without the mappings that held nothing else."""
+    fields = copy.deepcopy(dict(entry))
+    if _get(fields, "metadata", "filter_metadata", key):
+        metadata, filters = fields["metadata"], _key(fields["metadata"], "filter_metadata")
+        del metadata[filters][key]
+        if not metadata[filters]:
+            del metadata[filters]
+        if not metadata:
+            del fields["metadata"]
+    return fields
 
 
 @dataclass(frozen=True, slots=True)
@@ -359,6 +411,17 @@ class Entry:
         return None if mark is None else mark.until_s
 
     @property
+    def has_weight_note(self) -> bool:
+        """Whether IACE has set its weight for a reduction, its own or that of a peer."""
+        return bool(_get(self.fields, "metadata", "filter_metadata", _WEIGHT_NOTE))
+
+    @property
+    def weight(self) -> Weight:
+        """Its weight; on probation, the one that it gets afterwards."""
+        note = WeightNote.read(str(_get(self.fields, "metadata", "filter_metadata", _WEIGHT_NOTE, "note")))
+        return Weight(int(_get(self.original().fields, _WEIGHT) or 1), note)
+
+    @property
     def _notes(self) -> Mapping[str, Any]:
         return dict(_get(self.fields, "metadata", "filter_metadata", "iace"))
 
@@ -370,38 +433,42 @@ class Entry:
             "health_status", "DRAINING", {"mark": mark.text, **({"status": status} if status else {})}
         )
 
+    def with_weight(self, weight: Weight) -> Entry:
+        """The same server with another weight and its note; a probation's weight ends."""
+        entry = self if self.is_isolated else self.original()
+        notes, key = _get(entry.fields, "metadata", "filter_metadata", _WEIGHT_NOTE), _key(entry.fields, _WEIGHT)
+        was_unset = notes.get("unset", False) if notes else key not in entry.fields
+        if weight.note is not None:
+            return entry.marked(_WEIGHT, weight.value, {"note": weight.note.text, "unset": was_unset}, _WEIGHT_NOTE)
+        fields = {**_without_notes(entry.fields, _WEIGHT_NOTE), key: weight.value}
+        return Entry({name: value for name, value in fields.items() if (name, value) != (key, 1) or not was_unset})
+
     def on_probation(self, share: float) -> Entry:
         """The same server in service, with a part of its weight if that can be divided."""
         original = self.original()
-        weight = int(_get(original.fields, "load_balancing_weight") or 1)
+        weight = int(_get(original.fields, _WEIGHT) or 1)
         part = math.ceil(weight * share)
         notes = {"probation": Mark("probation", 0, time.time() + PROBATION_S).text, "weight": weight, "part": part}
-        return original if part == weight else original.marked("load_balancing_weight", part, notes)
+        return original if part == weight or self.has_weight_note else original.marked(_WEIGHT, part, notes)
 
     def original(self) -> Entry:
         """The same server without IACE's changes; values that others have set since then stay."""
         notes = self._notes
         if not notes:
             return self
-        fields = copy.deepcopy(dict(self.fields))
+        fields = _without_notes(self.fields, "iace")
         if self.is_isolated and "status" in notes:
             fields[_key(fields, "health_status")] = notes["status"]
         elif self.is_isolated:
             del fields[_key(fields, "health_status")]
-        if "weight" in notes and _get(fields, "load_balancing_weight") == notes.get("part"):
-            fields[_key(fields, "load_balancing_weight")] = notes["weight"]
-        metadata, filters = fields["metadata"], _key(fields["metadata"], "filter_metadata")
-        del metadata[filters]["iace"]
-        if not metadata[filters]:
-            del metadata[filters]
-        if not metadata:
-            del fields["metadata"]
+        if "weight" in notes and _get(fields, _WEIGHT) == notes.get("part"):
+            fields[_key(fields, _WEIGHT)] = notes["weight"]
         return Entry(fields)
 
-    def marked(self, name: str, value: object, notes: Mapping[str, object]) -> Entry:
+    def marked(self, name: str, value: object, notes: Mapping[str, object], key: str = "iace") -> Entry:
         """The same server with another value of a field, and IACE's notes on that change."""
         metadata = _get(self.fields, "metadata")
-        filters = {_key(metadata, "filter_metadata"): {**_get(metadata, "filter_metadata"), "iace": notes}}
+        filters = {_key(metadata, "filter_metadata"): {**_get(metadata, "filter_metadata"), key: notes}}
         return Entry({**self.fields, _key(self.fields, name): value, "metadata": {**metadata, **filters}})
 
 

@@ -126,7 +126,7 @@ class HAProxyKind(BalancerKind):
                 require(not missing, missing, to_do)
         backends = listed(sorted({server.backend for server in servers}))
         access = f"{', '.join(self.sockets)}: level admin; backends: {backends}"
-        return "; ".join([access, *_advice(servers, unweighted, self.readmit_share)])
+        return "\n".join([access, *_advice(servers, unweighted, self.readmit_share)])
 
     def check_reload(self, deadline_s: float) -> str:
         from controller.fleet.balancers.haproxy.stats import StatsSocket
@@ -279,7 +279,7 @@ def _conditions(patterns: Collection[str]) -> dict[str, str]:
 
 def _advice(servers: Sequence[Server], unweighted: Collection[str], readmit_share: float) -> Iterator[str]:
     """Possible improvements for some servers, with the remedy; `unweighted` backends ignore weights."""
-    from controller.fleet.balancers.haproxy.drain import part_of
+    from controller.fleet.balancers.haproxy.weights import part_of
 
     undivided = dict.fromkeys(
         server.name
@@ -290,6 +290,11 @@ def _advice(servers: Sequence[Server], unweighted: Collection[str], readmit_shar
         yield (
             f"{listed(undivided)} would get all of their requests immediately after a readmission: set `default-server "
             "weight 100` in the backend, with a `balance` algorithm that uses changed weights, such as leastconn"
+        )
+    if ignoring := sorted({server.backend for server in servers}.intersection(unweighted)):
+        yield (
+            f"{listed(ignoring)}: `balance first` and `balance static-rr` ignore changed weights, so IACE cannot give "
+            "a server fewer requests: use `balance roundrobin`"
         )
     if with_agent := dict.fromkeys(server.name for server in servers if server.agent):
         yield f"the agent-check of {listed(with_agent)} must not answer `ready`, which ends every drain"

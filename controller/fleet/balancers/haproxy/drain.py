@@ -16,18 +16,21 @@ variables, even if a state file keeps the drains. This distinguishes a reload fr
 empties the mark, so a later drain is an operator's, even if the journal of a stopped controller still lists the server.
 """
 
+import hashlib
 import logging
 import math
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence, Set as AbstractSet
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 
 from controller.fleet.balancers.haproxy import EVERY_BACKEND, GovernedBackends, servers as answers
 from controller.fleet.balancers.haproxy.servers import Server, ServerStatistics, ignoring_weights
 from controller.fleet.balancers.haproxy.stats import StatsSocket, ask_each
 from controller.fleet.balancers.haproxy.variables import ServerVariables
-from controller.fleet.balancers.kind import Actuator, BalancerRefusedError, HeldByOthersError, Mark, Member
+from controller.fleet.balancers.haproxy.weights import WEIGHT_MAX, PartialWeights, WeightNotes
+from controller.fleet.balancers.kind import Actuator, BalancerRefusedError, HeldByOthersError, Mark, Member, WeightTable
 from controller.system.doctor_findings import listed
 from metrics.errors import ConfigInvalidError, PlantError, PlantUnavailableError
 from metrics.observation import BalancerNote
@@ -51,6 +54,7 @@ class Balancer:
     def __init__(self, address: str, backends: GovernedBackends, readmit_share: float) -> None:
         self.socket = StatsSocket(address)
         self.weights = PartialWeights(self.socket, backends, readmit_share)
+        self.notes = WeightNotes(self.socket, backends, self.weights)
         self.servers: Mapping[str, Server] = {}  # as it had them when it last answered
         self.is_away = False  # it did not answer when it was last asked
         # The latest change of each server that it has missed: the mark of an isolation, or None for a return.
@@ -67,6 +71,7 @@ class Balancer:
         self._statistics_until_s = 0.0  # monotonic time
         self._serving: Mapping[str, bool] = {}  # whether each server got requests at that reading
         self._drain_problems: Mapping[str, str] = {}  # by the same names
+        self._unweighted: Collection[str] = ()  # the backends that ignore weights
 
     def look(self, request: str, ends_s: float, nodes: AbstractSet[str] | None = None) -> None:
         """Read its servers; `request` says in messages what for.
@@ -96,9 +101,7 @@ class Balancer:
     def members(self, ours: frozenset[str]) -> dict[str, Member]:
         """Its servers, as of the latest read."""
         paths = {name: self._backends.path(name) for name in self.servers}
-        backups = {
-            name for name, path in paths.items() if path in self._statistics and self._statistics[path].is_backup
-        }
+        backups = set(filter(self._is_backup, self.servers))
         served = {server.backend for name, server in self.servers.items() if server.serving and name not in backups}
         backups = {name for name in backups if self.servers[name].backend in served}
         waiting = (backups | answers.unused_entries(self.servers)) - ours
@@ -123,8 +126,26 @@ class Balancer:
                 service=self._backends.service(server.backend),
                 passes_check=server.passes_check,
                 drain_problem=self._drain_problems.get(paths[name], ""),
+                has_weight=server.backend not in self._unweighted and not server.agent,  # an agent may set it
             )
         return members
+
+    def weight_tables(self, nodes: Collection[str], ends_s: float) -> list[WeightTable]:
+        """The weights in the backends of these servers, as of the latest read."""
+        chosen = {self.servers[node].backend for node in nodes if node in self.servers}
+        backends: dict[str, list[Server]] = {backend: [] for backend in chosen}
+        for server in self.servers.values() if chosen else ():
+            backends.get(server.backend, []).append(server)
+        weights = self.notes.read([server for servers in backends.values() for server in servers], ends_s)
+        for name in weights:
+            if self._is_backup(name):
+                weights[name] = replace(weights[name], serves=False)
+        tables = ({server.name: weights[server.name] for server in servers} for servers in backends.values())
+        return [WeightTable(table, WEIGHT_MAX, self.notes.write) for table in tables]
+
+    def _is_backup(self, node: str) -> bool:
+        statistics = self._statistics.get(self._backends.path(node))
+        return statistics is not None and statistics.is_backup
 
     def note(self, node: str) -> BalancerNote | None:
         """Why a server is out of service; None if it is not."""
@@ -272,6 +293,7 @@ class Balancer:
         if serving != self._serving or time.monotonic() > self._statistics_until_s:
             self._statistics = answers.read_statistics(self.socket, ends_s)
             self._drain_problems = answers.drain_problems(self._statistics)
+            self._unweighted = ignoring_weights(self.socket, ends_s)
             self._serving, self._statistics_until_s = serving, time.monotonic() + STATISTICS_S
 
 
@@ -426,6 +448,19 @@ class HAProxy(Actuator):
                 latest[name] = max(until_s, latest.get(name, until_s))
         return latest
 
+    def weights(self, nodes: Collection[str], deadline_s: float) -> Sequence[WeightTable]:
+        """The weights of each backend at each balancer that answers."""
+        ends_s = time.monotonic() + deadline_s
+        answering = self._look("to read the weights", ends_s, set(nodes)) if nodes else self._balancers
+        noted = {name for own in self._balancers for name, server in own.servers.items() if own.notes.may_have(server)}
+        return [table for own in answering if not own.is_away for table in own.weight_tables({*nodes, *noted}, ends_s)]
+
+    def keep_notes_in(self, directory: Path) -> None:
+        """Keep a copy of the notes on weights, which a reload deletes."""
+        for balancer in self._balancers:
+            name = hashlib.sha256(balancer.socket.address.encode()).hexdigest()[:12]
+            balancer.notes.keep_in(directory / f"weights-{name}.json")
+
     def _look(self, request: str, ends_s: float, nodes: AbstractSet[str] | None = None) -> Sequence[Balancer]:
         """Read these servers, or all, at every balancer, and return those that answer; the others must have done so.
 
@@ -484,100 +519,9 @@ def _merged(members: Sequence[Member]) -> Member:
         drained=all(member.drained for member in members),
         unchanged_s=min(member.unchanged_s for member in members),
         partly=any(member.partly for member in members),
+        has_weight=all(member.has_weight for member in members),
         waiting=all(member.waiting for member in members),
         note=next((member.note for member in members if member.note), None),
         passes_check=False if False in checks else None if None in checks else True,
         drain_problem=next((member.drain_problem for member in members if member.drain_problem), ""),
     )
-
-
-# Gives readmitted servers of one HAProxy a part of their weight, and all of it later.
-#
-# A server's full weight is the one in HAProxy's configuration. A weight that an operator has set is never changed.
-#
-# A variable for each server contains the weight that we have set and its time limit, as "10/1766391300" with seconds
-# since 1970. So another controller can distinguish our weight from an operator's, and knows whether it is still
-# renewed. An empty variable means that the weight is not ours. If there is no variable, HAProxy was restarted: a state
-# file keeps weights, but no variables.
-
-RENEWED_FOR_S = 900.0  # as long as an isolation by default
-
-
-def part_of(weight: int, share: float) -> int:
-    """The weight that gets `share` of a server's requests; `weight` itself if it is too small to be reduced."""
-    return round(share * weight) or weight
-
-
-class PartialWeights:
-    """The governed servers of one HAProxy, which return with `share` of their weight; 1 for all of it.
-
-    `iace doctor` names those whose weight is too small for that, or has no effect.
-    """
-
-    def __init__(self, socket: StatsSocket, backends: GovernedBackends, share: float) -> None:
-        self.lowered: frozenset[str] = frozenset()  # the servers with a weight that IACE has reduced, when last seen
-        self._socket = socket
-        self._backends = backends
-        self._share = share
-        self._notes = ServerVariables(socket, "iace_weight", backends)
-
-    def lower(self, server: Server, ends_s: float) -> None:
-        """Reduce the weight of a server that is about to return, unless an operator has changed it."""
-        part = part_of(server.configured, self._share)
-        if server.weight != server.configured:
-            if server.name not in self.read({server.name: server}, (), ends_s):
-                self._notes.write(server.name, "", ends_s)
-        elif part < server.configured and not ignoring_weights(self._socket, ends_s, server.backend_id):
-            # The note comes first, so that other controllers know that the weight is ours.
-            if self._note(server.name, part, ends_s) or self._set(server.name, str(part), ends_s):
-                self._notes.write(server.name, "", ends_s)  # refused, as by most static algorithms
-            else:
-                self.lowered |= {server.name}
-
-    def read(self, servers: Mapping[str, Server], on_probation: Collection[str], ends_s: float) -> Mapping[str, float]:
-        """The servers with a weight that IACE has reduced, each with the time of day until which it is renewed.
-
-        That is 0 if HAProxy was reloaded and has only kept the weight, which must belong to a server `on_probation`.
-        """
-        changed = [server for server in servers.values() if server.weight != server.configured]
-        notes = self._notes.read([server.name for server in changed], ends_s) if changed else {}
-        until_s = {}
-        for server in changed:
-            part, _, until = notes.get(server.name, "").partition("/")
-            if part == str(server.weight):
-                until_s[server.name] = float(until)
-            elif (
-                server.name in self.lowered.union(on_probation)
-                and server.name not in notes
-                and server.weight == part_of(server.configured, self._share)
-            ):
-                until_s[server.name] = 0.0
-        return until_s
-
-    def complete(
-        self, servers: Mapping[str, Server], on_probation: Collection[str], ends_s: float, *, renew: bool
-    ) -> None:
-        """Restore the full weight of all servers but those on probation; retry at the next call if HAProxy refuses."""
-        until_s = self.read(servers, on_probation, ends_s)
-        changed = (
-            self.lowered.intersection(servers) - until_s.keys()
-        )  # by an operator, who leaves the note, or a reload
-        self.lowered = frozenset(until_s)
-        for name in changed:
-            is_noted = bool(self._notes.read([name], ends_s))
-            self._notes.write(name, "", ends_s)
-            if name in on_probation and not is_noted:
-                self.lower(servers[name], ends_s)
-        for name, limit_s in until_s.items():
-            if name not in on_probation:
-                if not self._set(name, "100%", ends_s):
-                    self._notes.write(name, "", ends_s)
-                    self.lowered -= {name}
-            elif limit_s == 0 or (renew and time.time() > limit_s - RENEWED_FOR_S / 2):
-                self._note(name, servers[name].weight, ends_s)
-
-    def _set(self, name: str, weight: str, ends_s: float) -> str:
-        return self._socket.ask(f"set server {self._backends.path(name)} weight {weight}", ends_s).strip()
-
-    def _note(self, name: str, part: int, ends_s: float) -> str:
-        return self._notes.write(name, f"{part}/{time.time() + RENEWED_FOR_S:.0f}", ends_s)

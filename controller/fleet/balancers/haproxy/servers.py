@@ -4,6 +4,7 @@ Columns are found by their names in the header, so that versions with more colum
 """
 
 import csv
+import shlex
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
@@ -161,13 +162,11 @@ def explain_outage(server: Server, check: str, path: str, address: str) -> Balan
     if server.manual & MAINTENANCE:
         why, command = "in maintenance", f"enable server {path}"
     elif server.manual & INHERITED:
-        return BalancerNote(
-            "out at HAProxy with the server that it follows by `track`", "Nothing: it returns together with that server"
-        )
+        return BalancerNote("it tracks another server, which is out of service", "Nothing: it returns with that server")
     elif server.manual:
         why, command = "drained", f"set server {path} state ready"
     else:
-        why, command = "out by a weight of 0", f"set server {path} weight {server.configured or 100}"
+        why, command = "given a weight of 0", f"set server {path} weight {server.configured or 100}"
     if server.is_off_by_configuration:
         return BalancerNote(f"{why} in HAProxy's configuration", f"To use it: {shell_command(command, address)}")
     to_do = f"If the work on it is finished: {shell_command(command, address)}"
@@ -176,9 +175,7 @@ def explain_outage(server: Server, check: str, path: str, address: str) -> Balan
 
 def shell_command(command: str, address: str) -> str:
     """The shell command that sends a command to the HAProxy at this `stats socket`."""
-    path = address.removeprefix("unix@")
-    target = path if path.startswith("/") else f"TCP:{address.rpartition('@')[2]}"
-    return f'echo "{command}" | socat {target} -'
+    return shlex.join(["iace", "haproxy", address, command])
 
 
 _CAN_SERVE = ("UP", "no check", "DRAIN")  # beginnings of a status

@@ -29,9 +29,10 @@ class ServerVariables:
         self._prefix = prefix
         self._backends = backends
 
-    def write(self, server: str, text: str, ends_s: float) -> str:
-        """Set a server's text; returns HAProxy's reason for a refusal, else ""."""
-        return self._socket.ask(f"experimental-mode on; set var {self._name(server)} str({text})", ends_s).strip()
+    def write(self, server: str, text: str, ends_s: float, *commands: str) -> str:
+        """Set a server's text, and run commands in the same request; returns the reason of a refusal, else ""."""
+        line = "; ".join(["experimental-mode on", f"set var {self._name(server)} str({text})", *commands])
+        return self._socket.ask(line, ends_s).strip()
 
     def read(self, servers: Iterable[str], ends_s: float) -> Mapping[str, str]:
         """The texts of all servers that have had one since HAProxy was started, including empty ones."""

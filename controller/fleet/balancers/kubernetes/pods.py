@@ -381,7 +381,7 @@ def state_note(pod: Pod, label: str, snapshot: Snapshot) -> BalancerNote | None:
     routed_by = (snapshot.endpoints(pod.namespace) or {}).get(pod.name)
     if unrouted := snapshot.unrouted(pod):
         names = " and ".join(service.name for service in unrouted)
-        to_do = "See whether Kubernetes' controller manager runs"
+        to_do = "Check the Service's selector and ports, and that kube-controller-manager runs"
         if pod.serving_label is None:
             to_do = f'Add {label}: "{SERVES}" to the pod template, if that Service selects by it'
         return BalancerNote(f"it is ready, but the Service {names} has no endpoint for it", to_do)

@@ -19,14 +19,25 @@ from collections.abc import Collection, Iterator, Mapping, Sequence, Set as Abst
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from http import HTTPStatus
 from pathlib import Path
+from types import MappingProxyType
 from typing import Any
 from urllib.parse import quote, urlsplit
 
 import yaml
 
-from controller.fleet.balancers.kind import Actuator, BalancerRefusedError, HeldByOthersError, Mark, Member
+from controller.fleet.balancers.kind import (
+    Actuator,
+    BalancerRefusedError,
+    HeldByOthersError,
+    Mark,
+    Member,
+    Weight,
+    WeightNote,
+    WeightTable,
+)
 from controller.fleet.watched_file import FileChangedError, WatchedFile, below, end_of
 from controller.system.clock import left_s
 from controller.system.endpoint import parse_endpoint
@@ -35,9 +46,11 @@ from metrics.errors import PlantError, PlantUnavailableError
 from metrics.observation import BalancerNote
 
 DOWN_S = 900.0  # time limit of a server that fails its health check, as long as an isolation by default
+WEIGHT_MAX = 10_000  # up to which weights are multiplied
 _POLL_S = 0.1
 _SHOWN_BYTES = 200
 _CHECKS_AT_ONCE = 16
+_NO_WEIGHTS: Mapping[str, Weight] = MappingProxyType({})
 _COMMENTED_OUT = BalancerNote(
     "commented out in Traefik's file, not by IACE", "If the work on it is finished: remove the `#|` from its lines"
 )
@@ -51,6 +64,7 @@ class _Service:
     weights: Mapping[str, int]
     down: frozenset[str]  # the servers that fail their health check
     health_check: Mapping[str, Any]  # its settings; empty without one
+    has_weights: bool
 
 
 class Traefik(Actuator):
@@ -137,6 +151,21 @@ class Traefik(Actuator):
         del deadline_s
         return {name: mark.until_s or 0.0 for name, mark in self._marks_of(down=True).items()}
 
+    def weights(self, nodes: Collection[str], deadline_s: float) -> Sequence[WeightTable]:
+        """The weights in the file, including those of servers that are not in the list."""
+        file = self._look(time.monotonic() + deadline_s).file if nodes else self._file
+        if file is None or not (nodes or any(_NOTED_WEIGHT.search(server.lines) for server in file.servers.values())):
+            return ()
+        weights = {name: server.weight for name, server in file.servers.items()}
+        return [WeightTable(weights, WEIGHT_MAX, partial(self._set_weights, file))]
+
+    def _set_weights(self, file: ServiceFile, weights: Mapping[str, Weight], ends_s: float) -> None:
+        request, service = "to set weights", self._look(ends_s)
+        if service.file is not file or not self._change(request, service, {}, ends_s, weights):
+            raise PlantUnavailableError(f"{self._path} has just been changed by others")
+        for name in weights:
+            self._wait_until_loaded(name, request, ends_s)
+
     def close(self) -> None:
         """Close the connection."""
         self._transport.close()
@@ -154,6 +183,8 @@ class Traefik(Actuator):
                 weights,
                 frozenset(address_of(url) for url, state in status.items() if state == "DOWN"),
                 balancer.get("healthCheck") or {},
+                # Traefik 2, which would reject a file with weights, reports no strategy.
+                has_weights=balancer.get("strategy") == "wrr",
             )
         except (LookupError, TypeError, ValueError, AttributeError) as error:
             raise PlantUnavailableError(
@@ -178,10 +209,17 @@ class Traefik(Actuator):
                 )
             time.sleep(_POLL_S)
 
-    def _change(self, request: str, service: _Service, absences: Mapping[str, Absence | None], ends_s: float) -> bool:
+    def _change(
+        self,
+        request: str,
+        service: _Service,
+        absences: Mapping[str, Absence | None],
+        ends_s: float,
+        weights: Mapping[str, Weight] = _NO_WEIGHTS,
+    ) -> bool:
         """Change the file; returns False if others have changed it at the same time.
 
-        If this changes the list of servers, those that are down leave it.
+        If this changes the list of servers or their weights, those that are down leave it.
         """
         if self._edit_problem:
             raise BalancerRefusedError(request, self._edit_problem)
@@ -189,13 +227,13 @@ class Traefik(Actuator):
         staying = {name for name, server in servers.items() if server.listed_weight} - absences.keys()
         is_other_list = any(
             (absence is None) != (servers[name].listed_weight is not None) for name, absence in absences.items()
-        )
+        ) or any(weight.value != servers[name].weight.value for name, weight in weights.items())
         returning = [name for name, absence in absences.items() if absence is None]
         if is_other_list and staying & service.down and self._can_check(service, ends_s, returning):
             mark = next((absence.mark for absence in absences.values() if absence and absence.mark), Mark("", 0))
             absences = {**dict.fromkeys(staying & service.down, _down(mark)), **absences}
         try:
-            service.file.change(absences)
+            service.file.change(absences, weights)
         except FileChangedError:
             return False
         except (OSError, ValueError) as error:
@@ -247,6 +285,7 @@ def _member(name: str, server: Server, service: _Service, *, ours: bool) -> Memb
         serving=weight > 0 and name not in service.down,
         held=server.is_held or (server.is_isolated and not ours),
         drained=server.is_isolated and weight == 0,
+        has_weight=service.has_weights,
         note=_COMMENTED_OUT if server.is_held and server.listed_weight is None else None,
     )
 
@@ -295,6 +334,13 @@ _MARK = re.compile(rf" *# (?P<mark>iace/\S+)(?P<down>{_UNTIL_HEALTHY})?[ \t\r]*\
 _ABSENT = re.compile(rf"^(?:{_MARK.pattern})?(?P<lines> *#\|-.*(?:\n *#\|(?!-).*)*\n?)", re.MULTILINE)
 _EMPTY = " []"
 _COMMENT = re.compile(r"^( *)#\|", re.MULTILINE)
+_WEIGHT = re.compile(r"^(?P<start> *(?:- +)?)(?P<before>weight:.*\S)[ \t]*(?=\r?$)", re.MULTILINE)
+# A weight that IACE has set, with its note, and with the previous line if there was one.
+_NOTED_WEIGHT = re.compile(
+    r"^(?P<start> *(?:- +)?)(?P<now>weight: *\d+) *# iace-weight (?P<note>\S+)(?: # (?P<before>.*\S))?[ \t]*"
+    r"(?P<end>\r?\n|\Z)",
+    re.MULTILINE,
+)
 # How earlier releases of IACE isolated a server: by its weight, with the previous line, if any, as a comment.
 _ZERO_WEIGHT = re.compile(
     r"^(?P<start> *(?:- +)?)weight: 0 *# (?P<mark>iace/\S+)(?: # (?P<before>.*\S))?\s*?(?P<end>\n|\Z)", re.MULTILINE
@@ -330,6 +376,36 @@ class Server:
         """Whether an operator has taken it out."""
         return self.absence.mark is None if self.absence else self.listed_weight == 0
 
+    @property
+    def weight(self) -> Weight:
+        """The weight in its lines."""
+        noted = _NOTED_WEIGHT.search(self.lines)
+        value = (
+            int(yaml.safe_load(self.lines)[0].get("weight", 1)) if self.listed_weight is None else self.listed_weight
+        )
+        return Weight(value, noted and WeightNote.read(noted["note"]), serves=self.absence is None)
+
+    def with_weight(self, weight: Weight) -> Server:
+        """The same server with another weight and its note; without a note its lines are as before IACE's change."""
+        lines, present = self.lines, self.weight
+        if noted := _NOTED_WEIGHT.search(lines):
+            line = noted["before"] if present.note and present.note.weight == present.value else noted["now"]
+            lines = (
+                lines[: noted.start()]
+                + (f"{noted['start']}{line}{noted['end']}" if line else "")
+                + lines[noted.end() :]
+            )
+        if weight.note is None:
+            return replace(self, lines=lines)
+        line = f"weight: {weight.value} # iace-weight {weight.note.text}"
+        if _WEIGHT.search(lines):
+            return replace(
+                self, lines=_WEIGHT.sub(lambda old: f"{old['start']}{line} # {old['before']}", lines, count=1)
+            )
+        newline = "\r\n" if "\r\n" in lines else "\n"
+        indent = " " * (len(lines) - len(lines.lstrip(" -")))
+        return replace(self, lines=f"{lines.removesuffix(newline)}{newline}{indent}{line}{newline}")
+
 
 class ServiceFile(WatchedFile):
     """The servers of one service, as they were when the file was read.
@@ -348,20 +424,21 @@ class ServiceFile(WatchedFile):
         """The servers that are in the list."""
         return {name for name, server in self.servers.items() if server.listed_weight is not None}
 
-    def change(self, absences: Mapping[str, Absence | None]) -> None:
-        """Take servers out of the list, each with the reason, or return them to it with None.
+    def change(self, absences: Mapping[str, Absence | None], weights: Mapping[str, Weight] = _NO_WEIGHTS) -> None:
+        """Take servers out of the list, each with the reason, or return them to it with None, and set weights.
 
         Raises `FileChangedError`, and `OSError` or `ValueError` if the file cannot be changed in this way.
         """
         text = self._text
         for name, server in reversed(list(self.servers.items())):
-            if name in absences:
-                text = text[: server.begin] + _written(server, absences[name]) + text[server.end :]
+            if name in absences or name in weights:
+                changed = server.with_weight(weights[name]) if name in weights else server
+                text = text[: server.begin] + _written(changed, absences.get(name, server.absence)) + text[server.end :]
         listed = (self.listed - absences.keys()) | {name for name, absence in absences.items() if absence is None}
         # Traefik refuses some files in which nothing follows the key of the list.
         text = text[: self._list_at] + _EMPTY * (not listed) + text[self._list_at :].removeprefix(_EMPTY)
         if text != self._text:
-            self._write(text, absences.keys())
+            self._write(text, {*absences, *weights})
 
     def _read(self) -> Iterator[tuple[str, Server]]:
         lists = _server_lists(self._text)

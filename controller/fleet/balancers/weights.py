@@ -1,0 +1,155 @@
+"""Gives a server a share of its usual requests by weights, at any balancer that has them, and restores the weights.
+
+A weight of 1 cannot be lowered, so the weights of all servers of the backend may be multiplied first. The balancer
+stores a note beside each weight that IACE has set, with the weight before. So any controller can restore it. A weight
+that differs from its note is an operator's: it stays as it is, and the reductions in its backend end.
+
+Each balancer only reads and writes a `WeightTable`.
+"""
+
+import math
+import time
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from controller.fleet.balancers.kind import (
+    Actuator,
+    BalancerRefusedError,
+    HeldByOthersError,
+    Mark,
+    Weight,
+    WeightNote,
+    WeightTable,
+)
+from metrics.errors import PlantError, PlantRefusedError
+
+ROUNDING_MAX = 0.25  # part of a weight that rounding may take away, before all weights are multiplied
+REFUSED_S = 600.0  # for which a server counts as having no weight after its balancer has refused one
+
+_Wanted = Mapping[str, tuple[float, Mark]]  # the share and the mark of each reduced server
+
+
+class Reductions:
+    """The reduced servers of a fleet; calls end within `deadline_s` seconds, with errors as for `Actuator`."""
+
+    def __init__(self, actuator: Actuator) -> None:
+        self._actuator = actuator
+        self._refused_until_s: dict[str, float] = {}  # monotonic time
+
+    def shown(self, deadline_s: float) -> tuple[frozenset[str], frozenset[str]]:
+        """The reduced servers at the latest reading, and those in whose backend an operator has changed a weight."""
+        tables = self._actuator.weights((), deadline_s)
+        reduced = {node for table in tables for node in _reduced(table)}
+        reweighted = {node for table in tables if _is_reweighted(table) for node in _reduced(table)}
+        return frozenset(reduced - reweighted), frozenset(reweighted)
+
+    def marks(self, deadline_s: float) -> Mapping[str, Mark]:
+        """The marks of the reduced servers at the latest reading."""
+        tables = self._actuator.weights((), deadline_s)
+        return {node: mark for table in tables for node, (_, mark) in _reduced(table).items()}
+
+    def refused(self) -> Collection[str]:
+        """The servers whose weight a balancer has recently refused to change."""
+        return {node for node, until_s in self._refused_until_s.items() if time.monotonic() < until_s}
+
+    def reduce(self, node: str, share: float, mark: Mark, deadline_s: float) -> None:
+        """Give a server `share` of its usual requests, or renew that."""
+        request, ends_s = f"to lower the weight of {node!r}", time.monotonic() + deadline_s
+        tables = self._tables_of(node, deadline_s)
+        if any(_is_reweighted(table) for table in tables):
+            raise HeldByOthersError(request, "an operator has changed the weights")
+        try:
+            if not tables or not all(table.weights[node].value for table in tables):
+                raise BalancerRefusedError(request, "it has no weight")
+            for table in tables:
+                _apply(table, {**_reduced(table), node: (share, mark)}, ends_s)
+        except PlantRefusedError:
+            self._refused_until_s[node] = time.monotonic() + REFUSED_S
+            raise
+
+    def end(self, node: str, deadline_s: float) -> None:
+        """Give a server all of its requests again, if it is reduced."""
+        ends_s = time.monotonic() + deadline_s
+        for table in self._tables_of(node, deadline_s) if node in self.marks(deadline_s) else ():
+            _apply(table, {other: own for other, own in _reduced(table).items() if other != node}, ends_s)
+
+    def keep(self, ours: Collection[str], deadline_s: float) -> None:
+        """End the reductions of all servers but `ours`, and repeat those that a balancer has missed or forgotten."""
+        ends_s = time.monotonic() + deadline_s
+        with suppress(PlantError):  # repeated at the next call
+            nodes = {node for table, _ in _due(self._actuator.weights((), deadline_s), ours) for node in table.weights}
+            for table, wanted in _due(self._actuator.weights(nodes, deadline_s), ours) if nodes else ():  # read again
+                _apply(table, wanted, ends_s)
+
+    def _tables_of(self, node: str, deadline_s: float) -> Sequence[WeightTable]:
+        return [table for table in self._actuator.weights({node}, deadline_s) if node in table.weights]
+
+
+def planned_weights(table: WeightTable, shares: Mapping[str, float]) -> dict[str, int]:
+    """The weights by which servers get these shares of their usual requests, while the others keep their ratios."""
+    usual = {node: weight.original for node, weight in table.weights.items()}
+    serving = {node: usual[node] for node, weight in table.weights.items() if weight.serves or node in shares}
+    others = sum(weight for node, weight in serving.items() if node not in shares)
+    if not shares or not others:
+        return usual
+    kept = {node: share * usual[node] for node, share in shares.items()}
+    exact = {node: weight * others / (sum(serving.values()) - sum(kept.values())) for node, weight in kept.items()}
+
+    def below(weight: float) -> int:
+        return math.ceil(weight - 1e-6) - 1
+
+    largest = max(1, table.maximum // max(weight for node, weight in usual.items() if node not in shares))
+    factors = (
+        factor
+        for factor in range(1, largest)
+        if all(below(factor * weight) >= (1 - ROUNDING_MAX) * factor * weight for weight in exact.values())
+    )
+    factor = next(factors, largest)
+    lowered = {node: min(table.maximum, max(1, below(factor * weight))) for node, weight in exact.items()}
+    return {node: lowered.get(node, factor * weight) for node, weight in usual.items()}
+
+
+def _due(tables: Sequence[WeightTable], ours: Collection[str]) -> Iterator[tuple[WeightTable, _Wanted]]:
+    """The tables that must be changed, each with the reductions of `ours` that any balancer has."""
+    everywhere = {node: own for table in tables for node, own in _reduced(table).items() if node in ours}
+    for table in tables:
+        wanted = {node: own for node, own in everywhere.items() if node in table.weights}
+        # The governor must see an operator's change before its note is deleted.
+        is_reweighted = bool(wanted) and _is_reweighted(table)
+        # Unless weights are multiplied, which new servers need too, they stay whatever an operator does with others.
+        is_lowered = bool(wanted) and wanted.keys() == _reduced(table).keys()
+        is_lowered &= all(own.is_stored and own.value < own.original for own in table.weights.values() if own.note)
+        if not is_reweighted and not is_lowered and _changes(table, wanted):
+            yield table, wanted
+
+
+def _reduced(table: WeightTable) -> _Wanted:
+    notes = {node: weight.note for node, weight in table.weights.items() if weight.note}
+    return {node: (note.share, note.mark) for node, note in notes.items() if note.mark}
+
+
+def _is_reweighted(table: WeightTable) -> bool:
+    """Whether an operator has changed a weight that IACE has set for a reduction."""
+    return bool(_reduced(table)) and any(own.note and own.note.weight != own.value for own in table.weights.values())
+
+
+def _changes(table: WeightTable, wanted: _Wanted) -> dict[str, Weight]:
+    """What must be written for these reductions."""
+    if _is_reweighted(table):
+        wanted = {}
+    changes = {}
+    for node, value in planned_weights(table, {node: share for node, (share, _) in wanted.items()}).items():
+        weight = table.weights[node]
+        is_noted = node in wanted or value != weight.original
+        note = WeightNote(weight.original, value, *wanted.get(node, ())) if is_noted else None
+        is_same = value == weight.value and (note and note.text) == (weight.note and weight.note.text)
+        if not is_same or not weight.is_stored:
+            changes[node] = replace(weight, value=value, note=note)
+    # A controller may end between two changes. A mark shows that others belong to it, so it comes first and goes last.
+    return dict(sorted(changes.items(), key=lambda item: (item[0] not in wanted, item[0] in _reduced(table))))
+
+
+def _apply(table: WeightTable, wanted: _Wanted, ends_s: float) -> None:
+    if changes := _changes(table, wanted):
+        table.write(changes, ends_s)

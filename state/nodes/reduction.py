@@ -1,0 +1,209 @@
+"""Decides how few requests a bad node keeps where a limit forbids its drain, and when it gets all of them again.
+
+A reduction is an isolation that keeps a share of the requests: it is journaled, verified, renewed and judged like a
+drain. Unlike a drained node, a reduced one shows whether it has recovered. It is judged by its own requests here,
+because they are too few for the detector.
+
+The nodes with their full weight do most of the work, so the healthy ones among them must be at least as many as the
+reduced and the other bad ones. Otherwise all share equally again.
+
+Source: docs/isolation.md.
+"""
+
+import math
+from typing import NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from metrics.observation import Floats, NodeId, RequestCounts
+from state.action import Guard, Refusal
+from state.governor_inputs import Draft, NodeView, ServicePart
+from state.journal.records import NodeRecord, ZoneShift
+from state.nodes import isolation
+from state.nodes.bad_nodes import BadNodeDetector
+from state.nodes.benefit import LAG_TICKS, LIKELY_NATS_MIN, beyond_chance
+from state.nodes.isolation import BudgetState, IsolationPolicy
+
+Bools = NDArray[np.bool_]
+
+SHARE_MAX = 0.5  # of its requests; a node that would have to keep more is left as it is
+REQUESTS_MIN = 5.0  # that show a node's health: it keeps so many in the middle window
+LOAD_MARGIN = 0.05  # below the limit of the load, so that a small rise does not end the reduction
+# Shares of bad requests, as parts of the share for which a node was reduced.
+BAD_TOO = 1 / 2  # from which another node is bad as well
+CLEARLY_BETTER = 1 / 3  # up to which the others may take its requests
+RECOVERED = 1 / 4  # by which it may still exceed the others
+
+OTHERS_BAD = "too few of the other servers are healthy"
+OTHERS_BUSY = "the other servers are too busy"
+
+
+class Fault(NamedTuple):
+    """The signal by which some nodes are worse than others, and their share of bad requests by it."""
+
+    signal: str
+    share: float
+
+
+class Reduction(NamedTuple):
+    """What is journaled with a reduction, see `NodeRecord`; `instead_of` is the guard that forbade the drain."""
+
+    weight_share: float
+    fault_signal: str
+    fault_share: float
+    zone: str | None = None
+    instead_of: str | None = None
+
+
+def find_fault(view: NodeView, nodes: Bools, peers: Bools) -> Fault | None:
+    """The worst signal by which these nodes are clearly worse than their peers now; None without one."""
+    signals, faults = view.reading.signals.counts, []
+    for counts in signals:
+        latest = _share(counts, nodes, 0)
+        share, requests = max(latest, _share(counts, nodes, counts.middle))
+        # Another signal of the same kind may show sooner that the peers have the same fault.
+        alike = (other for other in signals if other.kpi == counts.kpi)
+        others_share = max(_share(other, peers, window)[0] for other in alike for window in (0, other.middle))
+        is_known = _share(counts, peers, counts.middle)[1] > 0.0
+        is_worse = is_known and latest[0] >= BAD_TOO * share and others_share < CLEARLY_BETTER * share
+        if is_worse and beyond_chance(share, requests, expected=others_share, nats_min=LIKELY_NATS_MIN):
+            faults.append(Fault(counts.name, share))
+    return max(faults, key=lambda fault: fault.share, default=None)
+
+
+def plan_reduction(
+    policy: IsolationPolicy, budget: BudgetState, view: NodeView, index: int, fault: Fault
+) -> Reduction | None:
+    """How the node at this index is reduced; None if that is not possible.
+
+    It keeps `reduced_share` of its requests, and fewer if it does more harm than a slow node. It keeps more if its
+    recovery could not be seen otherwise, or if the others would be too busy.
+    """
+    signals = view.reading.signals
+    requests = max(
+        (float(view.reading.requests(counts.name)[1][index]) for counts in signals.counts if counts.above_ms is None),
+        default=0.0,
+    )
+    is_adjustable = view.topology.nodes[index] in signals.adjustable
+    if not is_adjustable or not requests or budget.tokens < 1 - isolation.ROUNDING:
+        return None
+    harm = max(isolation.harm(view.reading, index) or 0.0, isolation.SLOW_HARM)
+    deserved = policy.reduced_share * isolation.SLOW_HARM / harm
+    share = max(deserved, REQUESTS_MIN / requests, _share_for_load(policy, budget, view, index))
+    if share > SHARE_MAX or policy.reduced_share > SHARE_MAX:
+        return None
+    return Reduction(math.ceil(100 * share - isolation.ROUNDING) / 100, *fault)
+
+
+def plan_instead_of_drain(
+    policy: IsolationPolicy, budget: BudgetState, view: NodeView, index: int, detector: BadNodeDetector
+) -> Reduction | None:
+    """How a bad node is reduced in favour of its group; None if too few of the group are known to be healthy."""
+    group = view.active & ~budget.out & (view.topology.cluster_of == view.topology.cluster_of[index])
+    node = np.arange(len(group)) == index
+    healthy = group & detector.assessed_nodes & ~detector.looking_bad & ~budget.reduced & ~node
+    fault = find_fault(view, node, healthy)
+    if fault is None or 2 * np.count_nonzero(healthy & ~bad_too(view, fault)) < np.count_nonzero(group):
+        return None
+    return plan_reduction(policy, budget, view, index, fault)
+
+
+def bad_too(view: NodeView, fault: Fault) -> Bools:
+    """bool[N], the nodes that have much of this fault in their latest requests."""
+    is_bad = np.zeros_like(view.active)
+    counts = _counts(view, fault.signal)
+    if counts is None:
+        return is_bad
+    for window in (0, counts.middle):
+        bad, total = _requests(counts, window)
+        for index in np.flatnonzero((bad > 0.0) & (bad >= BAD_TOO * fault.share * total)).tolist():
+            share, expected = float(bad[index] / total[index]), RECOVERED * fault.share
+            is_bad[index] |= beyond_chance(share, float(total[index]), expected=expected, nats_min=LIKELY_NATS_MIN)
+    return is_bad
+
+
+def reason_to_share_equally(
+    policy: IsolationPolicy, draft: Draft, part: ServicePart, node: NodeId, detector: BadNodeDetector
+) -> str | None:
+    """Why a reduced node must get all of its requests at once; None if it need not, or if nothing is known."""
+    view, topology, record = part.view, part.view.topology, draft.state.nodes[node]
+    in_service = part.of(view.active)
+    is_bad = bad_too(view, fault_of(record))
+    if record.zone is None:
+        in_service = in_service & (topology.cluster_of == topology.cluster_of[topology.index[node]])
+        untreated = view.among(draft.state.blocked)
+    else:
+        untreated = np.zeros_like(in_service)
+        is_bad |= np.isin(topology.cluster_of, detector.confirmed_clusters())
+    reduced = view.among(draft.state.reduced())
+    full = in_service & ~reduced
+    if np.count_nonzero(full & ~is_bad & ~untreated) < np.count_nonzero(in_service & (reduced | untreated)):
+        return OTHERS_BAD
+    load = view.reading.load()
+    if policy.load_max is None or load is None or not np.isfinite(load[full]).any():
+        return None
+    return OTHERS_BUSY if np.nanmean(load[full]) > policy.load_max else None
+
+
+def forbid_return(
+    draft: Draft, view: NodeView, subject: str, nodes: Bools, peers: Bools, fault: Fault
+) -> Refusal | None:
+    """Refuse to give reduced nodes their requests back, unless those of the longest window show their recovery."""
+    counts = _counts(view, fault.signal)
+    share, requests = (0.0, 0.0) if counts is None else _share(counts, nodes & view.active, -1)
+    if counts is None or requests < REQUESTS_MIN:
+        return Refusal("restore", Guard.EVIDENCE_TICKS, subject, requests, REQUESTS_MIN, draft.now_s)
+    limit = _share(counts, peers & view.active & ~view.reduced, -1)[0] + RECOVERED * fault.share
+    return Refusal("restore", Guard.STILL_BAD, subject, share, limit, draft.now_s) if share > limit else None
+
+
+def part_of_requests(view: NodeView, index: int) -> float | None:
+    """The part of its group's requests that the node at this index has had in the middle window; None if unknown."""
+    counts = next((counts for counts in view.reading.signals.counts if counts.above_ms is None), None)
+    if counts is None:
+        return None
+    requests = view.reading.requests(counts.name)[1]
+    total = float(requests[view.topology.cluster_of == view.topology.cluster_of[index]].sum())
+    return float(requests[index]) / total if total else None
+
+
+def settling_s(view: NodeView, tick_s: float) -> float:
+    """How long it takes until the middle window has only requests from after a change."""
+    windows_s = (counts.windows_s[counts.middle] for counts in view.reading.signals.counts if counts.above_ms is None)
+    return max(windows_s, default=math.inf) + LAG_TICKS * tick_s
+
+
+def fault_of(record: NodeRecord | ZoneShift) -> Fault:
+    """The fault for which a node was reduced, or a zone was left."""
+    return Fault(record.fault_signal or "", record.fault_share or 0.0)
+
+
+def _share_for_load(policy: IsolationPolicy, budget: BudgetState, view: NodeView, index: int) -> float:
+    """The share of its requests that a node must keep so that the others are not too busy; 1 if that is unknown."""
+    load = view.reading.load()
+    if policy.load_max is None or load is None:
+        return 0.0
+    refusal = isolation.forbid_overload(policy.load_max - LOAD_MARGIN, load, view.active, budget, index)
+    if refusal is None:
+        return 0.0
+    if refusal.guard is Guard.LOAD_UNKNOWN or not load[index] > 0.0:
+        return 1.0
+    staying = np.count_nonzero(view.active & ~budget.out & ~budget.reduced) - 1
+    return float((refusal.observed - refusal.limit) * staying / load[index])
+
+
+def _counts(view: NodeView, signal: str) -> RequestCounts | None:
+    return next((counts for counts in view.reading.signals.counts if counts.name == signal), None)
+
+
+def _requests(counts: RequestCounts, window: int) -> tuple[Floats, Floats]:
+    """float64[N] each: the bad and all requests in a window, 0 where they are unknown."""
+    total = np.where(np.isfinite(counts.of[window]), np.fmax(counts.of[window], 0.0), 0.0)
+    return np.minimum(np.fmax(counts.bad[window], 0.0), total), total
+
+
+def _share(counts: RequestCounts, nodes: Bools, window: int) -> tuple[float, float]:
+    """The share of bad requests of these nodes together, 0 without any, and the number of their requests."""
+    bad, total = (float(values[nodes].sum()) for values in _requests(counts, window))
+    return bad / total if total else 0.0, total
