@@ -452,6 +452,9 @@ class NotifySettings(Section):
     command: tuple[str, ...] = Field(default=(), strict=False)
     """Program that sends mail, such as `["/usr/sbin/sendmail", "ops@example.com"]`; it gets each message on standard
     input."""
+    resolved: Literal["all", "needed"] | None = None
+    """Which problems have a message when they end: `all`, or those that `needed` an operator. Not set: `all` for the
+    format `json`, otherwise `needed`."""
     timeout_s: float = _number(10.0, "s", gt=0, le=60)
     """Total time for one message; governing does not wait for it."""
 
