@@ -226,7 +226,7 @@ class ActivityEvidence:
     @property
     def needs_closer_look(self) -> bool:
         """Whether a server has just begun to fail all requests, so that the rest of this second may prove its fault."""
-        return bool(self._only_errors.only_time_lacks.any())
+        return bool(self._only_errors.may_be_proven_soon.any())
 
     def look_closer(self, activity: Activity, group_of: NDArray[np.int32]) -> None:
         """Take in a part of a second, of the same servers. After its last part, `add` needs the whole second."""

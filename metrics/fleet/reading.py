@@ -250,8 +250,8 @@ class GroupFailures:
 
         def text(group: int) -> str:
             service = topology.services[topology.service_of[np.argmax(topology.cluster_of == group)]]
-            share_text = f"{share[group]:.0%} of {counts.counted} {counts.meaning_in(service)}"
-            usually = f", usually {usual_share[group]:.1%}" if is_known[group] else ""
+            share_text = f"{percent(share[group])} of {counts.counted} {counts.meaning_in(service)}"
+            usually = f", usually {percent(usual_share[group])}" if is_known[group] else ""
             return f"{counts.name}: {share_text} on more than half of its servers{usually}"
 
         return GroupFigures(excess, text)
@@ -270,7 +270,7 @@ def _compare_nodes(gravity: Floats, topology: Topology) -> GroupFigures:
     excess = np.zeros(groups)
     excess[group[middle]] = np.minimum(-worst_first[middle] / GRAVITY_CRITICAL, EXCESS_MAX)
     bad = np.bincount(group[-worst_first > GRAVITY_CRITICAL], minlength=groups)
-    return GroupFigures(excess, lambda group: f"{bad[group]} of {sizes[group]} nodes are clearly worse than the best")
+    return GroupFigures(excess, lambda group: f"{bad[group]} of {sizes[group]} servers are clearly worse than the best")
 
 
 def _check_health(signals: FleetSignals, topology: Topology) -> GroupFigures:
@@ -281,7 +281,7 @@ def _check_health(signals: FleetSignals, topology: Topology) -> GroupFigures:
         for nodes in (admitted, admitted & ~signals.serving)
     )
     excess = 2.0 * down / np.maximum(count, 1)
-    return GroupFigures(excess, lambda group: f"{down[group]} of {count[group]} nodes fail their health checks")
+    return GroupFigures(excess, lambda group: f"{down[group]} of {count[group]} servers fail their health checks")
 
 
 def _ranked(values: Floats, group: Indices, groups: int) -> tuple[Indices, Indices, Indices]:

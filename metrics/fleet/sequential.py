@@ -67,14 +67,14 @@ class SequentialTest:
 
     Attributes:
         faults: the result of the latest reading; None if no fault is proven.
-        only_time_lacks: bool[N], servers with a fault that will be proven if it lasts a little longer.
+        may_be_proven_soon: bool[N], servers with a fault that will be proven if it lasts a little longer.
     """
 
     def __init__(self, hypothesis: Hypothesis) -> None:
         self._hypothesis = hypothesis
         self._values = np.zeros((len(_State._fields), 0))
         self.faults: ProvenFaults | None = None
-        self.only_time_lacks = np.zeros(0, np.bool_)
+        self.may_be_proven_soon = np.zeros(0, np.bool_)
 
     def rearrange(self, positions: NDArray[np.intp]) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
@@ -115,8 +115,8 @@ class SequentialTest:
         rate = state.total / np.maximum(at_s - state.began_s, GAP_MAX_S)
         required = np.log1p(CHANCE_EVERY_S * usual * rate) + nats_of_bad
         self._conclude(state, at_s, np.flatnonzero(is_bad & (usual < USUAL_MAX)), required, group)
-        self.only_time_lacks = is_bad & (2.0 * state.score > required) & (state.lasted_s < hypothesis.lasts_s)
-        self.only_time_lacks &= (bad == total) | is_first
+        goes_on = (at_s - state.last_bad_s < GAP_MAX_S) & ((bad == total) | is_first)
+        self.may_be_proven_soon = goes_on & (2.0 * state.score > required) & (state.lasted_s < hypothesis.lasts_s)
 
     @staticmethod
     def _usual_share(state: _State, group: NDArray[np.int32]) -> Floats:

@@ -38,7 +38,7 @@ def test_a_group_whose_nodes_all_fail_alike_is_named_by_its_past():
     assert ill(reading) == [0]
     assert (reading.gravity < GRAVITY_CRITICAL).all()
     assert reading.cluster_reason(0) == (
-        "errors: 20% of requests answered with an error on more than half of its servers, usually 0.0%"
+        "errors: 20 % of requests answered with an error on more than half of its servers, usually 0 %"
     )
 
 
@@ -58,7 +58,7 @@ def test_most_nodes_that_look_bad_make_a_group_ill():
     """Three of five stand out beside the best."""
     reading = after(0, [1.0] * 3 + [0.0] * 7)
     assert ill(reading) == [0]
-    assert reading.cluster_reason(0) == "3 of 5 nodes are clearly worse than the best"
+    assert reading.cluster_reason(0) == "3 of 5 servers are clearly worse than the best"
 
 
 def test_a_group_that_is_dead_from_the_first_tick_on_is_named():
@@ -71,7 +71,7 @@ def test_failed_health_checks_are_evidence():
     serving = [False] * 4 + [True] * 6
     reading = after(3, [0.0] * 10, serving=serving)
     assert ill(reading) == [0]
-    assert reading.cluster_reason(0) == "4 of 5 nodes fail their health checks"
+    assert reading.cluster_reason(0) == "4 of 5 servers fail their health checks"
     assert ill(after(3, [0.0] * 10, serving=[False] * 2 + [True] * 8)) == []
 
 
