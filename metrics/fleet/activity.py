@@ -24,7 +24,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.fleet.evidence import best_quarter, ended_faults
+from metrics.fleet.evidence import BEST_QUARTER, ended_faults, group_quantile
 from metrics.fleet.sequential import Hypothesis, SequentialTest, clearest
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Activity, Count, Floats, RequestCounts
@@ -281,8 +281,8 @@ class ActivityEvidence:
 
         # A second is slow if the time that its requests took beyond the tolerated one is no error of rounding.
         recent, recent_ms = self._durations.total(at_s - WINDOWS_S[0], at_s).astype(np.float64)
-        usual_ms = _group_medians(np.where(recent > 0.0, recent_ms / np.maximum(recent, 1.0), np.nan), group_of)
-        usual_ms = np.fmax(usual_ms, self._usual[_PERIODS[-1]].median_ms)
+        mean_ms = np.where(recent > 0.0, recent_ms / np.maximum(recent, 1.0), np.nan)
+        usual_ms = np.fmax(group_quantile(mean_ms, group_of, 0.5)[group_of], self._usual[_PERIODS[-1]].median_ms)
         self._tolerated_ms = usual_ms + np.maximum(SLOWER_MS, usual_ms)
         surplus_ms = counts[Count.TOOK_MS] - answered * self._tolerated_ms
         self._surplus_ms = np.clip(self._surplus_ms, 0.0, TOOK_ERROR_MS) + surplus_ms
@@ -423,8 +423,7 @@ class ActivityEvidence:
             return
         answered, took_ms = self._durations.total(self._at_s - window_s, self._at_s, servers).astype(np.float64)
         mean_ms, group = took_ms / np.maximum(answered, 1.0), self._service_of[servers].astype(np.intp)
-        longest_ms = max(float(np.abs(mean_ms).max()), 1.0)
-        best_ms = longest_ms * best_quarter(mean_ms / longest_ms, group)[group]
+        best_ms = group_quantile(mean_ms, group, BEST_QUARTER)[group]
         is_alike = mean_ms <= best_ms + np.maximum(SLOWER_MS, SLOWER_SHARE * best_ms)
         alike, group = servers[is_alike], group[is_alike]
         all_slow, all_measured = (np.bincount(group, periods[alike])[group] for periods in (slow, measured))
@@ -462,14 +461,6 @@ def _answered_errors(counts: Floats) -> tuple[Floats, Floats]:
     good = np.maximum(counts[Count.ENDED] - counts[Count.ERRORS], 0.0)
     errors = np.clip(counts[Count.ANSWERED] - good, 0.0, counts[Count.ERRORS])
     return errors, errors + good
-
-
-def _group_medians(values: Floats, group_of: NDArray[np.int32]) -> Floats:
-    """float64[N], the lower median of the known values in each server's group; NaN without any."""
-    sizes = np.bincount(group_of)
-    ordered, starts = values[np.lexsort((values, group_of))], np.cumsum(sizes) - sizes  # unknown ones come last
-    known = np.bincount(group_of[np.isfinite(values)], minlength=len(sizes))
-    return np.asarray(ordered[(starts + np.maximum(known - 1, 0) // 2)[group_of]])
 
 
 # Measures how long servers are slow after a start, from what their balancer counted.

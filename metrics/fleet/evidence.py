@@ -55,6 +55,7 @@ PEER_REQUESTS_MIN = 5.0  # on a route, for it to count
 PEER_PART_MIN = 0.1  # the same, as a part of the node's own requests on it
 RARE = 40.0  # requests of all nodes on a route in the longest window, below which it joins the rare ones
 PASSES = 3
+BEST_QUARTER = 0.25
 MOST = 0.6  # of the unexpected bad requests must be on one route for it to be named
 ROUTE_CHANCE_DEVIATIONS = 2.0
 ROUTE_WORSE_BY = 0.2  # by how much a node's share of failures on a single route may exceed its peers', at least
@@ -90,7 +91,7 @@ def expected(counts: RouteCounts, group: NDArray[np.intp], able: Bools, worse_by
             own = np.where(comparable, bad[window], 0.0)
             usual = np.where(comparable, total[window] * peers_bad / np.maximum(peers_total, 1.0), 0.0)
             surplus = (own - usual).sum(axis=1) / requests
-            tolerated = best_quarter(surplus, group_of_able)[group] + worse_by
+            tolerated = np.nan_to_num(group_quantile(surplus, group_of_able, BEST_QUARTER))[group] + worse_by
             deviation = ROUTE_CHANCE_DEVIATIONS * np.sqrt(own.sum(axis=1) + 1.0) / requests
             reference, previous = able[window] & (surplus <= tolerated + deviation), reference
             if (reference == previous).all():
@@ -158,15 +159,13 @@ def _failing_routes(counts: RouteCounts, bad_min: Floats) -> Iterator[tuple[Floa
         yield bad[..., route], total[..., route]
 
 
-def best_quarter(values: Floats, group: NDArray[np.intp]) -> Floats:
-    """float64[groups], the lower quartile of each group's values, which lie between -1 and 1; any for an empty group.
-
-    So a single sort of 3 · group + value orders them within their groups.
-    """
+def group_quantile(values: Floats, group: NDArray[np.integer], share: float) -> Floats:
+    """float64[groups], the value that this share of each group's known values does not exceed; NaN without any."""
     sizes = np.bincount(group)
-    ordered = np.sort(group * 3.0 + values)
-    at = np.minimum(np.cumsum(sizes) - sizes + np.maximum(sizes - 1, 0) // 4, len(ordered) - 1)
-    return np.asarray(ordered[at] - 3.0 * np.arange(len(sizes)))
+    known = np.bincount(group[~np.isnan(values)], minlength=len(sizes))
+    ordered = np.append(values[np.lexsort((values, group))], np.nan)  # unknown ones come last in each group
+    at = np.cumsum(sizes) - sizes + (share * np.maximum(known - 1, 0)).astype(np.intp)
+    return np.asarray(ordered[np.where(known > 0, at, -1)])
 
 
 def _merged(counts: Floats, rare: Bools) -> Floats:
@@ -385,7 +384,7 @@ def _with_peers(bad: Floats, total: Floats, group: Indices, usable: Bools, worse
     if not usable.all():  # the others form a group of their own, so that no node is compared with them
         group, total = np.where(usable, group, group.max() + 1), np.where(usable, total, 1.0)
     bad = np.minimum(np.fmax(bad, 0.0), total)  # where there are requests, a missing error series means no errors
-    tolerated = (best_quarter(bad / total, group)[group] + worse_by) * total
+    tolerated = (group_quantile(bad / total, group, BEST_QUARTER)[group] + worse_by) * total
     reference = (bad <= tolerated + CHANCE_DEVIATIONS * np.sqrt(tolerated) + 1.0).astype(np.float64)
     peers_bad, peers_total = _sum_of_others(bad, reference, group), _sum_of_others(total, reference, group)
     if not peers_total.all():

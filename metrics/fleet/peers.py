@@ -228,21 +228,13 @@ def _compare_signal(counts: RequestCounts, signals: FleetSignals, group: Indices
     warm_s = np.minimum(evidence_s, signals.up_s - signals.warm_up_s)
     doubted = (warm_s < counts.windows_s[-1]) & (result[0] > evidence.NEGLIGIBLE)
     if doubted.any():
-        doubted &= signals.up_s < YOUNGER * _older_quarter_s(signals.up_s, group, able)[group]
+        older_s = evidence.group_quantile(np.where(able, signals.up_s, np.nan), group, OLDER_QUARTER)
+        doubted &= signals.up_s < YOUNGER * older_s[group]
     if doubted.any():
         evidence_s = np.where(doubted, warm_s, evidence_s)
         after_warm_up = evidence.compare_counts(counts, group, able, evidence_s, bad_min=bad_min)
         result = np.where(doubted, after_warm_up, result)
     return result
-
-
-def _older_quarter_s(up_s: Floats, group: Indices, able: Bools) -> Floats:
-    """float64[groups], the upper quartile of the uptimes of each group's nodes that are `able`; 0 without any."""
-    nodes = np.flatnonzero(able)
-    sizes = np.bincount(group[nodes], minlength=int(group.max()) + 1)
-    ordered = up_s[nodes[np.lexsort((up_s[nodes], group[nodes]))]]
-    at = np.cumsum(sizes) - sizes + (OLDER_QUARTER * np.maximum(sizes - 1, 0)).astype(np.intp)
-    return np.where(sizes > 0, ordered[np.minimum(at, len(ordered) - 1)], 0.0)
 
 
 # Assesses a fleet at one tick: its KPIs against their limits, and which nodes are worse than their peers.

@@ -52,7 +52,8 @@ class Watch:
         ({"errors": {3: 0.05}}, 30, "errors"),
         ({"hanging": 3}, 3, "unanswered"),
         ({"slower_ms": {3: 150.0}}, 4, "slow"),
-        ({"slower_ms": {3: 40.0}}, 60, "slightly slow"),
+        ({"slower_ms": {3: 40.0}}, 60, "slow"),
+        ({"slower_ms": {3: 27.0}}, 120, "slightly slow"),
     ],
 )
 def test_a_faulty_server_is_found(fault, within_s, signal):
