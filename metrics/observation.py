@@ -174,7 +174,7 @@ class RouteCounts:
         bad: bad requests.
         bad_of_peer: the bad requests of a node in its role as a peer. These are more than `bad` if a node must be
             clearly slower than its peers, and not just a little.
-        far_slower: the same requests, of which only those are bad that no slower machine explains; None for errors.
+        far_slower: the same requests by other thresholds, above which no slower machine explains them.
         like_cold_cache: bool[M], nodes that are slow as with an empty cache; None for errors.
         has_stuck_route: bool[M], nodes that are far slower on some routes, and usual on others; None for errors.
     """
@@ -184,7 +184,7 @@ class RouteCounts:
     of: Floats
     bad: Floats
     bad_of_peer: Floats
-    far_slower: RouteCounts | None = None
+    far_slower: tuple[RouteCounts, ...] = ()
     like_cold_cache: NDArray[np.bool_] | None = None
     has_stuck_route: NDArray[np.bool_] | None = None
 

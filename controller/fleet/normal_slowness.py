@@ -170,13 +170,13 @@ class UsuallySlow:
 
 CACHE_WAIT_S = 180.0
 FILLING = 0.9  # of the earlier surplus of slow requests, below which the latest one shows that a cache fills
-COLD_CACHE = "it is slower on some routes only, as after its cache was emptied; IACE waits as long as it improves"
+COLD_CACHE = "only some of its requests are slower, as after its cache was emptied; IACE waits as long as it improves"
 
 
 class ColdCaches:
     """Finds servers that may be slow because their cache was emptied, which a drain would keep from filling.
 
-    They are only watched for `CACHE_WAIT_S`, and as long again each time they have improved. A server that was isolated
+    They are only watched for `CACHE_WAIT_S`, and half as long again each time they have improved. A server that was isolated
     gets the same time after each return, so a cache fills in the end even if it was taken for a fault.
     """
 
@@ -201,7 +201,7 @@ class ColdCaches:
             )
             requests, all_requests = counts.of[[counts.middle, -1], number]
             if now_s >= until_s and latest * (all_requests - requests) < FILLING * (longest - latest) * requests:
-                until_s = now_s + CACHE_WAIT_S
+                until_s = now_s + CACHE_WAIT_S / 2
             self._waits[node] = until_s, now_s
             if now_s < until_s:
                 watched[node] = COLD_CACHE

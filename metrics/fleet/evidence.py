@@ -133,11 +133,12 @@ def may_fail_on_a_route(counts: RequestCounts, group: Indices, able: Bools, bad_
 def _parts(counts: RequestCounts, routes: RouteCounts, worse_by: Floats, bad_min: Floats) -> Iterator[RequestCounts]:
     """The signals for faults that affect few requests of the nodes in `routes`: far slower ones, or a single route."""
     counts = replace(counts, by_route=())
-    if (far_slower := routes.far_slower) is not None:
-        routes, bad, total = far_slower, far_slower.bad.sum(axis=2), far_slower.of.sum(axis=2)
+    for far_slower in routes.far_slower:
+        bad, total = far_slower.bad.sum(axis=2), far_slower.of.sum(axis=2)
         yield replace(counts, bad=bad, of=total, worse_by=FAR_SLOWER_PART * worse_by, by_route=(far_slower,))
-    for bad, total in _failing_routes(routes, bad_min):
-        yield replace(counts, bad=bad, of=total, worse_by=np.maximum(worse_by, ROUTE_WORSE_BY))
+    for own in routes.far_slower if counts.warms_up else (routes,):
+        for bad, total in _failing_routes(own, bad_min):
+            yield replace(counts, bad=bad, of=total, worse_by=np.maximum(worse_by, ROUTE_WORSE_BY))
 
 
 def _failing_routes(counts: RouteCounts, bad_min: Floats) -> Iterator[tuple[Floats, Floats]]:

@@ -13,6 +13,7 @@ import math
 import numpy as np
 from numpy.typing import NDArray
 
+from metrics.fleet.evidence import Bools
 from metrics.observation import Floats, RouteCounts
 
 TIMES_SLOWER = 1.3
@@ -20,12 +21,11 @@ TIMES_FAR_SLOWER = 1.5
 BOUNDS_TRIED = 4
 CHANCE_DEVIATIONS = 4.0
 
-CACHE_MISS_TIMES = 12.0  # as long as a usual request; a fault is more likely if many take longer
-CACHE_MISS_SHARE = 0.25  # "many"
+CACHE_MISS_TIMES = (2.0, 12.0)  # as long as a usual request; those that take longer are more likely a fault
+FAR_PART = 0.35  # of a node's additional slow requests that may take longer all the same,
+FAR_SHARE = 0.25  # and of its requests on one route
+AS_FAST_SHARE = 0.6  # of a node's requests take longer than the median of their route, at most, if it is as fast
 ROUTE_REQUESTS_MIN = 15.0  # for a statement about the speed of a route
-# Shares of a node's requests that take longer than the median of their route.
-AS_FAST_SHARE = 0.6
-SLOWER_SHARE = 0.63
 
 
 def slow_requests(
@@ -34,7 +34,7 @@ def slow_requests(
     """Count the requests above each route's threshold; routes without a bucket above it are left out.
 
     If a few requests hang and the others are as fast as usual, a larger threshold shows it better. So the first few
-    thresholds are tried, and the one by which a node stands out most is used.
+    thresholds are tried, and those by which some node stands out most are used.
 
     Args:
         nodes: intp[M], their indices.
@@ -51,24 +51,25 @@ def slow_requests(
     total = np.where(first < len(bounds_s) - 1, upto[..., -1], 0.0)
     tried = [np.minimum(first + more, max(len(bounds_s) - 2, 0)) for more in range(BOUNDS_TRIED)]
 
-    def counted(times: float, *, is_tail: bool) -> tuple[Floats, Floats]:
-        """`bad` and `bad_of_peer` by the best thresholds."""
+    def by_thresholds(times: float, *, is_tail: bool) -> tuple[list[tuple[Floats, Floats]], Floats]:
+        """`bad` and `bad_of_peer` by each set of thresholds, and float64[sets, M], by how much each node stands out."""
         counts = [
             (_in_buckets(above, at), _longer_than(above, total, bounds_s, bounds_s[at] / times, is_tail=is_tail))
             for at in tried
         ]
-        return max(counts, key=lambda own: _clearest_surplus(own[0][-1], own[1][-1], total[-1]))
+        return counts, np.array([_clear_surplus(bad[-1], of_peer[-1], total[-1]) for bad, of_peer in counts])
 
+    slower, surplus = by_thresholds(TIMES_SLOWER, is_tail=False)
+    far_slower, far_surplus = by_thresholds(TIMES_FAR_SLOWER, is_tail=True)
+    best_of_some = np.unique(far_surplus.argmax(axis=0)[far_surplus.max(axis=0) > 0.0]).tolist()
     middle = slice(len(total) // 2, len(total) // 2 + 1)
-    has_fast, has_slower, has_far_slower = _route_speeds(above[middle], total[middle], bounds_s, medians_s)
     return RouteCounts(
         nodes,
         routes,
         total,
-        *counted(TIMES_SLOWER, is_tail=False),
-        far_slower=RouteCounts(np.arange(len(nodes)), routes, total, *counted(TIMES_FAR_SLOWER, is_tail=True)),
-        like_cold_cache=has_fast & has_slower & ~has_far_slower,
-        has_stuck_route=has_fast & has_far_slower,
+        *slower[int(surplus.max(axis=1).argmax())],
+        tuple(RouteCounts(np.arange(len(nodes)), routes, total, *far_slower[best]) for best in best_of_some),
+        *_patterns(above[middle], total[middle], bounds_s, medians_s),
     )
 
 
@@ -107,19 +108,27 @@ def _longer_than(
     return np.asarray(from_low + part * (from_high - from_low))
 
 
-def _clearest_surplus(bad: Floats, bad_of_peer: Floats, total: Floats) -> float:
-    """The largest share by which a node has more slow requests than the others on its routes, beyond chance."""
-    others_bad, others_total = (values.sum(axis=0) - values for values in (bad_of_peer, total))
-    usual = (total * others_bad / np.maximum(others_total, 1.0)).sum(axis=1)
-    surplus = bad.sum(axis=1) - usual - CHANCE_DEVIATIONS * np.sqrt(np.abs(usual))
-    return float((surplus / np.maximum(total.sum(axis=1), 1.0)).max(initial=-1.0))
+def _clear_surplus(bad: Floats, bad_of_peer: Floats, total: Floats) -> Floats:
+    """float64[M], the share by which each node has more slow requests than the others on its routes, beyond chance."""
+    usual = _usual(bad_of_peer, total)
+    surplus = bad.sum(axis=1) - usual - CHANCE_DEVIATIONS * np.sqrt(usual + 1.0)
+    return np.asarray(surplus / np.maximum(total.sum(axis=1), 1.0))
 
 
-def _route_speeds(above: Floats, total: Floats, bounds_s: Floats, medians_s: Floats) -> NDArray[np.bool_]:
-    """bool[3, M], which nodes have a route that is as fast as usual, one that is slower, and one that is far slower."""
-    slower, far_slower = (
-        _longer_than(above, total, bounds_s, times * medians_s)[0] / np.maximum(total[0], 1.0)
-        for times in (1.0, CACHE_MISS_TIMES)
+def _usual(slow: Floats, total: Floats) -> Floats:
+    """float64[M], how many of each node's requests would be slow at the others; the arguments are float64[M, R]."""
+    others_slow, others_total = (np.maximum(values.sum(axis=0) - values, 0.0) for values in (slow, total))
+    return np.asarray((total * others_slow / np.maximum(others_total, 1.0)).sum(axis=1))
+
+
+def _patterns(above: Floats, total: Floats, bounds_s: Floats, medians_s: Floats) -> tuple[Bools, Bools]:
+    """`like_cold_cache` and `has_stuck_route` of `RouteCounts`, by a single window."""
+    over_median, slower, far_slower = (
+        _longer_than(above, total, bounds_s, times * medians_s, is_tail=times > 1.0)[0]
+        for times in (1.0, *CACHE_MISS_TIMES)
     )
-    speeds = np.array([slower < AS_FAST_SHARE, slower > SLOWER_SHARE, far_slower > CACHE_MISS_SHARE])
-    return np.asarray((speeds & (total[0] >= ROUTE_REQUESTS_MIN)).any(axis=2))
+    is_busy = total[0] >= ROUTE_REQUESTS_MIN
+    has_fast = (is_busy & (over_median < AS_FAST_SHARE * total[0])).any(axis=1)
+    has_far_slower = (is_busy & (far_slower > FAR_SHARE * total[0])).any(axis=1)
+    surplus, far_surplus = (slow.sum(axis=1) - _usual(slow, total[0]) for slow in (slower, far_slower))
+    return has_fast & ~has_far_slower & (far_surplus < FAR_PART * surplus), has_fast & has_far_slower
