@@ -39,17 +39,18 @@ DESCRIPTION = """IACE finds servers that are slow or failing while their health 
 load balancer, and readmits them once they have recovered."""
 
 EPILOG = """start here, with your own servers:
-  iace govern --haproxy /run/haproxy/admin.sock               drain bad servers of all its HTTP backends
+  iace govern --haproxy /run/haproxy/admin.sock               isolate bad servers of all its HTTP backends
+  iace status                                                 show what is wrong, and what to do
   iace init --prometheus http://127.0.0.1:9090 >iace.toml     propose a configuration
-  iace backtest --from prometheus --last 24h                  show which servers would have been drained
+  iace backtest --from prometheus --last 24h                  show which servers would have been isolated
 
 or with a simulated cluster:
   iace run --scenario byzantine-node                          isolate a faulty node among 50
   iace qecs serve --port 8600                                 start it as a server ...
   iace run --plant http --url http://127.0.0.1:8600           ... and govern it over HTTP
 
-exit codes of `iace run`: 0 coherent lock; 10, 20, 30, 40 the phase that failed; 50 KPIs outside limits;
-51 isolation blocked; 60 safe mode; 61 inconclusive; 65 bad data; 69 plant unavailable; 70 internal error;
+exit codes of `iace run`: 0 success; 10, 20, 30, 40 a check failed; 50 outside limits, such as too many errors;
+51 isolation blocked; 60 safe mode; 61 inconclusive; 65 bad data; 69 no connection; 70 internal error;
 74 store failed; 75 not leader; 77 not permitted; 78 configuration invalid; 130/143 stopped by signal."""
 
 
@@ -66,7 +67,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         answer(_parser())
     arguments_ = sys.argv[1:] if arguments is None else arguments
     options = _parser(arguments_[0] if arguments_ else None).parse_args(arguments_)
-    _show_every_character(for_people=getattr(options, "format", None) == "text")
+    _show_every_character(is_text=getattr(options, "format", None) == "text")
     try:
         code = int(options.command(options))
         sys.stdout.flush()
@@ -135,14 +136,14 @@ def _give_closed_streams_a_sink() -> None:
         sys.stderr = open(os.devnull, "w", encoding="utf-8")  # noqa: SIM115, PTH123 - as above
 
 
-def _show_every_character(*, for_people: bool) -> None:
+def _show_every_character(*, is_text: bool) -> None:
     r"""Escape characters that standard output cannot display, instead of failing.
 
     Programs get `\u00fc`, which JSON and TOML understand.
     """
     codecs.register_error("iace.numbered", _numbered)
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors in {"strict", "surrogateescape"}:
-        sys.stdout.reconfigure(errors="backslashreplace" if for_people else "iace.numbered")
+        sys.stdout.reconfigure(errors="backslashreplace" if is_text else "iace.numbered")
 
 
 def _numbered(error: UnicodeError) -> tuple[str, int]:

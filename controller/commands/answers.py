@@ -19,7 +19,16 @@ from controller.alerting.alerts import advice, by_name, dated, lines, refusal
 from controller.api.client import ApiClient, ApiUnreachableError
 from controller.commands import tables
 from controller.commands.tables import actor, line, number, plain, section, styled, when
-from controller.report.event_text import changes, headline, named, plain_reason, refused_action, status_text, vocabulary
+from controller.report.event_text import (
+    bad_shares,
+    changes,
+    headline,
+    named,
+    plain_reason,
+    refused_action,
+    status_text,
+    vocabulary,
+)
 from controller.report.progress import rich_console
 from metrics.number_text import counted, quantity
 from metrics.time_text import date_time, unix_time
@@ -32,13 +41,12 @@ PROMPT_ROWS = 2  # for the command and the next prompt
 LISTED_MAX = 5  # servers that are described in full, and events, so that the rest stays visible
 EXPLAINED_EVENTS_MAX = 10
 WARM_UP_S = 600.0  # without measurements for longer, a server needs attention
-_KPIS = ("coherence", "gas", "rsi", "action_cost", "lambda_opt", "delta_lambda", "error_ratio", "slow_ratio")
-_COUNTS = {"gravity_well_count": "bad nodes", "unseen_nodes": "without evidence"}
-_GROUP_COUNTS = {"out": "out", "bad": "far worse than their peers", "unseen": "without measurements"}
+_KPIS = ("coherence", "gas", "rsi", "action_cost", "lambda_opt", "delta_lambda")
+_GROUP_COUNTS = {"out": "out of service", "bad": "worse than their peers", "unseen": "without measurements"}
 _SUBJECTS = ("node", "cluster", "service", "kpi", "alert", "proposal", "event")
 _UNINTERESTING = ("RUN_STARTED", "RESTARTED")
 _UNJUDGED: Mapping[object, str] = {  # why a server has no evidence, and what to do
-    "leaving": "Nothing yet. If the check goes on failing: repair it",
+    "leaving": "Nothing yet. If its health check keeps failing, repair it",
     "starting": "Nothing: IACE judges it once it has warmed up",
     "no_requests": "Nothing, unless it should get requests",
     "only_server": "Nothing: IACE reports if it fails, but has no other server for its requests",
@@ -77,8 +85,8 @@ def _status(state: Json, services_max: int) -> RenderableType:
         parts += _cluster(state)
     for item in state.get("not_judged") or ():
         names = list(map(str, item["services"]))
-        where = f" in {named(names, int(item['count']))}" if counts["total"] > 1 else ""
-        parts.append(line(f"not judged{where}: {item['text']}. More: iace explain {names[0]}"))
+        scope = f" in {named(names, int(item['count']))}" if counts["total"] > 1 else ""
+        parts.append(line(f"not judged{scope}: {item['text']}. More: iace explain {names[0]}"))
     problems = _problems(state)
     styles = [tables.SEVERITY_STYLES.get(str(problem.get("severity")), "") for problem in problems]
     texts = [f"{problem.get('what')} (since {when(problem, 'since')})" for problem in problems]
@@ -126,7 +134,7 @@ def _inactive(state: Json) -> Iterator[str]:
         yield "This is a dry run: IACE judges the servers, but isolates none"
     yield from state.get("settings_problems") or ()
     if phase in BEFORE_GOVERNING and state.get("connected") is not False:
-        yield f"IACE has just started and checks its measurements first ({phase}): it isolates no server yet"
+        yield "IACE has just started and checks its measurements first: it isolates no server yet"
 
 
 def outdated(state: Json) -> str:
@@ -148,12 +156,12 @@ def _only_service(service: Json, state: Json) -> Iterator[RenderableType]:
     for note in notes(service, with_problem=not out or bool(service.get("bad") or service.get("approvals"))):
         yield line(note)
     yield from _out_nodes(out, len(out))
-    unseen = int(service.get("unseen") or 0)
+    unseen, is_judged = int(service.get("unseen") or 0), state.get("phase") not in BEFORE_GOVERNING
     problems = (problem for problem in _problems(state) if problem.get("alert") == "IaceEvidenceMissing")
     is_explained = any(problem.get("subject") for problem in problems)
     if 0 < unseen < int(service["nodes"]) and not is_explained:
         yield line(f"{counted(unseen, 'server')} without enough data yet: iace nodes --status unseen")
-    elif not unseen and not service.get("problem") and state.get("connected") is not False:
+    elif not unseen and not service.get("problem") and state.get("connected") is not False and is_judged:
         yield line("no server looks bad", "green")
 
 
@@ -251,7 +259,7 @@ def _out(node: Json) -> Iterator[RenderableType]:
     if not isolated_by:
         yield line(f"{name} is out of service: {note.get('text') or node.get('why')}")
         return
-    yield line(f"{name} is out of service: isolated {isolated_by}")
+    yield line(f"{name} is isolated {isolated_by}")
     yield line(str(node.get("reason") or node.get("why")), indent=4)
     if node.get("by") != POLICY:
         yield line(f"returns {when(node, 'until')}", indent=4)
@@ -402,7 +410,9 @@ def _events(data: Json) -> Iterator[RenderableType]:
 def _server(node: Json, data: Json) -> Iterator[RenderableType]:
     """Why one server is in service, or out of it."""
     status = str(node.get("status"))
-    title = f"{node.get('node')} of {node.get('cluster')}: {tables.server_status(status)}"
+    name, group = str(node.get("node")), str(node.get("cluster"))
+    title = name if group == "all" or name.startswith(f"{group}/") else f"{name} of {group}"
+    title += f": {tables.server_status(status)}"
     if isolated_by := _isolated_by(node):
         title += f" {isolated_by}"
         reasons = [str(node.get("reason") or node.get("why"))]
@@ -423,19 +433,22 @@ def _server(node: Json, data: Json) -> Iterator[RenderableType]:
     yield from map(line, signals)
     yield from _not_judged(node)
     if vocabulary(str(data.get("system", ""))).gravity and node.get("components"):
-        components = ", ".join(f"{name} {number(value)}" for name, value in node["components"].items())
+        components = ", ".join(f"{part} {number(value)}" for part, value in node["components"].items())
         yield line(f"|g| {number(node.get('gravity'))}, with the components {components}")
 
 
 def _refusals(data: Json, node: Json) -> Iterator[str]:
     """The actions that IACE did not take, each with the reason."""
     subject, refusals = str(node.get("node") or data.get("subject") or "it"), data.get("not_done") or ()
-    if node and (guard := data.get("blocked_by")) and not refusals:  # after a restart
+    is_isolated = node.get("status") in ("isolated", "isolating")
+    if node and (guard := data.get("blocked_by")) and not refusals and not is_isolated:  # after a restart
         reason = plain_reason(guard) or f"a limit in [isolation] forbids it ({guard})"
         yield f"{subject} not isolated: {reason}"
     for item in refusals:
-        if node and item.get("rule") == "restore" and node.get("status") != "isolated":
-            continue  # it has returned since
+        if node and item.get("rule") == ("isolate" if is_isolated else "restore"):
+            continue  # it has been isolated, or has returned, since
+        if node.get("disposable"):
+            continue  # it is deleted instead of readmitted
         earlier = "" if item.get("lasts", True) else f" (last at {when(item, 'last')})"
         undone = refused_action(str(item.get("rule")), [subject])
         yield f"{undone}: {item.get('because') or item.get('text')}{earlier}"
@@ -487,7 +500,8 @@ def cluster_text(cluster: Json, gravity: str) -> str:
         parts.append(str(cluster["reason"]))
     worst = ", ".join(map(str, cluster.get("worst_nodes") or ()))
     prefix = "bad as a whole; " if cluster.get("at_fault") else ""
-    text = f"{cluster.get('cluster')}: {prefix}{cluster.get('nodes')} nodes, {', '.join(parts)}"
+    size = counted(int(cluster.get("nodes") or 0), "node" if gravity else "server")
+    text = f"{cluster.get('cluster')}: {prefix}{size}, {', '.join(parts)}"
     return f"{text}: {worst}" if worst else text
 
 
@@ -511,8 +525,13 @@ def _advice(problem: Json) -> RenderableType:
 def tick_line(tick: Json) -> str:
     """One tick on one line."""
     kpis = [f"{name} {number(tick.get(name))}" for name in _KPIS if tick.get(name) is not None]
-    counts = [f"{title} {number(tick[name])}" for name, title in _COUNTS.items() if name in tick]
-    head = f"{date_time(unix_time(str(tick.get('timestamp'))))}  tick {tick.get('tick')}  {tick.get('phase')}"
+    at = date_time(unix_time(str(tick.get("timestamp"))))
+    if "unseen_nodes" in tick and "coherence" not in tick:  # a fleet
+        bad = f"{counted(int(tick.get('gravity_well_count') or 0), 'bad server')} in service"
+        unseen = [f"{number(tick['unseen_nodes'])} without data"] if tick["unseen_nodes"] else []
+        return plain(f"{at}  {tick.get('phase')}  {'; '.join([*bad_shares(tick), bad, *unseen])}").plain
+    counts = [f"bad nodes {number(tick['gravity_well_count'])}"] if "gravity_well_count" in tick else []
+    head = f"{at}  tick {tick.get('tick')}  {tick.get('phase')}"
     return plain(f"{head}  {tick.get('system_health')}  {', '.join([*kpis, *counts])}").plain
 
 

@@ -39,10 +39,10 @@ def add_commands(commands: cli.Commands) -> None:
     """Add the commands of this module."""
     _add_questions(commands)
 
-    summary = "take a server out of service, within the limits of [isolation]"
+    summary = "stop new requests to a server, within the limits of [isolation]"
     isolate = _add_control(commands, "isolate", summary, _send("control/isolate", "node", "for_s"), "node")
     cli.add_argument(isolate, "--for", "time limit (default isolation.ttl_s)")
-    summary = "return an isolated server to service, on probation"
+    summary = "readmit an isolated server, on probation"
     _add_control(commands, "restore", summary, _send("control/restore", "node"), "node")
 
     exempt = _add_control(commands, "exempt", "protect a server from isolation for a while", _exempt, "node")
@@ -102,7 +102,7 @@ def _add_questions(commands: cli.Commands) -> None:
     cli.add_options(status, *cli.API_OPTIONS, "--data-dir")
 
     nodes = cli.add_command(commands, "nodes", _nodes)
-    text = f"only nodes with this status: {'; '.join(NODE_STATUSES)}"
+    text = f"only servers with this status: {'; '.join(NODE_STATUSES)}"
     cli.add_argument(nodes, "--status STATUS", text, choices=("", *NODE_STATUSES))
     group = "only servers of this group or cluster"
     nodes.add_argument("--cluster", "--group", type=cli.name, metavar="NAME", help=group)
@@ -114,11 +114,11 @@ def _add_questions(commands: cli.Commands) -> None:
     cli.add_command(commands, "clusters", _clusters, *cli.API_OPTIONS)
 
     watch = cli.add_command(commands, "watch", _watch)
-    cli.add_argument(watch, "--ticks N", "stop after N ticks (default never)", type=cli.count)
+    cli.add_argument(watch, "--ticks N", "stop after N measurements (default never)", type=cli.count)
     cli.add_options(watch, *cli.API_OPTIONS)
 
     explain = cli.add_command(commands, "explain", _explain)
-    names = "name of a server, service, group, KPI (rsi), alert (IaceStorm) or proposal, or the number of an event"
+    names = "name of a server, service, group, KPI (error_ratio), alert (IaceStorm) or proposal, or number of an event"
     cli.suggest(cli.add_argument(explain, "subject SUBJECT", names, type=cli.name), tuple(EVERY_KPI))
     cli.add_options(explain, *cli.API_OPTIONS, "--data-dir")
 
@@ -241,7 +241,7 @@ def _clusters(options: argparse.Namespace) -> int:
 
 
 def _watch(options: argparse.Namespace) -> int:
-    """Show every tick of a running daemon, live or as one line each."""
+    """Show every measurement of a running daemon, live or as one line each."""
     from controller.commands.answers import watch
 
     return watch(client_of(options), ticks=options.ticks, as_json=options.format == "json")

@@ -23,11 +23,11 @@ from urllib.parse import urlencode
 import numpy as np
 
 from controller.api.auth import FILE, Role, TokenFile, TokenStatus, rights_of_others
-from controller.api.client import ApiClient, ApiRefusedError
+from controller.api.client import ApiClient, ApiRefusedError, ApiUnreachableError
 from controller.backtest.fleet import isolation_summary, judge_past
 from controller.commands.backtest import connected
 from controller.commands.daemon import client_of, show
-from controller.commands.run import balancer_overrides, governed_plant
+from controller.commands.run import balancer_overrides
 from controller.commands.tables import progress_bar
 from controller.config import loader as configuration
 from controller.config.settings import Config, IsolationSettings, unused
@@ -46,7 +46,7 @@ from controller.plants.factory import make_actuator, make_plant
 from controller.plants.fleet_plant import FleetPlant
 from controller.report.event_text import named
 from controller.system.clock import VirtualClock
-from controller.system.data_dir import DAEMON, JOURNAL, TELEMETRY, has_journal, run_directory, run_numbers
+from controller.system.data_dir import DAEMON, JOURNAL, TELEMETRY, has_journal, journal_path, run_directory, run_numbers
 from controller.system.doctor_findings import CheckFailedError, NotApplicableError, remedy, require, require_none
 from controller.system.endpoint import parse_endpoint
 from controller.system.files import network_file_system
@@ -58,6 +58,7 @@ from metrics.observation import FleetSignals, Topology
 from metrics.store.influx import InfluxClient
 from metrics.store.spool import refused_lines
 from metrics.store.sqlite import SqliteStore
+from state.machine.event import EventKind
 
 SKEW_MAX_S = 5.0
 FREE_BYTES_MIN = 200 * 1024 * 1024
@@ -74,8 +75,27 @@ def examine(options: argparse.Namespace) -> int:
         config = configuration.load(options.config, governed)
     with Doctor(config, client, options) as doctor:
         results = [doctor.check(name) for name in CHECKS]
-    show(options, results, "tables.findings")
+    is_fleet = config.plant.kind == "fleet"  # which has checks of other names
+    show(options, results, "tables.findings", [item for item in results if not (is_fleet and item["name"] == "plant")])
     return int(any(result["standing"] == "finding" for result in results))
+
+
+def governed_plant(client: ApiClient) -> dict[str, dict[str, object]]:
+    """The settings for the plant that a running daemon was given by flags; empty if there is none."""
+    try:
+        state = client.get("api", "control", "state")["data"]
+    except IaceError:
+        return {}
+    plant = str(state.get("plant"))
+    if state.get("system") != "fleet":
+        return {"plant": {"kind": "http", "url": plant}} if "://" in plant else {}
+    addresses = plant.split(", ")
+    if "://" not in plant:
+        return balancer_overrides(argparse.Namespace(haproxy=addresses))
+    with suppress(CheckFailedError):
+        if "hot_restart_version" in _fetched(addresses[0], "/server_info", "")[2]:
+            return balancer_overrides(argparse.Namespace(envoy=addresses))
+    return {}  # a Prometheus, whose signals only a file can name
 
 
 class Doctor(ExitStack):
@@ -94,7 +114,8 @@ class Doctor(ExitStack):
         if name in self.options.skip:
             return result
         try:
-            return result | {"standing": "ok", "text": self._run(name)}
+            text, *advice = self._run(name).splitlines()  # further lines propose improvements
+            return result | {"standing": "ok", "text": text, "mend": ". ".join(advice)}
         except NotApplicableError as reason:
             return result | {"text": str(reason)}
         except Exception as error:  # noqa: BLE001 - as the docstring says
@@ -105,12 +126,10 @@ class Doctor(ExitStack):
     def _run(self, name: str) -> str:
         """Run a check, unless there is no fleet for it or a check that it needs has failed."""
         check, *needs = CHECKS[name]
-        kind = self.config.plant.kind
-        if name.startswith("fleet.") and kind != "fleet":
-            flags = "to check the servers behind a balancer, name it or its configuration file as for `iace govern`"
-            raise NotApplicableError(f'plant.kind is "{kind}", not "fleet"; {flags}')
+        if name.startswith("fleet.") and self.config.plant.kind != "fleet":
+            raise NotApplicableError("to check your servers, add --haproxy SOCKET, --envoy URL or --config FILE")
         if failed := [need for need in needs if need in self._failed]:
-            raise NotApplicableError(f"needs {failed[0]}, which did not pass")
+            raise NotApplicableError(f"needs the check {failed[0]}, which has failed")
         return check(self)
 
     @property
@@ -208,7 +227,9 @@ def _stores(doctor: Doctor) -> str:
     if telemetry.exists():
         with closing(SqliteStore(telemetry)) as store:
             store.check()
-    return f"{directory}: {events} events, chain intact, {'telemetry intact' if telemetry.exists() else 'no telemetry'}"
+    return (
+        f"{directory}: journal of {events} events intact, {'telemetry too' if telemetry.exists() else 'no telemetry'}"
+    )
 
 
 def shared_journal(config: Config) -> str:
@@ -279,16 +300,27 @@ def _plant(doctor: Doctor) -> str:
 
 def _api(doctor: Doctor) -> str:
     url = doctor.api.url
-    with (
-        remedy("start iace govern, or give its address with --api", IaceError),
-        remedy("see the daemon's log, then restart the daemon", ApiRefusedError, text=f"{url} is unhealthy: {{}}"),
-    ):
-        doctor.api.get("livez")
+    try:
+        with remedy("see the daemon's log, then restart it", ApiRefusedError, text=f"{url} is unhealthy: {{}}"):
+            doctor.api.get("livez")
+    except IaceError as error:
+        if isinstance(error, ApiUnreachableError) and not _expects_daemon(doctor.options):
+            raise NotApplicableError(f"`iace govern` is not running at {url}") from error
+        raise CheckFailedError(str(error), "start iace govern, or give its address with --api") from error
     with remedy("run iace status; it shows the way out", ApiRefusedError, text=f"{url} is not governing: {{}}"):
         doctor.api.get("readyz")
     return (
         f"{url} is healthy and {'ready: it governs, or could take over' if doctor.config.journal.url else 'governing'}"
     )
+
+
+def _expects_daemon(options: argparse.Namespace) -> bool:
+    """Whether the operator has named a daemon, or the daemon of the data directory was never stopped."""
+    if options.api or os.environ.get("IACE_API", "").strip():
+        return True
+    with suppress(IaceError), closing(open_stored(journal_path(options.data_dir, DAEMON))) as journal:
+        return any(entry.event.kind is not EventKind.STOPPED for entry in journal.entries(max(1, journal.tip.seq)))
+    return False
 
 
 def _tokens(doctor: Doctor) -> str:
@@ -298,7 +330,7 @@ def _tokens(doctor: Doctor) -> str:
     with remedy("restore the file, or remove it and create new tokens", IaceError):
         tokens = TokenFile(path).tokens()
     if not tokens:
-        return "no tokens: this machine may read, but controlling needs an operator token"
+        return "none: every user of this machine may read the status, and only IACE's own user may give commands"
     now_s = time.time()
     valid = [token for token in tokens if token.status_at(now_s) is TokenStatus.VALID]
     text = "there is no valid operator token, so the daemon cannot be controlled"
@@ -405,7 +437,7 @@ def _prometheus(doctor: Doctor) -> str:
     with remedy("start Prometheus, or correct plant.url and plant.token_file", PlantError):
         skew_s = time.time() - doctor.prometheus.now_s(doctor.end_time)
     text = f"{url} answers, but this machine's clock differs by {skew_s:+.0f} s from its own"
-    require(abs(skew_s) <= SKEW_MAX_S, text, f"{_SYNCHRONISE}: the age of evidence is measured by Prometheus' clock")
+    require(abs(skew_s) <= SKEW_MAX_S, text, f"{_SYNCHRONISE}: the age of samples is measured by Prometheus' clock")
     return f"{url} answers, the clocks agree"
 
 
@@ -471,9 +503,11 @@ def _require_all_jobs(doctor: Doctor) -> None:
     series, servers = NodeIndex(doctor.members).pairs([node_text(labels, signal.node) for labels in table.labels])
     jobs = np.array([labels.get("job", "") for labels in table.labels], np.str_)[series]
     is_left_out = ~np.isin(servers, servers[np.isin(jobs, doctor.survey.jobs)])
-    count, others = counted(len(set(servers[is_left_out])), "server"), sorted(set(jobs[is_left_out].tolist()))
-    text = f"Prometheus scrapes {count} in the job {named(others)}, which the selectors leave out"
-    require(not others, text, "remove the condition on `job` from the selectors in [fleet.signals], or add these jobs")
+    count, other_jobs = counted(len(set(servers[is_left_out])), "server"), sorted(set(jobs[is_left_out].tolist()))
+    text = f"Prometheus scrapes {count} in the job {named(other_jobs)}, which the selectors leave out"
+    require(
+        not other_jobs, text, "remove the condition on `job` from the selectors in [fleet.signals], or add these jobs"
+    )
 
 
 def _other_nodes(doctor: Doctor) -> list[str]:

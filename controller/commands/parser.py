@@ -66,7 +66,6 @@ TYPES: Mapping[str, Callable[[str], object]] = {
     "FILE": Path,
     "N": int,
     "N|govern": run_name,
-    "NODE": name,
     "SECONDS": float,
     "SERVER": name,
     "SERVICE": name,
@@ -80,20 +79,20 @@ _API = "address of the daemon's API (default: IACE_API, or [api] of the configur
 # The arguments that several commands have: the value, the explanation, and details for argparse. A command only states
 # where it differs.
 OPTIONS: Mapping[str, tuple[str, str, Mapping[str, Any]]] = {
-    "--allow-fault-injection": ("", "allow faults to be injected into the plant", {"default": None}),
-    "--allow-probes": ("", "allow live ledger transactions", {"default": None}),
+    "--allow-fault-injection": ("", "allow test faults in a QECS cluster", {"default": None}),
+    "--allow-probes": ("", "allow test transactions in a QECS cluster", {"default": None}),
     "--api": ("URL", _API, {}),
     "--as": ("KEY=VALUE", _READING, {"dest": "reading", "action": "append", "default": []}),
     "--config": ("FILE", "configuration file (default iace.toml, if any)", {}),
     "--data-dir": ("DIR", "directory of journals and telemetry (default .iace/)", {"default": DATA_DIR}),
-    "--dry-run": ("", "assess and report, but do not act on the plant", {}),
+    "--dry-run": ("", "report what IACE would do, and change nothing", {}),
     "--for": ("DURATION", "", {"dest": "for_s"}),
     "--format": ("{text,json}", "output format (default %(default)s)", {"default": "text"}),
     "--from": ("SOURCE", "", {"dest": "source"}),
     "--report": ("DIR", "directory for reports (default reports/)", {"default": REPORT_DIR}),
     "--run": ("N|govern", "run to read (default the latest)", {}),
     "--token-file": ("FILE", "file that holds the token (default: the value of IACE_TOKEN)", {}),
-    "node": ("NODE", "name of the node", {}),
+    "node": ("SERVER", "name of the server, as `iace nodes` shows it", {}),
     "proposal": ("ID", "id of the proposal, as `iace proposals list` shows it", {}),
     "service": ("SERVICE", "only this service (default: all)", {"nargs": "?"}),
 }
@@ -211,8 +210,8 @@ def add_options(parser: argparse.ArgumentParser, *flags: str) -> None:
         add_argument(parser, flag)
 
 
-PROTECT = """protect every HTTP backend of this balancer, such as {}; needs no configuration file, but keeps to the
-    backends that one selects; repeat it for each balancer that shares the work"""
+PROTECT = """protect every HTTP backend of this balancer, such as {}; needs no configuration file, but one may
+    select backends; repeat it for each balancer in front of the same servers"""
 
 
 def add_balancer_options(parser: argparse.ArgumentParser, text: str = PROTECT, *, every_kind: bool = False) -> None:

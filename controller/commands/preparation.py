@@ -30,7 +30,9 @@ def add_commands(commands: cli.Commands) -> None:
     cli.add_argument(doctor, "--prometheus URL", "also check this Prometheus")
     cli.add_argument(doctor, "--job JOB", "the daemon's scrape job in Prometheus (default iace)", default="iace")
     cli.add_argument(doctor, "--grafana URL", "also check this Grafana")
-    cli.add_argument(doctor, "--skip", "skip a check; may be repeated", action="append", choices=CHECKS, default=[])
+    cli.add_argument(
+        doctor, "--skip", "skip one of: %(choices)s", action="append", choices=CHECKS, default=[]
+    ).metavar = "CHECK"
     cli.add_balancer_options(doctor)
     cli.add_options(doctor, "--data-dir", *cli.API_OPTIONS)
 
@@ -115,7 +117,7 @@ def _init(options: argparse.Namespace) -> int:
 
 
 def _doctor(options: argparse.Namespace) -> int:
-    """Check plant, stores, servers, clock, permissions, API and tokens, and say how to fix each problem.
+    """Check the setup, and say how to fix each problem.
 
     Check everything that a controller depends on. Nothing is changed; InfluxDB gets a test point (iace_doctor). The
     exit code is 1 if there is a problem. The checks fleet.* are for servers behind a balancer: whose requests it
@@ -130,9 +132,9 @@ def _doctor(options: argparse.Namespace) -> int:
 
 
 def _backtest(options: argparse.Namespace) -> int:
-    """Replay recorded telemetry, or the past in Prometheus, and show what the policy would have done.
+    """Replay recorded telemetry, or the past in Prometheus, and show what IACE would have done.
 
-    Run detector and policy over the past: which nodes would have been isolated, when, and why. Nothing is changed. See
+    Show which servers IACE would have isolated in the past, when, and why. Nothing is changed. See
     docs/backtest.md.
 
     Examples:

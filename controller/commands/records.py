@@ -6,6 +6,7 @@ import argparse
 import shutil
 import sys
 import textwrap
+from collections import Counter, deque
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
@@ -13,7 +14,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from controller.commands import parser as cli
-from controller.system.data_dir import DAEMON, JOURNAL, TELEMETRY, has_journal, journal_path, run_numbers
+from controller.system.data_dir import (
+    DAEMON,
+    JOURNAL,
+    TELEMETRY,
+    command_options,
+    has_journal,
+    journal_path,
+    run_numbers,
+)
 from metrics.errors import BadDataError, IaceError, unwritable
 
 if TYPE_CHECKING:
@@ -22,7 +31,7 @@ if TYPE_CHECKING:
     from state.journal.journal import Entry, Journal
 
 _WIDTH_MIN = 40  # a narrower terminal breaks the lines itself
-_REASONS_SHOWN = 10
+_REASONS_SHOWN = _EVENTS_SHOWN = 10
 
 
 def add_commands(commands: cli.Commands) -> None:
@@ -59,14 +68,14 @@ def add_commands(commands: cli.Commands) -> None:
 
 
 def _history(options: argparse.Namespace) -> int:
-    """Show a KPI's history as table, sparkline, CSV, JSON or PNG.
+    """Show the course of errors and other KPIs, and the latest isolations.
 
-    Show the history of a KPI, a parameter or a node's |g| from a run's telemetry.
+    Show an overview of the daemon or the run that was active last, or one metric as table, sparkline, CSV, JSON or PNG.
 
     Examples:
       iace history
+      iace history error_ratio --last 2h --step 1m --format csv >errors.csv
       iace history coherence
-      iace history action_cost --last 2m --format csv > cost.csv
       iace history node.node-0007.gravity --format png --output node-7.png
       iace history coherence --from influxdb:embedded --last 24h --step 10m
     """
@@ -77,18 +86,19 @@ def _history(options: argparse.Namespace) -> int:
         expected = f"expected influxdb or influxdb:PLANT, got {options.source!r}"
         return cli.usage_error("history", f"--from: {expected}; to choose a run, use --run")
     if options.metric is None and options.format != "sparkline":
-        return cli.usage_error("history", f"--format {options.format} needs a METRIC")
+        return cli.usage_error("history", f"--format {options.format} needs a METRIC; `iace history` lists them")
     aggregate, axis = Aggregate(options.aggregate), history.UNIX_TIME if options.source else history.PLANT_TIME
     with ExitStack() as stack:
         store, calendar = (_of_influx if options.source else _of_run)(options, stack)
         metrics = [options.metric] if options.metric else [name for name in store.series() if name.startswith("kpi.")]
-        found = [
+        histories = [
             history.read(store, metric, last_s=options.last, step_s=options.step, aggregate=aggregate, axis=axis)
             for metric in metrics
         ]
     if options.metric is None:
-        return cli.output(history.as_overview(found))
-    series = replace(found[0], calendar=calendar)
+        overview = history.as_overview([replace(series, calendar=calendar) for series in histories])
+        return cli.output(overview + ("" if options.source else _latest_events(options)))
+    series = replace(histories[0], calendar=calendar)
     if options.format != "png":
         return cli.output(getattr(history, f"as_{options.format}")(series))
     target = options.output or Path(f"{series.series}.png")
@@ -105,6 +115,11 @@ def _of_run(options: argparse.Namespace, stack: ExitStack) -> tuple[Reader, Plan
     from controller.report.timeline import calendar_of
     from metrics.store.sqlite import SqliteStore
 
+    if options.run is None:  # the daemon may have been started after the latest run
+        runs: list[int | str] = [DAEMON, *run_numbers(options.data_dir)[-1:]]
+        options.run = max(runs, key=lambda run: _last_written_s(journal_path(options.data_dir, run).parent))
+        if not journal_path(options.data_dir, options.run).parent.exists():
+            raise BadDataError(f"no history in {options.data_dir}: start iace govern or iace run, or name --data-dir")
     journal = chosen_journal(options)
     path = journal.with_name(TELEMETRY)
     if not path.exists():
@@ -113,6 +128,26 @@ def _of_run(options: argparse.Namespace, stack: ExitStack) -> tuple[Reader, Plan
     with suppress(IaceError):
         return store, calendar_of(journal, open_stored(journal))
     return store, None
+
+
+def _last_written_s(directory: Path) -> float:
+    """When the telemetry in a directory was last changed, Unix time; 0 if there is none."""
+    files = (directory / TELEMETRY, directory / f"{TELEMETRY}-wal")  # a reader creates an empty log
+    return max((file.stat().st_mtime for file in files if file.exists() and file.stat().st_size), default=0.0)
+
+
+def _latest_events(options: argparse.Namespace) -> str:
+    """The latest events that IACE prints while it governs, below a title; "" if there are none."""
+    from controller.report.event_text import printable, sentence, texts
+
+    lines = deque[str](maxlen=_EVENTS_SHOWN)
+    with suppress(IaceError), _opened(options) as journal:
+        for entry, calendar in _dated(journal):
+            if entry.event.kind in texts()["milestones"] and entry.event.kind != "PROPOSAL_WRITTEN":
+                at = calendar.event_text(entry.event, entry.wall_time)
+                lines.append(f"  {at}  {printable(sentence(entry.event, calendar.text))}\n")
+    everything = f"iace journal show {command_options(options.data_dir, options.run)}"
+    return f"latest events (all: {everything})\n{''.join(lines)}" if lines else ""
 
 
 def _of_influx(options: argparse.Namespace, stack: ExitStack) -> tuple[Reader, None]:
@@ -220,8 +255,6 @@ def _resend(options: argparse.Namespace) -> int:
       iace influxdb resend --dry-run     # how many there are, and why
       iace influxdb resend
     """
-    from collections import Counter
-
     from controller.config.loader import load
     from controller.report.event_text import printable
     from controller.telemetry.sinks import DIRECTORY, target

@@ -26,7 +26,6 @@ from controller.system.processes import ReloadSignals, end_at_sigterm, set_up_lo
 from metrics.errors import IaceError
 
 if TYPE_CHECKING:
-    from controller.api.client import ApiClient
     from controller.config.loader import Source
     from controller.config.settings import Config
 
@@ -34,13 +33,13 @@ AGAIN = "--report=reports-again"  # so that the report of a run that is repeated
 # What the repeated run does without: it acts, and has its own files.
 _ONLY_HERE = {"command", "dry_run", "data_dir", "report", "textfile", "pushgateway", "format", "verbose"}
 _ONLY_HERE |= {"fail_on_isolation"}
-# Settings of [plant] and [schedule] that are called otherwise than their flags.
+# Settings of [plant] and [schedule] that have other names than their flags.
 _KEYS = {"plant": "kind", "source": "recording", "reading": "recording_as"}
 _KEYS |= {"interval": "interval_s", "deadline": "deadline_s"}
 # New objects before Python looks for garbage. A run makes little of it, and its usual 700 take a twentieth of the time.
 GARBAGE_OBJECTS = 200_000
 HAPROXY_TIMEOUT_S = 10.0
-_SILENT_COMMAND = re.compile(r"(enable|disable) |set weight |set server \S+ (state|weight) ")  # answers only if it fails
+_SILENT_COMMAND = re.compile(r"(enable|disable) |set weight |set server \S+ (state|weight) ")  # answers only errors
 _REFUSALS = ("Unknown command", "Permission denied", "No such", "Can't find", "Require")
 
 
@@ -57,11 +56,11 @@ def add_commands(commands: cli.Commands) -> None:
 
     run = cli.add_command(commands, "run", _run)
     add_plant_options(run)
-    cli.add_argument(run, "--ticks N", "length of the governing window (default 300)")
+    cli.add_argument(run, "--ticks N", "number of measurements to govern for (default 300)")
     text = "inject the faults of a scenario: a shipped one, or your own file"
     cli.add_argument(run, "--scenario NAME|FILE", text).completer = _scenarios  # type: ignore[attr-defined] # argcomplete
     cli.add_argument(run, "--fail-on-isolation", "a dry run that exits with 51 if a server would have been isolated")
-    take_over = "act even where another controller holds the plant, which then stops; without this, only observe there"
+    take_over = "take over from another controller, which then stops; without this flag, only observe while it runs"
     cli.add_argument(run, "--take-over", take_over)
     cli.add_argument(run, "--deadline SECONDS", "wall time after which the run stops as inconclusive")
     cli.add_argument(run, "--textfile FILE", "write the final metrics to FILE (.prom)", type=cli.unless_empty(Path))
@@ -77,7 +76,7 @@ def add_commands(commands: cli.Commands) -> None:
     release = cli.add_command(commands, "release", _release)
     text = "minimum time since the time limit expired (default %(default)s)"
     cli.add_argument(release, "--after DURATION", text, dest="grace_s", default="5m")
-    text = "readmit all servers that IACE has drained, whatever their time limit"
+    text = "readmit all servers that IACE has isolated, whatever their time limit"
     cli.add_argument(release, "--all", text, dest="grace_s", action="store_const", const=-math.inf)
     text = "readmit servers up to this long before their time limit expires, if no controller governs them"
     cli.add_argument(release, "--before DURATION", text, dest="grace_s", type=lambda text: -cli.duration(text))
@@ -107,9 +106,9 @@ def remove_report_if_refused(parser: argparse.ArgumentParser, names: Sequence[st
     """Let a wrong command line remove the last report, or its files `names`, which a pipeline would read."""
     parse = parser.parse_known_args
 
-    def parse_or_remove(words: Sequence[str], namespace: argparse.Namespace | None) -> object:
+    def parse_or_remove(arguments: Sequence[str], namespace: argparse.Namespace | None) -> object:
         try:
-            return parse(words, namespace)
+            return parse(arguments, namespace)
         except SystemExit as end:
             if end.code and "_ARGCOMPLETE" not in os.environ:  # neither --help, nor a half-typed line
                 from controller.report.report_files import FILES, remove_old
@@ -117,7 +116,7 @@ def remove_report_if_refused(parser: argparse.ArgumentParser, names: Sequence[st
                 lenient = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
                 lenient.add_argument("--report", nargs="?", type=Path, default=parser.get_default("report"))
                 with suppress(IaceError):
-                    if directory := lenient.parse_known_args(words)[0].report:
+                    if directory := lenient.parse_known_args(arguments)[0].report:
                         remove_old(directory, names or FILES)
             raise
 
@@ -132,15 +131,19 @@ def _add_governing_options(parser: argparse.ArgumentParser) -> None:
 def add_plant_options(parser: argparse.ArgumentParser) -> None:
     """Add the options that choose configuration and plant."""
     cli.add_argument(parser, "--config")
-    cli.add_argument(parser, "--plant {embedded,http,fleet,replay}", "kind of plant (default embedded)")
-    text = "recording for a replay plant: a file as `iace backtest` reads it, a run's number, influxdb"
+    cli.add_argument(
+        parser,
+        "--plant {embedded,http,fleet,replay}",
+        "what to govern: servers (fleet), a QECS cluster (embedded, the default, or http), or a recording (replay)",
+    )
+    text = "recording to replay: a file as `iace backtest` reads it, a run's number, influxdb"
     cli.add_argument(parser, "--from", text)
     cli.add_argument(parser, "--as")
-    cli.add_argument(parser, "--url URL", "address of an http plant")
-    cli.add_argument(parser, "--nodes N", "nodes of the embedded plant (default 50)")
-    cli.add_argument(parser, "--clusters N", "clusters of the embedded plant (default by the model's rule)")
-    cli.add_argument(parser, "--seed N", "seed of the embedded plant (default 0)")
-    cli.add_argument(parser, "--interval SECONDS", "time between observations of a real-time plant")
+    cli.add_argument(parser, "--url URL", "address of a QECS cluster, or of Prometheus with --plant fleet")
+    cli.add_argument(parser, "--nodes N", "nodes of the simulated cluster (default 50)")
+    cli.add_argument(parser, "--clusters N", "groups of nodes in the simulated cluster (default by its size)")
+    cli.add_argument(parser, "--seed N", "seed of the simulated cluster (default 0)")
+    cli.add_argument(parser, "--interval SECONDS", "time between two measurements")
     cli.add_balancer_options(parser)
 
 
@@ -149,19 +152,6 @@ def balancer_overrides(options: argparse.Namespace) -> dict[str, dict[str, objec
     for kind, addresses in cli.balancers_in(options).items():
         return {"plant": {"kind": "fleet"}, "fleet": {"actuator": partial(_actuator, kind, addresses)}}
     return {}
-
-
-def governed_plant(client: ApiClient) -> dict[str, dict[str, object]]:
-    """The settings for the plant that a running daemon was given by flags; empty if there is none."""
-    try:
-        state = client.get("api", "control", "state")["data"]
-    except IaceError:
-        return {}
-    plant, has_url = str(state.get("plant")), "://" in str(state.get("plant"))
-    if state.get("system") != "fleet":
-        return {"plant": {"kind": "http", "url": plant}} if has_url else {}
-    # The URL of a fleet is that of a Prometheus, which only a file can name.
-    return {} if has_url else balancer_overrides(argparse.Namespace(haproxy=plant.split(", ")))
 
 
 def _actuator(kind: str, addresses: Sequence[str], settings: Mapping[str, Any]) -> dict[str, object]:
@@ -174,12 +164,12 @@ def _actuator(kind: str, addresses: Sequence[str], settings: Mapping[str, Any]) 
 
 
 def balancer_flags(options: argparse.Namespace) -> list[str]:
-    """The balancers on the command line, as its words."""
-    words = []
+    """The balancers on the command line, as its arguments."""
+    arguments = []
     for kind, addresses in cli.balancers_in(options).items():
         for address in addresses:
-            words += [BALANCER_FLAGS[kind].flag, address]
-    return words
+            arguments += [BALANCER_FLAGS[kind].flag, address]
+    return arguments
 
 
 def overrides(options: argparse.Namespace) -> dict[str, dict[str, object]]:
@@ -220,12 +210,14 @@ def _recording(options: argparse.Namespace) -> str | None:
 
 
 def _run(options: argparse.Namespace) -> int:
-    """Govern once, through phases I to IV, and end with an exit code.
+    """Govern for some minutes, write a report, and end with an exit code.
 
-    Take the plant through phases I to IV once, write a report, and end with an exit code.
+    Check the measurements, govern for --ticks intervals, write a report, and end with an exit code. A QECS cluster is
+    taken through phases I to IV.
 
     Examples:
-      iace run --scenario cluster-fault; echo $?     # 51: a guard forbade the isolation
+      iace run --dry-run --haproxy /run/haproxy/admin.sock    # which servers would IACE isolate?
+      iace run --scenario cluster-fault; echo $?              # 51: a limit prevented the isolation
       iace run --format json | jq .exit_name
       iace run --dry-run --scenario byzantine-node
       iace run --plant replay --from recorded.csv
@@ -265,20 +257,20 @@ def _run(options: argparse.Namespace) -> int:
     if options.format == "json":
         json.dump(finished.document, sys.stdout, indent=2, allow_nan=False)
         sys.stdout.write("\n")
-    else:
+    elif kind != "fleet" or not sys.stdout.isatty():  # for scripts; the summary has said it in a fleet's terms
         sys.stdout.write(f"{finished.outcome.verdict} exit {int(options.code)} {options.code.name}\n")
     return int(options.code)
 
 
 def _release(options: argparse.Namespace) -> int:
-    """Readmit servers that IACE has drained, after it has stopped.
+    """Readmit servers that IACE has isolated, after it has stopped.
 
-    Readmit the servers that IACE has drained and whose time limit has expired, or with --all every one. A running IACE
-    renews the limits. Servers that an operator has drained stay drained. The load balancer is the one in the
-    configuration, or the one that a flag names, which needs no other file.
+    Readmit the servers that IACE has isolated and whose time limit has expired, or with --all every one. A running IACE
+    renews the limits. Servers that an operator has drained stay drained. The load balancer is in the
+    configuration, or is named by a flag, which needs no other file.
 
     Examples:
-      iace release --dry-run      # drained servers, with their time limits
+      iace release --dry-run      # isolated servers, with their time limits
       iace release --all --haproxy /run/haproxy/admin.sock
     """
     from controller.commands.release import release
@@ -302,19 +294,19 @@ def _haproxy(options: argparse.Namespace) -> int:
     command = " ".join(" ".join(options.request).split())
     answer = StatsSocket(socket).ask(command, time.monotonic() + HAPROXY_TIMEOUT_S)
     if answer and (_SILENT_COMMAND.match(command) or answer.startswith(_REFUSALS)):
-        sys.stderr.write(f"iace: HAProxy refuses `{command}`: {answer.splitlines()[0]}\n")
+        sys.stderr.write(f"iace: HAProxy refuses `{command}`: {answer.splitlines()[0].partition(', but')[0]}\n")
         return 1
     return cli.output(f"{answer}\n" if answer else "")
 
 
 def _release_command(options: argparse.Namespace) -> str:
     """The command that readmits all servers that this one has drained, in any directory."""
-    words = balancer_flags(options)
-    if not words:
+    arguments = balancer_flags(options)
+    if not arguments:
         file = configured(options).file
-        words = ["--config", str(file.absolute())] if file.exists() else []
-        words += ["--data-dir", str(options.data_dir.absolute())]
-    return shlex.join(["iace", "release", "--all", *words])
+        arguments = ["--config", str(file.absolute())] if file.exists() else []
+        arguments += ["--data-dir", str(options.data_dir.absolute())]
+    return shlex.join(["iace", "release", "--all", *arguments])
 
 
 def _again(options: argparse.Namespace, config: Config) -> str:
@@ -325,14 +317,14 @@ def _again(options: argparse.Namespace, config: Config) -> str:
     own = {"deadline_s", "allow_probes", "allow_fault_injection"}
     plant = config.plant.model_dump(exclude=own, exclude_defaults=True)
     settings = plant | config.schedule.model_dump(exclude_defaults=True)
-    words = ["iace", "run"]
-    for name, given in vars(options).items():
-        flag, value = f"--{name.replace('_', '-')}", settings.get(_KEYS.get(name, name), given)
+    arguments = ["iace", "run"]
+    for name, flag_value in vars(options).items():
+        flag, value = f"--{name.replace('_', '-')}", settings.get(_KEYS.get(name, name), flag_value)
         flag = {"source": "--from", "reading": "--as"}.get(name, flag)
         for item in () if name in _ONLY_HERE else value if isinstance(value, list | tuple) else [value]:
             if item is not None and item is not False:
-                words += [flag] if item is True else [flag, str(item)]
-    return shlex.join([*words, AGAIN])
+                arguments += [flag] if item is True else [flag, str(item)]
+    return shlex.join([*arguments, AGAIN])
 
 
 def _check_config(options: argparse.Namespace) -> int:
@@ -349,17 +341,17 @@ def _show_config(options: argparse.Namespace) -> int:
 
 
 def _govern(options: argparse.Namespace) -> int:
-    """Run the daemon: phases I to III, then govern until stopped.
+    """Isolate bad servers and readmit them after their recovery, until stopped.
 
-    Govern a plant until stopped: phases I to III, then watch every node, isolate, heal and report. Serves the HTTP API
-    and /metrics. After a stop or a crash it continues where it left off.
+    Check the measurements, then compare every server with its peers, isolate bad ones, and readmit them after their
+    recovery. Serves the HTTP API and /metrics. After a stop or a crash it continues where it left off.
 
     Examples:
       iace govern --haproxy /run/haproxy/admin.sock    # every backend of this HAProxy
-      iace govern --nodes 50                       # an embedded cluster, one tick a second
+      iace govern --dry-run                            # the servers of iace.toml, without changing anything
+      iace status; iace explain shop/web3              # ask it, from another terminal
+      iace govern --nodes 50                           # a simulated QECS cluster
       iace govern --plant http --url http://127.0.0.1:8600 --interval 1
-      kill -HUP PID                                # read the configuration again
-      iace status; iace nodes; iace explain node-0007      # ask it, from another terminal
     """
     end_at_sigterm()  # before the imports, which take more than a second
     hangups = ReloadSignals()

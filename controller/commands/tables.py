@@ -17,18 +17,26 @@ from rich.progress import Progress
 from rich.table import Table
 from rich.text import Text
 
-from controller.report.event_text import lines as proposal_lines, printable, status_text, times, visible, vocabulary
+from controller.report.event_text import (
+    by_hand,
+    lines as proposal_lines,
+    printable,
+    status_text,
+    times,
+    visible,
+    vocabulary,
+)
 from controller.report.progress import rich_console
 from metrics.number_text import counted, moment, quantity
 from metrics.time_text import date_time, date_time_and_age, duration, unix_time
 from state.journal.records import POLICY
 
 Json = Mapping[str, Any]
-STATUS_STYLES = dict.fromkeys(("healthy", "ok"), "green") | dict.fromkeys(("suspect", "isolating"), "yellow")
+STATUS_STYLES = dict.fromkeys(("healthy", "ok"), "green") | dict.fromkeys(("suspect", "isolating", "advice"), "yellow")
 STATUS_STYLES |= dict.fromkeys(("isolated", "finding"), "bold red") | {"probation": "cyan", "unseen": "magenta"}
 SEVERITY_STYLES = {"critical": "bold red", "warning": "yellow", "info": "dim"}
 _SERVER_STATUSES = {"healthy": "in service", "out, not by us": "out of service", "unseen": "no data"}
-_STANDINGS = {"finding": "{}", "ok": "passed", "skipped": "not checked"}
+_STANDINGS = {"finding": "{}", "advice": "advice", "ok": "passed", "skipped": "not checked"}
 # Other columns hold names, which are not wrapped.
 _FLOWING = ("", "why", "title", "created", "expires", "reason")
 _FLOWING_MIN = 10
@@ -50,7 +58,7 @@ def progress_bar(total: float | None) -> Iterator[Callable[[float], None]]:
 def nodes(items: Sequence[Json], total: int, system: str = "") -> RenderableType:
     """A table of nodes, the worst first, in the terms of their system."""
     if not items:
-        return Text("no nodes to show")
+        return Text(f"no {vocabulary(system).node}s to show")
     terms = vocabulary(system)
     gravity = [terms.gravity] if terms.gravity else []
     table = new_table("node" if gravity else "server", terms.group, *gravity, "status", "why", right=gravity)
@@ -58,7 +66,7 @@ def nodes(items: Sequence[Json], total: int, system: str = "") -> RenderableType
         status = str(node.get("status", "?"))
         why = str(node.get("why", "")) if gravity else server_reason(node)
         why += f" (exempt: {node['exemption'].get('reason')})" if node.get("exemption") else ""
-        # The policy renews the time limits of its own isolations until the node is healthy.
+        # The policy renews the time limits of its isolations until the node is healthy.
         if node.get("until") and node.get("by") != POLICY:
             why += f"; until {date_time(unix_time(node['until']))}"
         table.add_row(
@@ -81,7 +89,7 @@ def server_reason(node: Json) -> str:
     """Why a server behind a load balancer is in service or not."""
     if node.get("status") != "isolated" or not node.get("reason"):
         return str(node.get("why", ""))
-    return f"by {'IACE' if node.get('by') == POLICY else node.get('by')}: {node['reason']}"
+    return f"by {actor(node.get('by'))}: {node['reason']}"
 
 
 def proposals(items: Sequence[Json]) -> RenderableType:
@@ -129,9 +137,11 @@ def tokens(items: Sequence[Json]) -> RenderableType:
     return _rows(rows, "name", "role", "created", "expires", "standing")
 
 
-def findings(results: Sequence[Json]) -> RenderableType:
-    """The doctor's results: the problems with their remedies, then what is in order, then what was not checked."""
+def findings(results: Sequence[dict[str, str]]) -> RenderableType:
+    """The doctor's results: problems with their remedies, advice, what is in order, and what was not checked."""
     parts: list[RenderableType] = []
+    advice = [item | {"standing": "advice", "text": item["mend"]} for item in results if item["standing"] == "ok"]
+    results = [*results, *(item for item in advice if item["text"])]
     for standing, title in _STANDINGS.items():
         names: dict[tuple[str, str], list[str]] = {}  # checks with the same result share a line
         for result in results:
@@ -140,9 +150,9 @@ def findings(results: Sequence[Json]) -> RenderableType:
         if not names:
             continue
         table = Table.grid(padding=(0, 2))
-        for (text, remedy), (first, *others) in names.items():
-            table.add_row(first, plain(f"{text} (also {', '.join(others)})" if others else text))
-            if remedy:
+        for (text, remedy), (first, *alike) in names.items():
+            table.add_row(first, plain(f"{text} (also {', '.join(alike)})" if alike else text))
+            if standing == "finding":
                 table.add_row("", Text("to do: ", "bold").append_text(plain(remedy)))
         parts += [
             Text(title.format(counted(len(names), "problem")), STATUS_STYLES.get(standing, "dim")),
@@ -170,8 +180,8 @@ def reports(documents: Sequence[Json], services: int) -> RenderableType:
     """The reports on several services, out of this number."""
     more = services - len(documents)
     note = [plain(f"{counted(more, 'more service')}: iace report --service NAME")] if more else []
-    texts = [plain(text) for document in documents for text in (*_report_lines(document), "")]
-    return Group(*texts, *note)
+    texts = [text for document in documents for text in (*_report_lines(document), "")]
+    return Group(*(line(text) if text.startswith(" ") else plain(text) for text in texts), *note)
 
 
 def _report_lines(document: Json) -> Iterator[str]:
@@ -182,7 +192,7 @@ def _report_lines(document: Json) -> Iterator[str]:
     yield f"IACE isolated {_servers(isolated)}" + (":" if isolated else "")
     for item in isolated:
         helped = {True: ", which helped", False: ", which did not help"}.get(item["helped"], "")
-        yield f"  {item['node']} at {when(item, 'at')} by {actor(item['by'])}{helped}: {item['reason']}"
+        yield f"  {item['node']} at {when(item, 'at')}{by_hand(item['by'])}{helped}: {item['reason']}"
     yield from _benefit_lines(document)
     if problem := document.get("problem"):
         yield f"At present: {problem}"
@@ -214,16 +224,16 @@ def _report_lines(document: Json) -> Iterator[str]:
 def _benefit_lines(document: Json) -> Iterator[str]:
     """What the isolations have gained, how often operators undid them, and which ones a limit prevented."""
     if avoided := document.get("avoided"):
-        servers = ", ".join(f"{item['node']} {item['requests']:.0f}" for item in avoided)
+        servers = ", ".join(f"{item['requests']:.0f} at {item['node']}" for item in avoided)
         total = counted(round(document["avoided_requests"]), "bad request")
-        yield f"This spared clients about {total}, if each server stayed as bad while it was out: {servers}"
+        yield f"This spared clients about {total} ({servers}), assuming that the faults lasted"
     if (undone := document.get("undone")) and undone["of"]:
         share = f"{undone['times']} of {counted(undone['of'], 'isolation')}"
         yield f"Operators undid {share} within {duration(undone['within_s'])}" + (":" if undone["times"] else "")
         yield from (f"  {times(item['times'])}: {item['reason']}" for item in undone["reasons"])
-    if kept := document.get("kept_in_service"):
-        yield f"A limit kept {_servers(kept)} in service that looked bad:"
-        yield from (f"  {item['node']} at {when(item, 'at')}: {item['reason']}" for item in kept)
+    if blocked := document.get("kept_in_service"):
+        yield f"A limit kept {_servers(blocked)} in service that looked bad:"
+        yield from (f"  {item['node']} at {when(item, 'at')}: {item['reason']}" for item in blocked)
 
 
 def _servers(items: Sequence[Json]) -> str:
@@ -240,22 +250,22 @@ def mode_text(service: Json) -> str:
     return f"mode {mode}: {_MODES.get(mode, '')}"
 
 
-def actor(by: object) -> str:
+def actor(author: object) -> str:
     """Who has done something: IACE, or an operator."""
-    return "IACE" if by == POLICY else str(by)
+    return "IACE" if author == POLICY else str(author)
 
 
 def clusters(ranked: Sequence[Json], system: str) -> RenderableType:
     """A table of clusters or groups, the worst first."""
     if not ranked:
-        return Text("there are no nodes")
+        return Text(f"there are no {vocabulary(system).node}s")
     terms = vocabulary(system)
     counts, gravity = ("nodes", "out", "bad", "unseen"), [terms.gravity] if terms.gravity else []
-    texts = {"worst nodes": "worst_nodes", "why": "reason"}
+    texts = {f"worst {terms.node}s": "worst_nodes", "why": "reason"}
     ranked = [cluster if cluster.get("at_fault") else {**cluster, "reason": None} for cluster in ranked]
     texts = {title: name for title, name in texts.items() if any(cluster.get(name) for cluster in ranked)}
-    wrapped, right = (terms.group, *texts), (*counts, *gravity)
-    table = new_table(terms.group, *counts, *gravity, *texts, flowing=wrapped, right=right)
+    numbers = (f"{terms.node}s", "out", "bad", "no data", *gravity)
+    table = new_table(terms.group, *numbers, *texts, flowing=(terms.group, *texts), right=numbers)
     for cluster in ranked:
         flowing = {"worst_nodes": ", ".join(cluster.get("worst_nodes") or ()), "reason": cluster.get("reason")}
         table.add_row(

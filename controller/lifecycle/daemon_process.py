@@ -532,7 +532,7 @@ def stand_by(
 
         try:
             if leadership.lead(lambda: bool(stopped), see, yielding=yielding):
-                console.say(f"leading {leadership.plant}, epoch {leadership.lease.epoch}")
+                console.say(f"leading {leadership.plant}")
                 return leadership
         except BaseException:
             leadership.close()

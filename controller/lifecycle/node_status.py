@@ -56,7 +56,7 @@ def idle(status: DaemonStatus) -> Idle | None:  # noqa: PLR0911 - a list of case
         return Idle("it is in SAFE_MODE", _BY_HAND if doubted else "The way out of SAFE_MODE: iace status")
     if status.durable["pause"]:
         return Idle("an operator has paused it", "To end the pause: iace resume --reason TEXT")
-    return Idle(f"{status.phase} is not over") if status.phase in BEFORE_GOVERNING else None
+    return Idle("it is still checking its measurements") if status.phase in BEFORE_GOVERNING else None
 
 
 def _idle_for(status: DaemonStatus, node: NodeId) -> Idle | None:  # noqa: PLR0911 - a list of cases
@@ -185,20 +185,21 @@ def _why(  # noqa: PLR0911 - a list of cases
         return f"isolated by {record['by']}"
     if record["status"] == "isolated":
         author = "IACE" if status.record.system == "fleet" else POLICY
-        text = f"isolated by {author}, offence {record['offences']}"
+        text = f"isolated by {author}" + (f", {record['offences']} times recently" if record["offences"] > 1 else "")
         # The time limit is renewed for as long as the node is bad.
         earliest_s = record["isolated_s"] + record["backoff_s"]
         at = f" from {status.calendar.text(earliest_s)} on" if earliest_s > status.now_s else ""
         end = f"is deleted{at}" if name in view.reading.signals.disposable else f"can return{at} once it is healthy"
         return text if record["flapping"] else f"{text}, {end}"
     if record["status"] == "isolating" or (record["status"] == "probation" and active):
-        return f"{record['status']} since {status.calendar.text(record['since_s'])}"
+        doing = "being isolated" if record["status"] == "isolating" else "readmitted, on probation"
+        return f"{doing} since {status.calendar.text(record['since_s'])}"
     limit, is_blocked = status.policies.common.gravity_critical, name in status.durable["blocked"]
     if reason is not None:  # a fleet's node, without |g|
         if not active:
             return reason
         if math.isnan(gravity):
-            return f"no evidence: {reason}"
+            return f"no data: {reason}"
         return f"{reason}; {_still_in(status, name)}" if gravity > limit or is_blocked else "like its peers"
     if not active:
         return "isolated in the cluster, not by IACE"
@@ -213,20 +214,26 @@ def _why(  # noqa: PLR0911 - a list of cases
 
 def _still_in(status: DaemonStatus, name: str) -> str:
     """Why a bad node is in service."""
-    exemption, blocked = status.durable["exemptions"].get(name), status.durable["blocked"]
+    if obstacle := _obstacle(status, name):
+        return f"IACE leaves it in service: {obstacle}"
+    return "its isolation is pending" if name in status.durable["wells"] else "IACE isolates it if this lasts"
+
+
+def _obstacle(status: DaemonStatus, name: str) -> str:
+    """What prevents the isolation of a node; "" if nothing does."""
+    exemption, guard = status.durable["exemptions"].get(name), status.durable["blocked"].get(name)
     if idleness := idle(status):
-        return f"left in service, as {idleness.why}"
+        return idleness.why
     if exemption is not None and exemption["from_s"] <= status.now_s:
-        return "left in service, as an operator requested"
+        return "an operator has exempted it"
     if ineffective := _ineffective(status, name):
-        return f"left in service: {ineffective}"
-    if name in blocked:
-        refusals = [item.latest for item in status.refused(subject=name) if item.latest.guard == blocked[name]]
-        reasons = [because(refusal.guard, refusal.observed, refusal.limit) for refusal in refusals[:1]]
-        return f"left in service: {''.join(reasons) or f'a limit in [isolation] forbids more ({blocked[name]})'}"
-    if idleness := _idle_for(status, name):
-        return f"left in service, as {idleness.why}"
-    return "confirmed to be bad, and held back" if name in status.durable["wells"] else "being confirmed"
+        return ineffective
+    if guard:
+        refusals = (item.latest for item in status.refused(subject=name) if item.latest.guard == guard)
+        reasons = (because(guard, refusal.observed, refusal.limit) for refusal in refusals)
+        return next(reasons, f"a limit in [isolation] forbids more ({guard})")
+    idleness = _idle_for(status, name)
+    return idleness.why if idleness else ""
 
 
 def _ineffective(status: DaemonStatus, name: str) -> str:
@@ -333,13 +340,19 @@ _OTHERS: Mapping[str, tuple[str, str]] = {
         "lets another server replace it; it is deleted when its isolation ends",
         "Nothing, unless you want to examine NODE before it is deleted",
     ),
-    "exempt": ("does not isolate it, as an operator requested", "To end that: iace exempt NODE --end --reason TEXT"),
+    "exempt": (
+        "leaves it alone, as it is exempt",
+        "To end that: iace exempt NODE --end --reason TEXT",
+    ),
     "no help": (
         "leaves it in service for now, because isolating it did not help",
         f"Look at what it shares with others, such as a database or a client. To isolate it anyway: {_ISOLATE}",
     ),
     NodeStatus.HEALTHY: ("watches it", "Nothing"),
-    NodeStatus.SUSPECT: ("isolates it once it is confirmed to be bad", f"Repair NODE. To isolate it now: {_ISOLATE}"),
+    NodeStatus.SUSPECT: (
+        "isolates it if it stays bad",
+        f"Repair NODE. To isolate it now: {_ISOLATE}",
+    ),
     NodeStatus.ISOLATING: ("waits until it is out of service", "Nothing yet"),
     NodeStatus.PROBATION: ("watches it, and isolates it again if it fails", "Nothing"),
 }
@@ -351,7 +364,7 @@ def node_advice(status: DaemonStatus, node: Mapping[str, Any]) -> dict[str, str]
     name, node_state, author = str(node["node"]), node["status"], node["by"]
     if node_state == OUT_ELSEWHERE:
         note = node["balancer_note"] or {
-            "to_do": f"Nothing, if {name} is under maintenance. Otherwise restore it where it was drained"
+            "to_do": f"Nothing, if {name} is under maintenance. Otherwise readmit it at the load balancer"
         }
         return {"does": "waits until it is back in service", "to_do": note["to_do"]}
     blocked_by, at_fault = status.durable["blocked"].get(name), {*status.durable["wells"], *status.durable["blocked"]}
@@ -360,7 +373,10 @@ def node_advice(status: DaemonStatus, node: Mapping[str, Any]) -> dict[str, str]
     alert = by_name().get(_ALERTS.get(case, ""))
     does, to_do = (alert.does, alert.to_do) if alert else _OTHERS.get(case, _OTHERS[NodeStatus.HEALTHY])
     if case == "by an operator":
-        does, to_do = f"keeps it isolated, as {author} requested", f"Ask {author}. To readmit it: {_RESTORE}"
+        does, to_do = (
+            f"keeps it isolated until the time limit that {author} has set",
+            f"To readmit it now: {_RESTORE}",
+        )
     elif idleness is not None and node_state in _TREATED and case not in ("flapping", "exempt"):
         does = f"only observes it: {idleness.why}"
         to_do = f"Repair NODE. {idleness.way_out}".strip() if node_state == NodeStatus.SUSPECT else to_do

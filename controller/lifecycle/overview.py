@@ -8,7 +8,7 @@ import numpy as np
 
 from controller.alerting.alerts import kpi_alert, shared_cause
 from controller.lifecycle.daemon_status import SEPARATOR, DaemonStatus
-from controller.lifecycle.node_status import common_advice, described, idle, note_fields
+from controller.lifecycle.node_status import bad_nodes, common_advice, described, idle, note_fields
 from controller.report.event_text import named, vocabulary
 from controller.report.timeline import kept_in_service, undone_isolations
 from controller.telemetry.counters import AVOIDED_END, SERIES_END
@@ -17,14 +17,14 @@ from metrics.export.snapshot import ServiceSample
 from metrics.fleet.evidence import served
 from metrics.fleet.peers import DEVIATIONS
 from metrics.gravity.node_comparison import SharedFault
-from metrics.kpi import KpiStatus, critical_errors
+from metrics.kpi import SLOW_RATIO, KpiStatus, critical_errors
 from metrics.number_text import percent
 from metrics.observation import ServiceId
 from metrics.store.rollups import Aggregate, Reader
 from metrics.store.writer import NS_PER_S
 from state.governor_inputs import NodeView
 from state.journal.records import OUT, POLICY, NodeStatus
-from state.machine.event import Event, EventKind
+from state.machine.event import BEFORE_GOVERNING, Event, EventKind
 from state.nodes.isolation import Mode
 
 NODES_NAMED = 5
@@ -114,11 +114,14 @@ def services(status: DaemonStatus) -> list[dict[str, Any]]:
     )
     shared = _shared_problems(status, view, samples) if samples else {}
     incomparable = np.bincount(view.topology.service_of, view.reading.incomparable(), len(samples))
+    slow_counts = [counts for counts in view.reading.signals.counts if counts.kpi == SLOW_RATIO] if samples else []
+    slow_share_of = slow_counts[0].counted if slow_counts else None
     summaries = []
     for index, sample in enumerate(samples):
         name = view.topology.services[index]
         fields = _fields(status, name, sample)
         members = np.flatnonzero(view.topology.service_of == index).tolist()
+        fields["slow_share_of"] = slow_share_of
         fields["not_judged"] = note_fields(next(filter(None, map(view.reading.not_judged, members)), None))
         is_group = name in shared and not (sample.outage or sample.release_failing)  # then no server is the worst
         servers = _servers(status, view, members) if sample.has_problem and not is_group else []
@@ -203,9 +206,9 @@ def _servers(status: DaemonStatus, view: NodeView, members: Sequence[int]) -> li
     """The servers of a service whose isolation waits for approval, then bad, isolated, and other inactive ones."""
     nodes, wells = view.topology.nodes, set(status.durable["wells"])
     waiting = [server for server in members if nodes[server] in status.durable["requests"]]
-    others = [server for server in members if server not in waiting]
-    bad = [server for server in others if view.active[server] and nodes[server] in wells]
-    out = [server for server in others if not view.active[server]]
+    remaining = [server for server in members if server not in waiting]
+    bad = [server for server in remaining if view.active[server] and nodes[server] in wells]
+    out = [server for server in remaining if not view.active[server]]
     out.sort(key=lambda server: status.durable["nodes"].get(nodes[server], {}).get("status") not in OUT)
     return [*waiting, *bad, *out]
 
@@ -226,19 +229,21 @@ def _shared_problems(
 ) -> dict[ServiceId, dict[str, Any]]:
     """`alert`, `problem` and `to_do` of each service that has a problem as a whole; the most specific one counts."""
     reading, by_name = view.reading, dict(zip(view.topology.services, samples, strict=True))
-    found = {
+    suspects = {status.service_of(node) for node in bad_nodes(status)}  # also those that are not confirmed yet
+    problems = {
         name: problem
         for name, problem in _over_limit(status, view).items()
-        if not by_name[name].bad and not by_name[name].waiting  # else a bad server is the cause
+        if not (by_name[name].bad or by_name[name].waiting or by_name[name].service in suspects)  # the likely cause
+        and status.phase not in BEFORE_GOVERNING
     }
-    found |= {name: _group(status, view, group, by_name[name]) for name, group in _bad_groups(status, view).items()}
-    found |= {fault.service: _release(fault) for fault in reading.releases()}
-    found |= {fault.service: _outage(fault) for fault in reading.outages(critical_errors(status.record.catalogue))}
-    failing = sorted(name for name, (_, _, to_do) in found.items() if to_do == _FIND_SHARED_CAUSE)
+    problems |= {name: _group(status, view, group, by_name[name]) for name, group in _bad_groups(status, view).items()}
+    problems |= {fault.service: _release(fault) for fault in reading.releases()}
+    problems |= {fault.service: _outage(fault) for fault in reading.outages(critical_errors(status.record.catalogue))}
+    failing = sorted(name for name, (_, _, to_do) in problems.items() if to_do == _FIND_SHARED_CAUSE)
     common = _FIND_SHARED_CAUSE.replace("they", f"the services {named(failing)}")
     return {
         name: {"alert": alert, "problem": text, "to_do": common if len(failing) > 1 and name in failing else to_do}
-        for name, (alert, text, to_do) in found.items()
+        for name, (alert, text, to_do) in problems.items()
     }
 
 

@@ -16,7 +16,6 @@ from state.machine.event import Event, Phase
 
 Json = Mapping[str, Any]
 NAMED_MAX = 10  # maximum number of names in a sentence
-_SHARES = {"error_ratio": "failed", "slow_ratio": "were slow"}
 _SINCE = re.compile(r"(?<=, )since (\d+(?:\.\d+)?) s\b")
 
 
@@ -36,6 +35,7 @@ def texts() -> Mapping[str, Mapping[str, Any]]:
 
 def because(guard: str, observed: float, limit: float) -> str:
     """Why `guard` refused an action, as the end of "not isolated: ..."."""
+    guard = "whole_group" if guard == "budget_cluster" and observed >= 1 else guard
     text = texts()["reasons"].get(guard, f"guard {guard} forbids it")
     remaining = _Figure(max(0.0, limit - observed))
     return str(text.format(observed=_Figure(observed), limit=_Figure(limit), remaining=remaining))
@@ -117,10 +117,19 @@ def errors_moved(source: str, target: str) -> str:
 def headline(service: Json) -> str:
     """How many servers of a service are in service, and how many of its requests are bad."""
     in_service, total = int(service["nodes"]) - int(service["out"]), service["nodes"]
-    shares = [f"{percent(service[name])} {text}" for name, text in _SHARES.items() if service.get(name) is not None]
-    requests = f"; of all requests {' and '.join(shares)}" if shares else ""
     name = f"{service['service']}: " if service["service"] else ""
-    return f"{name}{in_service} of {total} servers in service{requests}"
+    return "; ".join([f"{name}{in_service} of {total} servers in service", *bad_shares(service)])
+
+
+def bad_shares(values: Json) -> Iterator[str]:
+    """Describe `error_ratio` and `slow_ratio`, if they are known; `slow_share_of` may say that time was counted."""
+    if (errors := values.get("error_ratio")) is not None:
+        yield f"{percent(errors)} of requests failed"
+    if (slow := values.get("slow_ratio")) is not None:
+        is_time = values.get("slow_share_of") == "the time"
+        yield (
+            f"responses were slow {percent(slow)} of the time" if is_time else f"{percent(slow)} of requests were slow"
+        )
 
 
 def by_hand(author: str) -> str:
@@ -156,6 +165,12 @@ def visible(text: str) -> str:
     return "".join(character if character.isprintable() else " " for character in text)
 
 
+def _reason_text(data: Json) -> str:
+    """The reason of an event, as the end of its sentence."""
+    reason = data.get("reason")
+    return f": {texts()['stored_reasons'].get(str(reason), reason)}" if reason else ""
+
+
 def _check_results(data: Json) -> str:
     """The checks of a phase that have not passed, or the number of all."""
     not_passed = [f"{name} {status}" for name, status in data["checks"].items() if status != "passed"]
@@ -171,11 +186,11 @@ def _fault_name(data: Json) -> str:
 def _command_text(data: Json) -> str:
     """The command of an operator with its targets and durations; those of a refused command may be any text."""
     command: Json = data["asked"]
-    words = [command["command"], *(command[name] for name in ("service", "node", "proposal") if command.get(name))]
+    parts = [command["command"], *(command[name] for name in ("service", "node", "proposal") if command.get(name))]
     for name, word in (("in_s", "in"), ("for_s", "for")):
         if seconds := command.get(name):
-            words += [word, duration(seconds) if isinstance(seconds, int | float) else seconds]
-    return " ".join(map(str, words)) + (f" ({command['kind']})" if command.get("kind") else "")
+            parts += [word, duration(seconds) if isinstance(seconds, int | float) else seconds]
+    return " ".join(map(str, parts)) + (f" ({command['kind']})" if command.get("kind") else "")
 
 
 def _measured_text(data: Json) -> str:
@@ -186,7 +201,7 @@ def _measured_text(data: Json) -> str:
 
 
 _COMPUTED: Mapping[str, Callable[[Json], str]] = {
-    "because": lambda data: f": {data['reason']}" if data.get("reason") else "",
+    "because": _reason_text,
     "benefit_text": benefit,
     "by_hand": lambda data: by_hand(data.get("by", POLICY)),
     "changed_parameters": lambda data: changes(data["from"], data["to"]),
@@ -221,6 +236,11 @@ class Vocabulary:
     node: str  # one of its nodes
     tunable: bool  # whether it has parameters that can be changed, and a run a seed and a scenario
     phases: Mapping[str, str]  # the meaning of states, if it differs from the general one
+
+    @property
+    def is_fleet(self) -> bool:
+        """Whether it is for servers behind a load balancer."""
+        return not self.gravity
 
     def meaning(self, phase: Phase) -> str:
         """The meaning of a state."""

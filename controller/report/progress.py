@@ -23,14 +23,14 @@ from rich.table import Table
 from rich.text import Text
 
 from controller.report import run_summary
-from controller.report.event_text import Vocabulary, printable, sentence, texts, vocabulary
+from controller.report.event_text import Vocabulary, bad_shares, named, printable, sentence, texts, vocabulary
 from controller.report.run_record import KpiHistory, RunRecord
 from controller.report.run_summary import limit_text, sparkline
 from controller.report.timeline import PlantCalendar
 from metrics.kpi import Kpi, KpiStatus, shown
 from metrics.time_text import date_time
 from state.exit_codes import CheckStatus, PhaseResult, PhaseVerdict
-from state.machine.event import Event, Phase
+from state.machine.event import BEFORE_GOVERNING, Event, EventKind, Phase
 
 REDRAW_S = 1 / 8
 SIGN_OF_LIFE_S = 30.0
@@ -81,7 +81,13 @@ class RunConsole:
     def phase_started(self, phase: Phase, ticks: int | None = None) -> None:
         """A phase, or the governing window, starts; `ticks` is its length, None if it is unknown."""
         self._status.stage, self._status.done, self._status.total = phase, 0, ticks
-        self._write_milestone(f"{phase}: {self._status.terms.meaning(phase)}" + (f", {ticks} ticks" if ticks else ""))
+        terms = self._status.terms
+        if not terms.is_fleet:
+            self._write_milestone(f"{phase}: {terms.meaning(phase)}" + (f", {ticks} ticks" if ticks else ""))
+        elif phase in (Phase.PHASE_I, Phase.PHASE_III):
+            self._write_milestone(terms.meaning(phase))
+        elif phase not in (Phase.PHASE_II, Phase.PHASE_IV):
+            self._write_milestone(f"{phase}: {terms.meaning(phase)}")
         self._redraw()
 
     def tick(self, history: KpiHistory, isolated: Collection[str] = ()) -> None:
@@ -101,15 +107,20 @@ class RunConsole:
     def phase_ended(self, result: PhaseResult) -> None:
         """Show the results of a phase's checks."""
         self._status.results[result.phase] = result
-        self._write_milestone(f"{result.phase} {result.verdict}: {checks_text(result)}")
-        for check in result.checks:
-            if check.status is not CheckStatus.PASSED:
-                self._write_milestone("  " + printable(f"{check.name} {check.ending}: {check.message}"))
+        if self._status.terms.is_fleet:
+            for text in run_summary.fleet_warnings([result]):
+                self.say(text)
+        else:
+            self._write_milestone(f"{result.phase} {result.verdict}: {checks_text(result)}")
+            for check in result.checks:
+                if check.status is not CheckStatus.PASSED:
+                    self._write_milestone("  " + printable(f"{check.name} {check.ending}: {check.message}"))
         self._redraw()
 
     def event(self, event: Event, wall_time: str = "", calendar: PlantCalendar | None = None) -> None:
         """Show a journaled event if it is a milestone, with its time of day if `calendar` has it."""
-        if event.kind.value not in texts()["milestones"]:
+        is_proposal = event.kind is EventKind.PROPOSAL_WRITTEN  # for a fleet it repeats what the summary says
+        if event.kind.value not in texts()["milestones"] or (is_proposal and self._status.terms.is_fleet):
             return
         calendar = calendar or PlantCalendar()
         self._show(f"[{calendar.event_text(event, wall_time)}] {sentence(event, calendar.text)}")
@@ -142,6 +153,8 @@ class RunConsole:
 
     def _status_line(self) -> str:
         status = self._status
+        if status.terms.is_fleet:
+            return _fleet_status(status)
         parts = [f"{status.stage}: tick {status.done}" + (f" of {status.total}" if status.total else "")]
         if not status.total and status.state is not status.stage:  # a daemon moves on to other states
             parts = [str(status.state)]
@@ -200,6 +213,7 @@ _VERDICT_STYLES: Mapping[PhaseVerdict, tuple[str, str]] = {
     PhaseVerdict.FAILED: ("✘", "bold red"),
 }
 _STATE_STYLES: Mapping[Phase, str] = {Phase.ISOLATING: "yellow", Phase.HEALING: "magenta", Phase.SAFE_MODE: "bold red"}
+_FLEET_STATES = {Phase.SAFE_MODE: "only observing (SAFE_MODE)", Phase.PAUSED: "paused"}
 # By the text of a cell in the summary.
 _STYLES = {str(status): style for status, style in _KPI_STYLES.items()}
 _STYLES |= {str(verdict): style for verdict, (_, style) in _VERDICT_STYLES.items()}
@@ -232,22 +246,39 @@ def rich_console(stream: IO[str]) -> Console:
 
 def live_view(status: RunStatus) -> Text:
     """The whole live view, as one text: tables would take ten times as long at every redraw."""
-    text = Text(no_wrap=True, overflow="ellipsis")
-    for piece, style in (*_stages(status), *_kpis(status), *_nodes(status)):
-        text.append(piece, style)
+    text = Text() if status.terms.is_fleet else Text(no_wrap=True, overflow="ellipsis")
+    if status.terms.is_fleet:
+        text.append(_fleet_status(status), "bold")
+    else:
+        for piece, style in (*_stages(status), *_kpis(status), *_nodes(status)):
+            text.append(piece, style)
     for line in status.lines:
         text.append(f"\n  {line}", "dim")
     return text
 
 
+def _fleet_status(status: RunStatus) -> str:
+    """What IACE does, the shares of bad requests, and the servers that are out of service."""
+    stage = status.stage or Phase.PHASE_I
+    is_checking = stage in BEFORE_GOVERNING and status.state is not Phase.SAFE_MODE
+    activity = status.terms.meaning(stage) if is_checking else _FLEET_STATES.get(status.state, "watching")
+    values = {} if status.history is None else status.history.values
+    latest = {name: series[-1] for name, series in values.items() if series and math.isfinite(series[-1])}
+    parts = [f"{activity}, {status.done} of {status.total} measurements" if status.total else activity]
+    out = [f"out of service: {printable(named(status.isolated))}"] if status.isolated else []
+    return "; ".join([*parts, *bad_shares(latest), *out])
+
+
 def summary(record: RunRecord, paths: Sequence[Path]) -> RenderableType:
-    """The summary at the end of a run: phases, KPIs, isolations, the verdict and the path of the report."""
-    tables = (run_summary.phases, run_summary.kpis, run_summary.isolations, run_summary.blocked)
+    """The summary at the end of a run: what happened, the verdict, what to do, and the path of the report."""
+    is_fleet = vocabulary(record.system).is_fleet
+    tables = () if is_fleet else (run_summary.phases, run_summary.kpis, run_summary.isolations, run_summary.blocked)
     parts: list[RenderableType] = [_table(table) for make in tables if (table := make(record)).rows]
     if outcome := record.outcome:
         verdict = f"{outcome.verdict}  {outcome.code.name}, exit code {int(outcome.code)}"
-        parts += [Text(""), Text(verdict, "bold green" if outcome.coherent else "bold red")]
-        parts += [Text(f"  {printable(cause)}") for cause in outcome.causes]
+        verdict, *causes = run_summary.fleet_result(record, outcome) if is_fleet else (verdict, *outcome.causes)
+        parts += [Text(""), Text(printable(verdict), "bold green" if outcome.coherent else "bold red")]
+        parts += [Text(f"  {printable(cause)}") for cause in causes]
         parts.append(Text(run_summary.advice(record, daemon=False), "dim"))
         if paths:
             names = ", ".join(path.name for path in paths)

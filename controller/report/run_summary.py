@@ -11,18 +11,30 @@ from dataclasses import asdict, dataclass
 from itertools import pairwise
 from typing import Any
 
-from controller.report.event_text import changes, compared, named, printable, sentence, texts, vocabulary
-from controller.report.run_record import RunRecord
+from controller.report.event_text import (
+    bad_shares,
+    because,
+    changes,
+    named,
+    printable,
+    refused_action,
+    sentence,
+    texts,
+    vocabulary,
+)
+from controller.report.run_record import Refused, RunRecord
 from controller.report.timeline import Blocked, Isolation, TrialSummary, timeline
 from metrics.assessment import Anomaly
 from metrics.kpi import Kpi, KpiStatus, Side
-from metrics.number_text import quantity
+from metrics.number_text import counted, percent, quantity
 from state.action import Guard
-from state.exit_codes import CheckStatus, ExitCode, Outcome
+from state.exit_codes import CheckStatus, ExitCode, Outcome, PhaseResult
+from state.governor import Refusal
 from state.journal.records import POLICY
 from state.machine.event import EventKind
 
 COUNTED = ("gravity_wells", "unseen_nodes")  # KPIs without a limit that count bad nodes
+FLEET_COUNTS = dict(zip(COUNTED, ("bad_servers", "servers_without_data"), strict=True))  # their names for operators
 SPARKLINE_CHARACTERS = 24
 _BARS = "▁▂▃▄▅▆▇█"
 
@@ -59,14 +71,14 @@ def phases(record: RunRecord) -> Table:
 
 def kpis(record: RunRecord) -> Table:
     """The KPIs with a limit, and those that count bad nodes."""
-    rows = []
+    rows, is_fleet = [], vocabulary(record.system).is_fleet
     for name, kpi in record.catalogue.items():
         values = record.history.values.get(name, [])
         summary = kpi_summary(kpi, values)
         if summary["first"] is not None and (kpi.limit is not None or name in COUNTED):
             rows.append(
                 (
-                    f"{name} ({kpi.meaning})" if kpi.meaning else name,
+                    (is_fleet and FLEET_COUNTS.get(name)) or (f"{name} ({kpi.meaning})" if kpi.meaning else name),
                     quantity(summary["last"]) if math.isfinite(summary["last"]) else "unknown",
                     limit_text(kpi),
                     str(summary["status"] or ""),
@@ -75,7 +87,7 @@ def kpis(record: RunRecord) -> Table:
                     sparkline(values),
                 )
             )
-    return Table("KPIs", ("KPI", "last", "healthy", "status", "range", "ticks outside", "course"), rows)
+    return Table("KPIs", ("KPI", "last", "healthy", "status", "range", "times outside", "course"), rows)
 
 
 def kpi_summary(kpi: Kpi, values: Sequence[float]) -> dict[str, Any]:
@@ -98,7 +110,7 @@ def kpi_summary(kpi: Kpi, values: Sequence[float]) -> dict[str, Any]:
 def isolations(record: RunRecord) -> Table:
     """The isolations with their reasons, and when each node was back."""
     terms, format_time = vocabulary(record.system), record.calendar.text
-    header = ("node", terms.group, terms.gravity, "why", "decided", "verified", "back")
+    header = (terms.node, terms.group, terms.gravity, "why", "decided", "verified", "back")
     items = timeline(item.event for item in record.events).isolations
     return Table("Isolations", header, [_isolation(item, format_time) for item in items])
 
@@ -124,11 +136,10 @@ def blocked(record: RunRecord) -> Table:
     terms, format_time = vocabulary(record.system), record.calendar.text
 
     def row(item: Blocked) -> Sequence[str]:
-        observed, limit = quantity(item.observed), quantity(item.limit)
-        return item.subject, f"{item.gravity:.2f}", item.guard, observed, limit, format_time(item.at_s)
+        why = because(item.guard, item.observed, item.limit)
+        return item.subject, f"{item.gravity:.2f}", why, format_time(item.at_s)
 
-    title = f"{terms.wells.capitalize()}, which a safety guard did not allow to isolate"
-    header = ("subject", terms.gravity, "guard", "would be", "limit", "at")
+    title, header = f"{terms.wells.capitalize()} that a limit kept in service", ("subject", terms.gravity, "why", "at")
     return Table(title, header, [row(item) for item in timeline(item.event for item in record.events).blocked])
 
 
@@ -138,7 +149,7 @@ def would_isolate(record: RunRecord) -> tuple[Mapping[str, str], list[str]]:
     Returns a heading and advice, and a sentence for each node; nothing if another controller is active, which isolates
     them itself.
     """
-    refusals = [item.latest for item in record.refusals.values() if item.latest.rule == "isolate"]
+    refusals = [item.latest for item in _refused_isolations(record)]
     spared: Mapping[str, Mapping[str, str]] = texts()["spared"]
     guards = {item.subject: item.guard for item in refusals if item.guard in spared}
     if record.held_by or not guards:
@@ -149,6 +160,57 @@ def would_isolate(record: RunRecord) -> tuple[Mapping[str, str], list[str]]:
         if item.event.kind is EventKind.GRAVITY_WELL_CONFIRMED
     }
     return spared[next(iter(guards.values()))], [reasons.get(node, node) for node in guards]
+
+
+def fleet_result(record: RunRecord, outcome: Outcome) -> list[str]:
+    """The result for servers behind a load balancer: a headline, each bad server, bad requests, and other causes."""
+    fates = {item.latest.subject: _not_isolated(item.latest) for item in _refused_isolations(record)}
+    reasons = {
+        str(item.event.data["subject"]): str(item.event.data.get("reason"))
+        for item in record.events
+        if item.event.kind is EventKind.GRAVITY_WELL_CONFIRMED
+    }
+    for item in timeline(item.event for item in record.events).isolations:
+        if item.by == POLICY and item.verified:
+            back = "" if item.restored_at_s is None else f", back at {record.calendar.text(item.restored_at_s)}"
+            fates[item.node] = f"was isolated at {record.calendar.text(item.intended_at_s)}{back}"
+    lines = [f"{name} {fates.get(name, 'looked bad')}: {reason}" for name, reason in reasons.items()]
+    lines[ROWS_MAX:] = [f"and {len(lines) - ROWS_MAX} more, all in report.json"] if len(lines) > ROWS_MAX else []
+    for name, kpi in record.catalogue.items():
+        values = record.history.values.get(name) or [math.nan]
+        if kpi.limit is not None and math.isfinite(values[-1]):
+            side = "within" if kpi.limit.status(values[-1]) is KpiStatus.HEALTHY else "above"
+            limit = f"{side} the limit of {percent(kpi.limit.healthy)}"
+            lines += [f"at the end {text}, {limit}" for text in bad_shares({name: values[-1]})]
+    if record.unseen:
+        lines.append(f"no data on {named(record.unseen)}")
+    if outcome.code not in (ExitCode.COHERENT_LOCK, ExitCode.CRITICAL_DISSONANCE, ExitCode.ISOLATION_BLOCKED):
+        lines += [cause for cause in outcome.causes[:1] if not cause.startswith("PHASE_")]
+    result = f"{named(list(reasons))} looked bad" if reasons else "no server looked bad"
+    result = result if reasons or outcome.judged else "no result"
+    headline = f"{'Dry run' if record.dry_run else 'Run'} on {counted(record.nodes, 'server')}: {result}"
+    return [f"{headline} (exit code {int(outcome.code)})", *lines, *fleet_warnings(record.phases)]
+
+
+def fleet_warnings(results: Iterable[PhaseResult]) -> list[str]:
+    """The messages of the checks that found a problem, but not those about KPIs, which other lines show."""
+    checks = (check for result in results for check in result.checks)
+    problems = (check for check in checks if check.status not in (CheckStatus.PASSED, CheckStatus.SKIPPED))
+    return list(dict.fromkeys(check.message for check in problems if not (check.dry_run and "kpi." in check.name)))
+
+
+def _refused_isolations(record: RunRecord) -> list[Refused]:
+    """The refused isolations, the latest last."""
+    refused = (item for item in record.refusals.values() if item.latest.rule == "isolate")
+    return sorted(refused, key=lambda item: item.latest.at_s)
+
+
+def _not_isolated(refusal: Refusal) -> str:
+    if refusal.guard == Guard.DRY_RUN:
+        return "would have been isolated"
+    if refusal.guard == Guard.CAPABILITY:
+        return "stayed in service (no load balancer is configured)"
+    return f"stayed in service ({because(refusal.guard, refusal.observed, refusal.limit)})"
 
 
 def next_step(code: ExitCode, *, daemon: bool, system: str = "") -> str:
@@ -200,7 +262,7 @@ def _bar(values: Sequence[float], low: float, high: float) -> str:
     if not values:
         return " "
     if high == low:
-        return _BARS[len(_BARS) // 2]
+        return _BARS[len(_BARS) // 2 if high else 0]
     share = (sum(values) / len(values) - low) / (high - low)
     return _BARS[min(len(_BARS) - 1, int(share * len(_BARS)))]
 
@@ -232,12 +294,13 @@ def markdown(record: RunRecord, report: Mapping[str, Any], proposals_dir: str, *
     """
     if record.outcome is None:
         raise ValueError("a run without an outcome has no report")
+    is_fleet = vocabulary(record.system).is_fleet  # its head has the failed checks and the servers without data
     sections = (
         _head(record, record.outcome),
-        _phases(record),
+        () if is_fleet else _phases(record),
         _section(kpis(record), "There is no data."),
         _isolations(record),
-        _unseen(record),
+        () if is_fleet else _unseen(record),
         _refusals(record),
         _healing(timeline(item.event for item in record.events).trials),
         _proposals(report["proposals"], proposals_dir),
@@ -250,16 +313,20 @@ def markdown(record: RunRecord, report: Mapping[str, Any], proposals_dir: str, *
 
 def _head(record: RunRecord, outcome: Outcome) -> Iterator[str]:
     terms = vocabulary(record.system)
+    observed = record.held_by and f" Only observed, since another controller acts there: {inline(record.held_by)}."
+    if terms.is_fleet:
+        headline, *lines = fleet_result(record, outcome)
+        yield from (f"# {inline(headline)}", "", *(f"- {_brief(line)}" for line in lines), "")
+        yield f"{terms.sizes(record.nodes, record.clusters)} at {inline(record.plant)}.{observed}"
+        return
     yield f"# {outcome.code.name} (exit code {int(outcome.code)})"
     yield ""
     yield f"**{outcome.verdict}**: {_brief(outcome.causes[0])}"
     yield from _few([f"- {_brief(cause)}" for cause in outcome.causes[1:]])
     yield ""
     window = f", governing window of {record.ticks} ticks" if record.ticks else ""  # a daemon has none
-    dry = " Dry run: no action was taken." if record.dry_run else ""
-    if record.held_by:
-        dry = f" Only observed, since another controller acts there: {inline(record.held_by)}."
-    script = f", seed {record.seed}, scenario {inline(record.scenario)}" if terms.tunable else ""
+    dry = observed or (" Dry run: no action was taken." if record.dry_run else "")
+    script = f", seed {record.seed}, scenario {inline(record.scenario)}"
     if record.system == UNKNOWN:
         yield f"Plant {inline(record.plant)}, without connection.{dry}"
         return
@@ -276,7 +343,7 @@ def _phases(record: RunRecord) -> Iterator[str]:
 
 
 def _isolations(record: RunRecord) -> Iterator[str]:
-    yield from _section(isolations(record), "No node was isolated.")
+    yield from _section(isolations(record), f"No {vocabulary(record.system).node} was isolated.")
     spared, reasons = would_isolate(record)
     if reasons:
         yield from ("", spared["heading"], "")
@@ -303,12 +370,12 @@ def _unseen(record: RunRecord) -> Iterator[str]:
 def _refusals(record: RunRecord) -> Iterator[str]:
     if not record.refusals:
         return
-    yield from ("## Blocked actions", "", "Actions that a guard prevented, and how often:", "")
-    rows = [("what", "subject", "guard", "observed", "limit", "times")]
+    yield from ("## Blocked actions", "")
+    rows = [("what", "why", "times")]
     for refused in sorted(record.refusals.values(), key=lambda refused: -refused.count):
         item = refused.latest
-        values = compared(item.rule, item.guard, item.observed, item.limit, record.calendar.text)
-        rows.append((item.rule, item.subject, item.guard, *values, str(refused.count)))
+        why = because(item.guard, item.observed, item.limit)
+        rows.append((refused_action(item.rule, [item.subject]), why, str(refused.count)))
     yield from markdown_table(rows)
 
 

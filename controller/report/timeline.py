@@ -123,7 +123,7 @@ def timeline(events: Iterable[Event]) -> Timeline:
 
 
 UNDONE_WITHIN_S = 900.0
-AT_BALANCER = "put back into service at the load balancer, by a person or a reload"
+AT_BALANCER = "put back into service at the load balancer, by an operator or a reload"
 
 
 def undone_isolations(events: Sequence[Event]) -> dict[str, Any]:
@@ -322,6 +322,8 @@ class PlantCalendar:
         if not plant_s:
             return None
         index = max(0, bisect_right(plant_s, at_s) - 1)
+        if plant_s[index] < UNIX_FROM_S <= at_s:  # a fleet's time jumps from 0 to Unix time with its first measurement
+            return at_s
         pace = _pace(plant_s, ours_s, index) if at_s >= plant_s[0] else 1.0
         return ours_s[index] + (at_s - plant_s[index]) / pace
 

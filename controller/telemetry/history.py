@@ -12,18 +12,19 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from controller.report.run_summary import sparkline
+from controller.report.run_summary import FLEET_COUNTS, sparkline
 from controller.report.timeline import PlantCalendar
 from controller.system.text import nearest
 from metrics.errors import BadDataError
-from metrics.number_text import moment
+from metrics.kpi import ERROR_RATIO, FLEET_CATALOGUE, SLOW_RATIO
+from metrics.number_text import moment, percent
 from metrics.store.rollups import Aggregate, Reader, Sample
 from metrics.store.writer import NS_PER_S
 from metrics.time_text import date_time, iso_time
 
 PLANT_TIME, UNIX_TIME = "plant_time_s", "unix_time_s"
 PREFIXES = ("", "kpi.", "parameter.", "node.")
-SPARKLINE_CHARACTERS = 60
+SPARKLINE_CHARACTERS, OVERVIEW_CHARACTERS = 60, 40
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +99,7 @@ def read(
 
 def _series(store: Reader, metric: str) -> str:
     names = store.series()
+    metric = next((name for name, alias in FLEET_COUNTS.items() if alias == metric), metric)
     for prefix in PREFIXES:
         if prefix + metric in names:
             return prefix + metric
@@ -126,15 +128,19 @@ def as_sparkline(history: History) -> str:
 
 
 def as_overview(histories: Sequence[History]) -> str:
-    """A line for each history: its name, a sparkline and the last value."""
-    names = [history.series.partition(".")[2] for history in histories]
-    width = max(map(len, names), default=0)
-    lines = [
-        f"{name:{width}}  {sparkline(history.values, SPARKLINE_CHARACTERS)}  {history.values[-1]:.4g}\n"
-        for name, history in zip(names, histories, strict=True)
-        if history.values
-    ]
-    return "".join(lines) or "no history yet\n"
+    """The period of the histories, and a line for each: its name, a sparkline, its last and its highest value."""
+    by_name = {history.series.partition(".")[2]: history for history in histories if history.samples}
+    if not by_name:
+        return "no history yet\n"
+    times_s = [history.samples[end].at_ns / NS_PER_S for history in by_name.values() for end in (0, -1)]
+    lines = [f"from {histories[0].when(min(times_s))} to {histories[0].when(max(times_s))}"]
+    aliases = FLEET_COUNTS if by_name.keys() <= FLEET_CATALOGUE.keys() else {}
+    width = max(len(aliases.get(name, name)) for name in by_name)
+    for name, history in by_name.items():
+        as_text = percent if name in (ERROR_RATIO, SLOW_RATIO) else "{:.4g}".format
+        values = f"last {as_text(history.values[-1])}, highest {as_text(max(history.values))}"
+        lines.append(f"{aliases.get(name, name):{width}}  {sparkline(history.values, OVERVIEW_CHARACTERS)}  {values}")
+    return "\n".join(lines) + "\n"
 
 
 def as_csv(history: History) -> str:

@@ -17,8 +17,8 @@ from controller.api.telemetry import AmbiguousNameError
 from controller.cli import main
 from controller.commands import answers as watch
 from controller.commands.daemon import client_of
+from controller.commands.doctor import governed_plant
 from controller.commands.preparation import CHECKS
-from controller.commands.run import governed_plant
 from controller.config import loader as configuration
 from controller.config.settings import ApiSettings
 from metrics.errors import NotPermittedError
