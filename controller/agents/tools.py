@@ -523,7 +523,7 @@ def _value(config: Config, path: str) -> object:
     section, *keys = path.split(".")
     if section == "kpi":
         kpi = config.catalogue()[keys[0]]
-        return None if kpi.limit is None else getattr(kpi.limit, keys[1])
+        return None if kpi.alert_limit is None else getattr(kpi.alert_limit, keys[1])
     return configuration.values(config)[section][keys[0]]
 
 

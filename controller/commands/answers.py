@@ -25,6 +25,7 @@ from controller.report.event_text import (
     headline,
     named,
     plain_reason,
+    reduced,
     refused_action,
     status_text,
     vocabulary,
@@ -43,6 +44,7 @@ EXPLAINED_EVENTS_MAX = 10
 WARM_UP_S = 600.0  # without measurements for longer, a server needs attention
 _KPIS = ("coherence", "gas", "rsi", "action_cost", "lambda_opt", "delta_lambda")
 _GROUP_COUNTS = {"out": "out of service", "bad": "worse than their peers", "unseen": "without measurements"}
+_AFFECTED = {"out": "out of service", "reduced": "with fewer requests", "bad": "bad and in service"}
 _SUBJECTS = ("node", "cluster", "service", "kpi", "alert", "proposal", "event")
 _UNINTERESTING = ("RUN_STARTED", "RESTARTED")
 _UNJUDGED: Mapping[object, str] = {  # why a server has no evidence, and what to do
@@ -77,10 +79,14 @@ def _status(state: Json, services_max: int) -> RenderableType:
     counts = state.get("service_counts") or {"total": 0, "healthy": 0}
     services: Sequence[Json] = state.get("services") or ()
     parts: list[RenderableType] = [styled(text, "yellow") for text in _inactive(state)]
+    causes = (state.get("causes") or ())[:services_max]
+    parts += [styled(f"{cause['text']}: {named(cause['servers'])}", "bold red") for cause in causes]
+    explained = {server for cause in causes for server in cause["servers"]}
     if counts["total"] > 1:
-        parts.append(overview(services, counts, services_max, state.get("healthy_services") or ()))
+        rows = [_briefly(service, explained) for service in services]
+        parts.append(overview(rows, counts, services_max, state.get("healthy_services") or ()))
     elif counts["total"]:
-        parts += _only_service(services[0], state)
+        parts += _only_service(services[0], state, explained)
     elif state.get("system") != "fleet":
         parts += _cluster(state)
     for item in state.get("not_judged") or ():
@@ -96,6 +102,15 @@ def _status(state: Json, services_max: int) -> RenderableType:
         events = [event for event in state.get("changes") or () if event.get("kind") not in _UNINTERESTING]
         parts += section("latest events", map(_short_event, events[-LISTED_MAX:]))
     return Group(*parts, styled(_governed(state), "dim"))
+
+
+def _briefly(service: Json, explained: set[str]) -> Json:
+    """A service without the reason for each server, if a shared cause explains them and they need no decision."""
+    worst = service.get("worst_nodes") or ()
+    if not worst or not explained.issuperset(worst) or service.get("approvals"):
+        return {**service, "cause": None}
+    counts = [f"{service[name]} {text}" for name, text in _AFFECTED.items() if service.get(name)]
+    return {**service, "cause": None, "problem": f"{', '.join(counts)}: see the cause above"}
 
 
 def _problems(state: Json) -> list[Json]:
@@ -148,13 +163,12 @@ def _is_measured(state: Json) -> bool:
     return state.get("time") is not None and state.get("tick", 0) is not None
 
 
-def _only_service(service: Json, state: Json) -> Iterator[RenderableType]:
-    """The only service, with the servers that are out of service."""
-    out = state.get("out_nodes") or ()
+def _only_service(service: Json, state: Json, explained: set[str]) -> Iterator[RenderableType]:
+    """The only service, with the servers that are out of service, unless a shared cause has `explained` them."""
+    out = [node for node in state.get("out_nodes") or () if node.get("node") not in explained]
     yield styled(headline(service), "bold red" if service.get("problem") else "bold")
-    # The servers that are out of service are listed below.
-    for note in notes(service, with_problem=not out or bool(service.get("bad") or service.get("approvals"))):
-        yield line(note)
+    has_more = not out or any(service.get(name) for name in ("bad", "reduced", "approvals", "alert"))  # than the list
+    yield from map(line, notes(_briefly(service, explained), with_problem=has_more))
     yield from _out_nodes(out, len(out))
     unseen, is_judged = int(service.get("unseen") or 0), state.get("phase") not in BEFORE_GOVERNING
     problems = (problem for problem in _problems(state) if problem.get("alert") == "IaceEvidenceMissing")
@@ -225,9 +239,11 @@ def _not_judged(subject: Json) -> Iterator[RenderableType]:
 
 
 def notes(service: Json, *, with_problem: bool = True) -> Iterator[str]:
-    """The problem of a service, its pause and its deployment."""
+    """The problem of a service, its cause, its pause and its deployment."""
     if with_problem and service.get("problem"):
         yield str(service["problem"])
+    if service.get("cause"):
+        yield str(service["cause"])
     if pause := service.get("pause"):
         yield f"paused until {when(pause, 'until')} by {actor(pause.get('by'))}: {pause.get('reason')}"
     if deployment := service.get("deployment"):
@@ -413,7 +429,10 @@ def _server(node: Json, data: Json) -> Iterator[RenderableType]:
     name, group = str(node.get("node")), str(node.get("cluster"))
     title = name if group == "all" or name.startswith(f"{group}/") else f"{name} of {group}"
     title += f": {tables.server_status(status)}"
-    if isolated_by := _isolated_by(node):
+    if share := node.get("weight_share"):
+        title = f"{name} {reduced(share)} since {when(node, 'since')}"
+        reasons = [f"IACE has lowered its weight: {node.get('reason')}"]
+    elif isolated_by := _isolated_by(node):
         title += f" {isolated_by}"
         reasons = [str(node.get("reason") or node.get("why"))]
         if (offences := int(node.get("offences") or 0)) > 1:
@@ -441,6 +460,11 @@ def _refusals(data: Json, node: Json) -> Iterator[str]:
     """The actions that IACE did not take, each with the reason."""
     subject, refusals = str(node.get("node") or data.get("subject") or "it"), data.get("not_done") or ()
     is_isolated = node.get("status") in ("isolated", "isolating")
+    if node.get("weight_share"):  # why it is not isolated completely, and why it does not get all requests
+        labels = {"isolate": "not isolated completely", "restore": "its weight stays lower"}
+        lasting = (item for item in refusals if item.get("lasts") and item["rule"] in labels)
+        yield from (f"{labels[item['rule']]}: {item['because']}" for item in lasting)
+        return
     if node and (guard := data.get("blocked_by")) and not refusals and not is_isolated:  # after a restart
         reason = plain_reason(guard) or f"a limit in [isolation] forbids it ({guard})"
         yield f"{subject} not isolated: {reason}"

@@ -31,7 +31,17 @@ NODES_SHOWN = 30
 REPORTS_MAX = 20  # services in one report
 RUN_FAILED = "IaceRunFailed"  # the alert about a run, which no daemon can answer for
 # The same values as in the API's `NodesQuery` and `ProposalsQuery`, which are slow to import.
-NODE_STATUSES = ("out", "healthy", "suspect", "isolating", "isolated", "probation", "unseen", "out, not by us")
+NODE_STATUSES = (
+    "out",
+    "healthy",
+    "suspect",
+    "isolating",
+    "isolated",
+    "reduced",
+    "probation",
+    "unseen",
+    "out, not by us",
+)
 PROPOSAL_STATUSES = ("proposed", "approved", "rejected", "expired", "applied", "verified", "rolled_back")
 
 
@@ -65,7 +75,9 @@ def add_commands(commands: cli.Commands) -> None:
 
     summary = "list the isolations that wait for approval, or approve one"
     approve = _add_control(commands, "approve", summary, _approve, reason="approved")
-    cli.add_argument(approve, "node SERVER", "server to isolate; without it, list all requests", nargs="?")
+    cli.add_argument(
+        approve, "node SERVER", "server to isolate, or zone to leave; without it, list all requests", nargs="?"
+    )
     summary = "announce a deployment, so that the servers it starts are not isolated"
     start = _send("control/deployment", "service", "for_s")
     started = _add_control(commands, "deploy-started", summary, start, reason="deployment")

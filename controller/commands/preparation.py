@@ -30,9 +30,8 @@ def add_commands(commands: cli.Commands) -> None:
     cli.add_argument(doctor, "--prometheus URL", "also check this Prometheus")
     cli.add_argument(doctor, "--job JOB", "the daemon's scrape job in Prometheus (default iace)", default="iace")
     cli.add_argument(doctor, "--grafana URL", "also check this Grafana")
-    cli.add_argument(
-        doctor, "--skip", "skip one of: %(choices)s", action="append", choices=CHECKS, default=[]
-    ).metavar = "CHECK"
+    skip = "skip a check, may be repeated: %(choices)s"
+    cli.add_argument(doctor, "--skip CHECK", skip, action="append", choices=CHECKS, default=[])
     cli.add_balancer_options(doctor)
     cli.add_options(doctor, "--data-dir", *cli.API_OPTIONS)
 

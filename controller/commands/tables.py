@@ -27,12 +27,14 @@ from controller.report.event_text import (
     vocabulary,
 )
 from controller.report.progress import rich_console
-from metrics.number_text import counted, moment, quantity
+from metrics.number_text import counted, moment, percent, quantity
 from metrics.time_text import date_time, date_time_and_age, duration, unix_time
 from state.journal.records import POLICY
 
 Json = Mapping[str, Any]
-STATUS_STYLES = dict.fromkeys(("healthy", "ok"), "green") | dict.fromkeys(("suspect", "isolating", "advice"), "yellow")
+STATUS_STYLES = dict.fromkeys(("healthy", "ok"), "green") | dict.fromkeys(
+    ("suspect", "isolating", "reduced", "advice"), "yellow"
+)
 STATUS_STYLES |= dict.fromkeys(("isolated", "finding"), "bold red") | {"probation": "cyan", "unseen": "magenta"}
 SEVERITY_STYLES = {"critical": "bold red", "warning": "yellow", "info": "dim"}
 _SERVER_STATUSES = {"healthy": "in service", "out, not by us": "out of service", "unseen": "no data"}
@@ -172,8 +174,15 @@ def approvals(waiting: Sequence[Json]) -> RenderableType:
     """The isolations that wait for approval, with the command that approves the first."""
     if not waiting:
         return Text("no isolation waits for approval")
-    table = _rows([{**item, "expires": when(item, "until")} for item in waiting], "node", "reason", "expires")
-    return Group(table, line(f"To isolate a server: iace approve {waiting[0].get('node')}"))
+    rows = [{**item, "name": item["node"], "action": _action(item), "expires": when(item, "until")} for item in waiting]
+    table = _rows(rows, "name", "action", "reason", "expires")
+    return Group(table, line(f"To approve: iace approve {waiting[0]['node']}"))
+
+
+def _action(request: Json) -> str:
+    if request.get("servers"):
+        return "leave the zone"
+    return f"weight {percent(request['weight_share'])}" if request.get("weight_share") else "isolate"
 
 
 def reports(documents: Sequence[Json], services: int) -> RenderableType:
@@ -188,11 +197,17 @@ def _report_lines(document: Json) -> Iterator[str]:
     service, mode = document["service"], document["mode"]
     yield f"{service}, since {when(document, 'since')}; {mode_text(document)}"
     yield ""
-    isolated, would_isolate = document["isolated"], document["would_isolate"]
+    would_isolate, lowered = (
+        document["would_isolate"],
+        [item for item in document["isolated"] if item.get("weight_share")],
+    )
+    isolated = [item for item in document["isolated"] if item not in lowered]
     yield f"IACE isolated {_servers(isolated)}" + (":" if isolated else "")
-    for item in isolated:
-        helped = {True: ", which helped", False: ", which did not help"}.get(item["helped"], "")
-        yield f"  {item['node']} at {when(item, 'at')}{by_hand(item['by'])}{helped}: {item['reason']}"
+    yield from map(_action_line, isolated)
+    if lowered:
+        yield from (f"It lowered the weight of {_servers(lowered)}:", *map(_action_line, lowered))
+    if zones := document.get("zones"):
+        yield from ("It moved requests away from zones:", *map(_action_line, zones))
     yield from _benefit_lines(document)
     if problem := document.get("problem"):
         yield f"At present: {problem}"
@@ -219,6 +234,13 @@ def _report_lines(document: Json) -> Iterator[str]:
         yield "It would have isolated no healthy server."
     if mode != "act" and not healthy:
         yield f'To let IACE act: set mode = "act" below [services."{service}"] in the configuration, then: iace reload'
+
+
+def _action_line(item: Json) -> str:
+    share = f" got {percent(item['weight_share'])} of its requests" if item.get("weight_share") else ""
+    helped = {True: ", which helped", False: ", which did not help", None: ""}[item.get("helped")]
+    name = item.get("node") or item["zone"]
+    return f"  {name}{share} from {when(item, 'at')}{by_hand(item['by'])}{helped}: {item['reason']}"
 
 
 def _benefit_lines(document: Json) -> Iterator[str]:

@@ -11,12 +11,11 @@ from numpy.typing import NDArray
 from controller.alerting.alerts import by_name
 from controller.config.settings import PAIR
 from controller.lifecycle.daemon_status import EVENTS_LISTED, DaemonStatus, dated_events, lasts, subjects
-from controller.report.event_text import because, compared, errors_moved, named
+from controller.report.event_text import because, compared, errors_moved, named, reduced
 from controller.report.run_record import Recorded, Refused
 from controller.system.text import toml_key
 from controller.telemetry.counters import REASONS
 from metrics.gravity.node_comparison import NodeFigure
-from metrics.number_text import counted
 from metrics.observation import BalancerNote, NodeId
 from state.action import Guard
 from state.governor_inputs import NodeView
@@ -69,12 +68,8 @@ def _idle_for(status: DaemonStatus, node: NodeId) -> Idle | None:  # noqa: PLR09
     servers = int(np.count_nonzero(view.topology.service_of == view.topology.service_of[index]))
     record, name = durable["services"].get(service, {}), service or status.only_service
     if status.record.system == "fleet" and status.policies.has_too_few(service, servers):
-        drain = "To take it out now, drain it at the load balancer"
-        if servers != PAIR or not service:
-            return Idle(f"{counted(servers, 'server')} are too few to know which one is bad", drain)
-        allow = f"let IACE isolate this one: quorum = 1 in [services.{toml_key(service)}.isolation]"
-        way_out = f"{drain}. If the other server can take them all, {allow}"
-        return Idle("the only other server would get all requests", way_out)
+        drain = "To take it out of service now, drain it at the load balancer"
+        return Idle(f"too few servers to know which one is bad ({servers})", drain)
     if node in durable["blocked"]:
         return None
     if record.get("pause"):
@@ -84,7 +79,7 @@ def _idle_for(status: DaemonStatus, node: NodeId) -> Idle | None:  # noqa: PLR09
     if deployment and view.reading.up_s(index) < status.now_s - deployment["since_s"]:
         return Idle("a deployment has started it", f"If the deployment is over: iace deploy-ended {name}")
     if node in durable["requests"]:
-        return Idle("its isolation waits for approval", "To isolate it now: iace approve NODE")
+        return Idle("it waits for approval", "To approve: iace approve NODE")
     watched, mode = view.reading.watched_because(index), status.policies.of_size(service, servers).mode
     if is_out or (mode is Mode.ACT and not watched):
         return None
@@ -93,6 +88,7 @@ def _idle_for(status: DaemonStatus, node: NodeId) -> Idle | None:  # noqa: PLR09
 
 
 OUT_ELSEWHERE = "out, not by us"  # status of a node that others have isolated
+REDUCED = "reduced"  # status of a node that keeps a share of its requests, by a lower weight
 UNUSED = "not in use"  # status of a waiting backup, a free slot or a server disabled by configuration
 _NO_RECORD = {"status": "healthy", "since_s": None, "until_s": None, "offences": 0, "flapping": False, "by": None}
 
@@ -109,7 +105,8 @@ def nodes(
         return []
     order = np.argsort(-np.nan_to_num(view.reading.known_gravity(), nan=-1.0), kind="stable")
     if out_max is not None:
-        recorded = {name for name, record in status.durable["nodes"].items() if record["status"] in OUT}
+        records = status.durable["nodes"].items()
+        recorded = {name for name, record in records if record["status"] in OUT and weight_share(record) is None}
         listed = np.fromiter((name in recorded for name in view.topology.nodes), np.bool_, len(order))
         order = order[(listed | ~view.active)[order]][:out_max]
     if among is not None:
@@ -118,13 +115,20 @@ def nodes(
     return [_node(status, view, index, float(gravities[index])) for index in order.tolist()]
 
 
+def weight_share(record: Mapping[str, Any]) -> float | None:
+    """The share of its usual requests that a node gets now, from its record; None unless IACE has lowered its weight."""
+    return record.get("weight_share") if record.get("status") in OUT else None
+
+
 def _node(status: DaemonStatus, view: NodeView, index: int, gravity: float) -> dict[str, Any]:
     """One node; `gravity` is NaN if it has no evidence."""
     name, reading, calendar = view.topology.nodes[index], view.reading, status.calendar
     record = status.durable["nodes"].get(name, _NO_RECORD)
     is_unseen, is_isolated, active = math.isnan(gravity), record["status"] == "isolated", bool(view.active[index])
-    node_state = record["status"]
-    if node_state == "healthy" and is_unseen:
+    node_state, share = record["status"], weight_share(record)
+    if share is not None:
+        node_state = REDUCED
+    elif node_state == "healthy" and is_unseen:
         node_state = NodeStatus.UNSEEN.value
     elif node_state == "healthy" and gravity > status.policies.common.gravity_critical:
         node_state = "suspect"
@@ -132,9 +136,9 @@ def _node(status: DaemonStatus, view: NodeView, index: int, gravity: float) -> d
     components = zip(reading.names, reading.components[index].tolist(), strict=True)
     reason = reading.reason(index)
     why = _why(status, view, index, gravity, reason)
-    if active and reading.gets_part(index):
+    if active and reading.gets_part(index) and share is None:
         why += ", with a part of its requests"
-    if record["status"] in OUT and name in status.isolation_reasons:
+    if record["status"] in OUT and name in status.isolation_reasons and (active or share is None):
         reason = status.isolation_reasons[name]
         why += f": {reason}"
     return {
@@ -150,6 +154,7 @@ def _node(status: DaemonStatus, view: NodeView, index: int, gravity: float) -> d
         "active": active,
         "down": not active and view.is_admitted(name) is True and not (view.held is not None and view.held[index]),
         "status": node_state if active or node_state in OUT else OUT_ELSEWHERE,
+        "weight_share": share,
         "since_s": record["since_s"],
         "since": None if record["since_s"] is None else calendar.iso(record["since_s"]),
         "until_s": record["until_s"] if is_isolated else None,
@@ -181,6 +186,8 @@ def _why(  # noqa: PLR0911 - a list of cases
     """Why a node has its status; `reason` is the sentence about its measurements, if it has one."""
     name, active = view.topology.nodes[index], bool(view.active[index])
     record = status.durable["nodes"].get(name, _NO_RECORD)
+    if (share := weight_share(record)) is not None:
+        return reduced(share) if active else reason or "out of service"
     if record["status"] == "isolated" and record["by"] != POLICY:
         return f"isolated by {record['by']}"
     if record["status"] == "isolated":
@@ -246,12 +253,13 @@ def _ineffective(status: DaemonStatus, name: str) -> str:
 
 
 def bad_nodes(status: DaemonStatus) -> list[str]:
-    """The nodes in service that are far worse than their peers, the worst first."""
+    """The nodes in service that are far worse than their peers and have their full weight, the worst first."""
     if status.view is None:
         return []
     gravities = np.nan_to_num(status.view.reading.known_gravity(), nan=-1.0)
     (bad,) = (status.view.active & (gravities > status.policies.common.gravity_critical)).nonzero()
-    return [status.view.topology.nodes[index] for index in bad[np.argsort(-gravities[bad], kind="stable")].tolist()]
+    names = (status.view.topology.nodes[index] for index in bad[np.argsort(-gravities[bad], kind="stable")].tolist())
+    return [name for name in names if weight_share(status.durable["nodes"].get(name, {})) is None]
 
 
 def described(status: DaemonStatus, view: NodeView, index: int) -> dict[str, Any]:
@@ -332,6 +340,7 @@ _ISOLATE, _RESTORE = "iace isolate NODE --reason TEXT", "iace restore NODE --rea
 _ALERTS: Mapping[str, str] = {  # status to the alert that has its advice
     "blocked": "IaceIsolationBlocked",
     NodeStatus.ISOLATED: "IaceNodeIsolated",
+    REDUCED: "IaceTrafficReduced",
     NodeStatus.UNSEEN: "IaceEvidenceMissing",
 }
 _OTHERS: Mapping[str, tuple[str, str]] = {
@@ -380,6 +389,9 @@ def node_advice(status: DaemonStatus, node: Mapping[str, Any]) -> dict[str, str]
     elif idleness is not None and node_state in _TREATED and case not in ("flapping", "exempt"):
         does = f"only observes it: {idleness.why}"
         to_do = f"Repair NODE. {idleness.way_out}".strip() if node_state == NodeStatus.SUSPECT else to_do
+    elif case == "blocked" and _is_pair(status, name):
+        service = toml_key(status.service_of(name))
+        to_do = f"Repair NODE. If the other server can take all requests: quorum = 1 in [services.{service}.isolation]"
     elif case == "blocked" and (out := _out_of_service(status, name)):
         to_do = f"Repair {named(out)}. IACE isolates NODE once enough other servers work. "
         to_do += "If the others can do without it now, drain it at the load balancer"
@@ -391,6 +403,13 @@ def node_advice(status: DaemonStatus, node: Mapping[str, Any]) -> dict[str, str]
     return {"does": does, "to_do": to_do.replace("NODE", name)}
 
 
+def _is_pair(status: DaemonStatus, name: str) -> bool:
+    """Whether a node's service has two servers, and both serve."""
+    servers = () if status.view is None else status.view.topology.nodes
+    count = sum(status.service_of(server) == status.service_of(name) for server in servers)
+    return count == PAIR and not _out_of_service(status, name)
+
+
 def _out_of_service(status: DaemonStatus, name: str) -> list[NodeId]:
     """The nodes of the same service that do not serve."""
     if status.view is None or name not in status.view.topology.index:
@@ -400,19 +419,14 @@ def _out_of_service(status: DaemonStatus, name: str) -> list[NodeId]:
     return [topology.nodes[index] for index in np.flatnonzero(is_out).tolist()]
 
 
-def common_advice(nodes: Sequence[Mapping[str, Any]]) -> dict[str, str]:
-    """`to_do` for several nodes with the same problem, such as a bad version; else empty."""
-    remedies = {node["balancer_note"] and node["balancer_note"]["to_do"] for node in nodes}
-    remedy = remedies.pop() if len(nodes) > 1 and len(remedies) == 1 else None
-    return {"to_do": remedy} if remedy else {}
-
-
 def _case(node: Mapping[str, Any], blocked_by: str | None) -> str:
     """The special case of a node, or else its status."""
     status = str(node["status"])
     if status == NodeStatus.ISOLATED:
         by_iace = "disposable" if node.get("disposable") else status
         return "flapping" if node["flapping"] else by_iace if node["by"] == POLICY else "by an operator"
+    if status == REDUCED:
+        return status
     if node["exemption"] is not None:  # it has priority over all guards
         return "exempt"
     return status if blocked_by is None else "no help" if blocked_by == Guard.NO_HELP else "blocked"

@@ -1,15 +1,16 @@
 """Summarises the state of services and clusters for operators: what is wrong with each, and what to do."""
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+import shlex
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import numpy as np
 
 from controller.alerting.alerts import kpi_alert, shared_cause
 from controller.lifecycle.daemon_status import SEPARATOR, DaemonStatus
-from controller.lifecycle.node_status import bad_nodes, common_advice, described, idle, note_fields
-from controller.report.event_text import named, vocabulary
+from controller.lifecycle.node_status import REDUCED, bad_nodes, described, idle, note_fields, weight_share
+from controller.report.event_text import named, reduced, vocabulary
 from controller.report.timeline import kept_in_service, undone_isolations
 from controller.telemetry.counters import AVOIDED_END, SERIES_END
 from controller.telemetry.prometheus_snapshot import service_samples
@@ -50,7 +51,10 @@ def explained_cluster(status: DaemonStatus, name: str) -> dict[str, Any] | None:
     if cluster is None:
         return None
     advice = {"does": "watches it", "does_not": "", "to_do": "Nothing"}
-    if cluster["at_fault"]:
+    zones = {zone: problem for zone, _, problem in _zones(status, status.view)} if status.view else {}
+    if name in zones:
+        _, advice["does"], advice["to_do"] = zones[name]
+    elif cluster["at_fault"]:
         advice["does_not"] = "it isolates no single server if a whole group is bad"
         advice["to_do"] = shared_cause([item["cluster"] for item in all_clusters if item["at_fault"]])
     elif cluster["stands_out"]:
@@ -185,6 +189,7 @@ def _fields(status: DaemonStatus, name: str, sample: ServiceSample) -> dict[str,
         "nodes": sample.servers,
         "out": sample.out,
         "bad": sample.bad,
+        "reduced": sample.reduced,
         "unseen": sample.unmeasured,
         "too_few": status.policies.has_too_few(name, sample.servers),
         "mode": sample.mode,
@@ -203,13 +208,14 @@ def _fields(status: DaemonStatus, name: str, sample: ServiceSample) -> dict[str,
 
 
 def _servers(status: DaemonStatus, view: NodeView, members: Sequence[int]) -> list[int]:
-    """The servers of a service whose isolation waits for approval, then bad, isolated, and other inactive ones."""
+    """The servers of a service whose isolation waits for approval, then bad, isolated, down and reduced ones."""
     nodes, wells = view.topology.nodes, set(status.durable["wells"])
     waiting = [server for server in members if nodes[server] in status.durable["requests"]]
     remaining = [server for server in members if server not in waiting]
     bad = [server for server in remaining if view.active[server] and nodes[server] in wells]
-    out = [server for server in remaining if not view.active[server]]
-    out.sort(key=lambda server: status.durable["nodes"].get(nodes[server], {}).get("status") not in OUT)
+    records = {server: status.durable["nodes"].get(nodes[server], {}) for server in remaining}
+    out = [server for server, record in records.items() if not view.active[server] or weight_share(record)]
+    out.sort(key=lambda server: (view.active[server], records[server].get("status") not in OUT))
     return [*waiting, *bad, *out]
 
 
@@ -233,12 +239,14 @@ def _shared_problems(
     problems = {
         name: problem
         for name, problem in _over_limit(status, view).items()
-        if not (by_name[name].bad or by_name[name].waiting or by_name[name].service in suspects)  # the likely cause
+        if not (by_name[name].bad or by_name[name].waiting or by_name[name].reduced)  # else that is the cause
+        and by_name[name].service not in suspects
         and status.phase not in BEFORE_GOVERNING
     }
     problems |= {name: _group(status, view, group, by_name[name]) for name, group in _bad_groups(status, view).items()}
     problems |= {fault.service: _release(fault) for fault in reading.releases()}
     problems |= {fault.service: _outage(fault) for fault in reading.outages(critical_errors(status.record.catalogue))}
+    problems |= {service: problem for _, service, problem in _zones(status, view)}
     failing = sorted(name for name, (_, _, to_do) in problems.items() if to_do == _FIND_SHARED_CAUSE)
     common = _FIND_SHARED_CAUSE.replace("they", f"the services {named(failing)}")
     return {
@@ -255,14 +263,14 @@ def _over_limit(status: DaemonStatus, view: NodeView) -> dict[ServiceId, _Proble
         kpi = status.record.catalogue.get(counts.kpi)
         # Means over long periods show slight changes, and still do so long after their end.
         is_slight = counts.above_ms is not None and counts.windows_s[0] > signals.counts[0].windows_s[0]
-        if kpi is None or kpi.limit is None or is_slight:
+        if kpi is None or kpi.alert_limit is None or is_slight:
             continue
         bad, total, all_bad, all_total = (
             np.bincount(topology.service_of, requests * view.active, len(topology.services))
             for window in (counts.middle, -1)
             for requests in served(signals, counts, window)
         )
-        limit, tolerated = kpi.limit, kpi.limit.healthy * all_total
+        limit, tolerated = kpi.alert_limit, kpi.alert_limit.healthy * all_total
         is_lasting = all_bad > np.maximum(tolerated + DEVIATIONS * np.sqrt(tolerated), HEALTHY_MAX)
         for index in np.flatnonzero(is_lasting & (bad > limit.healthy * total)).tolist():
             name, share = topology.services[index], float(bad[index] / total[index])
@@ -274,6 +282,25 @@ def _over_limit(status: DaemonStatus, view: NodeView) -> dict[ServiceId, _Proble
             if is_critical or name not in problems:
                 problems[name] = alert, text, _FIND_SHARED_CAUSE
     return problems
+
+
+def _zones(status: DaemonStatus, view: NodeView) -> Iterator[tuple[str, ServiceId, _Problem]]:
+    """Each bad zone that waits for approval, or that IACE moves requests away from, with its service and problem."""
+    durable, services = status.durable, view.topology.services
+    for zone, request in durable["requests"].items():
+        if request.get("servers") and request["service"] in services:
+            text = f"the zone {zone} is bad ({request['reason']}), and waits for your decision"
+            to_do = f"To move its requests to the other zones: iace approve {shlex.quote(zone)}"
+            yield zone, request["service"], ("IaceApprovalWaiting", text, to_do)
+    for zone, shift in durable.get("zones", {}).items():
+        shares = [weight_share(record) for record in durable["nodes"].values() if record.get("zone") == zone]
+        lowered = [share for share in shares if share is not None]
+        text = f"IACE moves requests away from the zone {zone} ({shift['reason']})"
+        text += f": {len(lowered)} of its servers get {percent(max(lowered))} of their requests" if lowered else ""
+        to_do = "Repair the zone: its requests return once it is healthy. "
+        to_do += f"To bring them back now: iace restore {shlex.quote(zone)}"
+        if shift["service"] in services:
+            yield zone, shift["service"], ("IaceTrafficReduced", text, to_do)
 
 
 def _bad_groups(status: DaemonStatus, view: NodeView) -> dict[ServiceId, int]:
@@ -319,13 +346,15 @@ def _single_servers(status: DaemonStatus, view: NodeView, servers: Sequence[int]
     nodes = [described(status, view, server) for server in servers[:SERVERS_MAX]]
     texts = []
     for node in nodes:
-        is_isolated = node["status"] == NodeStatus.ISOLATED and node["by"] == POLICY
-        why = f"isolated by IACE: {node['reason']}" if is_isolated else node["why"]
-        texts.append(f"{node['node'].rpartition(SEPARATOR)[2]} ({why})")
+        name = node["node"].rpartition(SEPARATOR)[2]
+        if node["status"] == REDUCED:
+            texts.append(f"{name} {reduced(node['weight_share'])} ({node['reason']})")
+        elif node["status"] == NodeStatus.ISOLATED and node["by"] == POLICY:
+            texts.append(f"{name} is isolated by IACE ({node['reason']})")
+        else:
+            texts.append(f"{name} ({node['why']})")
     more = [f"{len(servers) - len(texts)} more"] if len(servers) > len(texts) else []
-    alike = [node for node in nodes if not node["active"] and (node["status"] in OUT) == (nodes[0]["status"] in OUT)]
-    common = {} if nodes[0]["active"] else common_advice(alike)
-    return "; ".join([*texts, *more]), common.get("to_do", nodes[0]["to_do"])
+    return "; ".join([*texts, *more]), nodes[0]["to_do"]
 
 
 # Summarises the isolations of one service, and what further isolations would have gained.
@@ -344,9 +373,11 @@ def service_report(
 ) -> dict[str, Any]:
     """The report on a service since plant time `from_s`, from the telemetry and the events since then."""
     iso, reasons, isolated = status.calendar.iso, dict[str, str](), list[dict[str, Any]]()
-    own_events = []
+    own_events, zones = [], []
     for event in events:
         data, node = event.data, str(event.data.get("node") or event.data.get("subject") or "")
+        if event.kind is EventKind.ZONE_SHIFT_STARTED and (data["service"] or status.only_service) == service:
+            zones.append({"zone": data["zone"], "at": iso(event.at_s), "by": data["by"], "reason": data["reason"]})
         if status.service_of(node) != service:
             continue
         own_events.append(event)
@@ -355,7 +386,7 @@ def service_report(
         elif event.kind is EventKind.ISOLATION_INTENDED:
             author = data.get("approved_by") or data.get("by", POLICY)
             isolation = {"node": node, "at": iso(event.at_s), "by": author, "reason": data.get("reason")}
-            isolated.append({**isolation, "helped": None})
+            isolated.append({**isolation, "helped": None, "weight_share": data.get("weight_share")})
         elif event.kind is EventKind.ISOLATION_JUDGED:
             for latest in [isolation for isolation in isolated if isolation["node"] == node][-1:]:
                 latest["helped"] = data["helped"]
@@ -387,6 +418,7 @@ def service_report(
             if server["requests"] < HEALTHY_MAX and server["node"] not in status.durable["wells"]
         ],
         "isolated": isolated,
+        "zones": zones,
     }
 
 

@@ -132,6 +132,11 @@ def bad_shares(values: Json) -> Iterator[str]:
         )
 
 
+def reduced(weight_share: float) -> str:
+    """The state of a server with a lower weight, to follow its name."""
+    return f"gets {percent(weight_share)} of its requests"
+
+
 def by_hand(author: str) -> str:
     """Name the operator who isolated a node, e.g. " by alice"; "" for the policy."""
     return "" if author == POLICY else f" by {author}"
@@ -210,8 +215,11 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "command_text": _command_text,
     "fault_name": _fault_name,
     "guard_reason": lambda data: because(data["guard"], data["observed"], data["limit"]),
+    "kept_share": lambda data: percent(float(data["weight_share"])),
     "measured_text": _measured_text,
+    "reduced_node": lambda data: data["kept_share"] and data["node"],  # missing unless only its weight is lower
     "refused_requests": lambda data: ", ".join(f"{why} {times(n)}" for why, n in sorted(data["counts"].items())),
+    "server_names": lambda data: named(data["servers"]),
     "service_name": lambda data: str(data["service"]) or "the service",  # a single one has no name
 }
 

@@ -17,13 +17,14 @@ from controller.report.event_text import (
     changes,
     named,
     printable,
+    reduced,
     refused_action,
     sentence,
     texts,
     vocabulary,
 )
 from controller.report.run_record import Refused, RunRecord
-from controller.report.timeline import Blocked, Isolation, TrialSummary, timeline
+from controller.report.timeline import SUPERSEDED, Blocked, Isolation, TrialSummary, timeline
 from metrics.assessment import Anomaly
 from metrics.kpi import Kpi, KpiStatus, Side
 from metrics.number_text import counted, percent, quantity
@@ -117,6 +118,7 @@ def isolations(record: RunRecord) -> Table:
 
 def _isolation(item: Isolation, format_time: Callable[[float], str]) -> Sequence[str]:
     reason = item.reason if item.by == POLICY else f"by {item.by}: {item.reason}"
+    reason += "" if item.weight_share is None else f"; it {reduced(item.weight_share)}"
     reason += "" if item.probe is None else f"; fault injected by probe {item.probe}"
     reason += "" if item.benefit is None else f"; it {item.benefit}"
     verified, back = ("" if at_s is None else format_time(at_s) for at_s in (item.verified_at_s, item.restored_at_s))
@@ -127,7 +129,7 @@ def _isolation(item: Isolation, format_time: Callable[[float], str]) -> Sequence
         reason,
         format_time(item.intended_at_s),
         verified if item.failure is None else f"failed: {item.failure}",
-        back,
+        "" if item.return_reason == SUPERSEDED else back,
     )
 
 
@@ -172,8 +174,11 @@ def fleet_result(record: RunRecord, outcome: Outcome) -> list[str]:
     }
     for item in timeline(item.event for item in record.events).isolations:
         if item.by == POLICY and item.verified:
-            back = "" if item.restored_at_s is None else f", back at {record.calendar.text(item.restored_at_s)}"
-            fates[item.node] = f"was isolated at {record.calendar.text(item.intended_at_s)}{back}"
+            back = "" if item.restored_at_s is None else f" to {record.calendar.text(item.restored_at_s)}"
+            state = "was isolated" if item.weight_share is None else f"got {percent(item.weight_share)} of its requests"
+            fates[item.node] = f"{state} from {record.calendar.text(item.intended_at_s)}{back}"
+    zones = (item.event.data["zone"] for item in record.events if item.event.kind is EventKind.ZONE_SHIFT_STARTED)
+    fates |= dict.fromkeys(map(str, zones), "lost its requests to the other zones")
     lines = [f"{name} {fates.get(name, 'looked bad')}: {reason}" for name, reason in reasons.items()]
     lines[ROWS_MAX:] = [f"and {len(lines) - ROWS_MAX} more, all in report.json"] if len(lines) > ROWS_MAX else []
     for name, kpi in record.catalogue.items():

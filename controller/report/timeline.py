@@ -53,6 +53,7 @@ class Isolation:
     # whether the fleet had fewer bad requests afterwards; None if this was not judged
     helped: bool | None = None
     benefit: str | None = None  # the same as text, with the figures
+    weight_share: float | None = None  # the share of its requests that it kept; None if it got none
 
     @property
     def verified(self) -> bool:
@@ -60,9 +61,9 @@ class Isolation:
         return self.verified_at_s is not None
 
     def as_dict(self) -> dict[str, Any]:
-        """The isolation as JSON values, without `helped` and `benefit` if they were not judged."""
-        is_judged = self.helped is not None
-        return {name: value for name, value in asdict(self).items() if is_judged or name not in ("helped", "benefit")}
+        """The isolation as JSON values, without the optional fields that have no value."""
+        optional = ("helped", "benefit", "weight_share")
+        return {name: value for name, value in asdict(self).items() if value is not None or name not in optional}
 
     @property
     def out(self) -> bool:
@@ -122,6 +123,7 @@ def timeline(events: Iterable[Event]) -> Timeline:
     return Timeline(tuple(_isolations(events)), tuple(map(_blocked, blocked)), tuple(_trials(events)))
 
 
+SUPERSEDED = "a later isolation has replaced it"  # the `return_reason` of a lower weight that was not enough
 UNDONE_WITHIN_S = 900.0
 AT_BALANCER = "put back into service at the load balancer, by an operator or a reload"
 
@@ -176,6 +178,8 @@ def _isolations(events: Iterable[Event]) -> Iterable[Isolation]:
             case EventKind.PROBE_ENDED:
                 probes = {node: probe for node, probe in probes.items() if probe != data["probe"]}
             case EventKind.ISOLATION_INTENDED:
+                if (key := latest(data["node"])) and isolations[key].weight_share is not None:
+                    isolations[key] = replace(isolations[key], restored_at_s=event.at_s, return_reason=SUPERSEDED)
                 isolations[data["key"]] = _intended(data, event.at_s, probes.get(data["node"]))
             case EventKind.RENEWAL_INTENDED:
                 renewals[data["key"]] = data["until_s"]
@@ -225,6 +229,7 @@ def _intended(data: Mapping[str, Any], at_s: float, probe: str | None) -> Isolat
         probe=probe,
         intended_at_s=at_s,
         by=data.get("by", POLICY),
+        weight_share=data.get("weight_share"),
     )
 
 
