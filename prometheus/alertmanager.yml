@@ -14,6 +14,9 @@ route:
     # Alertmanager would take each of them for news.
     - matchers: [alertname="IaceAnomalyCritical"]
       group_interval: 5m
+    # These wake nobody and wait for nobody, so their end is no news.
+    - matchers: ['alertname=~"IaceNodeIsolated|IaceTrafficReduced|Iace(Error|Slow)RatioUnhealthy"']
+      receiver: notice
     - matchers: [severity="critical"]
       receiver: critical
       repeat_interval: 1h
@@ -24,11 +27,11 @@ route:
       repeat_interval: 1d
 
 inhibit_rules:
-  # Without a controller nothing that it told is news.
+  # Without a controller its other alerts are outdated.
   - source_matchers: [alertname="IaceControllerAbsent"]
     target_matchers: [alertname!="IaceControllerAbsent"]
     equal: [job, plant]
-  # What is told by a plant that does not answer means nothing.
+  # Without measurements, alerts about servers are outdated.
   - source_matchers: [alertname="IacePlantDown"]
     target_matchers: [scope="plant", alertname!="IacePlantDown"]
     equal: [job, instance]
@@ -57,6 +60,11 @@ receivers:
   - name: warning
     webhook_configs:
       - url: http://127.0.0.1:9095/warning
+  - name: notice
+    webhook_configs:
+      - url: http://127.0.0.1:9095/warning
+        send_resolved: false
   - name: info
     webhook_configs:
       - url: http://127.0.0.1:9095/info
+        send_resolved: false

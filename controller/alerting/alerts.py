@@ -76,6 +76,7 @@ class LiveStatus:
         missing_sources: sources of measurements that do not answer while others do, each with the reason.
         missing_data: what sources that answer lack.
         releases: the most recently started servers of each service, if they fail more often than the older ones.
+        causes: what bad servers share, as JSON values.
         groups: the clusters of the system, or the groups of a fleet.
         source: the source of the measurements, in the operator's terms.
         connected: whether the source answers.
@@ -96,6 +97,7 @@ class LiveStatus:
     releases: Sequence[SharedFault]
     missing_sources: Sequence[str]
     missing_data: Sequence[MissingData]
+    causes: Sequence[Json]
     groups: Collection[str]
     source: str
     connected: bool
@@ -159,12 +161,8 @@ def by_name() -> Mapping[str, Alert]:
 
 
 def runbook(name: str) -> str:
-    """The page of an alert in docs/runbooks; its texts in `alerts.toml` if the pages are not installed."""
-    here, alert = Path(__file__).parent, by_name()[name]
-    for folder in (here / "runbooks", here.parents[1] / "docs" / "runbooks"):
-        if (page := folder / f"{name}.md").is_file():
-            return page.read_text(encoding="utf-8")
-    return f"# {name}\n\n{alert.summary}\n\nIACE {alert.does}.\n\n{alert.to_do}.\n\nMore: iace explain {name}\n"
+    """The page of an alert in docs/runbooks, which is part of the package."""
+    return (Path(__file__).parent / "runbooks" / f"{by_name()[name].name}.md").read_text(encoding="utf-8")
 
 
 def _kpi_alerts(advice: Mapping[str, Mapping[str, str]]) -> Iterator[Alert]:
@@ -213,9 +211,9 @@ def advice(alert: Alert, idle: str = "") -> dict[str, Any]:
 def lines(problem: Json) -> Iterator[tuple[str, str]]:
     """The actions taken and refused, what IACE does not do, and what to do: a label and a text each."""
     yield "IACE", str(problem.get("does") or "")
-    yield from (("it did", dated(event)) for event in problem.get("did") or ())
-    yield "not done", str(problem.get("does_not") or "")
-    yield from (("held back", refusal(reason)) for reason in problem.get("held_back") or ())
+    yield from (("so far", dated(event)) for event in problem.get("did") or ())
+    yield "note", str(problem.get("does_not") or "")
+    yield from (("prevented", refusal(reason)) for reason in problem.get("held_back") or ())
     yield "to do", str(problem.get("to_do") or "")
 
 
@@ -339,9 +337,9 @@ def _trials(now: LiveStatus, outcome: str, window_s: float) -> dict[str, float]:
 
 
 def _healing_failed(now: LiveStatus) -> Matches:
-    kept = _trials(now, "kept", _TRIALS_WINDOW_S)
+    kept_trials = _trials(now, "kept", _TRIALS_WINDOW_S)
     for parameter, count in _trials(now, "rolled_back", _TRIALS_WINDOW_S).items():
-        if count >= _ROLLED_BACK_MIN and not kept[parameter]:
+        if count >= _ROLLED_BACK_MIN and not kept_trials[parameter]:
             yield {"subject": parameter, "value": count}
 
 
@@ -371,8 +369,29 @@ def _earliest_s(now: LiveStatus, records: Iterable[Mapping[str, Any]]) -> float 
 
 def _out(now: LiveStatus) -> Matches:
     count = sum(now.metrics.nodes.get(status.value, 0) for status in OUT)
-    records = {name: node for name, node in now.state["nodes"].items() if node["status"] in OUT}
+    reduced = reduced_records(now.state)
+    records = {name: node for name, node in now.state["nodes"].items() if node["status"] in OUT and name not in reduced}
     return when(count, servers=servers_are(count, records), since_s=_earliest_s(now, records.values()))
+
+
+def reduced_records(state: Json) -> dict[str, Json]:
+    """The records of the servers whose weight is reduced, from the governor's state."""
+    return {name: node for name, node in state["nodes"].items() if node["status"] in OUT and node.get("weight_share")}
+
+
+def reduced_text(shares: Mapping[str, float]) -> str:
+    """A sentence on servers with a reduced weight, from the share of its requests that each gets."""
+    least, most = percent(min(shares.values())), percent(max(shares.values()))
+    share = least if least == most else f"{least} to {most}"
+    verb, their = ("gets", "its") if len(shares) == 1 else ("get", "their")
+    return f"{named(sorted(shares))} {verb} {share} of {their} requests"
+
+
+def _reduced(now: LiveStatus) -> Matches:
+    if records := reduced_records(now.state):
+        text = reduced_text({name: record["weight_share"] for name, record in records.items()})
+        to_do = by_name()["IaceTrafficReduced"].to_do.replace("NODE", min(records))
+        yield {"what": text, "to_do": to_do, "since_s": _earliest_s(now, records.values())}
 
 
 def _unseen(now: LiveStatus) -> Matches:
@@ -470,6 +489,8 @@ CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
     "IaceRollbackFailed": _rollback_failed,
     "IaceGravityWell": _bad,
     "IaceNodeIsolated": _out,
+    "IaceTrafficReduced": _reduced,
+    "IaceCommonCause": lambda now: [{**cause, "subject": cause["value"]} for cause in now.causes],
     "IaceEvidenceMissing": _unseen,
     "IaceIsolationBlocked": _blocked,
     "IaceApprovalWaiting": _waiting,

@@ -1,16 +1,15 @@
-"""Follows each problem from its start to its end, and words it for people.
+"""Follows each problem from its start to its end, and words it for operators.
 
-A server, or a service as a whole, has one `Notice`, however many symptoms it shows. The notice outlasts short
-recoveries, a return on probation, missing measurements and restarts of IACE. Both ways to reach people use it:
-`notifications.py` sends messages, and Prometheus' rules alert on the `Report` of each problem, the metric
-`iace_problem`.
+A server, a service as a whole, or a cause that bad servers share has one `Notice`, however many symptoms it shows. The
+notice outlasts short recoveries, a return on probation, missing measurements and restarts of IACE. `notifications.py`
+sends messages about it, and Prometheus' rules alert on its `Report`, the metric `iace_problem`.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from controller.alerting.alerts import Json, Severity, by_name, refusal, servers_are
+from controller.alerting.alerts import Json, Severity, by_name, reduced_text, refusal, servers_are
 from controller.report.event_text import headline, named, printable
 from metrics.export.snapshot import ProblemSample
 from metrics.time_text import duration
@@ -21,17 +20,18 @@ from state.machine.event import BEFORE_GOVERNING
 TOGETHER_S = 6.0  # servers that are isolated within this time share a message
 LASTING_S = 30.0  # other problems often end by themselves before
 DOWN_S = 120.0  # a server that fails its health check for a shorter time may be restarting
-OUT_LONG_S = 3600.0  # whoever drained a server knows of it, but may have forgotten it after this time
+OUT_LONG_S = 3600.0  # an operator who drained a server may have forgotten it after this time
 ENDED_S = 60.0  # a problem that returns within this time has not ended
 GAP_S = 10.0  # the same for a problem that was too short to be reported
 DESCRIBED_MAX = 5  # servers that are described in a message; the others are only counted
-EVENTS_MAX = 4  # of a server, for people who were not told when its problem began
+EVENTS_MAX = 4  # of a server, if there was no message when its problem began
 REPORTS_MAX = 200  # limits the size of a scrape; further problems are reported when these end
 LINE_MAX = 500  # characters of a line in a message
 
 BAD, BLOCKED, APPROVAL = "IaceGravityWell", "IaceIsolationBlocked", "IaceApprovalWaiting"
-ISOLATED, OUT_LONG = "IaceNodeIsolated", "IaceNodeOutLong"
-_OF_SERVERS = (BAD, BLOCKED, APPROVAL, ISOLATED, OUT_LONG)
+ISOLATED, OUT_LONG, REDUCED = "IaceNodeIsolated", "IaceNodeOutLong", "IaceTrafficReduced"
+COMMON_CAUSE = "IaceCommonCause"
+_OF_SERVERS = (BAD, BLOCKED, APPROVAL, ISOLATED, OUT_LONG, REDUCED, COMMON_CAUSE)
 _OF_SERVICES = (
     *("IaceOutage", "IaceReleaseFailing", "IaceErrorRatioCritical", "IaceErrorRatioUnhealthy"),
     *("IaceSlowRatioCritical", "IaceSlowRatioUnhealthy"),
@@ -59,7 +59,7 @@ class Source(Protocol):
 
 @dataclass(slots=True)
 class Notice:
-    """A problem, and what people were told about it; all times are Unix times."""
+    """A problem, and the messages about it; all times are Unix times."""
 
     alert: str  # the alert that describes it at present
     subject: str  # a server, group or service; or the subject of the alert
@@ -70,13 +70,14 @@ class Notice:
     to_do: str = ""
     told: list[str] = field(default_factory=list)  # the alerts of which a message was sent
     ended_s: float | None = None
-    wait_s: float = LASTING_S  # how long the alert must apply before people hear of it
+    wait_s: float = LASTING_S  # how long the alert must apply before it is reported
     is_reported: bool = False  # to Prometheus
     is_present: bool = True  # False if it has ended, or if that is only not certain yet
+    servers: list[str] = field(default_factory=list)  # that it stands for, so that they have no notices themselves
 
     @property
     def is_known(self) -> bool:
-        """Whether people have heard of it."""
+        """Whether it was sent or reported."""
         return bool(self.told) or self.is_reported
 
     @property
@@ -84,8 +85,13 @@ class Notice:
         """Whether it concerns a service as a whole."""
         return self.alert in _OF_SERVICES
 
+    @property
+    def needed_operator(self) -> bool:
+        """Whether a message has asked an operator to act now, or has said that a server waits for one."""
+        return any(_urgency(alert) for alert in self.told if alert in by_name())
+
     def has_lasted(self, now_s: float) -> bool:
-        """Whether its alert has applied long enough to tell people."""
+        """Whether its alert has applied long enough to report it."""
         return (self.ended_s or now_s) - self.changed_s >= self.wait_s
 
     def is_over(self, now_s: float) -> bool:
@@ -93,7 +99,7 @@ class Notice:
         return self.ended_s is not None and now_s - self.ended_s >= ENDED_S
 
     def is_covered_by(self, alerts: Iterable[str]) -> bool:
-        """Whether people who know of these alerts have no reason to act differently now."""
+        """Whether operators who know of these alerts have no reason to act differently now."""
         return any(_urgency(alert) >= _urgency(self.alert) for alert in alerts)
 
     def upholds(self, alert: str, now_s: float) -> bool:
@@ -103,7 +109,7 @@ class Notice:
 
 
 def _urgency(alert: str) -> int:
-    """2 if a person must act now, 1 if a server waits for a person, else 0."""
+    """2 if an operator must act now, 1 if a server waits for one, else 0."""
     return 2 if by_name()[alert].severity is Severity.CRITICAL else int(alert in (BAD, APPROVAL, OUT_LONG))
 
 
@@ -136,13 +142,14 @@ class Notices:
         present = dict(_of_controller(state, now_s))
         if is_judging:
             present |= _of_services(state, now_s)
+            present |= _of_causes(state, present, now_s)
             present |= self._of_servers(state, present, now_s)
         for key, current in present.items():
             self.by_key[key] = _continued(self.by_key.get(key, current), current)
-        unproven = self._source.unproven()
+        unproven = set(self._source.unproven())
         for key, notice in self.by_key.items():
             is_measured = notice.is_of_service or notice.alert in _OF_SERVERS
-            is_unknown = is_measured and (not is_judging or notice.subject in unproven)
+            is_unknown = is_measured and (not is_judging or not unproven.isdisjoint((notice.subject, *notice.servers)))
             notice.is_present = key in present
             if notice.is_present or (is_unknown and notice.is_known):
                 notice.ended_s = None
@@ -157,22 +164,31 @@ class Notices:
         # A server stays confirmed for a while after it has recovered.
         bad = sorted({*state["wells"], *blocked}.intersection(self._source.bad_now()) - exempt)
         alerts = {name: (BLOCKED if name in blocked else BAD, LASTING_S) for name in bad}
+        isolated = {item["node"] for item in state["reduced"]}
+        alerts |= dict.fromkeys(sorted(isolated), (REDUCED, TOGETHER_S))
         alerts |= {request["node"]: (APPROVAL, TOGETHER_S) for request in state["approvals"]}
-        isolated = set[str]()
-        for node in self._source.out_nodes():
+        for node in [node for node in self._source.out_nodes() if node["node"] not in isolated]:
             name, earlier = node["node"], self.by_key.get(node["node"])
             is_long = earlier is not None and now_s - earlier.since_s >= OUT_LONG_S
-            if node["status"] in OUT:  # one that has failed again and again returns only if an operator readmits it
+            if node["status"] in OUT:  # a flapping server returns only if an operator readmits it
                 alerts[name] = OUT_LONG if node["flapping"] or is_long else ISOLATED, TOGETHER_S
                 isolated.add(name)
             else:
                 alerts[name] = (ISOLATED, DOWN_S) if node["down"] else (OUT_LONG, OUT_LONG_S)
-        failing = {item.service for item in present.values() if by_name()[item.alert].remedies}
+        failing = {
+            item.service for item in present.values() if by_name()[item.alert].remedies and item.alert != COMMON_CAUSE
+        }
+        open_notices = {**present, **{key: notice for key, notice in self.by_key.items() if notice.is_known}}.values()
+        explained = {name for notice in (*open_notices, *present.values()) for name in notice.servers}
+        commands = {notice.to_do.partition("iace approve ")[2] for notice in open_notices if notice.what}
         notices = {}
         for name, (alert, wait_s) in alerts.items():
             service, earlier = _service_of(name, state), self.by_key.get(name)
+            is_explained = name in commands if alert == APPROVAL else name in explained and alert != OUT_LONG
             is_symptom = name not in isolated and alert != APPROVAL and not failing.isdisjoint({service, ""})
-            if not is_symptom or (earlier is not None and earlier.is_known):
+            if earlier is not None and earlier.is_known and is_explained:
+                notices[name] = earlier
+            elif (earlier is not None and earlier.is_known) or not (is_symptom or is_explained):
                 notices[name] = Notice(alert, name, service, now_s, now_s, wait_s=wait_s)
             else:
                 self.by_key.pop(name, None)
@@ -188,7 +204,7 @@ class Notices:
                 reported.setdefault(key, []).append(alert)
         reports = [report for report in self.reports if report.keys]
 
-        # At a service's limit its bad servers take turns. People know of each of them, and of the limit.
+        # At a service's limit its bad servers take turns. Each of them was reported, and so was the limit.
         by_service = {(report.sample.alert, report.sample.service): report for report in reports}
         for key, notice in self.by_key.items():
             shared = by_service.get((notice.alert, notice.service)) if notice.alert in (BLOCKED, ISOLATED) else None
@@ -205,7 +221,7 @@ class Notices:
             notices = [self.by_key[key] for key in keys]
             first, subjects = notices[0], [notice.subject for notice in notices]
             *lines, to_do = (printable(line)[:LINE_MAX] for line in self.described(notices, state, anonymous=True))
-            node = "" if first.is_of_service else first.subject
+            node = "" if first.what else first.subject
             sample = ProblemSample(first.alert, named(subjects), first.service, node, "\n".join(lines), to_do)
             reports.append(Report(sample, keys))
             for notice in notices:
@@ -228,6 +244,7 @@ class Notices:
         `anonymous` leaves out the names and reasons of operators.
         """
         first, services = notices[0], {notice.service for notice in notices[:DESCRIBED_MAX]}
+        services.update(sorted({_service_of(name, state) for name in first.servers})[:DESCRIBED_MAX])
         answers = [self._source.explain(notice.subject) or {} for notice in notices[:DESCRIBED_MAX] if not notice.what]
         if first.ended_s:
             lines, to_do = list(_ended(notices, answers)), ""
@@ -235,7 +252,8 @@ class Notices:
             lines, to_do = [notice.what for notice in notices[:DESCRIBED_MAX]], first.to_do
             lines += [f"and {len(notices) - len(lines)} more services"] if len(notices) > len(lines) else []
         else:
-            *lines, to_do = _begun(notices, [_anonymous(answer) for answer in answers] if anonymous else answers)
+            shares = {item["node"]: item["weight_share"] for item in state["reduced"]}
+            *lines, to_do = _begun(notices, list(map(_anonymous, answers)) if anonymous else answers, shares)
         if to_do and "iace " not in to_do:
             to_do += ". More: iace status" if first.what else f". More: iace explain {first.subject}"
         return [*lines, *(headline(item) for item in state["services"] if item["service"] in services), to_do]
@@ -249,9 +267,9 @@ def _continued(notice: Notice, current: Notice) -> Notice:
     # A new problem whose symptoms alternate must be reported nevertheless.
     if notice.wait_s != current.wait_s or (notice.alert != current.alert and notice.is_known):
         notice.changed_s = current.changed_s
-    if notice.alert != current.alert or not notice.told:
+    if notice.alert != current.alert or not notice.is_known:
         notice.what, notice.to_do = current.what, current.to_do
-    notice.alert, notice.wait_s = current.alert, current.wait_s
+    notice.alert, notice.wait_s, notice.servers = current.alert, current.wait_s, current.servers
     return notice
 
 
@@ -265,11 +283,33 @@ def _of_controller(state: Json, now_s: float) -> Iterator[tuple[str, Notice]]:
 
 def _of_services(state: Json, now_s: float) -> Iterator[tuple[str, Notice]]:
     """The services that have a problem as a whole."""
+    zones = {request["service"]: request["node"] for request in state["approvals"] if request.get("servers")}
     for service in state["services"]:
         if alert := service["alert"]:
-            name = service["service"]
-            what = f"{name}: {service['problem']}".removeprefix(": ")
-            yield f"service {name}", Notice(alert, name, name, now_s, now_s, what, service["to_do"])
+            name, to_do = service["service"], service["to_do"]
+            text = ". ".join(filter(None, (f"{name}: {service['problem']}".removeprefix(": "), service["cause"])))
+            if name in zones:
+                to_do = f"Move its requests to the other zones: iace approve {zones[name]}"
+            servers = [server for cause in state["causes"] if name in cause["services"] for server in cause["servers"]]
+            yield f"service {name}", Notice(alert, name, name, now_s, now_s, text, to_do, servers=servers)
+
+
+def _of_causes(state: Json, present: Mapping[str, Notice], now_s: float) -> dict[str, Notice]:
+    """The zones that IACE leaves, and what bad servers share, unless the notices of their services say it."""
+    notices, reported = {}, {notice.service for notice in present.values() if notice.is_of_service}
+    for zone in state["zones"]:
+        name, servers = zone["zone"], [item["node"] for item in state["reduced"] if item["zone"] == zone["zone"]]
+        text, to_do = f"IACE moves requests away from {name}: {zone['reason']}", f"Repair {name}"
+        notices[name] = Notice(REDUCED, name, zone["service"], now_s, now_s, text, to_do, servers=servers)
+        reported.add(zone["service"])
+    for cause in state["causes"]:
+        if not reported.issuperset(cause["services"]):
+            text = f"{cause['text']}: {named(cause['servers'])}. {cause['reason']}. IACE {cause['does']}"
+            service = cause["services"][0] if len(cause["services"]) == 1 else ""
+            notice = Notice(COMMON_CAUSE, cause["value"], service, now_s, now_s, text, cause["to_do"])
+            notice.servers, notice.wait_s = cause["servers"], TOGETHER_S if cause["isolated"] else LASTING_S
+            notices[f"{cause['attribute']} {cause['value']}"] = notice
+    return notices
 
 
 def _service_of(name: str, state: Json) -> str:
@@ -289,14 +329,18 @@ def _anonymous(answer: Json) -> Json:
     return {**answer, "node": {**node, "why": "isolated by an operator", "does": "keeps it isolated", "to_do": to_do}}
 
 
-def _begun(notices: Sequence[Notice], answers: Sequence[Json]) -> Iterator[str]:
-    """What is wrong with servers, why, what IACE does, and last what to do."""
+def _begun(notices: Sequence[Notice], answers: Sequence[Json], shares: Mapping[str, float]) -> Iterator[str]:
+    """What is wrong with servers, why, what IACE does, and last what to do; `shares` has the reduced weights."""
     alert, names = notices[0].alert, [notice.subject for notice in notices]
     refusals = [next(iter(answer.get("not_done", ())), None) for answer in answers]
     subjects = [answer.get("node") or answer.get("service") or answer.get("cluster") or {} for answer in answers]
     if alert == BAD and all(item and item["guard"] == Guard.DRY_RUN for item in refusals):
         yield f"IACE would isolate {named(names)}, but this is a dry run"
         refusals = []
+    elif alert == REDUCED:
+        yield reduced_text({name: shares[name] for name in names})
+        advice = {"does": by_name()[alert].does, "to_do": by_name()[alert].to_do.replace("NODE", names[0])}
+        subjects = [{"reason": item.get("reason"), **advice} for item in subjects]
     else:
         sentence = by_name()[{BLOCKED: BAD, OUT_LONG: ISOLATED}.get(alert, alert)].sentence
         text = sentence.format(servers=servers_are(len(names), names), their="its" if len(names) == 1 else "their")
@@ -317,8 +361,8 @@ def _ended(notices: Sequence[Notice], answers: Sequence[Json]) -> Iterator[str]:
     """What has ended, after how long, and how."""
     first = notices[0]
     lasted_s = (first.ended_s or first.since_s) - min(notice.since_s for notice in notices)
-    problems = "; ".join(notice.what for notice in notices[:DESCRIBED_MAX] if notice.what)
+    problems = "; ".join(notice.what.partition(". ")[0] for notice in notices[:DESCRIBED_MAX] if notice.what)
     yield f"Resolved after {duration(lasted_s)}: {problems or named([notice.subject for notice in notices])}"
     for notice, answer in zip(notices, answers, strict=False):
-        # People who were not told of the beginning also need the reason.
+        # Without a message about the beginning, the reason is needed as well.
         yield from (event["text"] for event in answer.get("events", ())[-1 if notice.told else -EVENTS_MAX :])

@@ -1,9 +1,9 @@
-"""Tells people about problems without a Prometheus: in a chat, at any webhook, or by mail.
+"""Notifies operators of problems without a Prometheus: in a chat, at any webhook, or by mail.
 
-There is one message when a problem begins, and one when it has ended. Another one follows only if the situation
-changes, such as a bad server that IACE can no longer isolate.
+There is one message when a problem begins. Another one follows only if the situation changes, such as a bad server that
+IACE can no longer isolate. The end has a message if the problem needed an operator, or if a program reads them.
 
-`Notifier` has a thread of its own, so governing never waits for a message. It updates the notices of `notices.py`, also
+`Notifier` runs in its own thread, so governing never waits for a message. It updates the notices of `notices.py`, also
 if only Prometheus reads them, and sends what is new. The notices are stored with the journal. So a restart repeats
 nothing, and messages that could not be sent are sent later.
 """
@@ -60,7 +60,7 @@ class Message:
         return "\n".join(printable(line)[:LINE_MAX] for line in self.lines)
 
 
-TEST = Message(("This is a test of IACE", "It reports here when servers are bad, and when they are well again"), {})
+TEST = Message(("This is a test of IACE", "It reports here when servers are bad, and when they are healthy again"), {})
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,12 +113,28 @@ def deliver(settings: NotifySettings, message: Message) -> Delivery:
         return Delivery(delivered=False, answer="; ".join(error.problems))
 
 
+def _url(settings: NotifySettings) -> str:
+    return settings.url.get_secret_value() if settings.url else secret("notify.url_file", settings.url_file) or ""
+
+
+def _format(settings: NotifySettings) -> str:
+    server, route = parse_webhook(_url(settings))
+    address = server.host + route.partition("?")[0]
+    return settings.format or next(name for name, (pattern, _) in FORMATS.items() if re.fullmatch(pattern, address))
+
+
+def _wants_every_end(settings: NotifySettings) -> bool:
+    """Whether the end of each problem has a message; by default only for programs, which may have to close a ticket."""
+    if settings.resolved is not None:
+        return settings.resolved == "all"
+    with suppress(ConfigInvalidError):  # the next delivery reports it
+        return not settings.command and _format(settings) == "json"
+    return True
+
+
 def _post(settings: NotifySettings, message: Message) -> Delivery:
-    url = settings.url.get_secret_value() if settings.url else secret("notify.url_file", settings.url_file) or ""
-    server, route = parse_webhook(url)
-    place = server.host + route.partition("?")[0]
-    form: str = settings.format or next(name for name, (pattern, _) in FORMATS.items() if re.fullmatch(pattern, place))
-    body = json.dumps(FORMATS[form][1](message)).encode()
+    server, route = parse_webhook(_url(settings))
+    body = json.dumps(FORMATS[_format(settings)][1](message)).encode()
     try:
         with closing(Transport(server, server=server.host, address="notify.url")) as transport:
             answer = transport.request("POST", route, deadline_s=settings.timeout_s, body=body, repeatable=False)
@@ -203,7 +219,7 @@ class Notifier:
             wait_s = max(POLL_S, (time.thread_time() - began_s) / CPU_SHARE_MAX)  # longer with thousands of servers
 
     def update(self, now_s: float) -> None:
-        """Compare the status at Unix time `now_s` with what people were told, and send what is new."""
+        """Compare the status at Unix time `now_s` with the messages so far, and send what is new."""
         settings = self._settings()
         if settings != self._latest_settings:  # they may have been corrected
             self._latest_settings, self.failure, self._attempts, self._next_attempt_s = settings, "", 0, 0.0
@@ -216,7 +232,7 @@ class Notifier:
         self._notices.by_key = {
             key: notice
             for key, notice in self._notices.by_key.items()
-            if not notice.is_over(now_s) or (settings.is_configured and _needs_end(notice, now_s))
+            if not notice.is_over(now_s) or (settings.is_configured and _needs_end(notice, settings, now_s))
         }
         notices = {key: asdict(notice) for key, notice in self._notices.by_key.items()}
         reports = [asdict(report) for report in self._notices.reports]
@@ -228,7 +244,7 @@ class Notifier:
         """Send the messages that are due; if there are too many, the last one only counts the others."""
         self._allowed = min(BURST, self._allowed + (now_s - self._allowed_s) / REFILL_S)
         self._allowed_s = now_s
-        due = self._due(now_s)
+        due = self._due(settings, now_s)
         while due and self._allowed >= 1:
             is_last = self._allowed < 2 and len(due) > 1  # noqa: PLR2004 - the last message that is allowed now
             sent = due if is_last else due[:1]
@@ -246,28 +262,29 @@ class Notifier:
                 notice.told.append(notice.alert if notice.ended_s is None else _END)
             due = due[len(sent) :]
 
-    def _due(self, now_s: float) -> list[list[Notice]]:
-        """The problems of which people must be told now, those that share a message together."""
+    def _due(self, settings: NotifySettings, now_s: float) -> list[list[Notice]]:
+        """The problems that need a message now, those that share a message together."""
 
         def is_new(_key: str, notice: Notice) -> bool:
             return not notice.is_covered_by(notice.told) if notice.is_of_service else notice.alert not in notice.told
 
         notices, ended = self._notices.by_key, dict[tuple[str, ...], list[Notice]]()
         for notice in notices.values():
-            if notice.is_over(now_s) and _needs_end(notice, now_s):
+            if notice.is_over(now_s) and _needs_end(notice, settings, now_s):
                 ended.setdefault(() if notice.is_of_service else (notice.service, notice.what), []).append(notice)
         return [*([notices[key] for key in keys] for keys in self._notices.due(is_new, now_s)), *ended.values()]
 
     def _message(self, notices: Sequence[Notice], state: Json) -> Message:
         """Describe problems of the same kind, or their end."""
-        first, names = notices[0], [notice.subject for notice in notices if not notice.what]
+        first = notices[0]
+        names = [name for notice in notices for name in (notice.servers if notice.what else [notice.subject])]
         *lines, to_do = self._notices.described(notices, state)
         fields = {
             "status": "resolved" if first.ended_s else "problem",
             "alert": first.alert,
             "severity": by_name()[first.alert].severity.value,
             "service": first.service,
-            "servers": names,
+            "servers": list(dict.fromkeys(names)),
             "since": iso_time(first.since_s),
             "until": None if first.ended_s is None else iso_time(first.ended_s),
             "dry_run": state["dry_run"],
@@ -275,9 +292,11 @@ class Notifier:
         return Message([*lines, f"To do: {to_do}"] if to_do else lines, fields)
 
 
-def _needs_end(notice: Notice, now_s: float) -> bool:
-    """Whether people still have to hear of a problem's end: they know of it, or have missed it."""
-    return _END not in notice.told and (bool(notice.told) or notice.has_lasted(now_s))
+def _needs_end(notice: Notice, settings: NotifySettings, now_s: float) -> bool:
+    """Whether the end of a problem still needs a message; it always does if that about its beginning was lost."""
+    if not notice.told:
+        return notice.has_lasted(now_s)
+    return _END not in notice.told and (notice.needed_operator or _wants_every_end(settings))
 
 
 def _summary(messages: Sequence[Message], count: int) -> Message:

@@ -25,6 +25,7 @@ NODE, CLUSTER = "node-0007", "cluster-01"
 SERVICE, SERVER = "shop", "shop/web-3"
 NO_EVIDENCE = "out, leaving, starting, no_requests, no_answers, only_server, few_requests, no_data"
 NOT_JUDGED = "Faults that none of its signals shows: text, and to_do with the signal that would; else null."
+WEIGHT_SHARE = "The share of its usual requests that it gets"
 BAD = "errors: 30 % of requests answered with an error, peers 0.4 %"
 
 
@@ -118,6 +119,7 @@ class NodeFields(OutFields):
     """A node."""
 
     gravity: float | None = about("|g|; null: not known.", 3.91)
+    weight_share: float | None = about(f"{WEIGHT_SHARE}, if its status is reduced; else null.", None)
     down: bool = about("Whether it is out of service only because its health check fails.")
     offences: int = about("Isolations by the policy that still count.", 1)
     reason: str | None = about("A description of its evidence.", "errors: 12 %")
@@ -148,6 +150,8 @@ class ApprovalFields(OpenModel):
     reason: str = about("The server's problem.", BAD)
     since: str | None = about("", AT)
     until: str | None = about("When the request expires.", LATER)
+    weight_share: float | None = about(f"{WEIGHT_SHARE} after the approval; absent for a drain.", 0.1)
+    servers: list[str] | None = about("If `node` is a zone whose requests would be moved away: its servers.", None)
 
 
 class ServiceFields(OpenModel):
@@ -156,6 +160,7 @@ class ServiceFields(OpenModel):
     service: str = about("", SERVICE)
     nodes: int = about("Its servers.", 8)
     out: int = about("Servers out of service, including those drained by others.", 1)
+    reduced: int = about("Servers in service whose weight IACE has reduced.", 0)
     bad: int = about("Servers in service that are far worse than their peers.", 0)
     unseen: int = about("Servers in service without measurements.", 0)
     unjudged: str | None = about("Why its servers cannot be compared; else null.")
@@ -171,7 +176,22 @@ class ServiceFields(OpenModel):
     worst_nodes: list[str] = about("", [SERVER])
     problem: str | None = about("Null if it is healthy.", BAD)
     alert: str | None = about("The alert for a problem of the service as a whole; else null.", "IaceOutage")
+    cause: str | None = about("What its bad servers share, as in `causes` of the state; else null.", None)
     to_do: str | None = about("What the operator should do.", f"Repair {SERVER}")
+
+
+class CauseFields(OpenModel):
+    """A value that bad servers share more often than chance explains."""
+
+    attribute: str = about("Such as kubernetes_node, host, zone, version, start_time, or a label.", "kubernetes_node")
+    value: str = about("", "node-17")
+    text: str = about("", "5 of 6 bad servers run on node-17, none of the 40 healthy ones")
+    to_do: str = about("", "Move the pods off it: kubectl drain node-17 --ignore-daemonsets")
+    servers: list[str] = about("The bad servers that have it.", [SERVER])
+    services: list[str] = about("Their services.", [SERVICE])
+    isolated: int = about("How many of them are isolated, or have a reduced weight.", 5)
+    healthy: int = about("Healthy servers that have it.", 0)
+    chance: float = about("Upper bound of the probability that unrelated servers share anything so clearly.", 0.001)
 
 
 class ServiceReportFields(OpenModel):
@@ -210,6 +230,9 @@ class StateFields(OpenModel):
     healthy_services: list[str] = about("The names of the healthy services of a fleet, if they are at most 40.")
     not_judged: list[dict[str, Any]] = about("Faults that no signal shows: text, to_do, services and their count.", [])
     approvals: list[ApprovalFields] = about("Isolations that wait for approval.")
+    causes: list[CauseFields] = about("What the bad servers share, the best explanation first.")
+    reduced: list[dict[str, Any]] = about("Servers with a reduced weight: node, service, weight_share, zone.", [])
+    zones: list[dict[str, Any]] = about("Zones that requests are moved away from: zone, service, by, reason.", [])
     settings_problems: list[str] = about("Settings of services that have no effect, with the reason.", [])
     worst_cluster: ClusterFields | None = about("Null if no cluster is conspicuous.")
     problems: list[ProblemFields] = about("All problems, the most severe first.")
@@ -237,7 +260,7 @@ class ExplanationFields(OpenModel):
 
 OUT = "out"  # all nodes out of service: isolating, isolated, and drained by operators
 NodeStanding = Literal[
-    "", "out", "healthy", "suspect", "isolating", "isolated", "probation", "unseen", "out, not by us"
+    "", "out", "healthy", "suspect", "isolating", "isolated", "reduced", "probation", "unseen", "out, not by us"
 ]
 ProposalStanding = Literal["", "proposed", "approved", "rejected", "expired", "applied", "verified", "rolled_back"]
 

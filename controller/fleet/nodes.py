@@ -368,7 +368,10 @@ MEMORY_S = 60.0  # after which a check that fails again is a new failure
 Bools = NDArray[np.bool_]
 
 # Used if the balancer gives no reason.
-_HELD = BalancerNote("drained at its load balancer, not by IACE", "Readmit it at the balancer once it is healthy")
+_HELD = BalancerNote(
+    "drained at its load balancer, not by IACE",
+    "Nothing, if that is intended. Otherwise readmit it where it was taken out of service",
+)
 _DOWN = BalancerNote("down: its health check fails", "Repair it; the load balancer readmits it automatically")
 _FAILING = BalancerNote(
     "its health check has begun to fail, so its load balancer may take it out",

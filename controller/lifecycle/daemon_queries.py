@@ -22,7 +22,7 @@ from controller.alerting.notifications import Notifier
 from controller.api.telemetry import Json
 from controller.config.loader import annotation_problem
 from controller.config.settings import Config, unused
-from controller.lifecycle import daemon_status, node_status, overview, problems
+from controller.lifecycle import daemon_status, node_status, overview, problems, shared_causes
 from controller.lifecycle.daemon_status import DaemonStatus
 from controller.phases.improvement import unseen_nodes
 from controller.proposals.builder import DECIDED
@@ -104,9 +104,9 @@ class DaemonQueries:
         notable = [
             service for service in all_services if service["problem"] or service["pause"] or service["deployment"]
         ]
-        others = [service for service in all_services if not service["problem"]]
-        counts = {name: sum(bool(service[name]) for service in others) for name in ("unseen", "unjudged")}
-        healthy = [service["service"] for service in others if not service["unseen"] and not service["unjudged"]]
+        quiet = [service for service in all_services if not service["problem"]]
+        counts = {name: sum(bool(service[name]) for service in quiet) for name in ("unseen", "unjudged")}
+        healthy = [service["service"] for service in quiet if not service["unseen"] and not service["unjudged"]]
         counts = {"total": len(all_services), "healthy": len(healthy), **counts}
         return {
             **daemon_status.state(status),
@@ -115,6 +115,7 @@ class DaemonQueries:
             "service_counts": counts if all_services else None,
             "healthy_services": healthy if len(healthy) <= HEALTHY_LISTED else [],
             "not_judged": overview.not_judged(all_services),
+            "causes": list(shared_causes.causes(status)),
             "approvals": self.approvals(),
             "settings_problems": self._settings_problems(all_services),
         }
@@ -135,7 +136,9 @@ class DaemonQueries:
 
     def services(self) -> Sequence[Json]:
         """Each service of a fleet, those with a problem first."""
-        return overview.services(self._status)
+        status = self._status
+        causes = shared_causes.causes(status)
+        return [shared_causes.with_cause(service, causes) for service in overview.services(status)]
 
     def service(self, name: str) -> Json | None:
         """One service, with its servers that are not healthy."""
@@ -176,7 +179,8 @@ class DaemonQueries:
     def _detect_problems(self) -> None:
         """Update the current problems."""
         try:
-            self._current_problems = self._detector.detect(self._status, self._metrics, time.time())
+            causes = shared_causes.causes(self._status)
+            self._current_problems = self._detector.detect(self._status, self._metrics, time.time(), causes)
         except Exception:  # noqa: BLE001 - a bug in this display must not stop governing
             _log.exception("the current problems could not be determined")
 
@@ -206,7 +210,7 @@ class DaemonQueries:
         status, service = self._status, self.service(subject)
         if service is None:
             subject = status.node(subject)
-        known: dict[str, Any] = {"subject": subject, "system": status.record.system}
+        common: dict[str, Any] = {"subject": subject, "system": status.record.system}
         answer = node_status.explained(status, subject) or {}
         if cluster := overview.explained_cluster(status, subject):
             answer["cluster"] = cluster
@@ -220,7 +224,7 @@ class DaemonQueries:
             related = [item for item in list(self._record.events) if _is_about(item.event, subject, status)]
             answer |= {"service": service, "events": node_status.latest_events(status, related)}
         if answer:
-            return {**known, "not_done": [], "events": [], **answer}
+            return {**common, "not_done": [], "events": [], **answer}
         # No other subject is a number, so that is the number of an event.
         seq = int(subject) if subject.isdecimal() else 0
         event = next(iter(self.journal(seq - 1, 1)), None) if seq else None

@@ -15,7 +15,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.alerting.alerts import safe_mode_exit
+from controller.alerting.alerts import reduced_records, safe_mode_exit
 from controller.api.telemetry import AmbiguousNameError
 from controller.phases.improvement import unseen_nodes
 from controller.report.event_text import compared, sentence, vocabulary
@@ -36,10 +36,11 @@ UNSEEN_LISTED = 100  # names; GET /api/nodes?status=unseen has them all
 CHANGES_CONSIDERED = 200  # the latest ones
 TRIALS = frozenset({E.TRIAL_STARTED, E.TRIAL_KEPT, E.ROLLBACK_INTENDED, E.ROLLBACK_FAILED, E.HEALING_EXHAUSTED})
 ACTS = TRIALS | {E.ISOLATION_INTENDED, E.ISOLATION_FAILED, E.ISOLATION_JUDGED, E.RESTORATION_INTENDED}
-ACTS |= {E.STORM_DETECTED, E.SENSORS_DOUBTED, E.SAFE_MODE_LEFT}  # automatic actions of IACE
+ACTS |= {E.STORM_DETECTED, E.SENSORS_DOUBTED, E.SAFE_MODE_LEFT, E.ZONE_SHIFT_STARTED, E.ZONE_SHIFT_ENDED}  # by IACE
 CHANGES = ACTS | {E.RUN_STARTED, E.RESTARTED, E.PLANT_LOST, E.ISOLATION_EXPIRED, E.NODE_TAKEN_OVER, E.COMMANDED}
 CHANGES |= {E.CONFIG_RELOADED}  # events that may have caused a problem
-_ABOUT = ("node", "subject", "cluster", "id", "proposal")  # fields of an event that name its subject
+_REDUCED = ("weight_share", "zone")
+_ABOUT = ("node", "subject", "cluster", "zone", "id", "proposal")  # fields of an event that name its subject
 
 
 @dataclass(frozen=True, eq=False, kw_only=True)
@@ -223,6 +224,14 @@ def state(status: DaemonStatus) -> dict[str, Any]:
         "in_flight": [dated(intent) for intent in plain["intents"].values()],
         "wells": plain["wells"],
         "blocked": [{"subject": subject, "guard": guard} for subject, guard in sorted(plain["blocked"].items())],
+        "reduced": [
+            {"node": node, "service": status.service_of(node), **{name: item.get(name) for name in _REDUCED}}
+            for node, item in sorted(reduced_records(plain).items())
+        ],
+        "zones": [
+            dated({"zone": zone, **shift, "service": shift["service"] or status.only_service})
+            for zone, shift in sorted(plain.get("zones", {}).items())
+        ],
         "exemptions": [{"node": node, **dated(exemption)} for node, exemption in sorted(plain["exemptions"].items())],
         "isolation_tokens": policy.tokens(plain["tokens"], status.now_s - plain["tokens_at_s"], total),
         "nodes": total,

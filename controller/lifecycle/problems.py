@@ -12,10 +12,10 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from controller.alerting.alerts import LiveStatus, Severity, advice, by_name, kpi_alert
+from controller.alerting.alerts import Json, LiveStatus, Severity, advice, by_name, kpi_alert, reduced_records
 from controller.alerting.notices import OUT_LONG_S
 from controller.lifecycle.daemon_status import ACTS, CHANGES, TRIALS, DaemonStatus, dated_events
-from controller.lifecycle.node_status import bad_nodes, common_advice, idle, node_advice, nodes
+from controller.lifecycle.node_status import bad_nodes, idle, node_advice, nodes
 from controller.lifecycle.overview import clusters
 from controller.report.event_text import because, vocabulary
 from controller.report.run_record import Refused
@@ -58,10 +58,12 @@ class ProblemDetector:
         self._judged_s: float | None = None  # when the first server could be judged
         self._once_healthy: set[str] = set()  # KPIs
 
-    def detect(self, status: DaemonStatus, metrics: ExportSnapshot, now_s: float) -> tuple[Problem, ...]:
-        """All problems at Unix time `now_s`."""
+    def detect(
+        self, status: DaemonStatus, metrics: ExportSnapshot, now_s: float, causes: Sequence[Json] = ()
+    ) -> tuple[Problem, ...]:
+        """All problems at Unix time `now_s`; `causes` has what bad servers share."""
         is_first = self._started_s is None
-        live, previous, self._present = self._live(status, metrics, now_s), self._present, {}
+        live, previous, self._present = self._live(status, metrics, now_s, causes), self._present, {}
         for alert in by_name().values():
             for match in alert.check(live):
                 subject, text = match.get("subject", ""), alert.sentence.format_map(match)
@@ -80,7 +82,7 @@ class ProblemDetector:
             self.over = (*ended.values(), *(item for item in self.over if _key(item) not in ended))[:OVER_MAX]
         return tuple(self._present.values())
 
-    def _live(self, status: DaemonStatus, metrics: ExportSnapshot, now_s: float) -> LiveStatus:
+    def _live(self, status: DaemonStatus, metrics: ExportSnapshot, now_s: float, causes: Sequence[Json]) -> LiveStatus:
         self._started_s = now_s if self._started_s is None else self._started_s
         assessment, running_s, catalogue = status.assessment, now_s - self._started_s, status.record.catalogue
         tick = None if assessment is None else assessment.tick
@@ -100,6 +102,7 @@ class ProblemDetector:
             releases=() if reading is None else reading.releases(),
             missing_sources=() if reading is None else reading.missing_sources(),
             missing_data=() if reading is None else reading.missing_data(),
+            causes=causes,
             groups=() if topology is None else topology.clusters,
             source=vocabulary(status.record.system).source,
             connected=status.connected,
@@ -157,7 +160,7 @@ _SEVERITIES = list(Severity)
 
 def summary(status: DaemonStatus, problems: Sequence[Problem]) -> dict[str, Any]:
     """The summary as JSON fields."""
-    ranked, out = clusters(status), nodes(status, OUT_LISTED)
+    ranked, out = clusters(status), _out_of_service(status)
     described = [_problem(problem, status, out) for problem in problems]
     if any(fields["alert"] in _BLIND for fields in described):
         for fields in described:
@@ -188,8 +191,8 @@ def summary(status: DaemonStatus, problems: Sequence[Problem]) -> dict[str, Any]
 
 def explained_kpi(status: DaemonStatus, kpi: Kpi, problems: Sequence[Problem]) -> dict[str, Any]:
     """A KPI: its meaning, value, limits and problems."""
-    verdict, limit = None if status.assessment is None else status.assessment.kpis.get(kpi.name), kpi.limit
-    limited = verdict if limit is not None else None
+    verdict, limit = None if status.assessment is None else status.assessment.kpis.get(kpi.name), kpi.alert_limit
+    limited = verdict if kpi.limit is not None else None
     matches = [problem for problem in problems if problem.subject == kpi.name]
     return {
         "kpi": {
@@ -213,7 +216,7 @@ def explained_alert(
     status: DaemonStatus, name: str, problems: Sequence[Problem], over: Sequence[Problem]
 ) -> dict[str, Any]:
     """An alert: whether its problem is one of the present `problems`, or of those that are `over`, and what to do."""
-    alert, out, idleness = by_name()[name], nodes(status, OUT_LISTED), idle(status)
+    alert, out, idleness = by_name()[name], _out_of_service(status), idle(status)
     matches, ended = ([item for item in items if item.alert in (name, alert.implied_by)] for items in (problems, over))
     long_ago = iso_time(time.time() - OUT_LONG_S)
     # A node drained by others has no known start time, and counts as out for long.
@@ -232,6 +235,12 @@ def explained_alert(
     }
 
 
+def _out_of_service(status: DaemonStatus) -> list[dict[str, Any]]:
+    """The first servers that are out of service; those with a reduced weight still serve."""
+    reduced = reduced_records(status.durable)
+    return [node for node in nodes(status, OUT_LISTED) if node["node"] not in reduced]
+
+
 def _out_nodes(status: DaemonStatus, out: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
     """The nodes out of service, with reason, begin and end."""
     names = (*_OUT_FIELDS, "balancer_note", "disposable")
@@ -246,12 +255,12 @@ def _problem(problem: Problem, status: DaemonStatus, out: Sequence[Mapping[str, 
     refused = [item for item in status.refused(status.now_s - HELD_BACK_S) if item.latest.rule in alert.remedies]
     fields = advice(alert, idleness.why if idleness else "")
     to_do = problem.to_do or fields["to_do"]
-    if problem.alert == "IaceNodeIsolated" and out:  # preferably one that IACE has isolated
+    if problem.alert == "IaceNodeIsolated" and out:  # preferably a server that IACE has isolated
         node = next((node for node in out if node["status"] in OUT), out[0])
         if node["status"] not in OUT:
             fields |= node_advice(status, node)
             to_do = fields["to_do"]
-        to_do = common_advice(out).get("to_do", to_do.replace("NODE", str(node["node"])))
+        to_do = to_do.replace("NODE", str(node["node"]))
     elif problem.alert == "IaceGravityWell" and (bad := bad_nodes(status)):
         to_do = to_do.replace("NODE", bad[0])
     return {

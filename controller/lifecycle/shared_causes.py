@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 
 from controller.lifecycle.daemon_status import DaemonStatus
+from controller.lifecycle.node_status import described
 from controller.report.event_text import printable
 from metrics.fleet.common_causes import SERVERS_MIN, Attribute, Attributes, CommonCause, common_causes
 from metrics.observation import NodeId
@@ -24,7 +25,7 @@ START_GAPS_S = (20.0, 300.0, 3600.0)  # starts belong together if they are close
 
 # For each attribute what servers with a value do, and what to do about it.
 _TEXTS: Mapping[str, tuple[str, str]] = {
-    Attribute.NODE: ("run on the node {}", "Move the pods off it: kubectl drain {} --ignore-daemonsets"),
+    Attribute.NODE: ("run on {}", "Move the pods off it: kubectl drain {} --ignore-daemonsets"),
     Attribute.HOST: ("run on the host {}", "Repair the host {}, or move its servers to other hosts"),
     Attribute.ZONE: ("are in the zone {}", "Check the network and the provider's status of the zone {}"),
     Attribute.RACK: ("are in the rack {}", "Check the switch, power and cooling of the rack {}"),
@@ -54,7 +55,7 @@ def causes(status: DaemonStatus) -> Sequence[Mapping[str, Any]]:
     service_of = {server: status.service_of(server) for server in processes.values()}
     values = _by_attribute(attributes, [*healthy, *bad], status)
     return [
-        _described(cause, values[cause.attribute], bad, healthy, status, view.reading.signals.rollbacks)
+        _described(cause, values[cause.attribute], bad, healthy, status, view)
         for cause in common_causes(values, bad, service_of)[:CAUSES_MAX]
     ]
 
@@ -118,26 +119,32 @@ def _described(
     bad: Collection[NodeId],
     healthy: Collection[NodeId],
     status: DaemonStatus,
-    rollbacks: Mapping[NodeId, str],
+    view: NodeView,
 ) -> dict[str, Any]:
     """A cause as JSON fields. Its figures count all services, but only healthy servers whose value is known."""
     attribute, value = cause.attribute.partition("/")[0], printable(cause.value)
     servers = sorted(server for server in bad if values.get(server) == cause.value)
     others = [values[server] for server in healthy if values.get(server)]
     verb, to_do = _TEXTS.get(attribute, (f"have the {attribute} {{}}", "Look at what only these servers use"))
-    commands = {rollbacks.get(server, "") for server in servers}
+    commands = {view.reading.signals.rollbacks.get(server, "") for server in servers}
     if attribute in _OF_RELEASES and all(commands):
         to_do = f"Undo the rollout: {'; '.join(sorted(commands))}"
     else:
         to_do = to_do.format(shlex.quote(value))
     share = f"All {len(bad)}" if len(servers) == len(bad) else f"{len(servers)} of {len(bad)}"
-    alike = others.count(cause.value)
+    alike, records = others.count(cause.value), status.durable["nodes"]
+    isolated = [server for server in servers if records.get(server, {}).get("status") in OUT]
+    example = described(status, view, view.topology.index[(isolated or servers)[0]])
+    does = f"has isolated {'all' if isolated == servers else len(isolated)} of them" if isolated else example["does"]
     return {
         "attribute": attribute,
         "value": cause.value,
         "text": f"{share} bad servers {verb.format(value)}, {alike or 'none'} of the {len(others)} healthy ones",
+        "reason": f"{example['node']}: {example['reason']}",
+        "does": does,
         "to_do": to_do,
         "servers": servers,
+        "isolated": len(isolated),
         "services": sorted({status.service_of(server) for server in servers}),
         "healthy": alike,
         "chance": cause.chance,

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 import numpy as np
 
@@ -70,8 +70,8 @@ class Meter:
         config: names the KPIs, the possible reasons for isolations, and the parameters for trials.
 
     Attributes:
-        emission_tokens, burned_tokens, transactions, isolations, restorations, blocked, anomalies, trials,
-        trials_ended, ticks_missed: as in `ExportSnapshot`.
+        emission_tokens, burned_tokens, transactions, isolations, reductions, restorations, blocked, anomalies,
+        trials, trials_ended, ticks_missed: as in `ExportSnapshot`.
         avoidable: bad requests that isolating would have avoided.
         out_since_s: node to the plant time at which it was first seen out, for those that are out.
         plant_requests, ticks: durations.
@@ -88,6 +88,7 @@ class Meter:
         self.burned_tokens = 0.0
         self.transactions: dict[str, float] = {}
         self.isolations = dict.fromkeys((*reasons, OPERATOR), 0)
+        self.reductions = 0
         self.restorations = 0
         self.blocked = {guard.value: 0 for guard in sorted(SAFETY_GUARDS)}
         self.anomalies = {(kpi, severity): 0 for kpi in config.catalogue() for severity in ("warning", "critical")}
@@ -130,6 +131,8 @@ class Meter:
         self.avoidable.end(event)
         data = event.data
         match event.kind:
+            case EventKind.ISOLATION_INTENDED | EventKind.ISOLATION_VERIFIED if data.get("weight_share"):
+                self.reductions += event.kind is EventKind.ISOLATION_VERIFIED
             case EventKind.ISOLATION_INTENDED:
                 by_policy = data.get("by", POLICY) == POLICY
                 self._reasons[str(data["key"])] = heaviest(data["components"]) if by_policy else OPERATOR
@@ -236,6 +239,7 @@ class AvoidableRequests:
         self.totals: dict[ServiceId, float] = {}
         self._would_be_out: set[NodeId] = set()
         self._isolated: dict[NodeId, float] = {}  # the bad requests a second that each had
+        self._weight_shares: dict[NodeId, float] = {}  # the part of these that still happens
         self._latest: dict[str, float] = {}
         self._tick: tuple[Observation, Assessment] | None = None
         self._at_s: float | None = None
@@ -252,9 +256,12 @@ class AvoidableRequests:
         if event.kind in _ENDS:
             self._would_be_out.discard(node)
         if event.kind is EventKind.ISOLATION_INTENDED:
-            self._isolated[node] = 0.0 if self._tick is None else _excess_rate(node, *self._tick)
+            rate = 0.0 if self._tick is None else _excess_rate(node, *self._tick)
+            self._isolated[node] = max(rate, self._isolated.get(node, 0.0))  # a drain may follow a reduction
+            self._weight_shares[node] = cast("float", event.data.get("weight_share") or 0.0)
         elif event.kind in _RETURNS or (event.kind is EventKind.ISOLATION_JUDGED and not event.data["helped"]):
             self._isolated.pop(node, None)
+            self._weight_shares.pop(node, None)
 
     def tick(self, observation: Observation, assessment: Assessment) -> None:
         """Count the requests since the last tick."""
@@ -273,7 +280,9 @@ class AvoidableRequests:
             self.totals[service] = self.totals.get(service, 0.0) + requests
         for node, rate in self._isolated.items():
             self._isolated[node] = max(rate, _excess_rate(node, observation, assessment))
-            self._latest[f"node.{node}{AVOIDED_END}"] = self._isolated[node] * passed_s
+            self._latest[f"node.{node}{AVOIDED_END}"] = (
+                self._isolated[node] * (1.0 - self._weight_shares[node]) * passed_s
+            )
 
     def points(self) -> dict[str, float]:
         """The requests of the latest tick, by series of the telemetry store."""

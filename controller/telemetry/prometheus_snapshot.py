@@ -17,6 +17,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from controller.alerting.alerts import reduced_records
 from controller.config.settings import Config
 from controller.report.run_record import RunRecord
 from controller.telemetry.counters import Meter, heaviest
@@ -65,17 +66,20 @@ def service_samples(
     bad_groups = [index for index, group in enumerate(topology.clusters) if group in state["wells"]]
     is_bad = np.isin(topology.cluster_of, bad_groups) & (reading.gravity > policies.common.gravity_critical)
     is_bad[[topology.index[node] for node in state["wells"] if node in topology.index]] = True
+    is_reduced = np.zeros(len(topology.nodes), np.bool_)
+    is_reduced[[topology.index[node] for node in reduced_records(state) if node in topology.index]] = True
     outages = {fault.service for fault in reading.outages(errors_max)}
     releases = {fault.service for fault in reading.releases()}
     waiting = Counter(request["service"] for request in state.get("requests", {}).values())
     blocked = Counter(_service_of(topology, subject) for subject in state["blocked"])
     is_watched = np.array([bool(reading.watched_because(node)) for node in range(len(topology.nodes))])
-    servers, out, bad, unmeasured, watched = (
+    servers, out, reduced, bad, unmeasured, watched = (
         count(selected)
         for selected in (
             np.ones(len(topology.nodes), dtype=np.bool_),
             ~node_view.active,
-            is_bad & node_view.active,
+            is_reduced & node_view.active,
+            is_bad & node_view.active & ~is_reduced,
             reading.unmeasured() & node_view.active,
             is_watched,
         )
@@ -89,6 +93,7 @@ def service_samples(
                 service=name or only_service,
                 servers=servers[index],
                 out=out[index],
+                reduced=reduced[index],
                 bad=bad[index],
                 unmeasured=unmeasured[index],
                 shares={kpi: float(values[index]) for kpi, values in shares.items()},
@@ -114,7 +119,8 @@ def _service_of(topology: Topology, subject: str) -> ServiceId | None:
     return None
 
 
-STATUSES = tuple(NodeStatus)
+REDUCED = "reduced"  # the status of a server with a lower weight
+STATUSES = (*(status.value for status in NodeStatus), REDUCED)
 _CODE = {status: code for code, status in enumerate(STATUSES)}
 
 
@@ -143,7 +149,7 @@ def statuses(node_view: NodeView, state: DurableState | None, gravity_critical: 
     for name, record in ({} if state is None else state.nodes).items():
         index = node_view.topology.index.get(name)
         if index is not None and record.status is not NodeStatus.HEALTHY:
-            codes[index] = _CODE[record.status]
+            codes[index] = _CODE[REDUCED if record.is_reduced and node_view.active[index] else record.status]
     return codes
 
 
@@ -183,9 +189,12 @@ def _node_samples(
             {(figure.kpi, figure.signal): figure.without for figure in figures},
             out_s,
             service=topology.services[topology.service_of[index]] or config.only_service,
+            weight_share=shares.get(node) or math.nan,
         )
 
-    return tuple(map(sample, worst_nodes(node_view, config.prometheus.node_series_max).tolist()))
+    shares = {node: item.weight_share for node, item in records.items() if item.is_reduced and node in topology.index}
+    listed = worst_nodes(node_view, config.prometheus.node_series_max).tolist()
+    return tuple(map(sample, sorted({*listed, *(topology.index[node] for node in shares)})))
 
 
 def _kept_in(node_view: NodeView, state: DurableState, series_max: int) -> tuple[tuple[str, str, str], ...]:
@@ -201,7 +210,7 @@ def _kept_in(node_view: NodeView, state: DurableState, series_max: int) -> tuple
 
 # Attributes of `Meter` that a snapshot has under the same name.
 _COUNTERS = (
-    *("transactions", "isolations", "restorations", "blocked", "anomalies", "trials", "trials_ended"),
+    *("transactions", "isolations", "reductions", "restorations", "blocked", "anomalies", "trials", "trials_ended"),
     *("plant_up", "tick_interval_s", "tick_lag_s", "ticks_missed"),
 )
 _RESULTS = {PhaseVerdict.PASSED: 1, PhaseVerdict.FAILED: 0, PhaseVerdict.UNDECIDED: -1}
@@ -254,14 +263,9 @@ def snapshot(
         }
     if assessment is not None and node_view is not None:
         reading = node_view.reading
-        # A balancer's counters give a share of slow periods, which is no KPI with a limit.
-        shares = {
-            kpi: float(np.fmax.reduce(share, initial=np.nan)) for kpi, share in (reading.service_shares() or {}).items()
-        }
-        values["kpis"] = shares | values["kpis"]
         codes = np.bincount(statuses(node_view, state, config.gravity.critical), minlength=len(STATUSES))
         values |= {
-            "nodes": {status.value: count for status, count in zip(STATUSES, codes.tolist(), strict=True)},
+            "nodes": dict(zip(STATUSES, codes.tolist(), strict=True)),
             "node_samples": _node_samples(node_view, state, record, config, meter, assessment.plant_time_s),
             "signal_shares": reading.shares(),
             "outage": bool(reading.outages(errors_max)),
@@ -283,10 +287,12 @@ def snapshot(
             values["services"] = tuple(ordered[: config.prometheus.service_series_max])
     blocking = [] if state is None else list(state.blocked.values())
     proposals = [] if state is None else [proposal.status for proposal in state.proposals.values()]
-    limits = {(kpi.name, "healthy"): kpi.limit.healthy for kpi in record.catalogue.values() if kpi.limit is not None}
-    for kpi in record.catalogue.values():
-        if kpi.limit is not None and kpi.limit.critical is not None:
-            limits[kpi.name, "critical"] = kpi.limit.critical
+    limits = {
+        (name, level): bound
+        for name, kpi in record.catalogue.items()
+        for level in ("healthy", "critical")
+        if (bound := getattr(kpi.alert_limit, level, None)) is not None
+    }
     return ExportSnapshot(
         **{"state": Phase.IDLE.value, **values},
         states=tuple(phase.value for phase in Phase),

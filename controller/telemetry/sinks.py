@@ -294,7 +294,7 @@ class InfluxSink:
         signals = {"gravity": node_view.reading.known_gravity().tolist()}
         signals |= {name: getattr(observation.signals, name).tolist() for name in SIGNAL_NAMES}
         node_statuses = statuses(node_view, self._state, self._gravity_critical).tolist()
-        self.store.write_nodes(signals, topology.nodes, (STATUSES[code].value for code in node_statuses), at_ns)
+        self.store.write_nodes(signals, topology.nodes, (STATUSES[code] for code in node_statuses), at_ns)
 
     def event(self, recorded: Recorded) -> None:
         """Send an event that is durable."""

@@ -25,6 +25,7 @@ class NodeSample:
         without: KPI and signal to the share of bad requests of all other nodes of the fleet together.
         out_s: time since it went out, or since this controller first saw it out; NaN for a node that takes part.
         service: that it belongs to; "" where that has no name.
+        weight_share: the share of its usual requests that it gets, if IACE has reduced its weight; else NaN.
     """
 
     node: str
@@ -37,6 +38,7 @@ class NodeSample:
     without: Mapping[tuple[str, str], float] = field(default_factory=dict)
     out_s: float = math.nan
     service: str = ""
+    weight_share: float = math.nan
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +59,7 @@ class ServiceSample:
         outage: most servers fail.
         release_failing: the servers that were started last fail more often than the older ones.
         avoidable: bad requests since the start at servers that would have been isolated in mode "act".
+        reduced: servers in service that get only a part of their requests, because IACE has reduced their weight.
     """
 
     service: str
@@ -73,6 +76,7 @@ class ServiceSample:
     outage: bool = False
     release_failing: bool = False
     avoidable: float = 0.0
+    reduced: int = 0
 
     @property
     def error_ratio(self) -> float:
@@ -87,12 +91,12 @@ class ServiceSample:
     @property
     def has_problem(self) -> bool:
         """Whether a person should look at it."""
-        return bool(self.out or self.bad or self.waiting or self.outage or self.release_failing)
+        return bool(self.out or self.reduced or self.bad or self.waiting or self.outage or self.release_failing)
 
 
 @dataclass(frozen=True, slots=True)
 class ProblemSample:
-    """A problem that people must hear of, as it was when it was first reported.
+    """A problem that operators must hear of, as it was when it was first reported.
 
     Attributes:
         alert: the name of its alert.
@@ -144,9 +148,10 @@ class ExportSnapshot:
             and while there are too few requests to assess any.
         node_samples: the nodes exported with their own series.
         services: the services exported with their own series; empty for what is no fleet.
-        problems: the problems of servers and services that people must hear of.
+        problems: the problems of servers and services that operators must hear of.
         problems_open: their number; None for a run, and for a controller that does not lead.
         isolations: reason to verified isolations since the start.
+        reductions: verified reductions of a server's weight since the start.
         restorations: verified re-admissions since the start.
         blocked: guard to isolations that it prevented since the start.
         wells_blocked: guard to confirmed wells that it leaves in place now.
@@ -162,7 +167,7 @@ class ExportSnapshot:
         outage: most servers fail.
         sources_missing: how many sources of evidence do not answer while others do.
         storm: so many nodes look bad at the same time that the sensors are suspected instead.
-        safe_mode: the controller holds fail-static.
+        safe_mode: the controller is in SAFE_MODE.
         leader: this controller may act; `epoch` is its fencing epoch.
         journal_shared: several controllers may keep their journal in one place, so that one of them can stand by.
         plant_up: the plant answered the last call; None before the first.
@@ -203,6 +208,7 @@ class ExportSnapshot:
     problems: tuple[ProblemSample, ...] = ()
     problems_open: int | None = None
     isolations: Mapping[str, int] = field(default_factory=dict)
+    reductions: int = 0
     restorations: int = 0
     blocked: Mapping[str, int] = field(default_factory=dict)
     wells_blocked: Mapping[str, int] = field(default_factory=dict)

@@ -312,6 +312,24 @@ groups:
           to_do: '{{ $labels.to_do }}'
           command: 'iace status'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceReleaseFailing.md'
+      - alert: IaceCommonCause
+        expr: |-
+          problem:iace_problem:held{job="iace",alert="IaceCommonCause"}
+        for: 0s
+        keep_firing_for: 0s
+        labels:
+          severity: 'critical'
+          scope: 'plant'
+          alert: ''
+          description: ''
+          instance: ''
+          to_do: ''
+        annotations:
+          summary: 'Several bad servers have something in common, such as a host, a zone or a version.'
+          description: '{{ $labels.description }}'
+          to_do: '{{ $labels.to_do }}'
+          command: 'iace status'
+          runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceCommonCause.md'
       - alert: IaceErrorRatioCritical
         expr: |-
           problem:iace_problem:held{job="iace",alert="IaceErrorRatioCritical"}
@@ -401,7 +419,7 @@ groups:
           instance: ''
           to_do: ''
         annotations:
-          summary: 'A bad server stays in service because a safety guard forbids its isolation.'
+          summary: 'A bad server stays in service because a limit prevents its isolation.'
           description: '{{ $labels.description }}'
           to_do: '{{ $labels.to_do }}'
           command: 'iace explain {{ $labels.node }}'
@@ -478,6 +496,24 @@ groups:
           to_do: '{{ $labels.to_do }}'
           command: 'iace explain {{ $labels.node }}'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceNodeOutLong.md'
+      - alert: IaceTrafficReduced
+        expr: |-
+          problem:iace_problem:held{job="iace",alert="IaceTrafficReduced"}
+        for: 0s
+        keep_firing_for: 0s
+        labels:
+          severity: 'warning'
+          scope: 'controller'
+          alert: ''
+          description: ''
+          instance: ''
+          to_do: ''
+        annotations:
+          summary: 'A bad server gets only a part of its requests.'
+          description: '{{ $labels.description }}'
+          to_do: '{{ $labels.to_do }}'
+          command: 'iace explain {{ $labels.node }}'
+          runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceTrafficReduced.md'
   - name: iace-kpi
     rules:
       - alert: IaceCoherenceUnhealthy

@@ -221,7 +221,7 @@ def test_the_stack_reports_a_bad_node_and_survives_an_outage(stack):
     bad_node_is_isolated_and_reported(stack)
     recovered_node_returns(stack)
     during = outage(stack)
-    until(lambda: stack.notifications("resolved"))  # a minute after the node's probation
+    until(lambda: "iace_problem{" not in stack.answer_to("/metrics"))  # a minute after the node's probation
     no_data_is_lost(stack, *during)  # stops the controller, after which no alert ends
 
 

@@ -145,7 +145,7 @@ def test_the_targets_of_compose_replace_the_local_ones(need_programs, tmp_path):
 def test_amtool_accepts_the_configuration(need_programs):
     """Alertmanager's configuration passes amtool."""
     need_programs("amtool")
-    assert "3 receivers" in run("amtool", "check-config", "prometheus/alertmanager.yml")
+    assert "4 receivers" in run("amtool", "check-config", "prometheus/alertmanager.yml")
 
 
 @pytest.mark.parametrize("severity", [*Severity, None])
