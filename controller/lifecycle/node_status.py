@@ -116,7 +116,7 @@ def nodes(
 
 
 def weight_share(record: Mapping[str, Any]) -> float | None:
-    """The share of its usual requests that a node gets now, from its record; None unless IACE has lowered its weight."""
+    """The share of its usual requests that a node gets now; None unless IACE has lowered its weight."""
     return record.get("weight_share") if record.get("status") in OUT else None
 
 
