@@ -31,7 +31,7 @@ from controller.report.event_text import (
     vocabulary,
 )
 from controller.report.progress import rich_console
-from metrics.number_text import counted, quantity
+from metrics.number_text import counted, percent, quantity
 from metrics.time_text import date_time, unix_time
 from state.journal.records import POLICY
 from state.machine.event import BEFORE_GOVERNING
@@ -167,8 +167,13 @@ def _only_service(service: Json, state: Json, explained: set[str]) -> Iterator[R
     """The only service, with the servers that are out of service, unless a shared cause has `explained` them."""
     out = [node for node in state.get("out_nodes") or () if node.get("node") not in explained]
     yield styled(headline(service), "bold red" if service.get("problem") else "bold")
-    has_more = not out or any(service.get(name) for name in ("bad", "reduced", "approvals", "alert"))  # than the list
-    yield from map(line, notes(_briefly(service, explained), with_problem=has_more))
+    bad = [node for node in service.get("bad_nodes") or () if node["node"] not in explained or service["approvals"]]
+    is_listed = bool(out or bad) and not service.get("alert")  # its problem consists of these servers
+    yield from map(line, notes(_briefly(service, explained), with_problem=not is_listed))
+    for node in bad:
+        yield from _bad(node)
+    if bad and (more := int(service["bad"]) + int(service["reduced"]) - len(service["bad_nodes"])) > 0:
+        yield line(f"and {more} more that are bad and get requests: iace nodes")
     yield from _out_nodes(out, len(out))
     unseen, is_judged = int(service.get("unseen") or 0), state.get("phase") not in BEFORE_GOVERNING
     problems = (problem for problem in _problems(state) if problem.get("alert") == "IaceEvidenceMissing")
@@ -266,6 +271,17 @@ def _out_nodes(out: Sequence[Json], total: int) -> Iterator[RenderableType]:
         yield from _out(node)
     if out and total > LISTED_MAX:
         yield line(f"and {total - LISTED_MAX} more: iace nodes --status out")
+
+
+def _bad(node: Json) -> Iterator[RenderableType]:
+    """A bad server that gets requests: what is wrong with it, and why it is not isolated."""
+    if share := node["weight_share"]:
+        yield line(f"{node['node']} {reduced(share)} since {when(node, 'since')}")
+        outlook = "IACE has lowered its weight instead of isolating it, and restores it once the server is healthy"
+    else:
+        yield line(f"{node['node']} is bad, and still in service")
+        outlook = str(node["why"]).removeprefix(f"{node['reason']}; ")
+    yield from (line(str(text), indent=4) for text in (node["reason"], outlook))
 
 
 def _out(node: Json) -> Iterator[RenderableType]:
@@ -441,7 +457,9 @@ def _server(node: Json, data: Json) -> Iterator[RenderableType]:
         reasons = [str((data.get("blocked_by") and node.get("reason")) or node.get("why"))]
     signals = []  # the server's share of bad requests, beside that of its peers
     for signal in node.get("signals") or ():
-        effect = f"; {signal.get('effect')}" if signal.get("effect") else ""
+        effect = ""
+        if signal.get("effect"):
+            effect = f"; the service has {percent(signal['everyone'])}, without it {percent(signal['without'])}"
         signals.append(f"{signal.get('signal')}: {signal.get('text')}{effect}")
     if data.get("outdated"):
         yield styled(data["outdated"], "yellow")

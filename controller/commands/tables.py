@@ -38,6 +38,7 @@ STATUS_STYLES = dict.fromkeys(("healthy", "ok"), "green") | dict.fromkeys(
 STATUS_STYLES |= dict.fromkeys(("isolated", "finding"), "bold red") | {"probation": "cyan", "unseen": "magenta"}
 SEVERITY_STYLES = {"critical": "bold red", "warning": "yellow", "info": "dim"}
 _SERVER_STATUSES = {"healthy": "in service", "out, not by us": "out of service", "unseen": "no data"}
+_SERVER_STATUSES |= {"suspect": "looks bad", "reduced": "lower weight"}
 _STANDINGS = {"finding": "{}", "advice": "advice", "ok": "passed", "skipped": "not checked"}
 # Other columns hold names, which are not wrapped.
 _FLOWING = ("", "why", "title", "created", "expires", "reason")

@@ -393,8 +393,8 @@ def node_advice(status: DaemonStatus, node: Mapping[str, Any]) -> dict[str, str]
         service = toml_key(status.service_of(name))
         to_do = f"Repair NODE. If the other server can take all requests: quorum = 1 in [services.{service}.isolation]"
     elif case == "blocked" and (out := _out_of_service(status, name)):
-        to_do = f"Repair {named(out)}. IACE isolates NODE once enough other servers work. "
-        to_do += "If the others can do without it now, drain it at the load balancer"
+        to_do = f"Repair NODE and {named(out)}. IACE isolates NODE once enough others are in service. "
+        to_do += "If they can do without it now, drain it at the load balancer"
     elif node_state == NodeStatus.UNSEEN and status.view and (lacks := status.view.reading.missing_data_of(name)):
         to_do = lacks.to_do
     if node["cluster"] in at_fault and node_state in (NodeStatus.HEALTHY, NodeStatus.SUSPECT):

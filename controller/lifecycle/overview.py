@@ -103,6 +103,7 @@ def _badness(cluster: Mapping[str, Any]) -> tuple[bool, float, float, float, str
 
 SERVERS_MAX = 3  # named with a service; `iace nodes --service` lists the others
 _Problem = tuple[str, str, str]  # its alert, its description, and what to do
+_BAD_NODE_FIELDS = ("node", "reason", "why", "weight_share", "since")
 _OUTAGE = "IaceOutage"
 _REPAIR_ONLY_SERVER = "Repair it, or let a backup or a new server take over"
 _FIND_SHARED_CAUSE = "Look for a cause that they share: the last release, a database, the network, the load"
@@ -133,7 +134,7 @@ def services(status: DaemonStatus) -> list[dict[str, Any]]:
         if name in shared:
             fields |= shared[name]
         elif servers:
-            fields["problem"], fields["to_do"] = _single_servers(status, view, servers)
+            fields |= _single_servers(status, view, servers)
         elif incomparable[index]:
             fields["unjudged"] = "too few requests" if sample.servers > 1 else "a single server, which has no peers"
         elif sample.unmeasured == sample.servers:
@@ -201,6 +202,7 @@ def _fields(status: DaemonStatus, name: str, sample: ServiceSample) -> dict[str,
         "unjudged": None,
         "not_judged": None,
         "worst_nodes": [],
+        "bad_nodes": [],
         "problem": None,
         "alert": None,
         "to_do": None,
@@ -341,8 +343,8 @@ def _release(fault: SharedFault) -> _Problem:
     return "IaceReleaseFailing", text, "Stop the deployment and roll back"
 
 
-def _single_servers(status: DaemonStatus, view: NodeView, servers: Sequence[int]) -> tuple[str, str]:
-    """The problem of the first servers, and what to do about the first."""
+def _single_servers(status: DaemonStatus, view: NodeView, servers: Sequence[int]) -> dict[str, Any]:
+    """The `problem` of the first servers, what `to_do` about the first, and `bad_nodes`: those that get requests."""
     nodes = [described(status, view, server) for server in servers[:SERVERS_MAX]]
     texts = []
     for node in nodes:
@@ -354,7 +356,8 @@ def _single_servers(status: DaemonStatus, view: NodeView, servers: Sequence[int]
         else:
             texts.append(f"{name} ({node['why']})")
     more = [f"{len(servers) - len(texts)} more"] if len(servers) > len(texts) else []
-    return "; ".join([*texts, *more]), nodes[0]["to_do"]
+    serving = [{name: node[name] for name in _BAD_NODE_FIELDS} for node in nodes if node["active"]]
+    return {"problem": "; ".join([*texts, *more]), "to_do": nodes[0]["to_do"], "bad_nodes": serving}
 
 
 # Summarises the isolations of one service, and what further isolations would have gained.

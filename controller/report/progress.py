@@ -23,7 +23,7 @@ from rich.table import Table
 from rich.text import Text
 
 from controller.report import run_summary
-from controller.report.event_text import Vocabulary, bad_shares, named, printable, sentence, texts, vocabulary
+from controller.report.event_text import Vocabulary, bad_shares, named, printable, sentence, texts, visible, vocabulary
 from controller.report.run_record import KpiHistory, RunRecord
 from controller.report.run_summary import limit_text, sparkline
 from controller.report.timeline import PlantCalendar
@@ -277,7 +277,7 @@ def summary(record: RunRecord, paths: Sequence[Path]) -> RenderableType:
     if outcome := record.outcome:
         verdict = f"{outcome.verdict}  {outcome.code.name}, exit code {int(outcome.code)}"
         verdict, *causes = run_summary.fleet_result(record, outcome) if is_fleet else (verdict, *outcome.causes)
-        parts += [Text(""), Text(printable(verdict), "bold green" if outcome.coherent else "bold red")]
+        parts += [Text(""), Text(visible(verdict), "bold green" if outcome.coherent else "bold red")]
         parts += [Text(f"  {printable(cause)}") for cause in causes]
         parts.append(Text(run_summary.advice(record, daemon=False), "dim"))
         if paths:

@@ -181,7 +181,7 @@ def test_status_and_explain_give_the_five_answers(daemon, capsys):
     change(daemon, **lists, out_nodes=[out_node], worst_cluster=daemon.clusters()[0])
     text = " ".join(out(capsys, "status").split())
     for expected in (
-        "node-0004 is out of service: isolated by IACE since 2026-01-01 00:05:00Z",
+        "node-0004 is isolated by IACE since 2026-01-01 00:05:00Z",
         "worst cluster c0: 3 nodes, 1 out",
         "below its healthy limit of 0.65 (since 2026-01-01 00:10:00Z",
         "node-0004 not readmitted: it is too early",
@@ -196,7 +196,7 @@ def test_status_and_explain_give_the_five_answers(daemon, capsys):
     }
     text = " ".join(out(capsys, "explain", "IaceRsiUnhealthy").split())
     assert "warning at least since 2026-01-01 00:10:00Z" in text
-    for expected in ("IACE isolates nodes", "it did 2026-01-01 00:11:00Z isolating", "not done it does not act"):
+    for expected in ("IACE isolates nodes", "so far 2026-01-01 00:11:00Z isolating", "note it does not act"):
         assert expected in text
 
 
@@ -314,7 +314,7 @@ def test_refusals_are_explained_in_words(daemon, token, capsys):
     for answer, command, code, expected in (
         (("guard quorum forbids it", Guard.QUORUM), isolate, 1, "refused: guard quorum forbids it\n"),
         (("guard dry_run forbids it", Guard.DRY_RUN), isolate, 1, "refused: this is a dry run\n"),
-        ((budget, Guard.BUDGET_CLUSTER), isolate, 1, "refused: 43% of its group"),
+        ((budget, Guard.BUDGET_CLUSTER), isolate, 1, "refused: 43 % of its group"),
         (("", None), ["resume", "--reason", "", *common], 2, "refused: reason: must not be empty\n"),
         (("", None), ["proposals", "show", "p-nope", *common], 1, "there is no such proposal"),
     ):
@@ -490,6 +490,21 @@ def test_the_doctor_says_how_to_mend_each(token, tmp_path, monkeypatch, capsys):
     assert findings(capsys, tmp_path, "--skip", "api", code=1)["api"]["standing"] == "skipped"
 
 
+@pytest.mark.parametrize(
+    ("last_event", "standing"), [(None, "skipped"), (EventKind.STOPPED, "skipped"), (EventKind.RESTARTED, "finding")]
+)
+def test_the_doctor_misses_only_a_daemon_that_should_run(last_event, standing, tmp_path, monkeypatch, capsys):
+    """Before the first start and after a stop nothing is wrong; after a crash it is."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("IACE_API", raising=False)
+    monkeypatch.setenv("IACE_API__PORT", "1")
+    if last_event:
+        (tmp_path / "govern").mkdir()
+        with closing(Journal(tmp_path / "govern" / "journal.db")) as journal:
+            journal.append([Event(last_event, 1.0, {})], epoch=1, wall_time="2026-01-31T12:00:00.000+00:00")
+    assert findings(capsys, tmp_path, code=int(standing == "finding"))["api"]["standing"] == standing
+
+
 def test_the_doctor_asks_the_plant_that_the_daemon_was_started_with(daemon, tmp_path, monkeypatch, capsys):
     """Where the configuration names none: it may stand on the daemon's command line alone."""
     monkeypatch.chdir(tmp_path)
@@ -625,7 +640,7 @@ def test_who_names_an_address_is_heard(configured_url, monkeypatch):
     ("state", "sockets"),
     [
         ({"system": "fleet", "plant": "/a.sock, /b.sock"}, ("/a.sock", "/b.sock")),
-        ({"system": "fleet", "plant": "http://127.0.0.1:9090"}, ()),
+        ({"system": "fleet", "plant": "http://127.0.0.1:1"}, ()),
         ({"system": "qecs", "plant": "embedded"}, ()),
     ],
 )

@@ -2,9 +2,12 @@
 
 import contextlib
 import json
+from types import SimpleNamespace
 
 import pytest
+from envoy_stage import EnvoyStage
 from fleet_nodes import Fleets
+from haproxy_server import HAProxyServer
 from waiting import until
 
 from controller.cli import main
@@ -118,6 +121,23 @@ def test_a_prometheus_that_is_away_is_told_once(configured, doctor, monkeypatch)
     results = doctor()
     assert results["prometheus"][0] == "finding"
     assert {standing for name, (standing, _) in results.items() if name != "prometheus"} == {"skipped"}
+
+
+def test_the_envoy_of_a_running_daemon_is_checked_without_a_flag(tmp_path):
+    """The daemon names only its address, which could also be that of a Prometheus."""
+    with EnvoyStage(tmp_path) as stage:
+        client = SimpleNamespace(get=lambda *_: {"data": {"system": "fleet", "plant": stage.envoy.url}})
+        assert doctor_module.governed_plant(client)["fleet"]["actuator"]({})["admin"] == (stage.envoy.url,)
+
+
+def test_commands_reach_haproxy_without_socat(tmp_path, capsys):
+    """The answer is printed, and a refusal ends with 1."""
+    with HAProxyServer(tmp_path, {"shop": {"s1": "127.0.0.1:8001"}}) as haproxy:
+        commands = ("disable server shop/s1", "show stat", "enable server shop/s9", "nonsense")
+        assert [main(["haproxy", haproxy.socket, command]) for command in commands] == [0, 0, 1, 1]
+    output = capsys.readouterr()
+    assert ",MAINT," in output.out
+    assert "No such server" in output.err
 
 
 def test_the_past_is_judged_and_compared(fleets, configured, capsys, tmp_path):

@@ -101,6 +101,24 @@ def test_a_server_is_explained_without_names_of_guards():
     assert "s3 of shop: isolated by IACE errors: 30 % of requests it has been isolated 2 times recently" in output
     assert "s3 not readmitted: it can return in 46 s" in output
     assert "backoff" not in output
+    earlier = {"rule": "isolate", "because": "40 % of its group would be out of service", "lasts": False}
+    assert "not isolated" not in text(answers.explanation({"system": "fleet", "node": node, "not_done": [earlier]}))
+
+
+def test_a_shared_cause_is_named_once_instead_of_each_server():
+    """The first line has the cause and its servers."""
+    cause = {"text": "All 2 bad servers run on the host h1, none of the 6 healthy ones", "servers": ["s1", "s2"]}
+    service = {**SERVICE, "out": 2, "worst_nodes": ["s1", "s2"], "problem": "s1 (errors); s2 (errors)", "to_do": "Fix"}
+    out = [{"node": name, "status": "isolated", "reason": "errors"} for name in cause["servers"]]
+    status = text(answers.status({**STATE, "causes": [cause], "services": [service], "out_nodes": out}))
+    assert status.startswith(f"{cause['text']}: s1, s2")
+    assert "errors" not in status
+
+
+def test_slow_periods_are_not_called_slow_requests():
+    """A balancer's counters only show for how much of the time the mean duration was high."""
+    assert "99 % of requests were slow" in text(answers.one_service(SERVICE))
+    assert "slow 99 % of the time" in text(answers.one_service({**SERVICE, "slow_share_of": "the time"}))
 
 
 def test_a_server_that_another_iace_has_isolated_is_not_called_drained_by_others():

@@ -3,6 +3,7 @@
 import csv
 import io
 import json
+import os
 import shutil
 import sqlite3
 import ssl
@@ -80,10 +81,28 @@ def test_a_part_of_the_history_can_be_chosen_and_aggregated(history_of):
 
 def test_without_a_metric_each_kpi_has_a_line(history_of):
     """The line has the name, the course and the last value; other formats need a metric."""
-    (line,) = history_of().splitlines()
+    period, line = history_of().splitlines()
+    assert period == "from 1 s to 120 s"
     assert line.startswith("coherence  ▁")
-    assert line.endswith("█  1.2")
+    assert line.endswith("█  last 1.2, highest 1.2")
     assert "needs a METRIC" in history_of("--format", "csv", code=2)
+
+
+def test_the_daemon_is_shown_if_it_was_active_after_the_latest_run(data_dir, history_of):
+    """Its overview has a fleet's terms and the latest events; samples from before the first of these have own times."""
+    (directory := data_dir / "govern").mkdir()
+    with closing(Journal(directory / "journal.db")) as journal:
+        started = Event(EventKind.RUN_STARTED, 0.0, {"epoch": 1, "real_time": True})
+        journal.append([started], epoch=1, wall_time=iso_time(NOON))
+        isolated = Event(EventKind.ISOLATION_VERIFIED, NOON + 30.0, {"key": "isolate-1", "node": "web3"})
+        journal.append([isolated], epoch=1, wall_time=iso_time(NOON + 30))
+    with closing(SqliteStore(directory / TELEMETRY)) as store:
+        store.write([Point("kpi.gravity_wells", round(NOON + second) * NS_PER_S, 1.0) for second in range(3)])
+    os.utime(run_directory(data_dir, 1) / TELEMETRY, (0, 0))
+    assert "bad_servers" in history_of()
+    assert "12:00:30Z  web3 is isolated" in history_of()
+    _, *rows = csv.reader(io.StringIO(history_of("bad_servers", "--format", "csv")))
+    assert [unix_time(row[-1]) - NOON for row in rows] == pytest.approx([0, 1, 2], abs=0.01)
 
 
 def test_every_form_names_the_series(history_of, tmp_path):
@@ -226,10 +245,10 @@ def live(stored):
 def test_show_tells_the_time_of_day_and_a_sentence(live, printed):
     """Events have times of day instead of plant seconds, and text instead of JSON."""
     assert printed("journal", "show", *live).splitlines() == [
-        "    1  2026-01-31 12:00:00Z  run started (epoch 1) (RUN_STARTED)",
+        "    1  2026-01-31 12:00:00Z  IACE started (RUN_STARTED)",
         "    2  2026-01-31 12:01:00Z  ops: exempt s7 for 10 h (veto): disk swap; done (COMMANDED)",
         "    3  2026-01-31 12:01:00Z  keeping s3 isolated until 2026-01-31 12:11:00Z (RENEWAL_INTENDED)",
-        "    4  2026-02-01 00:00:00Z  governing continues (epoch 2): start (RESTARTED)",
+        "    4  2026-02-01 00:00:00Z  IACE continues: it was restarted (RESTARTED)",
     ]
 
 
@@ -246,7 +265,7 @@ def test_a_terminal_of_sixty_columns_shows_whole_words(live, printed, monkeypatc
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     lines = printed("journal", "show", *live).splitlines()
     assert max(map(len, lines)) <= 60
-    assert lines[2:4] == [
+    assert lines[1:3] == [
         "    2  2026-01-31 12:01:00Z  ops: exempt s7 for 10 h (veto):",
         "       disk swap; done (COMMANDED)",
     ]

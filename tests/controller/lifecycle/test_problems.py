@@ -207,7 +207,7 @@ def test_an_exemption_has_priority_over_guards(governed):
     governed.inject()
     governed.until(lambda: governed.node()["status"] == "suspect")
     node = governed.daemon.explain("node-0003")["node"]
-    assert node["why"].endswith("left in service, as an operator requested")
+    assert node["why"].endswith("an operator has exempted it")
     assert node["does"] == "does not isolate it, as an operator requested"
     assert "iace exempt node-0003 --end" in node["to_do"]
 

@@ -224,7 +224,7 @@ def test_the_summary_counts_checks_and_names_the_verdict(eventful_run):
     rows = [line.split() for line in output.splitlines()]
     assert any(row[:8] == ["PHASE_III", "field", "security", "passed", "2", "0", "1", "0"] for row in rows)
     assert any(row[:5] == ["coherence", "0.9766", "≥", "0.9", "healthy"] for row in rows)
-    for start in (["n03", "c1", "3.25"], ["n07", "c1", "3.25"], ["n08", "1.90", "budget_cluster", "0.4286", "0.3333"]):
+    for start in (["n03", "c1", "3.25"], ["n07", "c1", "3.25"], ["n08", "1.90", "43", "%"]):
         assert any(row[: len(start)] == start for row in rows)
 
 

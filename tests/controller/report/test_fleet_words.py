@@ -14,7 +14,6 @@ from controller.config.loader import load
 from controller.config.settings import PrometheusSettings
 from controller.lifecycle import node_status, plant_connection
 from controller.lifecycle.daemon_status import DaemonStatus
-from controller.lifecycle.node_status import common_advice
 from controller.lifecycle.overview import explained_cluster, services
 from controller.lifecycle.run import Job, execute
 from controller.proposals.expected_effects import NotReplayedError, SettingsReplay
@@ -43,7 +42,8 @@ SETTINGS = {
     },
 }
 FOREIGN = re.compile(
-    r"\|g\||\\\|g\\\||cluster(?!_)|coheren(?!t_lock)|gravity well|phase sensor|seed|scenario", re.IGNORECASE
+    r"\|g\||\\\|g\\\||cluster(?!_)|coheren|gravity.well|phase|ledger|\btick|epoch|dissonance|seed|scenario",
+    re.IGNORECASE,
 )
 SLOW = (5, 1000, "slow", ["s3"], 0.98)
 
@@ -54,7 +54,7 @@ def config():
 
 
 def assessment_after(ticks, **fleet):
-    """The last assessment assessment_after so many ticks of a fleet of eight."""
+    """The last assessment after so many ticks of a fleet of eight."""
     plant, assessor = VirtualFleet(VirtualClock(), ["shop"], 8, **fleet), FleetAssessor()
     for _ in range(ticks):
         (observation,) = plant.observe()
@@ -105,7 +105,7 @@ def test_report_and_console_use_the_terms_of_a_fleet(config, tmp_path):
     assert "the isolation of s3 helped (slow: " in output
     assert "8 servers in 1 group" in page
     assert "error_ratio (requests that failed)" in page
-    assert "PHASE_II passed: nothing to check" in output
+    assert "s3 was isolated from " in output
     assert FOREIGN.findall(output) == []
     assert FOREIGN.findall(page) == []
 
@@ -115,22 +115,22 @@ def test_a_dry_run_reports_what_it_would_have_isolated(config, tmp_path):
     finished, output, page = finish(config, tmp_path, dry_run=True)
     assert finished.outcome.code == 50
     for text in (" ".join(output.split()), page):
-        assert "Without `--dry-run` these nodes would have been isolated:" in text
-        assert re.search(r"s3 has looked bad for \d+ ticks: slow: \d+ % of requests", text)
+        assert re.search(r"s3 would have been isolated: slow: \d+ % of requests", text)
+        assert re.search(r"at the end \d+ % of requests were slow, above the limit of 10 %", text)
         assert "If you agree, run without `--dry-run`" in text
         assert "did not end it" not in text
         assert FOREIGN.findall(text) == []
-    assert "s3 has looked bad" in finished.outcome.causes[-1]
+    assert "s3 looks bad" in finished.outcome.causes[-1]
     (proposal,) = finished.document["proposals"]
-    assert "slow_ratio ended outside limits, and s3 still served far worse than the peers." in proposal["summary"]
+    assert "slow_ratio ended outside limits, and s3 was still clearly worse than its peers." in proposal["summary"]
 
 
 def test_nodes_have_their_reason_as_a_sentence():
     """A bad node has the reason, a node without evidence too, and each signal is shown with the peers' value."""
     state = state_of(assessment_after(40, faults=[SLOW, (5, 1000, "silent", ["s5"], None)], held=[("s7", 3)]))
     by_name = {node["node"]: node for node in node_status.nodes(state)}
-    assert by_name["s3"]["why"] == "slow: 98 % of requests over 100 ms, peers 0.4 %; being confirmed"
-    assert by_name["s5"]["why"] == "no evidence: no requests"
+    assert by_name["s3"]["why"] == "slow: 98 % of requests over 100 ms, peers 0.4 %; IACE isolates it if this lasts"
+    assert by_name["s5"]["why"] == "no data: no requests"
     assert by_name["s7"]["why"] == "drained, not by IACE"
     assert by_name["s1"]["why"] == "like its peers"
     assert by_name["s3"]["signals"][1] == {
@@ -147,8 +147,9 @@ def test_nodes_have_their_reason_as_a_sentence():
     text = drawn(answers.explanation(node_status.explained(state, "s3")))
     assert "s3 not isolated: a limit in [isolation] forbids it (quorum)" in text
     assert "errors: 0.4 % of requests answered with an error, peers 0.4 %" in text
-    assert "peers 0.4 %; 17 % of all requests, and 0.4 % without it" in " ".join(text.split())
-    assert "shop: 8 nodes, 1 out" in drawn(answers.explanation({"cluster": explained_cluster(state, "shop")}))
+    assert "peers 0.4 %; the service has 17 %, without it 0.4 %" in " ".join(text.split())
+    group = {"cluster": explained_cluster(state, "shop"), "system": "fleet"}
+    assert "shop: 8 servers, 1 out" in drawn(answers.explanation(group))
     assert FOREIGN.findall(text + drawn(tables.nodes(list(by_name.values()), 8, "fleet"))) == []
 
 
@@ -168,7 +169,7 @@ def test_the_explanation_of_a_probation_has_the_share_of_requests():
     state = state_of(replace(assessment, reading=reading), nodes={"s1": record, "s3": record})
     why = {node["node"]: node["why"] for node in node_status.nodes(state)}
     assert why["s1"] == f"{why['s3']}, with a part of its requests"
-    assert why["s3"].startswith("probation since ")
+    assert why["s3"].startswith("readmitted, on probation since ")
 
 
 def test_the_balancers_note_on_a_node_has_a_remedy():
@@ -214,6 +215,8 @@ def test_server_that_will_be_deleted_is_not_said_to_return():
     node = node_status.explained(state, "s7")["node"]
     for text in (node["why"], node["does"], drawn(answers.status({"out_nodes": [node]}))):
         assert ("is deleted" in text, "healthy" in text) == (True, False)
+    refusal = {"rule": "restore", "because": "it can return in 46 s"}
+    assert "can return" not in drawn(answers.explanation({"node": node, "not_done": [refusal]}))
     vars(state)["isolation_reasons"] = {"shop/gone": "errors"}
     assert state.node("gone") == "shop/gone"
 
@@ -280,10 +283,25 @@ def test_settings_of_a_fleet_are_not_replayed(config):
         rehearsal.compare({"isolation.quorum": 2})
 
 
-def test_servers_with_the_same_cause_have_one_remedy():
-    """A bad release must be rolled back; repairing its first server would not help."""
-    notes = [{"text": "of the latest rollout", "to_do": f"Undo {name}"} for name in ("a", "a", "b")]
-    nodes = [{"balancer_note": note} for note in notes]
-    assert common_advice(nodes[:2]) == {"to_do": "Undo a"}
-    for nodes_listed in (nodes[:1], nodes, [{"balancer_note": None}, {"balancer_note": None}]):
-        assert common_advice(nodes_listed) == {}
+REDUCED = ISOLATED | {"weight_share": 0.1}
+
+
+def test_a_lower_weight_is_a_state_of_its_own():
+    """The server is neither out of service nor bad and left alone, in the status, the explanation and the table."""
+    state = state_of(assessment_after(40, faults=[SLOW]), nodes={"s3": REDUCED})
+    explained, (service,) = node_status.explained(state, "s3"), services(state)
+    assert (explained["node"]["status"], service["out"], service["reduced"]) == ("reduced", 0, 1)
+    assert (node_status.nodes(state, 9), node_status.bad_nodes(state)) == ([], [])
+    status = {"system": "fleet", "services": [service], "service_counts": {"total": 1}}
+    for view in (answers.status(status), answers.explanation(explained), answers.one_service(service)):
+        assert "s3 gets 10 % of its requests" in drawn(view)
+
+
+@pytest.mark.parametrize(("name", "command"), [("requests", "iace approve shop"), ("zones", "iace restore shop")])
+def test_a_bad_zone_has_its_command(name, command):
+    """While it waits for approval, and while IACE moves its requests away."""
+    state = state_of(assessment_after(40), **{name: {"shop": {"service": "", "reason": "errors", "servers": ["s1"]}}})
+    (service,) = services(state)
+    assert "the zone shop" in service["problem"]
+    assert service["to_do"].endswith(command)
+    assert explained_cluster(state, "shop")["to_do"].endswith(command)

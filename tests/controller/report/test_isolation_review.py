@@ -66,4 +66,4 @@ def test_the_report_names_gains_objections_and_limits():
     text = console.file.getvalue()
     assert "about 300 bad requests" in text
     assert "undid 1 of 1 isolation within 15 min:\n  once: a load test" in text
-    assert text.count("only 1 servers would stay in its group") == 1
+    assert text.count("2 servers of its group must stay in service") == 1

@@ -257,7 +257,7 @@ def test_the_report_starts_with_the_verdict(eventful_run, written):
     )
     assert "| n07 | c1 | 3.25 | \\|g\\| 3.25 above 1.5 for 3 ticks | 330 s | 331 s | 411 s |" in page
     assert "fault injected by probe dissonance" in page
-    assert "| isolate | n08 | budget_cluster | 0.4286 | 0.3333 | 2 |" in page
+    assert "| n08 not isolated | 43 % of its group would be out of service, and the limit is 33 %" in page
     assert "Still isolated: n07 (until 1430 s)" in page
     assert "rolled back: no improvement" in page
     assert next_step(ExitCode.ISOLATION_BLOCKED, daemon=False) in page
@@ -304,7 +304,7 @@ def test_long_lists_are_cut(eventful_run, written):
     eventful_run.refuse(dataclasses.replace(refusal, subject=f"m{number}") for number in range(100))
     page, _ = written(eventful_run)
     assert f"and {102 - ROWS_MAX} more, all in report.json" in page
-    assert len(re.findall(r"^\| isolate \|", page, re.MULTILINE)) == ROWS_MAX
+    assert len(re.findall(r"^\| \S+ not isolated \|", page, re.MULTILINE)) == ROWS_MAX
 
 
 def test_a_report_with_hundreds_of_isolated_nodes_is_short(healthy_run, written):
@@ -358,7 +358,7 @@ def test_names_are_escaped_in_markdown(eventful_run, written, name):
     assert {part.type for part in parts} <= kinds
     assert not {block.type for block in page} & {"html_block", "blockquote_open"}
     texts = ["".join(part.content for part in block.children or ()) for block in page]
-    assert texts.count(name) == 2  # a cause and a subject in a table
+    assert {name, f"{name} not isolated"} <= set(texts)  # a cause, and a subject in a table
     for text in (
         f"500_CRITICAL_DISSONANCE: {name}",
         f"ledger.supply failed: {name}",
@@ -506,7 +506,20 @@ def test_every_kind_of_event_has_a_sentence(eventful_run):
         assert sentence(Event(kind, 0.0, {}))
     blocked = {"subject": "c2", "gravity": 2.1, "guard": "budget_cluster", "observed": 1.0, "limit": 1 / 3}
     text = sentence(Event(E.ISOLATION_BLOCKED, 0.0, blocked))
-    assert all(value in text for value in ("c2", "100%", "33%"))
+    assert text.startswith("c2 stays in service: IACE never isolates a whole group")
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [E.ISOLATION_INTENDED, E.ISOLATION_VERIFIED, E.RENEWAL_VERIFIED, E.RESTORATION_INTENDED, E.RESTORATION_VERIFIED],
+)
+def test_a_lower_weight_is_not_called_an_isolation(kind):
+    """The same kinds of events are about both, and only `weight_share` distinguishes them."""
+    drained, reduced = (sentence(Event(kind, 0.0, {"node": "web2", "weight_share": share})) for share in (None, 0.1))
+    assert drained == sentence(Event(kind, 0.0, {"node": "web2"}))
+    assert re.search(r"isolat|readmit|in service", drained)
+    assert re.search(r"weight|its requests", reduced)
+    assert "isolat" not in reduced
 
 
 def test_control_characters_are_removed():
