@@ -5,6 +5,7 @@ notice outlasts short recoveries, a return on probation, missing measurements an
 sends messages about it, and Prometheus' rules alert on its `Report`, the metric `iace_problem`.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
@@ -82,8 +83,8 @@ class Notice:
 
     @property
     def is_of_service(self) -> bool:
-        """Whether it concerns a service as a whole."""
-        return self.alert in _OF_SERVICES
+        """Whether it concerns a service as a whole, or one of its zones."""
+        return self.alert in _OF_SERVICES or (self.alert in (APPROVAL, REDUCED) and bool(self.what))
 
     @property
     def needed_operator(self) -> bool:
@@ -100,6 +101,8 @@ class Notice:
 
     def is_covered_by(self, alerts: Iterable[str]) -> bool:
         """Whether operators who know of these alerts have no reason to act differently now."""
+        if self.alert == APPROVAL:  # only this one asks for a decision
+            return APPROVAL in alerts
         return any(_urgency(alert) >= _urgency(self.alert) for alert in alerts)
 
     def upholds(self, alert: str, now_s: float) -> bool:
@@ -178,13 +181,13 @@ class Notices:
         failing = {
             item.service for item in present.values() if by_name()[item.alert].remedies and item.alert != COMMON_CAUSE
         }
-        open_notices = {**present, **{key: notice for key, notice in self.by_key.items() if notice.is_known}}.values()
-        explained = {name for notice in (*open_notices, *present.values()) for name in notice.servers}
-        commands = {notice.to_do.partition("iace approve ")[2] for notice in open_notices if notice.what}
+        reported = [notice for notice in self.by_key.values() if notice.is_known and not notice.is_over(now_s)]
+        explained = {name for notice in (*reported, *present.values()) for name in notice.servers}
+        zones = {request["node"] for request in state["approvals"] if request.get("servers")}
         notices = {}
         for name, (alert, wait_s) in alerts.items():
             service, earlier = _service_of(name, state), self.by_key.get(name)
-            is_explained = name in commands if alert == APPROVAL else name in explained and alert != OUT_LONG
+            is_explained = name in zones or (name in explained and alert not in (APPROVAL, OUT_LONG))
             is_symptom = name not in isolated and alert != APPROVAL and not failing.isdisjoint({service, ""})
             if earlier is not None and earlier.is_known and is_explained:
                 notices[name] = earlier
@@ -221,7 +224,8 @@ class Notices:
             notices = [self.by_key[key] for key in keys]
             first, subjects = notices[0], [notice.subject for notice in notices]
             *lines, to_do = (printable(line)[:LINE_MAX] for line in self.described(notices, state, anonymous=True))
-            node = "" if first.what else first.subject
+            is_of_zone = first.is_of_service and first.alert not in _OF_SERVICES
+            node = first.servers[0] if is_of_zone else "" if first.what else first.subject
             sample = ProblemSample(first.alert, named(subjects), first.service, node, "\n".join(lines), to_do)
             reports.append(Report(sample, keys))
             for notice in notices:
@@ -234,7 +238,7 @@ class Notices:
         for key, notice in self.by_key.items():
             if notice.is_present and is_new(key, notice):
                 # Services that fail at the same time probably have one cause.
-                kind = () if notice.is_of_service else (notice.service, notice.what, notice.wait_s)
+                kind = () if notice.alert in _OF_SERVICES else (notice.service, notice.what, notice.wait_s)
                 groups.setdefault((notice.alert, *kind), []).append(key)
         return [keys for keys in groups.values() if any(self.by_key[key].has_lasted(now_s) for key in keys)]
 
@@ -283,25 +287,24 @@ def _of_controller(state: Json, now_s: float) -> Iterator[tuple[str, Notice]]:
 
 def _of_services(state: Json, now_s: float) -> Iterator[tuple[str, Notice]]:
     """The services that have a problem as a whole."""
-    zones = {request["service"]: request["node"] for request in state["approvals"] if request.get("servers")}
+    servers = defaultdict[str, list[str]](list)  # the zone of a service, and servers that have no problem of their own
+    for request in state["approvals"]:
+        servers[request["service"]] += [request["node"]] if request.get("servers") else []
+    for zone in state["zones"]:
+        reduced = [item["node"] for item in state["reduced"] if item["zone"] == zone["zone"]]
+        servers[zone["service"]] += [zone["zone"], *reduced]
+    for name in (name for cause in state["causes"] for name in cause["servers"]):
+        servers[_service_of(name, state)].append(name)
     for service in state["services"]:
         if alert := service["alert"]:
             name, to_do = service["service"], service["to_do"]
             text = ". ".join(filter(None, (f"{name}: {service['problem']}".removeprefix(": "), service["cause"])))
-            if name in zones:
-                to_do = f"Move its requests to the other zones: iace approve {zones[name]}"
-            servers = [server for cause in state["causes"] if name in cause["services"] for server in cause["servers"]]
-            yield f"service {name}", Notice(alert, name, name, now_s, now_s, text, to_do, servers=servers)
+            yield f"service {name}", Notice(alert, name, name, now_s, now_s, text, to_do, servers=servers[name])
 
 
 def _of_causes(state: Json, present: Mapping[str, Notice], now_s: float) -> dict[str, Notice]:
-    """The zones that IACE leaves, and what bad servers share, unless the notices of their services say it."""
+    """What bad servers share, unless the notices of their services say it."""
     notices, reported = {}, {notice.service for notice in present.values() if notice.is_of_service}
-    for zone in state["zones"]:
-        name, servers = zone["zone"], [item["node"] for item in state["reduced"] if item["zone"] == zone["zone"]]
-        text, to_do = f"IACE moves requests away from {name}: {zone['reason']}", f"Repair {name}"
-        notices[name] = Notice(REDUCED, name, zone["service"], now_s, now_s, text, to_do, servers=servers)
-        reported.add(zone["service"])
     for cause in state["causes"]:
         if not reported.issuperset(cause["services"]):
             text = f"{cause['text']}: {named(cause['servers'])}. {cause['reason']}. IACE {cause['does']}"
@@ -339,8 +342,6 @@ def _begun(notices: Sequence[Notice], answers: Sequence[Json], shares: Mapping[s
         refusals = []
     elif alert == REDUCED:
         yield reduced_text({name: shares[name] for name in names})
-        advice = {"does": by_name()[alert].does, "to_do": by_name()[alert].to_do.replace("NODE", names[0])}
-        subjects = [{"reason": item.get("reason"), **advice} for item in subjects]
     else:
         sentence = by_name()[{BLOCKED: BAD, OUT_LONG: ISOLATED}.get(alert, alert)].sentence
         text = sentence.format(servers=servers_are(len(names), names), their="its" if len(names) == 1 else "their")

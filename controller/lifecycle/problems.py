@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from controller.alerting.alerts import Json, LiveStatus, Severity, advice, by_name, kpi_alert, reduced_records
+from controller.alerting.alerts import Json, LiveStatus, Severity, advice, by_name, kpi_alert
 from controller.alerting.notices import OUT_LONG_S
 from controller.lifecycle.daemon_status import ACTS, CHANGES, TRIALS, DaemonStatus, dated_events
 from controller.lifecycle.node_status import bad_nodes, idle, node_advice, nodes
@@ -160,7 +160,7 @@ _SEVERITIES = list(Severity)
 
 def summary(status: DaemonStatus, problems: Sequence[Problem]) -> dict[str, Any]:
     """The summary as JSON fields."""
-    ranked, out = clusters(status), _out_of_service(status)
+    ranked, out = clusters(status), nodes(status, OUT_LISTED)
     described = [_problem(problem, status, out) for problem in problems]
     if any(fields["alert"] in _BLIND for fields in described):
         for fields in described:
@@ -216,7 +216,7 @@ def explained_alert(
     status: DaemonStatus, name: str, problems: Sequence[Problem], over: Sequence[Problem]
 ) -> dict[str, Any]:
     """An alert: whether its problem is one of the present `problems`, or of those that are `over`, and what to do."""
-    alert, out, idleness = by_name()[name], _out_of_service(status), idle(status)
+    alert, out, idleness = by_name()[name], nodes(status, OUT_LISTED), idle(status)
     matches, ended = ([item for item in items if item.alert in (name, alert.implied_by)] for items in (problems, over))
     long_ago = iso_time(time.time() - OUT_LONG_S)
     # A node drained by others has no known start time, and counts as out for long.
@@ -233,12 +233,6 @@ def explained_alert(
         "problems": [_problem(problem, status, out) for problem in matches or ended[:1]],
         "out_nodes": _out_nodes(status, concerned or ()),
     }
-
-
-def _out_of_service(status: DaemonStatus) -> list[dict[str, Any]]:
-    """The first servers that are out of service; those with a reduced weight still serve."""
-    reduced = reduced_records(status.durable)
-    return [node for node in nodes(status, OUT_LISTED) if node["node"] not in reduced]
 
 
 def _out_nodes(status: DaemonStatus, out: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:

@@ -66,7 +66,8 @@ def with_cause(service: Mapping[str, Any], all_causes: Sequence[Mapping[str, Any
     if not own:
         return {**service, "cause": None}
     explained = {server for cause in own for server in cause["servers"]}
-    is_complete = explained.issuperset(service["worst_nodes"]) and not service["approvals"] and not service["pause"]
+    has_own_step = service["approvals"] or service["pause"] or service["alert"] == "IaceTrafficReduced"
+    is_complete = explained.issuperset(service["worst_nodes"]) and not has_own_step
     return {**service, "cause": own[0]["text"], "to_do": own[0]["to_do"] if is_complete else service["to_do"]}
 
 

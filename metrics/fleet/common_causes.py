@@ -18,7 +18,8 @@ import numpy as np
 
 from metrics.observation import Floats, NodeId
 
-CHANCE_MAX = 0.05  # of naming anything if the bad servers are unrelated
+CHANCE_MAX = 0.01  # of naming anything if the bad servers are unrelated
+PERFECT_TIMES = 5.0  # as much for a value that all bad servers have and no healthy one, such as 3 of 9 in a zone
 SERVERS_MIN = 2
 TIMES_MIN = 4.0  # servers with the value are bad this many times as often as the others, or it explains too little
 _ROUNDING = 1.0 + 1e-9
@@ -72,7 +73,7 @@ def common_causes(
             the first is named.
         bad: the bad servers.
         service_of: the service of each server that is known to be bad or healthy. Other servers do not count.
-        chance_max: the accepted probability of a false name.
+        chance_max: the accepted probability of a false name; see also `PERFECT_TIMES`.
     """
     causes: list[CommonCause] = []
     unexplained = {server for server in bad if server in service_of}
@@ -109,7 +110,8 @@ def _significant(
                 candidates.append((attribute, value, shared, len(servers - bad), _tail(strata)[len(shared)]))
     tried = Counter(strata for _, strata in tests)
     for attribute, value, shared, healthy, own_chance in candidates:
-        if own_chance <= chance_max and (chance := _any_as_extreme(tried, own_chance)) <= chance_max:
+        limit = chance_max * (PERFECT_TIMES if shared == bad and not healthy else 1.0)
+        if own_chance <= limit and (chance := _any_as_extreme(tried, own_chance)) <= limit:
             yield CommonCause(attribute, value, shared, healthy, chance)
 
 

@@ -4,6 +4,7 @@ import json
 import re
 import sys
 from collections import defaultdict
+from dataclasses import replace
 from http.server import BaseHTTPRequestHandler
 from types import SimpleNamespace
 
@@ -113,8 +114,9 @@ def night(tmp_path, monkeypatch, webhook):
     """Starts a daemon for the services shop and api, with faults whose seconds count from its start, 30 s ago."""
     started = []
 
-    def start(isolation=(), signals=SIGNALS, **faults):
-        settings = {"isolation": {"probation_ticks": 20, **dict(isolation)}, "notify": {"url": webhook.url + PATH}}
+    def start(isolation=(), signals=SIGNALS, notify=(), **faults):
+        settings = {"isolation": {"probation_ticks": 20, **dict(isolation)}}
+        settings["notify"] = {"url": webhook.url + PATH, **dict(notify)}
         settings["fleet"] = {"signals": signals, "quiet_check_s": 0}
         started.append(GoverningFleet(tmp_path, monkeypatch, ("shop", "api"), settings, **faults))
         return started[0].governing()
@@ -165,7 +167,7 @@ def test_one_problem_is_one_alert_and_one_message(night, webhook, event):
     assert [(sample.alert, sample.about) for sample in spans] == [(alert, about) for alert, about, _ in expected]
     for (sample, (_, ended_s)), (_, _, text) in zip(spans.items(), expected, strict=True):
         assert text in f"{sample.description} {sample.to_do}"
-        assert "servers in service; of all requests" in sample.description
+        assert "servers in service; " in sample.description
         assert happening["faults"][0][1] - 30 < ended_s < 237
     assert [body["status"] for body in webhook.bodies] == ["problem", "resolved"] * len(expected)
 
@@ -192,14 +194,49 @@ def test_a_server_that_waits_for_a_person_says_so_and_outlasts_a_restart(night):
     assert fleet.daemon.metrics().problems == (isolated, waiting)
 
 
-def test_a_balancers_counters_have_a_slow_ratio_and_count_a_first_isolation(night):
-    """Their signals are not in the configuration; `increase()` needs a counter's 0 before its first step."""
+def test_a_first_isolation_can_be_counted(night):
+    """`increase()` needs a counter's 0 before its first step, also for signals that are not in the configuration."""
     fleet = night(signals={"errors": SIGNALS["errors"]})
     fleet.ticks(3)
-    metrics = fleet.daemon.metrics()
-    assert "slow_ratio" not in fleet.daemon.catalogue
-    assert metrics.kpis["slow_ratio"] == pytest.approx(0.004)
-    assert metrics.isolations == {"errors": 0, "slow": 0, "operator": 0}
+    assert fleet.daemon.metrics().isolations == {"errors": 0, "slow": 0, "operator": 0}
+
+
+def with_attributes(fleet, **attributes):
+    """Give each server of a virtual fleet attributes, each by a function of its name."""
+    observe, values = fleet.fleet.observe, {}
+    for server in BOTH:
+        values[server] = {name: value(server) for name, value in attributes.items()}
+    fleet.fleet.observe = lambda *_: [replace(own, fleet=replace(own.fleet, attributes=values)) for own in observe()]
+    return fleet
+
+
+ON_NODE_17 = ["api/web-1", "api/web-2", "shop/web-1", "shop/web-2"]
+
+
+def test_servers_on_a_bad_node_have_one_alert(night, webhook):
+    """It names the node and the command, and lasts until all are back. A server elsewhere has its own alert."""
+    faults = [(40, 80, "errors", ON_NODE_17, 0.5), (40, 80, "errors", ["shop/web-5"], 0.9)]
+    fleet = night({"fraction_max": 0.4}, faults=faults)
+    with_attributes(fleet, kubernetes_node=lambda name: "node-17" if name in ON_NODE_17 else f"node-{name[-1]}")
+    spans = reports(fleet, 330)
+    (shared,) = [sample for sample in spans if sample.about != "shop/web-5"]
+    assert (shared.alert, shared.about, len(spans)) == ("IaceCommonCause", "node-17", 2)
+    assert shared.description.startswith("4 of 5 bad servers run on node-17, none of the 11 healthy ones: api/web-1")
+    assert "kubectl drain node-17" in shared.to_do
+    assert 110 < spans[shared][1] < 327
+    messages = [(body["status"], body["servers"]) for body in webhook.bodies if body["alert"] == "IaceCommonCause"]
+    assert messages == [("problem", ON_NODE_17), ("resolved", messages[1][1])]
+
+
+@pytest.mark.parametrize(
+    ("notify", "quorum", "messages"),
+    [({"format": "slack"}, 2, 1), ({"format": "slack"}, 8, 2), ({"format": "slack", "resolved": "all"}, 2, 2)],
+)
+def test_a_chat_hears_of_an_end_if_the_problem_needed_an_operator(night, webhook, notify, quorum, messages):
+    """With a quorum of 8 the bad server stays in service; otherwise IACE isolates and readmits it by itself."""
+    fleet = night({"quorum": quorum}, notify=notify, faults=[(40, 90, "errors", ["api/web-2"], 0.9)])
+    reports(fleet, 240)
+    assert (len(webhook.bodies), fleet.daemon.metrics().problems) == (messages, ())
 
 
 def test_events_name_the_operator_and_metrics_do_not(night, tmp_path):

@@ -57,6 +57,7 @@ WRONG = {
     "IaceApprovalWaiting": {},
     "IaceAnomaly": {"anomalies": {("gas", "warning"): 1}},
     "IaceAnomalyCritical": {"anomalies": {("gas", "critical"): 1}},
+    "IaceCommonCause": {},
     "IaceDiskFilling": {"disk_free_bytes": 3e6, "disk_free_min_bytes": 1e6},
     "IaceDiskFull": {"disk_free_bytes": 5e5, "disk_free_min_bytes": 1e6},
     "IaceEvidenceMissing": {"nodes": {"unseen": 2}},
@@ -78,6 +79,7 @@ WRONG = {
     "IaceStorePointsLost": {"stores": stored(dropped=5)},
     "IaceStorePointsRefused": {"stores": stored(refused={"type": 3})},
     "IaceStorm": {"safe_mode": True, "storm": True},
+    "IaceTrafficReduced": {},
     "IaceTicksMissed": {"ticks_missed": {"tick": 60}},
 }
 
@@ -124,13 +126,16 @@ def test_a_problem_is_reported_while_it_exists(alert):
     detector = ProblemDetector()
     state = {"blocked": {"c1": "budget_cluster"}} if alert == "IaceIsolationBlocked" else {}
     state |= {"requests": {"web-1": {"since_s": 5.0}}} if alert == "IaceApprovalWaiting" else {}
+    reduced = {"status": "isolated", "weight_share": 0.1, "since_s": 5.0}
+    state |= {"nodes": {"web-1": reduced}} if alert == "IaceTrafficReduced" else {}
+    causes = [{"value": "a", "text": "All 3 bad servers are in the zone a"}] if alert == "IaceCommonCause" else []
     still = alert == "IaceObservationStale"
     assert detector.detect(status_after(0), replace(WELL, stores=stored()), NOON) == ()
     # A backlog shows once nothing was written for five minutes, a halt once ten ticks are missing.
     for tick in range(1, 320):
         wrong = replace(WELL, **{"stores": stored(), **WRONG[alert]})
         status = status_after(1 if still else tick, alert=alert, **state)
-        matches = detector.detect(status, wrong, NOON + tick)
+        matches = detector.detect(status, wrong, NOON + tick, causes)
         if matches:
             break
     (condition,) = matches
@@ -207,8 +212,8 @@ def test_an_exemption_has_priority_over_guards(governed):
     governed.inject()
     governed.until(lambda: governed.node()["status"] == "suspect")
     node = governed.daemon.explain("node-0003")["node"]
-    assert node["why"].endswith("left in service, as an operator requested")
-    assert node["does"] == "does not isolate it, as an operator requested"
+    assert node["why"].endswith("an operator has exempted it")
+    assert node["does"] == "leaves it alone, as it is exempt"
     assert "iace exempt node-0003 --end" in node["to_do"]
 
 

@@ -202,7 +202,8 @@ def test_nodes_are_counted_by_status(meter):
         "gone": NodeRecord(NodeStatus.ISOLATED, 0.0),
     }
     value = taken(meter, state=state, assessment=assessment)
-    assert value.nodes == {"healthy": 2, "suspect": 1, "isolating": 1, "isolated": 1, "probation": 1, "unseen": 0}
+    counts = {"healthy": 2, "suspect": 1, "isolating": 1, "isolated": 1, "probation": 1}
+    assert value.nodes == {**counts, "reduced": 0, "unseen": 0}
     untrusted = assessed(observe(active=active), [9.0] * 6, trusted=False)
     statuses = taken(meter, assessment=untrusted)
     assert (statuses.nodes["suspect"], statuses.nodes["healthy"], statuses.nodes["unseen"]) == (0, 0, 5)
@@ -367,7 +368,7 @@ def samples(bad_requests, *confirmed):
     members = [0] * 8 + [1] * 8
     observation = seen(errors(bad_requests, [100.0] * 16), groups=members, services=members, clusters=["shop", "pay"])
     view = view_nodes(FleetAssessor().assess(observation))
-    state = {"wells": confirmed, "blocked": {}}
+    state = {"wells": confirmed, "blocked": {}, "nodes": {}}
     return service_samples(view, state, ServicePolicies(IsolationPolicy()), errors_max=0.1)
 
 
