@@ -19,7 +19,8 @@ import numpy as np
 from metrics.observation import Floats, NodeId
 
 CHANCE_MAX = 0.01  # of naming anything if the bad servers are unrelated
-PERFECT_TIMES = 5.0  # as much for a value that all bad servers have and no healthy one, such as 3 of 9 in a zone
+# Five times that is accepted if three or more bad servers all have a value, and no healthy one: 3 of 9 in a zone.
+PERFECT_TIMES, PERFECT_MIN = 5.0, 3
 SERVERS_MIN = 2
 TIMES_MIN = 4.0  # servers with the value are bad this many times as often as the others, or it explains too little
 _ROUNDING = 1.0 + 1e-9
@@ -110,7 +111,8 @@ def _significant(
                 candidates.append((attribute, value, shared, len(servers - bad), _tail(strata)[len(shared)]))
     tried = Counter(strata for _, strata in tests)
     for attribute, value, shared, healthy, own_chance in candidates:
-        limit = chance_max * (PERFECT_TIMES if shared == bad and not healthy else 1.0)
+        is_perfect = shared == bad and len(bad) >= PERFECT_MIN and not healthy
+        limit = chance_max * (PERFECT_TIMES if is_perfect else 1.0)
         if own_chance <= limit and (chance := _any_as_extreme(tried, own_chance)) <= limit:
             yield CommonCause(attribute, value, shared, healthy, chance)
 
