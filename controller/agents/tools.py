@@ -1,6 +1,6 @@
 """The MCP tools that query a daemon, and those that control it. Agents choose between them by their docstrings.
 
-Answers have the fields of the daemon's API, shortened to a limited size; `omitted` names the places. An error says
+Answers have the fields of the daemon's API, shortened to a limited size; `omitted` says what is missing. An error says
 whether to correct the arguments, to accept a refusal as final, or to repeat the call. The token is stored in the client
 and never appears in a message.
 
@@ -430,7 +430,7 @@ class ActingTools:
     def isolate(
         self, node: NodeName, reason: Reason, duration: Duration | None = None, idempotency_key: Key = None
     ) -> Answer:
-        """Take a node out of service; its load goes to its peers.
+        """Stop new requests to a node; its load goes to its peers.
 
         Rarely needed: the policy isolates confirmed gravity wells automatically, and `explain` shows what prevents it.
         Only use it for evidence that the controller does not have. The same budgets and quorums apply as for the
@@ -532,11 +532,11 @@ def _differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> Answer:
     compared: Any = backtest.compare([before, after])
     answer: Answer = {"verdict": compared["verdict"]}
     sides = zip(("before", "after"), compared["sides"], (before, after), (after, before), strict=True)
-    for name, side, result, other in sides:
-        others = {_identity(decision) for decision in other["decisions"]}
-        decisions = [decision for decision in result["decisions"] if _identity(decision) not in others]
+    for name, costs, result, other in sides:
+        other_decisions = {_identity(decision) for decision in other["decisions"]}
+        decisions = [decision for decision in result["decisions"] if _identity(decision) not in other_decisions]
         answer |= {
-            f"cost_node_s_{name}": side["cost_node_s"],
+            f"cost_node_s_{name}": costs["cost_node_s"],
             f"totals_{name}": result["totals"],
             f"only_{name}": [_decision(decision) for decision in decisions[:LISTED_MAX]],
             f"only_{name}_total": len(decisions),

@@ -160,11 +160,11 @@ def find_proposal(prometheus: Prometheus, options: argparse.Namespace, access: M
 def _no_usable_metric(url: str, job: str | None, without_status: list[str]) -> str:
     """The message if no metric is usable: the metrics that were tried, and how to configure others by hand."""
     source = url if job is None else f"{url}, scrape job {job!r} (--job),"
-    found = "none of the usual counters of requests: " + ", ".join(metric.counter for metric in discovery.USUAL)
+    problem = "none of the usual counters of requests: " + ", ".join(metric.counter for metric in discovery.USUAL)
     if without_status:
         names = ", ".join(dict.fromkeys(without_status))
-        found = f"{names}, but no label that distinguishes good requests from bad, and no histogram"
-    return f"""{source} has {found}.
+        problem = f"{names}, but no label that distinguishes good requests from bad, and no histogram"
+    return f"""{source} has {problem}.
 
 If your servers count their requests under another name, write this into iace.toml, with your own names:
 
@@ -189,7 +189,7 @@ def _summary(proposal: Proposal) -> str:
     if choice.further is not None:
         sources.append(f"the signals {', '.join(choice.further.signals)} of job {choice.further.job}")
     backends = f" in {counted(len(choice.services), 'backend')}" if choice.services else ""
-    text = f"{counted(len(choice.nodes), 'node')}{backends}: {', '.join(sources)}"
+    text = f"{counted(len(choice.nodes), 'server')}{backends}: {', '.join(sources)}"
     if not proposal.can_compare:
         text += "; too few to isolate any, so IACE will only watch"
     elif choice.backend is None:
@@ -236,7 +236,7 @@ def _plant(proposal: Proposal) -> Iterator[str]:
 def _fleet(proposal: Proposal) -> Iterator[str]:
     choice, groups = proposal.choice, proposal.grouping
     yield "[fleet]"
-    yield _comment(f"{counted(len(choice.nodes), 'node')}: {listed(choice.nodes)}")
+    yield _comment(f"{counted(len(choice.nodes), 'server')}: {listed(choice.nodes)}")
     if any(signal.metric.whose is discovery.ServerKind.PROXY for signal in choice.signals):
         yield "# These are the proxies themselves, because their metrics do not name the servers behind them."
     nodes = {signal.node for signal in choice.signals} - {"instance", "server"}
@@ -284,9 +284,9 @@ def _signals(choice: Choice) -> Iterator[str]:
                 is_selector = key in discovery.SELECTOR_KEYS
                 yield f"{key} = {toml_value(str(discovery.like(value, counter.of)) if is_selector else value)}"
     if choice.others:
-        others = dict.fromkeys(f"{other.metric.counter} of job {other.job}" for other in choice.others)
+        alternatives = dict.fromkeys(f"{other.metric.counter} of job {other.job}" for other in choice.others)
         yield ""
-        yield _comment(f"Other metrics, which `iace init --job NAME` proposes: {listed(others)}")
+        yield _comment(f"Other metrics, which `iace init --job NAME` proposes: {listed(alternatives)}")
 
 
 def _facts(counter: Counted) -> Iterator[str]:
@@ -296,7 +296,7 @@ def _facts(counter: Counted) -> Iterator[str]:
     )
     backend = "" if counter.backend is None else f"backend {counter.backend} of "
     who = f"{'all backends of ' if counter.backend == discovery.EVERY_BACKEND else backend}job {counter.job}"
-    yield _comment(f"{who}: {counted(len(counter.requests), 'node')}, {traffic} requests a minute each")
+    yield _comment(f"{who}: {counted(len(counter.requests), 'server')}, {traffic} requests a minute each")
     if why := counter.metric.why or _PREFERRED[counter.metric.whose]:
         yield _comment(f"preferred because {why}")
     if counter.statuses and counter.bad is not None and not counter.metric.bad:
@@ -316,11 +316,11 @@ def _actuator(proposal: Proposal) -> Iterator[str]:
         servers = [member.name for member in backend.members]
         matches = [f"{server} is {node}" if server != node else server for server, node in joined.items()]
         total = counted(len(servers), "server")
-        yield _comment(f"{len(matches)} of {total} matched with nodes in Prometheus: {listed(matches)}")
+        yield _comment(f"{len(matches)} of {total} matched with targets in Prometheus: {listed(matches)}")
         if alone := [name for name in servers if name not in joined]:
             is_counted = backend.balancer.uses_counters
-            judged = "only the balancer's counters judge them" if is_counted else "their state is unknown"
-            yield _comment(f"without a match, so {judged}: {listed(alone)}")
+            consequence = "only the balancer's counters judge them" if is_counted else "their state is unknown"
+            yield _comment(f"without a match, so {consequence}: {listed(alone)}")
         yield from _governed(backend, proposal.left_out, off="" if proposal.can_compare else "# ")
 
 
@@ -341,7 +341,7 @@ def _isolation(proposal: Proposal) -> Iterator[str]:
     if not proposal.can_compare:
         reason = "if two differ, IACE cannot know which one is bad."
         yield _comment(
-            f"No group has more than {counted(largest, 'node')}: {reason} So this configuration only watches."
+            f"No group has more than {counted(largest, 'server')}: {reason} So this configuration only watches."
         )
         settings = {"evidence_nodes_min": min(nodes, 2)}
     elif nodes > SMALL and min(proposal.grouping.sizes.values()) <= COMPARABLE_MIN:

@@ -10,7 +10,7 @@ import numpy as np
 from controller.alerting.alerts import kpi_alert, shared_cause
 from controller.lifecycle.daemon_status import SEPARATOR, DaemonStatus
 from controller.lifecycle.node_status import REDUCED, bad_nodes, described, idle, note_fields, weight_share
-from controller.report.event_text import named, reduced, vocabulary
+from controller.report.event_text import named, reduced, slow_share_of, vocabulary
 from controller.report.timeline import kept_in_service, undone_isolations
 from controller.telemetry.counters import AVOIDED_END, SERIES_END
 from controller.telemetry.prometheus_snapshot import service_samples
@@ -18,7 +18,7 @@ from metrics.export.snapshot import ServiceSample
 from metrics.fleet.evidence import served
 from metrics.fleet.peers import DEVIATIONS
 from metrics.gravity.node_comparison import SharedFault
-from metrics.kpi import SLOW_RATIO, KpiStatus, critical_errors
+from metrics.kpi import KpiStatus, critical_errors
 from metrics.number_text import percent
 from metrics.observation import ServiceId
 from metrics.store.rollups import Aggregate, Reader
@@ -119,14 +119,11 @@ def services(status: DaemonStatus) -> list[dict[str, Any]]:
     )
     shared = _shared_problems(status, view, samples) if samples else {}
     incomparable = np.bincount(view.topology.service_of, view.reading.incomparable(), len(samples))
-    slow_counts = [counts for counts in view.reading.signals.counts if counts.kpi == SLOW_RATIO] if samples else []
-    slow_share_of = slow_counts[0].counted if slow_counts else None
     summaries = []
     for index, sample in enumerate(samples):
         name = view.topology.services[index]
         fields = _fields(status, name, sample)
         members = np.flatnonzero(view.topology.service_of == index).tolist()
-        fields["slow_share_of"] = slow_share_of
         fields["not_judged"] = note_fields(next(filter(None, map(view.reading.not_judged, members)), None))
         is_group = name in shared and not (sample.outage or sample.release_failing)  # then no server is the worst
         servers = _servers(status, view, members) if sample.has_problem and not is_group else []
@@ -199,6 +196,7 @@ def _fields(status: DaemonStatus, name: str, sample: ServiceSample) -> dict[str,
         "pause": status.calendar.dated(record["pause"]) if record.get("pause") else None,
         "deployment": status.calendar.dated(record["deployment"]) if record.get("deployment") else None,
         **{kpi: None if math.isnan(share) else share for kpi, share in shares.items()},
+        "slow_share_of": slow_share_of(status.record.catalogue),
         "unjudged": None,
         "not_judged": None,
         "worst_nodes": [],

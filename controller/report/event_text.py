@@ -9,6 +9,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from metrics.kpi import ERROR_RATIO, SLOW_RATIO, SLOW_TIME, Kpi
 from metrics.number_text import counted, moment, percent, quantity
 from metrics.time_text import date_time, duration
 from state.journal.records import POLICY
@@ -16,6 +17,7 @@ from state.machine.event import Event, Phase
 
 Json = Mapping[str, Any]
 NAMED_MAX = 10  # maximum number of names in a sentence
+_SLOW = {"requests": "{} of requests were slow", "the time": "responses were slow {} of the time"}
 _SINCE = re.compile(r"(?<=, )since (\d+(?:\.\d+)?) s\b")
 
 
@@ -117,19 +119,22 @@ def errors_moved(source: str, target: str) -> str:
 def headline(service: Json) -> str:
     """How many servers of a service are in service, and how many of its requests are bad."""
     in_service, total = int(service["nodes"]) - int(service["out"]), service["nodes"]
+    shares = bad_shares(service, service.get("slow_share_of"))
     name = f"{service['service']}: " if service["service"] else ""
-    return "; ".join([f"{name}{in_service} of {total} servers in service", *bad_shares(service)])
+    return "; ".join([f"{name}{in_service} of {total} servers in service", *shares])
 
 
-def bad_shares(values: Json) -> Iterator[str]:
-    """Describe `error_ratio` and `slow_ratio`, if they are known; `slow_share_of` may say that time was counted."""
-    if (errors := values.get("error_ratio")) is not None:
+def bad_shares(values: Json, share_of: str | None = None) -> Iterator[str]:
+    """Describe `error_ratio` and `slow_ratio` if they are known; the latter is a share of "requests" or "the time"."""
+    if (errors := values.get(ERROR_RATIO)) is not None:
         yield f"{percent(errors)} of requests failed"
-    if (slow := values.get("slow_ratio")) is not None:
-        is_time = values.get("slow_share_of") == "the time"
-        yield (
-            f"responses were slow {percent(slow)} of the time" if is_time else f"{percent(slow)} of requests were slow"
-        )
+    if (slow := values.get(SLOW_RATIO)) is not None:
+        yield _SLOW.get(share_of or "", "{} slow").format(percent(slow))
+
+
+def slow_share_of(catalogue: Mapping[str, Kpi]) -> str:
+    """What `slow_ratio` is a share of: a balancer's counters only show in which periods the mean duration was high."""
+    return "the time" if catalogue.get(SLOW_RATIO, SLOW_TIME).meaning == SLOW_TIME.meaning else "requests"
 
 
 def reduced(weight_share: float) -> str:

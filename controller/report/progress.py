@@ -23,7 +23,17 @@ from rich.table import Table
 from rich.text import Text
 
 from controller.report import run_summary
-from controller.report.event_text import Vocabulary, bad_shares, named, printable, sentence, texts, visible, vocabulary
+from controller.report.event_text import (
+    Vocabulary,
+    bad_shares,
+    named,
+    printable,
+    sentence,
+    slow_share_of,
+    texts,
+    visible,
+    vocabulary,
+)
 from controller.report.run_record import KpiHistory, RunRecord
 from controller.report.run_summary import limit_text, sparkline
 from controller.report.timeline import PlantCalendar
@@ -140,7 +150,7 @@ class RunConsole:
     def finish(self, record: RunRecord, paths: Sequence[Path]) -> None:
         """Show the summary of the run, and the path of the report."""
         self._stop()
-        self._console.print(summary(record, paths))
+        self._console.print(summary(record, paths, is_fleet=self._status.terms.is_fleet))
 
     def _write_milestone(self, line: str) -> None:
         """Write a line if there is no live view, with the time of day if there is one."""
@@ -266,12 +276,11 @@ def _fleet_status(status: RunStatus) -> str:
     latest = {name: series[-1] for name, series in values.items() if series and math.isfinite(series[-1])}
     parts = [f"{activity}, {status.done} of {status.total} measurements" if status.total else activity]
     out = [f"out of service: {printable(named(status.isolated))}"] if status.isolated else []
-    return "; ".join([*parts, *bad_shares(latest), *out])
+    return "; ".join([*parts, *bad_shares(latest, slow_share_of(status.catalogue)), *out])
 
 
-def summary(record: RunRecord, paths: Sequence[Path]) -> RenderableType:
+def summary(record: RunRecord, paths: Sequence[Path], *, is_fleet: bool = False) -> RenderableType:
     """The summary at the end of a run: what happened, the verdict, what to do, and the path of the report."""
-    is_fleet = vocabulary(record.system).is_fleet
     tables = () if is_fleet else (run_summary.phases, run_summary.kpis, run_summary.isolations, run_summary.blocked)
     parts: list[RenderableType] = [_table(table) for make in tables if (table := make(record)).rows]
     if outcome := record.outcome:

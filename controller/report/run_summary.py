@@ -186,14 +186,15 @@ def fleet_result(record: RunRecord, outcome: Outcome) -> list[str]:
         if kpi.limit is not None and math.isfinite(values[-1]):
             side = "within" if kpi.limit.status(values[-1]) is KpiStatus.HEALTHY else "above"
             limit = f"{side} the limit of {percent(kpi.limit.healthy)}"
-            lines += [f"at the end {text}, {limit}" for text in bad_shares({name: values[-1]})]
+            lines += [f"at the end {text}, {limit}" for text in bad_shares({name: values[-1]}, "requests")]
     if record.unseen:
         lines.append(f"no data on {named(record.unseen)}")
     if outcome.code not in (ExitCode.COHERENT_LOCK, ExitCode.CRITICAL_DISSONANCE, ExitCode.ISOLATION_BLOCKED):
         lines += [cause for cause in outcome.causes[:1] if not cause.startswith("PHASE_")]
     result = f"{named(list(reasons))} looked bad" if reasons else "no server looked bad"
     result = result if reasons or outcome.judged else "no result"
-    headline = f"{'Dry run' if record.dry_run else 'Run'} on {counted(record.nodes, 'server')}: {result}"
+    size = f" on {counted(record.nodes, 'server')}" if record.nodes else ""
+    headline = f"{'Dry run' if record.dry_run else 'Run'}{size}: {result}"
     return [f"{headline} (exit code {int(outcome.code)})", *lines, *fleet_warnings(record.phases)]
 
 
@@ -350,7 +351,7 @@ def _phases(record: RunRecord) -> Iterator[str]:
 def _isolations(record: RunRecord) -> Iterator[str]:
     yield from _section(isolations(record), f"No {vocabulary(record.system).node} was isolated.")
     spared, reasons = would_isolate(record)
-    if reasons:
+    if reasons and not vocabulary(record.system).is_fleet:  # whose head has them
         yield from ("", spared["heading"], "")
         yield from _few([f"- {_brief(reason)}" for reason in reasons])
     if record.still_isolated:

@@ -313,7 +313,7 @@ def toml_text(raw: bytes) -> str:
             if (match := _FOREIGN.search(_STRINGS.sub("", line))) is not None:
                 name = unicodedata.name(match[0], repr(match[0])).lower()
                 problem = f"line {number} has a foreign character ({name}) outside quotes"
-                raise NotTextError(f"{problem}: type it anew, with plain spaces and quotes") from None
+                raise NotTextError(f"{problem}: type it again, with plain spaces and quotes") from None
     return text
 
 

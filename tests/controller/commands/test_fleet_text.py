@@ -117,7 +117,7 @@ def test_a_shared_cause_is_named_once_instead_of_each_server():
 
 def test_slow_periods_are_not_called_slow_requests():
     """A balancer's counters only show for how much of the time the mean duration was high."""
-    assert "99 % of requests were slow" in text(answers.one_service(SERVICE))
+    assert "99 % of requests were slow" in text(answers.one_service({**SERVICE, "slow_share_of": "requests"}))
     assert "slow 99 % of the time" in text(answers.one_service({**SERVICE, "slow_share_of": "the time"}))
 
 

@@ -55,7 +55,7 @@ def test_the_chance_is_exact():
 
 def false_names(services, size, bad_count, trials):
     """The share of trials with a cause, if servers with eight random attributes fail at random."""
-    generator, named = random.Random(bad_count), 0  # noqa: S311 - a seeded simulation
+    generator, named = random.Random(bad_count), 0
     value_counts = (2, 2, 3, 3, 5, max(2, size // 2), size, services * size // 2)
     for _ in range(trials):
         attributes, service_of = fleet(
