@@ -175,6 +175,7 @@ class ServiceFields(OpenModel):
     slow_ratio: float | None = about("Share of slow requests; null: not known.")
     slow_share_of: str | None = about("What `slow_ratio` is a share of: requests, or the time.", "requests")
     worst_nodes: list[str] = about("", [SERVER])
+    bad_nodes: list[dict[str, Any]] = about("Those that still get requests: node, reason, why, weight_share, since.")
     problem: str | None = about("Null if it is healthy.", BAD)
     alert: str | None = about("The alert for a problem of the service as a whole; else null.", "IaceOutage")
     cause: str | None = about("What its bad servers share, as in `causes` of the state; else null.", None)

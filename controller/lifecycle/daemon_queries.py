@@ -163,7 +163,8 @@ class DaemonQueries:
             events = (entry.event for entry in journal.entries(first + 1))
             report = overview.service_report(status, service, store, events, from_s)
         names = ("service", "mode", "inactive", "unseen", "unjudged")
-        return {**{name: present[name] for name in names}, "since": status.calendar.iso(from_s), **report}
+        since = max(status.calendar.iso(at_s) or "" for at_s in (from_s, first_s))  # a fleet's first event has no time
+        return {**{name: present[name] for name in names}, "since": since or None, **report}
 
     def approvals(self) -> Sequence[Json]:
         """The isolations that wait for approval."""
