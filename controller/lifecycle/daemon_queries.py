@@ -67,6 +67,7 @@ class DaemonQueries:
     _config: Config
     notifier: Notifier
     _current_problems: Sequence[problems.Problem] = ()
+    _causes: Sequence[Json] = ()  # of the latest query, such as the notifier's; finding them would delay a tick
 
     def __init__(self, record: RunRecord, journal: Journal, directory: Path) -> None:
         self._record = record
@@ -137,7 +138,7 @@ class DaemonQueries:
     def services(self) -> Sequence[Json]:
         """Each service of a fleet, those with a problem first."""
         status = self._status
-        causes = shared_causes.causes(status)
+        causes = self._causes = shared_causes.causes(status)
         return [shared_causes.with_cause(service, causes) for service in overview.services(status)]
 
     def service(self, name: str) -> Json | None:
@@ -180,8 +181,7 @@ class DaemonQueries:
     def _detect_problems(self) -> None:
         """Update the current problems."""
         try:
-            causes = shared_causes.causes(self._status)
-            self._current_problems = self._detector.detect(self._status, self._metrics, time.time(), causes)
+            self._current_problems = self._detector.detect(self._status, self._metrics, time.time(), self._causes)
         except Exception:  # noqa: BLE001 - a bug in this display must not stop governing
             _log.exception("the current problems could not be determined")
 

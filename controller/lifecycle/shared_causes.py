@@ -41,7 +41,7 @@ _TEXTS: Mapping[str, tuple[str, str]] = {
 _OF_RELEASES = (Attribute.VERSION, Attribute.IMAGE, Attribute.REVISION, Attribute.STARTED)
 
 
-@lru_cache(maxsize=1)  # the daemon and all queries ask about the same status
+@lru_cache(maxsize=1)  # several queries ask about the same status
 def causes(status: DaemonStatus) -> Sequence[Mapping[str, Any]]:
     """Each value that the bad servers share more often than chance explains, as JSON fields."""
     view = status.view
