@@ -67,9 +67,9 @@ class Notice:
     service: str
     since_s: float
     changed_s: float  # since when that alert describes it
-    what: str = ""  # the problem in a sentence; "" for a server or group, which is described when it is reported
+    text: str = ""  # the problem in a sentence; "" for a server or group, which is described when it is reported
     to_do: str = ""
-    told: list[str] = field(default_factory=list)  # the alerts of which a message was sent
+    sent_alerts: list[str] = field(default_factory=list)  # the alerts of which a message was sent
     ended_s: float | None = None
     wait_s: float = LASTING_S  # how long the alert must apply before it is reported
     is_reported: bool = False  # to Prometheus
@@ -79,17 +79,17 @@ class Notice:
     @property
     def is_known(self) -> bool:
         """Whether it was sent or reported."""
-        return bool(self.told) or self.is_reported
+        return bool(self.sent_alerts) or self.is_reported
 
     @property
     def is_of_service(self) -> bool:
         """Whether it concerns a service as a whole, or one of its zones."""
-        return self.alert in _OF_SERVICES or (self.alert in (APPROVAL, REDUCED) and bool(self.what))
+        return self.alert in _OF_SERVICES or (self.alert in (APPROVAL, REDUCED) and bool(self.text))
 
     @property
     def needed_operator(self) -> bool:
         """Whether a message has asked an operator to act now, or has said that a server waits for one."""
-        return any(_urgency(alert) for alert in self.told if alert in by_name())
+        return any(_urgency(alert) for alert in self.sent_alerts if alert in by_name())
 
     def has_lasted(self, now_s: float) -> bool:
         """Whether its alert has applied long enough to report it."""
@@ -161,41 +161,43 @@ class Notices:
         self._report(state, now_s)
 
     def _of_servers(self, state: Json, present: Mapping[str, Notice], now_s: float) -> dict[str, Notice]:
-        """The servers with a problem of their own, and the bad clusters of a QECS system."""
+        """The servers with a problem that no other notice covers, and the bad clusters of a QECS system."""
+        of_services = (notice for notice in present.values() if notice.alert != COMMON_CAUSE)
+        failing = {notice.service for notice in of_services if by_name()[notice.alert].remedies}
+        reported = [notice for notice in self.by_key.values() if notice.is_known and not notice.is_over(now_s)]
+        explained = {name for notice in (*reported, *present.values()) for name in notice.servers}
+        notices = {}
+        for name, (alert, wait_s) in self._alerts_of_servers(state, now_s).items():
+            service, earlier = _service_of(name, state), self.by_key.get(name)
+            is_explained = name in explained and alert not in (APPROVAL, OUT_LONG)
+            # Isolations and requests for approval have the short wait, and are news even if their service fails.
+            is_symptom = wait_s > TOGETHER_S and not failing.isdisjoint({service, ""})
+            current = Notice(alert, name, service, now_s, now_s, wait_s=wait_s)
+            if earlier is not None and earlier.is_known:
+                notices[name] = earlier if is_explained else current
+            elif is_symptom or is_explained:
+                self.by_key.pop(name, None)
+            else:
+                notices[name] = current
+        return notices
+
+    def _alerts_of_servers(self, state: Json, now_s: float) -> dict[str, tuple[str, float]]:
+        """The alert of each server with a problem, and how long it must apply before it is reported."""
         blocked = {item["subject"] for item in state["blocked"]}
         exempt = {item["node"] for item in state["exemptions"]}  # operators know about these
         # A server stays confirmed for a while after it has recovered.
         bad = sorted({*state["wells"], *blocked}.intersection(self._source.bad_now()) - exempt)
         alerts = {name: (BLOCKED if name in blocked else BAD, LASTING_S) for name in bad}
-        isolated = {item["node"] for item in state["reduced"]}
-        alerts |= dict.fromkeys(sorted(isolated), (REDUCED, TOGETHER_S))
-        alerts |= {request["node"]: (APPROVAL, TOGETHER_S) for request in state["approvals"]}
-        for node in [node for node in self._source.out_nodes() if node["node"] not in isolated]:
+        alerts |= {item["node"]: (REDUCED, TOGETHER_S) for item in state["reduced"]}
+        alerts |= {item["node"]: (APPROVAL, TOGETHER_S) for item in state["approvals"] if not item.get("servers")}
+        for node in self._source.out_nodes():
             name, earlier = node["node"], self.by_key.get(node["node"])
             is_long = earlier is not None and now_s - earlier.since_s >= OUT_LONG_S
             if node["status"] in OUT:  # a flapping server returns only if an operator readmits it
                 alerts[name] = OUT_LONG if node["flapping"] or is_long else ISOLATED, TOGETHER_S
-                isolated.add(name)
             else:
                 alerts[name] = (ISOLATED, DOWN_S) if node["down"] else (OUT_LONG, OUT_LONG_S)
-        failing = {
-            item.service for item in present.values() if by_name()[item.alert].remedies and item.alert != COMMON_CAUSE
-        }
-        reported = [notice for notice in self.by_key.values() if notice.is_known and not notice.is_over(now_s)]
-        explained = {name for notice in (*reported, *present.values()) for name in notice.servers}
-        zones = {request["node"] for request in state["approvals"] if request.get("servers")}
-        notices = {}
-        for name, (alert, wait_s) in alerts.items():
-            service, earlier = _service_of(name, state), self.by_key.get(name)
-            is_explained = name in zones or (name in explained and alert not in (APPROVAL, OUT_LONG))
-            is_symptom = name not in isolated and alert != APPROVAL and not failing.isdisjoint({service, ""})
-            if earlier is not None and earlier.is_known and is_explained:
-                notices[name] = earlier
-            elif (earlier is not None and earlier.is_known) or not (is_symptom or is_explained):
-                notices[name] = Notice(alert, name, service, now_s, now_s, wait_s=wait_s)
-            else:
-                self.by_key.pop(name, None)
-        return notices
+        return alerts
 
     def _report(self, state: Json, now_s: float) -> None:
         """End the reports that no longer apply, and add those that are due."""
@@ -225,7 +227,7 @@ class Notices:
             first, subjects = notices[0], [notice.subject for notice in notices]
             *lines, to_do = (printable(line)[:LINE_MAX] for line in self.described(notices, state, anonymous=True))
             is_of_zone = first.is_of_service and first.alert not in _OF_SERVICES
-            node = first.servers[0] if is_of_zone else "" if first.what else first.subject
+            node = first.servers[0] if is_of_zone else "" if first.text else first.subject
             sample = ProblemSample(first.alert, named(subjects), first.service, node, "\n".join(lines), to_do)
             reports.append(Report(sample, keys))
             for notice in notices:
@@ -238,7 +240,7 @@ class Notices:
         for key, notice in self.by_key.items():
             if notice.is_present and is_new(key, notice):
                 # Services that fail at the same time probably have one cause.
-                kind = () if notice.alert in _OF_SERVICES else (notice.service, notice.what, notice.wait_s)
+                kind = () if notice.alert in _OF_SERVICES else (notice.service, notice.text, notice.wait_s)
                 groups.setdefault((notice.alert, *kind), []).append(key)
         return [keys for keys in groups.values() if any(self.by_key[key].has_lasted(now_s) for key in keys)]
 
@@ -249,17 +251,17 @@ class Notices:
         """
         first, services = notices[0], {notice.service for notice in notices[:DESCRIBED_MAX]}
         services.update(sorted({_service_of(name, state) for name in first.servers})[:DESCRIBED_MAX])
-        answers = [self._source.explain(notice.subject) or {} for notice in notices[:DESCRIBED_MAX] if not notice.what]
+        answers = [self._source.explain(notice.subject) or {} for notice in notices[:DESCRIBED_MAX] if not notice.text]
         if first.ended_s:
             lines, to_do = list(_ended(notices, answers)), ""
-        elif first.what:
-            lines, to_do = [notice.what for notice in notices[:DESCRIBED_MAX]], first.to_do
+        elif first.text:
+            lines, to_do = [notice.text for notice in notices[:DESCRIBED_MAX]], first.to_do
             lines += [f"and {len(notices) - len(lines)} more services"] if len(notices) > len(lines) else []
         else:
             shares = {item["node"]: item["weight_share"] for item in state["reduced"]}
             *lines, to_do = _begun(notices, list(map(_anonymous, answers)) if anonymous else answers, shares)
         if to_do and "iace " not in to_do:
-            to_do += ". More: iace status" if first.what else f". More: iace explain {first.subject}"
+            to_do += ". More: iace status" if first.text else f". More: iace explain {first.subject}"
         return [*lines, *(headline(item) for item in state["services"] if item["service"] in services), to_do]
 
 
@@ -272,7 +274,7 @@ def _continued(notice: Notice, current: Notice) -> Notice:
     if notice.wait_s != current.wait_s or (notice.alert != current.alert and notice.is_known):
         notice.changed_s = current.changed_s
     if notice.alert != current.alert or not notice.is_known:
-        notice.what, notice.to_do = current.what, current.to_do
+        notice.text, notice.to_do = current.text, current.to_do
     notice.alert, notice.wait_s, notice.servers = current.alert, current.wait_s, current.servers
     return notice
 
@@ -362,8 +364,8 @@ def _ended(notices: Sequence[Notice], answers: Sequence[Json]) -> Iterator[str]:
     """What has ended, after how long, and how."""
     first = notices[0]
     lasted_s = (first.ended_s or first.since_s) - min(notice.since_s for notice in notices)
-    problems = "; ".join(notice.what.partition(". ")[0] for notice in notices[:DESCRIBED_MAX] if notice.what)
+    problems = "; ".join(notice.text.partition(". ")[0] for notice in notices[:DESCRIBED_MAX] if notice.text)
     yield f"Resolved after {duration(lasted_s)}: {problems or named([notice.subject for notice in notices])}"
     for notice, answer in zip(notices, answers, strict=False):
         # Without a message about the beginning, the reason is needed as well.
-        yield from (event["text"] for event in answer.get("events", ())[-1 if notice.told else -EVENTS_MAX :])
+        yield from (event["text"] for event in answer.get("events", ())[-1 if notice.sent_alerts else -EVENTS_MAX :])

@@ -259,25 +259,29 @@ class Notifier:
                 break
             self.failure, self._attempts, self._allowed = "", 0, self._allowed - 1
             for notice in chain.from_iterable(sent):
-                notice.told.append(notice.alert if notice.ended_s is None else _END)
+                notice.sent_alerts.append(notice.alert if notice.ended_s is None else _END)
             due = due[len(sent) :]
 
     def _due(self, settings: NotifySettings, now_s: float) -> list[list[Notice]]:
         """The problems that need a message now, those that share a message together."""
 
         def is_new(_key: str, notice: Notice) -> bool:
-            return not notice.is_covered_by(notice.told) if notice.is_of_service else notice.alert not in notice.told
+            return (
+                not notice.is_covered_by(notice.sent_alerts)
+                if notice.is_of_service
+                else notice.alert not in notice.sent_alerts
+            )
 
         notices, ended = self._notices.by_key, dict[tuple[str, ...], list[Notice]]()
         for notice in notices.values():
             if notice.is_over(now_s) and _needs_end(notice, settings, now_s):
-                ended.setdefault(() if notice.is_of_service else (notice.service, notice.what), []).append(notice)
+                ended.setdefault(() if notice.is_of_service else (notice.service, notice.text), []).append(notice)
         return [*([notices[key] for key in keys] for keys in self._notices.due(is_new, now_s)), *ended.values()]
 
     def _message(self, notices: Sequence[Notice], state: Json) -> Message:
         """Describe problems of the same kind, or their end."""
         first = notices[0]
-        names = [name for notice in notices for name in (notice.servers if notice.what else [notice.subject])]
+        names = [name for notice in notices for name in (notice.servers if notice.text else [notice.subject])]
         *lines, to_do = self._notices.described(notices, state)
         fields = {
             "status": "resolved" if first.ended_s else "problem",
@@ -294,9 +298,9 @@ class Notifier:
 
 def _needs_end(notice: Notice, settings: NotifySettings, now_s: float) -> bool:
     """Whether the end of a problem still needs a message; it always does if that about its beginning was lost."""
-    if not notice.told:
+    if not notice.sent_alerts:
         return notice.has_lasted(now_s)
-    return _END not in notice.told and (notice.needed_operator or _wants_every_end(settings))
+    return _END not in notice.sent_alerts and (notice.needed_operator or _wants_every_end(settings))
 
 
 def _summary(messages: Sequence[Message], count: int) -> Message:

@@ -77,13 +77,13 @@ def _bad_and_healthy(status: DaemonStatus, view: NodeView) -> tuple[list[NodeId]
     critical = status.policies.common.gravity_critical
     is_judged = view.active & ~np.isnan(gravity)
     is_bad = is_judged & (np.nan_to_num(gravity) > critical)
-    # Servers are only compared within their group, so all servers of a bad zone may look like their peers.
-    has_bad = np.bincount(topology.cluster_of, is_bad, len(topology.clusters)) > 0
-    is_bad |= is_judged & ((view.reading.cluster_gravity > critical) & ~has_bad)[topology.cluster_of]
     for server, record in durable["nodes"].items():
         if (index := topology.index.get(server)) is not None and not is_bad[index]:
             is_bad[index] = record["status"] in OUT and record["by"] == POLICY
             is_judged[index] &= record["status"] != NodeStatus.PROBATION
+    # Servers are only compared within their group, so all servers of a bad zone may look like their peers.
+    has_bad = np.bincount(topology.cluster_of, is_bad, len(topology.clusters)) > 0
+    is_bad |= is_judged & ((view.reading.cluster_gravity > critical) & ~has_bad)[topology.cluster_of]
     bad, healthy = (np.flatnonzero(selected).tolist() for selected in (is_bad, is_judged & ~is_bad))
     return [topology.nodes[index] for index in bad], [topology.nodes[index] for index in healthy]
 

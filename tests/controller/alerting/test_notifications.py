@@ -17,7 +17,7 @@ from controller.alerting.notifications import TEST, Message, Notifier, deliver
 from controller.api.auth import FILE, TokenFile
 from controller.api.server import create_app
 from controller.config import loader as configuration
-from state.action import Isolate, Restore
+from state.action import Isolate, Restore, StartDeployment
 
 PATH = "/services/T0001/SECRET"
 HOSTILE = "<!channel> @here *bold* <@7> [a](http://b)"
@@ -192,6 +192,19 @@ def test_a_server_that_waits_for_a_person_says_so_and_outlasts_a_restart(night):
     fleet.daemon.notifier.update(2000)
     fleet.daemon.notifier.update(2100)
     assert fleet.daemon.metrics().problems == (isolated, waiting)
+
+
+def test_errors_during_a_deployment_have_a_remedy(night):
+    """Each new server fails for 10 s, and none is isolated meanwhile."""
+    faults = [
+        (40 + 10 * number, 49 + 10 * number, "errors", [name], 0.24) for number, name in enumerate(all_of("shop"))
+    ]
+    fleet = night(faults=faults, started={f"s{number + 1}": 40 + 10 * number for number in range(8)})
+    assert fleet.submit(StartDeployment("shop", 900.0)).accepted
+    fleet.ticks(80)
+    shop = fleet.daemon.services()[0]
+    assert (shop["alert"], shop["out"]) == ("IaceErrorRatioUnhealthy", 0)
+    assert "roll back" in shop["to_do"]
 
 
 def test_a_first_isolation_can_be_counted(night):
