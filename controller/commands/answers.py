@@ -279,8 +279,11 @@ def _bad(node: Json) -> Iterator[RenderableType]:
         yield line(f"{node['node']} {reduced(share)} since {when(node, 'since')}")
         outlook = "IACE has lowered its weight instead of isolating it, and restores it once the server is healthy"
     else:
-        yield line(f"{node['node']} is bad, and still in service")
         outlook = str(node["why"]).removeprefix(f"{node['reason']}; ")
+        if outlook == node["why"]:  # its latest measurements are not bad, or missing
+            yield line(f"{node['node']} was bad a moment ago; now: {outlook}")
+            return
+        yield line(f"{node['node']} is bad, and still in service")
     yield from (line(str(text), indent=4) for text in (node["reason"], outlook))
 
 

@@ -30,7 +30,7 @@ from controller.commands.daemon import client_of, show
 from controller.commands.run import balancer_overrides
 from controller.commands.tables import progress_bar
 from controller.config import loader as configuration
-from controller.config.settings import Config, IsolationSettings, unused
+from controller.config.settings import PAIR, Config, IsolationSettings, unused
 from controller.fleet import promql
 from controller.fleet.balancers.kind import BalancerKind, Member
 from controller.fleet.missing_data import signals_with_data
@@ -129,7 +129,7 @@ class Doctor(ExitStack):
         if name.startswith("fleet.") and self.config.plant.kind != "fleet":
             raise NotApplicableError("to check your servers, add --haproxy SOCKET, --envoy URL or --config FILE")
         if failed := [need for need in needs if need in self._failed]:
-            raise NotApplicableError(f"needs the check {failed[0]}, which has failed")
+            raise NotApplicableError(f"needs {failed[0]}, which did not pass")
         return check(self)
 
     @property
@@ -540,24 +540,27 @@ def _services(doctor: Doctor) -> str:
 def _groups(doctor: Doctor) -> str:
     doctor.balancer  # noqa: B018 - skips the check without one
     topology, _ = doctor.latest
-    problems, usable = list[str](), list[int]()
+    problems, pairs, usable = list[str](), list[str](), list[int]()
     for number, service in enumerate(topology.services):
         groups = np.unique(topology.cluster_of[topology.service_of == number]).tolist()
         sizes = {topology.clusters[group]: int(topology.sizes[group]) for group in groups}
-        policy = doctor.config.isolation_of(service, sum(sizes.values()) if service else None)
+        policy = doctor.config.isolation_of(service, sum(sizes.values()))
         group_problems = list(_too_small(policy, sizes))
+        if sum(sizes.values()) == PAIR and policy.quorum >= PAIR:
+            pairs += sizes
+            continue
         problems += group_problems
         usable += [] if group_problems else sizes.values()
     # Where all backends are governed some are small by nature, and the others are governed all the same.
-    if problems and not (usable and len(topology.services) > 1):
-        require_none(
-            problems,
-            "with 3 or 4 servers set quorum = 2, evidence_nodes_min = 3 and fraction_max = 0.34 in [isolation]; group "
-            "by fewer labels (fleet.group) if groups are too small; with 2 servers IACE cannot know which one is bad",
-        )
-    sizes_text = " to ".join(map(str, sorted({min(usable), max(usable)})))
-    text = f"{counted(len(usable), 'group')} of {sizes_text} servers: one server of each may be isolated"
-    return f"{text}; {len(problems)} too small for that: {named(problems)}" if problems else text
+    if not ((usable or pairs) and len(topology.services) > 1):
+        require_none(problems, "add servers, group by fewer labels (fleet.group), or lower the limit that is named")
+    sizes_text = " to ".join(map(str, sorted({*sorted(usable)[:1], *sorted(usable)[-1:]})))
+    texts = {
+        f"{counted(len(usable), 'group')} of {sizes_text} servers: one server of each may be isolated": usable,
+        f"{named(pairs)}: a bad one of two servers only gets a lower weight, if the balancer has weights": pairs,
+        f"{len(problems)} too small for an isolation: {named(problems)}": problems,
+    }
+    return "; ".join(text for text, groups in texts.items() if groups)
 
 
 def _too_small(policy: IsolationSettings, sizes: Mapping[str, int]) -> Iterator[str]:

@@ -13,12 +13,12 @@ from dataclasses import dataclass, field
 from controller.commands import parser as cli
 from controller.commands.tables import progress_bar
 from controller.config.loader import load, parse_headers, plant_headers
-from controller.config.settings import SMALL, for_size
+from controller.config.settings import PAIR, SMALL, IsolationSettings
 from controller.fleet import discovery
 from controller.fleet.balancer_flags import BALANCER_FLAGS
 from controller.fleet.balancers.kind import Backend
 from controller.fleet.balancers.settings import KINDS
-from controller.fleet.discovery import COMPARABLE_MIN, Choice, Counted
+from controller.fleet.discovery import Choice, Counted
 from controller.fleet.prometheus_client import Moment, Prometheus, TokenRefusedError
 from controller.report.event_text import printable
 from controller.system.doctor_findings import listed
@@ -60,8 +60,8 @@ class Proposal:
 
     @property
     def can_compare(self) -> bool:
-        """Whether a group has enough servers for one of them to be isolated."""
-        return max(self.grouping.sizes.values()) >= COMPARABLE_MIN
+        """Whether a group has enough servers to compare them."""
+        return max(self.grouping.sizes.values()) >= PAIR
 
 
 def propose(options: argparse.Namespace) -> int:
@@ -191,7 +191,7 @@ def _summary(proposal: Proposal) -> str:
     backends = f" in {counted(len(choice.services), 'backend')}" if choice.services else ""
     text = f"{counted(len(choice.nodes), 'server')}{backends}: {', '.join(sources)}"
     if not proposal.can_compare:
-        text += "; too few to isolate any, so IACE will only watch"
+        text += "; too few to compare, so IACE will only watch"
     elif choice.backend is None:
         text += "; without a load balancer IACE will only watch"
     redirect = "To write this to a file, add >iace.toml\n" if sys.stdout.isatty() else ""
@@ -229,8 +229,9 @@ def _plant(proposal: Proposal) -> Iterator[str]:
     yield from (_HEAD, "[plant]", 'kind = "fleet"', f"url = {toml_string(proposal.url)}")
     for key, value in proposal.access.items():
         yield f"{key} = {toml_value(value if isinstance(value, Mapping) else str(value))}"
-    interval_s = max(signal.interval_s for signal in proposal.choice.signals)
-    yield from ("", "[schedule]", f"interval_s = {interval_s:g}  # the scrape interval of the servers")
+    backend, interval_s = proposal.choice.backend, max(signal.interval_s for signal in proposal.choice.signals)
+    if backend is None or not backend.balancer.uses_counters:  # those are read every second
+        yield from ("", "[schedule]", f"interval_s = {interval_s:g}  # the scrape interval of the servers")
 
 
 def _fleet(proposal: Proposal) -> Iterator[str]:
@@ -333,22 +334,10 @@ def _governed(backend: Backend, left_out: Mapping[str, str], off: str = "") -> I
 
 
 def _isolation(proposal: Proposal) -> Iterator[str]:
-    """Limits for a few servers, because the defaults would allow no isolation."""
-    if proposal.choice.services:
-        return  # the limits of each service follow its size
-    nodes, largest = len(proposal.choice.nodes), max(proposal.grouping.sizes.values())
-    settings = for_size(nodes)
-    if not proposal.can_compare:
-        reason = "if two differ, IACE cannot know which one is bad."
-        yield _comment(
-            f"No group has more than {counted(largest, 'server')}: {reason} So this configuration only watches."
-        )
-        settings = {"evidence_nodes_min": min(nodes, 2)}
-    elif nodes > SMALL and min(proposal.grouping.sizes.values()) <= COMPARABLE_MIN:
-        settings["quorum"] = 2  # the default keeps three servers of a group in service
-    if settings:
-        yield "[isolation]  # the defaults would allow no isolation among so few servers"
-        yield from (f"{key} = {value}" for key, value in settings.items())
+    """A lower quorum for small groups of a larger service; all other limits follow the size of each service."""
+    is_large = len(proposal.choice.nodes) > SMALL and not proposal.choice.services
+    if is_large and min(proposal.grouping.sizes.values()) <= IsolationSettings().quorum:
+        yield from ("[isolation]", "quorum = 2  # the default would allow no isolation in the smallest group")
 
 
 def _sizes(sizes: Mapping[str, int]) -> str:

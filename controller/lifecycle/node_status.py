@@ -391,7 +391,8 @@ def node_advice(status: DaemonStatus, node: Mapping[str, Any]) -> dict[str, str]
         to_do = f"Repair NODE. {idleness.way_out}".strip() if node_state == NodeStatus.SUSPECT else to_do
     elif case == "blocked" and _is_pair(status, name):
         service = toml_key(status.service_of(name))
-        to_do = f"Repair NODE. If the other server can take all requests: quorum = 1 in [services.{service}.isolation]"
+        to_do = "Repair NODE, or drain it at the load balancer. If the other server can take all requests, "
+        to_do += f"let IACE isolate this one: quorum = 1 in [services.{service}.isolation]"
     elif case == "blocked" and (out := _out_of_service(status, name)):
         to_do = f"Repair NODE and {named(out)}. IACE isolates NODE once enough others are in service. "
         to_do += "If they can do without it now, drain it at the load balancer"

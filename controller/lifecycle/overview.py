@@ -106,6 +106,7 @@ _Problem = tuple[str, str, str]  # its alert, its description, and what to do
 _BAD_NODE_FIELDS = ("node", "reason", "why", "weight_share", "since")
 _OUTAGE = "IaceOutage"
 _REPAIR_ONLY_SERVER = "Repair it, or let a backup or a new server take over"
+_STOP_DEPLOYMENT = "Stop the deployment and roll back. To let IACE isolate new servers that are bad: "
 _FIND_SHARED_CAUSE = "Look for a cause that they share: the last release, a database, the network, the load"
 
 
@@ -236,13 +237,14 @@ def _shared_problems(
     """`alert`, `problem` and `to_do` of each service that has a problem as a whole; the most specific one counts."""
     reading, by_name = view.reading, dict(zip(view.topology.services, samples, strict=True))
     suspects = {status.service_of(node) for node in bad_nodes(status)}  # also those that are not confirmed yet
-    problems = {
-        name: problem
-        for name, problem in _over_limit(status, view).items()
-        if not (by_name[name].bad or by_name[name].waiting or by_name[name].reduced)  # else that is the cause
-        and by_name[name].service not in suspects
-        and status.phase not in BEFORE_GOVERNING
-    }
+    problems = {}
+    for name, (alert, text, to_do) in ({} if status.phase in BEFORE_GOVERNING else _over_limit(status, view)).items():
+        sample = by_name[name]
+        if sample.deploying:  # IACE isolates none of the new servers
+            end = f"iace deploy-ended {sample.service}".strip()
+            problems[name] = alert, f"{text}, during a deployment", _STOP_DEPLOYMENT + end
+        elif not (sample.bad or sample.waiting or sample.reduced or sample.service in suspects):
+            problems[name] = alert, f"{text}, and no single server is the cause", to_do
     problems |= {name: _group(status, view, group, by_name[name]) for name, group in _bad_groups(status, view).items()}
     problems |= {fault.service: _release(fault) for fault in reading.releases()}
     problems |= {fault.service: _outage(fault) for fault in reading.outages(critical_errors(status.record.catalogue))}
@@ -278,7 +280,7 @@ def _over_limit(status: DaemonStatus, view: NodeView) -> dict[ServiceId, _Proble
             alert = kpi_alert(kpi.name, "Critical" if is_critical else "Unhealthy")
             verb = "" if counts.above_ms is None else "it is "
             text = f"{percent(share)} of {counts.counted} {verb}{counts.meaning_in(name)}, above the limit of "
-            text += f"{percent(limit.healthy)}, and no single server is the cause"
+            text += percent(limit.healthy)
             if is_critical or name not in problems:
                 problems[name] = alert, text, _FIND_SHARED_CAUSE
     return problems

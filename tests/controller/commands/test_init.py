@@ -93,12 +93,12 @@ def test_the_best_job_is_proposed_with_the_facts(propose):
             "slow": {"histogram": 'http_request_duration_seconds{job="shop"}'},
         }
     }
-    assert config["isolation"] == {"evidence_nodes_min": 4}  # or it could not start with one out
+    assert "isolation" not in config  # the limits follow the number of servers
     assert "# label code holds the status; seen: 200" in text
     assert '# group = ["version"]  # would be 2 groups: 1 (3), 2 (2)' in text
     assert "http_requests_total of job trio" in text
     assert "--haproxy /run/haproxy/admin.sock" in text
-    assert "5 nodes: errors by http_requests_total of job shop" in summary
+    assert "5 servers: errors by http_requests_total of job shop" in summary
     assert "iace backtest --from prometheus --last 24h" in summary
 
 
@@ -111,7 +111,7 @@ def test_a_balancer_is_joined_with_what_prometheus_knows(fleets, propose):
     signals = config["fleet"]["signals"]
     assert signals["errors"]["bad"] == 'haproxy_server_http_responses_total{job="haproxy",proxy="web",code="5xx"}'
     assert signals["slow"] == {"histogram": 'http_request_duration_seconds{job="shop"}'}
-    assert f"# 4 of 5 servers matched with nodes in Prometheus: s1 is {fleets.shop[0].address}" in text
+    assert f"# 4 of 5 servers matched with targets in Prometheus: s1 is {fleets.shop[0].address}" in text
     assert "# without a match, so only the balancer's counters judge them: s5" in text
 
 
@@ -136,7 +136,7 @@ def test_all_backends_that_can_be_judged_are_proposed(fleets, propose, tmp_path)
     assert "# pair is not governed: has 2 servers, and IACE compares 3 or more" in text
     assert "only the balancer's counters judge them: new/s1, new/s2, new/s3" in text.replace("\n# ", " ")
     assert config["services"] == {"*": {"mode": "act"}}
-    assert "11 nodes in 3 backends: errors by http_requests_total" in summary
+    assert "11 servers in 3 backends: errors by http_requests_total" in summary
 
 
 @pytest.mark.proof
@@ -154,17 +154,16 @@ def test_any_name_of_a_job_is_only_a_name(propose):
 def test_few_nodes_get_budgets_that_let_one_go(propose):
     """The defaults would leave everybody in where there are three or four nodes."""
     _, config, _ = propose("--job", "trio")
-    assert config["isolation"] == {"quorum": 2, "evidence_nodes_min": 3, "fraction_max": 0.34}
+    assert "isolation" not in config
 
 
 @pytest.mark.proof
 @pytest.mark.process
-def test_two_nodes_are_only_watched(propose):
-    """With two servers the configuration only watches, and explains why."""
-    text, config, summary = propose("--job", "pair")
-    assert "actuator" not in config["fleet"]
-    assert "So this configuration only watches." in text
-    assert "too few to isolate any, so IACE will only watch" in summary
+def test_two_servers_are_enough(propose):
+    """A bad one can get a lower weight, so only the load balancer is missing."""
+    _, config, summary = propose("--job", "pair")
+    assert "isolation" not in config
+    assert "without a load balancer IACE will only watch" in summary
 
 
 @pytest.mark.proof

@@ -259,7 +259,7 @@ def test_an_approval_that_a_limit_forbids_is_not_recommended(governing):
         assert fleet.submit(Approve(node)).accepted
         fleet.ticks(5)
     service = fleet.daemon.service("api")
-    assert "left in service: 38% of its group" in service["problem"]
+    assert "leaves it in service: 38 % of its group" in service["problem"]
     assert service["to_do"].startswith(f"Repair {bad[0]}, {bad[1]}. IACE isolates {bad[2]} once")
     assert not fleet.submit(Approve(bad[2])).accepted
 
@@ -314,11 +314,10 @@ def test_budgets_fit_the_servers_that_could_serve(governing):
 
 
 def test_a_bad_server_of_two_is_explained(governing):
-    """IACE never isolates one of two servers, so it does not announce that."""
+    """Without weights IACE can do nothing about one of two servers, and says how to allow an isolation."""
     fleet = governing("shop", "api", size=2, faults=[(5, 5000, "errors", ["shop/web-1"], 0.9)], ticks=60)
     node = fleet.daemon.explain("shop/web-1")["node"]
     assert (node["status"], node["active"]) == ("suspect", True)
-    assert "the only other server would get all requests" in node["does"]
     assert "drain it at the load balancer" in node["to_do"]
     assert "quorum = 1 in [services.shop.isolation]" in node["to_do"]
 
@@ -441,7 +440,7 @@ def test_the_only_service_is_called_by_its_backend(governing):
     [
         (
             {"faults": [(31, 5000, "errors", ["web-3"], 0.3)]},
-            ["7 of 8", "web-3 is out of service: isolated by IACE", "Repair web-3"],
+            ["7 of 8", "web-3 is isolated by IACE", "Repair web-3"],
         ),
         (
             {"faults": [(31, 5000, "errors", [f"web-{number}" for number in range(1, 9)], 0.6)]},
