@@ -198,10 +198,11 @@ def _why(  # noqa: PLR0911 - a list of cases
         at = f" from {status.calendar.text(earliest_s)} on" if earliest_s > status.now_s else ""
         end = f"is deleted{at}" if name in view.reading.signals.disposable else f"can return{at} once it is healthy"
         return text if record["flapping"] else f"{text}, {end}"
-    if record["status"] == "isolating" or (record["status"] == "probation" and active):
+    limit, is_blocked = status.policies.common.gravity_critical, name in status.durable["blocked"]
+    is_bad_again = reason is not None and gravity > limit
+    if record["status"] == "isolating" or (record["status"] == "probation" and active and not is_bad_again):
         doing = "being isolated" if record["status"] == "isolating" else "readmitted, on probation"
         return f"{doing} since {status.calendar.text(record['since_s'])}"
-    limit, is_blocked = status.policies.common.gravity_critical, name in status.durable["blocked"]
     if reason is not None:  # a fleet's node, without |g|
         if not active:
             return reason
@@ -351,7 +352,7 @@ _OTHERS: Mapping[str, tuple[str, str]] = {
     ),
     "exempt": (
         "leaves it alone, as it is exempt",
-        "To end that: iace exempt NODE --end --reason TEXT",
+        "To let IACE act on it again: iace exempt NODE --end",
     ),
     "no help": (
         "leaves it in service for now, because isolating it did not help",

@@ -139,7 +139,8 @@ def as_overview(histories: Sequence[History]) -> str:
     for name, history in by_name.items():
         as_text = percent if name in (ERROR_RATIO, SLOW_RATIO) else "{:.4g}".format
         values = f"last {as_text(history.values[-1])}, highest {as_text(max(history.values))}"
-        lines.append(f"{aliases.get(name, name):{width}}  {sparkline(history.values, OVERVIEW_CHARACTERS)}  {values}")
+        course = sparkline(history.values, OVERVIEW_CHARACTERS)
+        lines.append(f"{aliases.get(name, name):{width}}  {course:{OVERVIEW_CHARACTERS}}  {values}")
     return "\n".join(lines) + "\n"
 
 

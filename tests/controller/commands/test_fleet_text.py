@@ -115,6 +115,12 @@ def test_a_shared_cause_is_named_once_instead_of_each_server():
     assert "errors" not in status
 
 
+def test_advice_of_a_check_that_has_passed_comes_before_the_passed_checks():
+    """It would be overlooked among them."""
+    result = {"name": "fleet.balancer", "standing": "ok", "text": "level admin", "mend": "use roundrobin"}
+    assert text(tables.findings([result])) == "advice fleet.balancer use roundrobin passed fleet.balancer level admin"
+
+
 def test_slow_periods_are_not_called_slow_requests():
     """A balancer's counters only show for how much of the time the mean duration was high."""
     assert "99 % of requests were slow" in text(answers.one_service({**SERVICE, "slow_share_of": "requests"}))

@@ -297,6 +297,12 @@ def test_a_lower_weight_is_a_state_of_its_own():
         assert "s3 gets 10 % of its requests" in drawn(view)
 
 
+def test_a_server_that_is_bad_on_probation_is_called_bad():
+    """Its probation says less than its measurements."""
+    state = state_of(assessment_after(40, faults=[SLOW]), nodes={"s3": ISOLATED | {"status": "probation"}})
+    assert node_status.explained(state, "s3")["node"]["why"].startswith("slow: 98 %")
+
+
 @pytest.mark.parametrize(("name", "command"), [("requests", "iace approve shop"), ("zones", "iace restore shop")])
 def test_a_bad_zone_has_its_command(name, command):
     """While it waits for approval, and while IACE moves its requests away."""
