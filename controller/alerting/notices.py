@@ -145,8 +145,13 @@ class Notices:
         present = dict(_of_controller(state, now_s))
         if is_judging:
             present |= _of_services(state, now_s)
-            present |= _of_causes(state, present, now_s)
-            present |= self._of_servers(state, present, now_s)
+            alerts = self._alerts_of_servers(state, now_s)
+            # A cause that was reported lasts as long as several of its servers are bad, whatever happens to others.
+            for key, notice in self.by_key.items():
+                if notice.alert == COMMON_CAUSE and notice.is_known and len(alerts.keys() & notice.servers) > 1:
+                    present[key] = notice
+            present |= _of_causes(state, now_s)
+            present |= self._of_servers(state, alerts, present, now_s)
         for key, current in present.items():
             self.by_key[key] = _continued(self.by_key.get(key, current), current)
         unproven = set(self._source.unproven())
@@ -160,14 +165,16 @@ class Notices:
                 notice.ended_s = now_s
         self._report(state, now_s)
 
-    def _of_servers(self, state: Json, present: Mapping[str, Notice], now_s: float) -> dict[str, Notice]:
+    def _of_servers(
+        self, state: Json, alerts: Mapping[str, tuple[str, float]], present: Mapping[str, Notice], now_s: float
+    ) -> dict[str, Notice]:
         """The servers with a problem that no other notice covers, and the bad clusters of a QECS system."""
         of_services = (notice for notice in present.values() if notice.alert != COMMON_CAUSE)
         failing = {notice.service for notice in of_services if by_name()[notice.alert].remedies}
         reported = [notice for notice in self.by_key.values() if notice.is_known and not notice.is_over(now_s)]
         explained = {name for notice in (*reported, *present.values()) for name in notice.servers}
         notices = {}
-        for name, (alert, wait_s) in self._alerts_of_servers(state, now_s).items():
+        for name, (alert, wait_s) in alerts.items():
             service, earlier = _service_of(name, state), self.by_key.get(name)
             is_explained = name in explained and alert not in (APPROVAL, OUT_LONG)
             # Isolations and requests for approval have the short wait, and are news even if their service fails.
@@ -255,8 +262,9 @@ class Notices:
         if first.ended_s:
             lines, to_do = list(_ended(notices, answers)), ""
         elif first.text:
-            lines, to_do = [notice.text for notice in notices[:DESCRIBED_MAX]], first.to_do
-            lines += [f"and {len(notices) - len(lines)} more services"] if len(notices) > len(lines) else []
+            texts, to_do = [notice.text for notice in notices[:DESCRIBED_MAX]], first.to_do
+            lines = list(dict.fromkeys(line for text in texts for line in text.split("\n")))
+            lines += [f"and {len(notices) - len(texts)} more services"] if len(notices) > len(texts) else []
         else:
             shares = {item["node"]: item["weight_share"] for item in state["reduced"]}
             *lines, to_do = _begun(notices, list(map(_anonymous, answers)) if anonymous else answers, shares)
@@ -300,17 +308,17 @@ def _of_services(state: Json, now_s: float) -> Iterator[tuple[str, Notice]]:
     for service in state["services"]:
         if alert := service["alert"]:
             name, to_do = service["service"], service["to_do"]
-            text = ". ".join(filter(None, (f"{name}: {service['problem']}".removeprefix(": "), service["cause"])))
+            text = "\n".join(filter(None, (f"{name}: {service['problem']}".removeprefix(": "), service["cause"])))
             yield f"service {name}", Notice(alert, name, name, now_s, now_s, text, to_do, servers=servers[name])
 
 
-def _of_causes(state: Json, present: Mapping[str, Notice], now_s: float) -> dict[str, Notice]:
+def _of_causes(state: Json, now_s: float) -> dict[str, Notice]:
     """What bad servers share, unless the notices of their services say it."""
-    notices, reported = {}, {notice.service for notice in present.values() if notice.is_of_service}
+    notices, reported = {}, {service["service"] for service in state["services"] if service["alert"] and service["cause"]}
     for cause in state["causes"]:
         if not reported.issuperset(cause["services"]):
-            text = f"{cause['text']}: {named(cause['servers'])}. {cause['reason']}. IACE {cause['does']}"
-            service = cause["services"][0] if len(cause["services"]) == 1 else ""
+            text = f"{cause['text']}: {named(cause['servers'])}\n{cause['reason']}\nIACE {cause['does']}"
+            service = next(iter(cause["services"])) if len(cause["services"]) == 1 else ""
             notice = Notice(COMMON_CAUSE, cause["value"], service, now_s, now_s, text, cause["to_do"])
             notice.servers, notice.wait_s = cause["servers"], TOGETHER_S if cause["isolated"] else LASTING_S
             notices[f"{cause['attribute']} {cause['value']}"] = notice
@@ -364,7 +372,7 @@ def _ended(notices: Sequence[Notice], answers: Sequence[Json]) -> Iterator[str]:
     """What has ended, after how long, and how."""
     first = notices[0]
     lasted_s = (first.ended_s or first.since_s) - min(notice.since_s for notice in notices)
-    problems = "; ".join(notice.text.partition(". ")[0] for notice in notices[:DESCRIBED_MAX] if notice.text)
+    problems = "; ".join(notice.text.partition("\n")[0] for notice in notices[:DESCRIBED_MAX] if notice.text)
     yield f"Resolved after {duration(lasted_s)}: {problems or named([notice.subject for notice in notices])}"
     for notice, answer in zip(notices, answers, strict=False):
         # Without a message about the beginning, the reason is needed as well.

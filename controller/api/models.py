@@ -190,7 +190,7 @@ class CauseFields(OpenModel):
     text: str = about("", "5 of 6 bad servers run on node-17, none of the 40 healthy ones")
     to_do: str = about("", "Move the pods off it: kubectl drain node-17 --ignore-daemonsets")
     servers: list[str] = about("The bad servers that have it.", [SERVER])
-    services: list[str] = about("Their services.", [SERVICE])
+    services: dict[str, int] = about("How many of them each service has.", {SERVICE: 1})
     isolated: int = about("How many of them are isolated, or have a reduced weight.", 5)
     healthy: int = about("Healthy servers that have it.", 0)
     chance: float = about("Upper bound of the probability that unrelated servers share anything so clearly.", 0.001)

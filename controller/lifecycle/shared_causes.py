@@ -4,7 +4,7 @@ The test is in `metrics/fleet/common_causes.py`, and the attributes come from `c
 """
 
 import shlex
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import lru_cache
 from typing import Any
@@ -61,9 +61,11 @@ def causes(status: DaemonStatus) -> Sequence[Mapping[str, Any]]:
 
 
 def with_cause(service: Mapping[str, Any], all_causes: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    """A service with the `cause` that most of its bad servers share, and with the advice for that."""
-    own = [cause for cause in all_causes if service["service"] in cause["services"]] if service["problem"] else []
-    if not own:
+    """A service with the `cause` that its bad servers share, and with the advice for that."""
+    # If a whole group is bad, no server is the worst. A cause of a single one of its servers does not explain that.
+    servers_min = 1 if service["worst_nodes"] else SERVERS_MIN
+    own = [cause for cause in all_causes if cause["services"].get(service["service"], 0) >= servers_min]
+    if not own or not service["problem"]:
         return {**service, "cause": None}
     explained = {server for cause in own for server in cause["servers"]}
     has_own_step = service["approvals"] or service["pause"] or service["alert"] == "IaceTrafficReduced"
@@ -146,7 +148,7 @@ def _described(
         "to_do": to_do,
         "servers": servers,
         "isolated": len(isolated),
-        "services": sorted({status.service_of(server) for server in servers}),
+        "services": Counter(map(status.service_of, servers)),
         "healthy": alike,
         "chance": cause.chance,
     }

@@ -227,13 +227,14 @@ ON_NODE_17 = ["api/web-1", "api/web-2", "shop/web-1", "shop/web-2"]
 
 
 def test_servers_on_a_bad_node_have_one_alert(night, webhook):
-    """It names the node and the command, and lasts until all are back. A server elsewhere has its own alert."""
+    """It names the node and the command, and lasts until all are back. Other problems have their own alerts."""
     faults = [(40, 80, "errors", ON_NODE_17, 0.5), (40, 80, "errors", ["shop/web-5"], 0.9)]
+    faults.append((55, 110, "slow", BOTH, 0.95))
     fleet = night({"fraction_max": 0.4}, faults=faults)
     with_attributes(fleet, kubernetes_node=lambda name: "node-17" if name in ON_NODE_17 else f"node-{name[-1]}")
     spans = reports(fleet, 330)
-    (shared,) = [sample for sample in spans if sample.about != "shop/web-5"]
-    assert (shared.alert, shared.about, len(spans)) == ("IaceCommonCause", "node-17", 2)
+    assert sorted(sample.about for sample in spans) == ["api, shop", "node-17", "shop/web-5"]
+    (shared,) = [sample for sample in spans if sample.alert == "IaceCommonCause"]
     assert shared.description.startswith("4 of 5 bad servers run on node-17, none of the 11 healthy ones: api/web-1")
     assert "kubectl drain node-17" in shared.to_do
     assert 110 < spans[shared][1] < 327
