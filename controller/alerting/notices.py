@@ -314,7 +314,10 @@ def _of_services(state: Json, now_s: float) -> Iterator[tuple[str, Notice]]:
 
 def _of_causes(state: Json, now_s: float) -> dict[str, Notice]:
     """What bad servers share, unless the notices of their services say it."""
-    notices, reported = {}, {service["service"] for service in state["services"] if service["alert"] and service["cause"]}
+    notices, reported = (
+        {},
+        {service["service"] for service in state["services"] if service["alert"] and service["cause"]},
+    )
     for cause in state["causes"]:
         if not reported.issuperset(cause["services"]):
             text = f"{cause['text']}: {named(cause['servers'])}\n{cause['reason']}\nIACE {cause['does']}"

@@ -236,7 +236,7 @@ groups:
       - alert: IaceAnomaly
         expr: |-
           kpi_severity:iace_anomalies:increase5m{job="iace",severity="warning"} > 0
-          unless on (job, instance) iace_service_servers{job="iace"}
+          unless on (job, instance) last_over_time(iace_service_servers{job="iace"}[10m])
           unless on (job, instance, kpi) max_over_time(kpi_level:iace_kpi_breach:avg1m{job="iace"}[5m]) > 0.5
         for: 0s
         keep_firing_for: 2m
@@ -251,7 +251,7 @@ groups:
       - alert: IaceAnomalyCritical
         expr: |-
           kpi_severity:iace_anomalies:increase5m{job="iace",severity="critical"} > 0
-          unless on (job, instance) iace_service_servers{job="iace"}
+          unless on (job, instance) last_over_time(iace_service_servers{job="iace"}[10m])
           unless on (job, instance, kpi) max_over_time(kpi_level:iace_kpi_breach:avg1m{job="iace"}[5m]) > 0.5
         for: 0s
         keep_firing_for: 2m

@@ -60,8 +60,8 @@ STORY = Scenario(
 )
 
 # In a fleet one server is slow, is restored too early and isolated again. A person drains another one, a third is not
-# scraped for a while, and half of a group fails twice, which the guards do not isolate. At the end one server has just
-# been isolated and that half of a group is failing.
+# scraped for a while, and half of a group fails twice, which the guards do not isolate. In between, a limit leaves a
+# server a part of its requests. At the end one server has just been isolated and that half of a group is failing.
 FLEET_TICKS = 420
 FAILING_TOGETHER = ["s9", "s10", "s11", "s12", "s13"]
 FLEET_LABELS = 'job="iace",instance="fleet-controller:8470",plant="shop"'
@@ -73,6 +73,8 @@ FLEET = {
         (60, 130, "slow", ["s3"], 0.98),
         (150, 190, "silent", ["s6"], None),
         (230, 260, "errors", FAILING_TOGETHER, 0.3),
+        (295, 330, "errors", ["s9", "s11"], 0.9),
+        (310, 335, "errors", ["s10"], 0.5),
         (400, 1000, "errors", ["s5"], 0.25),
         (410, 1000, "errors", FAILING_TOGETHER, 0.4),
     ),
@@ -162,9 +164,27 @@ def govern(directory, scenario, ticks, *, settings=None, nodes=NODES, clusters=C
     return _govern(load(None, {**tables, **(settings or {})}), directory, scenario, textfile)
 
 
+def with_weights(fleet, servers):
+    """Let IACE lower the weights of these servers of a virtual fleet; their requests stay the same."""
+    observe, restore, reduced = fleet.observe, fleet.restore, set()
+
+    def observed(*_):
+        weights = {"adjustable": frozenset(servers), "reduced": frozenset(reduced)}
+        return [replace(own, fleet=replace(own.fleet, **weights)) for own in observe()]
+
+    fleet.observe = observed
+    fleet.reduce = lambda node, *_, **__: reduced.add(node)
+    fleet.restore = lambda node, **_: reduced.remove(node) if node in reduced else restore(node)
+    return fleet
+
+
 def govern_fleet(directory):
     """Run the controller over a fleet in virtual time, and return its result."""
-    with mock.patch.object(plant_connection, "make_plant", lambda _, clock, **_options: VirtualFleet(clock, **FLEET)):
+
+    def make_plant(_, clock, **_options):
+        return with_weights(VirtualFleet(clock, **FLEET), ["s10"])
+
+    with mock.patch.object(plant_connection, "make_plant", make_plant):
         return _govern(load(None, FLEET_SETTINGS), directory)
 
 

@@ -254,6 +254,11 @@ IaceAnomaly:
       'iace_anomalies_total{kpi="error_ratio",severity="warning"}': '0x30 2x30'
       'iace_service_servers{service="shop"}': '8x60'
     at: [1m10s]
+  - situation: of-a-fleet-whose-controller-is-down
+    series:
+      'iace_anomalies_total{kpi="error_ratio",severity="warning"}': '0x30 2x30 stale'
+      'iace_service_servers{service="shop"}': '8x61 stale'
+    at: [3m]
   - situation: after-the-end-of-the-alert-that-silenced-it
     series:
       'iace_anomalies_total{kpi="rsi",severity="warning"}': '0x30 2x200'

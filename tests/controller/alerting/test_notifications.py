@@ -9,6 +9,7 @@ from http.server import BaseHTTPRequestHandler
 from types import SimpleNamespace
 
 import pytest
+from dashboard_stage import with_weights
 from governed_fleet import SIGNALS, GoverningFleet
 from served import ServedHttp
 
@@ -192,6 +193,27 @@ def test_a_server_that_waits_for_a_person_says_so_and_outlasts_a_restart(night):
     fleet.daemon.notifier.update(2000)
     fleet.daemon.notifier.update(2100)
     assert fleet.daemon.metrics().problems == (isolated, waiting)
+
+
+def test_a_lower_weight_is_a_state_of_its_own(night, webhook, tmp_path):
+    """The alert, the metrics and the API say which share the server gets, and none calls it out of service."""
+    fleet = night({"quorum": 8}, faults=[(40, 900, "errors", ["api/web-2"], 0.9)])
+    with_weights(fleet.fleet, BOTH)
+    (sample,) = reports(fleet, 60)
+    assert (sample.alert, sample.node) == ("IaceTrafficReduced", "api/web-2")
+    assert re.match(r"api/web-2 gets \d+ % of its requests\napi/web-2: errors", sample.description)
+    assert [body["alert"] for body in webhook.bodies] == ["IaceTrafficReduced"]
+    client = create_app(fleet.daemon, fleet.load().api, TokenFile(tmp_path / FILE)).test_client()
+    scrape = client.get("/metrics").text
+    (node,) = client.get("/api/nodes?status=reduced").json["nodes"]
+    assert 0.0 < node["weight_share"] <= 0.1
+    assert f'iace_node_weight_ratio{{cluster="api",node="api/web-2",service="api"}} {node["weight_share"]}' in scrape
+    for series in ('iace_nodes{status="reduced"}', 'iace_service_reduced{service="api"}', "iace_reductions_total"):
+        assert f"{series} 1.0" in scrape
+    assert not re.search(
+        r'^iace_(node_out|nodes\{status="isolated|service_(out|bad)|isolations_t)\S* 1', scrape, re.MULTILINE
+    )
+    assert client.get("/api/nodes?status=out").json["total"] == 0
 
 
 def test_errors_during_a_deployment_have_a_remedy(night):

@@ -254,13 +254,14 @@ AT_S = 1000.0
 TOPOLOGY = Topology(("web-a", "web-b", "web-c"), ("all",), np.zeros(3, np.int32))
 
 
-def notes(requests, out_for_s):
+def notes(requests, out_for_s, bad_share=0.0):
     """The notes if web-a was isolated `out_for_s` ago and still gets this number of requests every 5 s."""
     serving = np.array([False, True, True])
     no_nodes = np.zeros(3, np.bool_)
     since_s = np.array([AT_S - out_for_s, -np.inf, -np.inf])
     totals = np.array([[requests, 100.0, 100.0], [12 * requests, 1200.0, 1200.0]])
-    counts = RequestCounts("errors", "answered with an error", "error_ratio", (5.0, 60.0), totals * 0, totals, 0.05)
+    bad = totals * [bad_share, 0.0, 0.0]
+    counts = RequestCounts("errors", "answered with an error", "error_ratio", (5.0, 60.0), bad, totals, 0.05)
     return remaining_requests(
         [counts], TOPOLOGY, Admission(serving, serving, no_nodes, no_nodes, since_s, since_s), AT_S
     )
@@ -280,6 +281,11 @@ def test_requests_since_the_isolation_are_counted(out_for_s, expected):
 def test_no_note_without_evidence(requests, out_for_s):
     """A few requests may be health checks, and older requests came before the isolation."""
     assert notes(requests, out_for_s) == {}
+
+
+def test_requests_that_time_out_after_the_isolation_are_not_new():
+    """They began before it."""
+    assert notes(40.0, 70, bad_share=1.0) == {}
 
 
 SERVING = {"alias": None, "admitted": True, "serving": True, "held": False, "drained": False}
