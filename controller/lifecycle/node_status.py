@@ -395,7 +395,7 @@ def node_advice(status: DaemonStatus, node: Mapping[str, Any]) -> dict[str, str]
         to_do = "Repair NODE, or drain it at the load balancer. If the other server can take all requests, "
         to_do += f"let IACE isolate this one: quorum = 1 in [services.{service}.isolation]"
     elif case == "blocked" and (out := _out_of_service(status, name)):
-        to_do = f"Repair NODE and {named(out)}. IACE isolates NODE once enough others are in service. "
+        to_do = f"Repair {named([name, *out])}. IACE isolates NODE once enough others are in service. "
         to_do += "If they can do without it now, drain it at the load balancer"
     elif node_state == NodeStatus.UNSEEN and status.view and (lacks := status.view.reading.missing_data_of(name)):
         to_do = lacks.to_do

@@ -211,7 +211,7 @@ def test_nodes_are_sorted_and_filtered(agent):
     assert (reply["total"], reply["nodes"][0]["until"]) == (5, "2026-01-01T00:15:00.000+00:00")
     assert [cluster["cluster"] for cluster in answer(agent()("clusters"))["clusters"]] == ["c0", "c1"]
     reply = answer(agent()("nodes", status="isolated"))
-    assert [(node["node"], node["why"]) for node in reply["nodes"]] == [("node-0004", "isolated by policy")]
+    assert [(node["node"], node["why"]) for node in reply["nodes"]] == [("node-0004", "isolated by policy, offence 1")]
     assert answer(agent()("nodes", cluster="c1"))["total"] == 2
 
 
