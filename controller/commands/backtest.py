@@ -1,7 +1,6 @@
 """Runs `iace backtest`: what configurations would have done in the past of a fleet, or in a recording."""
 
 import argparse
-import gc
 import io
 import math
 import sys
@@ -202,7 +201,7 @@ def _of_fleet(
     from_s = to_s - (options.last or LAST_S)
     outcomes: dict[str, dict[str, object]] = {}
     document: Report = {}
-    with progress_bar((to_s - from_s) * len(alike)) as progress, _rare_collections():
+    with progress_bar((to_s - from_s) * len(alike)) as progress:
         for number, names in enumerate(alike.values()):
             config = configs[names[0]]
             replay = FleetReplay(
@@ -218,17 +217,6 @@ def _of_fleet(
                 outcomes |= dict(zip(names, replay.outcomes(), strict=True))
                 document = document or {**replay.describe(plant.info.name), "at": replay.moments}
     return {**document, "configurations": [{"name": name, **outcomes[name]} for name in configs]}
-
-
-@contextmanager
-def _rare_collections() -> Iterator[None]:
-    """Collect garbage less often: Prometheus' answers are millions of lists, and that takes a third of their time."""
-    thresholds = gc.get_threshold()
-    gc.set_threshold(200_000)
-    try:
-        yield
-    finally:
-        gc.set_threshold(*thresholds)
 
 
 @contextmanager

@@ -21,6 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import lru_cache
 from http import HTTPStatus
+from itertools import accumulate, pairwise
 from queue import SimpleQueue
 from typing import Any, TypeVar
 from urllib.parse import urlencode
@@ -89,22 +90,37 @@ def read_data(answer: Answer, request: str, url: str) -> Any:  # noqa: ANN401 - 
     raise _error(answer, document, request, url)
 
 
-# Most of an answer to an instant query are labels, which rarely change from tick to tick, so they are parsed only once.
+# Much of an answer are labels, which rarely change from tick to tick, so they are parsed only once.
 _VALUE = re.compile(rb'"value":\[[0-9.e+]+,"([^"]*)"\]')  # no label contains this, as its quotes are escaped
 _TOOK = re.compile(rb'"executionTimeMsec":\d+')  # at the end of VictoriaMetrics' answers
+_VALUES = re.compile(rb'"values":\[(\[[^}]*\])\](?=})')
 _parse_labels = lru_cache(maxsize=32)(from_json)  # queries for the same nodes share one
 
 
 def _parse(body: bytes) -> Any:  # noqa: ANN401 - as free as JSON
-    """Parse JSON; in an answer to an instant query the values are bytes, and their times are 0."""
-    texts = _VALUE.split(body)
+    """Parse JSON. An instant value is bytes with the time 0, and the values of a range are float64[samples, 2]."""
+    is_range = b'"values":[[' in body and b'"histograms":' not in body
+    texts = (_VALUES if is_range else _VALUE).split(body)
     if len(texts) == 1:
         return from_json(body)
     texts[-1] = _TOOK.sub(b'"executionTimeMsec":0', texts[-1])
     document = _parse_labels(b'"value":0'.join(texts[::2]))
-    series = zip(document["data"]["result"], texts[1::2], strict=True)
-    result = [{"metric": own["metric"], "value": (0, value)} for own, value in series]
+    series = document["data"]["result"]
+    if is_range:
+        ranges = zip(series, _samples_in(texts[1::2]), strict=True)
+        result = [{"metric": own["metric"], "values": samples} for own, samples in ranges]
+    else:
+        instants = zip(series, texts[1::2], strict=True)
+        result = [{"metric": own["metric"], "value": (0, value)} for own, value in instants]
     return {**document, "data": {**document["data"], "result": result}}
+
+
+def _samples_in(ranges: Sequence[bytes]) -> list[NDArray[np.float64]]:
+    """The samples of each range. One list of all numbers is read several times as fast as a list for each sample."""
+    text = b",".join(ranges).translate(None, b'[]"+').replace(b"Inf", b"Infinity")
+    samples = np.fromiter(from_json(b"[%b]" % text), np.float64).reshape(-1, 2)
+    ends = accumulate((own.count(b"[") for own in ranges), initial=0)
+    return [samples[start:end] for start, end in pairwise(ends)]
 
 
 def read_table(data: Any, span: Span) -> Table:  # noqa: ANN401 - as free as JSON
@@ -117,10 +133,11 @@ def read_table(data: Any, span: Span) -> Table:  # noqa: ANN401 - as free as JSO
     values = np.full((span.count, len(result)), np.nan)
     if span.count == 1:
         values[0] = [float(series["value"][1]) for series in result]
-    else:
-        for column, series in enumerate(result):
-            rows = [round((at_s - span.start_s) / span.step_s) for at_s, _ in series["values"]]
-            values[rows, column] = [float(value) for _, value in series["values"]]
+    elif result:
+        ranges = [np.asarray(series["values"], np.float64).reshape(-1, 2) for series in result]
+        times_s, samples = np.concatenate(ranges).T
+        rows = np.rint((times_s - span.start_s) / span.step_s).astype(np.intp)
+        values[rows, np.repeat(np.arange(len(result)), list(map(len, ranges)))] = samples
     values[~np.isfinite(values)] = np.nan
     return Table([series["metric"] for series in result], values)
 
