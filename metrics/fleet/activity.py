@@ -25,6 +25,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.fleet.evidence import best_quarter, ended_faults
+from metrics.fleet.sequential import Hypothesis, SequentialTest, clearest
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Activity, Count, Floats, RequestCounts
 
@@ -55,6 +56,7 @@ class UsualDurations:
         self._means: deque[tuple[float, NDArray[np.float32]]] = deque()
         self._ticks = 0
         self.limit_ms = np.zeros(0)  # float64[N], infinite until there are enough samples
+        self.median_ms = np.zeros(0)  # float64[N], M of each one's service; 0 until then
         self.has_been_usual = np.zeros(0, np.bool_)  # bool[N], False for servers that differ
 
     def update(self, at_s: float, mean_ms: Floats, service_of: NDArray[np.int32]) -> Floats:
@@ -64,6 +66,7 @@ class UsualDurations:
         """
         if len(self.limit_ms) != len(mean_ms):
             self.limit_ms, self.has_been_usual = np.full(len(mean_ms), np.inf), np.zeros(len(mean_ms), np.bool_)
+            self.median_ms = np.zeros(len(mean_ms))
         if not self._means or at_s - self._means[-1][0] >= self._every_s:
             self._means.append((at_s, mean_ms.astype(np.float32)))
         while self._means[0][0] <= at_s - MEMORY_S:
@@ -78,6 +81,7 @@ class UsualDurations:
         is_new = positions < 0
         self._means = deque((at_s, np.where(is_new, np.float32(np.nan), row[positions])) for at_s, row in self._means)
         self.limit_ms = np.where(is_new, np.inf, self.limit_ms[positions])
+        self.median_ms = np.where(is_new, 0.0, self.median_ms[positions])
         self.has_been_usual = is_new | self.has_been_usual[positions]  # a new server is expected to be like the others
 
     def _learn(self, service_of: NDArray[np.int32]) -> None:
@@ -98,7 +102,7 @@ class UsualDurations:
         for service in np.unique(service_of[due]):
             own = (service_of[due] == service) & (samples > 0)
             if own.any():
-                middle = float(_row_medians(means[:, own].reshape(1, -1))[0])
+                self.median_ms[due[own]] = middle = float(_row_medians(means[:, own].reshape(1, -1))[0])
                 usual = float(np.median(highest[own]))
                 self.limit_ms[due[own]] = limit = max(usual, middle + max(SLOWER_MS, SLOWER_SHARE * middle))
                 self.has_been_usual[due[own]] |= median[own] <= limit
@@ -132,6 +136,15 @@ ERRORS_WORSE_BY = 0.02
 FAILURES_MIN = 5.0  # in a window, from which a server counts as failing
 SLOW_WORSE_BY = 0.25  # of the seconds
 TOOK_ERROR_MS = 512.0  # by which a sum of durations may be too high, as HAProxy rounds its averages
+
+LONG_PART = 0.2  # of the readings, which single long requests may rule
+FAR_SLOWER_MS = 40.0  # than the peers, and at least twice as slow, for the sequential test
+
+# A test of errors counts requests, and only those that the server has answered itself: refused connections may be a
+# restart, which the health check is about to see. The other tests count seconds.
+_ONLY_ERRORS = Hypothesis(added_share=0.9, lasts_s=1.5, worse_by=ERRORS_WORSE_BY)
+_SOME_ERRORS = Hypothesis(added_share=0.05, lasts_s=0.0, worse_by=ERRORS_WORSE_BY, readings_min=4, once_a_reading=True)
+_BAD_SECONDS = Hypothesis(added_share=0.9, lasts_s=2.5, worse_by=SLOW_WORSE_BY, by_seconds=True)
 
 _ALL = slice(None)
 
@@ -194,21 +207,40 @@ class ActivityEvidence:
         self._service_of = np.zeros(0, np.int32)
         self._since_s = np.zeros(0)  # time of day from which there are counts of each server
         self._busy_s = np.zeros(0)  # time of day of its latest request
-        self._drained_s = np.zeros(0)  # time of day at which the controller still had drained it; infinite before that
-        self._on_trial = np.zeros(0, np.bool_)  # it is back, with a part of its requests
+        self._drained_s = np.zeros(0)  # time of day at which the controller still had drained it; -inf before that
+        self._on_trial = np.zeros(0, np.bool_)  # it gets a part of its requests: on probation, or for a fault
         self._counts = _Rows(WINDOWS_S[-1] + ANSWER_S + GAP_MAX_S)
         self._durations = _Rows(_PERIODS[-1].windows_s[-1])  # number of answers, and the sum of their durations
         self._slow = {periods: _Rows(periods.windows_s[-1]) for periods in _PERIODS}
         self._usual = {periods: UsualDurations(periods.length_s) for periods in _PERIODS}
-        self._at_s = 0.0
+        self._only_errors, self._some_errors = SequentialTest(_ONLY_ERRORS), SequentialTest(_SOME_ERRORS)
+        self._hanging, self._far_slower = SequentialTest(_BAD_SECONDS), SequentialTest(_BAD_SECONDS)
+        self._tolerated_ms = np.zeros(0)  # the mean duration from which it is far slower than its peers are now
+        self._surplus_ms = np.zeros(0)  # by which its latest requests took longer than that
+        self._at_s = self._looked_s = 0.0
 
     @property
     def evidence_s(self) -> Floats:
         """float64[N], for how long there have been counts of each server, s."""
         return self._at_s - self._since_s
 
-    def add(self, activity: Activity, service_of: NDArray[np.int32]) -> None:
-        """Take the latest counts in; `service_of` is int32[N], servers of one number do the same work."""
+    @property
+    def needs_closer_look(self) -> bool:
+        """Whether a server has just begun to fail all requests, so that the rest of this second may prove its fault."""
+        return bool(self._only_errors.only_time_lacks.any())
+
+    def look_closer(self, activity: Activity, group_of: NDArray[np.int32]) -> None:
+        """Take in a part of a second, of the same servers. After its last part, `add` needs the whole second."""
+        counts = np.nan_to_num(activity.counts).astype(np.float64)
+        self._only_errors.add(activity.at_s, activity.length_s, *_answered_errors(counts), group_of)
+        self._looked_s = activity.at_s
+
+    def add(self, activity: Activity, service_of: NDArray[np.int32], group_of: NDArray[np.int32] | None = None) -> None:
+        """Take the latest counts in.
+
+        Both arrays are int32[N]: servers of one service do the same work, and those of one group are peers. By default
+        each service is one group.
+        """
         self._arrange(activity)
         self._at_s, self._service_of = activity.at_s, service_of
         is_new = np.isnan(activity.counts).any(axis=0) | np.bool_(activity.length_s > GAP_MAX_S)
@@ -227,12 +259,36 @@ class ActivityEvidence:
             answered, took_ms = latest[Count.ANSWERED], latest[Count.TOOK_MS]
             is_known = (answered >= REQUESTS_MIN) & (activity.at_s - self._since_s >= periods.length_s)
             mean_ms = np.where(is_known, took_ms / np.maximum(answered, 1.0), np.nan)
-            limit_ms = self._usual[periods].update(activity.at_s, mean_ms, service_of)
+            usual_ms = np.where(self._on_trial, np.nan, mean_ms)  # or a bad one of two servers would become usual
+            limit_ms = self._usual[periods].update(activity.at_s, usual_ms, service_of)
             is_known &= np.isfinite(limit_ms)
             # Periods that are longer than the time between two readings overlap, so each counts in part.
             part = min(1.0, activity.length_s / periods.length_s)
             flags = np.array([is_known & (mean_ms > limit_ms), is_known], dtype=np.float32)
             self._slow[periods].add(activity.at_s, flags * np.float32(part))
+        self._test(activity.length_s, counts.astype(np.float64), service_of if group_of is None else group_of)
+
+    def _test(self, length_s: float, counts: Floats, group_of: NDArray[np.int32]) -> None:
+        """Add the latest counts to the sequential tests."""
+        at_s, answered = self._at_s, counts[Count.ANSWERED]
+        errors = _answered_errors(counts)
+        if self._looked_s != at_s:
+            self._only_errors.add(at_s, length_s, *errors, group_of)
+        self._some_errors.add(at_s, length_s, *errors, group_of)
+
+        started = counts[Count.STARTED]
+        is_stuck = (counts[Count.ENDED] <= counts[Count.ERRORS]) & (counts[Count.WAITING] >= started)
+        self._hanging.add(at_s, length_s, started * is_stuck, started, group_of)
+
+        # A second is slow if the time that its requests took beyond the tolerated one is no error of rounding.
+        recent, recent_ms = self._durations.total(at_s - WINDOWS_S[0], at_s).astype(np.float64)
+        usual_ms = _group_medians(np.where(recent > 0.0, recent_ms / np.maximum(recent, 1.0), np.nan), group_of)
+        usual_ms = np.fmax(usual_ms, self._usual[_PERIODS[-1]].median_ms)
+        self._tolerated_ms = usual_ms + np.maximum(FAR_SLOWER_MS, usual_ms)
+        surplus_ms = counts[Count.TOOK_MS] - answered * self._tolerated_ms
+        self._surplus_ms = np.clip(self._surplus_ms, 0.0, TOOK_ERROR_MS) + surplus_ms
+        is_slow = (surplus_ms > 0.0) & (self._surplus_ms > TOOK_ERROR_MS)
+        self._far_slower.add(at_s, length_s, answered * is_slow, answered, group_of)
 
     def note_trials(self, *, drained: NDArray[np.bool_], partly: NDArray[np.bool_]) -> None:
         """Note which servers the controller has drained, and which ones get only a part of their requests.
@@ -240,7 +296,7 @@ class ActivityEvidence:
         The pause of a drained server is no restart, so its slowness counts as soon as it is back. Both are bool[N].
         """
         self._busy_s[drained] = self._drained_s[drained] = self._at_s
-        self._on_trial = partly & ~drained & np.isfinite(self._drained_s)
+        self._on_trial = partly & ~drained
 
     def signals(self) -> tuple[RequestCounts, ...]:
         """The signals at the time of the latest counts."""
@@ -276,15 +332,18 @@ class ActivityEvidence:
         self._since_s, self._busy_s = (
             np.append(times_s, activity.at_s)[positions] for times_s in (self._since_s, self._busy_s)
         )
-        self._drained_s = np.append(self._drained_s, np.inf)[positions]
+        self._drained_s = np.append(self._drained_s, -np.inf)[positions]
         self._on_trial = np.append(self._on_trial, np.False_)[positions]
+        self._surplus_ms = np.append(self._surplus_ms, 0.0)[positions]
+        for test in (self._only_errors, self._some_errors, self._hanging, self._far_slower):
+            test.rearrange(positions)
         self._servers = activity.servers
 
     def _errors(self) -> RequestCounts:
         totals = self._totals(self._counts, WINDOWS_S)
         bad, ended = totals[:, Count.ERRORS] - self._ended_faults(Count.ERRORS), totals[:, Count.ENDED]
-        meaning = "answered with an error"
-        return RequestCounts("errors", meaning, ERROR_RATIO, WINDOWS_S, bad, ended, ERRORS_WORSE_BY)
+        meaning, proven = "answered with an error", clearest(self._only_errors.faults, self._some_errors.faults)
+        return RequestCounts("errors", meaning, ERROR_RATIO, WINDOWS_S, bad, ended, ERRORS_WORSE_BY, proven=proven)
 
     def _unanswered(self) -> RequestCounts:
         """Requests that have waited for over `ANSWER_S`.
@@ -304,8 +363,8 @@ class ActivityEvidence:
         in_flight_before = np.array([self._counts.at(until_s - window_s)[Count.WAITING] for window_s in WINDOWS_S])
         stuck = np.clip(old - in_flight_before, 0.0, None)
         bad = np.minimum(stuck + given_up, np.clip(began - latest[:, Count.ENDED], 0.0, None))
-        meaning = f"without an answer for over {ANSWER_S:g} s"
-        return RequestCounts("unanswered", meaning, ERROR_RATIO, WINDOWS_S, bad, began, ERRORS_WORSE_BY)
+        meaning, proven = f"without an answer for over {ANSWER_S:g} s", self._hanging.faults
+        return RequestCounts("unanswered", meaning, ERROR_RATIO, WINDOWS_S, bad, began, ERRORS_WORSE_BY, proven=proven)
 
     def _totals(self, rows: _Rows, windows_s: Sequence[float]) -> Floats:
         """float64[windows, rows, N], the sums in these windows."""
@@ -330,10 +389,15 @@ class ActivityEvidence:
         suspects = np.flatnonzero((slow > SLOW_WORSE_BY * measured).any(axis=0))
         if suspects.size:
             for number, window_s in enumerate(periods.windows_s):
-                answered, took_ms = self._durations.total(self._at_s - window_s, self._at_s, suspects)
-                slow[number, suspects] *= took_ms - TOOK_ERROR_MS > limit_ms[suspects] * answered
+                slow[number, suspects] *= self._is_slower(suspects, self._at_s - window_s, limit_ms[suspects])
                 self._level_alike(slow[number], measured[number], window_s)
+        proven = None
         if periods is _PERIODS[0]:
+            if (proven := self._far_slower.faults) is not None:
+                servers = np.flatnonzero(proven.excess)
+                # Until its limit is known, a server may be slow by design.
+                tolerated_ms = np.where(np.isfinite(limit_ms), self._tolerated_ms, np.inf)[servers]
+                proven.excess[servers] *= self._is_slower(servers, self._at_s - proven.age_s[servers], tolerated_ms)
             for server in np.flatnonzero(self._on_trial).tolist():
                 slow[:, server], measured[:, server] = self._judge_trial(server, float(limit_ms[server]))
         return RequestCounts(
@@ -346,6 +410,7 @@ class ActivityEvidence:
             SLOW_WORSE_BY,
             warms_up=True,
             above_ms=limit_ms,
+            proven=proven,
         )
 
     def _level_alike(self, slow: Floats, measured: Floats, window_s: float) -> None:
@@ -369,20 +434,43 @@ class ActivityEvidence:
     def _judge_trial(self, server: int, limit_ms: float) -> tuple[float, float]:
         """Seconds with answers since the return of a server, slow ones and all.
 
-        It gets too few requests for a mean of each second. So all of them are slow if the mean of the whole trial is,
-        even without its worst reading, which a single long request may have ruled.
+        It gets too few requests for a mean of each second. So all of them are slow if the mean of the whole trial is.
         """
-        from_s = max(self._drained_s[server], self._at_s - WINDOWS_S[-1])
-        nodes = np.array([server])
-        answered, took_ms = (self._durations.since(from_s, row, nodes)[1][:, 0] for row in (0, 1))
-        requests = float(answered.sum())
+        from_s, servers = max(self._drained_s[server], self._at_s - WINDOWS_S[-1]), np.array([server])
+        requests, took_ms = self._durations.total(from_s, self._at_s, servers)[:, 0].tolist()
         seconds = min(requests, self._at_s - from_s) if requests >= REQUESTS_MIN else 0.0
-        if seconds == 0.0 or took_ms.sum() <= limit_ms * requests:
+        if seconds == 0.0 or took_ms <= limit_ms * requests:
             return 0.0, seconds
-        worst = int(np.argmax(took_ms))
-        others_ms, others = took_ms.sum() - took_ms[worst], requests - answered[worst]
-        is_slow = others_ms - TOOK_ERROR_MS > limit_ms * others
-        return (seconds, seconds) if is_slow else (0.0, 0.0)
+        return (seconds, seconds) if self._is_slower(servers, from_s, np.array([limit_ms]))[0] else (0.0, 0.0)
+
+    def _is_slower(self, servers: NDArray[np.intp], from_s: float | Floats, limit_ms: Floats) -> NDArray[np.bool_]:
+        """bool[n], the servers whose mean duration after `from_s` clearly exceeds the limit, without long requests.
+
+        These may have ruled the worst reading, and a few more in which far more time than usual was counted.
+        """
+        earliest_s = float(np.min(from_s, initial=self._at_s - 0.001))
+        (times_s, answered), (_, took_ms) = (self._durations.since(earliest_s, row, servers) for row in (0, 1))
+        is_known, is_recent = np.isfinite(limit_ms), times_s[:, None] > from_s
+        surplus_ms = (took_ms - np.where(is_known, limit_ms, 0.0) * answered) * is_recent
+        surplus_ms = np.sort(surplus_ms, axis=0)[::-1]
+        rank = np.arange(len(times_s))[:, None]
+        is_long = (rank == 0) | ((rank < LONG_PART * is_recent.sum(axis=0)) & (surplus_ms > 2.0 * TOOK_ERROR_MS))
+        return np.asarray(is_known & (surplus_ms.sum(axis=0, where=~is_long) > TOOK_ERROR_MS))
+
+
+def _answered_errors(counts: Floats) -> tuple[Floats, Floats]:
+    """float64[N] each: the answers with an error, and all answers."""
+    good = np.maximum(counts[Count.ENDED] - counts[Count.ERRORS], 0.0)
+    errors = np.clip(counts[Count.ANSWERED] - good, 0.0, counts[Count.ERRORS])
+    return errors, errors + good
+
+
+def _group_medians(values: Floats, group_of: NDArray[np.int32]) -> Floats:
+    """float64[N], the lower median of the known values in each server's group; NaN without any."""
+    sizes = np.bincount(group_of)
+    ordered, starts = values[np.lexsort((values, group_of))], np.cumsum(sizes) - sizes  # unknown ones come last
+    known = np.bincount(group_of[np.isfinite(values)], minlength=len(sizes))
+    return np.asarray(ordered[(starts + np.maximum(known - 1, 0) // 2)[group_of]])
 
 
 # Measures how long servers are slow after a start, from what their balancer counted.
