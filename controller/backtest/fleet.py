@@ -26,6 +26,7 @@ from controller.system.text import suggestion
 from metrics.assessment import Assessment
 from metrics.errors import BadDataError
 from metrics.fleet.peers import PeerField, PeerReading, fleet_of
+from metrics.gravity.node_comparison import GRAVITY_CRITICAL
 from metrics.observation import ONE_SERVICE, FleetSignals, NodeId, Observation, RouteCounts, ServiceId, Topology
 from state.machine.event import EventKind
 from state.nodes.isolation import ROUNDING
@@ -34,6 +35,7 @@ NOT_APPLIED = (
     "what isolating a node would have changed for the others (a past cannot react)",
     "what operators did at the balancer (it is not recorded)",
 )
+QUIET_MAX_S = 300.0  # for which a comparison is reused
 
 
 class BadNodes:
@@ -89,11 +91,23 @@ class FleetReplay:
 
     All `configs` must read the same observations. They are compared by `bad`, which this replay fills unless an earlier
     replay has done so (`is_learned`). `moments` lists the suspects at the times `at_s`.
+
+    Comparing the servers takes most of the time. With `skips_quiet`, ticks at which no server can look bad reuse the
+    comparison of an earlier such tick. The isolations are the same, but anomalies of KPIs may be noticed later.
     """
 
     def __init__(
-        self, configs: Sequence[Config], bad: BadNodes, *, at_s: Sequence[float] = (), is_learned: bool = False
+        self,
+        configs: Sequence[Config],
+        bad: BadNodes,
+        *,
+        at_s: Sequence[float] = (),
+        is_learned: bool = False,
+        skips_quiet: bool = False,
     ) -> None:
+        healthy_g = min(config.isolation.readmit_gravity for config in configs)
+        self._quiet_share = healthy_g / GRAVITY_CRITICAL if skips_quiet and not at_s else 0.0
+        self._quiet: list[tuple[Assessment, PeerReading | None]] = []  # the latest comparison, if it may be reused
         self._field = PeerField()
         self._bad = bad
         self._is_learned = is_learned
@@ -110,7 +124,7 @@ class FleetReplay:
             BadDataError: it lacks fleet signals, or a time in `at_s` is too early.
         """
         now_s = observation.plant_time_s
-        assessed = [candidate.assess(observation) for candidate in self._candidates]
+        assessed = self._assess(observation)
         reading = next((reading for _, reading in assessed if reading), None) or self._field.update(observation)
         gravity = np.where(reading.trusted, reading.gravity, np.nan)
         moment = Moment(
@@ -158,6 +172,19 @@ class FleetReplay:
             "not_applied": list(NOT_APPLIED),
         }
 
+    def _assess(self, observation: Observation) -> list[tuple[Assessment, PeerReading | None]]:
+        """What `_Candidate.assess` returns for each configuration."""
+        (signals, topology), now_s = fleet_of(observation), observation.plant_time_s
+        is_quiet = self._quiet_share > 0.0 and _is_quiet(signals, self._quiet_share)
+        if is_quiet and self._quiet and not any(candidate.governor.isolated for candidate in self._candidates):
+            previous, reading = self._quiet[0]
+            if reading and now_s - previous.plant_time_s < QUIET_MAX_S and topology.same_as(reading.topology):
+                times: dict[str, Any] = {"tick": observation.tick, "plant_time_s": now_s, "received_s": now_s}
+                return [(replace(assessment, **times, anomalies=()), own) for assessment, own in self._quiet]
+        assessed = [candidate.assess(observation) for candidate in self._candidates]
+        self._quiet = assessed if is_quiet and all(reading for _, reading in assessed) else []
+        return assessed
+
     def _latest(self) -> Observation:
         if self._last is None:
             raise BadDataError(
@@ -165,6 +192,18 @@ class FleetReplay:
                 "a balancer counts is recorded while `iace govern` runs, in the directory of its --data-dir"
             )
         return self._last
+
+
+def _is_quiet(signals: FleetSignals, share: float) -> bool:
+    """Whether all servers have evidence, and none exceeds even perfect peers by this share of what is tolerated."""
+    if signals.repeated is not None or signals.missing_data:
+        return False
+    for counts in signals.counts:
+        is_measured = (counts.of > 0.0) & (signals.evidence_s >= counts.windows_s[-1])
+        is_low = np.nan_to_num(counts.bad) < share * counts.worse_by * counts.of
+        if counts.by_route or counts.proven is not None or not np.all(is_measured & is_low):
+            return False
+    return all(np.all(gauge.value - gauge.value.min(initial=0.0) < share * gauge.worse_by) for gauge in signals.gauges)
 
 
 def would_be_isolated(outcome: Mapping[str, Any]) -> dict[NodeId, str]:
@@ -178,7 +217,7 @@ def would_be_isolated(outcome: Mapping[str, Any]) -> dict[NodeId, str]:
 
 def isolation_summary(isolated: int, nodes: int, span_s: float) -> str:
     """How many of the nodes would have been isolated in the last `span_s` seconds, as a sentence without full stop."""
-    return f"in the last {span_s / 60:.0f} min {isolated} of {nodes} nodes would have been isolated"
+    return f"in the last {span_s / 60:.0f} min {isolated} of {nodes} servers would have been isolated"
 
 
 class _Candidate:

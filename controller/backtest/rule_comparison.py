@@ -23,6 +23,7 @@ from state.machine.event import EventKind
 
 SETTINGS = tomllib.loads(files(__package__).joinpath("rules.toml").read_text(encoding="utf-8"))
 OWN_RULES_MAX = 6
+PROBATION_SHARE = 0.1  # of its requests, which a server on probation gets by default
 HEALTHY_SHARE_MAX = 0.05  # of its ejections, up to which a setting is recommended
 GAIN_MIN = 0.02  # share of the bad requests that a recommended setting must spare in addition
 
@@ -43,11 +44,13 @@ def compare_rules(
     """Compare IACE's `decisions` with the user's rules, the usual ones and other settings; returns JSON values."""
     scorer, everywhere = _Scorer(traffic), np.arange(len(traffic.nodes))
     notes = [f"not replayed, as no limit on bad requests: {named(own.other_alerts)}"] if own.other_alerts else []
-    # Where the balancer can, a server on probation gets few requests. So at best it counts as out until that has ended.
+    # A readmitted server gets all its requests, as with a balancer without weights. At best it gets a part of them.
     cases = [
         _isolations(traffic, decisions, end) for end in (EventKind.RESTORATION_INTENDED, EventKind.NODE_READMITTED)
     ]
     scorer.add("IACE", "IACE", "iace", "out if clearly worse than its peers; back on probation, later each time", cases)
+    likely, best = scorer.results[0]["spared_range"]
+    scorer.results[0]["spared_range"] = [likely, best - PROBATION_SHARE * (best - likely)]
     by_name: defaultdict[str, list[FoundRule]] = defaultdict(list)
     for found in own.rules:
         by_name[f"your alert {found.names[0]}" if found.product == "alert" else f"your {found.product}"].append(found)

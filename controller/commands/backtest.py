@@ -205,7 +205,11 @@ def _of_fleet(
         for number, names in enumerate(alike.values()):
             config = configs[names[0]]
             replay = FleetReplay(
-                [configs[name] for name in names], bad, at_s=() if number else at_s, is_learned=number > 0
+                [configs[name] for name in names],
+                bad,
+                at_s=() if number else at_s,
+                is_learned=number > 0,
+                skips_quiet=traffic is not None,
             )
             with connected(config, options.data_dir) as plant:
                 for observation in plant.history(from_s, to_s):

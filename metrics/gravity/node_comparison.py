@@ -527,6 +527,8 @@ def _spread(q: Floats, counted: Bools, failing: Bools) -> float:
 
 def in_both(before: Sequence[Hashable], now: Sequence[Hashable]) -> tuple[Indices, Indices]:
     """Indices in `before` and in `now` of the names that are in both."""
+    if before == now:  # as at nearly every tick
+        return np.arange(len(now)), np.arange(len(now))
     position = {name: i for i, name in enumerate(before)}
     pairs = [(position[name], i) for i, name in enumerate(now) if name in position]
     source, target = np.array(pairs, dtype=np.intp).reshape(-1, 2).T

@@ -157,7 +157,8 @@ def load(
     except PermissionError as error:
         raise NotPermittedError(f"{source} may not be read: {error.strerror}") from error
     except OSError as error:
-        raise BadDataError(f"{source} cannot be read: {error.strerror}") from error
+        remedy = "name a file, - for standard input, the number of a run, govern, prometheus or influxdb"
+        raise BadDataError(f"{source} cannot be read: {error.strerror}; {remedy}") from error
     except StoreFailedError as error:
         raise BadDataError(str(error)) from error
     if problem := recording.problem():

@@ -213,3 +213,19 @@ def test_the_only_service_has_the_name_of_its_backend():
     """The observation itself has no name for it."""
     observation = seen(errors([0.0, 0.0], [100.0, 100.0]))
     assert select_service(observation, "shop", "shop") is observation
+
+
+@pytest.mark.proof
+def test_skipping_quiet_ticks_changes_no_decision():
+    """Isolations, returns and probations come at the same times, although most ticks are not compared."""
+    faults = [(400, 600, "errors", ["s1"], 0.3), (1500, 1560, "errors", ["s1", "s2"], 0.1)]
+    fleet = VirtualFleet(VirtualClock(), ("shop",), 10, faults=faults)
+    past = [fleet.observe()[0] for _ in range(2400)][::5]
+    decisions, comparisons = [], []
+    for skips_quiet in (False, True):
+        replay = FleetReplay([config()], BadNodes(1.5), skips_quiet=skips_quiet)
+        comparisons.append(len({replay.take(observation).tick for observation in past}))
+        decisions.append(replay.outcomes()[0]["decisions"])
+    assert decisions[0] == decisions[1]
+    assert set(would_be_isolated({"decisions": decisions[1]})) == {"s1", "s2"}
+    assert comparisons[1] < comparisons[0] / 2

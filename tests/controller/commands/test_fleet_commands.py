@@ -107,7 +107,7 @@ def test_a_past_in_which_many_would_have_gone_is_a_finding(configured, doctor):
     configured(more=FEW)
     standing, text = doctor()["quiet"]
     assert standing == "finding"
-    assert "2 of 5 nodes would have been isolated" in text
+    assert "2 of 5 servers would have been isolated" in text
     assert "requests answered with an error, peers 0 %" in text
 
 
