@@ -61,14 +61,14 @@ _SHARE = re.compile(r"ratio|share|percent|pct|%|quote|anteil", re.IGNORECASE)
 _COUNT = re.compile(r"(?:doc_)?count(?: of records|\(\*?\))?", re.IGNORECASE)
 _UNNAMED = re.compile(
     rf"(?:value|val|v|wert)(?: #?\w\w?| [(\[].*)?|{_COUNT.pattern}|mean|average|avg|sum|total|max|median|"
-    r"percentage|(?:avg |average |mean )?response|\d+",
+    r"percentage|(?:avg_)?counter_?value|(?:avg |average |mean )?response|\d+",
     re.IGNORECASE,
 )
 
 
 def meaning_of(metric: str) -> Meaning:
     """What a higher value of the metric means."""
-    name = base_name(metric)
+    name = base_name(metric).removesuffix("(cores)")  # the unit of `kubectl top`, and no number of cores
     if _UNNAMED.fullmatch(name):
         return Meaning.UNNAMED
     name_parts = [name.lower(), *(word.lower() for word in _WORDS.findall(name))]

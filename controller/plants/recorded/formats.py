@@ -17,7 +17,7 @@ from typing import IO
 
 import numpy as np
 
-from controller.plants.recorded import json_reader, layout, notation
+from controller.plants.recorded import headings, json_reader, layout, notation
 from controller.plants.recorded.layout import cells_of, is_remark, is_time_name, labelled_series, labels_in
 from controller.plants.recorded.notation import Hints, ReadAgainError, Times, factor_of, time_within
 from controller.plants.recorded.samples import Floats, Intake, Integers, Series
@@ -25,7 +25,7 @@ from controller.plants.recorded.series_names import NODE_LABELS, TOTALS
 from controller.system.text import NotTextError, OtherEncodingError, TextInput
 from metrics.errors import BadDataError
 
-HEAD_MAX = 10_000  # characters, which show the format
+HEAD_LINES, HEAD_MAX = 100, 10_000  # so many lines show the format, by so many characters each
 
 
 def read(
@@ -54,26 +54,30 @@ def _read(file: IO[bytes], hints: Hints, progress: Callable[[int], None]) -> Int
     intake = Intake()
     text = TextInput(file, hints.encoding, progress=progress)
     blocks = text.blocks()
-    head = next(blocks, "")
+    head = "".join(islice(blocks, 2))
     blocks = chain([head], blocks)
-    lines: Iterator[list[str]] = (texts for _, texts in text.lines_of(blocks))
-    first_lines = head[:HEAD_MAX].split("\n")[:-1] or [head[:HEAD_MAX]]
-    first_lines = list(filter(None, map(str.strip, first_lines)))
-    if header := "" if layout.JSON.match(head) else layout.header_below_time(first_lines):
-        lines = layout.with_times(lines, header, intake, hints)
-        first_lines = next(lines, [])
-        lines = chain([first_lines], lines)
-        blocks = ("\n".join([*texts, ""]) for texts in lines)
-        first_lines = list(filter(None, map(str.strip, first_lines)))
+    if layout.JSON.match(head):
+        _read_records(json_reader.read(blocks, intake, hints), intake, hints)
+        return intake
+    first_lines, lines = _beginning(headings.rewritten((texts for _, texts in text.lines_of(blocks)), head))
+    if below := headings.first_heading(first_lines):
+        first_lines, lines = _beginning(headings.as_column(lines, *below, intake, hints))
     read_lines = next((read for matches, read in _LINE_FORMATS if matches(first_lines)), None)
     if read_lines is not None:
         numbered = enumerate(map(str.strip, chain.from_iterable(lines)), start=1)
         _read_records(read_lines(line for line in numbered if line[1]), intake, hints)
-    elif layout.JSON.match(header or head):
-        _read_records(json_reader.read(blocks, intake, hints), intake, hints)
+    elif below and layout.JSON.match(below[1]):
+        _read_records(json_reader.read(("\n".join([*texts, ""]) for texts in lines), intake, hints), intake, hints)
     else:
         _read_tables(_table_rows(lines, intake, hints), intake, hints)
     return intake
+
+
+def _beginning(lines: Iterator[list[str]]) -> tuple[list[str], Iterator[list[str]]]:
+    """The beginnings of the first lines with any text, and all lines again."""
+    first = next(lines, [])
+    filled = (text.strip()[:HEAD_MAX] for text in first if text.strip())
+    return list(islice(filled, HEAD_LINES)), chain([first], lines)
 
 
 # Reads repeated answers of HAProxy's `show stat`, each saved with its time.
@@ -82,8 +86,8 @@ def _read(file: IO[bytes], hints: Hints, progress: Callable[[int], None]) -> Int
 # BACKEND) are left out, and of the many columns only the requests, their errors and their duration are read.
 
 _TIMELESS = (
-    "is the answer to `show stat` without readable times: save one before each, e.g. `date -Is; echo show stat | socat "
-    "stdio /run/haproxy/admin.sock`"
+    "is the answer to `show stat` without readable times: save one before each, e.g. `date -Is; iace haproxy "
+    "/run/haproxy/admin.sock 'show stat'`"
 )
 _SERVER = "2"  # HAProxy's type of a row about a server
 
@@ -173,7 +177,9 @@ _KEY = r"(?<![\w.@/-])([\w.@/-]+)\s*MARK"
 _PAIR_VALUE = r"""(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|(.*?))(?=[\s,;|]+[\w.@/-]+\s*MARK|[\s,;|]*$)"""
 _PAIRS = [re.compile(rf"{_KEY}\s*{_PAIR_VALUE}".replace("MARK", mark)) for mark in ("=", r":\s")]
 _DATE = re.compile(r"\[?(\d[\d:.,/+ -]{6,}(?:T[\d:.,+-]+)?Z?)")
-_SYSLOG_HOST = re.compile(r"\s*([\w.-]+)\s+[\w./-]+(?:\[\d+\])?:\s+(?:.*\s)?")  # web-1 nginx[812]:
+_SYSLOG_HOST = re.compile(  # "web-1 nginx[812]: ", or a name with a number alone
+    r"\]?\s*([\w.-]+)(?:\s+[\w./-]+(?:\[\d+\])?:\s+(?:.*\s)?|(?<=\d):?\s+)"
+)
 
 
 def _pairs_in(line: str) -> dict[str, str]:
@@ -323,6 +329,7 @@ def _read_tables(batches: Iterable[Batch], intake: Intake, hints: Hints) -> None
                 table.finish()
             numbers, rows, names = numbers[header + 1 :], rows[header + 1 :], rows[header]  # noqa: PLW2901 - the rest
             sample = takewhile(lambda row: not is_remark(row), dropwhile(is_remark, rows))
+            sample = takewhile(lambda row: not _is_other_header(row, names), islice(sample, 2 * layout.SAMPLE_ROWS))  # noqa: B023 - used right away
             table = _Table(names, list(sample), intake, hints)
             header = table.take(numbers, rows)
     if table is not None:
@@ -343,6 +350,13 @@ def _read_records(records: Iterator[tuple[int, Mapping[str, object] | str]], int
         rows = [["" if cell is None else str(cell) for cell in map(record.get, header)] for _, record in usable]
         if rows:
             _read_tables([([0, *(number for number, _ in usable)], [header, *rows])], intake, hints)
+
+
+def _is_other_header(row: Sequence[str], header: Sequence[str]) -> bool:
+    """Whether a row begins a table with other columns, or with the same in another order."""
+    names = [cell for cell in row if cell]
+    is_header = len(names) > 1 and not any(map(notation.is_number, names[-1:])) and any(map(is_time_name, names))
+    return is_header and names != [cell for cell in header if cell] and not any(map(notation.is_moment, names))
 
 
 class _Table:
@@ -370,24 +384,24 @@ class _Table:
     def take(self, numbers: Sequence[int], rows: Rows) -> int | None:
         """Take rows up to the header of another table; returns its index, None if there is none."""
         width = len(self._layout.names)
+        end = None
         if set(map(len, rows)) != {width}:
-            rows = [self._of_width(width, number, row) for number, row in zip(numbers, rows, strict=True)]
+            end = next((index for index, row in enumerate(rows) if _is_other_header(row, self._header)), None)
+            rows = [self._of_width(width, number, row) for number, row in zip(numbers, rows[:end], strict=False)]
         if not rows:
-            return None
+            return end
         columns: list[Sequence[str]] = list(zip(*rows, strict=True))
         for index in self._mergeable:
             columns[index] = self._filled(index, columns[index])
         cells = self._time_cells(columns)
         at_s = self._times.column(cells)
-        end = None
         for index in np.flatnonzero(np.isnan(at_s)).tolist():
             row = rows[index]
-            if any(is_time_name(row[column]) for column in self._layout.time):
-                if set(row) <= {*self._header, ""}:
-                    continue  # the same header again, as in joined files
+            if _is_other_header(row, self._header):
                 end = index
                 break
-            if any(cell.strip() for cell in row) and not is_remark(row):
+            is_repeated = set(row) <= {*self._header, ""}  # the same header again, as in joined files
+            if any(cell.strip() for cell in row) and not is_repeated and not is_remark(row):
                 self._lose_row(numbers[index], cells[index].strip())
         has_time = np.isfinite(at_s[:end])
         usable = np.flatnonzero(has_time)

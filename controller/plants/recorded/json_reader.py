@@ -73,6 +73,8 @@ def _table(data: Labels, around: Labels) -> list[Labels]:
         cells = [list(value.values()) if isinstance(value, dict) else value for value in lists.values()]
         if len(set(map(len, cells))) == 1 and cells[0] and not any(isinstance(cell[0], (list, dict)) for cell in cells):
             columns, rows = list(lists), list(zip(*cells, strict=True))
+    if isinstance(columns, dict) and rows and len(rows[0]) == 1 + len(columns.get("legend", ())):  # of `rrdtool xport`
+        columns = [TIME, *columns["legend"]]
     if not isinstance(columns, list) or not all(isinstance(row, (list, tuple)) for row in rows[:1]):
         return []
     names = [str(column["name"] if isinstance(column, dict) else column) for column in columns]
@@ -213,7 +215,7 @@ def read(blocks: Iterator[str], intake: Intake, hints: Hints) -> Iterator[tuple[
     around: Labels = {}
     values = 0
     for value, line in _values_in(blocks):
-        if isinstance(value, dict) and value.keys() == {TIME}:
+        if isinstance(value, dict) and value.keys() in ({TIME}, {NODE}):
             around = value  # of the answers below
             continue
         if isinstance(value, dict):

@@ -11,13 +11,12 @@ import csv
 import math
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
-from itertools import product
 
 from controller.plants.recorded import notation, series_names
-from controller.plants.recorded.notation import WORDS, Hints, Times, is_moment, is_number, plain_name
+from controller.plants.recorded.notation import WORDS, Hints, Times, is_number, plain_name
 from controller.plants.recorded.samples import Intake, Series
 from controller.plants.recorded.series_names import NODE_LABELS, OTHER_LABELS, TOTALS, VALUE, like_nodes
 from metrics.errors import BadDataError
@@ -32,9 +31,7 @@ from metrics.observation import PARAMETER_BOUNDS
 #     web-1 cpu                        a node and a metric, where all nodes have all metrics
 
 NAMES_SHOWN = 5
-MARKS = ("/", ":", "_", ".", "-")  # between a node and a metric, if there is no space
 
-_BETWEEN_WORDS = re.compile(r"[\s\[\]\\,]+(?:[-–/]\s+)?|:\s+")
 _LABELLED = re.compile(r"([^{]*)\{(.*)\}\s*")
 _PAIR = re.compile(r'\s*([^\s=:,"]+)\s*[=:]\s*(?:"((?:[^"\\]|\\.)*)"|((?:[^,\\]|\\.|\\$)*))\s*(?:,|$)')
 _QUOTED_NAME = re.compile(r'\s*"((?:[^"\\]|\\.)+)"\s*(?:,|$)')  # a name that needs quotes is among the labels
@@ -55,7 +52,7 @@ def column_series(names: Sequence[str], hints: Hints, *, is_alone: bool) -> tupl
         return [Series("", name) for name in names], []
     if len(names) == 1 or hints.columns == "metrics":
         return [Series(series_names.ONE_NODE, name) for name in names], []
-    pairs = None if hints.columns else series_names.series_of_paths(names) or _nodes_with_metrics(names)
+    pairs = None if hints.columns else series_names.series_in(names)
     if pairs is not None:
         return pairs, []
     listed = ", ".join(names[:NAMES_SHOWN]) + (", ..." if len(names) > NAMES_SHOWN else "")
@@ -80,37 +77,6 @@ def labelled_series(name: str) -> Series:
     quoted = _QUOTED_NAME.match(parts[2])
     labels = {"__name__": parts[1].strip() or (quoted and quoted[1]) or VALUE, **dict(labels_in(parts[2]))}
     return Series(None, labels.pop("__name__"), tuple(sorted(labels.items())))
-
-
-def _nodes_with_metrics(names: Sequence[str]) -> list[Series] | None:
-    """The series where each name has one of some nodes and one of some metrics, and no pair is missing."""
-    words = [list(filter(None, _BETWEEN_WORDS.split(name))) for name in names]
-    for index in range(len(words[0]) if len(set(map(len, words))) == 1 else 0):
-        pairs = [(word[index], " ".join(word[:index] + word[index + 1 :])) for word in words]
-        if _are_complete(pairs, fewest=1):
-            return [_series(*pair) for pair in pairs]
-    for mark, cut in product(MARKS, (str.partition, str.rpartition)):
-        parts = [cut(name, mark) for name in names]
-        for pairs in ([(part[0], part[2]) for part in parts], [(part[2], part[0]) for part in parts]):
-            if _are_complete(pairs, fewest=2):  # marks are common within node names
-                return [_series(*pair) for pair in pairs]
-    return None
-
-
-def _are_complete(pairs: Sequence[tuple[str, str]], *, fewest: int) -> bool:
-    """Whether these are all pairs of so many nodes and metrics; a metric without a name may have a number."""
-    nodes, metrics = (sorted(set(names)) for names in zip(*pairs, strict=True))
-    if len(nodes) * len(metrics) != len(pairs) or min(len(nodes), len(metrics)) < fewest or not all([*nodes, *metrics]):
-        return False
-    is_numbered = fewest == 1 and all(map(str.isdecimal, metrics))
-    return like_nodes(nodes) and not all(map(str.isdecimal, nodes)) and (is_numbered or not like_nodes(metrics))
-
-
-def _series(node: str, metric: str) -> Series:
-    """The series of a metric, which may be called by a status such as 503, a number or a unit alone."""
-    if len(metric) == 3 and metric.isdecimal():  # noqa: PLR2004 - a status has three digits
-        return Series(node, VALUE, (("status", metric),))
-    return Series(node, f"{VALUE} {metric}" if metric.isdecimal() or metric[0] in "([" else metric)
 
 
 HEADER_WITHIN = 40  # lines; titles and export details above a table are shorter
@@ -325,6 +291,7 @@ SEPARATORS = (",", ";", "\t", "|", "│")
 HEADER_LINES_MAX = 4  # of one table
 FORMS = "time,node,metric,value or time,node and a name for each metric"
 
+JSON = re.compile(r"\s*(?:\{\s*[\"}]|\{\s*$|\[\s*(?:[\[{\]]|$))")  # and not [03/Dec/2026:14:00:00 of a log
 _LOG = re.compile(r".{0,120}\[\d+/\w+/\d{4}:|.{0,60}\b(DEBUG|INFO|WARN|WARNING|ERROR|NOTICE)\b")
 
 
@@ -409,50 +376,3 @@ def _joined(above: Sequence[Sequence[str]], header: list[str]) -> list[str]:
             for group, name in zip(groups, header, strict=True)
         ]
     return header
-
-
-# Gives rows what the line above them has: the time, saved by `date`, or a server's file, as `tail` joins several.
-
-LENGTH_MAX = 80  # characters of a line with a time
-_AROUND_TIME = ' ,;\t"#=<>-'
-# Or seconds, but not the port of an address; or the name of a file, as `tail` prints it.
-_CLOCK = re.compile(r"(?<![\d.:])\d\d?:[0-5]\d(?!\d)|^\W*\d{10}\W*$|^==> .* <==$")
-_FILE = re.compile(r"==> (.+?)(?:\.\w+)? <==")
-JSON = re.compile(r"\s*(?:\{|\[\s*(?:[\[{\]]|$))")  # and not [03/Dec/2026:14:00:00 of a log
-_METRIC_LINE = re.compile(r"# (?:HELP|TYPE) |[\w:]+(?:\{.*\})? [-+\d.eE]+$")  # as exporters print them
-
-
-def header_below_time(texts: Sequence[str]) -> str:
-    """The header of a table that has a time or a file's name in the line above; "" if there is none."""
-    for above, header, row in zip(texts, texts[1:], texts[2:], strict=False):
-        if (_is_time(above) or _FILE.fullmatch(above)) and header != row:
-            has_times = _CLOCK.search(header + row) or any(map(is_time_name, re.split(r"[\s,;|]+", header)))
-            return "" if has_times and not (JSON.match(header) or _FILE.fullmatch(above)) else header
-    return ""
-
-
-def with_times(lines: Iterator[list[str]], header: str, intake: Intake, hints: Hints) -> Iterator[list[str]]:
-    """The lines, each with the time above it in another column, or that time as JSON; errors as for `Times.finish`."""
-    times, name, time = Times(hints), "time", ""
-    is_json, is_metric = JSON.match(header), _METRIC_LINE.match(header)
-    separator = next((mark for mark in SEPARATORS if mark in header), "   ")
-    for texts in lines:
-        result = []
-        for text in texts:
-            if _is_time(text) and math.isfinite(at_s := times.time(notation.time_within(text.strip(_AROUND_TIME)))):
-                time = f"{at_s:.3f}"
-                result.append(f'{{"time": {time}}}' if is_json else "")
-            elif text.startswith("==> ") and (file := _FILE.fullmatch(text.strip())):
-                name, time = "node", file[1]
-            elif is_json or is_metric:
-                result.append(text if is_json else f"{text} {time}")
-            else:
-                before = name if text.strip() == header else time
-                result.append(f"{before}{separator}{text.lstrip()}" if before and text.strip() else text)
-        yield result
-    times.finish(intake)
-
-
-def _is_time(text: str) -> bool:
-    is_data = len(text) > LENGTH_MAX or text.startswith((" ", "\t", "{", "[", "- ")) or _CLOCK.search(text) is None
-    return not is_data and is_moment(notation.time_within(text.strip(_AROUND_TIME)))

@@ -400,13 +400,23 @@ class Times:
         return (second if self._is_second_pass else first).timestamp()
 
 
+class _Names(dateutil.parser.parserinfo):  # type: ignore[misc]  # dateutil has no types
+    MONTHS = [  # noqa: RUF012 - as in dateutil
+        (*english, *others.split())
+        for english, others in zip(dateutil.parser.parserinfo.MONTHS, WORDS["dates"]["months"], strict=True)
+    ]
+
+
+_NAMES = _Names()
+
+
 def _moment_in(text: str) -> datetime | None:
     """A time in ISO 8601, or as dateutil reads it, which knows neither "@" nor "Uhr"; in the year 1 without one."""
     with suppress(ValueError):
         return datetime.fromisoformat(text)
     text = _MILLISECONDS.sub(r"\1.\2", _CLOCK_WORDS.sub(" ", _REMARK.sub("", text)))
     with suppress(ValueError, OverflowError):
-        moment: datetime = dateutil.parser.parse(text, default=_NO_YEAR)
+        moment: datetime = dateutil.parser.parse(text, _NAMES, default=_NO_YEAR)
         return moment
     return None
 

@@ -10,6 +10,7 @@ import unicodedata
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import product
 from operator import itemgetter
 
 import numpy as np
@@ -80,6 +81,8 @@ _DOMAIN_END = re.compile(r"com|net|org|int\w*|local\w*|lan|corp|cloud|\w\w|\d.*"
 _SERIAL = re.compile(r"-(?=[a-z]*\d)[a-z0-9]{6,10}-[a-z0-9]{5}$|\b[0-9a-f]{8,}\b|\d+")  # also of pods and instances
 _ADDRESS = re.compile(r"(?:\w+://)?[\w.-]+:\d{2,5}")
 _PORT = re.compile(r"(?<=.):\d{1,5}$")
+MARKS = ("/", ":", "_", ".", "-")  # between a node and a metric, if there is no space
+_BETWEEN_WORDS = re.compile(r"[\s\[\]\\,]+(?:[-–/]\s+)?|:\s+")
 
 Labels = Mapping[str, str]
 
@@ -108,6 +111,10 @@ def named(intake: Intake, hints: Hints, samples: Samples) -> tuple[list[Names | 
     label, notes = node_label([item.labels for item in unnamed], hints.node, hints.service) if unnamed else (None, [])
     for item in unnamed:
         item.node = item.labels.pop(label or "", "")
+    nodes = {item.node for item in items}
+    for item in (item for item in unnamed if not item.node):  # another table may call the column otherwise
+        others = (name for name, value in item.labels.items() if name.lower() in NODE_LABELS and value in nodes)
+        item.node = item.labels.pop(next(others, ""), "")
     for item in items:  # InfluxDB calls every mean alike, and exports the measurement's name as a label
         measured = next((value for name, value in item.labels.items() if name in _MEASURED), "")
         if measured and _AGGREGATE.fullmatch(item.metric):
@@ -139,8 +146,8 @@ def _separate_names(items: Sequence[Names]) -> list[str]:
         for item in items:
             item.node, item.metric = item.metric, VALUE
         notes.append("each metric is taken for a server, as their names are those of servers")
-    if all(item.metric == VALUE for item in items):
-        for item, path in zip(items, series_of_paths([item.node for item in items]) or (), strict=False):
+    if items and all(item.metric.lower() in {VALUE, "values"} for item in items):
+        for item, path in zip(items, series_in([item.node for item in items]) or (), strict=False):
             item.node, item.metric = path.node or "", path.field
     return notes
 
@@ -165,7 +172,12 @@ def _alike_names(names: Iterable[str]) -> list[str]:
     return [f"{' and '.join(same)} are taken for different names" for same in alike[:ALIKE_SHOWN]] + more
 
 
-def series_of_paths(names: Sequence[str]) -> list[Series] | None:
+def series_in(names: Sequence[str]) -> list[Series] | None:
+    """The node and the metric in each name; None if the names do not have both."""
+    return _series_of_paths(names) or _nodes_with_metrics(names)
+
+
+def _series_of_paths(names: Sequence[str]) -> list[Series] | None:
     """The node and the metric in Graphite's paths, such as servers.web-1.errors; None if names are no such paths."""
     parts = [name.split(".") for name in names]
     columns = [list(set(column)) for column in zip(*parts, strict=False)]
@@ -173,6 +185,37 @@ def series_of_paths(names: Sequence[str]) -> list[Series] | None:
         return None
     node = next((index for index, column in enumerate(columns[:-1]) if index and like_nodes(column)), None)
     return None if node is None else [Series(part[node], ".".join(part[node + 1 :])) for part in parts]
+
+
+def _nodes_with_metrics(names: Sequence[str]) -> list[Series] | None:
+    """The series where each name has one of some nodes and one of some metrics, and no pair is missing."""
+    words = [list(filter(None, _BETWEEN_WORDS.split(name))) for name in names]
+    for index in range(len(words[0]) if len(set(map(len, words))) == 1 else 0):
+        pairs = [(word[index], " ".join(word[:index] + word[index + 1 :])) for word in words]
+        if _are_complete(pairs, fewest=1):
+            return [_series(*pair) for pair in pairs]
+    for mark, cut in product(MARKS, (str.partition, str.rpartition)):
+        parts = [cut(name, mark) for name in names]
+        for pairs in ([(part[0], part[2]) for part in parts], [(part[2], part[0]) for part in parts]):
+            if _are_complete(pairs, fewest=2):  # marks are common within node names
+                return [_series(*pair) for pair in pairs]
+    return None
+
+
+def _are_complete(pairs: Sequence[tuple[str, str]], *, fewest: int) -> bool:
+    """Whether these are all pairs of so many nodes and metrics; a metric without a name may have a number."""
+    nodes, metrics = (sorted(set(names)) for names in zip(*pairs, strict=True))
+    if len(nodes) * len(metrics) != len(pairs) or min(len(nodes), len(metrics)) < fewest or not all([*nodes, *metrics]):
+        return False
+    is_numbered = fewest == 1 and all(map(str.isdecimal, metrics))
+    return like_nodes(nodes) and not all(map(str.isdecimal, nodes)) and (is_numbered or not like_nodes(metrics))
+
+
+def _series(node: str, metric: str) -> Series:
+    """The series of a metric, which may be called by a status such as 503, a number or a unit alone."""
+    if len(metric) == 3 and metric.isdecimal():  # noqa: PLR2004 - a status has three digits
+        return Series(node, VALUE, (("status", metric),))
+    return Series(node, f"{VALUE} {metric}" if metric.isdecimal() or metric[0] in "([" else metric)
 
 
 def like_nodes(names: Sequence[str]) -> bool:
