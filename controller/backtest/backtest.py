@@ -406,7 +406,7 @@ def _withheld(refusal: Json, as_time: FormatTime) -> str:
     """An action that a guard prevented, and for how long."""
     observed, limit = compared(refusal["rule"], refusal["guard"], refusal["observed"], refusal["limit"], as_time)
     action = f"{refusal['rule']} {refusal['subject']} by {refusal['guard']} ({observed}, limit {limit})"
-    return f"  not done: {action}, {refusal['ticks']} ticks from {as_time(refusal['first_s'])}"
+    return f"  not done, from {as_time(refusal['first_s'])}: {action}"
 
 
 def _isolated(decisions: Sequence[Json], as_time: FormatTime, *, conclusive: bool) -> Iterator[str]:

@@ -36,6 +36,9 @@ NOT_APPLIED = (
     "what operators did at the balancer (it is not recorded)",
 )
 QUIET_MAX_S = 300.0  # for which a comparison is reused
+# A live controller reads a tick when every server has been scraped, and wakes up half an interval later on average.
+ACTION_LAG_TICKS = 1.5
+EVIDENCE_LAG_TICKS = ACTION_LAG_TICKS + 1.0  # it sees at its next tick that a server is back
 
 
 class BadNodes:
@@ -227,11 +230,13 @@ class _Candidate:
         self._assessor = assessor(config)
         new_suspects = partial(Suspects, 1, config.gravity.critical)
         self.governor = ShadowGovernor(config, new_suspects=new_suspects)
+        self._last_s, self._tick_s = -math.inf, math.inf
 
     def assess(self, observation: Observation) -> tuple[Assessment, PeerReading | None]:
         """Compare the nodes of a tick; BadDataError without fleet signals. No reading if our isolations affect it."""
         signals, topology = fleet_of(observation)
         now_s = observation.plant_time_s
+        self._last_s, self._tick_s = now_s, min(self._tick_s, now_s - self._last_s)
         drained = self._drained(topology, signals, now_s)
         # The receipt time is the recorded time; otherwise the assessor would never see an action take effect.
         assessment = self._assessor.assess(replace(observation, fleet=drained, received_s=now_s))
@@ -244,14 +249,15 @@ class _Candidate:
         They are the same object if no node is out, or came back within the longest window.
         """
         window_s = max((counts.windows_s[-1] for counts in signals.counts), default=math.inf)
-        returned = {node: at_s for node, at_s in self.governor.readmitted_s.items() if now_s - at_s < window_s}
+        back = {node: at_s + EVIDENCE_LAG_TICKS * self._tick_s for node, at_s in self.governor.readmitted_s.items()}
+        returned = {node: at_s for node, at_s in back.items() if now_s - at_s < window_s}
         if not self.governor.isolated and not returned:
             return signals
         is_in = np.array([node not in self.governor.isolated for node in topology.nodes], np.bool_)
         evidence_s = signals.evidence_s.copy()
         for node in returned.keys() & topology.index.keys():
             index = topology.index[node]
-            evidence_s[index] = min(evidence_s[index], now_s - returned[node])
+            evidence_s[index] = min(evidence_s[index], max(0.0, now_s - returned[node]))
         return replace(
             signals, admitted=signals.admitted & is_in, serving=signals.serving & is_in, evidence_s=evidence_s
         )

@@ -14,6 +14,7 @@ from typing import Any
 
 import numpy as np
 
+from controller.backtest.fleet import ACTION_LAG_TICKS
 from controller.backtest.rule_files import FoundRule, RuleFile, parse_rules
 from controller.backtest.rules import WINDOW_S, Case, OutlierDetection, Period, Rule, Traffic
 from controller.report.event_text import named
@@ -82,11 +83,11 @@ def compare_rules(
 
 
 def _isolations(traffic: Traffic, decisions: Iterable[Mapping[str, Any]], end: EventKind) -> list[Period]:
-    """The periods in which IACE has servers out. They begin and end a step late, as it must wait for the scrape."""
+    """The periods in which IACE has servers out. They begin and end as late as those of a live controller."""
     servers = {node: server for server, node in enumerate(traffic.nodes)}
     periods, since_s = [], dict[int, float]()
     for decision in decisions:
-        server, at_s = servers.get(decision["subject"]), decision["at_s"] + traffic.step_s
+        server, at_s = servers.get(decision["subject"]), decision["at_s"] + ACTION_LAG_TICKS * traffic.step_s
         if server is not None and decision["kind"] == EventKind.ISOLATION_INTENDED:
             since_s.setdefault(server, at_s)
         elif server in since_s and decision["kind"] in (end, EventKind.ISOLATION_EXPIRED):
