@@ -26,8 +26,8 @@ _METRIC_WORD = re.compile("|".join(stem for stems in WORDS["metrics"].values() f
 _CELL_END = re.compile(r"[\s,;|\"]+")
 # A single cell above a header, such as "Errors" or "Server: web-1"; or a metric's name in the corner of a table.
 _TITLE = re.compile(
-    r'^(?:(?:# ?)?(?:\w+: )?"?([^\W\d][^\n,;\t|":]{0,80})"?[,;\t]*\n(?="?(?:time|date|zeit)[^\n=:]*$)'
-    r"|(?!time|date|zeit)([^\W\d][^\n,;\t]{0,80})(?=[,;\t][^\W\d][^\n]*\n\d{4}))",
+    r'^(?:[# ]*(?:\w+: )?"?([^\W\d][^\n,;\t|":]{0,80})"?[ ,;\t]*\n(?=(?:[^\n=:]*[,;\t])?[" ]*(?:time|date|zeit)[^\n=:]*$)'
+    r'|"?(?!time|date|zeit)([^\W\d][^\n,;\t"]{0,80})"?(?=[,;\t][" ]*[^\W\d][^\n]*\n"?\d{4}))',
     re.IGNORECASE | re.MULTILINE,
 )
 
@@ -54,7 +54,7 @@ def _is_title(match: re.Match[str]) -> bool:
 def _as_file(match: re.Match[str]) -> str:
     if not _is_title(match):
         return match[0]
-    return f"==> {match[1]} <==\n" if match[1] else f"==> {match[2]} <==\ntime"
+    return f"==> {match[1].strip()} <==\n" if match[1] else f"==> {match[2]} <==\ntime"
 
 
 def first_heading(texts: Sequence[str]) -> tuple[str, str] | None:
