@@ -166,7 +166,8 @@ def _configured_url() -> str:
 
     try:
         api = load().api
-    except ConfigInvalidError:  # `iace doctor` reports it; other commands can do without
+    except ConfigInvalidError:  # a daemon may still run with the configuration from before
+        sys.stderr.write(f"iace: the configuration is invalid (iace config check), so this asks {DEFAULT_URL}\n")
         return DEFAULT_URL
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(api.host, api.host)  # noqa: S104 - compared, not bound
     return api.url_at(host, api.port) if api.port else DEFAULT_URL

@@ -116,7 +116,7 @@ def test_metrics_count_unseen_nodes(stage):
     """They have no |g|."""
     view = view_nodes(stage.assessments[-1])
     codes = statuses(view, None, 1.5).tolist()
-    assert [STATUSES[code].value for code in codes] == ["healthy"] * 4 + ["unseen"] * 2
+    assert [STATUSES[code] for code in codes] == ["healthy"] * 4 + ["unseen"] * 2
     assert np.isnan(view.reading.known_gravity()).tolist() == [False] * 4 + [True] * 2
 
 
