@@ -199,7 +199,7 @@ def test_a_lower_weight_is_a_state_of_its_own(night, webhook, tmp_path):
     """The alert, the metrics and the API say which share the server gets, and none calls it out of service."""
     fleet = night({"quorum": 8}, faults=[(40, 900, "errors", ["api/web-2"], 0.9)])
     with_weights(fleet.fleet, BOTH)
-    (sample,) = reports(fleet, 60)
+    (sample,) = reports(fleet, 30)
     assert (sample.alert, sample.node) == ("IaceTrafficReduced", "api/web-2")
     assert re.match(r"api/web-2 gets \d+ % of its requests\napi/web-2: errors", sample.description)
     assert [body["alert"] for body in webhook.bodies] == ["IaceTrafficReduced"]

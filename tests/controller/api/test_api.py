@@ -27,7 +27,7 @@ from controller.api.routing import PATH_EXAMPLES, answer_example, body_example, 
 from controller.api.server import COST_S, ApiServer, create_app
 from controller.api.telemetry import FailedError
 from controller.config.settings import ApiSettings
-from controller.lifecycle.node_status import OUT_ELSEWHERE
+from controller.lifecycle.node_status import OUT_ELSEWHERE, REDUCED
 from metrics.errors import NotPermittedError, StoreFailedError
 from metrics.store.rollups import Point, Retention
 from metrics.store.sqlite import SqliteStore
@@ -320,7 +320,7 @@ def test_a_refused_command_is_409_with_its_guard(api, operator):
 
 def test_nodes_and_proposals_can_be_filtered_by_every_status():
     """The API accepts exactly the statuses that the daemon uses."""
-    assert get_args(NodeStanding) == ("", OUT, *NodeStatus, OUT_ELSEWHERE)
+    assert set(get_args(NodeStanding)) == {"", OUT, *NodeStatus, REDUCED, OUT_ELSEWHERE}
     assert get_args(ProposalStanding) == ("", *ProposalStatus)
 
 

@@ -57,6 +57,7 @@ def full_snapshot(**changes):
                     "c2",
                     0.25,
                     isolated=False,
+                    weight_share=0.1,
                     shares={"slow": (0.98, 0.004), "errors": (0.0, math.nan)},
                     without={("slow_ratio", "slow"): 0.003, ("error_ratio", "errors"): math.nan},
                 ),
