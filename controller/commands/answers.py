@@ -538,7 +538,7 @@ def _without_problem(kpi: Json) -> str:
 def cluster_text(cluster: Json, gravity: str) -> str:
     """A cluster or group in a sentence."""
     parts = [f"{cluster.get(name)} {text}" for name, text in _GROUP_COUNTS.items() if cluster.get(name)]
-    parts = parts or ["none is bad"]
+    parts = parts or ["all alike" if cluster.get("at_fault") else "none is bad"]
     if gravity and cluster.get("gravity") is not None:
         parts.append(f"{gravity} {number(cluster['gravity'])}, limit {number(cluster.get('limit'))}")
     if cluster.get("reason") and cluster.get("at_fault"):

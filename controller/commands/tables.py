@@ -181,8 +181,8 @@ def approvals(waiting: Sequence[Json]) -> RenderableType:
 
 
 def _action(request: Json) -> str:
-    if request.get("servers"):
-        return "leave the zone"
+    if request.get("servers") or request.get("to_backup"):
+        return "leave the zone" if request.get("servers") else "use the backup"
     return f"weight {percent(request['weight_share'])}" if request.get("weight_share") else "isolate"
 
 

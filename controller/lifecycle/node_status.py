@@ -399,7 +399,10 @@ def node_advice(status: DaemonStatus, node: Mapping[str, Any]) -> dict[str, str]
         to_do += "If they can do without it now, drain it at the load balancer"
     elif node_state == NodeStatus.UNSEEN and status.view and (lacks := status.view.reading.missing_data_of(name)):
         to_do = lacks.to_do
-    if node["cluster"] in at_fault and node_state in (NodeStatus.HEALTHY, NodeStatus.SUSPECT):
+    if node["cluster"] in status.durable.get("zones", {}):
+        does = "moves requests away from its zone, and restores its weight once the zone is healthy"
+        to_do = f"Repair the zone: iace explain {node['cluster']}"
+    elif node["cluster"] in at_fault and node_state in (NodeStatus.HEALTHY, NodeStatus.SUSPECT):
         does = "isolates no single server if a whole group is bad"
         to_do = f"Look at {node['cluster']}, which is bad as a whole: iace explain {node['cluster']}"
     return {"does": does, "to_do": to_do.replace("NODE", name)}

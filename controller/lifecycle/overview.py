@@ -53,7 +53,8 @@ def explained_cluster(status: DaemonStatus, name: str) -> dict[str, Any] | None:
     advice = {"does": "watches it", "does_not": "", "to_do": "Nothing"}
     zones = {zone: problem for zone, _, problem in _zones(status, status.view)} if status.view else {}
     if name in zones:
-        _, advice["does"], advice["to_do"] = zones[name]
+        alert, _, advice["to_do"] = zones[name]
+        advice["does"] = "waits for your decision" if alert == _WAITING else "moves its requests to the other zones"
     elif cluster["at_fault"]:
         advice["does_not"] = "it isolates no single server if a whole group is bad"
         advice["to_do"] = shared_cause([item["cluster"] for item in all_clusters if item["at_fault"]])
@@ -104,7 +105,7 @@ def _badness(cluster: Mapping[str, Any]) -> tuple[bool, float, float, float, str
 SERVERS_MAX = 3  # named with a service; `iace nodes --service` lists the others
 _Problem = tuple[str, str, str]  # its alert, its description, and what to do
 _BAD_NODE_FIELDS = ("node", "reason", "why", "weight_share", "since")
-_OUTAGE = "IaceOutage"
+_OUTAGE, _WAITING = "IaceOutage", "IaceApprovalWaiting"
 _REPAIR_ONLY_SERVER = "Repair it, or let a backup or a new server take over"
 _STOP_DEPLOYMENT = "Stop the deployment and roll back. To let IACE isolate new servers that are bad: "
 _FIND_SHARED_CAUSE = "Look for a cause that they share: the last release, a database, the network, the load"
@@ -249,6 +250,10 @@ def _shared_problems(
     problems |= {fault.service: _release(fault) for fault in reading.releases()}
     problems |= {fault.service: _outage(fault) for fault in reading.outages(critical_errors(status.record.catalogue))}
     problems |= {service: problem for _, service, problem in _zones(status, view)}
+    for node, request in status.durable["requests"].items():
+        if request.get("to_backup") and request["service"] in by_name:
+            text = f"its only active server is bad ({request['reason']}), and waits for your decision"
+            problems[request["service"]] = _WAITING, text, f"To let its backup take over: iace approve {node}"
     failing = sorted(name for name, (_, _, to_do) in problems.items() if to_do == _FIND_SHARED_CAUSE)
     common = _FIND_SHARED_CAUSE.replace("they", f"the services {named(failing)}")
     return {
@@ -293,7 +298,7 @@ def _zones(status: DaemonStatus, view: NodeView) -> Iterator[tuple[str, ServiceI
         if request.get("servers") and request["service"] in services:
             text = f"the zone {zone} is bad ({request['reason']}), and waits for your decision"
             to_do = f"To move its requests to the other zones: iace approve {shlex.quote(zone)}"
-            yield zone, request["service"], ("IaceApprovalWaiting", text, to_do)
+            yield zone, request["service"], (_WAITING, text, to_do)
     for zone, shift in durable.get("zones", {}).items():
         shares = [weight_share(record) for record in durable["nodes"].values() if record.get("zone") == zone]
         lowered = [share for share in shares if share is not None]
