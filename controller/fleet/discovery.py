@@ -301,7 +301,8 @@ def _requests(selector: Selector, node: str, interval_s: float, moment: Moment) 
     return dict(sorted(zip((labels.get(node, "") for labels in table.labels), rates, strict=True)))
 
 
-COMPARABLE_MIN = 3  # nodes: if two differ, either could be the bad one
+PAIR = 2  # servers that can be compared; a bad one gets a lower weight
+COMPARABLE_MIN = 3  # servers of which one can be isolated
 # Labels that describe a node's work, the coarsest first. Nodes that do the same work may differ in other labels.
 _WORK = (
     "environment", "env", "namespace", "kubernetes_namespace", "k8s_namespace_name", "fleet", "service", "service_name",
@@ -448,9 +449,9 @@ def why_not_judged(backends: Sequence[Backend], metrics: Sequence[Counted] | Non
     for backend in backends:
         servers = len(backend.members)
         measured = max((len(join(backend, [metric])) for metric in useful), default=0)
-        if servers < COMPARABLE_MIN:
-            reasons[backend.name] = f"has {counted(servers, 'server')}, and IACE compares {COMPARABLE_MIN} or more"
-        elif metrics is not None and measured < COMPARABLE_MIN and not backend.balancer.uses_counters:
+        if servers < PAIR:
+            reasons[backend.name] = f"has {counted(servers, 'server')}, and IACE compares {PAIR} or more"
+        elif metrics is not None and measured < PAIR and not backend.balancer.uses_counters:
             reasons[backend.name] = f"Prometheus has metrics of {measured} of its {servers} servers"
     return reasons
 

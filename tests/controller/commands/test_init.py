@@ -109,6 +109,7 @@ def test_a_balancer_is_joined_with_what_prometheus_knows(fleets, propose):
     text, config, _ = propose("--haproxy", fleets.balancer.socket)
     assert config["fleet"]["actuator"] == {"kind": "haproxy", "sockets": [fleets.balancer.socket], "backend": "web"}
     signals = config["fleet"]["signals"]
+    assert "schedule" not in config  # the balancer's counters are read every second, whatever the scrape interval
     assert signals["errors"]["bad"] == 'haproxy_server_http_responses_total{job="haproxy",proxy="web",code="5xx"}'
     assert signals["slow"] == {"histogram": 'http_request_duration_seconds{job="shop"}'}
     assert f"# 4 of 5 servers matched with targets in Prometheus: s1 is {fleets.shop[0].address}" in text
@@ -119,7 +120,7 @@ def test_a_balancer_is_joined_with_what_prometheus_knows(fleets, propose):
 @pytest.mark.process
 def test_all_backends_that_can_be_judged_are_proposed(fleets, propose, tmp_path):
     """Each is a service, with the metrics of all its jobs; the others are named with the reason."""
-    backends = {"web": fleets.shop, "trio": fleets.trio, "pair": fleets.pair}
+    backends = {"web": fleets.shop, "trio": fleets.trio, "single": fleets.pair[:1]}
     servers = {name: {f"s{n}": node.address for n, node in enumerate(nodes)} for name, nodes in backends.items()}
     servers["new"] = {f"s{n}": f"127.0.0.1:{n}" for n in range(1, 4)}
     with HAProxyServer(tmp_path / "h", servers) as balancer:
@@ -127,13 +128,13 @@ def test_all_backends_that_can_be_judged_are_proposed(fleets, propose, tmp_path)
     assert config["fleet"]["actuator"] == {
         "kind": "haproxy",
         "sockets": [balancer.socket],
-        "backends": ["all", "!pair"],
+        "backends": ["all", "!single"],
     }
     signals = config["fleet"]["signals"]
     assert signals["errors"]["of"] == 'http_requests_total{job=~"shop|trio"}'
     assert signals["slow"] == {"histogram": 'http_request_duration_seconds{job=~"shop|trio"}'}
     assert "isolation" not in config
-    assert "# pair is not governed: has 2 servers, and IACE compares 3 or more" in text
+    assert "# single is not governed: has 1 server, and IACE compares 2 or more" in text
     assert "only the balancer's counters judge them: new/s1, new/s2, new/s3" in text.replace("\n# ", " ")
     assert config["services"] == {"*": {"mode": "act"}}
     assert "11 servers in 3 backends: errors by http_requests_total" in summary
@@ -151,8 +152,8 @@ def test_any_name_of_a_job_is_only_a_name(propose):
 
 @pytest.mark.proof
 @pytest.mark.process
-def test_few_nodes_get_budgets_that_let_one_go(propose):
-    """The defaults would leave everybody in where there are three or four nodes."""
+def test_few_servers_need_no_own_limits(propose):
+    """The defaults follow the number of servers."""
     _, config, _ = propose("--job", "trio")
     assert "isolation" not in config
 
@@ -193,15 +194,15 @@ def backends(monkeypatch):
 def test_haproxy_alone_needs_no_prometheus(backends, tmp_path, monkeypatch, capsys):
     """All backends that can be judged are proposed, the others are named with the reason, and the mode can be seen."""
     monkeypatch.chdir(tmp_path)
-    backends(shop=4, pair=2, api=3)
+    backends(shop=4, single=1, pair=2)
     assert main(["init", "--haproxy", "/s"]) == 0
     text, summary = capsys.readouterr()
     assert tomllib.loads(text) == {
         "plant": {"kind": "fleet"},
-        "fleet": {"actuator": {"kind": "haproxy", "sockets": ["/s"], "backends": ["all", "!pair"]}},
+        "fleet": {"actuator": {"kind": "haproxy", "sockets": ["/s"], "backends": ["all", "!single"]}},
         "services": {"*": {"mode": "act"}},
     }
-    assert "# pair is not governed: has 2 servers, and IACE compares 3 or more" in text
+    assert "# single is not governed: has 1 server, and IACE compares 2 or more" in text
     assert "prometheus" not in summary
     (tmp_path / "iace.toml").write_text(text, encoding="utf-8")
     assert main(["config", "check"]) == 0
@@ -211,9 +212,9 @@ def test_without_a_source_of_metrics_nothing_is_proposed(backends, capsys):
     """The message names the missing flag, or the backends that are too small."""
     assert main(["init"]) == 2
     assert "--prometheus URL is required, except with --haproxy" in capsys.readouterr().err
-    backends(pair=2)
+    backends(single=1)
     assert main(["init", "--haproxy", "/s"]) == 65
-    assert "pair has 2 servers" in capsys.readouterr().err
+    assert "single has 1 server" in capsys.readouterr().err
 
 
 def test_native_histogram_is_named(caplog):
@@ -257,7 +258,7 @@ def metric(label, job, requests, proxy=None):
 SHOP = backend("shop", "10.0.0.1:80", "10.0.0.2:80", "10.0.0.3:80")
 API = backend("api", "10.0.0.1:80", "10.0.1.2:80", "10.0.1.3:80", "10.0.1.4:80")
 NEW = backend("new", "10.0.2.1:80", "10.0.2.2:80", "10.0.2.3:80")
-PAIR = backend("pair", "10.0.0.1:80", "10.0.0.2:80")
+PAIR, SINGLE = backend("pair", "10.0.0.1:80", "10.0.0.2:80"), backend("single", "10.0.0.1:80")
 METRICS = [
     metric("instance", "shop", ["10.0.0.1:80", "10.0.0.2:80", "10.0.0.3:80"]),
     metric("instance", "api", ["10.0.1.2:80", "10.0.1.3:80", "10.0.1.4:80"]),
@@ -268,15 +269,16 @@ METRICS = [
 
 
 def test_backends_that_cannot_be_judged_have_a_reason():
-    """A backend with two servers, or without any counts for its servers, cannot be judged."""
-    assert why_not_judged([SHOP, API, NEW, PAIR], METRICS).keys() == {"pair"}  # HAProxy counts requests itself
+    """A backend with one server, or without any counts for its servers, cannot be judged."""
+    all_backends = (SHOP, API, NEW, PAIR, SINGLE)
+    assert why_not_judged(all_backends, METRICS).keys() == {"single"}  # HAProxy counts requests itself
     without_counters = [
-        replace(item, balancer=item.balancer.model_copy(update={"counters": False})) for item in (SHOP, API, NEW, PAIR)
+        replace(item, balancer=item.balancer.model_copy(update={"counters": False})) for item in all_backends
     ]
     reasons = why_not_judged(without_counters, METRICS)
-    assert reasons.keys() == {"new", "pair"}
+    assert reasons.keys() == {"new", "single"}
     assert "0 of its 3 servers" in reasons["new"]
-    assert "2 servers" in reasons["pair"]
+    assert "1 server" in reasons["single"]
 
 
 def test_metrics_of_several_jobs_and_backends_become_one_signal():
