@@ -288,6 +288,10 @@ class NodeView:
         mask[[index[node] for node in nodes if node in index]] = True
         return mask
 
+    def group_of(self, index: int) -> NDArray[np.bool_]:
+        """bool[N], the nodes in the cluster of the node at this index."""
+        return np.asarray(self.topology.cluster_of == self.topology.cluster_of[index])
+
     def not_serving(self) -> NDArray[np.bool_]:
         """bool[N], nodes that cannot serve although this controller has not isolated them.
 

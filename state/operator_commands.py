@@ -235,7 +235,10 @@ class OperatorCommands:
         for node, request in sorted(state.requests.items()):
             exempt = state.exemptions.get(node)
             reasons = (
-                (node not in state.wells, "it has recovered or no longer exists"),
+                (
+                    (request.cluster if request.to_backup else node) not in state.wells,
+                    "it has recovered or no longer exists",
+                ),
                 (exempt is not None and exempt.holds(draft.now_s, draft.clock_s), "it is exempt from isolation"),
                 (not self._nodes.needs_approval(node), "the mode of its service has changed"),
                 (draft.now_s >= request.until_s, "it was not approved in time"),

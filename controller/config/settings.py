@@ -76,6 +76,9 @@ class IsolationSettings(Section):
     zone_mode: Literal["observe", "approve", "act"] = "approve"
     """What IACE does about a group of `fleet.group` that is bad as a whole: nothing, or it moves the requests to the
     other groups of the service, after `iace approve` or automatically."""
+    backup_mode: Literal["observe", "approve", "act"] = "approve"
+    """What IACE does about the only active server of an HAProxy backend if it is bad and has a healthy `backup`:
+    nothing, or it drains the server, after `iace approve` or automatically."""
     storm_fraction: float = _number(0.55, "1", gt=0, lt=1)
     """If this share of the assessed nodes looks bad in the same tick, the sensors are suspected instead."""
     storm_cooldown_s: float = _number(60.0, "s", ge=0)

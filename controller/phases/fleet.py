@@ -44,7 +44,7 @@ def initialization(session: Session) -> Ticking[PhaseResult]:
     if not session.daemon:  # isolations need no lasting KPI
         observed += yield from warm_up(session, observed, limited)  # no tick, if enough of the past is known
     checks = connection_checks(session, observed, limited)
-    checks += [_evidence(session, observed[-1].assessment), _size(session)]
+    checks += [_evidence(session, observed[-1].assessment), _size(session, observed[-1].assessment)]
     checks += [_reported(within_limits(session, observed[-1], name), daemon=session.daemon) for name in limited]
     return PhaseResult(Phase.PHASE_I, tuple(checks), started_s, session.loop.now_s)
 
@@ -113,22 +113,25 @@ def _evidence(session: Session, last: Assessment | None) -> CheckResult:
     return replace(check, dry_run=session.daemon and len(topology.nodes) <= max(needed - 1, PAIR))
 
 
-def _size(session: Session) -> CheckResult:
-    """Report the groups that are too small for an isolation; they are still watched."""
-    name, topology = "fleet.groups", session.loop.topology
+def _size(session: Session, last: Assessment) -> CheckResult:
+    """Report the groups that are too small for a drain, and have no weights; they are still watched."""
+    name, topology = "fleet.groups", last.topology
     if topology is None or not topology.clusters:
         return CheckResult(name, CheckStatus.SKIPPED, "no group is known", required=False)
     quorums = [settings.quorum for settings in _isolation_settings(session, topology)]
     quorum_of = dict(zip(topology.cluster_of.tolist(), (quorums[at] for at in topology.service_of), strict=True))
+    adjustable = () if last.reading is None else last.reading.signals.adjustable
+    weighted = {int(topology.cluster_of[index]) for index, node in enumerate(topology.nodes) if node in adjustable}
     small = [
-        group for number, group in enumerate(topology.clusters) if topology.sizes[number] <= quorum_of.get(number, 0)
+        group
+        for number, (group, size) in enumerate(zip(topology.clusters, topology.sizes, strict=True))
+        if size <= quorum_of.get(number, 0) and (size < PAIR or number not in weighted)
     ]
     if not small or not session.offers(Capability.ISOLATE):
         return CheckResult(name, CheckStatus.PASSED, f"{len(topology.clusters)} groups", len(topology.clusters))
     text = (
         f"{', '.join(small[:NAMED_MAX])}{' and more' if len(small) > NAMED_MAX else ''}: too small for a server to be "
-        f"drained, as {max(quorums)} servers must stay in service (isolation.quorum): a bad one gets a lower weight, "
-        "if the balancer has weights"
+        f"isolated, as {max(quorums)} servers must stay in service (isolation.quorum): they are only observed"
     )
     return CheckResult(name, CheckStatus.INCONCLUSIVE, text, len(small), 0, "groups", required=False, dry_run=True)
 
@@ -180,7 +183,7 @@ def _pause_incomparable(session: Session, assessed: JudgedPast) -> str:
         )
         session.loop.submit(Commanded(Pause(PAUSE_MAX_S, service), CHECKER, reason))
     paused = sorted(assessed.incomparable)
-    return f". Paused, as their servers differ: {listed(paused)}" if paused else ""
+    return f". Paused, as their servers differ: {listed(name or 'all' for name in paused)}" if paused else ""
 
 
 def first_nodes(nodes: Mapping[NodeId, str | None]) -> str:

@@ -60,7 +60,7 @@ class FleetPlant(Plant):
         self._actuator = actuator
         self._left = None if actuator is None else LeftIsolations(actuator)
         self._reductions = None if actuator is None else Reductions(actuator)
-        self._weights: Mapping[str, frozenset[NodeId]] = {}  # the fields of `FleetSignals` on weights
+        self._weights: Mapping[str, frozenset[NodeId]] = {}  # the fields of `FleetSignals` on weights and backups
         self._left_notes: Mapping[NodeId, BalancerNote] = {}
         self._unused: Mapping[NodeId, BalancerNote] = {}
         self._drain_problems: Mapping[NodeId, str] = {}
@@ -280,7 +280,15 @@ class FleetPlant(Plant):
         reduced &= self._ours() & {member.name for member in members if member.admitted and member.name in reduced}
         adjustable = frozenset(member.name for member in members if member.has_weight)
         adjustable = adjustable.difference(self._weighted().refused())
-        self._weights = {"adjustable": adjustable, "reduced": reduced, "reweighted": reweighted}
+        backed_up = frozenset(
+            own.name for own in members if own.has_backup and not own.waiting and not own.drain_problem
+        )
+        self._weights = {
+            "adjustable": adjustable,
+            "reduced": reduced,
+            "reweighted": reweighted,
+            "has_backup": backed_up,
+        }
         return [replace(member, partly=True) if member.name in reduced else member for member in members]
 
     def _members(self, ends_s: float) -> Sequence[Member] | None:

@@ -88,6 +88,7 @@ class NodeRecord:
             weight; None for a drain.
         fault_signal, fault_share: the signal for which it was reduced, and its share of bad requests at the time.
         zone: the zone with which it was reduced; None if the fault is its own.
+        to_backup: True if it served alone, and was drained in favour of a backup; else None.
     """
 
     status: NodeStatus
@@ -109,6 +110,7 @@ class NodeRecord:
     fault_signal: str | None = None
     fault_share: float | None = None
     zone: str | None = None
+    to_backup: bool | None = None
 
     @property
     def is_reduced(self) -> bool:
@@ -205,6 +207,7 @@ class IsolationRequest:
         service, cluster: where the node belongs.
         weight_share: the share of its usual requests that it would keep; None if it would be drained.
         servers: if the request is to leave a whole zone, the nodes of that zone; else None.
+        to_backup: as in `NodeRecord`.
     """
 
     reason: str
@@ -214,6 +217,7 @@ class IsolationRequest:
     cluster: str
     weight_share: float | None = None
     servers: Sequence[str] | None = None
+    to_backup: bool | None = None
 
 
 @dataclass(slots=True)
@@ -420,6 +424,7 @@ ADDED = (  # to records since version 4
     "fault_share",
     "zone",
     "servers",
+    "to_backup",
 )
 STATE_VERSION = 4  # of the fields and the effect of events; snapshots of other versions cannot be compared
 

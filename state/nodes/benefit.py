@@ -395,10 +395,11 @@ class BenefitWatch:
     def notice_others_bad(self, draft: Draft, part: ServicePart, node: str) -> None:
         """Record that a reduction did not help since the other nodes have become bad right after it."""
         record, view = draft.state.nodes[node], part.view
-        total = view.reading.totals(part.index).get(record.signals[0]) if record.signals else None
-        if record.signals and total is not None:
-            verdict = _ineffective(node, record)
-            self._record_verdict(draft, view, verdict, view.topology.index[node], record.signals[0], total.share)
+        if record.signals and record.signals[0] in view.reading.totals(part.index):
+            signal, members = record.signals[0], part.of(view.active)
+            bad, requests = (float(rates[members].sum()) for rates in view.reading.latest_rates(signal))
+            after = bad / requests if requests else 0.0
+            self._record_verdict(draft, view, _ineffective(node, record), view.topology.index[node], signal, after)
 
     def min_isolation_s(self, record: NodeRecord, isolated_for_s: float) -> float:
         """Shortest isolation: the back-off, or slightly longer if the benefit is about to be judged."""
@@ -494,7 +495,8 @@ class BenefitWatch:
             alike = self._evidence.detector.looking_bad & (cluster_of == cluster_of[index])
             peers = [peer for peer in np.flatnonzero(alike).tolist() if self._signals(view, peer)[:1] == [signal]]
             details |= {"others": [view.topology.nodes[peer] for peer in peers], **moved}
-            details |= {"until_s": draft.now_s + self.policy.backoff_max_s, "well_below": verdict.well_below}
+            for_s = self.policy.forgive_s if record.is_reduced else self.policy.backoff_max_s  # less is at stake
+            details |= {"until_s": draft.now_s + for_s, "well_below": verdict.well_below}
         draft.record(
             EventKind.ISOLATION_JUDGED,
             node=verdict.node,

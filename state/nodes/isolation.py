@@ -82,7 +82,7 @@ class IsolationPolicy:
         minute_share_max: share of the nodes of all services together that may be isolated within a minute, if there are
             several services; it limits the damage of an error in the controller.
         reduced_share: share of its requests that a slow node keeps if it may not be drained; over a half for all.
-        mode, zone_mode: what is done about a bad node, and about a bad zone.
+        mode, zone_mode, backup_mode: what is done about a bad node, a bad zone, and a bad node that has a backup.
     """
 
     gravity_critical: float = 1.5
@@ -116,6 +116,7 @@ class IsolationPolicy:
     reduced_share: float = 0.1
     mode: Mode = Mode.ACT
     zone_mode: str = Mode.APPROVE
+    backup_mode: str = Mode.APPROVE
 
     def rate(self, nodes: int) -> tuple[float, float]:
         """Tokens a second, and the size of the bucket, for a plant of `nodes`."""

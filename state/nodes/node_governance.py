@@ -440,12 +440,11 @@ class NodeGovernance:
         if self._view is None or node is None:
             return False
         part, service = self._service_of_node(self._view, node)
-        budget = service.current_budget(draft, part)
-        return zones.start(service.policy, draft, part, self.evidence, budget, zone=zone, actor=approver)
+        return service.zone_shifts(draft, part).start(zone, approver)
 
     def needs_approval(self, node: str) -> bool:
         """Whether the isolation of `node` waits for approval in the present mode of its service."""
-        if self._view is None or not self.has_node(node):
+        if self._view is None or not self.has_node(node) or node in self._view.reading.signals.has_backup:
             return True
         return self._service_of_node(self._view, node)[1].policy.mode is Mode.APPROVE
 

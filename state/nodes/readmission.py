@@ -160,9 +160,8 @@ class Readmission:
 
     def _reduced_return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
         """The same for a reduced node. Without evidence it is not renewed, and returns at its time limit."""
-        record, cluster_of = draft.state.nodes[node], view.topology.cluster_of
+        record, group = draft.state.nodes[node], view.group_of(view.topology.index[node])
         reduced_s, reason = draft.now_s - record.isolated_s, "it has recovered"
-        group = cluster_of == cluster_of[view.topology.index[node]]
         refusal = reduction.forbid_return(draft, view, node, view.among([node]), group, reduction.fault_of(record))
         has_evidence = refusal is None or refusal.guard is Guard.STILL_BAD
         if not has_evidence and draft.now_s >= record.until_s:

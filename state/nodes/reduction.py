@@ -21,14 +21,14 @@ from state.action import Guard, Refusal
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import NodeRecord, ZoneShift
 from state.nodes import isolation
-from state.nodes.bad_nodes import BadNodeDetector
-from state.nodes.benefit import LAG_TICKS, LIKELY_NATS_MIN, beyond_chance
+from state.nodes.benefit import LAG_TICKS, LIKELY_NATS_MIN, Evidence, beyond_chance
 from state.nodes.isolation import BudgetState, IsolationPolicy
 
 Bools = NDArray[np.bool_]
 
 SHARE_MAX = 0.5  # of its requests; a node that would have to keep more is left as it is
 REQUESTS_MIN = 5.0  # that show a node's health: it keeps so many in the middle window
+UNCHANGED = 0.8  # of its part of the requests; a reduced node that still gets more has a weight without effect
 LOAD_MARGIN = 0.05  # below the limit of the load, so that a small rise does not end the reduction
 # Shares of bad requests, as parts of the share for which a node was reduced.
 BAD_TOO = 1 / 2  # from which another node is bad as well
@@ -37,6 +37,7 @@ RECOVERED = 1 / 4  # by which it may still exceed the others
 
 OTHERS_BAD = "too few of the other servers are healthy"
 OTHERS_BUSY = "the other servers are too busy"
+NO_EFFECT = "its lower weight has no effect: clients keep their server, or the balancer ignores weights"
 
 
 class Fault(NamedTuple):
@@ -56,14 +57,66 @@ class Reduction(NamedTuple):
     instead_of: str | None = None
 
 
+class ReductionWatch:
+    """The reductions in one service; its attributes are volatile."""
+
+    def __init__(self, policy: IsolationPolicy, evidence: Evidence) -> None:
+        self.policy = policy
+        self._evidence, self._detector = evidence, evidence.detector
+        self._parts_before: dict[NodeId, float] = {}  # of its group's requests, until the effect is checked
+        self._not_before_s: dict[NodeId, float] = {}  # when nodes may be reduced again
+
+    def plan(self, draft: Draft, budget: BudgetState, view: NodeView, index: int) -> Reduction | None:
+        """How a bad node is reduced in favour of its group; None if too few of the group are known to be healthy."""
+        name, group = view.topology.nodes[index], view.active & ~budget.out & view.group_of(index)
+        node = view.among([name])
+        healthy = group & self._detector.assessed_nodes & ~self._detector.looking_bad & ~budget.reduced & ~node
+        fault = find_fault(view, node, healthy) if draft.now_s >= self._not_before_s.get(name, -math.inf) else None
+        if fault is None or 2 * np.count_nonzero(healthy & ~bad_too(view, fault)) < np.count_nonzero(group):
+            return None
+        self._parts_before[name] = _part_of_requests(view, index)
+        return plan_reduction(self.policy, budget, view, index, fault)
+
+    def has_settled(self, draft: Draft, view: NodeView, node: NodeId) -> bool:
+        """Whether the measurements show the whole effect of a node's reduction."""
+        return draft.now_s - draft.state.nodes[node].since_s >= settling_s(view, self._evidence.tick_s)
+
+    def reason_to_end(self, draft: Draft, part: ServicePart, node: NodeId) -> str | None:
+        """Why a reduced node must get all of its requests at once; None if it need not, or if nothing is known."""
+        view = part.view
+        if reason := self._others_problem(draft, part, node):
+            # Until the windows have filled again, the node may seem to be the only bad one.
+            self._not_before_s[node] = draft.now_s + settling_s(view, self._evidence.tick_s)
+        elif self.has_settled(draft, view, node) and view.is_reduced(node):
+            before = self._parts_before.pop(node, math.nan)
+            if _part_of_requests(view, view.topology.index[node]) >= UNCHANGED * before:
+                reason, self._not_before_s[node] = NO_EFFECT, draft.now_s + self.policy.backoff_max_s
+        return reason
+
+    def _others_problem(self, draft: Draft, part: ServicePart, node: NodeId) -> str | None:
+        view, record = part.view, draft.state.nodes[node]
+        in_service, is_bad = part.of(view.active), bad_too(view, fault_of(record))
+        reduced = view.among(draft.state.reduced())
+        if record.zone is None:
+            in_service = in_service & view.group_of(view.topology.index[node])
+            not_healthy = reduced | view.among(draft.state.blocked)  # other bad nodes are about to be isolated
+        else:
+            not_healthy = reduced | is_bad | np.isin(view.topology.cluster_of, self._detector.confirmed_clusters())
+        if np.count_nonzero(in_service & ~not_healthy & ~is_bad) < np.count_nonzero(in_service & not_healthy):
+            return OTHERS_BAD
+        load = view.reading.load()
+        known = np.zeros(0) if load is None else load[in_service & ~reduced & np.isfinite(load)]
+        return OTHERS_BUSY if known.size and known.mean() > (self.policy.load_max or math.inf) else None
+
+
 def find_fault(view: NodeView, nodes: Bools, peers: Bools) -> Fault | None:
     """The worst signal by which these nodes are clearly worse than their peers now; None without one."""
     signals, faults = view.reading.signals.counts, []
     for counts in signals:
         latest = _share(counts, nodes, 0)
         share, requests = max(latest, _share(counts, nodes, counts.middle))
-        # Another signal of the same kind may show sooner that the peers have the same fault.
-        alike = (other for other in signals if other.kpi == counts.kpi)
+        # A signal of the same kind with shorter windows shows sooner that the peers have the same fault.
+        alike = (other for other in signals if other.kpi == counts.kpi and other.windows_s[0] <= counts.windows_s[0])
         others_share = max(_share(other, peers, window)[0] for other in alike for window in (0, other.middle))
         is_known = _share(counts, peers, counts.middle)[1] > 0.0
         is_worse = is_known and latest[0] >= BAD_TOO * share and others_share < CLEARLY_BETTER * share
@@ -80,12 +133,8 @@ def plan_reduction(
     It keeps `reduced_share` of its requests, and fewer if it does more harm than a slow node. It keeps more if its
     recovery could not be seen otherwise, or if the others would be too busy.
     """
-    signals = view.reading.signals
-    requests = max(
-        (float(view.reading.requests(counts.name)[1][index]) for counts in signals.counts if counts.above_ms is None),
-        default=0.0,
-    )
-    is_adjustable = view.topology.nodes[index] in signals.adjustable
+    requests = float(_all_requests(view)[index])
+    is_adjustable = view.topology.nodes[index] in view.reading.signals.adjustable
     if not is_adjustable or not requests or budget.tokens < 1 - isolation.ROUNDING:
         return None
     harm = max(isolation.harm(view.reading, index) or 0.0, isolation.SLOW_HARM)
@@ -94,19 +143,6 @@ def plan_reduction(
     if share > SHARE_MAX or policy.reduced_share > SHARE_MAX:
         return None
     return Reduction(math.ceil(100 * share - isolation.ROUNDING) / 100, *fault)
-
-
-def plan_instead_of_drain(
-    policy: IsolationPolicy, budget: BudgetState, view: NodeView, index: int, detector: BadNodeDetector
-) -> Reduction | None:
-    """How a bad node is reduced in favour of its group; None if too few of the group are known to be healthy."""
-    group = view.active & ~budget.out & (view.topology.cluster_of == view.topology.cluster_of[index])
-    node = np.arange(len(group)) == index
-    healthy = group & detector.assessed_nodes & ~detector.looking_bad & ~budget.reduced & ~node
-    fault = find_fault(view, node, healthy)
-    if fault is None or 2 * np.count_nonzero(healthy & ~bad_too(view, fault)) < np.count_nonzero(group):
-        return None
-    return plan_reduction(policy, budget, view, index, fault)
 
 
 def bad_too(view: NodeView, fault: Fault) -> Bools:
@@ -123,29 +159,6 @@ def bad_too(view: NodeView, fault: Fault) -> Bools:
     return is_bad
 
 
-def reason_to_share_equally(
-    policy: IsolationPolicy, draft: Draft, part: ServicePart, node: NodeId, detector: BadNodeDetector
-) -> str | None:
-    """Why a reduced node must get all of its requests at once; None if it need not, or if nothing is known."""
-    view, topology, record = part.view, part.view.topology, draft.state.nodes[node]
-    in_service = part.of(view.active)
-    is_bad = bad_too(view, fault_of(record))
-    if record.zone is None:
-        in_service = in_service & (topology.cluster_of == topology.cluster_of[topology.index[node]])
-        untreated = view.among(draft.state.blocked)
-    else:
-        untreated = np.zeros_like(in_service)
-        is_bad |= np.isin(topology.cluster_of, detector.confirmed_clusters())
-    reduced = view.among(draft.state.reduced())
-    full = in_service & ~reduced
-    if np.count_nonzero(full & ~is_bad & ~untreated) < np.count_nonzero(in_service & (reduced | untreated)):
-        return OTHERS_BAD
-    load = view.reading.load()
-    if policy.load_max is None or load is None or not np.isfinite(load[full]).any():
-        return None
-    return OTHERS_BUSY if np.nanmean(load[full]) > policy.load_max else None
-
-
 def forbid_return(
     draft: Draft, view: NodeView, subject: str, nodes: Bools, peers: Bools, fault: Fault
 ) -> Refusal | None:
@@ -158,16 +171,6 @@ def forbid_return(
     return Refusal("restore", Guard.STILL_BAD, subject, share, limit, draft.now_s) if share > limit else None
 
 
-def part_of_requests(view: NodeView, index: int) -> float | None:
-    """The part of its group's requests that the node at this index has had in the middle window; None if unknown."""
-    counts = next((counts for counts in view.reading.signals.counts if counts.above_ms is None), None)
-    if counts is None:
-        return None
-    requests = view.reading.requests(counts.name)[1]
-    total = float(requests[view.topology.cluster_of == view.topology.cluster_of[index]].sum())
-    return float(requests[index]) / total if total else None
-
-
 def settling_s(view: NodeView, tick_s: float) -> float:
     """How long it takes until the middle window has only requests from after a change."""
     windows_s = (counts.windows_s[counts.middle] for counts in view.reading.signals.counts if counts.above_ms is None)
@@ -177,6 +180,19 @@ def settling_s(view: NodeView, tick_s: float) -> float:
 def fault_of(record: NodeRecord | ZoneShift) -> Fault:
     """The fault for which a node was reduced, or a zone was left."""
     return Fault(record.fault_signal or "", record.fault_share or 0.0)
+
+
+def _part_of_requests(view: NodeView, index: int) -> float:
+    """The part of its group's requests that the node at this index has had in the middle window; NaN if unknown."""
+    requests = _all_requests(view)
+    total = float(requests[view.group_of(index)].sum())
+    return float(requests[index]) / total if total else math.nan
+
+
+def _all_requests(view: NodeView) -> Floats:
+    """float64[N], the requests of each node in the middle window; 0 if no signal counts them."""
+    counted = [_requests(own, own.middle)[1] for own in view.reading.signals.counts if own.above_ms is None]
+    return np.asarray(np.max([np.zeros(len(view.active)), *counted], axis=0))
 
 
 def _share_for_load(policy: IsolationPolicy, budget: BudgetState, view: NodeView, index: int) -> float:

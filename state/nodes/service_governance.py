@@ -23,12 +23,11 @@ from state.nodes.bad_nodes import PULLED_MAX
 from state.nodes.benefit import BenefitWatch, Evidence
 from state.nodes.isolation import AllowedActions, BudgetState, IsolationPolicy, Mode
 from state.nodes.readmission import Readmission, restore
-from state.nodes.reduction import Reduction
+from state.nodes.reduction import Reduction, ReductionWatch
 
 FAR_WORSE = 6.0  # times the harm; nodes that are about equally bad never take turns
+BACKUP_BAD = "its backup is bad too"
 LIMITS = BUDGET_GUARDS | {Guard.LOAD}  # where one of these forbids a drain, the node may get a lower weight
-UNCHANGED = 0.8  # of its part of the requests; a reduced node that still gets more has a weight without effect
-NO_EFFECT = "its lower weight has no effect: clients keep their server, or the balancer ignores weights"
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,14 +70,13 @@ class ServiceGovernance:
         self._detector = evidence.detector
         self._check_minute_rate = check_minute_rate
         self._simulated: dict[NodeId, float] = {}  # since when a dry run counts these nodes as isolated
-        self._parts_before: dict[NodeId, float | None] = {}  # of its group's requests, before a node was reduced
-        self._no_effect_until_s: dict[NodeId, float] = {}  # nodes that are not reduced again before then
+        self._reductions = ReductionWatch(policy, evidence)
         self._benefit = BenefitWatch(policy, service, evidence)
         self.readmission = Readmission(policy, evidence, self._benefit)
 
     def change_policy(self, policy: IsolationPolicy) -> None:
         """Apply another policy, since the size of the service has changed."""
-        self.policy = self._benefit.policy = self.readmission.policy = policy
+        self.policy = self._benefit.policy = self._reductions.policy = self.readmission.policy = policy
 
     @property
     def has_dry_run_isolations(self) -> bool:
@@ -97,15 +95,17 @@ class ServiceGovernance:
             self._refuse_clusters(draft, budget, part)
         if allowed.forbidden_by is None and not self._is_simulated(allowed):
             self._drain_reduced(draft, part, allowed)
-            self._shift_zones(draft, part)
+            if draft.state.zones or self._detector.confirmed_clusters().size:
+                self._shift_zones(draft, part)
+                self._fail_over(draft, part)
+
+    def zone_shifts(self, draft: Draft, part: ServicePart) -> zones.ZoneShifts:
+        """What decides on the zones of the service."""
+        return zones.ZoneShifts(self.policy, draft, part, self._evidence, self.current_budget(draft, part))
 
     def end_useless_reductions(self, draft: Draft, part: ServicePart) -> None:
         """Give reduced nodes their full weight at once if the others cannot take their requests, or do not get them."""
-        reasons = {
-            node: reduction.reason_to_share_equally(self.policy, draft, part, node, self._detector)
-            or self._notice_no_effect(draft, part.view, node)
-            for node in _settled_reductions(draft, part)
-        }
+        reasons = {node: self._reductions.reason_to_end(draft, part, node) for node in _reduced(draft, part)}
         for node, reason in reasons.items():
             zone = draft.state.nodes[node].zone
             if reason is None:
@@ -113,7 +113,11 @@ class ServiceGovernance:
             if zone in draft.state.zones:
                 zones.end(draft, zone, reason, left_alone_by=POLICY)
             has_others = np.count_nonzero(part.of(part.view.active & ~part.view.reduced))
-            if reason == reduction.OTHERS_BAD and has_others and not self._has_settled(draft, part.view, node):
+            if (
+                reason == reduction.OTHERS_BAD
+                and has_others
+                and not self._reductions.has_settled(draft, part.view, node)
+            ):
                 self._benefit.notice_others_bad(draft, part, node)
             restore(draft, node, reason, outage=True)
 
@@ -133,7 +137,11 @@ class ServiceGovernance:
             guard = Guard.IN_FLIGHT if is_out else allowed.forbidden_by
             refusal = refusal or self._forbid_by_budgets(budget, view, index)
         else:
-            guard = Guard.NOT_BAD if is_out or not self._detector.confirmed()[index] else None
+            is_bad = self._detector.confirmed()[index] or (
+                view.topology.nodes[index] in view.reading.signals.has_backup
+                and view.topology.cluster_of[index] in self._detector.confirmed_clusters()
+            )
+            guard = Guard.NOT_BAD if is_out or not is_bad else None
             allowed = self._allowed_in_service(draft, part, allowed)
             refusal = refusal or self._forbid(budget, view, index, allowed, busy=False)
             planned = self._reduction_instead(draft, budget, part, index, refusal, allowed)
@@ -221,15 +229,13 @@ class ServiceGovernance:
             return None
         if part.intents(draft.state) or part.view.reading.watched_because(index):
             return None
-        if draft.now_s < self._no_effect_until_s.get(refusal.subject, -np.inf):
-            return None
-        planned = reduction.plan_instead_of_drain(self.policy, budget, part.view, index, self._detector)
+        planned = self._reductions.plan(draft, budget, part.view, index)
         return None if planned is None else planned._replace(instead_of=refusal.guard)
 
     def _drain_reduced(self, draft: Draft, part: ServicePart, allowed: AllowedActions) -> None:
         """Drain a reduced node that is still bad, once the limits allow it and no other node may need its place."""
         view, records = part.view, part.nodes(draft.state)
-        for node in _settled_reductions(draft, part):
+        for node in _reduced(draft, part):
             if part.intents(draft.state) or any(record.status is NodeStatus.PROBATION for record in records.values()):
                 return
             index, budget = view.topology.index[node], self.current_budget(draft, part)
@@ -246,12 +252,9 @@ class ServiceGovernance:
 
     def _shift_zones(self, draft: Draft, part: ServicePart) -> None:
         """Start, continue and end the shifts of bad zones."""
-        view = part.view
-        if not draft.state.zones and not self._detector.confirmed_clusters().size:
-            return
-        budget = self.current_budget(draft, part)
-        zones.propose(self.policy, draft, part, self._evidence, budget)
-        for index, planned in zones.next_step(self.policy, draft, part, self._evidence, budget):
+        view, shifts = part.view, self.zone_shifts(draft, part)
+        shifts.propose()
+        for index, planned in shifts.advance():
             node = view.topology.nodes[index]
             if not (
                 self._forbid_by_exemption(draft, view, index)
@@ -260,21 +263,28 @@ class ServiceGovernance:
                 or any(intent.node == node for intent in draft.state.intents.values())
             ):
                 order = IsolationOrder(reason=f"requests move away from {planned.zone}")
-                self._intend_isolation(draft, budget, part, index, order, planned)
+                self._intend_isolation(draft, shifts.budget, part, index, order, planned)
 
-    def _has_settled(self, draft: Draft, view: NodeView, node: NodeId) -> bool:
-        """Whether the measurements show the whole effect of a node's reduction."""
-        return draft.now_s - draft.state.nodes[node].since_s >= reduction.settling_s(view, self._evidence.tick_s)
-
-    def _notice_no_effect(self, draft: Draft, view: NodeView, node: NodeId) -> str | None:
-        """Once after a reduction, check that the node gets fewer requests; returns the reason if it does not."""
-        if not self._has_settled(draft, view, node) or not view.is_reduced(node):
-            return None
-        before, now = self._parts_before.pop(node, None), reduction.part_of_requests(view, view.topology.index[node])
-        if before is None or now is None or now < UNCHANGED * before:
-            return None
-        self._no_effect_until_s[node] = draft.now_s + self.policy.backoff_max_s
-        return NO_EFFECT
+    def _fail_over(self, draft: Draft, part: ServicePart) -> None:
+        """Drain the only active node of a bad group in favour of its backup, and end that if the backup is as bad."""
+        view, mode = part.view, Mode(self.policy.backup_mode)
+        is_bad = part.of(np.isin(view.topology.cluster_of, self._detector.confirmed_clusters()))
+        if part.intents(draft.state):
+            return
+        for node, record in part.nodes(draft.state).items():
+            has_settled = record.status is NodeStatus.ISOLATED and self._reductions.has_settled(draft, view, node)
+            if record.to_backup and record.by == POLICY and has_settled and np.count_nonzero(is_bad & view.active):
+                restore(draft, node, BACKUP_BAD)
+                zones.leave_alone(draft, node, BACKUP_BAD)
+        for index in np.flatnonzero(is_bad & view.among(view.reading.signals.has_backup)).tolist():
+            node = view.topology.nodes[index]
+            forbidden = self._forbid_by_exemption(draft, view, index) or _forbid_by_deployment(draft, part, index)
+            if forbidden or mode is Mode.OBSERVE or self._check_minute_rate(draft, view, node):
+                continue
+            if Mode.APPROVE in (mode, self.policy.mode):
+                self._request_approval(draft, part, index, None)
+            else:
+                self._intend_isolation(draft, self.current_budget(draft, part), part, index, IsolationOrder())
 
     def _add_simulated(self, budget: BudgetState) -> None:
         """Count the nodes as isolated that a dry run would have isolated, since the budgets depend on them.
@@ -361,13 +371,16 @@ class ServiceGovernance:
                 node=node,
                 service=part.name,
                 cluster=view.topology.clusters[view.topology.cluster_of[index]],
-                reason=view.reading.reason(index) or "",
+                reason=_fault_text(view, index) or "",
                 until_s=draft.now_s + zones.APPROVAL_MAX_S,
                 **known(weight_share=planned and planned.weight_share),
+                **known(to_backup=node in view.reading.signals.has_backup or None),
             )
 
     def _forbid_by_budgets(self, budget: BudgetState, view: NodeView, index: int) -> Refusal | None:
         """Refuse an isolation that exceeds a budget or would overload the others; this applies to operators, too."""
+        if view.topology.nodes[index] in view.reading.signals.has_backup:  # as many nodes serve afterwards
+            return None
         refusal = isolation.forbid_isolation(self.policy, budget, index)
         if refusal is not None or self.policy.load_max is None:
             return refusal
@@ -409,7 +422,6 @@ class ServiceGovernance:
             budget.add_isolated(index)
         else:
             budget.add_reduced(index)
-            self._parts_before[node] = None if planned.zone else reduction.part_of_requests(view, index)
         self._evidence.renewals_due.discard(node)
         record = state.nodes.get(node)
         offence = (record.offences if record else 0) + (order.actor == POLICY)
@@ -421,7 +433,7 @@ class ServiceGovernance:
         own_harm = isolation.harm(view.reading, index) if order.actor == POLICY else None
         reason = (
             order.reason
-            or view.reading.reason(index)
+            or _fault_text(view, index)
             or f"|g| {gravity:.2f} above {policy.gravity_critical:g} for {int(self._detector.nodes.bad[index])} ticks"
         )
         draft.record(
@@ -439,6 +451,7 @@ class ServiceGovernance:
             reason=reason,
             **known(service=part.name or None, approved_by=order.approver, harm=own_harm),
             **({} if planned is None else known(**planned._asdict())),
+            **known(to_backup=node in view.reading.signals.has_backup or None),
             **limits,
             **figures,
         )
@@ -467,7 +480,14 @@ class ServiceGovernance:
                 self._refuse(draft, refusal, float(part.view.reading.cluster_gravity[index]))
 
 
-def _settled_reductions(draft: Draft, part: ServicePart) -> list[NodeId]:
+def _fault_text(view: NodeView, index: int) -> str | None:
+    """What is wrong with the node at this index; one that serves alone is judged as its group."""
+    if view.topology.nodes[index] in view.reading.signals.has_backup:
+        return view.reading.cluster_reason(int(view.topology.cluster_of[index]))
+    return view.reading.reason(index)
+
+
+def _reduced(draft: Draft, part: ServicePart) -> list[NodeId]:
     """The reduced nodes of a service that the tick shows, and that have no action in flight."""
     in_flight = {intent.node for intent in draft.state.intents.values()}
     reduced = (node for node, record in part.nodes(draft.state).items() if record.is_reduced and part.has(node))

@@ -8,6 +8,7 @@ Source: docs/isolation.md.
 """
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 
 import numpy as np
 
@@ -25,77 +26,90 @@ APPROVAL_MAX_S = 3600.0  # after which a request for approval expires; it is mad
 LEFT_ALONE_S = 3600.0  # after an operator has changed weights or ended a shift, or if a shift did harm
 
 
-def propose(policy: IsolationPolicy, draft: Draft, part: ServicePart, evidence: Evidence, budget: BudgetState) -> None:
-    """Start to leave each bad zone of a service that can be left, or request approval of that."""
-    modes, state = {policy.mode, Mode(policy.zone_mode)}, draft.state
-    for cluster in () if Mode.OBSERVE in modes else evidence.detector.confirmed_clusters().tolist():
-        zone = part.view.topology.clusters[cluster]
-        if zone in state.zones or zone in state.requests or zone in state.exemptions:
-            continue
-        first = next(_steps(policy, part, evidence, budget, zone), None)
-        if first is not None and Mode.APPROVE not in modes:
-            start(policy, draft, part, evidence, budget, zone=zone, actor=POLICY)
-        elif first is not None:
-            draft.record(
-                EventKind.ISOLATION_REQUESTED,
-                node=zone,
-                service=part.name,
-                cluster=zone,
-                reason=part.view.reading.cluster_reason(cluster) or "",
-                until_s=draft.now_s + APPROVAL_MAX_S,
-                weight_share=first[1].weight_share,
-                servers=[part.view.topology.nodes[index] for index in np.flatnonzero(_members(part, zone))],
+@dataclass(frozen=True, slots=True)
+class ZoneShifts:
+    """The zones of one service in one decision; the caller counts each node that it reduces in `budget`."""
+
+    policy: IsolationPolicy
+    draft: Draft
+    part: ServicePart
+    evidence: Evidence
+    budget: BudgetState
+
+    def propose(self) -> None:
+        """Start to leave each bad zone that can be left, or request approval of that."""
+        modes, state, view = {self.policy.mode, Mode(self.policy.zone_mode)}, self.draft.state, self.part.view
+        for cluster in () if Mode.OBSERVE in modes else self.evidence.detector.confirmed_clusters().tolist():
+            zone = view.topology.clusters[cluster]
+            if zone in state.zones or zone in state.requests or zone in state.exemptions:
+                continue
+            if Mode.APPROVE not in modes:
+                self.start(zone, POLICY)
+            elif first := next(self._steps(zone), None):
+                self.draft.record(
+                    EventKind.ISOLATION_REQUESTED,
+                    node=zone,
+                    service=self.part.name,
+                    cluster=zone,
+                    reason=view.reading.cluster_reason(cluster) or "",
+                    until_s=self.draft.now_s + APPROVAL_MAX_S,
+                    weight_share=first[1].weight_share,
+                    servers=[view.topology.nodes[index] for index in np.flatnonzero(self._members(zone))],
+                )
+
+    def start(self, zone: str, actor: Actor) -> bool:
+        """Start to leave a zone; returns False if it is no longer bad, or if the others cannot take its requests."""
+        view, first = self.part.view, next(self._steps(zone), None)
+        if first is not None:
+            self.draft.record(
+                EventKind.ZONE_SHIFT_STARTED,
+                zone=zone,
+                service=self.part.name,
+                by=actor,
+                reason=view.reading.cluster_reason(view.topology.clusters.index(zone)) or "",
+                fault_signal=first[1].fault_signal,
+                fault_share=first[1].fault_share,
             )
+        return first is not None
 
+    def advance(self) -> Iterator[tuple[int, Reduction]]:
+        """End the shifts of zones that have recovered, and yield the nodes of the others that may be reduced now."""
+        draft, part, budget = self.draft, self.part, self.budget
+        is_due = self.evidence.changes.quiet_s(part.name) >= reduction.settling_s(part.view, self.evidence.tick_s)
+        for zone, shift in sorted(draft.state.zones.items()):
+            if shift.service != part.name:
+                continue
+            members, fault = self._members(zone), reduction.fault_of(shift)
+            is_bad = members.any() and reduction.forbid_return(
+                draft, part.view, zone, members, part.of(~members), fault
+            )
+            before = np.count_nonzero(members & budget.reduced)
+            if not is_bad and draft.now_s - shift.since_s >= self.policy.backoff_base_s:
+                end(draft, zone, "it has recovered" if members.any() else "it has no servers any more")
+            elif not before or (is_due and not part.intents(draft.state)):
+                for step in self._steps(zone):
+                    if np.count_nonzero(members & budget.reduced) - before < np.count_nonzero(members) / STEPS:
+                        yield step
 
-def start(
-    policy: IsolationPolicy,
-    draft: Draft,
-    part: ServicePart,
-    evidence: Evidence,
-    budget: BudgetState,
-    *,
-    zone: str,
-    actor: Actor,
-) -> bool:
-    """Start to leave a zone; returns False if it is no longer bad, or if the others cannot take its requests."""
-    first = next(_steps(policy, part, evidence, budget, zone), None)
-    if first is not None:
-        draft.record(
-            EventKind.ZONE_SHIFT_STARTED,
-            zone=zone,
-            service=part.name,
-            by=actor,
-            reason=part.view.reading.cluster_reason(part.view.topology.clusters.index(zone)) or "",
-            fault_signal=first[1].fault_signal,
-            fault_share=first[1].fault_share,
-        )
-    return first is not None
+    def _steps(self, zone: str) -> Iterator[tuple[int, Reduction]]:
+        """The nodes of a zone that can be reduced, while it is bad and half of the service is healthy."""
+        part, view, budget, detector = self.part, self.part.view, self.budget, self.evidence.detector
+        members = self._members(zone) & view.active & ~budget.out
+        in_bad_zone = np.isin(view.topology.cluster_of, detector.confirmed_clusters())
+        healthy = part.of(detector.assessed_nodes & ~detector.looking_bad & ~in_bad_zone & ~members)
+        fault = reduction.find_fault(view, members & ~budget.reduced, healthy)
+        needed = np.count_nonzero(part.of(view.active & ~budget.out)) / 2
+        if fault is None or np.count_nonzero(healthy & ~reduction.bad_too(view, fault)) < needed:
+            return
+        for index in np.flatnonzero(members & ~budget.reduced).tolist():
+            planned = reduction.plan_reduction(self.policy, budget, view, index, fault)
+            if planned is not None and not view.reading.watched_because(index):
+                yield index, planned._replace(zone=zone)
 
-
-def next_step(
-    policy: IsolationPolicy, draft: Draft, part: ServicePart, evidence: Evidence, budget: BudgetState
-) -> Iterator[tuple[int, Reduction]]:
-    """End the shifts of zones that have recovered, and yield the nodes of the others that may be reduced now.
-
-    The caller counts each node that it reduces in `budget`, before it asks for the next one.
-    """
-    view, state = part.view, draft.state
-    is_due = evidence.changes.quiet_s(part.name) >= reduction.settling_s(view, evidence.tick_s) and not part.intents(
-        state
-    )
-    for zone, shift in sorted(state.zones.items()):
-        if shift.service != part.name:
-            continue
-        members = _members(part, zone)
-        refusal = reduction.forbid_return(draft, view, zone, members, part.of(~members), reduction.fault_of(shift))
-        before = np.count_nonzero(members & budget.reduced)
-        if draft.now_s - shift.since_s >= policy.backoff_base_s and (refusal is None or not members.any()):
-            end(draft, zone, "it has recovered" if members.any() else "it has no servers any more")
-        elif is_due or not before:
-            for step in _steps(policy, part, evidence, budget, zone):
-                if np.count_nonzero(members & budget.reduced) - before < np.count_nonzero(members) / STEPS:
-                    yield step
+    def _members(self, zone: str) -> Bools:
+        """bool[N], the nodes of a zone; none if it belongs to another service, or no longer exists."""
+        topology = self.part.view.topology
+        return self.part.of(topology.cluster_of == (topology.clusters.index(zone) if zone in topology.clusters else -1))
 
 
 def end(draft: Draft, zone: str, reason: str, *, left_alone_by: Actor | None = None) -> None:
@@ -112,27 +126,3 @@ def leave_alone(draft: Draft, subject: str, reason: str, actor: Actor = POLICY) 
         draft.record(
             EventKind.NODE_EXEMPTED, node=subject, kind=ExemptionKind.VETO, owner=actor, reason=reason, **limits
         )
-
-
-def _steps(
-    policy: IsolationPolicy, part: ServicePart, evidence: Evidence, budget: BudgetState, zone: str
-) -> Iterator[tuple[int, Reduction]]:
-    """The nodes of a zone that can be reduced, while it is bad and at least as many other nodes are healthy."""
-    view, detector = part.view, evidence.detector
-    members = _members(part, zone) & view.active & ~budget.out
-    in_bad_zone = np.isin(view.topology.cluster_of, detector.confirmed_clusters())
-    healthy = part.of(detector.assessed_nodes & ~detector.looking_bad & ~in_bad_zone & ~members)
-    fault = reduction.find_fault(view, members & ~budget.reduced, healthy)
-    untreated = members | part.of(budget.reduced)
-    if fault is None or np.count_nonzero(healthy & ~reduction.bad_too(view, fault)) < np.count_nonzero(untreated):
-        return
-    for index in np.flatnonzero(members & ~budget.reduced).tolist():
-        planned = reduction.plan_reduction(policy, budget, view, index, fault)
-        if planned is not None:
-            yield index, planned._replace(zone=zone)
-
-
-def _members(part: ServicePart, zone: str) -> Bools:
-    """bool[N], the nodes of a zone; none if it belongs to another service, or no longer exists."""
-    topology = part.view.topology
-    return part.of(topology.cluster_of == (topology.clusters.index(zone) if zone in topology.clusters else -1))

@@ -10,6 +10,7 @@ import itertools
 import json
 import os
 import ssl
+import re
 import subprocess
 import sys
 import urllib.error
@@ -133,6 +134,14 @@ class NginxStage(CommandStage):
 
     def enable_manually(self, node: str) -> None:
         self._write(node, " max_fails=0;")
+
+    def weights(self) -> list[int]:
+        lines = self.stored().splitlines()
+        return [int([*re.findall(r" weight=(\d+)", line), 1][0]) for line in lines]
+
+    def weigh_manually(self, node: str, weight: int) -> None:
+        self._servers.write_text(re.sub(rf"({node} max_fails=0)[^;]*", rf"\g<1> weight={weight}", self.stored()))
+        self.reload()
 
     def _write(self, node: str, rest: str) -> None:
         lines = self._servers.read_text().splitlines()

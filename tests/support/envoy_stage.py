@@ -176,6 +176,13 @@ class EnvoyStage:
         yield
         self.envoy.save(text)
 
+    def weights(self) -> list[int]:
+        return [int(self.envoy.value(node, "weight")) for node in self.nodes]
+
+    def weigh_manually(self, node: str, weight: int) -> None:
+        self.envoy.edit(node, lambda entry: entry.update(load_balancing_weight=weight))
+        until(lambda: self.envoy.value(node, "weight") == str(weight))
+
     def drain_manually(self, node: str) -> None:
         """Set the status, and delete IACE's mark."""
         self.envoy.edit(node, lambda entry: (entry.update(health_status="DRAINING"), entry.pop("metadata", None)))

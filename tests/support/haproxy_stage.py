@@ -96,6 +96,17 @@ class HAProxyStage:
             balancer.stop()
             balancer.start()
 
+    def weights(self) -> list[int]:
+        (weights,) = {
+            tuple(int(own.ask(f"get weight {BACKEND}/{name}").split()[0]) for name in self._web)
+            for own in self.balancers
+        }
+        return list(weights)
+
+    def weigh_manually(self, node: str, weight: int) -> None:
+        for balancer in self.balancers:
+            balancer.ask(f"set server {self.backends.path(node)} weight {weight}")
+
     def drain_manually(self, node: str) -> None:
         self._set(node, "maint")
 

@@ -134,6 +134,16 @@ class TraefikStage:
         self.traefik.start()
         until(self.traefik.weights)
 
+    def weights(self) -> list[int]:
+        weights = self.traefik.weights()
+        return [weights.get(f"http://{node}", 0) for node in self.nodes]
+
+    def weigh_manually(self, node: str, weight: int) -> None:
+        """Change the number, and leave any comment behind it."""
+        url = f"http://{node}"
+        self._edit(rf"( +- url: {url}\n)(?: +weight: \d+(.*)\n)?", rf"\g<1>            weight: {weight}\g<2>\n")
+        until(lambda: self.traefik.weights().get(url) == weight)
+
     def drain_manually(self, node: str) -> None:
         """Set the weight to 0; a server that IACE has commented out stays so, without its mark."""
         url = f"http://{node}"

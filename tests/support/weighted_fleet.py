@@ -13,11 +13,12 @@ from controller.fleet.settings import FleetSettings
 from controller.fleet.sources import BalancerEvidence
 from controller.plants.fleet_plant import FleetPlant
 
+LEARNED_S = 75
 HEALTHY, SLOW, FAILING = (0.0, 0.0), (300.0, 0.0), (0.0, 0.4)  # added milliseconds, and the share of errors
 
 
 class WeightedFleet(CountedFleet):
-    """Servers web1, web2 and so on, each with a weight of 1, which the `zones` get in turn.
+    """Servers web1, web2 and so on, each with a weight of 1, which the `zones` get in turn; one may be a `backup`.
 
     Attributes:
         faults: how each server is now, if it is not healthy.
@@ -25,9 +26,13 @@ class WeightedFleet(CountedFleet):
         capacity: the requests a second that make a server fully busy; None if the load is not measured.
         overload: the fault of a server that is more than fully busy.
         requests: the server of each request, and whether it was bad.
+        ignores_weights: whether all servers get the same requests, whatever their weights.
     """
 
-    def __init__(self, size, *, zones=(), capacity=None, overload=None, **fleet):
+    ignores_weights = False
+
+    def __init__(self, size, *, zones=(), capacity=None, overload=None, backup=None, **fleet):
+        self._backup = backup
         self.faults, self.capacity, self.overload, self.requests = {}, capacity, overload, []
         self.table = {f"web{number + 1}": Weight(1) for number in range(size)}
         super().__init__(size, self._answer, **fleet)
@@ -43,12 +48,20 @@ class WeightedFleet(CountedFleet):
         """The weights of the servers, in order."""
         return [weight.value for weight in self.table.values()]
 
+    def stop_clients(self):
+        """Send no requests any more."""
+        self._rate = 0.0
+
     def observe(self):
         load = np.array([self._load(name) for name in self.servers]) if self.capacity and not self.overload else None
         return [replace(own, fleet=replace(own.fleet, load=load)) for own in super().observe()]
 
     def nodes(self, ours, deadline_s):
-        return [replace(member, has_weight=True) for member in super().nodes(ours, deadline_s)]
+        waits = self._backup is not None and self._backup not in self._serving()
+        return [
+            replace(member, has_weight=True, waiting=waits and member.name == self._backup, has_backup=waits)
+            for member in super().nodes(ours, deadline_s)
+        ]
 
     def weights(self, *_):
         table = {name: replace(weight, serves=not self.servers[name].drained) for name, weight in self.table.items()}
@@ -73,7 +86,8 @@ class WeightedFleet(CountedFleet):
 
     def _serving(self):
         servers = self.servers.values()
-        return [own.name for own in servers if own.passes_check and not own.drained and not own.by_operator]
+        serving = [own.name for own in servers if own.passes_check and not own.drained and not own.by_operator]
+        return [name for name in serving if name != self._backup] or serving
 
     def _load(self, name):
         weights = {server: self.table[server].value for server in self._serving()}
@@ -81,7 +95,8 @@ class WeightedFleet(CountedFleet):
 
     def _choose(self, _client):
         serving = self._serving()
-        return self._random.choices(serving, [self.table[name].value for name in serving])[0] if serving else None
+        weights = None if self.ignores_weights else [self.table[name].value for name in serving]
+        return self._random.choices(serving, weights)[0] if serving else None
 
     def _answer(self, name, _client, _second):
         is_overloaded = self.overload and self._load(name) > 1.0
@@ -92,12 +107,12 @@ class WeightedFleet(CountedFleet):
 
 
 class WeightedStage(FleetStage):
-    """Such a fleet after it has been healthy for long enough to know its usual response times."""
+    """Such a fleet after a healthy time; it takes `LEARNED_S` to know its usual response times."""
 
-    def __init__(self, size, policy=None, *, dry_run=False, **fleet):
+    def __init__(self, size, policy=None, *, dry_run=False, healthy_s=15, **fleet):
         plant = WeightedFleet(size, **{"rate": 20.0 * size, **fleet})
         super().__init__(size, policy={**for_size(size), **(policy or {})}, dry_run=dry_run, plant=plant)
-        self.tick(75)
+        self.tick(healthy_s)
 
     def suffer(self, seconds, **faults):
         """Let these servers have these faults, and the others none; returns the share of bad requests in that time."""

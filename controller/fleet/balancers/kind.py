@@ -74,6 +74,7 @@ class Member:
     # the balancer takes the node out.
     passes_check: bool | None = None
     drain_problem: str = ""  # why IACE must not drain it, although it may be bad; "" if it may
+    has_backup: bool = False  # it serves alone, and a healthy backup would get its requests
     has_weight: bool = False  # whether IACE can give it fewer requests, see `Actuator.weights`
     rollback: str = ""  # the command that undoes the recent rollout which has started it; "" without one
     is_disposable: bool = False  # another server replaces it, and it is deleted when its isolation ends

@@ -24,7 +24,7 @@ from controller.fleet.balancers.kind import (
 )
 from metrics.errors import PlantError, PlantRefusedError
 
-ROUNDING_MAX = 0.25  # part of a weight that rounding may take away, before all weights are multiplied
+ROUNDING_MAX = 0.02  # share of a server's usual requests that rounding may take away; else all weights are multiplied
 REFUSED_S = 600.0  # for which a server counts as having no weight after its balancer has refused one
 
 _Wanted = Mapping[str, tuple[float, Mark]]  # the share and the mark of each reduced server
@@ -89,6 +89,7 @@ class Reductions:
 def planned_weights(table: WeightTable, shares: Mapping[str, float]) -> dict[str, int]:
     """The weights by which servers get these shares of their usual requests, while the others keep their ratios."""
     usual = {node: weight.original for node, weight in table.weights.items()}
+    shares = {node: share for node, share in shares.items() if usual[node]}
     serving = {node: usual[node] for node, weight in table.weights.items() if weight.serves or node in shares}
     others = sum(weight for node, weight in serving.items() if node not in shares)
     if not shares or not others:
@@ -96,17 +97,13 @@ def planned_weights(table: WeightTable, shares: Mapping[str, float]) -> dict[str
     kept = {node: share * usual[node] for node, share in shares.items()}
     exact = {node: weight * others / (sum(serving.values()) - sum(kept.values())) for node, weight in kept.items()}
 
-    def below(weight: float) -> int:
-        return math.ceil(weight - 1e-6) - 1
-
     largest = max(1, table.maximum // max(weight for node, weight in usual.items() if node not in shares))
-    factors = (
-        factor
-        for factor in range(1, largest)
-        if all(below(factor * weight) >= (1 - ROUNDING_MAX) * factor * weight for weight in exact.values())
-    )
-    factor = next(factors, largest)
-    lowered = {node: min(table.maximum, max(1, below(factor * weight))) for node, weight in exact.items()}
+    for factor in range(1, largest + 1):
+        lowered = {node: math.ceil(factor * weight - 1e-6) - 1 for node, weight in exact.items()}  # just below
+        losses = [shares[node] * (1 - lowered[node] / (factor * weight)) for node, weight in exact.items()]
+        if min(lowered.values()) >= 1 and max(losses) <= ROUNDING_MAX:
+            break
+    lowered = {node: min(table.maximum, max(1, weight)) for node, weight in lowered.items()}
     return {node: lowered.get(node, factor * weight) for node, weight in usual.items()}
 
 

@@ -354,7 +354,7 @@ def test_budgets_fit_the_size_of_a_service():
     policy = own.own_isolation
     assert [policy("shop", nodes).quorum for nodes in (3, 4, 5, 50)] == [2, 2, 3, 3]
     assert [policy("shop", nodes).evidence_nodes_min for nodes in (3, 4, 5, 50)] == [3, 3, 4, 5]
-    assert policy("", 3) == own.isolation
+    assert all(policy("", nodes) == policy("shop", nodes) for nodes in range(1, 8))
 
 
 def configured(tmp_path, text):

@@ -26,6 +26,7 @@ With a real balancer it also has these; others are skipped where users' requests
 Some things happen only with some balancers. Where a stage has these, the balancer is tried on them, too:
 
 - `delay_return(node)`: from now on the balancer takes the node back only after `end_delay(node)`;
+- `weights()` and `weigh_manually(node, weight)`: the weight of each node, and an operator's change of one;
 - `replace(node)`: another machine of the service gets the name or the address of the isolated node;
 - `bypass()`: the isolated node gets requests in a way that its isolation does not close;
 - `unfinished_edit()`: until the end of `with`, the balancer could not load its configuration;
@@ -45,6 +46,7 @@ from balancer_stages import STAGES
 from waiting import until
 
 from controller.fleet.balancers.kind import HeldByOthersError, Mark
+from controller.fleet.balancers.weights import Reductions
 from controller.fleet.release import Outcome, release_overdue
 from controller.system.doctor_findings import CheckFailedError
 from metrics.errors import PlantRefusedError, PlantUnavailableError
@@ -446,3 +448,71 @@ def test_users_lose_no_request_while_other_nodes_are_down(stage):
             stage.set_healthy(other, healthy=True)
             tick(actuator)
         until(lambda: tick(actuator) and all(map(stage.serves, stage.nodes)))
+
+
+def reductions_of(stage):
+    """What a newly started controller knows of the weights."""
+    actuator = stage.actuator()
+    assert all(member.has_weight for member in actuator.nodes(NO_NODES, DEADLINE_S))
+    return Reductions(actuator)
+
+
+def until_weights(stage, holds):
+    until(lambda: holds(stage.weights()))
+
+
+@pytest.mark.parametrize("weighted", stages_with("weigh_manually"))
+def test_a_lower_weight_keeps_ratios_and_is_restored_by_any_controller(weighted, tmp_path):
+    """A reduced node gets a tenth of its requests, and `iace release` leaves everything as it was before."""
+    with weighted(tmp_path) as stage:
+        for node, weight in zip(stage.nodes, (1, 1, 3), strict=True):
+            if weight != stage.weights()[stage.nodes.index(node)]:
+                stage.weigh_manually(node, weight)
+        before, node = stage.stored(), stage.nodes[0]
+        for mark in (MARK, LATER):
+            reductions_of(stage).reduce(node, 0.1, mark, DEADLINE_S)
+            until_weights(stage, lambda own: 0.016 < own[0] / sum(own) <= 0.02 and 3 * own[1] == own[2])
+        assert reductions_of(stage).shown(DEADLINE_S) == ({node}, NO_NODES)
+        assert flags(stage, node, {node}) == {"admitted", "serving"}
+        for now_s, outcome in ((UNTIL_S, Outcome.REDUCED), (LATER.until_s, Outcome.COMPLETED)):
+            results = release_overdue(stage.actuator(), {}, now_s=now_s, grace_s=0.0, deadline_s=DEADLINE_S)
+            assert [(result.node, result.outcome) for result in results] == [(node, outcome)]
+        until_weights(stage, lambda own: own == [1, 1, 3])
+        assert stage.stored() == before
+
+
+@pytest.mark.parametrize("weighted", stages_with("weigh_manually"))
+def test_an_operators_weight_ends_a_reduction_and_stays(weighted, tmp_path):
+    """Whether an operator changes the reduced node or a peer, only the other weights are restored."""
+    with weighted(tmp_path) as stage:
+        node = stage.nodes[0]
+        for other in stage.nodes:
+            stage.weigh_manually(other, 2)
+        for changed, expected in ((1, [2, 7, 2]), (0, [7, 7, 2])):
+            reductions_of(stage).reduce(node, 0.1, MARK, DEADLINE_S)
+            until_weights(stage, lambda own: own[2] > 2)
+            stage.weigh_manually(stage.nodes[changed], 7)
+            reductions = reductions_of(stage)
+            reductions.keep({node}, DEADLINE_S)
+            assert reductions.shown(DEADLINE_S) == (NO_NODES, {node})
+            with pytest.raises(HeldByOthersError):
+                reductions.reduce(node, 0.1, LATER, DEADLINE_S)
+            reductions.keep(NO_NODES, DEADLINE_S)
+            until_weights(stage, expected.__eq__)
+            assert reductions_of(stage).shown(DEADLINE_S) == (NO_NODES, NO_NODES)
+
+
+@pytest.mark.parametrize("weighted", stages_with("weigh_manually"))
+def test_a_drain_does_not_disturb_a_reduction(weighted, tmp_path):
+    """A peer that is drained during a reduction gets its own weight back, even if the reduction ends first."""
+    with weighted(tmp_path) as stage:
+        reduced, drained, _ = stage.nodes
+        before, actuator = stage.weights(), stage.actuator()
+        reductions_of(stage).reduce(reduced, 0.01, MARK, DEADLINE_S)
+        actuator.isolate(drained, MARK, DEADLINE_S)
+        assert reductions_of(stage).shown(DEADLINE_S) == ({reduced}, NO_NODES)
+        reductions_of(stage).end(reduced, DEADLINE_S)
+        assert not stage.serves(drained)
+        actuator.restore(drained, RESTORE, DEADLINE_S)
+        actuator.complete(NO_NODES, DEADLINE_S)
+        until_weights(stage, before.__eq__)

@@ -1,4 +1,4 @@
-"""Servers return to a real HAProxy with part of their weight, and get their full weight after probation."""
+"""Weights at a real HAProxy: a part of them during probation, and reductions, which outlast reloads and crashes."""
 
 import itertools
 import time
@@ -11,9 +11,10 @@ from haproxy_stage import CutRelay
 from waiting import until
 
 from controller.cli import main
-from controller.fleet.balancers.haproxy import HAProxyKind, drain
+from controller.fleet.balancers.haproxy import HAProxyKind, weights as weights_module
 from controller.fleet.balancers.haproxy.drain import HAProxy
-from controller.fleet.balancers.kind import Mark
+from controller.fleet.balancers.kind import BalancerRefusedError, Mark
+from controller.fleet.balancers.weights import Reductions
 from metrics.errors import PlantUnavailableError
 
 pytestmark = pytest.mark.proof
@@ -196,9 +197,9 @@ def test_release_restores_the_full_weight(balancer, tmp_path, monkeypatch, capsy
     assert main(["release"]) == 0
     assert weight(balancer) == 10
 
-    overdue_s = time.time() - 400 - drain.RENEWED_FOR_S
+    overdue_s = time.time() - 400 - weights_module.RENEWED_FOR_S
     with monkeypatch.context() as earlier:
-        earlier.setattr(drain.time, "time", lambda: overdue_s)
+        earlier.setattr(weights_module.time, "time", lambda: overdue_s)
         isolate_and_restore(shop, "s2")
     assert main(["release", "--dry-run"]) == 0
     assert weight(balancer, "s2") == 10
@@ -218,9 +219,98 @@ def test_release_restores_the_full_weight(balancer, tmp_path, monkeypatch, capsy
 def test_running_controller_renews_the_probation(shop, monkeypatch):
     """A running controller renews the time limit of a probation before it expires."""
     now_s = time.time()
-    monkeypatch.setattr(drain.time, "time", lambda: now_s)
+    monkeypatch.setattr(weights_module.time, "time", lambda: now_s)
     isolate_and_restore(shop)
     for _ in range(5):
         shop.complete(S1, DEADLINE_S)
-        assert shop.partly_in(DEADLINE_S)["s1"] > now_s + drain.RENEWED_FOR_S / 3
-        now_s += drain.RENEWED_FOR_S / 3
+        assert shop.partly_in(DEADLINE_S)["s1"] > now_s + weights_module.RENEWED_FOR_S / 3
+        now_s += weights_module.RENEWED_FOR_S / 3
+
+
+def reducing(directory, *balancers):
+    """The reductions of a newly started controller with this data directory."""
+    actuator = controller(*balancers)
+    actuator.keep_notes_in(directory)
+    actuator.nodes(NO_NODES, DEADLINE_S)
+    return Reductions(actuator)
+
+
+def weights(balancer):
+    return [weight(balancer, name) for name in SERVERS]
+
+
+@pytest.mark.parametrize("keep_state", [False, True])
+def test_reduction_outlasts_a_reload_without_a_controller(tmp_path, keep_state):
+    """The next controller continues the reduction, and restores the weights that HAProxy would have without it."""
+    with HAProxyServer(tmp_path / "a", {"shop": SERVERS}, keep_state=keep_state) as server:
+        server.ask("set server shop/s1 weight 3; set server shop/s2 weight 2")
+        reducing(tmp_path, server).reduce("s1", 0.1, MARK, DEADLINE_S)
+        server.reload()
+        reductions = reducing(tmp_path, server)
+        reductions.keep(S1, DEADLINE_S)
+        assert weights(server) == ([1, 14, 7] if keep_state else [5, 100, 1])
+        assert reducing(tmp_path, server).shown(DEADLINE_S) == (S1, NO_NODES)
+        reductions.end("s1", DEADLINE_S)
+        assert weights(server) == ([3, 2, 1] if keep_state else [100, 100, 1])
+
+
+@pytest.mark.parametrize("is_manual", [False, True])
+def test_old_state_file_does_not_bring_a_reduction_back(tmp_path, is_manual):
+    """A weight of an ended reduction is restored after a reload, unless an operator has set the same one since."""
+    with HAProxyServer(tmp_path / "a", {"shop": SERVERS}, keep_state=True) as server:
+        reducing(tmp_path, server).reduce("s1", 0.1, MARK, DEADLINE_S)
+        old_state = server.ask("show servers state")
+        reducing(tmp_path, server).end("s1", DEADLINE_S)
+        if is_manual:
+            server.ask("set server shop/s1 weight 5")
+        reducing(tmp_path, server).keep(NO_NODES, DEADLINE_S)
+        server.reload(old_state)
+        reducing(tmp_path, server).keep(NO_NODES, DEADLINE_S)
+        assert weight(server) == (5 if is_manual else 100)
+
+
+def test_next_controller_cleans_up_an_interrupted_reduction(balancer, tmp_path):
+    """Wherever a reduction or its end is interrupted, all weights are as before once no journal has it."""
+    for requests in itertools.count():
+        with CutRelay(tmp_path / f"c{requests}", balancer.socket, left := [requests]) as relay:
+            interrupted = Reductions(HAProxy([relay.path], "shop"))
+            with suppress(PlantUnavailableError):
+                interrupted.reduce("s1", 0.01, MARK, DEADLINE_S)
+                interrupted.end("s1", DEADLINE_S)
+        reducing(tmp_path / f"d{requests}", balancer).keep(NO_NODES, DEADLINE_S)
+        assert weights(balancer) == [100, 100, 1], f"after {requests} answers"
+        if left[0] >= 0:
+            break
+
+
+def test_reduction_during_the_probation_of_a_peer(balancer, shop):
+    """A peer on probation ends with its configured weight, also if a reduction has multiplied it meanwhile."""
+    isolate_and_restore(shop, "s2")
+    Reductions(shop).reduce("s1", 0.01, MARK, DEADLINE_S)
+    shop.complete(frozenset({"s2"}), DEADLINE_S)
+    assert weights(balancer) == [1, 200, 2]
+    Reductions(shop).end("s1", DEADLINE_S)
+    shop.complete(NO_NODES, DEADLINE_S)
+    assert weights(balancer) == [100, 100, 1]
+
+
+def test_balancer_that_was_away_gets_the_reduction(balancer, second, monkeypatch):
+    """It follows once it answers again."""
+    both = controller(balancer, second)
+    both.nodes(NO_NODES, DEADLINE_S)
+    with second.paused(monkeypatch):
+        Reductions(both).reduce("s1", 0.1, MARK, DEADLINE_S)
+    until(lambda: both.nodes(S1, DEADLINE_S) and (Reductions(both).keep(S1, DEADLINE_S) or weight(second) == 5))
+
+
+def test_refused_weight_leaves_nothing_behind(tmp_path):
+    """HAProxy refuses weights for `balance source`, and the server then counts as having none."""
+    with HAProxyServer(tmp_path / "a", {"shop": SERVERS}) as server:
+        server.config.write_text(
+            server.config.read_text().replace("\nbackend shop\n", "\nbackend shop\n  balance source\n")
+        )
+        server.reload()
+        reductions = reducing(tmp_path, server)
+        with pytest.raises(BalancerRefusedError, match="static"):
+            reductions.reduce("s1", 0.1, MARK, DEADLINE_S)
+        assert (reductions.refused(), reductions.marks(DEADLINE_S), weights(server)) == (S1, {}, [100, 100, 1])

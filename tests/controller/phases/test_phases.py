@@ -442,6 +442,18 @@ def test_a_fleet_beyond_its_limits_is_governed():
     assert fleet._reported(CheckResult("kpi.error_ratio", INCONCLUSIVE, ""), daemon=True).dry_run
 
 
+@pytest.mark.proof
+def test_the_only_service_is_paused_like_one_of_several():
+    """A daemon does not enter SAFE_MODE because its servers differ."""
+    only = VirtualFleet(VirtualClock(), ["shop"], 6, faults=[(0, 999, "errors", ["s1", "s2"], 0.3)])
+    past, stimuli = [only.observe()[0] for _ in range(310)], []
+    loop = SimpleNamespace(governor=SimpleNamespace(state=SimpleNamespace(services={})), submit=stimuli.append)
+    config = Config.model_validate({"plant": {"kind": "fleet", "url": "http://127.0.0.1:9090"}})
+    session = session_of(plant=SimpleNamespace(past=lambda *_: past), loop=loop, config=config, daemon=True)
+    assert fleet.check_past(session).status is PASSED
+    assert [stimulus.command for stimulus in stimuli] == [Pause(PAUSE_MAX_S, "")]
+
+
 def test_a_service_whose_servers_differ_is_paused():
     """The others are governed, and it is resumed once its servers can be compared."""
     fleet_of_two = VirtualFleet(
@@ -466,14 +478,15 @@ def test_services_that_cannot_be_judged_are_named_with_the_reason():
     assert result.status is PASSED
     assert result.evidence["services"] == {"service-1": "no requests"}
     assert "service-1 (no requests)" in result.message
-    small = fleet._size(session_of(loop=SimpleNamespace(topology=observation.topology)))
+    small = fleet._size(session_of(), FleetAssessor().assess_nodes(observation))
     assert (small.observed, "group-1" in small.message, "group-0" in small.message) == (1, True, False)
 
 
-def test_two_servers_are_watched():
-    """They are too few for an isolation, which keeps no daemon from governing; a run still ends without a verdict."""
-    assessment = FleetAssessor().assess_nodes(seen_fleet(errors([0, 0], [9, 9]), groups=[0, 0]))
-    for daemon, verdict in ((True, PhaseVerdict.PASSED), (False, PhaseVerdict.UNDECIDED)):
+@pytest.mark.parametrize(("requests", "of_run"), [(9, PhaseVerdict.PASSED), (0, PhaseVerdict.UNDECIDED)])
+def test_two_servers_are_enough(requests, of_run):
+    """A daemon governs them even if one has no measurements; a run then ends without a verdict."""
+    assessment = FleetAssessor().assess_nodes(seen_fleet(errors([0, 0], [9, requests]), groups=[0, 0]))
+    for daemon, verdict in ((True, PhaseVerdict.PASSED), (False, of_run)):
         check = fleet._evidence(session_of(daemon=daemon), assessment)
         assert PhaseResult(Phase.PHASE_I, (CheckResult("plant.answers", PASSED, ""), check)).verdict is verdict
 

@@ -20,6 +20,7 @@ import hashlib
 import logging
 import math
 import time
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence, Set as AbstractSet
 from contextlib import suppress
 from dataclasses import replace
@@ -102,8 +103,10 @@ class Balancer:
         """Its servers, as of the latest read."""
         paths = {name: self._backends.path(name) for name in self.servers}
         backups = set(filter(self._is_backup, self.servers))
-        served = {server.backend for name, server in self.servers.items() if server.serving and name not in backups}
+        active = [own for name, own in self.servers.items() if name not in backups and not own.is_held]
+        served, sizes = {own.backend for own in active if own.serving}, Counter(own.backend for own in active)
         backups = {name for name in backups if self.servers[name].backend in served}
+        with_backup = {self.servers[name].backend for name in backups if self.servers[name].serving}
         waiting = (backups | answers.unused_entries(self.servers)) - ours
         members = {}
         for name, server in self.servers.items():
@@ -126,6 +129,7 @@ class Balancer:
                 service=self._backends.service(server.backend),
                 passes_check=server.passes_check,
                 drain_problem=self._drain_problems.get(paths[name], ""),
+                has_backup=server.serving and server.backend in with_backup and sizes[server.backend] == 1,
                 has_weight=server.backend not in self._unweighted and not server.agent,  # an agent may set it
             )
         return members
@@ -519,6 +523,7 @@ def _merged(members: Sequence[Member]) -> Member:
         drained=all(member.drained for member in members),
         unchanged_s=min(member.unchanged_s for member in members),
         partly=any(member.partly for member in members),
+        has_backup=all(member.has_backup for member in members),
         has_weight=all(member.has_weight for member in members),
         waiting=all(member.waiting for member in members),
         note=next((member.note for member in members if member.note), None),

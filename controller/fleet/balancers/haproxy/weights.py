@@ -119,7 +119,7 @@ class PartialWeights:
 # Keeps the notes of reductions in a variable for each server.
 #
 # A state file keeps weights over a reload, but no variables, and may be older than the end of a reduction. So the
-# latest note of each server is kept in a file as well, also after its end. It counts only while the variable is missing.
+# latest note of each server is kept in a file too, also after its end. It counts only while the variable is missing.
 
 WEIGHT_MAX = 256
 

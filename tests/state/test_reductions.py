@@ -1,0 +1,249 @@
+"""A bad server that may not be drained gets a lower weight, a bad zone is left, and a backup takes over."""
+
+from dataclasses import replace
+
+import pytest
+from weighted_fleet import FAILING, LEARNED_S, SLOW, WeightedStage
+
+from controller.fleet.balancers.kind import Weight, WeightTable
+from controller.fleet.balancers.weights import planned_weights
+from state.action import Approve, Exempt, ExemptionKind, Guard, Pause, Restore, Resume
+from state.machine.event import EventKind as E
+from state.nodes import reduction
+from state.nodes.isolation import Mode
+
+pytestmark = pytest.mark.proof
+
+BROKEN = (0.0, 0.8)
+ZONE = {"web1": BROKEN, "web4": BROKEN}  # of six servers in the zones a, b and c
+
+
+def reduced_pair(policy=None, **fleet):
+    """Two servers, of which web2 fails, once its lower weight has taken full effect."""
+    stage = WeightedStage(2, policy, **fleet)
+    stage.suffer(30, web2=FAILING)
+    assert stage.state.reduced() == {"web2"}
+    return stage
+
+
+def return_reasons(stage):
+    return [event.data["reason"] for event in stage.of(E.RESTORATION_INTENDED)]
+
+
+@pytest.mark.parametrize(
+    ("weights", "share", "expected"),
+    [
+        ([1, 1], 0.1, [1, 20]),
+        ([100, 100], 0.1, [5, 100]),
+        ([100, 100], 0.03, [1, 100]),
+        ([1, 2, 0], 0.1, [1, 30, 0]),
+        ([1, 1], 0.35, [1, 5]),
+        ([1, 200], 0.1, [1, 200]),
+    ],
+)
+def test_weights_are_multiplied_only_if_necessary(weights, share, expected):
+    """The first server gets at most its share where the largest weight allows that, and never a weight of 0."""
+    table = WeightTable({str(number): Weight(value) for number, value in enumerate(weights)}, 256, print)
+    assert list(planned_weights(table, {"0": share}).values()) == expected
+
+
+@pytest.mark.parametrize(("fault", "before"), [(SLOW, 0.5), (FAILING, 0.2)])
+def test_one_bad_server_of_two(fault, before):
+    """Nine tenths of the bad requests are gone until it has recovered, and the weights are as before afterwards."""
+    stage = WeightedStage(2, healthy_s=LEARNED_S)
+    stage.suffer(15, web2=fault)
+    assert stage.suffer(80, web2=fault) < 0.115 * before  # a tenth, and what chance adds
+    assert [event.data["helped"] for event in stage.of(E.ISOLATION_JUDGED)] == [True]
+    assert (stage.refusals[-1].guard, stage.state.wells, stage.plant.isolated()) == (Guard.STILL_BAD, set(), set())
+    stage.suffer(70)
+    assert (stage.isolated(), return_reasons(stage)) == (["web2"], ["it has recovered"])
+    assert list(stage.plant.table.values()) == [Weight(1), Weight(1)]
+
+
+@pytest.mark.parametrize(("fault", "other"), [(FAILING, FAILING), (SLOW, SLOW), (SLOW, FAILING)])
+def test_both_bad_share_equally_at_once(fault, other):
+    """The weights are equal within seconds, and stay so."""
+    stage = WeightedStage(2, healthy_s=LEARNED_S if fault is SLOW else 15)
+    stage.suffer(30, web2=fault)
+    stage.suffer(8, web1=other, web2=fault)
+    assert (stage.plant.values(), return_reasons(stage)) == ([1, 1], [reduction.OTHERS_BAD])
+    stage.suffer(40, web1=other, web2=fault)
+    assert stage.isolated() == ["web2"]
+
+
+def test_the_only_server_left_gets_its_weight_back():
+    """If the other one goes down, the reduction ends."""
+    stage = reduced_pair()
+    stage.plant.servers["web1"].passes_check = False
+    stage.suffer(2, web2=FAILING)
+    assert stage.plant.values() == [1, 1]
+
+
+def test_a_reduction_that_overloads_the_other_server_is_not_repeated():
+    """The other server fails with all requests, so the reduction has not helped."""
+    stage = WeightedStage(2, capacity=30.0, overload=FAILING)
+    stage.suffer(70, web2=FAILING)
+    assert (stage.isolated(), stage.plant.values(), stage.state.blocked["web2"]) == (["web2"], [1, 1], Guard.NO_HELP)
+
+
+@pytest.mark.parametrize(
+    ("fleet", "low", "high"),
+    [({}, 0.02, 0.05), ({"rate": 6.0}, 0.08, 0.2), ({"capacity": 44.0}, 0.3, 0.4)],
+)
+def test_the_share_depends_on_requests_and_load(fleet, low, high):
+    """A failing server keeps few requests, but enough to show its recovery, and those that the other cannot take."""
+    stage = reduced_pair({"load_max": 0.8} if "capacity" in fleet else None, **fleet)
+    assert low <= stage.state.nodes["web2"].weight_share <= high
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"policy": {"reduced_share": 1.0}},
+        {"policy": {"mode": Mode.OBSERVE}},
+        {"policy": {"load_max": 0.8}, "capacity": 30.0},
+        {"dry_run": True},
+        {},
+    ],
+)
+def test_no_weight_changes_where_that_is_forbidden(settings):
+    """Neither if it is switched off, nor against the mode, the load, a dry run or an exemption."""
+    stage = WeightedStage(2, **settings)
+    if not settings:
+        stage.command(Exempt("web2", ExemptionKind.VETO, 600.0))
+    stage.suffer(15, web2=FAILING)
+    assert ("web2" in stage.state.wells, stage.isolated(), stage.plant.values()) == (True, [], [1, 1])
+
+
+def test_without_requests_nothing_changes_until_the_time_limit():
+    """No data is no sign of health, but it does not renew a reduction either."""
+    stage = reduced_pair({"ttl_s": 200.0})
+    stage.plant.stop_clients()
+    stage.tick(160)
+    assert (stage.state.reduced(), stage.refusals[-1].guard) == ({"web2"}, Guard.EVIDENCE_TICKS)
+    stage.tick(30)
+    assert (stage.plant.values(), return_reasons(stage)) == ([1, 1], ["its time limit has passed"])
+
+
+def test_a_restarted_controller_renews_the_reduction():
+    """The weights stay as they are."""
+    stage = reduced_pair()
+    before = stage.plant.values()
+    stage.restart()
+    stage.suffer(5, web2=FAILING)
+    assert (stage.plant.values(), len(stage.of(E.RENEWAL_VERIFIED)), stage.isolated()) == (before, 1, ["web2"])
+
+
+@pytest.mark.parametrize(("node", "expected"), [("web1", [7, 1]), ("web2", [1, 7])])
+def test_an_operators_weight_stays(node, expected):
+    """The reduction ends, and the server is not reduced again although it is still bad."""
+    stage = reduced_pair()
+    stage.plant.table[node] = replace(stage.plant.table[node], value=7)
+    stage.suffer(25, web2=FAILING)
+    assert (stage.plant.values(), stage.isolated(), set(stage.state.exemptions)) == (expected, ["web2"], {"web2"})
+
+
+def test_an_operators_drain_of_a_reduced_server_stays():
+    """Only the weights are restored."""
+    stage = reduced_pair()
+    stage.plant.servers["web2"].by_operator = True
+    stage.tick(3)
+    assert (stage.plant.values(), len(stage.of(E.NODE_TAKEN_OVER)), return_reasons(stage)) == ([1, 1], 1, [])
+
+
+def test_a_weight_without_effect_is_restored():
+    """If the server gets as many requests as before, it is not shown as reduced for long."""
+    stage = WeightedStage(2)
+    stage.plant.ignores_weights = True
+    stage.suffer(50, web2=FAILING)
+    assert (stage.isolated(), return_reasons(stage)) == (["web2"], [reduction.NO_EFFECT])
+
+
+def test_operators_approve_and_end_a_reduction():
+    """In the mode `approve` it waits for an operator."""
+    stage = WeightedStage(2, {"mode": Mode.APPROVE})
+    stage.suffer(15, web2=FAILING)
+    assert stage.state.requests["web2"].weight_share
+    assert stage.plant.values() == [1, 1]
+    assert "% of its requests" in stage.command(Approve("web2")).text
+    stage.tick(2)
+    assert stage.state.reduced() == {"web2"}
+    assert stage.command(Restore("web2")).accepted
+    assert stage.plant.values() == [1, 1]
+
+
+def test_the_pause_of_an_unnamed_service_keeps_the_weights_and_can_be_ended():
+    """`iace resume` needs no name for it."""
+    stage = WeightedStage(2)
+    assert stage.command(Pause(600.0, "")).accepted
+    stage.suffer(10, web2=FAILING)
+    assert (stage.isolated(), stage.command(Resume()).accepted) == ([], True)
+    stage.suffer(3, web2=FAILING)
+    assert stage.state.reduced() == {"web2"}
+
+
+def test_a_server_beyond_the_limit_is_reduced_and_drained_later():
+    """Of three servers one is drained. The second bad one takes its place once it is back and has passed probation."""
+    stage = WeightedStage(3, {"backoff_base_s": 20.0, "probation_ticks": 10})
+    stage.suffer(10, web2=FAILING)
+    stage.suffer(10, web3=FAILING)
+    assert (stage.plant.isolated(), stage.state.reduced()) == ({"web2"}, {"web3"})
+    stage.plant.faults = {"web3": FAILING}
+    stage.until(E.ISOLATION_INTENDED)
+    stage.tick(2)
+    assert (stage.plant.isolated(), stage.state.reduced(), stage.plant.values()) == ({"web3"}, set(), [1, 1, 1])
+
+
+def test_a_zone_is_left_in_steps_after_one_approval():
+    """Its servers lose their requests one after the other, and get them back after its recovery."""
+    stage = WeightedStage(6, zones="abc")
+    stage.suffer(25, **ZONE)
+    assert (stage.state.requests["a"].servers, stage.isolated()) == (["web1", "web4"], [])
+    assert stage.command(Approve("a")).accepted
+    stage.suffer(25, **ZONE)
+    first, second = stage.of(E.ISOLATION_INTENDED)
+    assert second.at_s - first.at_s >= 18
+    assert stage.suffer(15, **ZONE) < 0.1 * 0.8 / 3
+    stage.suffer(90)
+    assert (stage.state.zones, stage.plant.values(), stage.isolated()) == ({}, [1] * 6, ["web1", "web4"])
+
+
+def test_a_zone_keeps_the_requests_that_the_others_cannot_take():
+    """With a gauge of the load, the shift stops below its limit."""
+    stage = WeightedStage(6, {"zone_mode": "act", "load_max": 0.8}, zones="abc", capacity=32.0)
+    stage.suffer(70, **ZONE)
+    weights = stage.plant.values()
+    assert (stage.state.reduced(), stage.of(E.ZONE_SHIFT_ENDED)) == ({"web1"}, [])
+    assert 120.0 * max(weights) / sum(weights) / 32.0 <= 0.8
+
+
+@pytest.mark.parametrize("by_operator", [False, True])
+def test_an_ended_shift_is_not_started_again(by_operator):
+    """Neither after the other zones have failed under the load, nor after `iace restore ZONE`."""
+    overload = {} if by_operator else {"capacity": 25.0, "overload": BROKEN}
+    stage = WeightedStage(6, {"zone_mode": "act"}, zones="abc", **overload)
+    stage.suffer(25, **ZONE)
+    if by_operator:
+        assert stage.command(Restore("a")).accepted
+    stage.suffer(50, **ZONE)
+    assert (len(stage.of(E.ZONE_SHIFT_STARTED)), stage.state.zones, stage.plant.values()) == (1, {}, [1] * 6)
+
+
+@pytest.mark.parametrize("bad", [("web1", "web2", "web4", "web5"), [f"web{number}" for number in range(1, 7)]])
+def test_no_zone_is_left_if_most_are_bad(bad):
+    """One zone of three must not get all requests."""
+    stage = WeightedStage(6, {"zone_mode": "act"}, zones="abc")
+    stage.suffer(50, **dict.fromkeys(bad, BROKEN))
+    assert stage.isolated() == []
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_a_backup_takes_over_after_approval(is_shared):
+    """The only active server is drained, and returns for good if its backup fails in the same way."""
+    stage = WeightedStage(2, backup="web2")
+    faults = dict.fromkeys(("web1", "web2") if is_shared else ("web1",), BROKEN)
+    stage.suffer(25, **faults)
+    assert stage.isolated() == []
+    assert stage.command(Approve("web1")).accepted
+    stage.suffer(45, **faults)
+    assert (stage.plant.isolated(), stage.state.requests) == (set() if is_shared else {"web1"}, {})
