@@ -483,8 +483,8 @@ def _refusals(data: Json, node: Json) -> Iterator[str]:
     is_isolated = node.get("status") in ("isolated", "isolating")
     if node.get("weight_share"):  # why it is not isolated completely, and why it does not get all requests
         labels = {"isolate": "not isolated completely", "restore": "its weight stays lower"}
-        lasting = (item for item in refusals if item.get("lasts") and item["rule"] in labels)
-        yield from (f"{labels[item['rule']]}: {item['because']}" for item in lasting)
+        current = (item for item in refusals if item.get("lasts") and item["rule"] in labels)
+        yield from (f"{labels[item['rule']]}: {item['because']}" for item in current)
         return
     if node and (guard := data.get("blocked_by")) and not refusals and not is_isolated:  # after a restart
         reason = plain_reason(guard) or f"a limit in [isolation] forbids it ({guard})"

@@ -184,8 +184,8 @@ def fleet_result(record: RunRecord, outcome: Outcome) -> list[str]:
     for name, kpi in record.catalogue.items():
         values = record.history.values.get(name) or [math.nan]
         if kpi.limit is not None and math.isfinite(values[-1]):
-            side = "within" if kpi.limit.status(values[-1]) is KpiStatus.HEALTHY else "above"
-            limit = f"{side} the limit of {percent(kpi.limit.healthy)}"
+            relation = "within" if kpi.limit.status(values[-1]) is KpiStatus.HEALTHY else "above"
+            limit = f"{relation} the limit of {percent(kpi.limit.healthy)}"
             lines += [f"at the end {text}, {limit}" for text in bad_shares({name: values[-1]}, "requests")]
     if record.unseen:
         lines.append(f"no data on {named(record.unseen)}")
