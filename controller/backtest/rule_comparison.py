@@ -14,6 +14,7 @@ from typing import Any
 
 import numpy as np
 
+from controller.backtest.fleet import ACTION_LAG_TICKS
 from controller.backtest.rule_files import FoundRule, RuleFile, parse_rules
 from controller.backtest.rules import WINDOW_S, Case, OutlierDetection, Period, Rule, Traffic
 from controller.report.event_text import named
@@ -23,6 +24,7 @@ from state.machine.event import EventKind
 
 SETTINGS = tomllib.loads(files(__package__).joinpath("rules.toml").read_text(encoding="utf-8"))
 OWN_RULES_MAX = 6
+PROBATION_SHARE = 0.1  # of its requests, which a server on probation gets by default
 HEALTHY_SHARE_MAX = 0.05  # of its ejections, up to which a setting is recommended
 GAIN_MIN = 0.02  # share of the bad requests that a recommended setting must spare in addition
 
@@ -43,11 +45,13 @@ def compare_rules(
     """Compare IACE's `decisions` with the user's rules, the usual ones and other settings; returns JSON values."""
     scorer, everywhere = _Scorer(traffic), np.arange(len(traffic.nodes))
     notes = [f"not replayed, as no limit on bad requests: {named(own.other_alerts)}"] if own.other_alerts else []
-    # Where the balancer can, a server on probation gets few requests. So at best it counts as out until that has ended.
+    # A readmitted server gets all its requests, as with a balancer without weights. At best it gets a part of them.
     cases = [
         _isolations(traffic, decisions, end) for end in (EventKind.RESTORATION_INTENDED, EventKind.NODE_READMITTED)
     ]
     scorer.add("IACE", "IACE", "iace", "out if clearly worse than its peers; back on probation, later each time", cases)
+    likely, best = scorer.results[0]["spared_range"]
+    scorer.results[0]["spared_range"] = [likely, best - PROBATION_SHARE * (best - likely)]
     by_name: defaultdict[str, list[FoundRule]] = defaultdict(list)
     for found in own.rules:
         by_name[f"your alert {found.names[0]}" if found.product == "alert" else f"your {found.product}"].append(found)
@@ -79,11 +83,11 @@ def compare_rules(
 
 
 def _isolations(traffic: Traffic, decisions: Iterable[Mapping[str, Any]], end: EventKind) -> list[Period]:
-    """The periods in which IACE has servers out. They begin and end a step late, as it must wait for the scrape."""
+    """The periods in which IACE has servers out. They begin and end as late as those of a live controller."""
     servers = {node: server for server, node in enumerate(traffic.nodes)}
     periods, since_s = [], dict[int, float]()
     for decision in decisions:
-        server, at_s = servers.get(decision["subject"]), decision["at_s"] + traffic.step_s
+        server, at_s = servers.get(decision["subject"]), decision["at_s"] + ACTION_LAG_TICKS * traffic.step_s
         if server is not None and decision["kind"] == EventKind.ISOLATION_INTENDED:
             since_s.setdefault(server, at_s)
         elif server in since_s and decision["kind"] in (end, EventKind.ISOLATION_EXPIRED):

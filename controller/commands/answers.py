@@ -19,9 +19,19 @@ from controller.alerting.alerts import advice, by_name, dated, lines, refusal
 from controller.api.client import ApiClient, ApiUnreachableError
 from controller.commands import tables
 from controller.commands.tables import actor, line, number, plain, section, styled, when
-from controller.report.event_text import changes, headline, named, plain_reason, refused_action, status_text, vocabulary
+from controller.report.event_text import (
+    bad_shares,
+    changes,
+    headline,
+    named,
+    plain_reason,
+    reduced,
+    refused_action,
+    status_text,
+    vocabulary,
+)
 from controller.report.progress import rich_console
-from metrics.number_text import counted, quantity
+from metrics.number_text import counted, percent, quantity
 from metrics.time_text import date_time, unix_time
 from state.journal.records import POLICY
 from state.machine.event import BEFORE_GOVERNING
@@ -32,13 +42,13 @@ PROMPT_ROWS = 2  # for the command and the next prompt
 LISTED_MAX = 5  # servers that are described in full, and events, so that the rest stays visible
 EXPLAINED_EVENTS_MAX = 10
 WARM_UP_S = 600.0  # without measurements for longer, a server needs attention
-_KPIS = ("coherence", "gas", "rsi", "action_cost", "lambda_opt", "delta_lambda", "error_ratio", "slow_ratio")
-_COUNTS = {"gravity_well_count": "bad nodes", "unseen_nodes": "without evidence"}
-_GROUP_COUNTS = {"out": "out", "bad": "far worse than their peers", "unseen": "without measurements"}
+_KPIS = ("coherence", "gas", "rsi", "action_cost", "lambda_opt", "delta_lambda")
+_GROUP_COUNTS = {"out": "out of service", "bad": "worse than their peers", "unseen": "without measurements"}
+_AFFECTED = {"out": "out of service", "reduced": "with fewer requests", "bad": "bad and in service"}
 _SUBJECTS = ("node", "cluster", "service", "kpi", "alert", "proposal", "event")
 _UNINTERESTING = ("RUN_STARTED", "RESTARTED")
 _UNJUDGED: Mapping[object, str] = {  # why a server has no evidence, and what to do
-    "leaving": "Nothing yet. If the check goes on failing: repair it",
+    "leaving": "Nothing yet. If its health check keeps failing, repair it",
     "starting": "Nothing: IACE judges it once it has warmed up",
     "no_requests": "Nothing, unless it should get requests",
     "only_server": "Nothing: IACE reports if it fails, but has no other server for its requests",
@@ -69,16 +79,20 @@ def _status(state: Json, services_max: int) -> RenderableType:
     counts = state.get("service_counts") or {"total": 0, "healthy": 0}
     services: Sequence[Json] = state.get("services") or ()
     parts: list[RenderableType] = [styled(text, "yellow") for text in _inactive(state)]
+    causes = (state.get("causes") or ())[:services_max]
+    parts += [styled(f"{cause['text']}: {named(cause['servers'])}", "bold red") for cause in causes]
+    explained = {server for cause in causes for server in cause["servers"]}
     if counts["total"] > 1:
-        parts.append(overview(services, counts, services_max, state.get("healthy_services") or ()))
+        rows = [_briefly(service, explained) for service in services]
+        parts.append(overview(rows, counts, services_max, state.get("healthy_services") or ()))
     elif counts["total"]:
-        parts += _only_service(services[0], state)
+        parts += _only_service(services[0], state, explained)
     elif state.get("system") != "fleet":
         parts += _cluster(state)
     for item in state.get("not_judged") or ():
         names = list(map(str, item["services"]))
-        where = f" in {named(names, int(item['count']))}" if counts["total"] > 1 else ""
-        parts.append(line(f"not judged{where}: {item['text']}. More: iace explain {names[0]}"))
+        scope = f" in {named(names, int(item['count']))}" if counts["total"] > 1 else ""
+        parts.append(line(f"not judged{scope}: {item['text']}. More: iace explain {names[0]}"))
     problems = _problems(state)
     styles = [tables.SEVERITY_STYLES.get(str(problem.get("severity")), "") for problem in problems]
     texts = [f"{problem.get('what')} (since {when(problem, 'since')})" for problem in problems]
@@ -88,6 +102,15 @@ def _status(state: Json, services_max: int) -> RenderableType:
         events = [event for event in state.get("changes") or () if event.get("kind") not in _UNINTERESTING]
         parts += section("latest events", map(_short_event, events[-LISTED_MAX:]))
     return Group(*parts, styled(_governed(state), "dim"))
+
+
+def _briefly(service: Json, explained: set[str]) -> Json:
+    """A service without the reason for each server, if a shared cause explains them and they need no decision."""
+    worst = service.get("worst_nodes") or ()
+    if not worst or not explained.issuperset(worst) or service.get("approvals"):
+        return {**service, "cause": None}
+    counts = [f"{service[name]} {text}" for name, text in _AFFECTED.items() if service.get(name)]
+    return {**service, "cause": None, "problem": f"{', '.join(counts)}: see the cause above"}
 
 
 def _problems(state: Json) -> list[Json]:
@@ -126,7 +149,7 @@ def _inactive(state: Json) -> Iterator[str]:
         yield "This is a dry run: IACE judges the servers, but isolates none"
     yield from state.get("settings_problems") or ()
     if phase in BEFORE_GOVERNING and state.get("connected") is not False:
-        yield f"IACE has just started and checks its measurements first ({phase}): it isolates no server yet"
+        yield "IACE has just started and checks its measurements first: it isolates no server yet"
 
 
 def outdated(state: Json) -> str:
@@ -140,20 +163,24 @@ def _is_measured(state: Json) -> bool:
     return state.get("time") is not None and state.get("tick", 0) is not None
 
 
-def _only_service(service: Json, state: Json) -> Iterator[RenderableType]:
-    """The only service, with the servers that are out of service."""
-    out = state.get("out_nodes") or ()
+def _only_service(service: Json, state: Json, explained: set[str]) -> Iterator[RenderableType]:
+    """The only service, with the servers that are out of service, unless a shared cause has `explained` them."""
+    out = [node for node in state.get("out_nodes") or () if node.get("node") not in explained]
     yield styled(headline(service), "bold red" if service.get("problem") else "bold")
-    # The servers that are out of service are listed below.
-    for note in notes(service, with_problem=not out or bool(service.get("bad") or service.get("approvals"))):
-        yield line(note)
+    bad = [node for node in service.get("bad_nodes") or () if node["node"] not in explained or service["approvals"]]
+    is_listed = bool(out or bad) and not service.get("alert")  # its problem consists of these servers
+    yield from map(line, notes(_briefly(service, explained), with_problem=not is_listed))
+    for node in bad:
+        yield from _bad(node)
+    if bad and (more := int(service["bad"]) + int(service["reduced"]) - len(service["bad_nodes"])) > 0:
+        yield line(f"and {more} more that are bad and get requests: iace nodes")
     yield from _out_nodes(out, len(out))
-    unseen = int(service.get("unseen") or 0)
+    unseen, is_judged = int(service.get("unseen") or 0), state.get("phase") not in BEFORE_GOVERNING
     problems = (problem for problem in _problems(state) if problem.get("alert") == "IaceEvidenceMissing")
     is_explained = any(problem.get("subject") for problem in problems)
     if 0 < unseen < int(service["nodes"]) and not is_explained:
         yield line(f"{counted(unseen, 'server')} without enough data yet: iace nodes --status unseen")
-    elif not unseen and not service.get("problem") and state.get("connected") is not False:
+    elif not unseen and not service.get("problem") and state.get("connected") is not False and is_judged:
         yield line("no server looks bad", "green")
 
 
@@ -217,9 +244,11 @@ def _not_judged(subject: Json) -> Iterator[RenderableType]:
 
 
 def notes(service: Json, *, with_problem: bool = True) -> Iterator[str]:
-    """The problem of a service, its pause and its deployment."""
+    """The problem of a service, its cause, its pause and its deployment."""
     if with_problem and service.get("problem"):
         yield str(service["problem"])
+    if service.get("cause"):
+        yield str(service["cause"])
     if pause := service.get("pause"):
         yield f"paused until {when(pause, 'until')} by {actor(pause.get('by'))}: {pause.get('reason')}"
     if deployment := service.get("deployment"):
@@ -244,6 +273,20 @@ def _out_nodes(out: Sequence[Json], total: int) -> Iterator[RenderableType]:
         yield line(f"and {total - LISTED_MAX} more: iace nodes --status out")
 
 
+def _bad(node: Json) -> Iterator[RenderableType]:
+    """A bad server that gets requests: what is wrong with it, and why it is not isolated."""
+    if share := node["weight_share"]:
+        yield line(f"{node['node']} {reduced(share)} since {when(node, 'since')}")
+        outlook = "IACE has lowered its weight instead of isolating it, and restores it once the server is healthy"
+    else:
+        outlook = str(node["why"]).removeprefix(f"{node['reason']}; ")
+        if outlook == node["why"]:  # its latest measurements are not bad, or missing
+            yield line(f"{node['node']} was bad a moment ago; now: {outlook}")
+            return
+        yield line(f"{node['node']} is bad, and still in service")
+    yield from (line(str(text), indent=4) for text in (node["reason"], outlook))
+
+
 def _out(node: Json) -> Iterator[RenderableType]:
     """A server that is out of service: who isolated it and when, the reason, and when it returns."""
     note, name = node.get("balancer_note") or {}, node.get("node")
@@ -251,7 +294,7 @@ def _out(node: Json) -> Iterator[RenderableType]:
     if not isolated_by:
         yield line(f"{name} is out of service: {note.get('text') or node.get('why')}")
         return
-    yield line(f"{name} is out of service: isolated {isolated_by}")
+    yield line(f"{name} is isolated {isolated_by}")
     yield line(str(node.get("reason") or node.get("why")), indent=4)
     if node.get("by") != POLICY:
         yield line(f"returns {when(node, 'until')}", indent=4)
@@ -402,8 +445,13 @@ def _events(data: Json) -> Iterator[RenderableType]:
 def _server(node: Json, data: Json) -> Iterator[RenderableType]:
     """Why one server is in service, or out of it."""
     status = str(node.get("status"))
-    title = f"{node.get('node')} of {node.get('cluster')}: {tables.server_status(status)}"
-    if isolated_by := _isolated_by(node):
+    name, group = str(node.get("node")), str(node.get("cluster"))
+    title = name if group == "all" or name.startswith(f"{group}/") else f"{name} of {group}"
+    title += f": {tables.server_status(status)}"
+    if share := node.get("weight_share"):
+        title = f"{name} {reduced(share)} since {when(node, 'since')}"
+        reasons = [f"IACE has lowered its weight: {node.get('reason')}"]
+    elif isolated_by := _isolated_by(node):
         title += f" {isolated_by}"
         reasons = [str(node.get("reason") or node.get("why"))]
         if (offences := int(node.get("offences") or 0)) > 1:
@@ -412,7 +460,9 @@ def _server(node: Json, data: Json) -> Iterator[RenderableType]:
         reasons = [str((data.get("blocked_by") and node.get("reason")) or node.get("why"))]
     signals = []  # the server's share of bad requests, beside that of its peers
     for signal in node.get("signals") or ():
-        effect = f"; {signal.get('effect')}" if signal.get("effect") else ""
+        effect = ""
+        if signal.get("effect"):
+            effect = f"; the service has {percent(signal['everyone'])}, without it {percent(signal['without'])}"
         signals.append(f"{signal.get('signal')}: {signal.get('text')}{effect}")
     if data.get("outdated"):
         yield styled(data["outdated"], "yellow")
@@ -423,19 +473,27 @@ def _server(node: Json, data: Json) -> Iterator[RenderableType]:
     yield from map(line, signals)
     yield from _not_judged(node)
     if vocabulary(str(data.get("system", ""))).gravity and node.get("components"):
-        components = ", ".join(f"{name} {number(value)}" for name, value in node["components"].items())
+        components = ", ".join(f"{part} {number(value)}" for part, value in node["components"].items())
         yield line(f"|g| {number(node.get('gravity'))}, with the components {components}")
 
 
 def _refusals(data: Json, node: Json) -> Iterator[str]:
     """The actions that IACE did not take, each with the reason."""
     subject, refusals = str(node.get("node") or data.get("subject") or "it"), data.get("not_done") or ()
-    if node and (guard := data.get("blocked_by")) and not refusals:  # after a restart
+    is_isolated = node.get("status") in ("isolated", "isolating")
+    if node.get("weight_share"):  # why it is not isolated completely, and why it does not get all requests
+        labels = {"isolate": "not isolated completely", "restore": "its weight stays lower"}
+        current = (item for item in refusals if item.get("lasts") and item["rule"] in labels)
+        yield from (f"{labels[item['rule']]}: {item['because']}" for item in current)
+        return
+    if node and (guard := data.get("blocked_by")) and not refusals and not is_isolated:  # after a restart
         reason = plain_reason(guard) or f"a limit in [isolation] forbids it ({guard})"
         yield f"{subject} not isolated: {reason}"
     for item in refusals:
-        if node and item.get("rule") == "restore" and node.get("status") != "isolated":
-            continue  # it has returned since
+        if node and item.get("rule") == ("isolate" if is_isolated else "restore"):
+            continue  # it has been isolated, or has returned, since
+        if node.get("disposable"):
+            continue  # it is deleted instead of readmitted
         earlier = "" if item.get("lasts", True) else f" (last at {when(item, 'last')})"
         undone = refused_action(str(item.get("rule")), [subject])
         yield f"{undone}: {item.get('because') or item.get('text')}{earlier}"
@@ -480,14 +538,15 @@ def _without_problem(kpi: Json) -> str:
 def cluster_text(cluster: Json, gravity: str) -> str:
     """A cluster or group in a sentence."""
     parts = [f"{cluster.get(name)} {text}" for name, text in _GROUP_COUNTS.items() if cluster.get(name)]
-    parts = parts or ["none is bad"]
+    parts = parts or ["all alike" if cluster.get("at_fault") else "none is bad"]
     if gravity and cluster.get("gravity") is not None:
         parts.append(f"{gravity} {number(cluster['gravity'])}, limit {number(cluster.get('limit'))}")
     if cluster.get("reason") and cluster.get("at_fault"):
         parts.append(str(cluster["reason"]))
     worst = ", ".join(map(str, cluster.get("worst_nodes") or ()))
     prefix = "bad as a whole; " if cluster.get("at_fault") else ""
-    text = f"{cluster.get('cluster')}: {prefix}{cluster.get('nodes')} nodes, {', '.join(parts)}"
+    size = counted(int(cluster.get("nodes") or 0), "node" if gravity else "server")
+    text = f"{cluster.get('cluster')}: {prefix}{size}, {', '.join(parts)}"
     return f"{text}: {worst}" if worst else text
 
 
@@ -511,8 +570,13 @@ def _advice(problem: Json) -> RenderableType:
 def tick_line(tick: Json) -> str:
     """One tick on one line."""
     kpis = [f"{name} {number(tick.get(name))}" for name in _KPIS if tick.get(name) is not None]
-    counts = [f"{title} {number(tick[name])}" for name, title in _COUNTS.items() if name in tick]
-    head = f"{date_time(unix_time(str(tick.get('timestamp'))))}  tick {tick.get('tick')}  {tick.get('phase')}"
+    at = date_time(unix_time(str(tick.get("timestamp"))))
+    if "unseen_nodes" in tick and "coherence" not in tick:  # a fleet
+        bad = f"{counted(int(tick.get('gravity_well_count') or 0), 'bad server')} in service"
+        unseen = [f"{number(tick['unseen_nodes'])} without data"] if tick["unseen_nodes"] else []
+        return plain(f"{at}  {tick.get('phase')}  {'; '.join([*bad_shares(tick), bad, *unseen])}").plain
+    counts = [f"bad nodes {number(tick['gravity_well_count'])}"] if "gravity_well_count" in tick else []
+    head = f"{at}  tick {tick.get('tick')}  {tick.get('phase')}"
     return plain(f"{head}  {tick.get('system_health')}  {', '.join([*kpis, *counts])}").plain
 
 

@@ -1,15 +1,16 @@
 """Summarises the state of services and clusters for operators: what is wrong with each, and what to do."""
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+import shlex
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import numpy as np
 
 from controller.alerting.alerts import kpi_alert, shared_cause
 from controller.lifecycle.daemon_status import SEPARATOR, DaemonStatus
-from controller.lifecycle.node_status import common_advice, described, idle, note_fields
-from controller.report.event_text import named, vocabulary
+from controller.lifecycle.node_status import REDUCED, bad_nodes, described, idle, note_fields, weight_share
+from controller.report.event_text import named, reduced, slow_share_of, vocabulary
 from controller.report.timeline import kept_in_service, undone_isolations
 from controller.telemetry.counters import AVOIDED_END, SERIES_END
 from controller.telemetry.prometheus_snapshot import service_samples
@@ -24,7 +25,7 @@ from metrics.store.rollups import Aggregate, Reader
 from metrics.store.writer import NS_PER_S
 from state.governor_inputs import NodeView
 from state.journal.records import OUT, POLICY, NodeStatus
-from state.machine.event import Event, EventKind
+from state.machine.event import BEFORE_GOVERNING, Event, EventKind
 from state.nodes.isolation import Mode
 
 NODES_NAMED = 5
@@ -50,7 +51,11 @@ def explained_cluster(status: DaemonStatus, name: str) -> dict[str, Any] | None:
     if cluster is None:
         return None
     advice = {"does": "watches it", "does_not": "", "to_do": "Nothing"}
-    if cluster["at_fault"]:
+    zones = {zone: problem for zone, _, problem in _zones(status, status.view)} if status.view else {}
+    if name in zones:
+        alert, _, advice["to_do"] = zones[name]
+        advice["does"] = "waits for your decision" if alert == _WAITING else "moves its requests to the other zones"
+    elif cluster["at_fault"]:
         advice["does_not"] = "it isolates no single server if a whole group is bad"
         advice["to_do"] = shared_cause([item["cluster"] for item in all_clusters if item["at_fault"]])
     elif cluster["stands_out"]:
@@ -99,8 +104,10 @@ def _badness(cluster: Mapping[str, Any]) -> tuple[bool, float, float, float, str
 
 SERVERS_MAX = 3  # named with a service; `iace nodes --service` lists the others
 _Problem = tuple[str, str, str]  # its alert, its description, and what to do
-_OUTAGE = "IaceOutage"
+_BAD_NODE_FIELDS = ("node", "reason", "why", "weight_share", "since")
+_OUTAGE, _WAITING = "IaceOutage", "IaceApprovalWaiting"
 _REPAIR_ONLY_SERVER = "Repair it, or let a backup or a new server take over"
+_STOP_DEPLOYMENT = "Stop the deployment and roll back. To let IACE isolate new servers that are bad: "
 _FIND_SHARED_CAUSE = "Look for a cause that they share: the last release, a database, the network, the load"
 
 
@@ -126,7 +133,7 @@ def services(status: DaemonStatus) -> list[dict[str, Any]]:
         if name in shared:
             fields |= shared[name]
         elif servers:
-            fields["problem"], fields["to_do"] = _single_servers(status, view, servers)
+            fields |= _single_servers(status, view, servers)
         elif incomparable[index]:
             fields["unjudged"] = "too few requests" if sample.servers > 1 else "a single server, which has no peers"
         elif sample.unmeasured == sample.servers:
@@ -182,6 +189,7 @@ def _fields(status: DaemonStatus, name: str, sample: ServiceSample) -> dict[str,
         "nodes": sample.servers,
         "out": sample.out,
         "bad": sample.bad,
+        "reduced": sample.reduced,
         "unseen": sample.unmeasured,
         "too_few": status.policies.has_too_few(name, sample.servers),
         "mode": sample.mode,
@@ -190,9 +198,11 @@ def _fields(status: DaemonStatus, name: str, sample: ServiceSample) -> dict[str,
         "pause": status.calendar.dated(record["pause"]) if record.get("pause") else None,
         "deployment": status.calendar.dated(record["deployment"]) if record.get("deployment") else None,
         **{kpi: None if math.isnan(share) else share for kpi, share in shares.items()},
+        "slow_share_of": slow_share_of(status.record.catalogue),
         "unjudged": None,
         "not_judged": None,
         "worst_nodes": [],
+        "bad_nodes": [],
         "problem": None,
         "alert": None,
         "to_do": None,
@@ -200,13 +210,14 @@ def _fields(status: DaemonStatus, name: str, sample: ServiceSample) -> dict[str,
 
 
 def _servers(status: DaemonStatus, view: NodeView, members: Sequence[int]) -> list[int]:
-    """The servers of a service whose isolation waits for approval, then bad, isolated, and other inactive ones."""
+    """The servers of a service whose isolation waits for approval, then bad, isolated, down and reduced ones."""
     nodes, wells = view.topology.nodes, set(status.durable["wells"])
     waiting = [server for server in members if nodes[server] in status.durable["requests"]]
-    others = [server for server in members if server not in waiting]
-    bad = [server for server in others if view.active[server] and nodes[server] in wells]
-    out = [server for server in others if not view.active[server]]
-    out.sort(key=lambda server: status.durable["nodes"].get(nodes[server], {}).get("status") not in OUT)
+    remaining = [server for server in members if server not in waiting]
+    bad = [server for server in remaining if view.active[server] and nodes[server] in wells]
+    records = {server: status.durable["nodes"].get(nodes[server], {}) for server in remaining}
+    out = [server for server, record in records.items() if not view.active[server] or weight_share(record)]
+    out.sort(key=lambda server: (view.active[server], records[server].get("status") not in OUT))
     return [*waiting, *bad, *out]
 
 
@@ -226,19 +237,28 @@ def _shared_problems(
 ) -> dict[ServiceId, dict[str, Any]]:
     """`alert`, `problem` and `to_do` of each service that has a problem as a whole; the most specific one counts."""
     reading, by_name = view.reading, dict(zip(view.topology.services, samples, strict=True))
-    found = {
-        name: problem
-        for name, problem in _over_limit(status, view).items()
-        if not by_name[name].bad and not by_name[name].waiting  # else a bad server is the cause
-    }
-    found |= {name: _group(status, view, group, by_name[name]) for name, group in _bad_groups(status, view).items()}
-    found |= {fault.service: _release(fault) for fault in reading.releases()}
-    found |= {fault.service: _outage(fault) for fault in reading.outages(critical_errors(status.record.catalogue))}
-    failing = sorted(name for name, (_, _, to_do) in found.items() if to_do == _FIND_SHARED_CAUSE)
+    suspects = {status.service_of(node) for node in bad_nodes(status)}  # also those that are not confirmed yet
+    problems = {}
+    for name, (alert, text, to_do) in ({} if status.phase in BEFORE_GOVERNING else _over_limit(status, view)).items():
+        sample = by_name[name]
+        if sample.deploying:  # IACE isolates none of the new servers
+            end = f"iace deploy-ended {sample.service}".strip()
+            problems[name] = alert, f"{text}, during a deployment", _STOP_DEPLOYMENT + end
+        elif not (sample.bad or sample.waiting or sample.reduced or sample.service in suspects):
+            problems[name] = alert, f"{text}, and no single server is the cause", to_do
+    problems |= {name: _group(status, view, group, by_name[name]) for name, group in _bad_groups(status, view).items()}
+    problems |= {fault.service: _release(fault) for fault in reading.releases()}
+    problems |= {fault.service: _outage(fault) for fault in reading.outages(critical_errors(status.record.catalogue))}
+    problems |= {service: problem for _, service, problem in _zones(status, view)}
+    for node, request in status.durable["requests"].items():
+        if request.get("to_backup") and request["service"] in by_name:
+            text = f"its only active server is bad ({request['reason']}), and waits for your decision"
+            problems[request["service"]] = _WAITING, text, f"To let its backup take over: iace approve {node}"
+    failing = sorted(name for name, (_, _, to_do) in problems.items() if to_do == _FIND_SHARED_CAUSE)
     common = _FIND_SHARED_CAUSE.replace("they", f"the services {named(failing)}")
     return {
         name: {"alert": alert, "problem": text, "to_do": common if len(failing) > 1 and name in failing else to_do}
-        for name, (alert, text, to_do) in found.items()
+        for name, (alert, text, to_do) in problems.items()
     }
 
 
@@ -250,14 +270,14 @@ def _over_limit(status: DaemonStatus, view: NodeView) -> dict[ServiceId, _Proble
         kpi = status.record.catalogue.get(counts.kpi)
         # Means over long periods show slight changes, and still do so long after their end.
         is_slight = counts.above_ms is not None and counts.windows_s[0] > signals.counts[0].windows_s[0]
-        if kpi is None or kpi.limit is None or is_slight:
+        if kpi is None or kpi.alert_limit is None or is_slight:
             continue
         bad, total, all_bad, all_total = (
             np.bincount(topology.service_of, requests * view.active, len(topology.services))
             for window in (counts.middle, -1)
             for requests in served(signals, counts, window)
         )
-        limit, tolerated = kpi.limit, kpi.limit.healthy * all_total
+        limit, tolerated = kpi.alert_limit, kpi.alert_limit.healthy * all_total
         is_lasting = all_bad > np.maximum(tolerated + DEVIATIONS * np.sqrt(tolerated), HEALTHY_MAX)
         for index in np.flatnonzero(is_lasting & (bad > limit.healthy * total)).tolist():
             name, share = topology.services[index], float(bad[index] / total[index])
@@ -265,10 +285,29 @@ def _over_limit(status: DaemonStatus, view: NodeView) -> dict[ServiceId, _Proble
             alert = kpi_alert(kpi.name, "Critical" if is_critical else "Unhealthy")
             verb = "" if counts.above_ms is None else "it is "
             text = f"{percent(share)} of {counts.counted} {verb}{counts.meaning_in(name)}, above the limit of "
-            text += f"{percent(limit.healthy)}, and no single server is the cause"
+            text += percent(limit.healthy)
             if is_critical or name not in problems:
                 problems[name] = alert, text, _FIND_SHARED_CAUSE
     return problems
+
+
+def _zones(status: DaemonStatus, view: NodeView) -> Iterator[tuple[str, ServiceId, _Problem]]:
+    """Each bad zone that waits for approval, or that IACE moves requests away from, with its service and problem."""
+    durable, services = status.durable, view.topology.services
+    for zone, request in durable["requests"].items():
+        if request.get("servers") and request["service"] in services:
+            text = f"the zone {zone} is bad ({request['reason']}), and waits for your decision"
+            to_do = f"To move its requests to the other zones: iace approve {shlex.quote(zone)}"
+            yield zone, request["service"], (_WAITING, text, to_do)
+    for zone, shift in durable.get("zones", {}).items():
+        shares = [weight_share(record) for record in durable["nodes"].values() if record.get("zone") == zone]
+        lowered = [share for share in shares if share is not None]
+        text = f"IACE moves requests away from the zone {zone} ({shift['reason']})"
+        text += f": {len(lowered)} of its servers get {percent(max(lowered))} of their requests" if lowered else ""
+        to_do = "Repair the zone: its requests return once it is healthy. "
+        to_do += f"To bring them back now: iace restore {shlex.quote(zone)}"
+        if shift["service"] in services:
+            yield zone, shift["service"], ("IaceTrafficReduced", text, to_do)
 
 
 def _bad_groups(status: DaemonStatus, view: NodeView) -> dict[ServiceId, int]:
@@ -309,18 +348,21 @@ def _release(fault: SharedFault) -> _Problem:
     return "IaceReleaseFailing", text, "Stop the deployment and roll back"
 
 
-def _single_servers(status: DaemonStatus, view: NodeView, servers: Sequence[int]) -> tuple[str, str]:
-    """The problem of the first servers, and what to do about the first."""
+def _single_servers(status: DaemonStatus, view: NodeView, servers: Sequence[int]) -> dict[str, Any]:
+    """The `problem` of the first servers, what `to_do` about the first, and `bad_nodes`: those that get requests."""
     nodes = [described(status, view, server) for server in servers[:SERVERS_MAX]]
     texts = []
     for node in nodes:
-        is_isolated = node["status"] == NodeStatus.ISOLATED and node["by"] == POLICY
-        why = f"isolated by IACE: {node['reason']}" if is_isolated else node["why"]
-        texts.append(f"{node['node'].rpartition(SEPARATOR)[2]} ({why})")
+        name = node["node"].rpartition(SEPARATOR)[2]
+        if node["status"] == REDUCED:
+            texts.append(f"{name} {reduced(node['weight_share'])} ({node['reason']})")
+        elif node["status"] == NodeStatus.ISOLATED and node["by"] == POLICY:
+            texts.append(f"{name} is isolated by IACE ({node['reason']})")
+        else:
+            texts.append(f"{name} ({node['why']})")
     more = [f"{len(servers) - len(texts)} more"] if len(servers) > len(texts) else []
-    alike = [node for node in nodes if not node["active"] and (node["status"] in OUT) == (nodes[0]["status"] in OUT)]
-    common = {} if nodes[0]["active"] else common_advice(alike)
-    return "; ".join([*texts, *more]), common.get("to_do", nodes[0]["to_do"])
+    serving = [{name: node[name] for name in _BAD_NODE_FIELDS} for node in nodes if node["active"]]
+    return {"problem": "; ".join([*texts, *more]), "to_do": nodes[0]["to_do"], "bad_nodes": serving}
 
 
 # Summarises the isolations of one service, and what further isolations would have gained.
@@ -339,9 +381,11 @@ def service_report(
 ) -> dict[str, Any]:
     """The report on a service since plant time `from_s`, from the telemetry and the events since then."""
     iso, reasons, isolated = status.calendar.iso, dict[str, str](), list[dict[str, Any]]()
-    own_events = []
+    own_events, zones = [], []
     for event in events:
         data, node = event.data, str(event.data.get("node") or event.data.get("subject") or "")
+        if event.kind is EventKind.ZONE_SHIFT_STARTED and (data["service"] or status.only_service) == service:
+            zones.append({"zone": data["zone"], "at": iso(event.at_s), "by": data["by"], "reason": data["reason"]})
         if status.service_of(node) != service:
             continue
         own_events.append(event)
@@ -350,7 +394,7 @@ def service_report(
         elif event.kind is EventKind.ISOLATION_INTENDED:
             author = data.get("approved_by") or data.get("by", POLICY)
             isolation = {"node": node, "at": iso(event.at_s), "by": author, "reason": data.get("reason")}
-            isolated.append({**isolation, "helped": None})
+            isolated.append({**isolation, "helped": None, "weight_share": data.get("weight_share")})
         elif event.kind is EventKind.ISOLATION_JUDGED:
             for latest in [isolation for isolation in isolated if isolation["node"] == node][-1:]:
                 latest["helped"] = data["helped"]
@@ -382,6 +426,7 @@ def service_report(
             if server["requests"] < HEALTHY_MAX and server["node"] not in status.durable["wells"]
         ],
         "isolated": isolated,
+        "zones": zones,
     }
 
 

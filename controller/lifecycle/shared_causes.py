@@ -4,7 +4,7 @@ The test is in `metrics/fleet/common_causes.py`, and the attributes come from `c
 """
 
 import shlex
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import lru_cache
 from typing import Any
@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 
 from controller.lifecycle.daemon_status import DaemonStatus
+from controller.lifecycle.node_status import described
 from controller.report.event_text import printable
 from metrics.fleet.common_causes import SERVERS_MIN, Attribute, Attributes, CommonCause, common_causes
 from metrics.observation import NodeId
@@ -24,7 +25,7 @@ START_GAPS_S = (20.0, 300.0, 3600.0)  # starts belong together if they are close
 
 # For each attribute what servers with a value do, and what to do about it.
 _TEXTS: Mapping[str, tuple[str, str]] = {
-    Attribute.NODE: ("run on the node {}", "Move the pods off it: kubectl drain {} --ignore-daemonsets"),
+    Attribute.NODE: ("run on {}", "Move the pods off it: kubectl drain {} --ignore-daemonsets"),
     Attribute.HOST: ("run on the host {}", "Repair the host {}, or move its servers to other hosts"),
     Attribute.ZONE: ("are in the zone {}", "Check the network and the provider's status of the zone {}"),
     Attribute.RACK: ("are in the rack {}", "Check the switch, power and cooling of the rack {}"),
@@ -40,7 +41,7 @@ _TEXTS: Mapping[str, tuple[str, str]] = {
 _OF_RELEASES = (Attribute.VERSION, Attribute.IMAGE, Attribute.REVISION, Attribute.STARTED)
 
 
-@lru_cache(maxsize=1)  # the daemon and all queries ask about the same status
+@lru_cache(maxsize=1)  # several queries ask about the same status
 def causes(status: DaemonStatus) -> Sequence[Mapping[str, Any]]:
     """Each value that the bad servers share more often than chance explains, as JSON fields."""
     view = status.view
@@ -54,18 +55,21 @@ def causes(status: DaemonStatus) -> Sequence[Mapping[str, Any]]:
     service_of = {server: status.service_of(server) for server in processes.values()}
     values = _by_attribute(attributes, [*healthy, *bad], status)
     return [
-        _described(cause, values[cause.attribute], bad, healthy, status, view.reading.signals.rollbacks)
+        _described(cause, values[cause.attribute], bad, healthy, status, view)
         for cause in common_causes(values, bad, service_of)[:CAUSES_MAX]
     ]
 
 
 def with_cause(service: Mapping[str, Any], all_causes: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    """A service with the `cause` that most of its bad servers share, and with the advice for that."""
-    own = [cause for cause in all_causes if service["service"] in cause["services"]] if service["problem"] else []
-    if not own:
+    """A service with the `cause` that its bad servers share, and with the advice for that."""
+    # If a whole group is bad, no server is the worst. A cause of a single one of its servers does not explain that.
+    servers_min = 1 if service["worst_nodes"] else SERVERS_MIN
+    own = [cause for cause in all_causes if cause["services"].get(service["service"], 0) >= servers_min]
+    if not own or not service["problem"]:
         return {**service, "cause": None}
     explained = {server for cause in own for server in cause["servers"]}
-    is_complete = explained.issuperset(service["worst_nodes"]) and not service["approvals"] and not service["pause"]
+    has_own_step = service["approvals"] or service["pause"] or service["alert"] == "IaceTrafficReduced"
+    is_complete = explained.issuperset(service["worst_nodes"]) and not has_own_step
     return {**service, "cause": own[0]["text"], "to_do": own[0]["to_do"] if is_complete else service["to_do"]}
 
 
@@ -75,13 +79,13 @@ def _bad_and_healthy(status: DaemonStatus, view: NodeView) -> tuple[list[NodeId]
     critical = status.policies.common.gravity_critical
     is_judged = view.active & ~np.isnan(gravity)
     is_bad = is_judged & (np.nan_to_num(gravity) > critical)
-    # Servers are only compared within their group, so all servers of a bad zone may look like their peers.
-    has_bad = np.bincount(topology.cluster_of, is_bad, len(topology.clusters)) > 0
-    is_bad |= is_judged & ((view.reading.cluster_gravity > critical) & ~has_bad)[topology.cluster_of]
     for server, record in durable["nodes"].items():
         if (index := topology.index.get(server)) is not None and not is_bad[index]:
             is_bad[index] = record["status"] in OUT and record["by"] == POLICY
             is_judged[index] &= record["status"] != NodeStatus.PROBATION
+    # Servers are only compared within their group, so all servers of a bad zone may look like their peers.
+    has_bad = np.bincount(topology.cluster_of, is_bad, len(topology.clusters)) > 0
+    is_bad |= is_judged & ((view.reading.cluster_gravity > critical) & ~has_bad)[topology.cluster_of]
     bad, healthy = (np.flatnonzero(selected).tolist() for selected in (is_bad, is_judged & ~is_bad))
     return [topology.nodes[index] for index in bad], [topology.nodes[index] for index in healthy]
 
@@ -118,27 +122,33 @@ def _described(
     bad: Collection[NodeId],
     healthy: Collection[NodeId],
     status: DaemonStatus,
-    rollbacks: Mapping[NodeId, str],
+    view: NodeView,
 ) -> dict[str, Any]:
     """A cause as JSON fields. Its figures count all services, but only healthy servers whose value is known."""
     attribute, value = cause.attribute.partition("/")[0], printable(cause.value)
     servers = sorted(server for server in bad if values.get(server) == cause.value)
     others = [values[server] for server in healthy if values.get(server)]
     verb, to_do = _TEXTS.get(attribute, (f"have the {attribute} {{}}", "Look at what only these servers use"))
-    commands = {rollbacks.get(server, "") for server in servers}
+    commands = {view.reading.signals.rollbacks.get(server, "") for server in servers}
     if attribute in _OF_RELEASES and all(commands):
         to_do = f"Undo the rollout: {'; '.join(sorted(commands))}"
     else:
         to_do = to_do.format(shlex.quote(value))
     share = f"All {len(bad)}" if len(servers) == len(bad) else f"{len(servers)} of {len(bad)}"
-    alike = others.count(cause.value)
+    alike, records = others.count(cause.value), status.durable["nodes"]
+    isolated = [server for server in servers if records.get(server, {}).get("status") in OUT]
+    example = described(status, view, view.topology.index[(isolated or servers)[0]])
+    does = f"has isolated {'all' if isolated == servers else len(isolated)} of them" if isolated else example["does"]
     return {
         "attribute": attribute,
         "value": cause.value,
         "text": f"{share} bad servers {verb.format(value)}, {alike or 'none'} of the {len(others)} healthy ones",
+        "reason": f"{example['node']}: {example['reason']}",
+        "does": does,
         "to_do": to_do,
         "servers": servers,
-        "services": sorted({status.service_of(server) for server in servers}),
+        "isolated": len(isolated),
+        "services": Counter(map(status.service_of, servers)),
         "healthy": alike,
         "chance": cause.chance,
     }

@@ -9,6 +9,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from metrics.kpi import ERROR_RATIO, SLOW_RATIO, SLOW_TIME, Kpi
 from metrics.number_text import counted, moment, percent, quantity
 from metrics.time_text import date_time, duration
 from state.journal.records import POLICY
@@ -16,7 +17,7 @@ from state.machine.event import Event, Phase
 
 Json = Mapping[str, Any]
 NAMED_MAX = 10  # maximum number of names in a sentence
-_SHARES = {"error_ratio": "failed", "slow_ratio": "were slow"}
+_SLOW = {"requests": "{} of requests were slow", "the time": "responses were slow {} of the time"}
 _SINCE = re.compile(r"(?<=, )since (\d+(?:\.\d+)?) s\b")
 
 
@@ -36,6 +37,7 @@ def texts() -> Mapping[str, Mapping[str, Any]]:
 
 def because(guard: str, observed: float, limit: float) -> str:
     """Why `guard` refused an action, as the end of "not isolated: ..."."""
+    guard = "whole_group" if guard == "budget_cluster" and observed >= 1 else guard
     text = texts()["reasons"].get(guard, f"guard {guard} forbids it")
     remaining = _Figure(max(0.0, limit - observed))
     return str(text.format(observed=_Figure(observed), limit=_Figure(limit), remaining=remaining))
@@ -117,10 +119,27 @@ def errors_moved(source: str, target: str) -> str:
 def headline(service: Json) -> str:
     """How many servers of a service are in service, and how many of its requests are bad."""
     in_service, total = int(service["nodes"]) - int(service["out"]), service["nodes"]
-    shares = [f"{percent(service[name])} {text}" for name, text in _SHARES.items() if service.get(name) is not None]
-    requests = f"; of all requests {' and '.join(shares)}" if shares else ""
+    shares = bad_shares(service, service.get("slow_share_of"))
     name = f"{service['service']}: " if service["service"] else ""
-    return f"{name}{in_service} of {total} servers in service{requests}"
+    return "; ".join([f"{name}{in_service} of {total} servers in service", *shares])
+
+
+def bad_shares(values: Json, share_of: str | None = None) -> Iterator[str]:
+    """Describe `error_ratio` and `slow_ratio` if they are known; the latter is a share of "requests" or "the time"."""
+    if (errors := values.get(ERROR_RATIO)) is not None:
+        yield f"{percent(errors)} of requests failed"
+    if (slow := values.get(SLOW_RATIO)) is not None:
+        yield _SLOW.get(share_of or "", "{} slow").format(percent(slow))
+
+
+def slow_share_of(catalogue: Mapping[str, Kpi]) -> str:
+    """What `slow_ratio` is a share of: a balancer's counters only show in which periods the mean duration was high."""
+    return "the time" if catalogue.get(SLOW_RATIO, SLOW_TIME).meaning == SLOW_TIME.meaning else "requests"
+
+
+def reduced(weight_share: float) -> str:
+    """The state of a server with a lower weight, to follow its name."""
+    return f"gets {percent(weight_share)} of its requests"
 
 
 def by_hand(author: str) -> str:
@@ -156,6 +175,12 @@ def visible(text: str) -> str:
     return "".join(character if character.isprintable() else " " for character in text)
 
 
+def _reason_text(data: Json) -> str:
+    """The reason of an event, as the end of its sentence."""
+    reason = data.get("reason")
+    return f": {texts()['stored_reasons'].get(str(reason), reason)}" if reason else ""
+
+
 def _check_results(data: Json) -> str:
     """The checks of a phase that have not passed, or the number of all."""
     not_passed = [f"{name} {status}" for name, status in data["checks"].items() if status != "passed"]
@@ -171,11 +196,11 @@ def _fault_name(data: Json) -> str:
 def _command_text(data: Json) -> str:
     """The command of an operator with its targets and durations; those of a refused command may be any text."""
     command: Json = data["asked"]
-    words = [command["command"], *(command[name] for name in ("service", "node", "proposal") if command.get(name))]
+    parts = [command["command"], *(command[name] for name in ("service", "node", "proposal") if command.get(name))]
     for name, word in (("in_s", "in"), ("for_s", "for")):
         if seconds := command.get(name):
-            words += [word, duration(seconds) if isinstance(seconds, int | float) else seconds]
-    return " ".join(map(str, words)) + (f" ({command['kind']})" if command.get("kind") else "")
+            parts += [word, duration(seconds) if isinstance(seconds, int | float) else seconds]
+    return " ".join(map(str, parts)) + (f" ({command['kind']})" if command.get("kind") else "")
 
 
 def _measured_text(data: Json) -> str:
@@ -186,7 +211,7 @@ def _measured_text(data: Json) -> str:
 
 
 _COMPUTED: Mapping[str, Callable[[Json], str]] = {
-    "because": lambda data: f": {data['reason']}" if data.get("reason") else "",
+    "because": _reason_text,
     "benefit_text": benefit,
     "by_hand": lambda data: by_hand(data.get("by", POLICY)),
     "changed_parameters": lambda data: changes(data["from"], data["to"]),
@@ -195,8 +220,11 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "command_text": _command_text,
     "fault_name": _fault_name,
     "guard_reason": lambda data: because(data["guard"], data["observed"], data["limit"]),
+    "kept_share": lambda data: percent(float(data["weight_share"])),
     "measured_text": _measured_text,
+    "reduced_node": lambda data: data["kept_share"] and data["node"],  # missing unless only its weight is lower
     "refused_requests": lambda data: ", ".join(f"{why} {times(n)}" for why, n in sorted(data["counts"].items())),
+    "server_names": lambda data: named(data["servers"]),
     "service_name": lambda data: str(data["service"]) or "the service",  # a single one has no name
 }
 
@@ -221,6 +249,11 @@ class Vocabulary:
     node: str  # one of its nodes
     tunable: bool  # whether it has parameters that can be changed, and a run a seed and a scenario
     phases: Mapping[str, str]  # the meaning of states, if it differs from the general one
+
+    @property
+    def is_fleet(self) -> bool:
+        """Whether it is for servers behind a load balancer."""
+        return not self.gravity
 
     def meaning(self, phase: Phase) -> str:
         """The meaning of a state."""

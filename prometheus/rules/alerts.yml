@@ -236,7 +236,7 @@ groups:
       - alert: IaceAnomaly
         expr: |-
           kpi_severity:iace_anomalies:increase5m{job="iace",severity="warning"} > 0
-          unless on (job, instance) iace_service_servers{job="iace"}
+          unless on (job, instance) last_over_time(iace_service_servers{job="iace"}[10m])
           unless on (job, instance, kpi) max_over_time(kpi_level:iace_kpi_breach:avg1m{job="iace"}[5m]) > 0.5
         for: 0s
         keep_firing_for: 2m
@@ -251,7 +251,7 @@ groups:
       - alert: IaceAnomalyCritical
         expr: |-
           kpi_severity:iace_anomalies:increase5m{job="iace",severity="critical"} > 0
-          unless on (job, instance) iace_service_servers{job="iace"}
+          unless on (job, instance) last_over_time(iace_service_servers{job="iace"}[10m])
           unless on (job, instance, kpi) max_over_time(kpi_level:iace_kpi_breach:avg1m{job="iace"}[5m]) > 0.5
         for: 0s
         keep_firing_for: 2m
@@ -312,6 +312,24 @@ groups:
           to_do: '{{ $labels.to_do }}'
           command: 'iace status'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceReleaseFailing.md'
+      - alert: IaceCommonCause
+        expr: |-
+          problem:iace_problem:held{job="iace",alert="IaceCommonCause"}
+        for: 0s
+        keep_firing_for: 0s
+        labels:
+          severity: 'critical'
+          scope: 'plant'
+          alert: ''
+          description: ''
+          instance: ''
+          to_do: ''
+        annotations:
+          summary: 'Several bad servers have something in common, such as a host, a zone or a version.'
+          description: '{{ $labels.description }}'
+          to_do: '{{ $labels.to_do }}'
+          command: 'iace status'
+          runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceCommonCause.md'
       - alert: IaceErrorRatioCritical
         expr: |-
           problem:iace_problem:held{job="iace",alert="IaceErrorRatioCritical"}
@@ -401,7 +419,7 @@ groups:
           instance: ''
           to_do: ''
         annotations:
-          summary: 'A bad server stays in service because a safety guard forbids its isolation.'
+          summary: 'A bad server stays in service because a limit prevents its isolation.'
           description: '{{ $labels.description }}'
           to_do: '{{ $labels.to_do }}'
           command: 'iace explain {{ $labels.node }}'
@@ -478,6 +496,24 @@ groups:
           to_do: '{{ $labels.to_do }}'
           command: 'iace explain {{ $labels.node }}'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceNodeOutLong.md'
+      - alert: IaceTrafficReduced
+        expr: |-
+          problem:iace_problem:held{job="iace",alert="IaceTrafficReduced"}
+        for: 0s
+        keep_firing_for: 0s
+        labels:
+          severity: 'warning'
+          scope: 'controller'
+          alert: ''
+          description: ''
+          instance: ''
+          to_do: ''
+        annotations:
+          summary: 'A bad server gets only a part of its requests.'
+          description: '{{ $labels.description }}'
+          to_do: '{{ $labels.to_do }}'
+          command: 'iace explain {{ $labels.node }}'
+          runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceTrafficReduced.md'
   - name: iace-kpi
     rules:
       - alert: IaceCoherenceUnhealthy
