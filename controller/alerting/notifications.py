@@ -37,6 +37,7 @@ POLL_S = 3.0
 CPU_SHARE_MAX = 0.03  # of one processor, for comparing the status
 BURST, REFILL_S = 5, 60.0  # messages in quick succession, and the time after which one more may follow
 RETRIES_S = (5.0, 15.0, 60.0, 300.0)
+ENDS_APART_S = 15.0  # problems of one kind that end within this time share a message
 _END = "ended"
 _ANSWER_MAX = 200  # characters of an answer that are shown
 _DISCORD_MAX = 2000  # characters of a message
@@ -274,9 +275,10 @@ class Notifier:
 
         notices, ended = self._notices.by_key, dict[tuple[str, ...], list[Notice]]()
         for notice in notices.values():
-            if notice.is_over(now_s) and _needs_end(notice, settings, now_s):
+            if notice.is_over(now_s + ENDS_APART_S) and _needs_end(notice, settings, now_s):
                 ended.setdefault(() if notice.is_of_service else (notice.service, notice.text), []).append(notice)
-        return [*([notices[key] for key in keys] for keys in self._notices.due(is_new, now_s)), *ended.values()]
+        over = [group for group in ended.values() if all(notice.is_over(now_s) for notice in group)]
+        return [*([notices[key] for key in keys] for keys in self._notices.due(is_new, now_s)), *over]
 
     def _message(self, notices: Sequence[Notice], state: Json) -> Message:
         """Describe problems of the same kind, or their end."""
