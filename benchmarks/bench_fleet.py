@@ -7,6 +7,8 @@ error-limit 10 on-error mark-down`), and only checks health in the fourth.
 
     python benchmarks/bench_fleet.py                                      # a minute for each fault, ten or more in all
     python benchmarks/bench_fleet.py --fault hangs 'only 500s' --seconds 20 --backoff-s 20
+    python benchmarks/bench_fleet.py --rounds 9 --backoff-s 10            # only the times, nine of each fault
+    python benchmarks/bench_fleet.py --weights                            # with and without lower weights
 
 The drained servers, with their times, are read from HAProxy. An isolation is wrong if the server had no fault at that
 moment, or all had the same. IACE is ahead of another fleet if fewer requests were poor (failed, or slower than
@@ -17,12 +19,15 @@ Debian packages haproxy and prometheus.
 from __future__ import annotations
 
 import argparse
+import itertools
 import math
 import signal
+import statistics
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -50,11 +55,15 @@ COLUMNS = (
     "p99, ms",
     "IACE is",
 )
+BEYOND_LIMIT = {2: 1, 3: 2, 10: 5}  # servers, and how many of them become bad: more than may be drained
+APART_S = 8.0  # between the faults of two servers, and twice that before requests are counted
 CHANCE = 3.0  # standard errors
 READY_S = 120.0  # time for IACE until it governs
 CALM_S = 10.0  # between two faults, and longer until every server is back in service
 RETURN_S = 180.0  # but not longer than this
 SECONDS_MAX = 300.0
+LIFE_MAX_S = 7200.0  # of the servers and their clients
+LEARN_S = 90.0  # for IACE to learn the usual response times
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +98,7 @@ FAULTS: Mapping[str, Callable[[float], Sequence[Spell]]] = {
     "all slow": lasting(SLOW, None),
     "rolling restart": rolling_restart,
 }
+TIMED = {"5 % errors": SOME_ERRORS, "150 ms slower": SLOW, "hangs": HANGING, "only 500s": ONLY_ERRORS}
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,17 +199,32 @@ class Trials:
             self._stack.suffer(fault, server=server)
         self._watch.wait(begun_s + seconds)
         ended_s = time.time()
-        self._watch.wait(ended_s + CALM_S)
-        while any(self._watch.out.values()) and time.time() < ended_s + RETURN_S:
-            self._watch.wait(time.time() + 1)
-        for governor in self._governors:
-            governor.check()
+        self._wait_for_returns()
         return {
             fleet: result(
                 fleet, spells, begun_s, self._watch.moves, self._stack.outcomes(fleet).between(begun_s, ended_s)
             )
             for fleet in FLEETS
         }
+
+    def time_to_drain(self, fault: Fault, server: str, seconds: float) -> list[float]:
+        """After how many seconds each IACE has drained the server, infinite if never; the fault ends then."""
+        begun_s, fleets = time.time(), (IACE, COUNTERS)
+        self._stack.suffer(fault, server=server)
+        while time.time() < begun_s + seconds and not all(server in self._watch.out[fleet] for fleet in fleets):
+            self._watch.wait(time.time() + 0.1)
+        self._stack.suffer(HEALTHY, server=server)
+        self._wait_for_returns()
+        drains = [move for move in self._watch.moves if move.out and move.server == server and move.at_s >= begun_s]
+        return [next((move.at_s - begun_s for move in drains if move.fleet == fleet), math.inf) for fleet in fleets]
+
+    def _wait_for_returns(self) -> None:
+        ended_s = time.time()
+        self._watch.wait(ended_s + CALM_S)
+        while any(self._watch.out.values()) and time.time() < ended_s + RETURN_S:
+            self._watch.wait(time.time() + 1)
+        for governor in self._governors:
+            governor.check()
 
     def still_out(self) -> str:
         """The servers that are still drained, "" without any."""
@@ -208,9 +233,20 @@ class Trials:
         )
 
 
-def compare(directory: Path, faults: Sequence[str], seconds: float, rate: float, more: str) -> bool:
-    """Print the table; returns whether IACE is behind nowhere."""
-    life_s = READY_S + (1 + len(faults)) * (seconds + RETURN_S + CALM_S)
+def print_times(trials: Trials, faults: Sequence[str], seconds: float, rounds: int) -> None:
+    """Print the median and the range of the times until a drain; the faults hit one server after the other."""
+    print("| fault | IACE, s | IACE with HAProxy alone, s |\n|---|---|---|")
+    trials.run((), LEARN_S)
+    servers = itertools.cycle(f"s{number}" for number in range(1, SERVERS))
+    for name in [name for name in TIMED if name in faults]:
+        times_s = zip(*(trials.time_to_drain(TIMED[name], next(servers), seconds) for _ in range(rounds)), strict=True)
+        cells = [f"{statistics.median(own):.1f} ({min(own):.1f} to {max(own):.1f})" for own in times_s]
+        print(f"| {name} | {' | '.join(cells)} |", flush=True)
+
+
+def compare(directory: Path, faults: Sequence[str], seconds: float, rate: float, more: str, *, rounds: int) -> bool:
+    """Print the table, or with `rounds` only the times; returns whether IACE is behind nowhere."""
+    life_s = min(LIFE_MAX_S, READY_S + (1 + len(faults) * max(rounds, 1)) * (seconds + RETURN_S + CALM_S))
     with FleetStack(directory, FLEETS, servers=SERVERS, rate=rate, seconds=life_s) as stack:
         for fleet in FLEETS:
             stack.ask_haproxy(f"set server {fleet}/{QUIET} weight {QUIET_WEIGHT}")
@@ -221,6 +257,9 @@ def compare(directory: Path, faults: Sequence[str], seconds: float, rate: float,
             governors.append(iace_govern(config, life_s))
             stack.start(governors[-1], READY_S)
         trials = Trials(stack, governors)
+        if rounds:
+            print_times(trials, faults, seconds, rounds)
+            return True
         print(f"Each cell: {' / '.join(FLEETS)}; each fault: {seconds:g} s; each fleet: {rate:g} requests a second.\n")
         print(f"| {' | '.join(COLUMNS)} |\n|{'---|' * len(COLUMNS)}")
         ahead = True
@@ -231,6 +270,42 @@ def compare(directory: Path, faults: Sequence[str], seconds: float, rate: float,
             if still_drained := trials.still_out():
                 print(f"still out when the next fault begins: {still_drained}", file=sys.stderr)
     return ahead
+
+
+def compare_weights(directory: Path, servers: int, fault: Fault, seconds: float, rate: float) -> str:
+    """The cells for failed and slow requests, with and without lower weights, and without IACE."""
+    settings = {"weights": "", "drains": "[isolation]\nreduced_share = 1"}
+    life_s = 2 * READY_S + LEARN_S + (BEYOND_LIMIT[servers] + 1) * APART_S + seconds
+    fleets = dict.fromkeys((*settings, CHECKS), "")
+    directory.mkdir()
+    with FleetStack(directory, fleets, servers=servers, rate=rate, seconds=life_s, watched=False) as stack:
+        for fleet, more in settings.items():
+            (directory / fleet).mkdir()
+            stack.start(iace_govern(stack.write_config(fleet, directory / fleet / "iace.toml", more), life_s), READY_S)
+        time.sleep(LEARN_S)
+        for number in range(BEYOND_LIMIT[servers]):
+            stack.suffer(fault, server=f"s{number + 1}")
+            time.sleep(APART_S)
+        begun_s = time.time() + APART_S
+        time.sleep(APART_S + seconds + 1)
+        outcomes = [stack.outcomes(fleet).between(begun_s, begun_s + seconds) for fleet in fleets]
+    failed = " / ".join(f"{100 * own.bad_share:.1f}" for own in outcomes)
+    return f"{failed} | {' / '.join(f'{100 * (own.latency_s > POOR_S).mean():.1f}' for own in outcomes)}"
+
+
+def print_weights(directory: Path, seconds: float, rate: float) -> None:
+    """Print the table of what lower weights achieve for two, three and ten servers."""
+    print("Each cell: IACE / IACE without weights / health checks alone.\n")
+    print(f"| bad servers | fault | failed, % | over {1000 * POOR_S:.0f} ms, % |\n|---|---|---|---|")
+    faults = {"150 ms slower": SLOW, "30 % errors": MANY_ERRORS}
+    with ThreadPoolExecutor(len(faults)) as pool:
+        for servers, bad in BEYOND_LIMIT.items():
+            cells = [
+                pool.submit(compare_weights, directory / f"{servers}-{number}", servers, fault, seconds, rate)
+                for number, fault in enumerate(faults.values())
+            ]
+            for name, own in zip(faults, cells, strict=True):
+                print(f"| {bad} of {servers} | {name} | {own.result()} |", flush=True)
 
 
 def main() -> int:
@@ -248,6 +323,8 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=60.0, help="how long each fault lasts")
     parser.add_argument("--rate", type=float, default=rate_max, help="requests a second of each fleet")
     parser.add_argument("--backoff-s", type=float, help="for which IACE leaves a server out, instead of its default")
+    parser.add_argument("--rounds", type=int, default=0, help="measure only the time until a drain, so many times")
+    parser.add_argument("--weights", action="store_true", help="measure lower weights instead, beyond the limits")
     options = parser.parse_args()
     if not 0 < options.seconds <= SECONDS_MAX:
         parser.error(f"--seconds: expected at most {SECONDS_MAX:.0f}, got {options.seconds:g}")
@@ -260,12 +337,16 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # end the programs then as well
     with tempfile.TemporaryDirectory(prefix="iace-") as directory:
         try:
-            return 0 if compare(Path(directory), options.fault, options.seconds, options.rate, more) else 1
+            if options.weights:
+                print_weights(Path(directory), options.seconds, options.rate)
+                return 0
+            ahead = compare(Path(directory), options.fault, options.seconds, options.rate, more, rounds=options.rounds)
         except RuntimeError as error:
             print(error, file=sys.stderr)
             return 1
         except KeyboardInterrupt:
             return 130
+    return 0 if ahead else 1
 
 
 if __name__ == "__main__":

@@ -176,6 +176,7 @@ class RouteCounts:
             clearly slower than its peers, and not just a little.
         far_slower: the same requests, of which only those are bad that no slower machine explains; None for errors.
         like_cold_cache: bool[M], nodes that are slow as with an empty cache; None for errors.
+        has_stuck_route: bool[M], nodes that are far slower on some routes, and usual on others; None for errors.
     """
 
     nodes: NDArray[np.intp]
@@ -185,6 +186,7 @@ class RouteCounts:
     bad_of_peer: Floats
     far_slower: RouteCounts | None = None
     like_cold_cache: NDArray[np.bool_] | None = None
+    has_stuck_route: NDArray[np.bool_] | None = None
 
 
 class ProvenFaults(NamedTuple):
@@ -329,6 +331,7 @@ class FleetSignals:
         adjustable: nodes whose weight IACE can lower.
         reduced: nodes whose weight this controller has lowered, as an isolation in part.
         reweighted: nodes that it had reduced, until an operator changed one of the weights.
+        has_backup: nodes that serve alone, and whose requests a healthy backup would get if they were drained.
         attributes: what else is known of each node, such as its zone, by the names in `common_causes.Attribute`.
     """
 
@@ -358,6 +361,7 @@ class FleetSignals:
     adjustable: frozenset[NodeId] = frozenset()
     reduced: frozenset[NodeId] = frozenset()
     reweighted: frozenset[NodeId] = frozenset()
+    has_backup: frozenset[NodeId] = frozenset()
     attributes: Mapping[NodeId, Mapping[str, str]] = field(default_factory=dict)
 
 
