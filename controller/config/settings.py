@@ -266,7 +266,7 @@ class ScheduleSettings(Section):
 
     interval_s: float = _number(1.0, "s", ge=0.001, le=3600)
     """Time between two observations of a real-time plant; the model's limits assume 1 s. The embedded plant runs in
-    virtual time."""
+    virtual time. With a balancer's counters, which are read every second, more than 1 counts as 1."""
     ticks: int = _number(300, "ticks", ge=1)
     """Length of the governing window of `iace run`: long enough for a fault, its isolation and a trial."""
     warmup_ticks: int = _number(150, "ticks", ge=1)
@@ -528,6 +528,12 @@ class Config(Section):
     notify: NotifySettings = NotifySettings()
     api: ApiSettings = ApiSettings()
     log: LogSettings = LogSettings()
+
+    @model_validator(mode="after")
+    def _follow_counters(self) -> Self:
+        if self.plant.kind == "fleet" and self.fleet.has_counters and self.schedule.interval_s > 1.0:
+            object.__setattr__(self, "schedule", self.schedule.model_copy(update={"interval_s": 1.0}))
+        return self
 
     @property
     def auto_apply(self) -> bool:

@@ -330,6 +330,6 @@ class FleetPlant(Plant):
                 disposable=self._disposable,
                 attributes=self._attributes.of(observation, () if standing is None else standing.members),
                 watched_only={**signals.watched_only, **self._drain_problems},
-                **self._weights,  # type: ignore[arg-type]  # all are sets of nodes
+                **({} if standing is None else self._weights),  # type: ignore[arg-type]  # all are sets of nodes
             ),
         )

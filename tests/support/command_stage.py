@@ -9,8 +9,8 @@ from __future__ import annotations
 import itertools
 import json
 import os
-import ssl
 import re
+import ssl
 import subprocess
 import sys
 import urllib.error

@@ -357,6 +357,15 @@ def test_budgets_fit_the_size_of_a_service():
     assert all(policy("", nodes) == policy("shop", nodes) for nodes in range(1, 8))
 
 
+@pytest.mark.parametrize(("counters", "interval_s"), [("true", 1.0), ("false", 15.0)])
+def test_a_balancers_counters_are_read_every_second(tmp_path, counters, interval_s):
+    """The interval of Prometheus' scrapes, which `iace init` used to write, does not slow them down."""
+    fleet = 'kind = "fleet"\nurl = "http://127.0.0.1:9"\n[schedule]\ninterval_s = 15\n'
+    fleet += '[fleet.signals.load]\nvalue = "load"'
+    balancer = f'[fleet.actuator]\nkind = "haproxy"\nsockets = ["/run/a.sock"]\nbackend = "shop"\ncounters = {counters}'
+    assert configured(tmp_path, f"{fleet}\n{balancer}").schedule.interval_s == interval_s
+
+
 def configured(tmp_path, text):
     return load(write(tmp_path / "iace.toml", f"[plant]\n{text}"), {}, {})
 

@@ -133,7 +133,7 @@ def test_unused_entries_are_no_servers():
     [
         ("state maint", {"held"}, "in maintenance at HAProxy", "enable server shop/s1"),
         ("state drain", {"held", "drained"}, "drained at HAProxy", "set server shop/s1 state ready"),
-        ("weight 0", {"held"}, "out by a weight of 0 at HAProxy", "set server shop/s1 weight 1"),
+        ("weight 0", {"held"}, "given a weight of 0 at HAProxy", "set server shop/s1 weight 1"),
     ],
 )
 def test_manually_drained_server_is_left_alone(balancer, shop, command, state, cause, undo):
@@ -146,7 +146,7 @@ def test_manually_drained_server_is_left_alone(balancer, shop, command, state, c
     assert admin_state(balancer, "s1") == before
     note = member(shop, "s1").note
     assert note.text == f"{cause}, not by IACE"
-    assert note.to_do.endswith(f'echo "{undo}" | socat {balancer.socket} -')
+    assert note.to_do.endswith(f"iace haproxy {balancer.socket} '{undo}'")
     balancer.ask(undo)
     assert member(shop, "s1").admitted
 
@@ -182,7 +182,7 @@ def test_other_backends_that_still_use_a_drained_server_are_named(web, tmp_path)
         shop.isolate("s1", MARK, DEADLINE_S)
         note = member(shop, "s1", {"s1"}).note
         assert "still gets requests as api/a1, in a backend that IACE does not govern" in note.text
-        assert f'echo "set server api/a1 state drain" | socat {server.socket} -' in note.to_do
+        assert f"iace haproxy {server.socket} 'set server api/a1 state drain'" in note.to_do
         server.ask("set server api/a1 state drain")
         assert member(HAProxy([server.socket], "shop"), "s1", {"s1"}).note is None
 

@@ -186,6 +186,6 @@ def test_drain_leaves_enough_servers_that_follow_it(web, tmp_path, backends):
         notes = {member.name: member.note for member in actuator.nodes(frozenset({drained}), DEADLINE_S)}
         assert notes[drained] is None
         if backends == ALL:
-            assert notes["some/s1"].text == "out at HAProxy with the server that it follows by `track`"
+            assert notes["some/s1"].text == "it tracks another server, which is out of service"
         actuator.isolate(free, MARK, DEADLINE_S)
         actuator.restore(drained, MARK, DEADLINE_S)
