@@ -135,7 +135,7 @@ def plan_reduction(
     """
     requests = float(_all_requests(view)[index])
     is_adjustable = view.topology.nodes[index] in view.reading.signals.adjustable
-    if not is_adjustable or not requests or budget.tokens < 1 - isolation.ROUNDING:
+    if policy.absolute_max == 0 or not is_adjustable or not requests or budget.tokens < 1 - isolation.ROUNDING:
         return None
     harm = max(isolation.harm(view.reading, index) or 0.0, isolation.SLOW_HARM)
     deserved = policy.reduced_share * isolation.SLOW_HARM / harm

@@ -269,7 +269,7 @@ class ServiceGovernance:
         """Drain the only active node of a bad group in favour of its backup, and end that if the backup is as bad."""
         view, mode = part.view, Mode(self.policy.backup_mode)
         is_bad = part.of(np.isin(view.topology.cluster_of, self._detector.confirmed_clusters()))
-        if part.intents(draft.state):
+        if part.intents(draft.state) or self.policy.absolute_max == 0:
             return
         for node, record in part.nodes(draft.state).items():
             has_settled = record.status is NodeStatus.ISOLATED and self._reductions.has_settled(draft, view, node)
@@ -379,8 +379,8 @@ class ServiceGovernance:
 
     def _forbid_by_budgets(self, budget: BudgetState, view: NodeView, index: int) -> Refusal | None:
         """Refuse an isolation that exceeds a budget or would overload the others; this applies to operators, too."""
-        if view.topology.nodes[index] in view.reading.signals.has_backup:  # as many nodes serve afterwards
-            return None
+        if view.topology.nodes[index] in view.reading.signals.has_backup and self.policy.absolute_max != 0:
+            return None  # as many nodes serve afterwards
         refusal = isolation.forbid_isolation(self.policy, budget, index)
         if refusal is not None or self.policy.load_max is None:
             return refusal

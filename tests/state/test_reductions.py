@@ -100,6 +100,7 @@ def test_the_share_depends_on_requests_and_load(fleet, low, high):
     "settings",
     [
         {"policy": {"reduced_share": 1.0}},
+        {"policy": {"absolute_max": 0}},
         {"policy": {"mode": Mode.OBSERVE}},
         {"policy": {"load_max": 0.8}, "capacity": 30.0},
         {"dry_run": True},

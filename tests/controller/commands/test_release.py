@@ -104,7 +104,7 @@ def test_the_ended_daemon_tells_what_is_drained(stage):
     assert still_drained(data_dir) == []  # it governs
     process.close()
     returns, advice = still_drained(data_dir, DEADLINE_S)
-    assert returns.startswith(f"{stage.nodes[0]} is still drained; it returns at ")
+    assert returns.startswith(f"{stage.nodes[0]} is still isolated; it returns at ")
     assert advice == "to readmit it now: iace release --all"
 
 
