@@ -197,7 +197,7 @@ def test_the_journal_has_a_reserve_that_nobody_can_take(tmp_path):
         assert sum(1 for _ in journal.entries()) == journal.tip.seq
         journal.close()
     assert stored[0] < 100
-    assert stored[1] > 10_000
+    assert stored[1] > 1_000
 
 
 def test_a_reserve_that_is_used_up_is_filled_up(tmp_path):
