@@ -26,8 +26,10 @@ _METRIC_WORD = re.compile("|".join(stem for stems in WORDS["metrics"].values() f
 _CELL_END = re.compile(r"[\s,;|\"]+")
 # A single cell above a header, such as "Errors" or "Server: web-1"; or a metric's name in the corner of a table.
 _TITLE = re.compile(
-    r'^(?:[# ]*(?:\w+: )?"?([^\W\d][^\n,;\t|":]{0,80})"?[ ,;\t]*\n(?=(?:[^\n=:]*[,;\t])?[" ]*(?:time|date|zeit)[^\n=:]*$)'
-    r'|"?(?!time|date|zeit)([^\W\d][^\n,;\t"]{0,80})"?(?=[,;\t][" ]*[^\W\d][^\n]*\n"?\d{4}))',
+    r'^(?:[# ]*(?:\w+: )?"?((?:\dxx|[^\W\d])[^\n,;\t|":=]{0,80}):?"?[ ,;\t]*(\n(?:[ ,;\t]*\n)?)'
+    r'(?=(?:[^\n=:]*[,;\t])?[" ]*(?:time|date|zeit)[^\n=:,;\t]*(?:[,;\t]|$))'
+    r'|"?(?!time|date|zeit)([^\W\d][^\n,;\t"]{0,80})"?(?![^\n]*\b(?:time|date))'
+    r'(?=[,;\t][" ]*[^\W\d][^\n]*\n"?\d{4}))',
     re.IGNORECASE | re.MULTILINE,
 )
 
@@ -48,13 +50,13 @@ def rewritten(lines: Lines, head: str) -> Lines:
 
 
 def _is_title(match: re.Match[str]) -> bool:
-    return bool(match[1] or _METRIC_WORD.match(match[2]))
+    return bool(match[1] or _METRIC_WORD.match(match[3]))
 
 
 def _as_file(match: re.Match[str]) -> str:
     if not _is_title(match):
         return match[0]
-    return f"==> {match[1].strip()} <==\n" if match[1] else f"==> {match[2]} <==\ntime"
+    return f"==> {match[1].strip()} <=={match[2]}" if match[1] else f"==> {match[3]} <==\ntime"
 
 
 def first_heading(texts: Sequence[str]) -> tuple[str, str] | None:
@@ -69,7 +71,7 @@ def first_heading(texts: Sequence[str]) -> tuple[str, str] | None:
 def as_column(lines: Lines, heading: str, header: str, intake: Intake, hints: Hints) -> Lines:
     """The lines, each with its heading in another column, or with headings as JSON; errors as for `Times.finish`."""
     times, name, value = Times(hints), _column_name(heading, header), ""
-    is_json, is_metric = JSON.match(header), _METRIC_LINE.match(header)
+    is_json, is_metric, is_pairs = JSON.match(header), _METRIC_LINE.match(header), re.match(r"\w+=", header)
     separator = next((mark for mark in SEPARATORS if mark in header), "   ")
     has_header = name != "time" or not is_number(_CELL_END.split(header.strip('"'))[-1])
     for texts in lines:
@@ -85,6 +87,8 @@ def as_column(lines: Lines, heading: str, header: str, intake: Intake, hints: Hi
                 result.append(text)
             elif is_metric:
                 result.append(f"{text} {value}")
+            elif is_pairs:
+                result.append(f"{name}={value} {text}")
             elif has_header:
                 is_header = text.strip() == header or (name != "time" and not text[0].isdigit() and _names_time(text))
                 result.append(f"{name if is_header else value}{separator}{text.lstrip()}")
@@ -102,7 +106,7 @@ def _column_name(heading: str, header: str) -> str:
     names = [name for name in _CELL_END.split(header) if name and not is_time_name(name)]
     if JSON.match(header) or not (like_nodes(names) or any(name.lower() in NODE_LABELS for name in names)):
         return "node"
-    return "metric" if _METRIC_WORD.match(file[1]) else "title"
+    return "metric" if any(map(_METRIC_WORD.match, re.split(r"[\W_]", file[1]))) else "title"
 
 
 def _names_time(text: str) -> bool:
