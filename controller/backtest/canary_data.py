@@ -12,6 +12,7 @@ from typing import Protocol, Self
 
 import numpy as np
 
+from controller.backtest import recorded_fleet
 from controller.backtest.backtest import base_name
 from controller.backtest.canary import Bools, Kind, Measure, Versions, duration_text
 from controller.backtest.recorded_fleet import Meaning, RecordedSignal, is_share, meaning_of, signals_in, summed
@@ -20,7 +21,7 @@ from controller.fleet.discovery import Counted, discover, find_status
 from controller.fleet.prometheus_client import NODE_LABELS, Prometheus, Span
 from controller.plants.recorded.notation import Hints
 from controller.plants.recorded.plant import load
-from controller.plants.recorded.recording import Recording
+from controller.plants.recorded.recording import Recording, increase
 from controller.plants.recorded.series_names import TOTALS
 from controller.report.event_text import named
 from metrics.errors import BadDataError
@@ -256,7 +257,6 @@ class BalancerSource:
 
 # Finds what `canary.py` compares in the metrics of a recording: errors, durations, slow requests and restarts.
 
-_LABEL = re.compile("([^{,=]+)=([^,}]*)")
 _STATUS_LABEL = re.compile("code|status|class|outcome|result", re.IGNORECASE)
 _SUCCESS = re.compile("success.*(rat|percent|pct|%)|availability", re.IGNORECASE)
 _PER_SECOND = re.compile(r"(\b|_)i?rate|per_?s(ec|\b)|/ ?s|[rq]ps", re.IGNORECASE)
@@ -273,9 +273,7 @@ START_JITTER_S = 2.0  # by which the start time of one process varies between re
 
 def measures_in(recording: Recording, is_new: Bools, worse: str | None = None) -> Iterator[Measure]:
     """What users notice of the servers, and the metric `worse`, of which the user says that more is worse."""
-    columns: dict[str, list[int]] = {}
-    for column, metric in enumerate(recording.metrics):
-        columns.setdefault(base_name(metric), []).append(column)
+    columns = recorded_fleet.columns_by_name(recording.metrics)
     restarts = list(_restarts(recording, columns))
     values = np.where(recording.values >= 0.0, recording.values, np.nan)  # some tools write -1 for no data
     values[summed(values, columns.get("up", ())) == 0.0] = np.nan
@@ -298,13 +296,6 @@ def measures_in(recording: Recording, is_new: Bools, worse: str | None = None) -
     if restarts:
         amounts = max(restarts, key=np.nansum)  # several metrics may show the same restarts
         yield Measure("restarts", Kind.RESTARTS, amounts, np.ones_like(amounts), counts_requests=False)
-
-
-def increase(values: Floats) -> Floats:
-    """The change of float64[T, ...] since the last known value; NaN for the first one, and for unknown ones."""
-    rows = np.where(np.isfinite(values), np.indices(values.shape)[0], 0)
-    latest = np.take_along_axis(values, np.maximum.accumulate(rows, axis=0), axis=0)
-    return np.where(np.isfinite(values), np.diff(latest, axis=0, prepend=np.nan), np.nan)
 
 
 def _of_signal(recording: Recording, signal: RecordedSignal, requests: Floats | None) -> Iterator[Measure]:
@@ -338,7 +329,7 @@ def _by_status(recording: Recording, name: str, columns: Sequence[int]) -> Itera
     """The failed requests of a metric that counts all of them by their status; nothing for another metric."""
     meaning = meaning_of(name)
     is_count = meaning is Meaning.REQUESTS or (name.endswith(("_total", "_count")) and meaning is not Meaning.ERRORS)
-    labels = {column: dict(_LABEL.findall(recording.metrics[column])) for column in columns}
+    labels = {column: recorded_fleet.labels_of(recording.metrics[column]) for column in columns}
     names = sorted({label for own in labels.values() for label in own if _STATUS_LABEL.search(label)})
     status = find_status({label: [own.get(label, "") for own in labels.values()] for label in names})
     requests = _counts(recording, columns)
@@ -362,7 +353,7 @@ def _of_buckets(recording: Recording, columns: Sequence[int], is_new: Bools, *, 
     by_bound: dict[float, list[int]] = {}
     for column in columns:
         with suppress(KeyError, ValueError):
-            by_bound.setdefault(float(dict(_LABEL.findall(recording.metrics[column]))["le"]), []).append(column)
+            by_bound.setdefault(float(recorded_fleet.labels_of(recording.metrics[column])["le"]), []).append(column)
     bounds = np.array(sorted(by_bound))
     if len(bounds) < 2 or np.isfinite(bounds[-1]):  # noqa: PLR2004 - one bucket, and that of all requests
         return
@@ -396,8 +387,7 @@ def _counts(recording: Recording, columns: Sequence[int]) -> Floats:
     """The sum of these metrics in each row, float64[T, N]; a rate per second is multiplied by the step."""
     metrics = [recording.metrics[column] for column in columns]
     is_rate = any(metric in recording.counters or _PER_SECOND.search(base_name(metric)) for metric in metrics)
-    step_s = float(np.median(np.diff(recording.times_s))) if is_rate and recording.times_s.size > 1 else 1.0
-    return summed(recording.values, columns) * step_s
+    return summed(recording.values, columns) * (recording.step_s if is_rate else 1.0)
 
 
 def _as_share(name: str, values: Floats) -> Floats:

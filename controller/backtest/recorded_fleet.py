@@ -18,7 +18,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from controller.backtest import backtest
-from controller.backtest.backtest import LABELLED, base_name, names_of_servers
+from controller.backtest.backtest import base_name, names_of_servers
 from controller.backtest.fleet import BadNodes, FleetReplay
 from controller.backtest.rules import TrafficLog
 from controller.config import loader as configuration
@@ -37,6 +37,7 @@ from metrics.time_text import duration
 
 
 _PER_SECOND = re.compile(r"per_?s(ec(ond)?)?($|_)|/ ?s(ec)?$|_rate$|(^|_)[rq]ps$", re.IGNORECASE)
+_LABEL = re.compile("([^{,=]+)=([^,}]*)")
 _WORDS = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+|\d+(?:xx|XX)?")
 
 
@@ -102,9 +103,7 @@ def signals_in(metrics: Sequence[str], worse: str | None = None) -> list[Recorde
     Errors are compared as a share of all requests where both were recorded. A metric with a series for each route
     or status is summed. Of a histogram only the mean is compared, as its buckets grow with the requests.
     """
-    split: dict[str, list[int]] = {}
-    for column, metric in enumerate(metrics):
-        split.setdefault(base_name(metric), []).append(column)
+    split = columns_by_name(metrics)
     signals, requests = _mean_durations(split)
     has_failures = any(meaning_of(name) in {Meaning.ERRORS, Meaning.SLOWNESS} for name in split)
     for name, columns in split.items():
@@ -121,7 +120,7 @@ def signals_in(metrics: Sequence[str], worse: str | None = None) -> list[Recorde
             requests = requests or tuple(columns)
         elif meaning in {Meaning.ERRORS, Meaning.BUSY}:
             unused = _UNUSED if meaning is Meaning.BUSY else frozenset[str]()
-            used = [column for column in columns if unused.isdisjoint(value for _, value in _labels(metrics[column]))]
+            used = [column for column in columns if unused.isdisjoint(labels_of(metrics[column]).values())]
             signals += [RecordedSignal(name, meaning, tuple(used))] if used else []
         elif meaning is not Meaning.UNKNOWN:
             signals += [RecordedSignal(metrics[column], meaning, (column,)) for column in columns]
@@ -129,6 +128,14 @@ def signals_in(metrics: Sequence[str], worse: str | None = None) -> list[Recorde
         if signal.meaning is Meaning.ERRORS and not signal.requests and not is_share(signal.name, metrics, requests):
             signals[index] = replace(signal, requests=requests)
     return signals
+
+
+def columns_by_name(metrics: Sequence[str]) -> dict[str, list[int]]:
+    """The columns of each metric, which has one for each combination of its labels."""
+    columns: dict[str, list[int]] = {}
+    for column, metric in enumerate(metrics):
+        columns.setdefault(base_name(metric), []).append(column)
+    return columns
 
 
 def is_share(errors: str, metrics: Sequence[str], requests: Sequence[int]) -> bool:
@@ -154,15 +161,13 @@ def _failed(metric: str) -> bool:
     """Whether a metric counts requests that failed, by a label such as status=503."""
     return any(
         (_STATUS.fullmatch(label) and _BAD_STATUS.fullmatch(value)) or (label, value.lower()) == ("success", "false")
-        for label, value in _labels(metric)
+        for label, value in labels_of(metric).items()
     )
 
 
-def _labels(metric: str) -> list[tuple[str, str]]:
+def labels_of(metric: str) -> dict[str, str]:
     """The labels in a metric's name, which distinguish its series."""
-    parts = LABELLED.fullmatch(metric)
-    pairs = [] if parts is None else [pair.partition("=") for pair in parts[2].split(",")]
-    return [(label, value) for label, _, value in pairs]
+    return dict(_LABEL.findall(metric.partition("{")[2]))
 
 
 # Of errors that come now and then, one server has three by chance while the others have none. The variance of a series
@@ -272,7 +277,7 @@ class RecordedFleet:
         self._recording = recording
         self.members = list(members_by_service(recording).values())
         self._topology = _topology(recording)
-        self._step_s = float(np.median(np.diff(recording.times_s))) if recording.times_s.size > 1 else 1.0
+        self._step_s = recording.step_s
         self._windows_s = windows_s(self._step_s)
         self._signals = signals_in(recording.metrics, worse)
         self._levels: list[list[UsualLevel]] = []  # for each signal those of each service
@@ -506,7 +511,8 @@ def judge(
     fleet = RecordedFleet(recording, worse)
     sizes = [_usual_size(recording.values[:, servers]) for servers in fleet.members if len(servers) > 1]
     smallest = min(sizes, default=len(recording.nodes))
-    replay = FleetReplay([_of_fleet(config, smallest) for config in configs.values()], BadNodes(reference_g), at_s=at_s)
+    fitted = [_of_fleet(config, smallest) for config in configs.values()]
+    replay = FleetReplay(fitted, BadNodes(reference_g), at_s=at_s, skips_quiet=traffic is not None)
     rows = fleet.requests_and_errors() if traffic else iter(())
     for observation in fleet.observations():
         reading = replay.take(observation)

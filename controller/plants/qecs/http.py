@@ -19,8 +19,8 @@ from urllib.parse import quote
 from controller.leadership.plant_lease import Claim, LeaseKeeper, PlantHeldError
 from controller.plants.plant import CommitAnswer, LedgerState, Plant, PlantInfo
 from controller.plants.qecs import wire
-from controller.system.endpoint import Headers, Token, parse_endpoint
-from controller.system.http_client import ANSWER_MAX_BYTES, Transport
+from controller.system.endpoint import Headers, Token
+from controller.system.http_client import ANSWER_MAX_BYTES
 from metrics.errors import BadDataError, NotPermittedError, PlantRefusedError, PlantUnavailableError, UnsupportedError
 from metrics.kpi import CATALOGUE
 from metrics.observation import (
@@ -61,12 +61,9 @@ class HttpPlant(Plant):
         headers: Headers = dict,
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        endpoint = parse_endpoint(url)
-        self._url, self._name = endpoint.url, endpoint.name
         self._deadline_s = deadline_s
         self._monotonic_s = monotonic_s
-        self._transport = Transport(endpoint, token=token, headers=headers)
-        self._client = wire.Client(endpoint, self._transport)
+        self._client = wire.Client(url, token, headers)
         self._info: PlantInfo | None = None
         self._has_trials = False
         self._feed: NodeFeed | FigureFeed = FigureFeed(self._client, monotonic_s)
@@ -79,7 +76,7 @@ class HttpPlant(Plant):
             PlantUnavailableError: there was no connection yet.
         """
         if self._info is None:
-            raise PlantUnavailableError(f"{self._url}: its capabilities are not known yet: connect first")
+            raise PlantUnavailableError(f"{self._client.url}: its capabilities are not known yet: connect first")
         return self._info
 
     def connect(self, deadline_s: float) -> PlantInfo:
@@ -93,10 +90,10 @@ class HttpPlant(Plant):
         v15 = {"capabilities": ["commit"], "system": "qecs", "version": "1.5 (figures only)", "interval_s": 0.0}
         try:
             self._info = self._connect(
-                self._client.find("/capabilities", ends_s) or wire.Fields(self._url, v15), ends_s
+                self._client.find("/capabilities", ends_s) or wire.Fields(self._client.url, v15), ends_s
             )
         except wire.PermissionRefusedError as error:
-            raise NotPermittedError(f"{error}; configure a token that {self._url} accepts") from error
+            raise NotPermittedError(f"{error}; configure a token that {self._client.url} accepts") from error
         return self._info
 
     def observe(self, deadline_s: float) -> Sequence[Observation]:
@@ -168,7 +165,7 @@ class HttpPlant(Plant):
 
     def close(self) -> None:
         """Close the connection; the server is not changed."""
-        self._transport.close()
+        self._client.transport.close()
 
     def _connect(self, listed: wire.Fields, ends_s: float) -> PlantInfo:
         """Use the capabilities that the server lists; without nodes it cannot isolate."""
@@ -176,7 +173,7 @@ class HttpPlant(Plant):
         capabilities = {capability for capability in Capability if capability in offered}
         if Capability.NODES in capabilities:
             nodes = listed.whole("nodes", 1, wire.NODES_MAX)
-            self._transport.answer_max_bytes = max(ANSWER_MAX_BYTES, nodes * _ANSWER_BYTES_A_NODE)
+            self._client.transport.answer_max_bytes = max(ANSWER_MAX_BYTES, nodes * _ANSWER_BYTES_A_NODE)
             feed: NodeFeed | FigureFeed = NodeFeed(self._client, self._monotonic_s)
         else:
             capabilities.discard(Capability.ISOLATE)
@@ -184,7 +181,7 @@ class HttpPlant(Plant):
         feed.connect(ends_s)
         self._feed, self._has_trials = feed, TRIALS in offered
         return PlantInfo(
-            name=self._name,
+            name=self._client.name,
             system=f"{listed.text('system')} {listed.text('version')}",
             capabilities=frozenset(capabilities),
             seed=listed.whole("seed", 0, 2**64 - 1) if listed.values.get("seed") is not None else None,
@@ -230,9 +227,7 @@ class HttpLeaseKeeper(LeaseKeeper):
     """
 
     def __init__(self, url: str, token: Token | None = None, headers: Headers = dict) -> None:
-        endpoint = parse_endpoint(url)
-        self._transport = Transport(endpoint, token=token, headers=headers)
-        self._client = wire.Client(endpoint, self._transport)
+        self._client = wire.Client(url, token, headers)
 
     def hold(self, claim: Claim, deadline_s: float, *, take_over: bool = False) -> None:
         """Take, renew or give up the lease."""
@@ -254,7 +249,7 @@ class HttpLeaseKeeper(LeaseKeeper):
 
     def close(self) -> None:
         """Close the connection."""
-        self._transport.close()
+        self._client.transport.close()
 
 
 # Reads a server's ticks, each once and in order, however irregularly it is polled.

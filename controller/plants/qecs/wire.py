@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 
 from controller.leadership.plant_lease import Claim, Holder, PlantHeldError
 from controller.plants.plant import CommitAnswer, LedgerState, LedgerTip
-from controller.system.endpoint import Endpoint
+from controller.system.endpoint import Headers, Token, parse_endpoint
 from controller.system.http_client import Answer, Transport
 from controller.system.text import unique_keys
 from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError, UnsupportedError
@@ -193,16 +193,18 @@ class Client:
     Every request has the monotonic time `ends_s` by which its call must end, whatever its number of requests.
 
     Args:
-        endpoint: the server's address.
-        transport: sends the requests.
+        url: the server's URL.
+        token, headers: see `Transport`.
 
     Attributes:
-        url: the server's address.
+        url, name: the server's address in its plain form, and with one spelling for this machine.
+        transport: sends the requests.
     """
 
-    def __init__(self, endpoint: Endpoint, transport: Transport) -> None:
-        self.url = endpoint.url
-        self._transport = transport
+    def __init__(self, url: str, token: Token | None, headers: Headers) -> None:
+        endpoint = parse_endpoint(url)
+        self.url, self.name = endpoint.url, endpoint.name
+        self.transport = Transport(endpoint, token=token, headers=headers)
 
     def ask(
         self,
@@ -267,7 +269,7 @@ class Client:
         except (TypeError, ValueError, RecursionError) as error:
             raise PlantRefusedError(route, f"the request cannot be written as JSON ({error})") from error
         left_s = max(0.0, ends_s - time.monotonic())
-        return self._transport.request(method, route, deadline_s=left_s, body=content, repeatable=repeatable)
+        return self.transport.request(method, route, deadline_s=left_s, body=content, repeatable=repeatable)
 
     def _value(self, answer: Answer, request: str, offers: str | None) -> Fields:
         if answer.status in _SUCCESSES:

@@ -41,8 +41,6 @@ class RecordedPlant(Plant):
         self._clock = clock
         self._observations = self._observed(recording)
         self._count = 0
-        self._begin_s = float(recording.times_s[0])
-        self._usual_s = float(np.median(np.diff(recording.times_s))) if recording.times_s.size > 1 else 1.0
         self._column = {name: i for i, name in enumerate(recording.metrics)}
         has_signals = set(SIGNAL_NAMES) - {ACTIVE} <= self._column.keys()
         self._topology = recording.topology if recording.nodes and has_signals else None
@@ -79,9 +77,9 @@ class RecordedPlant(Plant):
 
     def _observed(self, recording: Recording) -> Iterator[Observation]:
         """The recorded moments. Their ticks count the usual steps since the first one, and are never the same."""
-        tick = 0
+        tick, begin_s, step_s = 0, float(recording.times_s[0]), recording.step_s
         for row, now_s in enumerate(recording.times_s.tolist()):
-            tick = max(1 + round((now_s - self._begin_s) / self._usual_s), tick + 1)
+            tick = max(1 + round((now_s - begin_s) / step_s), tick + 1)
             self._clock.advance_to(now_s)
             kpis, parameters = recording.kpis_at(row), recording.parameters_at(row)
             signals = None if self._topology is None else self._signals(recording.values[row])

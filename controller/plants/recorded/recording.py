@@ -61,6 +61,11 @@ class Recording:
         return self.used / (self.used + self.lost) if self.lost else 1.0
 
     @property
+    def step_s(self) -> float:
+        """The usual time between two rows; 1 for a single row."""
+        return float(np.median(np.diff(self.times_s))) if self.times_s.size > 1 else 1.0
+
+    @property
     def topology(self) -> Topology:
         """The nodes in one cluster."""
         return Topology(self.nodes, (CLUSTER,), np.zeros(len(self.nodes), np.int32))
@@ -274,26 +279,28 @@ def _convert_counters(times_s: Floats, metrics: Sequence[str], values: Floats) -
     counters, restarts = [], np.zeros(values.shape[:2])
     for column, metric in enumerate(metrics):
         series = values[:, :, column]
-        rows = np.where(np.isfinite(series), np.arange(len(series))[:, np.newaxis], 0)
-        latest = np.maximum.accumulate(rows, axis=0)[:-1]  # the row of the latest known value
-        before, after = np.take_along_axis(series, latest, axis=0), series[1:]
-        is_step = np.isfinite(before) & np.isfinite(after)
-        if metric not in SIGNAL_NAMES and _is_counter(metric, before[is_step], after[is_step]):
-            rate = (after - before) / (times_s[1:, np.newaxis] - times_s[latest])
-            restarts[1:][after < before] = 1.0
-            series[1:] = np.where(is_step & (after >= before), rate, np.nan)
-            series[0] = np.nan
+        steps = increase(series)
+        is_step = np.isfinite(steps)
+        if metric not in SIGNAL_NAMES and _is_counter(metric, (series - steps)[is_step], series[is_step]):
+            passed_s = increase(np.where(np.isfinite(series), times_s[:, np.newaxis], np.nan))
+            restarts[steps < 0.0] = 1.0
+            series[:] = np.where(steps >= 0.0, steps / passed_s, np.nan)
             counters.append(metric)
     return tuple(counters), restarts
+
+
+def increase(values: Floats) -> Floats:
+    """The change of float64[T, ...] since the last known value; NaN for the first one, and for unknown ones."""
+    rows = np.where(np.isfinite(values), np.indices(values.shape)[0], 0)
+    latest = np.take_along_axis(values, np.maximum.accumulate(rows, axis=0), axis=0)
+    return np.where(np.isfinite(values), np.diff(latest, axis=0, prepend=np.nan), np.nan)
 
 
 def _is_counter(metric: str, before: Floats, after: Floats) -> bool:
     """Whether steps from one known value to the next are those of a counter."""
     if before.size < STEPS_MIN or min(before.min(), after.min()) < 0.0:
         return False
-    increase = after - before
-    grows = increase > 0.0
-    falls = increase < 0.0
+    grows, falls = after > before, after < before
     has_name = metric.lower().partition("{")[0].endswith(SUFFIXES)
     if not grows.any():
         return has_name and not falls.any()
@@ -301,7 +308,7 @@ def _is_counter(metric: str, before: Floats, after: Floats) -> bool:
         return False
     if not has_name and grows.sum() < GROWING_SHARE * before.size:
         return False
-    left_max = np.maximum(LEFT_SHARE * before, LEFT_STEPS * float(np.median(increase[grows])))
+    left_max = np.maximum(LEFT_SHARE * before, LEFT_STEPS * float(np.median((after - before)[grows])))
     return bool((after[falls] <= left_max[falls]).all())
 
 
