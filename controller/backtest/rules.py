@@ -320,7 +320,7 @@ class HealthCheck:
 
     def __str__(self) -> str:
         if self.target is Target.NOTHING:
-            return "no health check, so no server is ever taken out"
+            return "no health check, so no server is ever isolated"
         checks = f"{self.fall} failed checks of {self.target.value} (one every {duration(self.interval_s)})"
         often = f" {self.limits_needed} times" if self.limits_needed > 1 else ""
         errors = f"{self.error_limit} errors in a row{often} between two checks, or " if self.error_limit else ""
@@ -482,7 +482,7 @@ class Ejections:
 
 @dataclass(frozen=True, slots=True)
 class Threshold:
-    """A fixed limit, as in an alert. A person drains the server at once, and readmits it when it has recovered."""
+    """A fixed limit, as in an alert. A person drains the server immediately, and readmits it once it is healthy."""
 
     limit: float  # share of the requests, or requests a second
     window_s: float

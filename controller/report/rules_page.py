@@ -26,7 +26,7 @@ LABELS_PX, PLOT_PX, LANE_PX = 230, 780, 20
 LIMITS = """History does not show the order of errors within {step}, whether health checks failed, how soon a \
 person reacts to an alert, or how few requests a server on IACE's probation gets: the range has the worst and the best \
 case. Failures that your present rules have already prevented are not in the history.
-It also cannot show how the other servers react. IACE takes out up to {iace} of a service at once{others}. If the \
+It also cannot show how the other servers react. IACE isolates up to {iace} of a service at a time{others}. If the \
 rest cannot carry that load, or the errors move with the requests, nothing is spared."""
 _PRODUCTS = {"probe": "readiness probes", "alert": "alerts"}
 TICKS_S = (1, 10, 60, 300, 900, 1800, 3600, 10_800, 21_600, 43_200, 86_400, 172_800, 604_800, 2_419_200)
@@ -95,7 +95,7 @@ def _comparison_rows(comparison: Json) -> Rows:
     """Two rows of headings, and a row for each rule."""
     rows = [
         ["", "bad periods", "median", "failed", "slow", "share spared", "healthy server"],
-        ["rule", "found", "delay", "spared", "spared", "(range)", "taken out"],
+        ["rule", "found", "delay", "spared", "spared", "(range)", "isolated"],
     ]
     for rule in comparison["rules"]:
         least, most = (round(100 * share) for share in rule["spared_range"])
@@ -138,7 +138,7 @@ def _advice_text(item: Json) -> str:
         return f"None of the other settings that were tried does better than {item['instead_of']}."
     product = _PRODUCTS.get(item["product"], item["product"])
     healthy = f"a healthy server {times(item['healthy'])}" if item["healthy"] else "no healthy server"
-    return f"With other settings, {product} would have spared {percent(item['spared'])}, and taken out {healthy}."
+    return f"With other settings, {product} would have spared {percent(item['spared'])}, and isolated {healthy}."
 
 
 def _limits(comparison: Json) -> list[str]:

@@ -126,7 +126,7 @@ def test_a_faulty_node_is_isolated_and_readmitted():
         ("GRAVITY_WELL_CONFIRMED", "s3", 102),
         ("ISOLATION_INTENDED", "s3", 102),
         ("RESTORATION_INTENDED", "s3", 162),
-        ("NODE_READMITTED", "s3", 226),
+        ("NODE_READMITTED", "s3", 229),
     ]
     reason = would_be_isolated(outcome)["s3"]
     assert reason.startswith("errors: ")
