@@ -21,7 +21,6 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import lru_cache
 from http import HTTPStatus
-from itertools import accumulate, pairwise
 from queue import SimpleQueue
 from typing import Any, TypeVar
 from urllib.parse import urlencode
@@ -94,33 +93,35 @@ def read_data(answer: Answer, request: str, url: str) -> Any:  # noqa: ANN401 - 
 _VALUE = re.compile(rb'"value":\[[0-9.e+]+,"([^"]*)"\]')  # no label contains this, as its quotes are escaped
 _TOOK = re.compile(rb'"executionTimeMsec":\d+')  # at the end of VictoriaMetrics' answers
 _VALUES = re.compile(rb'"values":\[(\[[^}]*\])\](?=})')
+_RANGES = object()  # a key that no answer has
 _parse_labels = lru_cache(maxsize=32)(from_json)  # queries for the same nodes share one
 
 
 def _parse(body: bytes) -> Any:  # noqa: ANN401 - as free as JSON
-    """Parse JSON. An instant value is bytes with the time 0, and the values of a range are float64[samples, 2]."""
+    """Parse JSON. An instant value is bytes with the time 0, and `_samples_in` finds the values of a range."""
     is_range = b'"values":[[' in body and b'"histograms":' not in body
     texts = (_VALUES if is_range else _VALUE).split(body)
     if len(texts) == 1:
         return from_json(body)
     texts[-1] = _TOOK.sub(b'"executionTimeMsec":0', texts[-1])
     document = _parse_labels(b'"value":0'.join(texts[::2]))
-    series = document["data"]["result"]
     if is_range:
-        ranges = zip(series, _samples_in(texts[1::2]), strict=True)
-        result = [{"metric": own["metric"], "values": samples} for own, samples in ranges]
-    else:
-        instants = zip(series, texts[1::2], strict=True)
-        result = [{"metric": own["metric"], "value": (0, value)} for own, value in instants]
+        # One list of all numbers is read several times as fast as a list for each sample.
+        numbers = b",".join(texts[1::2]).translate(None, b'[]"+').replace(b"Inf", b"Infinity")
+        ranges = [own.count(b"[") for own in texts[1::2]], from_json(b"[%b]" % numbers)
+        return {**document, "data": {**document["data"], _RANGES: ranges}}
+    series = zip(document["data"]["result"], texts[1::2], strict=True)
+    result = [{"metric": own["metric"], "value": (0, value)} for own, value in series]
     return {**document, "data": {**document["data"], "result": result}}
 
 
-def _samples_in(ranges: Sequence[bytes]) -> list[NDArray[np.float64]]:
-    """The samples of each range. One list of all numbers is read several times as fast as a list for each sample."""
-    text = b",".join(ranges).translate(None, b'[]"+').replace(b"Inf", b"Infinity")
-    samples = np.fromiter(from_json(b"[%b]" % text), np.float64).reshape(-1, 2)
-    ends = accumulate((own.count(b"[") for own in ranges), initial=0)
-    return [samples[start:end] for start, end in pairwise(ends)]
+def _samples_in(data: Any) -> tuple[list[int], NDArray[np.float64]]:  # noqa: ANN401 - as free as JSON
+    """The number of samples of each series in a range, and the times and values of all, float64[2, samples]."""
+    lengths, numbers = data.get(_RANGES) or (
+        [len(series["values"]) for series in data["result"]],
+        [float(number) for series in data["result"] for sample in series["values"] for number in sample],
+    )
+    return lengths, np.fromiter(numbers, np.float64, len(numbers)).reshape(-1, 2).T
 
 
 def read_table(data: Any, span: Span) -> Table:  # noqa: ANN401 - as free as JSON
@@ -133,11 +134,10 @@ def read_table(data: Any, span: Span) -> Table:  # noqa: ANN401 - as free as JSO
     values = np.full((span.count, len(result)), np.nan)
     if span.count == 1:
         values[0] = [float(series["value"][1]) for series in result]
-    elif result:
-        ranges = [np.asarray(series["values"], np.float64).reshape(-1, 2) for series in result]
-        times_s, samples = np.concatenate(ranges).T
+    else:
+        lengths, (times_s, samples) = _samples_in(data)
         rows = np.rint((times_s - span.start_s) / span.step_s).astype(np.intp)
-        values[rows, np.repeat(np.arange(len(result)), list(map(len, ranges)))] = samples
+        values[rows, np.repeat(np.arange(len(result)), np.array(lengths, np.intp))] = samples
     values[~np.isfinite(values)] = np.nan
     return Table([series["metric"] for series in result], values)
 
@@ -242,7 +242,8 @@ class Prometheus:
         """When the samples of a range were taken (time of day, s), for each series."""
 
         def read(data: Any) -> list[NDArray[np.float64]]:  # noqa: ANN401 - as free as JSON
-            return [np.array([float(time_s) for time_s, _ in series["values"]]) for series in data["result"]]
+            lengths, (times_s, _) = _samples_in(data)
+            return np.split(times_s, np.cumsum(lengths, dtype=np.intp))[:-1]
 
         return self._query({"query": query, "time": _time(at_s)}, read, ends_s)
 

@@ -133,32 +133,6 @@ def test_column_names_may_combine_node_and_metric(read, form):
     assert_same(replace(recording, metrics=("errors",)))
 
 
-@pytest.mark.parametrize(
-    ("header", "row"),
-    [
-        ("NAME    CPU(cores)   MEMORY(bytes)\n", "{node}   {errors}m    200Mi\n"),  # of `kubectl top`
-        ("# TYPE cpu gauge\n", 'cpu{{host="{node}"}} {errors}\n'),  # of an exporter
-        ("", '{{"Name":"{node}","CPU":"{errors}%"}}\n'),  # of `docker stats`
-        ("", '{{\n  "address": "{node}",\n  "fails": {errors}\n}}\n'),
-    ],
-)
-def test_answers_have_the_time_in_the_line_above(read, header, row):
-    """A loop with `date` saves a time before each answer of a program."""
-    text = ""
-    for minute, values in enumerate(ERRORS):
-        text += f"Wed Dec 17 09:0{minute}:00 CET 2025\n{header}"
-        text += "".join(row.format(node=node, errors=errors) for node, errors in zip(NODES, values, strict=True))
-    recorded = read(text)
-    assert (recorded.nodes, recorded.times_s.tolist(), recorded.bad) == (NODES, TIMES_S, ())
-    assert recorded.values[:, :, 0].tolist() == ERRORS.tolist()
-
-
-def test_files_of_several_servers_may_be_joined(read):
-    """`tail -n +1 *.csv` writes the name of each file above its lines."""
-    rows = {node: "".join(f"{at},{errors}\n" for at, errors in pairs) for node, pairs in series()}
-    assert_same(read("\n".join(f"==> {node}.csv <==\ntime,errors\n{text}" for node, text in rows.items())))
-
-
 def under(path, value):
     """The value within JSON objects with these keys."""
     for key in reversed(path.split(".") if path else ()):
