@@ -586,8 +586,11 @@ def _services(config: Config) -> Problems:
             path = f"services.{service}.fleet.signals.{name}"
             if name in signals:
                 yield from ((f"{path}{key}", problem) for key, problem in signals[name].problems(name))
+            elif signals:
+                yield path, f"there is no such signal: [fleet.signals] has {', '.join(signals)}"
             else:
-                yield path, f"there is no such signal: [fleet.signals] has {', '.join(signals) or 'none'}"
+                remedy = "remove it, or add the signal: `iace init --prometheus URL` proposes some"
+                yield path, f"there is no such signal: a balancer's own counters need no settings, so {remedy}"
         own = merged(IsolationSettings, config.isolation, [settings.isolation])
         for path, problem in _order(config.model_copy(update={"isolation": own})):
             if path not in common:
@@ -674,9 +677,9 @@ def _notify(config: Config) -> Problems:
 
 def _kpis(config: Config) -> Problems:
     catalogue = config.known_kpis()
-    limited = ", ".join(kpi.name for kpi in catalogue.values() if kpi.limit is not None)
+    limited = ", ".join(kpi.name for kpi in catalogue.values() if kpi.alert_limit is not None)
     for name, limits in config.kpi.items():
-        path, default = f"kpi.{name}", catalogue[name].limit if name in catalogue else None
+        path, default = f"kpi.{name}", catalogue[name].alert_limit if name in catalogue else None
         if default is None:
             yield path, f"{'this KPI has no limits' if name in catalogue else 'unknown KPI'}; expected one of {limited}"
             continue
