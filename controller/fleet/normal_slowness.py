@@ -3,7 +3,7 @@
 import math
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 import numpy as np
 
@@ -169,43 +169,54 @@ class UsuallySlow:
 
 
 CACHE_WAIT_S = 180.0
-FILLING = 0.9  # of the earlier surplus of slow requests, below which the latest one shows that a cache fills
+FILLING = 0.93  # of the earlier surplus of slow requests, below which the latest one shows that a cache fills
 COLD_CACHE = "only some of its requests are slower, as after its cache was emptied; IACE waits as long as it improves"
 
 
 class ColdCaches:
     """Finds servers that may be slow because their cache was emptied, which a drain would keep from filling.
 
-    They are only watched for `CACHE_WAIT_S`, and half as long again each time they have improved. A server that was isolated
+    They are only watched for `CACHE_WAIT_S`, and as long again each time they have improved. A server that was isolated
     gets the same time after each return, so a cache fills in the end even if it was taken for a fault.
     """
 
     def __init__(self) -> None:
-        # For each such server: the end of the wait, and when it last looked slow; time of day, s.
-        self._waits: dict[NodeId, tuple[float, float]] = {}
+        self._waits: dict[NodeId, _Wait] = {}
 
     def among(self, observation: Observation, counts: RequestCounts, only_slow: Sequence[int]) -> Mapping[NodeId, str]:
         """Such servers among those that are `only_slow` by the `counts` of an observation, each with the reason."""
         (signals, topology), now_s = fleet_of(observation), observation.plant_time_s
-        self._waits = {node: wait for node, wait in self._waits.items() if 0 <= now_s - wait[1] < CACHE_WAIT_S}
+        self._waits = {node: wait for node, wait in self._waits.items() if 0 <= now_s - wait.slow_s < CACHE_WAIT_S}
         alike = {number for routes in counts.by_route for number in routes.nodes[routes.like_cold_cache].tolist()}
         warm_up_s, watched = np.broadcast_to(signals.warm_up_s, len(topology.nodes)), {}
-        for number in only_slow:
+        for number in alike.intersection(only_slow):
             node = topology.nodes[number]
-            if number not in alike or warm_up_s[number] == 0.0:
-                continue
-            until_s, _ = self._waits.get(node, (now_s + CACHE_WAIT_S, now_s))
-            latest, longest = (
-                counts.bad[window, number] - _peers_share(counts, topology, number, window) * counts.of[window, number]
-                for window in (counts.middle, -1)
-            )
-            requests, all_requests = counts.of[[counts.middle, -1], number]
-            if now_s >= until_s and latest * (all_requests - requests) < FILLING * (longest - latest) * requests:
-                until_s = now_s + CACHE_WAIT_S / 2
-            self._waits[node] = until_s, now_s
-            if now_s < until_s:
+            wait = self._waits.setdefault(node, _Wait(now_s + CACHE_WAIT_S))
+            wait.slow_s = now_s
+            if now_s >= wait.until_s and not wait.is_over:
+                latest, longest = (_surplus(counts, topology, number, window) for window in (counts.middle, -1))
+                # At first there is no earlier window to compare with, and the latest part of this one must be better.
+                wait.is_over = not (longest < FILLING * wait.surplus if wait.surplus else latest < FILLING * longest)
+                wait.until_s, wait.surplus = now_s + CACHE_WAIT_S, longest
+            if not wait.is_over and warm_up_s[number] > 0.0:
                 watched[node] = COLD_CACHE
         return watched
+
+
+@dataclass(slots=True)
+class _Wait:
+    """The time that a server gets to fill its cache; times of day, s."""
+
+    until_s: float
+    slow_s: float = 0.0  # when it last looked slow
+    surplus: float = 0.0  # its share of slow requests beyond its peers', when the time was last extended
+    is_over: bool = False
+
+
+def _surplus(counts: RequestCounts, topology: Topology, number: int, window: int) -> float:
+    """By how much a server's share of bad requests exceeds that of its peers."""
+    share = counts.bad[window, number] / max(counts.of[window, number], 1.0)
+    return float(share - _peers_share(counts, topology, number, window))
 
 
 def only_slow_nodes(signals: FleetSignals, topology: Topology, counts: RequestCounts) -> list[int]:

@@ -265,7 +265,13 @@ def evidence_min_s(signals: FleetSignals) -> float:
 
 
 def compare_counts(
-    counts: RequestCounts, group: Indices, able: Bools, evidence_s: Floats, *, bad_min: PerNode
+    counts: RequestCounts,
+    group: Indices,
+    able: Bools,
+    evidence_s: Floats,
+    *,
+    bad_min: PerNode,
+    warm_s: Floats | None = None,
 ) -> Floats:
     """Compare each node's share of bad requests with its peers', in every window.
 
@@ -278,6 +284,7 @@ def compare_counts(
         able: bool[N], nodes that can be judged, and serve as peers.
         evidence_s: float64[N], the longest window that is valid for the node.
         bad_min: fewest bad requests in a window that can be critical.
+        warm_s: float64[N], the longest window after the node's warm-up, in which few slow requests can be a fault.
     """
     result = _compare_windows(counts, group, able, evidence_s, bad_min)
     if (proven := counts.proven) is not None:
@@ -285,6 +292,7 @@ def compare_counts(
         is_clearer = (excess > np.maximum(result[0], 1.0)) & (proven.age_s <= evidence_s)
         result = np.where(is_clearer, (excess, proven.share, proven.peers_share), result)
     from_s = counts.windows_s[-1] if counts.warms_up else 0.0  # pauses also delay a few requests by a lot
+    evidence_s = evidence_s if warm_s is None else warm_s
     for routes in counts.by_route:
         nodes = routes.nodes
         worse_by, least = (np.broadcast_to(limit, len(group))[nodes] for limit in (counts.worse_by, bad_min))

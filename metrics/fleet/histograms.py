@@ -57,6 +57,8 @@ def slow_requests(
             (_in_buckets(above, at), _longer_than(above, total, bounds_s, bounds_s[at] / times, is_tail=is_tail))
             for at in tried
         ]
+        if is_tail:
+            counts = [(_with_unused_margin(bad, of_peer, total), of_peer) for bad, of_peer in counts]
         return counts, np.array([_clear_surplus(bad[-1], of_peer[-1], total[-1]) for bad, of_peer in counts])
 
     slower, surplus = by_thresholds(TIMES_SLOWER, is_tail=False)
@@ -106,6 +108,13 @@ def _longer_than(
         left = np.minimum((from_high[-1].sum(axis=0) + 1.0) / (from_low[-1].sum(axis=0) + 1.0), 0.99)
         part = (1.0 - left**part) / (1.0 - left)
     return np.asarray(from_low + part * (from_high - from_low))
+
+
+def _with_unused_margin(bad: Floats, bad_of_peer: Floats, total: Floats) -> Floats:
+    """The slow requests, filled up with the margin that a route tolerates, or it would hide a fault on other routes."""
+    all_requests = np.maximum(total.sum(axis=1, keepdims=True), 1.0)
+    usual, tolerated = (total * slow.sum(axis=1, keepdims=True) / all_requests for slow in (bad, bad_of_peer))
+    return np.asarray(bad + np.clip(tolerated - bad, 0.0, np.maximum(tolerated - usual, 0.0)))
 
 
 def _clear_surplus(bad: Floats, bad_of_peer: Floats, total: Floats) -> Floats:

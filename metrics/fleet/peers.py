@@ -222,17 +222,17 @@ def _compare_groups(signals: FleetSignals, group: Indices, able: Bools) -> tuple
 def _compare_signal(counts: RequestCounts, signals: FleetSignals, group: Indices, able: Bools) -> Floats:
     """Compare the nodes by one signal. Requests during a warm-up can show that a node is healthy, but not a fault."""
     evidence_s, bad_min = signals.evidence_s, signals.bad_min
-    result = evidence.compare_counts(counts, group, able, evidence_s, bad_min=bad_min)
     if not counts.warms_up or signals.up_s is None:
-        return result
+        return evidence.compare_counts(counts, group, able, evidence_s, bad_min=bad_min)
     warm_s = np.minimum(evidence_s, signals.up_s - signals.warm_up_s)
+    result = evidence.compare_counts(counts, group, able, evidence_s, bad_min=bad_min, warm_s=warm_s)
     doubted = (warm_s < counts.windows_s[-1]) & (result[0] > evidence.NEGLIGIBLE)
     if doubted.any():
         older_s = evidence.group_quantile(np.where(able, signals.up_s, np.nan), group, OLDER_QUARTER)
         doubted &= signals.up_s < YOUNGER * older_s[group]
     if doubted.any():
         evidence_s = np.where(doubted, warm_s, evidence_s)
-        after_warm_up = evidence.compare_counts(counts, group, able, evidence_s, bad_min=bad_min)
+        after_warm_up = evidence.compare_counts(counts, group, able, evidence_s, bad_min=bad_min, warm_s=warm_s)
         result = np.where(doubted, after_warm_up, result)
     return result
 

@@ -26,6 +26,7 @@ from state.nodes.readmission import Readmission, restore
 from state.nodes.reduction import Reduction, ReductionWatch
 
 FAR_WORSE = 6.0  # times the harm; nodes that are about equally bad never take turns
+TRIAL_S = 60.0  # for which a readmitted node keeps its place among the isolated ones, in case it fails again
 BACKUP_BAD = "its backup is bad too"
 LIMITS = BUDGET_GUARDS | {Guard.LOAD}  # where one of these forbids a drain, the node may get a lower weight
 
@@ -301,12 +302,15 @@ class ServiceGovernance:
                 budget.add_isolated(index)
 
     def _harm_on_trial(self, draft: Draft, part: ServicePart) -> dict[int, float]:
-        """The nodes on probation that have done harm before, by index."""
-        index = part.view.topology.index
+        """The nodes on probation that have done harm before, and have not been clean for a minute since, by index."""
+        index, clean_s = part.view.topology.index, self._detector.nodes.clean * self._evidence.tick_s
         return {
             index[node]: record.harm
             for node, record in part.nodes(draft.state).items()
-            if record.status is NodeStatus.PROBATION and record.harm is not None and node in index
+            if record.status is NodeStatus.PROBATION
+            and record.harm is not None
+            and node in index
+            and clean_s[index[node]] < TRIAL_S
         }
 
     def _forbid_during_trials(

@@ -180,7 +180,6 @@ def test_the_readme_leads_to_a_governed_fleet(need_programs, tmp_path):
             "--ticks 60", "--ticks 20"
         )
         block = block.replace("http://127.0.0.1:9090", stack.prometheus_url)
-        block = block.replace("iace doctor ", "iace doctor --skip api ")  # there is no daemon yet
         *lines, last = block.replace("/run/haproxy/admin.sock", stack.socket).splitlines()
         assert last.startswith("iace govern ")  # never ends; `iace run` has the same phases
         for line in lines:
