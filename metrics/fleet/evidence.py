@@ -33,7 +33,16 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.gravity.node_comparison import NORMAL_MAD
-from metrics.observation import FleetSignals, Floats, GaugeValues, PerNode, RequestCounts, RouteCounts, Topology
+from metrics.observation import (
+    FleetSignals,
+    Floats,
+    GaugeValues,
+    PerNode,
+    ProvenFaults,
+    RequestCounts,
+    RouteCounts,
+    Topology,
+)
 
 # Compares nodes that serve the same routes in different proportions, by indirect standardisation.
 #
@@ -61,7 +70,7 @@ ROUTE_CHANCE_DEVIATIONS = 2.0
 ROUTE_WORSE_BY = 0.2  # by how much a node's share of failures on a single route may exceed its peers', at least
 ROUTE_BAD_MIN = 3.0  # fewest failures on a single route that can be critical, in multiples of `bad_min`
 FAR_SLOWER_PART = 0.4  # of `worse_by` that is tolerated of requests that are far slower
-SURPLUS_DEVIATIONS = 4.0  # by which a node's failures exceed the expected ones if one of its routes may fail
+SURPLUS_DEVIATIONS = 3.5  # by which a node's failures exceed the expected ones if one of its routes may fail
 _TINY_COUNT = 1e-12
 
 
@@ -124,7 +133,8 @@ def may_fail_on_a_route(counts: RequestCounts, group: Indices, able: Bools, bad_
     total = np.where(usable, counts.of[-1], 0.0)
     bad = np.where(usable, np.fmax(counts.bad[-1], 0.0), 0.0)
     usual = total * _sum_of_others(bad, usable, group) / np.maximum(_sum_of_others(total, usable, group), 1.0)
-    least = np.maximum(ROUTE_BAD_MIN * np.asarray(bad_min), SURPLUS_DEVIATIONS * np.sqrt(usual + 1.0))
+    deviation = np.sqrt(usual * (1.0 - usual / np.maximum(total, 1.0)).clip(min=0.0) + 1.0)
+    least = np.maximum(ROUTE_BAD_MIN * np.asarray(bad_min), SURPLUS_DEVIATIONS * deviation)
     if counts.warms_up:  # healthy servers differ in their share of slow requests
         least = np.maximum(least, FAR_SLOWER_PART / 2.0 * counts.worse_by * total)
     return np.asarray(bad - usual >= least)
@@ -288,9 +298,8 @@ def compare_counts(
     """
     result = _compare_windows(counts, group, able, evidence_s, bad_min)
     if (proven := counts.proven) is not None:
-        excess = np.minimum(proven.excess, (proven.bad + 0.5) / bad_min)
-        is_clearer = (excess > np.maximum(result[0], 1.0)) & (proven.age_s <= evidence_s)
-        result = np.where(is_clearer, (excess, proven.share, proven.peers_share), result)
+        excess = proven_excess(proven, evidence_s, bad_min)
+        result = np.where(excess > np.maximum(result[0], 1.0), (excess, proven.share, proven.peers_share), result)
     from_s = counts.windows_s[-1] if counts.warms_up else 0.0  # pauses also delay a few requests by a lot
     evidence_s = evidence_s if warm_s is None else warm_s
     for routes in counts.by_route:
@@ -302,6 +311,11 @@ def compare_counts(
                 result[1:, nodes] = np.where(own[0] > np.maximum(result[0, nodes], 1.0), own[1:], result[1:, nodes])
             result[0, nodes] = np.fmax(result[0, nodes], own[0])
     return result
+
+
+def proven_excess(proven: ProvenFaults, evidence_s: Floats, bad_min: PerNode) -> Floats:
+    """float64[N], the excess of the faults that began within the nodes' evidence, limited by their bad requests."""
+    return np.asarray(np.minimum(proven.excess, (proven.bad + 0.5) / bad_min) * (proven.age_s <= evidence_s))
 
 
 def _compare_windows(

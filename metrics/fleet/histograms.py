@@ -6,6 +6,8 @@ a node whose requests take up to `TIMES_SLOWER` as long looks like its peers, wh
 
 Lost packets and memory pressure delay few requests, but by a lot. So requests are counted a second time, with
 `TIMES_FAR_SLOWER`. Older machines and nightly jobs stay below that, and so a smaller share of requests can be a fault.
+
+`_patterns` tells a server with a cold cache, which needs time, from one with a stuck route.
 """
 
 import math
@@ -13,7 +15,7 @@ import math
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.fleet.evidence import Bools
+from metrics.fleet.evidence import BEST_QUARTER, Bools
 from metrics.observation import Floats, RouteCounts
 
 TIMES_SLOWER = 1.3
@@ -112,19 +114,21 @@ def _longer_than(
 
 def _with_unused_margin(bad: Floats, bad_of_peer: Floats, total: Floats) -> Floats:
     """The slow requests, filled up with the margin that a route tolerates, or it would hide a fault on other routes."""
-    all_requests = np.maximum(total.sum(axis=1, keepdims=True), 1.0)
-    usual, tolerated = (total * slow.sum(axis=1, keepdims=True) / all_requests for slow in (bad, bad_of_peer))
+    usual, tolerated = (  # by the best nodes, or a bad one would raise the others
+        total * np.quantile(slow / np.maximum(total, 1.0), BEST_QUARTER, axis=1, method="lower", keepdims=True)
+        for slow in (bad, bad_of_peer)
+    )
     return np.asarray(bad + np.clip(tolerated - bad, 0.0, np.maximum(tolerated - usual, 0.0)))
 
 
 def _clear_surplus(bad: Floats, bad_of_peer: Floats, total: Floats) -> Floats:
     """float64[M], the share by which each node has more slow requests than the others on its routes, beyond chance."""
-    usual = _usual(bad_of_peer, total)
+    usual = _expected(bad_of_peer, total)
     surplus = bad.sum(axis=1) - usual - CHANCE_DEVIATIONS * np.sqrt(usual + 1.0)
     return np.asarray(surplus / np.maximum(total.sum(axis=1), 1.0))
 
 
-def _usual(slow: Floats, total: Floats) -> Floats:
+def _expected(slow: Floats, total: Floats) -> Floats:
     """float64[M], how many of each node's requests would be slow at the others; the arguments are float64[M, R]."""
     others_slow, others_total = (np.maximum(values.sum(axis=0) - values, 0.0) for values in (slow, total))
     return np.asarray((total * others_slow / np.maximum(others_total, 1.0)).sum(axis=1))
@@ -139,5 +143,5 @@ def _patterns(above: Floats, total: Floats, bounds_s: Floats, medians_s: Floats)
     is_busy = total[0] >= ROUTE_REQUESTS_MIN
     has_fast = (is_busy & (over_median < AS_FAST_SHARE * total[0])).any(axis=1)
     has_far_slower = (is_busy & (far_slower > FAR_SHARE * total[0])).any(axis=1)
-    surplus, far_surplus = (slow.sum(axis=1) - _usual(slow, total[0]) for slow in (slower, far_slower))
+    surplus, far_surplus = (slow.sum(axis=1) - _expected(slow, total[0]) for slow in (slower, far_slower))
     return has_fast & ~has_far_slower & (far_surplus < FAR_PART * surplus), has_fast & has_far_slower

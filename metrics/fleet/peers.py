@@ -38,6 +38,7 @@ SUSPICIOUS = 0.6  # share of the critical value from which requests are compared
 
 DEVIATIONS = 3.0  # by which a service is better than its share of bad requests, in doubt
 YOUNGER = 0.75  # a node with less than this part of its peers' uptime is younger; otherwise all are equally warm
+SETTLE_S = 900.0  # after a start, in which a few slow requests may still be misses of a cache
 OLDER_QUARTER = 0.75  # quantile of the peers' uptimes for that, so that the middle of a rolling restart is young too
 
 
@@ -81,7 +82,7 @@ class PeerField:
             components=components.T,
             samples=self._samples,
             trusted=trusted,
-            proven=_has_proven_fault(signals),
+            proven=_has_proven_fault(signals, components),
             cluster_gravity=groups.excess * GRAVITY_CRITICAL,
             cluster_order=np.full(len(groups.excess), np.nan),
             names=(*(counts.name for counts in signals.counts), *(gauge.name for gauge in signals.gauges)),
@@ -107,11 +108,18 @@ class PeerField:
         return trusted
 
 
-def _has_proven_fault(signals: FleetSignals) -> Bools | None:
-    """bool[N], the nodes with a fault that has lasted for longer than a pause; None if there is none."""
-    proven = [counts.proven for counts in signals.counts if counts.proven is not None]
-    is_proven = [(faults.excess > 1.0) & (faults.age_s <= signals.evidence_s) for faults in proven]
-    return np.asarray(np.any(is_proven, axis=0)) if proven else None
+def _has_proven_fault(signals: FleetSignals, components: Floats) -> Bools:
+    """bool[N], the nodes that look bad by some signal, and of which a fault of that kind is known to last.
+
+    The two may come from different sources: a balancer proves that a server is slow, and its histogram shows it.
+    """
+    is_proven = np.zeros(len(signals.serving), np.bool_)
+    for counts in signals.counts:
+        if counts.proven is not None:
+            same_kind = [number for number, other in enumerate(signals.counts) if other.kpi == counts.kpi]
+            looks_bad = (components[same_kind] > GRAVITY_CRITICAL).any(axis=0)
+            is_proven |= looks_bad & (evidence.proven_excess(counts.proven, signals.evidence_s, signals.bad_min) > 1.0)
+    return is_proven
 
 
 def fleet_shares(signals: FleetSignals, topology: Topology) -> dict[str, float]:
@@ -225,14 +233,15 @@ def _compare_signal(counts: RequestCounts, signals: FleetSignals, group: Indices
     if not counts.warms_up or signals.up_s is None:
         return evidence.compare_counts(counts, group, able, evidence_s, bad_min=bad_min)
     warm_s = np.minimum(evidence_s, signals.up_s - signals.warm_up_s)
-    result = evidence.compare_counts(counts, group, able, evidence_s, bad_min=bad_min, warm_s=warm_s)
+    settled_s = np.minimum(warm_s, signals.up_s - SETTLE_S * (signals.warm_up_s > 0.0))
+    result = evidence.compare_counts(counts, group, able, evidence_s, bad_min=bad_min, warm_s=settled_s)
     doubted = (warm_s < counts.windows_s[-1]) & (result[0] > evidence.NEGLIGIBLE)
     if doubted.any():
         older_s = evidence.group_quantile(np.where(able, signals.up_s, np.nan), group, OLDER_QUARTER)
         doubted &= signals.up_s < YOUNGER * older_s[group]
     if doubted.any():
         evidence_s = np.where(doubted, warm_s, evidence_s)
-        after_warm_up = evidence.compare_counts(counts, group, able, evidence_s, bad_min=bad_min, warm_s=warm_s)
+        after_warm_up = evidence.compare_counts(counts, group, able, evidence_s, bad_min=bad_min, warm_s=settled_s)
         result = np.where(doubted, after_warm_up, result)
     return result
 

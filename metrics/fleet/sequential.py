@@ -42,7 +42,7 @@ class Hypothesis(NamedTuple):
 
 
 class _State(NamedTuple):
-    """What a test knows of each server, float64[N] each; up to `began_s` since the score was last 0."""
+    """What a test knows of each server, float64[N] each; the fields before `began_s` are reset when a test begins."""
 
     score: Floats
     bad: Floats
@@ -97,8 +97,8 @@ class SequentialTest:
         state.score[:] = np.minimum(state.score + gain, SCORE_MAX)
         state.began_s[is_first] = at_s - length_s
         # A fault begins somewhere within its first reading, which few requests show only roughly.
-        usual_total = np.bincount(group, total)[group] / np.bincount(group)[group]
-        first_s = length_s * bad / (np.maximum(total, usual_total) + 1.0)
+        mean_total = np.bincount(group, total)[group] / np.bincount(group)[group]
+        first_s = length_s * bad / (np.maximum(total, mean_total) + 1.0)
         further_s = np.minimum(at_s - state.last_request_s, GAP_MAX_S) * bad / np.maximum(total, 1.0)
         state.lasted_s[:] += np.where(is_first, first_s, further_s)
         state.last_bad_s[is_bad], state.last_request_s[total > 0.0] = at_s, at_s

@@ -239,17 +239,18 @@ def test_counters_have_errors_and_durations(tmp_path, monkeypatch, zones):
 
 
 @pytest.mark.parametrize(
-    ("waiting", "streams", "duration_ms"),
+    ("waiting", "streams", "seconds", "duration_ms"),
     [
-        ((0, 0, 0), 0, 0.0),
-        ((2, 0, 0), 0, 0.0),  # long requests by chance
-        ((0, 0, 0), 8, 0.0),  # WebSockets
-        ((13, 0, 0), 0, 1000.0),
-        ((11, 10, 9), 0, 1000.0),  # within chance, so all get their mean
-        ((20, 20, 20), 0, 2000.0),
+        ((0, 0, 0), 0, 5, 0.0),
+        ((2, 0, 0), 0, 5, 0.0),  # long requests by chance
+        ((3, 0, 0), 0, 70, 200.0),  # no chance, as no other server has ever had one
+        ((0, 0, 0), 8, 5, 0.0),  # WebSockets
+        ((13, 0, 0), 0, 5, 1000.0),
+        ((11, 10, 9), 0, 5, 1000.0),  # within chance, so all get their mean
+        ((20, 20, 20), 0, 5, 2000.0),
     ],
 )
-def test_long_requests_are_not_taken_for_slowness(monkeypatch, waiting, streams, duration_ms):
+def test_long_requests_are_not_taken_for_slowness(monkeypatch, waiting, streams, seconds, duration_ms):
     """At ten requests a second each waiting one adds 100 ms, but neither a few long ones nor open answers do."""
     now_s = [0.0]
 
@@ -265,7 +266,7 @@ def test_long_requests_are_not_taken_for_slowness(monkeypatch, waiting, streams,
     monkeypatch.setattr(admin, "time", type("Clock", (), {"monotonic": lambda: now_s[0]}))
     monkeypatch.setattr(admin, "SAMPLE_S", DEADLINE_S)
     with closing(EnvoyKind(cluster=CLUSTER).make_counters()) as counters:
-        for now_s[0] in (1.0, 2.0, 3.0, 4.0, 5.0):
+        for now_s[0] in np.arange(1.0, seconds + 1.0).tolist():
             counts = counters.read(SERVERS, now_s[0], time.monotonic() + DEADLINE_S).counts
     assert counts[Count.TOOK_MS, 0] / counts[Count.ANSWERED, 0] == pytest.approx(duration_ms)
     assert counts[Count.WAITING].tolist() == list(waiting)

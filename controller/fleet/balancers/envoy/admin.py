@@ -27,7 +27,7 @@ from controller.system.doctor_findings import listed
 from controller.system.endpoint import parse_endpoint
 from controller.system.http_client import Transport
 from metrics.errors import PlantError, PlantUnavailableError
-from metrics.fleet.activity import ANSWER_S
+from metrics.fleet.activity import ANSWER_S, LEARN_S
 from metrics.number_text import counted
 from metrics.observation import Activity, BalancerNote, Count, Floats
 
@@ -211,7 +211,7 @@ class _Server:
     def __init__(self, host: Host, at_s: float) -> None:
         self.host, self._at_s = host, at_s
         self.ignored = deque([0.0], maxlen=LONG_READINGS)  # its long requests at the latest readings
-        self._since_s, self._long_s = at_s, -math.inf
+        self._since_s, self._long_s = at_s, at_s - LONG_MEMORY_S + LEARN_S
         self._waiting = min(max(_unanswered(host), 0), host.active)  # requests whose answer has not begun
         self.samples: deque[tuple[float, int, int]] = deque()  # time, waiting requests, answers in progress
         self._counts = np.zeros(len(Count))
@@ -225,7 +225,7 @@ class _Server:
 
     @property
     def has_had_long(self) -> bool:
-        """Whether it has had a long request in the last `LONG_MEMORY_S`."""
+        """Whether it has had a long request in the last `LONG_MEMORY_S`; in its first minute that is assumed."""
         return self._at_s - self._long_s < LONG_MEMORY_S
 
     @property
