@@ -412,8 +412,8 @@ class OperatorCommands:
             return f"; {evidence}, and {subject} keeps it in service for {left}"
         for_s = max(RESTORED_EXEMPTION_S, self._nodes.probation_s)
         _record_exemption(draft, cmd.Exempt(node, cmd.ExemptionKind.VETO, for_s), commanded)
-        exempt = f"it is exempt from isolation for {duration(for_s)}"
-        return f"; {evidence}, so {exempt}; iace exempt {node} --end ends that"
+        exempt = f"IACE respects your order, and will not isolate it for {duration(for_s)}"
+        return f"; {evidence}, but {exempt}. To allow it sooner: iace exempt {node} --end"
 
     def _exempt(self, draft: Draft, command: cmd.Exempt, commanded: Commanded, _allowed: AllowedActions) -> Answer:
         node = command.node

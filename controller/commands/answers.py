@@ -450,7 +450,7 @@ def _server(node: Json, data: Json) -> Iterator[RenderableType]:
     title += f": {tables.server_status(status)}"
     if share := node.get("weight_share"):
         title = f"{name} {reduced(share)} since {when(node, 'since')}"
-        reasons = [f"IACE has lowered its weight: {node.get('reason')}"]
+        reasons = [f"when IACE lowered its weight: {node.get('reason')}"]
     elif isolated_by := _isolated_by(node):
         title += f" {isolated_by}"
         reasons = [str(node.get("reason") or node.get("why"))]
@@ -462,7 +462,7 @@ def _server(node: Json, data: Json) -> Iterator[RenderableType]:
     for signal in node.get("signals") or ():
         effect = ""
         if signal.get("effect"):
-            effect = f"; the service has {percent(signal['everyone'])}, without it {percent(signal['without'])}"
+            effect = f"; whole service {percent(signal['everyone'])}, and {percent(signal['without'])} without it"
         signals.append(f"{signal.get('signal')}: {signal.get('text')}{effect}")
     if data.get("outdated"):
         yield styled(data["outdated"], "yellow")

@@ -136,6 +136,8 @@ def _described(
         to_do = to_do.format(shlex.quote(value))
     share = f"All {len(bad)}" if len(servers) == len(bad) else f"{len(servers)} of {len(bad)}"
     alike, records = others.count(cause.value), status.durable["nodes"]
+    if alike and attribute == Attribute.NODE:
+        to_do = f"Check {value}, which also runs healthy pods. If it is broken: {to_do.partition(': ')[2]}"
     isolated = [server for server in servers if records.get(server, {}).get("status") in OUT]
     example = described(status, view, view.topology.index[(isolated or servers)[0]])
     does = f"has isolated {'all' if isolated == servers else len(isolated)} of them" if isolated else example["does"]

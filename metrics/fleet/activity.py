@@ -24,7 +24,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.fleet.evidence import BEST_QUARTER, ended_faults, group_quantile
+from metrics.fleet.evidence import best_quarter, ended_faults, group_quantile
 from metrics.fleet.sequential import Hypothesis, SequentialTest, clearest
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Activity, Count, Floats, RequestCounts
@@ -423,7 +423,7 @@ class ActivityEvidence:
             return
         answered, took_ms = self._durations.total(self._at_s - window_s, self._at_s, servers).astype(np.float64)
         mean_ms, group = took_ms / np.maximum(answered, 1.0), self._service_of[servers].astype(np.intp)
-        best_ms = group_quantile(mean_ms, group, BEST_QUARTER)[group]
+        best_ms = best_quarter(mean_ms, group)[group]
         is_alike = mean_ms <= best_ms + np.maximum(SLOWER_MS, SLOWER_SHARE * best_ms)
         alike, group = servers[is_alike], group[is_alike]
         all_slow, all_measured = (np.bincount(group, periods[alike])[group] for periods in (slow, measured))

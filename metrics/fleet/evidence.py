@@ -100,7 +100,7 @@ def expected(counts: RouteCounts, group: NDArray[np.intp], able: Bools, worse_by
             own = np.where(comparable, bad[window], 0.0)
             usual = np.where(comparable, total[window] * peers_bad / np.maximum(peers_total, 1.0), 0.0)
             surplus = (own - usual).sum(axis=1) / requests
-            tolerated = np.nan_to_num(group_quantile(surplus, group_of_able, BEST_QUARTER))[group] + worse_by
+            tolerated = np.nan_to_num(best_quarter(surplus, group_of_able))[group] + worse_by
             deviation = ROUTE_CHANCE_DEVIATIONS * np.sqrt(own.sum(axis=1) + 1.0) / requests
             reference, previous = able[window] & (surplus <= tolerated + deviation), reference
             if (reference == previous).all():
@@ -168,6 +168,11 @@ def _failing_routes(counts: RouteCounts, bad_min: Floats) -> Iterator[tuple[Floa
     is_failing = (bad[-1] >= bad_min[:, None]) & (bad[-1] > (usual + ROUTE_WORSE_BY / 2) * total[-1])
     for route in np.flatnonzero(is_failing.any(axis=0)).tolist():
         yield bad[..., route], total[..., route]
+
+
+def best_quarter(values: Floats, group: Indices) -> Floats:
+    """float64[groups], the lower quartile of each group's values: bad nodes do not move it, even if they are most."""
+    return group_quantile(values, group, BEST_QUARTER)
 
 
 def group_quantile(values: Floats, group: NDArray[np.integer], share: float) -> Floats:
@@ -407,7 +412,7 @@ def _with_peers(bad: Floats, total: Floats, group: Indices, usable: Bools, worse
     if not usable.all():  # the others form a group of their own, so that no node is compared with them
         group, total = np.where(usable, group, group.max() + 1), np.where(usable, total, 1.0)
     bad = np.minimum(np.fmax(bad, 0.0), total)  # where there are requests, a missing error series means no errors
-    tolerated = (group_quantile(bad / total, group, BEST_QUARTER)[group] + worse_by) * total
+    tolerated = (best_quarter(bad / total, group)[group] + worse_by) * total
     reference = (bad <= tolerated + CHANCE_DEVIATIONS * np.sqrt(tolerated) + 1.0).astype(np.float64)
     peers_bad, peers_total = _sum_of_others(bad, reference, group), _sum_of_others(total, reference, group)
     if not peers_total.all():

@@ -162,7 +162,8 @@ class Readmission:
         """The same for a reduced node. Without evidence it is not renewed, and returns at its time limit."""
         record, group = draft.state.nodes[node], view.group_of(view.topology.index[node])
         reduced_s, reason = draft.now_s - record.isolated_s, "it has recovered"
-        refusal = reduction.forbid_return(draft, view, node, view.among([node]), group, reduction.fault_of(record))
+        fault = reduction.fault_of(record)
+        refusal = reduction.forbid_return(draft, view, node, view.among([node]), group, fault)
         has_evidence = refusal is None or refusal.guard is Guard.STILL_BAD
         if not has_evidence and draft.now_s >= record.until_s:
             refusal, reason = None, "its time limit has passed"
@@ -170,8 +171,8 @@ class Readmission:
             refusal, reason = None, f"requests return to {record.zone}"
         elif record.zone is not None and has_evidence:
             refusal = Refusal("restore", Guard.ZONE_SHIFT, node, 0.0, 0.0, draft.now_s)
-        elif refusal is None and reduced_s < record.backoff_s:
-            refusal = Refusal("restore", Guard.BACKOFF, node, reduced_s, record.backoff_s, draft.now_s)
+        elif refusal is None and reduced_s < (least_s := max(record.backoff_s, reduction.window_s(view, fault))):
+            refusal = Refusal("restore", Guard.BACKOFF, node, reduced_s, least_s, draft.now_s)
         if refusal is None and allowed.forbidden_by is None:
             return reason
         draft.refuse(refusal or Refusal("restore", str(allowed.forbidden_by), node, 0.0, 0.0, draft.now_s))

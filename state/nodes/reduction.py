@@ -171,6 +171,12 @@ def forbid_return(
     return Refusal("restore", Guard.STILL_BAD, subject, share, limit, draft.now_s) if share > limit else None
 
 
+def window_s(view: NodeView, fault: Fault) -> float:
+    """The window by which a recovery is judged; until it has passed, it has good requests from before the fault."""
+    counts = _counts(view, fault.signal)
+    return 0.0 if counts is None else counts.windows_s[-1]
+
+
 def settling_s(view: NodeView, tick_s: float) -> float:
     """How long it takes until the middle window has only requests from after a change."""
     windows_s = (counts.windows_s[counts.middle] for counts in view.reading.signals.counts if counts.above_ms is None)

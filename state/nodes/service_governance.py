@@ -263,7 +263,7 @@ class ServiceGovernance:
                 or self._check_minute_rate(draft, view, node)
                 or any(intent.node == node for intent in draft.state.intents.values())
             ):
-                order = IsolationOrder(reason=f"requests move away from {planned.zone}")
+                order = IsolationOrder(reason=f"its zone {planned.zone} is bad as a whole")
                 self._intend_isolation(draft, shifts.budget, part, index, order, planned)
 
     def _fail_over(self, draft: Draft, part: ServicePart) -> None:

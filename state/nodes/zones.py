@@ -84,7 +84,8 @@ class ZoneShifts:
                 draft, part.view, zone, members, part.of(~members), fault
             )
             before = np.count_nonzero(members & budget.reduced)
-            if not is_bad and draft.now_s - shift.since_s >= self.policy.backoff_base_s:
+            least_s = max(self.policy.backoff_base_s, reduction.window_s(part.view, fault))
+            if not is_bad and draft.now_s - shift.since_s >= least_s:
                 end(draft, zone, "it has recovered" if members.any() else "it has no servers any more")
             elif not before or (is_due and not part.intents(draft.state)):
                 for step in self._steps(zone):

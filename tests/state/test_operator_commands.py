@@ -469,7 +469,7 @@ def test_a_manually_restored_node_is_exempt():
     answer = stage.command(cmd.Restore("n0"), by="ada", reason="is needed")
     assert answer.text == (
         "n0 will return to service, on probation; it looks bad (|g| 2.00, clean below 0.75), "
-        "so it is exempt from isolation for 10 min; iace exempt n0 --end ends that"
+        "but IACE respects your order, and will not isolate it for 10 min. To allow it sooner: iace exempt n0 --end"
     )
     exemption = stage.state.exemptions["n0"]
     assert (exemption.kind, exemption.owner, exemption.reason) == (VETO, "ada", "is needed")

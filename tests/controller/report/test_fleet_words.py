@@ -147,7 +147,7 @@ def test_nodes_have_their_reason_as_a_sentence():
     text = drawn(answers.explanation(node_status.explained(state, "s3")))
     assert "s3 not isolated: a limit in [isolation] forbids it (quorum)" in text
     assert "errors: 0.4 % of requests answered with an error, peers 0.4 %" in text
-    assert "peers 0.4 %; the service has 17 %, without it 0.4 %" in " ".join(text.split())
+    assert "peers 0.4 %; whole service 17 %, and 0.4 % without it" in " ".join(text.split())
     group = {"cluster": explained_cluster(state, "shop"), "system": "fleet"}
     assert "shop: 8 servers, 1 out" in drawn(answers.explanation(group))
     assert FOREIGN.findall(text + drawn(tables.nodes(list(by_name.values()), 8, "fleet"))) == []
