@@ -5,7 +5,8 @@ drain. Unlike a drained node, a reduced one shows whether it has recovered. It i
 because they are too few for the detector.
 
 The nodes with their full weight do most of the work, so the healthy ones among them must be at least as many as the
-reduced and the other bad ones. Otherwise all share equally again.
+reduced and the other bad ones. Otherwise all share equally again. A slow answer is better than none, so
+nodes that are only slow count as healthy for a node that fails.
 
 Source: docs/isolation.md.
 """
@@ -16,6 +17,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from metrics.kpi import ERROR_RATIO
 from metrics.observation import Floats, NodeId, RequestCounts
 from state.action import Guard, Refusal
 from state.governor_inputs import Draft, NodeView, ServicePart
@@ -100,6 +102,7 @@ class ReductionWatch:
         if record.zone is None:
             in_service = in_service & view.group_of(view.topology.index[node])
             not_healthy = reduced | view.among(draft.state.blocked)  # other bad nodes are about to be isolated
+            not_healthy &= ~_only_slow(draft, view, fault_of(record))
         else:
             not_healthy = reduced | is_bad | np.isin(view.topology.cluster_of, self._detector.confirmed_clusters())
         if np.count_nonzero(in_service & ~not_healthy & ~is_bad) < np.count_nonzero(in_service & not_healthy):
@@ -157,6 +160,26 @@ def bad_too(view: NodeView, fault: Fault) -> Bools:
             share, expected = float(bad[index] / total[index]), RECOVERED * fault.share
             is_bad[index] |= beyond_chance(share, float(total[index]), expected=expected, nats_min=LIKELY_NATS_MIN)
     return is_bad
+
+
+def _only_slow(draft: Draft, view: NodeView, fault: Fault) -> Bools:
+    """bool[N], the reduced and the blocked nodes whose requests do not fail, if those with this fault do."""
+    errors = [counts.name for counts in view.reading.signals.counts if counts.kpi == ERROR_RATIO]
+    if fault.signal not in errors:
+        return np.zeros_like(view.active)
+    reduced = draft.state.reduced()
+    failing = view.among([node for node in reduced if draft.state.nodes[node].fault_signal in errors])
+    for signal in errors:
+        failing = failing | bad_too(view, Fault(signal, fault.share))
+    return view.among([*reduced, *draft.state.blocked]) & ~failing
+
+
+def remaining_fault(draft: Draft, view: NodeView, node: NodeId) -> float | None:
+    """The share of a reduced node's requests that still have its fault; None if it has recovered, or is unknown."""
+    fault = fault_of(draft.state.nodes[node])
+    counts = _counts(view, fault.signal)
+    share = 0.0 if counts is None else _share(counts, view.among([node]) & view.active, counts.middle)[0]
+    return share if share > RECOVERED * fault.share else None
 
 
 def forbid_return(

@@ -120,7 +120,8 @@ class ServiceGovernance:
                 and not self._reductions.has_settled(draft, part.view, node)
             ):
                 self._benefit.notice_others_bad(draft, part, node)
-            restore(draft, node, reason, outage=True)
+            still_bad = reduction.remaining_fault(draft, part.view, node)
+            restore(draft, node, reason, outage=True, **known(still_bad=still_bad))
 
     def readmit(self, draft: Draft, part: ServicePart, allowed: AllowedActions) -> None:
         """Restore isolated nodes, renew the isolation of others, and end probations."""

@@ -71,6 +71,19 @@ def test_both_bad_share_equally_at_once(fault, other):
     assert stage.isolated() == ["web2"]
 
 
+@pytest.mark.parametrize(("other", "reduced"), [(SLOW, {"web4"}), (FAILING, set())])
+def test_a_slow_peer_does_not_give_a_failing_server_its_weight_back(other, reduced):
+    """Of five servers two are down, and an isolated one returns although it is still bad."""
+    stage = WeightedStage(5, healthy_s=LEARNED_S)
+    stage.suffer(20, web3=other)
+    stage.plant.servers["web1"].passes_check = stage.plant.servers["web2"].passes_check = False
+    stage.suffer(20, web3=other, web4=FAILING)
+    assert (stage.plant.isolated(), stage.state.reduced()) == ({"web3"}, {"web4"})
+    stage.suffer(90, web3=other, web4=FAILING)
+    assert (stage.plant.isolated(), stage.state.reduced(), "web3" in stage.state.blocked) == (set(), reduced, True)
+    assert ("still_bad" in stage.of(E.RESTORATION_INTENDED)[-1].data) is (not reduced)
+
+
 def test_the_only_server_left_gets_its_weight_back():
     """If the other one goes down, the reduction ends."""
     stage = reduced_pair()
