@@ -44,6 +44,7 @@ _ANOMALY_WINDOW_S = 300.0
 _TRIALS_WINDOW_S, _ROLLBACK_WINDOW_S, _ROLLED_BACK_MIN = 1800.0, 600.0, 3
 
 _CLEAR = "iace safe-mode clear --reason TEXT"
+ALSO = ". Also: "  # between the steps of a service's `to_do`
 _RETRIED = f"See what the failed check reports. IACE retries the phase automatically; to retry now: {_CLEAR}"
 _SAFE_MODE_EXITS: Mapping[str, str] = {
     "STORM_DETECTED": "Find what the bad servers share. SAFE_MODE ends automatically when few were bad for "

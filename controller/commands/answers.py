@@ -15,7 +15,7 @@ from rich.live import Live
 from rich.padding import Padding
 from rich.table import Table
 
-from controller.alerting.alerts import advice, by_name, dated, lines, refusal
+from controller.alerting.alerts import ALSO, advice, by_name, dated, lines, refusal
 from controller.api.client import ApiClient, ApiUnreachableError
 from controller.commands import tables
 from controller.commands.tables import actor, line, number, plain, section, styled, when
@@ -174,7 +174,7 @@ def _only_service(service: Json, state: Json, explained: set[str]) -> Iterator[R
         yield from _bad(node)
     if bad and (more := int(service["bad"]) + int(service["reduced"]) - len(service["bad_nodes"])) > 0:
         yield line(f"and {more} more that are bad and get requests: iace nodes")
-    yield from _out_nodes(out, len(out))
+    yield from _out_nodes(out, len(out), is_fleet=True)
     unseen, is_judged = int(service.get("unseen") or 0), state.get("phase") not in BEFORE_GOVERNING
     problems = (problem for problem in _problems(state) if problem.get("alert") == "IaceEvidenceMissing")
     is_explained = any(problem.get("subject") for problem in problems)
@@ -184,6 +184,7 @@ def _only_service(service: Json, state: Json, explained: set[str]) -> Iterator[R
         yield line("no server looks bad", "green")
 
 
+_FOUND = " (when it was found)"
 WRAPPED_MAX = 5  # services whose problems may take several lines, so that all fit one screen
 
 
@@ -265,10 +266,10 @@ def _condition(service: Json) -> str:
     return f"no measurements of {counted(unseen, 'server')}" if unseen else "healthy"
 
 
-def _out_nodes(out: Sequence[Json], total: int) -> Iterator[RenderableType]:
+def _out_nodes(out: Sequence[Json], total: int, *, is_fleet: bool) -> Iterator[RenderableType]:
     """The servers out of service; `total` counts all of them."""
     for node in out[:LISTED_MAX]:
-        yield from _out(node)
+        yield from _out(node, is_fleet=is_fleet)
     if out and total > LISTED_MAX:
         yield line(f"and {total - LISTED_MAX} more: iace nodes --status out")
 
@@ -284,10 +285,10 @@ def _bad(node: Json) -> Iterator[RenderableType]:
             yield line(f"{node['node']} was bad a moment ago; now: {outlook}")
             return
         yield line(f"{node['node']} is bad, and still in service")
-    yield from (line(str(text), indent=4) for text in (node["reason"], outlook))
+    yield from (line(str(text), indent=4) for text in (f"{node['reason']}{_FOUND if share else ''}", outlook))
 
 
-def _out(node: Json) -> Iterator[RenderableType]:
+def _out(node: Json, *, is_fleet: bool) -> Iterator[RenderableType]:
     """A server that is out of service: who isolated it and when, the reason, and when it returns."""
     note, name = node.get("balancer_note") or {}, node.get("node")
     isolated_by = _isolated_by(node)
@@ -295,13 +296,16 @@ def _out(node: Json) -> Iterator[RenderableType]:
         yield line(f"{name} is out of service: {note.get('text') or node.get('why')}")
         return
     yield line(f"{name} is isolated {isolated_by}")
-    yield line(str(node.get("reason") or node.get("why")), indent=4)
+    found = _FOUND if is_fleet and node.get("by") == POLICY and node.get("reason") else ""
+    yield line(f"{node.get('reason') or node.get('why')}{found}", indent=4)
     if node.get("by") != POLICY:
         yield line(f"returns {when(node, 'until')}", indent=4)
     elif node.get("flapping"):
         yield line("only an operator can readmit it, because it has failed again and again", indent=4)
     elif node.get("disposable"):
         yield line("another server replaces it, and it is deleted when its isolation ends", indent=4)
+    elif is_fleet:
+        yield line("IACE tries it again with real requests after its back-off", indent=4)
     else:
         yield line("returns automatically once it is healthy", indent=4)
     if note:
@@ -310,7 +314,9 @@ def _out(node: Json) -> Iterator[RenderableType]:
 
 def _cluster(state: Json) -> Iterator[RenderableType]:
     """A QECS cluster: its nodes out of service, its worst cluster, and what IACE is doing."""
-    yield from _out_nodes(state.get("out_nodes") or (), int(state.get("out") or 0))
+    yield from _out_nodes(
+        state.get("out_nodes") or (), int(state.get("out") or 0), is_fleet=state.get("system") == "fleet"
+    )
     worst, missing = state.get("worst_cluster"), state.get("unseen") or {}
     if worst:
         yield line(f"worst cluster {cluster_text(worst, '|g|')}")
@@ -357,9 +363,11 @@ def _to_do(state: Json, services: Sequence[Json], problems: Sequence[Json], *, s
     if more := [f"iace explain {problem.get('subject') or problem.get('alert')}" for problem in problems[1:]]:
         yield f"More about the others: {'; '.join(more[:LISTED_MAX])}"
     advice_: dict[str, list[str]] = {}  # services with the same problem share a line
-    for service in services:
-        if service.get("problem"):
-            advice_.setdefault(str(service["to_do"]), []).append(str(service["service"]))
+    steps = {str(own["service"]): str(own["to_do"]).split(ALSO) for own in services if own.get("problem")}
+    for part in (slice(1), slice(1, None)):  # further steps must not displace the first one of another service
+        for name, own_steps in steps.items():
+            for step in own_steps[part]:
+                advice_.setdefault(step, []).append(name)
     for to_do, names in list(advice_.items())[:LISTED_MAX]:
         yield f"{named(names)}: {to_do}" if several else to_do
     if several and advice_:
@@ -422,7 +430,7 @@ def _problem(data: Json) -> Iterator[RenderableType]:
         yield _advice(problem)
     if alert and not problems:
         yield _advice(alert)
-    yield from _out_nodes(data.get("out_nodes") or (), 0)
+    yield from _out_nodes(data.get("out_nodes") or (), 0, is_fleet=data.get("system") == "fleet")
     if kpi.get("limits") and not problems:
         yield line(_without_problem(kpi))
 
@@ -451,6 +459,7 @@ def _server(node: Json, data: Json) -> Iterator[RenderableType]:
     if share := node.get("weight_share"):
         title = f"{name} {reduced(share)} since {when(node, 'since')}"
         reasons = [f"when IACE lowered its weight: {node.get('reason')}"]
+        reasons.append("that is a share of its usual requests; IACE may have raised the weights of the others for this")
     elif isolated_by := _isolated_by(node):
         title += f" {isolated_by}"
         reasons = [str(node.get("reason") or node.get("why"))]

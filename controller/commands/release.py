@@ -264,7 +264,7 @@ def still_drained(data_dir: Path, deadline_s: float = _STATUS_S) -> list[str]:
         for node, mark in drained.items()
         if mark.until_s is not None
     }
-    return describe_returns(returns, left["command"])
+    return describe_returns(returns, left["command"], [node for node, record in nodes.items() if record.is_reduced])
 
 
 def _journaled(data_dir: Path) -> Mapping[str, NodeRecord]:

@@ -18,7 +18,7 @@ import sys
 import threading
 import time
 import weakref
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -244,6 +244,10 @@ class ReadmissionProcess:
         times = readmission_process.return_times(self._left, time.time())
         return {node: at_s for node, at_s in times.items() if node not in self._left["on_probation"]}
 
+    def reduced(self) -> Collection[NodeId]:
+        """Those of them that only have a lower weight."""
+        return frozenset(self._left["reduced"])
+
     def close(self, *, all_requests: bool = False) -> None:
         """Let the process begin; `all_requests` if no server gets only a part of its requests any more."""
         with self._calls:
@@ -287,15 +291,19 @@ def _let_go(process: subprocess.Popen[bytes]) -> None:
     process.returncode = process.returncode or 0  # nobody waits for its end
 
 
-def describe_returns(returns: Mapping[NodeId, float], command: str) -> list[str]:
-    """Say which servers are still drained after IACE's end, when they return, and how to readmit them now."""
+def describe_returns(returns: Mapping[NodeId, float], command: str, reduced: Collection[NodeId] = ()) -> list[str]:
+    """Say which servers are still drained or `reduced` after IACE's end, until when, and how to end that now."""
     if not returns:
         return []
-    now_s = time.time()
-    lines = [
-        f"{node} is still isolated; it returns at {date_time_and_age(at_s, now_s)}, unless IACE is started before"
-        if at_s > now_s - _LATE_S
-        else f"{node} is still isolated, although it was due at {date_time_and_age(at_s, now_s)}"
-        for node, at_s in sorted(returns.items(), key=lambda item: item[1])
-    ]
+    now_s, lines = time.time(), []
+    for node, at_s in sorted(returns.items(), key=lambda item: item[1]):
+        state, at = (
+            "still has a lower weight" if node in reduced else "is still isolated",
+            date_time_and_age(at_s, now_s),
+        )
+        if at_s > now_s - _LATE_S:
+            end = "that ends" if node in reduced else "it returns"
+            lines.append(f"{node} {state}; {end} at {at}, unless IACE is started before")
+        else:
+            lines.append(f"{node} {state}, although it was due at {at}")
     return [*lines, f"to readmit {'it' if len(lines) == 1 else 'them'} now: {command}"]

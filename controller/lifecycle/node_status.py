@@ -196,13 +196,14 @@ def _why(  # noqa: PLR0911 - a list of cases
         # The time limit is renewed for as long as the node is bad.
         earliest_s = record["isolated_s"] + record["backoff_s"]
         at = f" from {status.calendar.text(earliest_s)} on" if earliest_s > status.now_s else ""
-        end = f"is deleted{at}" if name in view.reading.signals.disposable else f"can return{at} once it is healthy"
+        end = f"is tried again with real requests{at}" if author == "IACE" else f"can return{at} once it is healthy"
+        end = f"is deleted{at}" if name in view.reading.signals.disposable else end
         return text if record["flapping"] else f"{text}, {end}"
     limit, is_blocked = status.policies.common.gravity_critical, name in status.durable["blocked"]
     is_bad_again = reason is not None and gravity > limit
     if record["status"] == "isolating" or (record["status"] == "probation" and active and not is_bad_again):
         doing = "being isolated" if record["status"] == "isolating" else "readmitted, on probation"
-        return f"{doing} since {status.calendar.text(record['since_s'])}"
+        return f"{doing} since {status.calendar.text(record['since_s'])}{_early_end(status, name)}"
     if reason is not None:  # a fleet's node, without |g|
         if not active:
             return reason
@@ -223,8 +224,24 @@ def _why(  # noqa: PLR0911 - a list of cases
 def _still_in(status: DaemonStatus, name: str) -> str:
     """Why a bad node is in service."""
     if obstacle := _obstacle(status, name):
-        return f"IACE leaves it in service: {obstacle}"
-    return "its isolation is pending" if name in status.durable["wells"] else "IACE isolates it if this lasts"
+        return f"IACE leaves it in service: {obstacle}{_early_end(status, name)}"
+    outlook = "its isolation is pending" if name in status.durable["wells"] else "IACE isolates it if this lasts"
+    return outlook + _early_end(status, name)
+
+
+def _was_reduced(status: DaemonStatus, name: str) -> bool:
+    """Whether a node is on probation after a lower weight."""
+    record = status.durable["nodes"].get(name, {})
+    return record.get("status") == NodeStatus.PROBATION and record.get("weight_share") is not None
+
+
+def _early_end(status: DaemonStatus, name: str) -> str:
+    """Why a node has got its weight back without a recovery, as a further clause; "" if it has not."""
+    events = (item.event for _, item in reversed(status.changes)) if _was_reduced(status, name) else ()
+    ends = (own.data for own in events if own.kind is EventKind.RESTORATION_INTENDED and own.data["node"] == name)
+    latest = next(ends, {})
+    state = "while still bad" if "still_bad" in latest else "early"
+    return f"; it got its full weight back {state}: {latest['reason']}" if latest.get("outage") else ""
 
 
 def _obstacle(status: DaemonStatus, name: str) -> str:
@@ -240,8 +257,17 @@ def _obstacle(status: DaemonStatus, name: str) -> str:
         refusals = (item.latest for item in status.refused(subject=name) if item.latest.guard == guard)
         reasons = (because(guard, refusal.observed, refusal.limit) for refusal in refusals)
         return next(reasons, f"a limit in [isolation] forbids more ({guard})")
-    idleness = _idle_for(status, name)
-    return idleness.why if idleness else ""
+    if idleness := _idle_for(status, name):
+        return idleness.why
+    return "its group is bad as a whole" if _is_group_bad(status, name) else ""
+
+
+def _is_group_bad(status: DaemonStatus, name: str) -> bool:
+    if status.view is None:
+        return False
+    topology = status.view.topology
+    group = topology.clusters[topology.cluster_of[topology.index[name]]]
+    return group in status.durable["wells"] or group in status.durable["blocked"]
 
 
 def _ineffective(status: DaemonStatus, name: str) -> str:
@@ -364,7 +390,7 @@ _OTHERS: Mapping[str, tuple[str, str]] = {
         f"Repair NODE. To isolate it now: {_ISOLATE}",
     ),
     NodeStatus.ISOLATING: ("waits until it is out of service", "Nothing yet"),
-    NodeStatus.PROBATION: ("watches it, and isolates it again if it fails", "Nothing"),
+    NodeStatus.PROBATION: ("watches it, and isolates it again if it fails", "Repair NODE, unless that has been done"),
 }
 _TREATED = (NodeStatus.SUSPECT, NodeStatus.PROBATION, NodeStatus.ISOLATED)
 
@@ -376,9 +402,12 @@ def node_advice(status: DaemonStatus, node: Mapping[str, Any]) -> dict[str, str]
         note = node["balancer_note"] or {
             "to_do": f"Nothing, if {name} is under maintenance. Otherwise readmit it at the load balancer"
         }
-        return {"does": "waits until it is back in service", "to_do": note["to_do"]}
+        to_do = start_advice([name]) if fails_check(node) else note["to_do"]
+        return {"does": "waits until it is back in service", "to_do": to_do}
     blocked_by, at_fault = status.durable["blocked"].get(name), {*status.durable["wells"], *status.durable["blocked"]}
     idleness = idle(status) or _idle_for(status, name)
+    if node_state == NodeStatus.PROBATION and (node["gravity"] or 0.0) > status.policies.common.gravity_critical:
+        node, node_state = {**node, "status": NodeStatus.SUSPECT}, NodeStatus.SUSPECT
     case = _case(node, blocked_by)
     alert = by_name().get(_ALERTS.get(case, ""))
     does, to_do = (alert.does, alert.to_do) if alert else _OTHERS.get(case, _OTHERS[NodeStatus.HEALTHY])
@@ -390,6 +419,8 @@ def node_advice(status: DaemonStatus, node: Mapping[str, Any]) -> dict[str, str]
     elif idleness is not None and node_state in _TREATED and case not in ("flapping", "exempt"):
         does = f"only observes it: {idleness.why}"
         to_do = f"Repair NODE. {idleness.way_out}".strip() if node_state == NodeStatus.SUSPECT else to_do
+    elif case == NodeStatus.PROBATION and _was_reduced(status, name):
+        does = "watches it, and lowers its weight again if it fails"
     elif case == "blocked" and _is_pair(status, name):
         service = toml_key(status.service_of(name))
         to_do = "Repair NODE, or drain it at the load balancer. If the other server can take all requests, "
@@ -406,6 +437,17 @@ def node_advice(status: DaemonStatus, node: Mapping[str, Any]) -> dict[str, str]
         does = "isolates no single server if a whole group is bad"
         to_do = f"Look at {node['cluster']}, which is bad as a whole: iace explain {node['cluster']}"
     return {"does": does, "to_do": to_do.replace("NODE", name)}
+
+
+def fails_check(node: Mapping[str, Any]) -> bool:
+    """Whether a node is out of service because of its health check, and the balancer knows no particular remedy."""
+    return node["status"] == OUT_ELSEWHERE and (node["balancer_note"] or {}).get("to_do", "").startswith("Repair it;")
+
+
+def start_advice(names: Sequence[str]) -> str:
+    """What to do about servers that fail their health checks."""
+    returns = "it when its check passes" if len(names) == 1 else "them when their checks pass"
+    return f"Start or repair {named(names)}; the load balancer readmits {returns}"
 
 
 def _is_pair(status: DaemonStatus, name: str) -> bool:

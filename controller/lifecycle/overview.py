@@ -7,9 +7,18 @@ from typing import Any
 
 import numpy as np
 
-from controller.alerting.alerts import kpi_alert, shared_cause
+from controller.alerting.alerts import ALSO, kpi_alert, shared_cause
 from controller.lifecycle.daemon_status import SEPARATOR, DaemonStatus
-from controller.lifecycle.node_status import REDUCED, bad_nodes, described, idle, note_fields, weight_share
+from controller.lifecycle.node_status import (
+    REDUCED,
+    bad_nodes,
+    described,
+    fails_check,
+    idle,
+    note_fields,
+    start_advice,
+    weight_share,
+)
 from controller.report.event_text import named, reduced, slow_share_of, vocabulary
 from controller.report.timeline import kept_in_service, undone_isolations
 from controller.telemetry.counters import AVOIDED_END, SERIES_END
@@ -103,6 +112,7 @@ def _badness(cluster: Mapping[str, Any]) -> tuple[bool, float, float, float, str
 
 
 SERVERS_MAX = 3  # named with a service; `iace nodes --service` lists the others
+DESCRIBED_MAX = 10  # servers of a service that its advice is taken from
 _Problem = tuple[str, str, str]  # its alert, its description, and what to do
 _BAD_NODE_FIELDS = ("node", "reason", "why", "weight_share", "since")
 _OUTAGE, _WAITING = "IaceOutage", "IaceApprovalWaiting"
@@ -128,10 +138,11 @@ def services(status: DaemonStatus) -> list[dict[str, Any]]:
         members = np.flatnonzero(view.topology.service_of == index).tolist()
         fields["not_judged"] = note_fields(next(filter(None, map(view.reading.not_judged, members)), None))
         is_group = name in shared and not (sample.outage or sample.release_failing)  # then no server is the worst
-        servers = _servers(status, view, members) if sample.has_problem and not is_group else []
-        fields["worst_nodes"] = [view.topology.nodes[server] for server in servers[:SERVERS_MAX]]
+        servers = _servers(status, view, members) if sample.has_problem or name in shared else []
+        worst = servers[:SERVERS_MAX] if sample.has_problem and not is_group else []
+        fields["worst_nodes"] = [view.topology.nodes[server] for server in worst]
         if name in shared:
-            fields |= shared[name]
+            fields |= _with_own_faults(shared[name], status, view, servers)
         elif servers:
             fields |= _single_servers(status, view, servers)
         elif incomparable[index]:
@@ -210,14 +221,14 @@ def _fields(status: DaemonStatus, name: str, sample: ServiceSample) -> dict[str,
 
 
 def _servers(status: DaemonStatus, view: NodeView, members: Sequence[int]) -> list[int]:
-    """The servers of a service whose isolation waits for approval, then bad, isolated, down and reduced ones."""
+    """The servers of a service whose isolation waits for approval, then bad, reduced, isolated and down ones."""
     nodes, wells = view.topology.nodes, set(status.durable["wells"])
     waiting = [server for server in members if nodes[server] in status.durable["requests"]]
     remaining = [server for server in members if server not in waiting]
     bad = [server for server in remaining if view.active[server] and nodes[server] in wells]
     records = {server: status.durable["nodes"].get(nodes[server], {}) for server in remaining}
     out = [server for server, record in records.items() if not view.active[server] or weight_share(record)]
-    out.sort(key=lambda server: (view.active[server], records[server].get("status") not in OUT))
+    out.sort(key=lambda server: (not view.active[server], records[server].get("status") not in OUT))
     return [*waiting, *bad, *out]
 
 
@@ -349,20 +360,46 @@ def _release(fault: SharedFault) -> _Problem:
 
 
 def _single_servers(status: DaemonStatus, view: NodeView, servers: Sequence[int]) -> dict[str, Any]:
-    """The `problem` of the first servers, what `to_do` about the first, and `bad_nodes`: those that get requests."""
-    nodes = [described(status, view, server) for server in servers[:SERVERS_MAX]]
-    texts = []
-    for node in nodes:
-        name = node["node"].rpartition(SEPARATOR)[2]
-        if node["status"] == REDUCED:
-            texts.append(f"{name} {reduced(node['weight_share'])} ({node['reason']})")
-        elif node["status"] == NodeStatus.ISOLATED and node["by"] == POLICY:
-            texts.append(f"{name} is isolated by IACE ({node['reason']})")
-        else:
-            texts.append(f"{name} ({node['why']})")
+    """The `problem` of the first servers, what `to_do` about each kind, and `bad_nodes`: those that get requests."""
+    nodes = [described(status, view, server) for server in servers[:DESCRIBED_MAX]]
+    texts = [_server_text(node) for node in nodes[:SERVERS_MAX]]
     more = [f"{len(servers) - len(texts)} more"] if len(servers) > len(texts) else []
-    serving = [{name: node[name] for name in _BAD_NODE_FIELDS} for node in nodes if node["active"]]
-    return {"problem": "; ".join([*texts, *more]), "to_do": nodes[0]["to_do"], "bad_nodes": serving}
+    serving = [{name: node[name] for name in _BAD_NODE_FIELDS} for node in nodes[:SERVERS_MAX] if node["active"]]
+    return {"problem": "; ".join([*texts, *more]), "to_do": ALSO.join(_steps(nodes)), "bad_nodes": serving}
+
+
+def _with_own_faults(
+    shared: Mapping[str, Any], status: DaemonStatus, view: NodeView, servers: Sequence[int]
+) -> dict[str, Any]:
+    """The problem of a whole service, with its servers that have a lower weight or are down, unless a zone is bad."""
+    if shared["alert"] in (_WAITING, "IaceTrafficReduced"):
+        return dict(shared)
+    nodes = [described(status, view, server) for server in servers[:DESCRIBED_MAX]]
+    lowered = [node for node in nodes if node["status"] == REDUCED][:SERVERS_MAX]
+    problem = "; ".join([shared["problem"], *map(_server_text, lowered)])
+    steps = _steps([*lowered, *filter(fails_check, nodes)])
+    return {**shared, "problem": problem, "to_do": ALSO.join([shared["to_do"], *steps])}
+
+
+def _server_text(node: Mapping[str, Any]) -> str:
+    name = node["node"].rpartition(SEPARATOR)[2]
+    if node["status"] == REDUCED:
+        return f"{name} {reduced(node['weight_share'])} ({node['reason']}, when it was found)"
+    if node["status"] == NodeStatus.ISOLATED and node["by"] == POLICY:
+        return f"{name} is isolated by IACE ({node['reason']}, when it was found)"
+    return f"{name} ({node['why']})"
+
+
+def _steps(nodes: Sequence[Mapping[str, Any]]) -> list[str]:
+    """What to do about the first server of each status, and about all that are down."""
+    down, steps = [node["node"] for node in nodes if fails_check(node)], dict[str, str]()
+    for node in nodes:
+        if node["node"] in down:
+            steps.setdefault("down", start_advice(down))
+        else:
+            steps.setdefault(node["status"], node["to_do"])
+    distinct = list(dict.fromkeys(steps.values()))
+    return [step for step in distinct if not step.startswith("Nothing")] or distinct[:1]
 
 
 # Summarises the isolations of one service, and what further isolations would have gained.

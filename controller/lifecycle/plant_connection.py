@@ -396,8 +396,11 @@ class PlantConnection:
 
     def describe_drained(self) -> Sequence[str]:
         """Say which servers are drained after this process, when they return, and how to readmit them now."""
-        returns = {} if self.readmission is None else self.readmission.returns()
-        return cleanup.describe_returns(returns, self.job.release_command)
+        if self.readmission is None:
+            return []
+        return cleanup.describe_returns(
+            self.readmission.returns(), self.job.release_command, self.readmission.reduced()
+        )
 
 
 def start_facts(session: Session) -> dict[str, object]:

@@ -195,8 +195,9 @@ def test_a_server_that_waits_for_a_person_says_so_and_outlasts_a_restart(night):
     assert fleet.daemon.metrics().problems == (isolated, waiting)
 
 
-def test_a_lower_weight_is_a_state_of_its_own(night, webhook, tmp_path):
+def test_a_lower_weight_is_a_state_of_its_own(night, webhook, tmp_path, monkeypatch):
     """The alert, the metrics and the API say which share the server gets, and none calls it out of service."""
+    monkeypatch.setattr("controller.lifecycle.daemon.METRICS_EVERY_S", 0.0)  # or a scrape may lack the latest ticks
     fleet = night({"quorum": 8}, faults=[(40, 900, "errors", ["api/web-2"], 0.9)])
     with_weights(fleet.fleet, BOTH)
     (sample,) = reports(fleet, 30)

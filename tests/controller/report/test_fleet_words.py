@@ -13,6 +13,7 @@ from controller.commands import answers, tables
 from controller.config.loader import load
 from controller.config.settings import PrometheusSettings
 from controller.lifecycle import node_status, plant_connection
+from controller.lifecycle.cleanup import describe_returns
 from controller.lifecycle.daemon_status import DaemonStatus
 from controller.lifecycle.overview import explained_cluster, services
 from controller.lifecycle.run import Job, execute
@@ -300,7 +301,54 @@ def test_a_lower_weight_is_a_state_of_its_own():
 def test_a_server_that_is_bad_on_probation_is_called_bad():
     """Its probation says less than its measurements."""
     state = state_of(assessment_after(40, faults=[SLOW]), nodes={"s3": ISOLATED | {"status": "probation"}})
-    assert node_status.explained(state, "s3")["node"]["why"].startswith("slow: 98 %")
+    node = node_status.explained(state, "s3")["node"]
+    assert (node["why"][:10], node["to_do"][:10]) == ("slow: 98 %", "Repair s3.")
+
+
+def with_three_out(**plain):
+    """The state of a fleet in which s3 is slow, s5 and s6 are down, and s7 is drained."""
+    assessment = assessment_after(40, faults=[SLOW], held=[("s5", 3), ("s6", 3), ("s7", 3)])
+    notes = dict.fromkeys(("s5", "s6"), BalancerNote("down", "Repair it; HAProxy readmits it automatically"))
+    signals = replace(assessment.reading.signals, notes=notes)
+    return state_of(replace(assessment, reading=replace(assessment.reading, signals=signals)), **plain)
+
+
+@pytest.mark.parametrize("wells", [[], ["shop"]])
+def test_each_kind_of_problem_has_its_step(wells):
+    """A bad server that gets requests is named, also if its group is bad, and its figures are not called current."""
+    (service,) = services(with_three_out(nodes={"s3": REDUCED, "s7": ISOLATED}, wells=wells))
+    assert re.search(r"s3 gets 10 % of its requests \(.*, when it was found\)", service["problem"])
+    assert wells or service["worst_nodes"][:2] == ["s3", "s7"]
+    status = drawn(answers.status({"system": "fleet", "services": [service], "service_counts": {"total": 1}}))
+    steps = [step.strip() for step in status.partition("to do now\n")[2].splitlines()[:3]]
+    first = ["Look for ", "Repair s3"] if wells else ["Repair s3", "Repair s7"]
+    assert [step[:9] for step in steps[:2]] == first
+    assert steps[2] == "Start or repair s5, s6; the load balancer readmits them when their checks pass"
+
+
+def test_no_isolation_is_announced_in_a_bad_group():
+    """The service's line says that IACE isolates none."""
+    why = node_status.explained(with_three_out(wells=["shop"]), "s3")["node"]["why"]
+    assert why.endswith("IACE leaves it in service: its group is bad as a whole")
+
+
+def test_a_weight_that_returned_without_a_recovery_is_explained():
+    """The server is not said to have been isolated either."""
+    state = state_of(assessment_after(40), nodes={"s3": REDUCED | {"status": "probation"}})
+    data = {"node": "s3", "reason": "others are busy", "outage": True, "still_bad": 0.4}
+    vars(state)["changes"] = [(1.0, Recorded(1, "", Event(EventKind.RESTORATION_INTENDED, 1.0, data)))]
+    node = node_status.explained(state, "s3")["node"]
+    assert node["why"].endswith("it got its full weight back while still bad: others are busy")
+    assert "lowers its weight again" in node["does"]
+    assert describe_returns({"s3": 0.0}, "iace release", ["s3"])[0].startswith("s3 still has a lower weight")
+
+
+@pytest.mark.parametrize(("system", "outlook"), [("fleet", "with real requests"), ("qecs", "once it is healthy")])
+def test_an_isolated_server_of_a_fleet_is_tried_again(system, outlook):
+    """It gets no requests that could show its health, so its figures are old."""
+    state = {"system": system, "alert": {}, "out_nodes": [{**ISOLATED, "node": "s3", "reason": "errors: 53 %"}]}
+    text = drawn(answers.explanation(state))
+    assert (outlook in text, "53 % (when it was found)" in text) == (True, system == "fleet")
 
 
 @pytest.mark.parametrize(("name", "command"), [("requests", "iace approve shop"), ("zones", "iace restore shop")])
