@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from controller.plants.recorded.notation import Hints
+from controller.plants.recorded.notation import WORDS, Hints
 from controller.plants.recorded.samples import GRAVITY, Floats, Intake, Integers, Loss, Samples
 from controller.plants.recorded.series_names import NODE_LABELS, Names, has_status, named
 from metrics.errors import BadDataError
@@ -258,7 +258,8 @@ def _lose_repeats(intake: Intake, samples: Samples, cells: Integers, names: Sequ
 # Converts recorded counters to rates, since a counter's value shows its node's uptime and not its health.
 #
 # A counter only grows, and restarts near 0 with its node. It is recognised by this behaviour, and by its name if it
-# rarely grows. It is replaced by its increase a second, which is unknown across a restart.
+# rarely grows. It is replaced by its increase a second, which is unknown across a restart. A column is a counter for
+# all nodes or none. Errors may stand still for hours, so beside a counter of requests it suffices that they never fall.
 #
 # Assumption: a gauge of healthy nodes falls sometimes, and rarely to nearly 0. The signals of a QECS cluster are not
 # converted, because they are counted per tick.
@@ -269,6 +270,16 @@ RESTARTS_SHARE = 0.1  # of the steps, at most
 LEFT_SHARE = 0.1  # of the value before, that may be there after a restart
 LEFT_STEPS = 3.0  # usual increases, which may have been counted since the restart
 SUFFIXES = ("_total", "_count", "_sum", "_bucket")
+RISES_MIN = 4  # of one node's requests, and for each fall, that show a counter in a short or quiet recording
+
+_ERRORS, _REQUESTS, _NO_COUNT = (
+    re.compile(rf"(?<![a-z])(?:{'|'.join(stems)})")
+    for stems in (
+        WORDS["metrics"]["errors"],
+        [*WORDS["metrics"]["requests"], "^count$", "^total$"],
+        [*WORDS["metrics"]["slowness"], *WORDS["metrics"]["busy"], *WORDS["counters"]["no_count"]],
+    )
+)
 
 
 def _convert_counters(times_s: Floats, metrics: Sequence[str], values: Floats) -> tuple[tuple[str, ...], Floats]:
@@ -276,17 +287,39 @@ def _convert_counters(times_s: Floats, metrics: Sequence[str], values: Floats) -
 
     Returns their names, and float64[T, N] with 1 where they began again.
     """
-    counters, restarts = [], np.zeros(values.shape[:2])
-    for column, metric in enumerate(metrics):
-        series = values[:, :, column]
+    counters: list[str] = []
+    restarts = np.zeros(values.shape[:2])
+    columns = {metric: values[:, :, column] for column, metric in enumerate(metrics) if metric not in SIGNAL_NAMES}
+
+    def convert(metric: str) -> None:
+        series = columns.pop(metric)
         steps = increase(series)
-        is_step = np.isfinite(steps)
-        if metric not in SIGNAL_NAMES and _is_counter(metric, (series - steps)[is_step], series[is_step]):
-            passed_s = increase(np.where(np.isfinite(series), times_s[:, np.newaxis], np.nan))
-            restarts[steps < 0.0] = 1.0
-            series[:] = np.where(steps >= 0.0, steps / passed_s, np.nan)
-            counters.append(metric)
-    return tuple(counters), restarts
+        passed_s = increase(np.where(np.isfinite(series), times_s[:, np.newaxis], np.nan))
+        restarts[steps < 0.0] = 1.0
+        series[:] = np.where(steps >= 0.0, steps / passed_s, np.nan)
+        counters.append(metric)
+
+    for metric in [metric for metric, series in columns.items() if _is_counter(metric, series)]:
+        convert(metric)
+    requests = {metric.partition("{")[0] for metric in counters if _is_count_of(_REQUESTS, metric)}
+    for metric in list(columns) if requests else ():
+        is_related = _is_count_of(_ERRORS, metric) or metric.partition("{")[0] in requests
+        if is_related and _accumulates(columns[metric], restarts):
+            convert(metric)
+    return tuple(sorted(counters)), restarts
+
+
+def _is_count_of(events: re.Pattern[str], metric: str) -> bool:
+    """Whether a metric's name says that it is a number of these events, and no rate, share or duration."""
+    name = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", metric.partition("{")[0]).lower()
+    return events.search(name) is not None and _NO_COUNT.search(name) is None
+
+
+def _accumulates(series: Floats, restarts: Floats) -> bool:
+    """Whether float64[T, N] has whole numbers that only fall when their node has restarted."""
+    is_known = np.isfinite(series)
+    has_restarted = increase(np.where(is_known, restarts.cumsum(axis=0), np.nan)) > 0.0
+    return not (series[is_known] % 1.0).any() and not (increase(series)[~has_restarted] < 0.0).any()
 
 
 def increase(values: Floats) -> Floats:
@@ -296,17 +329,23 @@ def increase(values: Floats) -> Floats:
     return np.where(np.isfinite(values), np.diff(latest, axis=0, prepend=np.nan), np.nan)
 
 
-def _is_counter(metric: str, before: Floats, after: Floats) -> bool:
-    """Whether steps from one known value to the next are those of a counter."""
-    if before.size < STEPS_MIN or min(before.min(), after.min()) < 0.0:
-        return False
+def _is_counter(metric: str, series: Floats) -> bool:
+    """Whether the steps of float64[T, N] from one known value to the next are those of a counter."""
+    steps = increase(series)
+    is_step = np.isfinite(steps)
+    before, after = (series - steps)[is_step], series[is_step]
     grows, falls = after > before, after < before
+    rises = (steps > 0.0).sum(axis=0).max(initial=0)
+    counts_requests = _is_count_of(_REQUESTS, metric) and not _is_count_of(_ERRORS, metric)
+    keeps_rising = counts_requests and rises >= RISES_MIN and grows.sum() >= RISES_MIN * falls.sum()
+    if (before.size < STEPS_MIN and not keeps_rising) or min(before.min(), after.min()) < 0.0:
+        return False
     has_name = metric.lower().partition("{")[0].endswith(SUFFIXES)
     if not grows.any():
         return has_name and not falls.any()
     if falls.sum() > RESTARTS_SHARE * before.size:
         return False
-    if not has_name and grows.sum() < GROWING_SHARE * before.size:
+    if not (has_name or keeps_rising) and grows.sum() < GROWING_SHARE * before.size:
         return False
     left_max = np.maximum(LEFT_SHARE * before, LEFT_STEPS * float(np.median((after - before)[grows])))
     return bool((after[falls] <= left_max[falls]).all())

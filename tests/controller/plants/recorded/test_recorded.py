@@ -287,6 +287,25 @@ def test_a_gauge_is_not_converted(counted, series):
     assert left == series
 
 
+@pytest.mark.parametrize(
+    ("name", "series", "is_counter"),
+    [
+        ("errors", [1000] * 8 + [0] * 8, True),
+        ("httpErrors", [0] * 12 + [1] * 4, True),
+        ("errors", [0] * 12 + [1, 0, 0, 0], False),
+        ("errors", [0.02] * 16, False),
+        ("error_percent", [2] * 16, False),
+        ("timeout_ms", [500] * 16, False),
+        ("memory", [7] * 16, False),
+    ],
+)
+def test_errors_beside_a_counter_of_requests(read, name, series, is_counter):
+    """A number of errors is a counter too, unless it falls without a restart."""
+    rows = [f"{10 * tick},a,{100 * (1 + tick % 8)},{value}" for tick, value in enumerate(series)]
+    counters = read("\n".join([f"time,node,requests,{name}", *rows])).counters
+    assert set(counters) == ({"requests", name} if is_counter else {"requests"})
+
+
 def test_qecs_signals_are_not_counters(counted):
     """The signals of a QECS cluster are counted anew in each tick, so they are not converted to rates."""
     assert not counted("commits", [float(tick) for tick in range(40)])[0]
