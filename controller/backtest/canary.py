@@ -14,13 +14,16 @@ The variance by which the evidence is computed has three parts, so that more req
 
 The first third of the time, up to `WARM_UP_S`, does not count, as new processes have cold caches. In the remaining
 time, a problem counts if it lasts until the end, also if it began late. A good version may need another quarter of that
-time to warm up.
+time to warm up. Failed requests are an exception, as users notice them in a new process too: a waiting command sees
+them at its first looks, and in a recording they count from the start.
 """
 
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum, StrEnum
+from functools import partial
+from itertools import count, takewhile
 from typing import NamedTuple
 
 import numpy as np
@@ -124,6 +127,7 @@ class Versions:
     servers: tuple[str, ...]
     is_new: Bools  # bool[N]; the others have the old version
     measures: Sequence[Measure]
+    notes: tuple[str, ...] = ()  # how a file was read, for the user
 
     def names(self, *, new: bool) -> list[str]:
         """The servers of one version."""
@@ -228,6 +232,7 @@ def _is_common(versions: Versions, measure: Measure) -> bool:
 class _Part(NamedTuple):
     """The two versions in a part of the time."""
 
+    rows: NDArray[np.intp]
     old: float
     new: float
     requests_old: float
@@ -254,26 +259,30 @@ def _compare(versions: Versions, measure: Measure, looks: int) -> Comparison:
     parts = {
         share: _part(measure, is_new, is_old, rows[int(share * len(rows)) :]) for share in {*WORSE_FROM, *GOOD_FROM}
     }
-    is_over = False
-    for part in [parts[share] for share in reversed(WORSE_FROM)]:
-        evidence = _nats(measure, part, measure.kind.worse)
-        is_over = is_over or evidence <= 0.0
-        if evidence >= alarm and not is_over:
-            return _described(measure, part, Result.WORSE)
+    described = partial(_described, versions.times_s, measure)
+    evidence = partial(_nats, measure, margins=measure.kind.worse)
+    from_start = looks == 1 and measure.kind in {Kind.ERRORS, Kind.CLIENT_ERRORS}
+    whole = _part(measure, is_new, is_old, common) if from_start else parts[0.0]
+    suspect = list(takewhile(lambda part: evidence(part) > 0.0, (parts[share] for share in reversed(WORSE_FROM))))
+    if from_start and evidence(whole) > 0.0:
+        suspect.append(_part(measure, is_new, is_old, common[times_s < settled_s]))
+    if any(evidence(part) >= alarm for part in suspect):
+        return described(max([*suspect, whole], key=evidence), Result.WORSE)
     if measure.kind is Kind.ERRORS and _nats_of_bursts(measure, is_new, is_old, rows) >= alarm:
-        return _described(measure, parts[0.0], Result.WORSE)
+        return described(parts[0.0], Result.WORSE)
     if measure.kind is Kind.ERRORS and parts[0.0].new >= FAILING_SHARE:
-        return _described(measure, parts[0.0], Result.UNCLEAR, "and so many failures hide any difference")
+        return described(parts[0.0], Result.UNCLEAR, "and so many failures hide any difference")
     enough = math.log(looks * len(GOOD_FROM) / FALSE_PASSES)
     is_rising = _nats(measure, parts[WORSE_FROM[-1]], measure.kind.good) > 0.0  # too lately to be sure
-    for part in [parts[share] for share in GOOD_FROM if not is_rising]:
+    has_failed = from_start and whole.new > measure.kind.good.above(whole.old)
+    for part in [parts[share] for share in GOOD_FROM if not (is_rising or has_failed)]:
         # A server with fewer requests also has fewer errors, so their number alone never shows a good version.
         if measure.kind is not Kind.ERROR_COUNT and -_nats(measure, part, measure.kind.good) >= enough:
-            return _described(measure, part, Result.GOOD)
+            return described(whole if from_start else part, Result.GOOD)
     doubt = "which is not enough to say whether users notice a difference"
     if measure.kind is Kind.ERROR_COUNT:
         doubt = "which says little, as the number of requests was not recorded"
-    return _described(measure, parts[0.0], Result.UNCLEAR, doubt)
+    return described(whole, Result.UNCLEAR, doubt)
 
 
 def _nats_of_bursts(measure: Measure, is_new: Bools, is_old: Bools, rows: NDArray[np.intp]) -> float:
@@ -309,7 +318,7 @@ def _part(measure: Measure, is_new: Bools, is_old: Bools, rows: NDArray[np.intp]
     old, new = (sums[:, :, servers].sum(axis=2) for servers in (is_old, is_new))
     both = (old[1] > 0.0) & (new[1] > 0.0)
     if not both.any():
-        return _Part(0.0, 0.0, 0.0, 0.0, math.inf, 0.0, 0.0, 1.0)
+        return _Part(rows, 0.0, 0.0, 0.0, 0.0, math.inf, 0.0, 0.0, 1.0)
     old, new = old[:, both], new[:, both]
     weights = new[1] / new[1].sum()
     old_values, new_values = old[0] / old[1], new[0] / new[1]
@@ -324,6 +333,7 @@ def _part(measure: Measure, is_new: Bools, is_old: Bools, rows: NDArray[np.intp]
     # As Welch and Satterthwaite combine two variances that are estimated from few values each.
     doubt = over_time**2 / freedom + of_servers**2 / (sizes[0] - 1 + SPREAD_SERVERS)
     return _Part(
+        rows=rows,
         old=old_value,
         new=old_value + difference,
         requests_old=float(old[1].sum()),
@@ -363,21 +373,27 @@ def _compare_restarts(versions: Versions, measure: Measure, looks: int) -> Compa
     """Compare the restarts of all servers of each version; a single one of a new server is no evidence for either."""
     old, new = (float(np.nansum(measure.amounts[:, versions.is_new == side])) for side in (False, True))
     usual = old * np.count_nonzero(versions.is_new) / np.count_nonzero(~versions.is_new)
-    limit = usual + RESTARTS_USUAL
-    nats = new * math.log(new / limit) - new + limit if new > limit else 0.0
+    mean, alarm = usual + RESTARTS_USUAL, math.log(looks / FALSE_ALARMS)
+    too_many = (
+        number for number in count(math.ceil(mean)) if number * math.log(number / mean) - number + mean >= alarm
+    )
+    limit = next(too_many) - 1.0
     result = Result.GOOD if new <= usual else Result.UNCLEAR
-    if nats >= math.log(looks / FALSE_ALARMS):
+    if new > limit:
         result = Result.WORSE
     restarts = "restart" if new == 1.0 else "restarts"
     reason = f"{new:.0f} {restarts} of the new version, {old:.0f} of the old one"
     return Comparison(measure.name, result, reason, measure.kind.unit, old, new, limit)
 
 
-def _described(measure: Measure, part: _Part, result: Result, doubt: str = "") -> Comparison:
+def _described(times_s: Floats, measure: Measure, part: _Part, result: Result, doubt: str = "") -> Comparison:
     kind, limit = measure.kind, measure.kind.worse.above(part.old)
     requests = [round(number) if measure.counts_requests else None for number in (part.requests_old, part.requests_new)]
     new, old = kind.text(part.new), kind.text(part.old)
     evidence = f"{part.requests_new:,.0f} {'requests' if measure.counts_requests else 'values'}"
-    reason = f"{measure.name}: {new} with the new version, {old} with the old one ({evidence} of the new one)"
+    # A row has the requests since the row before it.
+    begin, end = (duration(float(times_s[row] - times_s[0])) for row in (max(part.rows[0] - 1, 0), part.rows[-1]))
+    evidence += f" of the new one, from {begin} to {end}"
+    reason = f"{measure.name}: {new} with the new version, {old} with the old one ({evidence})"
     reason += f", {doubt}" if doubt else ""
     return Comparison(measure.name, result, reason, kind.unit, part.old, part.new, limit, *requests)

@@ -25,6 +25,7 @@ from controller.plants.recorded.recording import Recording, increase
 from controller.plants.recorded.series_names import TOTALS
 from controller.report.event_text import named
 from metrics.errors import BadDataError
+from metrics.number_text import moment
 from metrics.observation import Activity, Count, Floats, columns_of
 
 SERVICE_LABELS = ("job", "proxy", "namespace", "app", "app_kubernetes_io_name")  # equal for servers with the same work
@@ -109,7 +110,10 @@ def of_file(path: Path, hints: Hints, selection: Selection) -> Versions:
         pairs = zip(recording.nodes, recording.services, strict=True)
         aliases = {node: recording.aliases[node] | {f"{label}={value}"} for node, value in pairs}
         recording = replace(recording, services=(), aliases=aliases)
-    return _of_recording(recording, selection, hints.worse)
+    counters = ", ".join(dict.fromkeys(map(base_name, recording.counters))) or "none, each row stands for itself"
+    period = " to ".join(moment(float(recording.times_s[row])) for row in (0, -1))
+    notes = (f"recorded: {period}", f"read as cumulative counters: {counters}")
+    return replace(_of_recording(recording, selection, hints.worse), notes=notes)
 
 
 def _of_recording(recording: Recording, selection: Selection, worse: str | None = None) -> Versions:

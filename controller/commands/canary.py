@@ -57,6 +57,7 @@ def run(options: argparse.Namespace) -> int:
         selection, hints = _selection(options), parsed(options.reading)
     except ValueError as error:
         return cli.usage_error("canary", error)
+    notes: Sequence[str] = ()
     if options.source is None:
         with ExitStack() as stack:
             verdict, servers = wait(_source(options, selection, stack), options.within)
@@ -64,9 +65,10 @@ def run(options: argparse.Namespace) -> int:
         try:
             versions = of_file(Path(options.source), hints, selection)
             verdict, servers = judge(versions), [versions.names(new=side) for side in (True, False)]
+            notes = versions.notes
         except EmptyRecordingError as error:
             verdict, servers = Verdict(Result.UNCLEAR, (str(error),)), [[], []]
-    document = _document(verdict, *servers)
+    document = _document(verdict, notes, *servers)
     contents = (json_bytes(document), _page(document).encode(), junit_of_checks("iace.canary", _checks(verdict)))
     if options.report is not None:
         write_files(options.report, dict(zip(FILES, contents, strict=True)))
@@ -133,7 +135,7 @@ def _collect_until(source: Source, end_s: float) -> None:
     source.collect()
 
 
-def _document(verdict: Verdict, new: Sequence[str], old: Sequence[str]) -> Json:
+def _document(verdict: Verdict, notes: Sequence[str], new: Sequence[str], old: Sequence[str]) -> Json:
     """The result as JSON values; docs/canary.schema.json describes them."""
     return {
         "schema_version": SCHEMA_VERSION,
@@ -144,6 +146,7 @@ def _document(verdict: Verdict, new: Sequence[str], old: Sequence[str]) -> Json:
         "causes": list(verdict.causes),
         "new": list(new),
         "old": list(old),
+        "notes": list(notes),
         "comparisons": [jsonable(asdict(item)) for item in verdict.comparisons],
     }
 
@@ -160,6 +163,7 @@ def _text(document: Json) -> str:
     """The result for a terminal or the log of a pipeline."""
     lines = [document["headline"], *(f"  {cause}" for cause in document["causes"])]
     lines += [f"  {side} version: {_servers(document, side)}" for side in ("new", "old")]
+    lines += [f"  {note}" for note in document["notes"]]
     lines.append(f"{document['advice']} (exit code {document['exit_code']})")
     return "\n".join(map(visible, lines)) + "\n"
 
@@ -179,6 +183,7 @@ def _page(document: Json) -> str:
         rows.append((item["measure"], *values, requests, item["result"]))
     lines += [*markdown_table(rows), ""] if document["comparisons"] else []
     lines += [f"- {side} version: {inline(_servers(document, side))}" for side in ("new", "old")]
+    lines += [f"- {inline(note)}" for note in document["notes"]]
     return "\n".join([*lines, "", f"**{document['advice']}**"]) + "\n"
 
 
