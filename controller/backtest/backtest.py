@@ -40,9 +40,9 @@ SHARE_MIN = 0.5  # of a recording's values, below which there is no verdict
 PEERS = "peers"  # the evidence of a fleet, which takes no rows
 GAP_STEPS_MAX = 10  # a longer gap in a recording counts as so many of its usual steps
 NOT_APPLIED = (
-    "sensor cross-check (needs recorded phases)",
-    "gravity of clusters (recordings name none; all nodes count as one cluster)",
-    "outcomes of trials (a recording cannot react; only what would have been tried is listed)",
+    "The sensors are not cross-checked, as that needs recorded phases.",
+    "All nodes count as one cluster, as recordings name none.",
+    "A recording cannot show how a trial would have ended, only that it would have begun.",
 )
 NO_DATA = "no data at the end"  # why there is no verdict on a node
 NAMES_SHOWN = 3
@@ -75,6 +75,7 @@ class ShadowGovernor:
         self._decisions: list[Outcome] = []  # what it would have done, in order, as JSON values
         self._withheld: Counter[Refusal] = Counter()  # the ticks of each refusal, whose values are those of the first
         self._anomalies: list[Anomaly] = []
+        self._bad: AbstractSet[NodeId] = frozenset()  # at the latest tick
         self._incidents, self._last_evidence = Incidents(config.gravity.critical, new_suspects), LastEvidence()
         # For each tick its time, and the number of bad nodes in service and of others that are out.
         self._times_s, self._bad_in_service, self._healthy_out = array("d"), array("L"), array("L")
@@ -91,6 +92,7 @@ class ShadowGovernor:
         `moment` is the evidence without the effect of isolations, from which incidents follow.
         """
         out = self.isolated.keys() & moment.topology.index.keys()
+        self._bad = bad
         self._times_s.append(moment.at_s)
         self._bad_in_service.append(len(bad - out))
         self._healthy_out.append(len(out - bad))
@@ -124,6 +126,7 @@ class ShadowGovernor:
         return {
             "fingerprint": configuration.fingerprint(self._config),
             "unseen": unseen,
+            "bad_at_end": sorted(self._bad),
             "no_verdict": {str(node["node"]): "no data" if node["last_s"] is None else NO_DATA for node in unseen},
             "incidents": self._incidents.results(),
             "decisions": self._decisions,
@@ -342,7 +345,7 @@ def _lines(document: Json, as_time: FormatTime) -> Iterator[str]:
         yield f"  unknown and not used: {', '.join(recording['ignored'])}"
     if recording["counters"]:
         yield f"  counters, read as their increase a second: {', '.join(recording['counters'])}"
-    yield "not applied here: " + "; ".join(document["not_applied"])
+    yield from (f"  {limit}" for limit in document["not_applied"])
     for request in document["at"]:
         yield f"suspects at {as_time(request['at_s'])}:"
         for rank, suspect in enumerate(request["suspects"], start=1):
@@ -355,7 +358,9 @@ def _lines(document: Json, as_time: FormatTime) -> Iterator[str]:
         if len(document["configurations"]) > 1 or recording["evidence"] != PEERS:
             yield f"configuration {result['name']}"
         is_judged = len(result["no_verdict"]) < recording["nodes"] or not recording["nodes"]
-        yield from _result(result, as_time, conclusive=why is None and recording.get("compared_by") != [] and is_judged)
+        conclusive = why is None and recording.get("compared_by") != [] and is_judged
+        yield from _isolated(result, recording["last_s"], as_time, conclusive=conclusive)
+        yield from _other_findings(result, as_time)
     if document["comparison"] is not None:
         yield ""
         yield from _comparison(document["comparison"])
@@ -377,9 +382,8 @@ def _read(recording: Json, as_time: FormatTime) -> Iterator[str]:
     yield f"  {comparison}; {recording['rows']} rows used, {recording['bad_rows']} not usable"
 
 
-def _result(result: Json, as_time: FormatTime, *, conclusive: bool) -> Iterator[str]:
-    """The bad servers and whether they would have been isolated; the JSON document has every decision."""
-    yield from _isolated(result["decisions"], as_time, conclusive=conclusive)
+def _other_findings(result: Json, as_time: FormatTime) -> Iterator[str]:
+    """The servers that looked bad without an isolation, and anomalies; the JSON document has every decision."""
     isolated = {decision["subject"] for decision in result["decisions"]}
     lines = []
     for incident in result["incidents"]:
@@ -409,8 +413,9 @@ def _withheld(refusal: Json, as_time: FormatTime) -> str:
     return f"  not done, from {as_time(refusal['first_s'])}: {action}"
 
 
-def _isolated(decisions: Sequence[Json], as_time: FormatTime, *, conclusive: bool) -> Iterator[str]:
-    """The nodes that would have been isolated, with the period, the number of isolations and the reason."""
+def _isolated(result: Json, last_s: float, as_time: FormatTime, *, conclusive: bool) -> Iterator[str]:
+    """The nodes that would have been isolated until `last_s`: when, how often, for how long, and why."""
+    decisions = result["decisions"]
     times_out: dict[str, list[tuple[float, float | None, str]]] = {}
     for number, decision in enumerate(decisions):
         if decision["kind"] == EventKind.ISOLATION_INTENDED:
@@ -429,8 +434,11 @@ def _isolated(decisions: Sequence[Json], as_time: FormatTime, *, conclusive: boo
     for node, isolations in times_out.items():
         (from_s, _, reason), to_s = isolations[0], isolations[-1][1]
         span = f"from {as_time(from_s)} on" if to_s is None else _span(from_s, to_s, as_time)
-        often = f", {len(isolations)} times" if len(isolations) > 1 else ""
-        lines.append(f"    {node} [{span}{often}]{reason}")
+        if len(isolations) > 1:
+            out_s = sum((last_s if end_s is None else end_s) - start_s for start_s, end_s, _ in isolations)
+            span = f"{len(isolations)} times from {as_time(from_s)} on, out for {duration(out_s)} in all"
+        ending = ", still bad at the end" if node in result["bad_at_end"] else ""
+        lines.append(f"    {node} [{span}{ending}]{reason}")
     yield from _some(lines)
 
 

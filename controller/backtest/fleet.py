@@ -32,8 +32,8 @@ from state.machine.event import EventKind
 from state.nodes.isolation import ROUNDING
 
 NOT_APPLIED = (
-    "what isolating a node would have changed for the others (a past cannot react)",
-    "what operators did at the balancer (it is not recorded)",
+    "The past cannot show how the other servers would have reacted to an isolation.",
+    "What operators did at the balancer is not recorded.",
 )
 QUIET_MAX_S = 300.0  # for which a comparison is reused
 # A live controller reads a tick when every server has been scraped, and wakes up half an interval later on average.

@@ -455,7 +455,7 @@ def with_roles(recording: Recording, worse: str | None = None) -> Recording:
 ALIKE_TIMES = 2.0  # by which the usual values of servers that do the same work differ at most
 ALIKE_SHARE = 0.6  # of the servers, to which that applies
 
-NOT_APPLIED = ("how the others would have fared without an isolated server (a recording cannot react)",)
+NOT_APPLIED = ("A recording cannot show how the other servers would have reacted to an isolation.",)
 
 
 def is_fleet(recording: Recording, hints: Hints) -> bool:

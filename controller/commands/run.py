@@ -59,7 +59,7 @@ def add_commands(commands: cli.Commands) -> None:
     cli.add_argument(run, "--ticks N", "number of measurements to govern for (default 300)")
     text = "inject the faults of a scenario: a shipped one, or your own file"
     cli.add_argument(run, "--scenario NAME|FILE", text).completer = _scenarios  # type: ignore[attr-defined] # argcomplete
-    cli.add_argument(run, "--fail-on-isolation", "a dry run that exits with 51 if a server would have been isolated")
+    cli.add_argument(run, "--fail-on-isolation", "a dry run that exits with 51 instead of 0 if it finds a bad server")
     take_over = "take over from another controller, which then stops; without this flag, only observe while it runs"
     cli.add_argument(run, "--take-over", take_over)
     cli.add_argument(run, "--deadline SECONDS", "wall time after which the run stops as inconclusive")

@@ -119,7 +119,7 @@ def isolations(record: RunRecord) -> Table:
 def _isolation(item: Isolation, format_time: Callable[[float], str]) -> Sequence[str]:
     reason = item.reason if item.by == POLICY else f"by {item.by}: {item.reason}"
     reason += "" if item.weight_share is None else f"; it {reduced(item.weight_share)}"
-    reason += "" if item.probe is None else f"; fault injected by probe {item.probe}"
+    reason += "" if item.probe is None else "; self-test: IACE made this node fail on purpose"
     reason += "" if item.benefit is None else f"; it {item.benefit}"
     verified, back = ("" if at_s is None else format_time(at_s) for at_s in (item.verified_at_s, item.restored_at_s))
     return (
@@ -236,13 +236,19 @@ def advice(record: RunRecord, *, daemon: bool, escape: Callable[[str], str] = pr
     if record.outcome is None:
         return ""
     spared, reasons = would_isolate(record)
-    if reasons and record.outcome.code in {ExitCode.COHERENT_LOCK, ExitCode.CRITICAL_DISSONANCE}:
+    code, cause = record.outcome.code, record.outcome.causes[0]
+    if reasons and (code is ExitCode.CRITICAL_DISSONANCE or record.outcome.coherent or spared["heading"] in cause):
         return spared["advice"]
+    latest = {item.subject: item for item in timeline(item.event for item in record.events).blocked}
+    left = [item for item in latest.values() if f" {item.subject} (" in cause]
+    is_whole = [item.guard == Guard.BUDGET_CLUSTER and item.observed >= 1.0 for item in left]
+    if code is ExitCode.ISOLATION_BLOCKED and left and all(is_whole):
+        return str(texts()["whole_group"]["advice"]).format(groups=escape(named([item.subject for item in left])))
     if record.still_isolated and record.outcome.coherent:
         return str(texts()["still_isolated"]["advice"]).format(
             nodes=escape(named([node for node, _ in record.still_isolated]))
         )
-    return next_step(record.outcome.code, daemon=daemon, system=record.system)
+    return next_step(code, daemon=daemon, system=record.system)
 
 
 def sparkline(values: Sequence[float], characters: int = SPARKLINE_CHARACTERS) -> str:

@@ -29,3 +29,4 @@ jobs:
       - name: Say why
         if: always()
         run: if [ -f reports/canary.md ]; then cat reports/canary.md >>"$GITHUB_STEP_SUMMARY"; fi
+      - {name: Keep the report, if: always(), uses: actions/upload-artifact@v7, with: {name: iace-canary, path: reports/}}

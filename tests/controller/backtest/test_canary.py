@@ -171,6 +171,9 @@ SITUATIONS = {
     "a common incident": ([old(at_first(0.3, 0.002, 50))[0], *new(at_first(0.3, 0.002, 50))], GOOD),
     "cold caches": (old(0.1, LATENCY) + new(at_first(0.5, 0.1, 20), LATENCY), GOOD),
     "a problem that begins late": (old() + new(at_first(0.002, 0.3, 90)), WORSE),
+    "errors at the start": (old() + new(at_first(0.15, 0.002, 20)), WORSE),
+    "errors in the first seconds": (old() + new(at_first(0.1, 0.002, 2)), GOOD),
+    "errors that have ended": (old() + new(lambda row: 0.15 if 22 < row < 42 else 0.002), UNCLEAR),
     "gaps": (old() + new(rows=[row for row in range(ROWS) if row % 7 and not 40 < row < 50]), GOOD),
     "crashed": (old() + new(rows=range(80)), UNCLEAR),
     "two values": (old() + new(rows=range(118, 120)), UNCLEAR),
@@ -190,6 +193,22 @@ def test_a_recording_shows_whether_the_new_version_is_worse(canary, situation):
     assert code == expected, result["causes"]
     assert result["exit_code"] == code
     assert result["causes"]
+
+
+@pytest.mark.parametrize(("servers", "rows"), [(3, 15), (1, 5), (9, 15)], ids=["usual", "short", "idle servers"])
+def test_errors_that_stand_still_are_a_counter(servers, rows, tmp_path, capsys):
+    """Errors of long ago do not hide those of the new version, and the output says how the file was read."""
+    lines = ["time,node,requests,errors"]
+    for row in range(rows):
+        lines += [f"{START_S + 60 * row},web-{at},{500_000 + 1200 * row * (at < 3)},1000" for at in range(servers)]
+        lines.append(f"{START_S + 60 * row},web-canary,{1200 * (row + 1)},{36 * (row + 1)}")
+    (tmp_path / "counters.csv").write_text("\n".join(lines))
+    options = ["--from", str(tmp_path / "counters.csv"), "--new", "web-canary", "--report", str(tmp_path)]
+    assert main(["canary", *options]) == (WORSE if rows > 5 else UNCLEAR)
+    text = capsys.readouterr().out
+    assert "read as cumulative counters: errors, requests" in text
+    assert bool(re.search(r"3 % with the new version, 0 % with .* from 0 s to 14 min", text)) == (rows > 5)
+    assert "| restarts | 0 | 0 | 2 |" in (tmp_path / "canary.md").read_text()
 
 
 def test_versions_are_selected_by_a_label(canary):
@@ -355,7 +374,9 @@ def test_a_backtest_fails_on_isolations(recording, code, reason, tmp_path, capsy
     path.write_text(json.dumps({"status": "success", "data": {"resultType": "matrix", "result": recording}}))
     options = ["--fail-on-isolation", "--report", str(tmp_path)]
     assert main(["backtest", "--from", str(path), *options]) == code
-    assert reason in "".join(capsys.readouterr())
+    output = "".join(capsys.readouterr())
+    assert reason in output
+    assert bool(re.search(r"times from .* out for .* in all, still bad at the end\]", output)) == (code == 1)
     assert reason in (tmp_path / "backtest.md").read_text()
     schema = json.loads((ROOT / "docs" / "backtest.schema.json").read_text())
     jsonschema.validate(json.loads((tmp_path / "backtest.json").read_text()), schema)

@@ -32,6 +32,8 @@ def iace(tmp_path):
     [
         ("--scenario detuned-node --dry-run", 0, False, "would have been isolated: node-0013"),
         ("--scenario detuned-node --fail-on-isolation", 51, False, "would have been isolated: node-0013"),
+        ("--scenario byzantine-node --fail-on-isolation --ticks 300", 50, False, "and `--fail-on-isolation` prevent"),
+        ("--scenario cluster-fault --ticks 200", 51, False, "Look for a cause that the servers of cluster-03 share"),
         ("--fail-on-isolation", 0, False, "No action is needed"),
         ("--scenario byzantine-node", 0, True, "Still isolated at the end: node-0028"),
     ],
@@ -46,6 +48,8 @@ def test_the_report_says_what_became_of_a_bad_node(iace, tmp_path, options, code
     jsonschema.validate(report, json.loads((ROOT / "docs" / "report.schema.json").read_text()))
     assert (report["exit_code"], report["healed"], "<failure" in tests) == (code, healed, bool(code))
     assert text in page
+    assert "too few other nodes" not in page
+    assert bool(report["still_isolated"]) == ("Still isolated" in text)
     assert "Change nothing" not in page or "--scenario" not in options
     assert ("No action is needed" in page) == ("--scenario" not in options)
 

@@ -117,7 +117,7 @@ def test_a_dry_run_reports_what_it_would_have_isolated(config, tmp_path):
     for text in (" ".join(output.split()), page):
         assert re.search(r"s3 would have been isolated: slow: \d+ % of requests", text)
         assert re.search(r"at the end \d+ % of requests were slow, above the limit of 10 %", text)
-        assert "If you agree, run without `--dry-run`" in text
+        assert "If you agree, let IACE act" in text
         assert "did not end it" not in text
         assert FOREIGN.findall(text) == []
     assert "s3 looks bad" in finished.outcome.causes[-1]
