@@ -441,7 +441,8 @@ def node_advice(status: DaemonStatus, node: Mapping[str, Any]) -> dict[str, str]
 
 def fails_check(node: Mapping[str, Any]) -> bool:
     """Whether a node is out of service because of its health check, and the balancer knows no particular remedy."""
-    return node["status"] == OUT_ELSEWHERE and (node["balancer_note"] or {}).get("to_do", "").startswith("Repair it;")
+    to_do = str((node["balancer_note"] or {}).get("to_do")) if node["status"] == OUT_ELSEWHERE else ""
+    return to_do.startswith("Repair it;")
 
 
 def start_advice(names: Sequence[str]) -> str:

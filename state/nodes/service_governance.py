@@ -121,7 +121,8 @@ class ServiceGovernance:
             ):
                 self._benefit.notice_others_bad(draft, part, node)
             still_bad = reduction.remaining_fault(draft, part.view, node)
-            restore(draft, node, reason, outage=True, **known(still_bad=still_bad))
+            facts = {} if still_bad is None else {"still_bad": still_bad}
+            restore(draft, node, reason, POLICY, outage=True, **facts)
 
     def readmit(self, draft: Draft, part: ServicePart, allowed: AllowedActions) -> None:
         """Restore isolated nodes, renew the isolation of others, and end probations."""
