@@ -344,7 +344,8 @@ def _govern(options: argparse.Namespace) -> int:
     """Isolate bad servers and readmit them after their recovery, until stopped.
 
     Check the measurements, then compare every server with its peers, isolate bad ones, and readmit them after their
-    recovery. Serves the HTTP API and /metrics. After a stop or a crash it continues where it left off.
+    recovery. Serves the HTTP API and /metrics on port 8470, or on that in the variable IACE_API__PORT. After a stop or
+    a crash it continues where it left off.
 
     Examples:
       iace govern --haproxy /run/haproxy/admin.sock    # every backend of this HAProxy

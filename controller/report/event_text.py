@@ -226,6 +226,7 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "refused_requests": lambda data: ", ".join(f"{why} {times(n)}" for why, n in sorted(data["counts"].items())),
     "server_names": lambda data: named(data["servers"]),
     "service_name": lambda data: str(data["service"]) or "the service",  # a single one has no name
+    "still_bad_share": lambda data: percent(float(data["still_bad"])),
 }
 
 

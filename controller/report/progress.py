@@ -130,7 +130,9 @@ class RunConsole:
     def event(self, event: Event, wall_time: str = "", calendar: PlantCalendar | None = None) -> None:
         """Show a journaled event if it is a milestone, with its time of day if `calendar` has it."""
         is_proposal = event.kind is EventKind.PROPOSAL_WRITTEN  # for a fleet it repeats what the summary says
-        if event.kind.value not in texts()["milestones"] or (is_proposal and self._status.terms.is_fleet):
+        is_early = event.kind is EventKind.RESTORATION_INTENDED and "outage" in event.data  # without a recovery
+        is_milestone = is_early or event.kind.value in texts()["milestones"]
+        if not is_milestone or (is_proposal and self._status.terms.is_fleet):
             return
         calendar = calendar or PlantCalendar()
         self._show(f"[{calendar.event_text(event, wall_time)}] {sentence(event, calendar.text)}")

@@ -359,3 +359,13 @@ def test_a_bad_zone_has_its_command(name, command):
     assert "the zone shop" in service["problem"]
     assert service["to_do"].endswith(command)
     assert explained_cluster(state, "shop")["to_do"].endswith(command)
+
+
+def test_the_log_says_why_a_lower_weight_ends_early(config):
+    """Otherwise it would only say that the server gets all its requests again."""
+    output, data = io.StringIO(), {"node": "s3", "reason": "others are busy", "weight_share": 0.1}
+    with RunConsole(config.catalogue(), system="fleet", stream=output) as console:
+        for facts in ({}, {"outage": True, "still_bad": 0.4}):
+            console.event(Event(EventKind.RESTORATION_INTENDED, 1.0, data | facts))
+    (line,) = output.getvalue().splitlines()
+    assert line.endswith("restoring the weight of s3 although 40 % of its requests are still bad: others are busy")

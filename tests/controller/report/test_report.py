@@ -506,7 +506,7 @@ def test_every_kind_of_event_has_a_sentence(eventful_run):
         assert sentence(Event(kind, 0.0, {}))
     blocked = {"subject": "c2", "gravity": 2.1, "guard": "budget_cluster", "observed": 1.0, "limit": 1 / 3}
     text = sentence(Event(E.ISOLATION_BLOCKED, 0.0, blocked))
-    assert text.startswith("c2 stays in service: IACE never isolates a whole group")
+    assert text.startswith("c2 stays in service: most of its servers are bad or down, so IACE isolates none")
 
 
 @pytest.mark.parametrize(
