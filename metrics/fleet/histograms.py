@@ -141,7 +141,7 @@ def _patterns(above: Floats, total: Floats, bounds_s: Floats, medians_s: Floats)
         for times in (1.0, *CACHE_MISS_TIMES)
     )
     is_busy = total[0] >= ROUTE_REQUESTS_MIN
-    has_fast = (is_busy & (over_median < AS_FAST_SHARE * total[0])).any(axis=1)
+    has_fast = (is_busy & (over_median < AS_FAST_SHARE * total[0])).any(axis=1) & (len(medians_s) > 1)
     has_far_slower = (is_busy & (far_slower > FAR_SHARE * total[0])).any(axis=1)
     surplus, far_surplus = (slow.sum(axis=1) - _expected(slow, total[0]) for slow in (slower, far_slower))
     return has_fast & ~has_far_slower & (far_surplus < FAR_PART * surplus), has_fast & has_far_slower

@@ -209,6 +209,8 @@ class ServiceGovernance:
                 self._intend_isolation(draft, budget, part, index, IsolationOrder(), planned)
             else:
                 self._refuse(draft, refusal, value)
+                if view.reading.watched_because(index):
+                    continue  # it stays in service in any mode, and must not keep others from being isolated
                 if refusal.guard in WATCHING_GUARDS:
                     budget.add_isolated(index)
                     self._simulated[node] = draft.now_s

@@ -62,7 +62,7 @@ def proposed(pods, tmp_path, monkeypatch, capsys):
 
 def test_init_proposes_the_pods(proposed):
     """The pods are found by their names, and named in the configuration as they were on the command line."""
-    assert "# 5 of 5 servers matched with nodes in Prometheus: web-0, web-1, web-2" in proposed
+    assert "# 5 of 5 servers matched with targets in Prometheus: web-0, web-1, web-2" in proposed
     assert "\nnode = " not in proposed  # the label `pod` is detected
     actuator = tomllib.loads(proposed)["fleet"]["actuator"]
     assert actuator == {"kind": "kubernetes", "namespace": "shop", "selector": "app=shop"}
@@ -74,7 +74,7 @@ def test_pods_are_found_behind_a_collector(pods, monkeypatch, capsys):
         monkeypatch.setitem(pods.server.pods[name]["status"], "podIP", f"10.244.0.{number}")
     monkeypatch.setenv("KUBECONFIG", str(pods.kubeconfig))
     assert main(["init", "--prometheus", pods.prometheus.url, "--pods", "shop/app=shop"]) == 0
-    assert "# 5 of 5 servers matched with nodes in Prometheus: web-0, web-1" in capsys.readouterr().out
+    assert "# 5 of 5 servers matched with targets in Prometheus: web-0, web-1" in capsys.readouterr().out
 
 
 @pytest.mark.usefixtures("proposed")

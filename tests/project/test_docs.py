@@ -174,7 +174,7 @@ def test_the_readme_leads_to_a_governed_fleet(need_programs, tmp_path):
         answered = "sum by (instance) (increase(http_request_duration_seconds_count[1h])) > 150"
         until(lambda: len(stack.query(answered)) == 6)
         (tmp_path / "haproxy" / "state").write_text(stack.ask_haproxy("show servers state"), encoding="utf-8")
-        _, counters_alone, _ = _iace_lines("--dry-run --haproxy")
+        counters_alone = _iace_lines("--dry-run --haproxy")[-2]
         trial, governing = _iace_lines("&& iace backtest")[-1], _iace_lines("tee iace.toml")
         block = "\n".join([counters_alone.replace("iace run", "iace run --ticks 60"), trial, *governing]).replace(
             "--ticks 60", "--ticks 20"

@@ -116,6 +116,13 @@ def test_an_observed_server_is_not_isolated(why):
     assert "observe_only" in {refusal.guard for refusal in stage.refusals if refusal.subject == "s1"}
 
 
+def test_a_watched_server_does_not_use_the_place_of_another():
+    """One of six servers may be out, and the worst one is only watched."""
+    stage = FleetStage(6, faults=[errors_of(["s1"], share=0.6), errors_of(["s2"])], watched_only={"s1"})
+    stage.tick(40)
+    assert stage.isolated() == ["s2"]
+
+
 def test_an_isolation_waits_for_approval():
     """Approval is requested once; an approved isolation ends like any other."""
     stage = governed(own={"service-0": {"mode": Mode.APPROVE}}, faults=[(10, 60, "errors", ["s1"], 0.3)])
