@@ -62,7 +62,7 @@ READY_S = 120.0  # time for IACE until it governs
 CALM_S = 10.0  # between two faults, and longer until every server is back in service
 RETURN_S = 180.0  # but not longer than this
 SECONDS_MAX = 300.0
-LIFE_MAX_S = 7200.0  # of the servers and their clients
+LIFE_MAX_S = 7000.0  # of the servers and their clients
 LEARN_S = 90.0  # for IACE to learn the usual response times
 
 

@@ -148,9 +148,9 @@ def test_replaced_pod_ends_and_not_the_replacement_that_is_still_starting(new_sh
     until(lambda: pod in shop.endpoints())
 
     def tick():
-        is_serving = members(actuator)[pod].serving if pod in shop.pods() else False
+        member = members(actuator).get(pod)
         actuator.complete(NO_NODES, DEADLINE_S)
-        return is_serving
+        return member is not None and member.serving
 
     assert all(tick() for _ in range(5))
     assert shop.pods().keys() == before | {replacement}

@@ -384,7 +384,7 @@ def test_a_manual_isolation_ends_by_its_time_limit():
     assert (stage.state.nodes, len(stage.actions)) == ({}, 1)
     # Without a duration it lasts as long as one by the policy.
     assert stage.command(cmd.Isolate("n3")).text == "n3 will be isolated for 2 min 10 s, or until it is restored"
-    refused(stage.command(cmd.Isolate("n3")), "the node is already out", Guard.IN_FLIGHT)
+    refused(stage.command(cmd.Isolate("n3")), "it is out of service already", Guard.IN_FLIGHT)
 
 
 def test_manual_isolations_never_make_a_node_flap():
