@@ -214,6 +214,7 @@ class ActivityEvidence:
         self._usual = {periods: UsualDurations(periods.length_s) for periods in _PERIODS}
         self._only_errors, self._some_errors = SequentialTest(_ONLY_ERRORS), SequentialTest(_SOME_ERRORS)
         self._hanging, self._far_slower = SequentialTest(_BAD_SECONDS), SequentialTest(_BAD_SECONDS)
+        self._tests = self._only_errors, self._some_errors, self._hanging, self._far_slower
         self._tolerated_ms = np.zeros(0)  # the mean duration from which it is far slower than its peers are now
         self._surplus_ms = np.zeros(0)  # by which its latest requests took longer than that
         self._at_s = self._looked_s = 0.0
@@ -296,6 +297,8 @@ class ActivityEvidence:
         """
         self._busy_s[drained] = self._drained_s[drained] = self._at_s
         self._on_trial = partly & ~drained
+        for test in self._tests:
+            test.forget(drained | partly)
 
     def signals(self) -> tuple[RequestCounts, ...]:
         """The signals at the time of the latest counts."""
@@ -334,7 +337,7 @@ class ActivityEvidence:
         self._drained_s = np.append(self._drained_s, -np.inf)[positions]
         self._on_trial = np.append(self._on_trial, np.False_)[positions]
         self._surplus_ms = np.append(self._surplus_ms, 0.0)[positions]
-        for test in (self._only_errors, self._some_errors, self._hanging, self._far_slower):
+        for test in self._tests:
             test.rearrange(positions)
         self._servers = activity.servers
 

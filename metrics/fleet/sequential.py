@@ -80,6 +80,11 @@ class SequentialTest:
         """Reorder the servers by their previous positions; -1 is a new server."""
         self._values = np.pad(self._values, ((0, 0), (0, 1)))[:, positions]
 
+    def forget(self, servers: NDArray[np.bool_]) -> None:
+        """Leave the past of these servers out of the usual share, since they were found to be bad; bool[N]."""
+        state = _State(*self._values)
+        state.usual_bad[servers] = state.usual_total[servers] = 0.0
+
     def add(self, at_s: float, length_s: float, bad: Floats, total: Floats, group: NDArray[np.int32]) -> None:
         """Take in a reading that ends at `at_s`: bad and all requests, float64[N] each. Equal groups are peers."""
         hypothesis, state = self._hypothesis, _State(*self._values)

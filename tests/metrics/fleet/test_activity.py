@@ -106,6 +106,16 @@ def test_a_pause_or_a_fault_of_all_servers_proves_nothing(seconds, fault, rate):
     assert watch.take(servers.seconds(10)).found == {}
 
 
+def test_errors_of_a_drained_server_do_not_become_usual():
+    """The next server with a few errors is found as soon as the first one was."""
+    servers = CountedServers(seed=1)
+    watch = Watch(servers).take(servers.seconds(120)).take(servers.seconds(8, errors={5: 1.0}))
+    watch.evidence.note_trials(drained=np.arange(10) == 5, partly=np.zeros(10, np.bool_))
+    watch.take(servers.seconds(5)).take(servers.seconds(6, errors={3: 0.3}))
+    assert watch.found[3][1].startswith("errors: ")
+    assert watch.reading.proven[3]
+
+
 def test_a_server_that_crashes_again_and_again_is_found():
     """Each of its failures is short, but it is not the only one."""
     servers = CountedServers(seed=5, rate=100.0)
