@@ -7,7 +7,7 @@ error-limit 10 on-error mark-down`), and only checks health in the fourth.
 
     python benchmarks/bench_fleet.py                                      # a minute for each fault, ten or more in all
     python benchmarks/bench_fleet.py --fault hangs 'only 500s' --seconds 20 --backoff-s 20
-    python benchmarks/bench_fleet.py --rounds 9 --backoff-s 10            # only the times, nine of each fault
+    python benchmarks/bench_fleet.py --rounds 9                           # only the times, nine of each fault
     python benchmarks/bench_fleet.py --weights                            # with and without lower weights
 
 The drained servers, with their times, are read from HAProxy. An isolation is wrong if the server had no fault at that
