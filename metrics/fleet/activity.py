@@ -144,9 +144,9 @@ LONG_PART = 0.2  # of the readings, which single long requests may rule
 
 # A test of errors counts requests, and only those that the server has answered itself: refused connections may be a
 # restart, which the health check is about to see. The other tests count seconds.
-_ONLY_ERRORS = Hypothesis(added_share=0.9, lasts_s=1.5, worse_by=ERRORS_WORSE_BY)
-_SOME_ERRORS = Hypothesis(added_share=0.05, lasts_s=0.0, worse_by=ERRORS_WORSE_BY, readings_min=4, once_a_reading=True)
-_BAD_SECONDS = Hypothesis(added_share=0.9, lasts_s=2.5, worse_by=SLOW_WORSE_BY, by_seconds=True)
+ONLY_ERRORS = Hypothesis(added_share=0.9, lasts_s=1.5, worse_by=ERRORS_WORSE_BY)
+SOME_ERRORS = Hypothesis(added_share=0.05, lasts_s=0.0, worse_by=ERRORS_WORSE_BY, readings_min=4, once_a_reading=True)
+BAD_SECONDS = Hypothesis(added_share=0.9, lasts_s=2.5, worse_by=SLOW_WORSE_BY, by_seconds=True)
 
 _ALL = slice(None)
 
@@ -216,8 +216,8 @@ class ActivityEvidence:
         self._durations = _Rows(_PERIODS[-1].windows_s[-1])  # number of answers, and the sum of their durations
         self._slow = {periods: _Rows(periods.windows_s[-1]) for periods in _PERIODS}
         self._usual = {periods: UsualDurations(periods.length_s) for periods in _PERIODS}
-        self._only_errors, self._some_errors = SequentialTest(_ONLY_ERRORS), SequentialTest(_SOME_ERRORS)
-        self._hanging, self._far_slower = SequentialTest(_BAD_SECONDS), SequentialTest(_BAD_SECONDS)
+        self._only_errors, self._some_errors = SequentialTest(ONLY_ERRORS), SequentialTest(SOME_ERRORS)
+        self._hanging, self._far_slower = SequentialTest(BAD_SECONDS), SequentialTest(BAD_SECONDS)
         self._tests = self._only_errors, self._some_errors, self._hanging, self._far_slower
         self._tolerated_ms = np.zeros(0)  # the mean duration from which it is far slower than its peers are now
         self._surplus_ms = np.zeros(0)  # by which its latest requests took longer than that
