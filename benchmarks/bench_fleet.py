@@ -233,10 +233,10 @@ class Trials:
         )
 
 
-def print_times(trials: Trials, faults: Sequence[str], seconds: float, rounds: int) -> None:
+def print_times(trials: Trials, faults: Sequence[str], seconds: float, rounds: int, skip_s: float) -> None:
     """Print the median and the range of the times until a drain; the faults hit one server after the other."""
     print("| fault | IACE, s | IACE with HAProxy alone, s |\n|---|---|---|")
-    trials.run((), LEARN_S)
+    trials.run((), LEARN_S + skip_s)
     servers = itertools.cycle(f"s{number}" for number in range(1, SERVERS))
     for name in [name for name in TIMED if name in faults]:
         times_s = zip(*(trials.time_to_drain(TIMED[name], next(servers), seconds) for _ in range(rounds)), strict=True)
@@ -244,9 +244,13 @@ def print_times(trials: Trials, faults: Sequence[str], seconds: float, rounds: i
         print(f"| {name} | {' | '.join(cells)} |", flush=True)
 
 
-def compare(directory: Path, faults: Sequence[str], seconds: float, rate: float, more: str, *, rounds: int) -> bool:
-    """Print the table, or with `rounds` only the times; returns whether IACE is behind nowhere."""
-    life_s = min(LIFE_MAX_S, READY_S + (1 + len(faults) * max(rounds, 1)) * (seconds + RETURN_S + CALM_S))
+def compare(directory: Path, options: argparse.Namespace) -> bool:
+    """Print the table, or with `--rounds` only the times; returns whether IACE is behind nowhere."""
+    faults, seconds, rate, rounds = options.fault, options.seconds, options.rate, options.rounds
+    more = "" if options.backoff_s is None else f"[isolation]\nbackoff_base_s = {options.backoff_s}"
+    life_s = min(
+        LIFE_MAX_S, READY_S + options.skip_s + (1 + len(faults) * max(rounds, 1)) * (seconds + RETURN_S + CALM_S)
+    )
     fleets = {name: FLEETS[name] for name in (IACE, COUNTERS)} if rounds else FLEETS
     with FleetStack(directory, fleets, servers=SERVERS, rate=rate, seconds=life_s) as stack:
         for fleet in fleets:
@@ -259,7 +263,7 @@ def compare(directory: Path, faults: Sequence[str], seconds: float, rate: float,
             stack.start(governors[-1], READY_S)
         trials = Trials(stack, fleets, governors)
         if rounds:
-            print_times(trials, faults, seconds, rounds)
+            print_times(trials, faults, seconds, rounds, options.skip_s)
             return True
         print(f"Each cell: {' / '.join(FLEETS)}; each fault: {seconds:g} s; each fleet: {rate:g} requests a second.\n")
         print(f"| {' | '.join(COLUMNS)} |\n|{'---|' * len(COLUMNS)}")
@@ -325,6 +329,7 @@ def main() -> int:
     parser.add_argument("--rate", type=float, default=rate_max, help="requests a second of each fleet")
     parser.add_argument("--backoff-s", type=float, help="for which IACE leaves a server out, instead of its default")
     parser.add_argument("--rounds", type=int, default=0, help="measure only the time until a drain, so many times")
+    parser.add_argument("--skip-s", type=float, default=0.0, help="of the seeded traffic before the first round")
     parser.add_argument("--weights", action="store_true", help="measure lower weights instead, beyond the limits")
     options = parser.parse_args()
     if not 0 < options.seconds <= SECONDS_MAX:
@@ -334,14 +339,13 @@ def main() -> int:
     if missing := missing_packages():
         print(f"skipped: install the Debian packages {missing}")
         return 0
-    more = "" if options.backoff_s is None else f"[isolation]\nbackoff_base_s = {options.backoff_s}"
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # end the programs then as well
     with tempfile.TemporaryDirectory(prefix="iace-") as directory:
         try:
             if options.weights:
                 print_weights(Path(directory), options.seconds, options.rate)
                 return 0
-            ahead = compare(Path(directory), options.fault, options.seconds, options.rate, more, rounds=options.rounds)
+            ahead = compare(Path(directory), options)
         except RuntimeError as error:
             print(error, file=sys.stderr)
             return 1
