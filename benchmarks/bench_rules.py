@@ -60,11 +60,11 @@ def writes(servers: int, services: int, hours: float, interval_s: int) -> Iterat
                 (f"{HISTOGRAM}_bucket", {"le": "+Inf"}, every),
                 (f"{HISTOGRAM}_count", {}, every),
             ):
-                parts.append(_series({"__name__": name, "service": service, **labels, **more}, times_ms, values))
+                parts.append(series({"__name__": name, "service": service, **labels, **more}, times_ms, values))
         yield b"".join(parts)
 
 
-def _series(labels: Mapping[str, str], times_ms: NDArray[np.int64], values: NDArray[np.float64]) -> bytes:
+def series(labels: Mapping[str, str], times_ms: NDArray[np.int64], values: NDArray[np.float64]) -> bytes:
     """One series in protobuf; today's times have six bytes."""
     samples = np.empty((len(values), 18), np.uint8)
     samples[:, :3], samples[:, 11] = (0x12, 16, 0x09), 0x10

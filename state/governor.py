@@ -9,7 +9,7 @@ its actions, and passes the plant's replies back as stimuli. All times are plant
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
-from functools import cache
+from functools import cache, partial
 from typing import Self
 
 from metrics.assessment import Assessment
@@ -58,12 +58,9 @@ class GovernorSettings:
 
     def with_isolation(self, **changes: object) -> Self:
         """The same settings with changes to every isolation policy."""
-        own = self.own_isolation
-        return replace(
-            self,
-            isolation=replace(self.isolation, **changes),  # type: ignore[arg-type]  # names and values of fields
-            own_isolation=None if own is None else lambda *service: replace(own(*service), **changes),  # type: ignore[arg-type]
-        )
+        own, changed = self.own_isolation, cache(partial(replace, **changes))
+        own_isolation = None if own is None else lambda *service: changed(own(*service))
+        return replace(self, isolation=changed(self.isolation), own_isolation=own_isolation)
 
 
 class Governor:

@@ -157,6 +157,7 @@ class TrafficLog:
         self._servers: dict[str, int] = {}  # the position of each
         self._services: dict[str, str] = {}
         self._slow_s: dict[str, float] = {}  # by service
+        self._meanings: object = None  # from which these were last read
         self._topology: Topology | None = None
         self._positions: Indices = np.zeros(0, np.intp)
         self._edges_s: list[float] = []
@@ -221,6 +222,9 @@ class TrafficLog:
         return self._positions
 
     def _note_bounds(self, slow: RequestCounts, topology: Topology) -> None:
+        if (meanings := (slow.meaning, slow.meanings, topology.services)) == self._meanings:
+            return
+        self._meanings = meanings
         for service in topology.services:
             if match := re.fullmatch(r"over (\S+) (m?)s", slow.meaning_in(service)):
                 self._slow_s[service] = float(match[1]) / (1000 if match[2] else 1)
@@ -427,22 +431,22 @@ class OutlierDetection:
         has_sweeps = self.success_rate_stdev_factor or self.failure_percentage_threshold
         is_chosen = np.isin(np.arange(len(service_of)), servers)
 
-        def eject(server: int, at_s: float) -> None:
-            step = min(bisect_left(edges_s, at_s), len(edges_s) - 1) - 1
-            ejections.eject(server, at_s, traffic.sizes.item(service_of[server], step))
+        def eject(hosts: Sequence[int], at_s: float) -> None:
+            sizes = traffic.sizes[:, min(bisect_left(edges_s, at_s), len(edges_s) - 1) - 1]
+            for host in hosts:
+                ejections.eject(host, at_s, sizes.item(service_of.item(host)))
 
         def eject_for_runs(until_s: float) -> None:
             while runs and runs[0][0] < until_s:
                 at_s, server = runs[0]
-                eject(server, at_s)
+                eject([server], at_s)
                 # If too many are out, nothing changes before the next sweep.
                 next_s = max(float(ejections.until_s[server]), ejections.next_sweep_s(at_s + ROUNDING_S))
                 heapq.heapreplace(runs, (errors[server].next_after(next_s), server))
 
         for at_s, (requests, failed) in traffic.intervals(self.interval_s) if has_sweeps else ():
             eject_for_runs(at_s)
-            for server in ejections.outliers(at_s, requests * is_chosen, failed):
-                eject(server, at_s)
+            eject(ejections.outliers(at_s, requests * is_chosen, failed), at_s)
         eject_for_runs(math.inf)
         return iter(ejections.periods)
 
@@ -480,7 +484,7 @@ class Ejections:
 
     def eject(self, host: int, at_s: float, hosts: int) -> None:
         """Eject one of so many hosts of a cluster, unless it is out already or too many others are."""
-        rule, ends_s = self._rule, self._ends_s[int(self._service_of[host])]
+        rule, ends_s = self._rule, self._ends_s[self._service_of.item(host)]
         while ends_s and ends_s[0] <= at_s + ROUNDING_S:
             heapq.heappop(ends_s)
         if (returned_s := self.until_s.item(host)) > at_s or not rule.may_eject(len(ends_s), hosts):

@@ -17,7 +17,7 @@ NaN and infinite samples count as missing.
 import re
 import time
 from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import lru_cache
 from http import HTTPStatus
@@ -224,19 +224,19 @@ class Prometheus:
 
     def ask(self, queries: Sequence[str], span: Span, ends_s: float) -> list[Table]:
         """Send several queries for the same times and return their answers."""
-        times = {"time": _time(span.start_s)}
-        if span.count > 1:
-            times = {"start": _time(span.start_s), "end": _time(span.end_s), "step": str(span.step_s)}
-
-        def send(query: str) -> Table:
-            return self._query({"query": query, **times}, lambda data: read_table(data, span), ends_s)
-
-        futures = [self._pool.submit(send, query) for query in queries]
+        futures = [self.send(query, span, ends_s) for query in queries]
         try:
             return [future.result() for future in futures]
         finally:
             for future in futures:
                 future.cancel()  # one failed query fails all of them
+
+    def send(self, query: str, span: Span, ends_s: float) -> Future[Table]:
+        """Send a query without waiting for its answer."""
+        times = {"time": _time(span.start_s)}
+        if span.count > 1:
+            times = {"start": _time(span.start_s), "end": _time(span.end_s), "step": str(span.step_s)}
+        return self._pool.submit(self._query, {"query": query, **times}, lambda data: read_table(data, span), ends_s)
 
     def sample_times(self, query: str, at_s: float, ends_s: float) -> list[NDArray[np.float64]]:
         """When the samples of a range were taken (time of day, s), for each series."""

@@ -28,6 +28,7 @@ from controller.fleet.sources import EvidenceSource, Pace, observe
 from controller.fleet.survey import Restarts, Survey, falling_counters, survey
 from metrics.errors import NotPermittedError, PlantError, PlantUnavailableError
 from metrics.fleet.peers import fleet_of, suspicious_services
+from metrics.gravity.node_comparison import Bools
 from metrics.observation import (
     Floats,
     GaugeValues,
@@ -150,9 +151,11 @@ class PrometheusEvidence(EvidenceSource):
         Warm-up times are measured from all starts until today, and servers that are slower by design in the last day.
         """
         balancer, (usual, *rare), quiet = self._fleet.actuator.balancer, self._survey.scraped, None
+        parts = list(self._parts(span))
         if len(self._survey.nodes.names) >= quiet_services.NODES_MIN and span.step_s == usual.interval_s and not rare:
-            quiet = QuietServices(self._prometheus, self._services, usual.windows_s)
-        for part in self._parts(span):
+            blocks = quiet_services.in_blocks(parts, self._ticks_max)
+            quiet = QuietServices(self._prometheus, self._services, usual.windows_s, blocks, ends_s)
+        for part in parts:
             part_ends_s = min(time.monotonic() + PART_S, ends_s)
             nodes = [*(members or ())]
             if members and balancer is not None:
@@ -177,14 +180,18 @@ class PrometheusEvidence(EvidenceSource):
         """Close the connection."""
         self._prometheus.close()
 
+    @property
+    def _ticks_max(self) -> int:
+        """How many ticks one answer may have."""
+        return max(1, VALUES_MAX // max(len(self._survey.nodes.names), 1))
+
     def _parts(self, span: Span) -> Iterator[Span]:
         """Split the span into parts of limited size, each with a constant threshold of slow requests."""
-        count_max = max(1, VALUES_MAX // max(len(self._survey.nodes.names), 1))
         done = 0
         while done < span.count:
             start_s = span.start_s + done * span.step_s
             until_next_s = READ_EVERY_S - start_s % READ_EVERY_S
-            count = min(count_max, span.count - done, max(1, int(np.ceil(until_next_s / span.step_s - 1e-9))))
+            count = min(self._ticks_max, span.count - done, max(1, int(np.ceil(until_next_s / span.step_s - 1e-9))))
             yield Span(start_s, span.step_s, count)
             done += count
 
@@ -218,34 +225,40 @@ class PrometheusEvidence(EvidenceSource):
         series = [(table.labels, node) for table, (_, node) in zip(tables, queries, strict=True)]
         self._nodes.update(series, members, adding=restarts_at * classes)
         names, answers_series = self._nodes.index.names, self._nodes.answers
-        self._series = {}
+        self._series, requests = {}, []
         for signal, begin in zip(signals, begins, strict=True):
             own = slice(begin * classes, (begin + 1) * classes)
             self._series[signal.name] = NodeSeries.joined(answers_series[own])
-            self._learn_groups(self._series[signal.name], np.concatenate([table.values[-1] for table in tables[own]]))
+            requests.append(np.concatenate([table.values[-1] for table in tables[own]]))
         answers = np.stack(
             [own.by_node(table.values, len(names)) for table, own in zip(tables, answers_series, strict=True)]
         )
         answers = answers.reshape(len(answers) // classes, classes, *answers.shape[1:])  # there may be no node
         class_of = np.isfinite(answers[:restarts_at]).any(axis=(0, 2)).argmax(axis=0)
         answers = reduce(lambda usual, rare: np.where(np.isnan(usual), rare, usual), np.moveaxis(answers, 1, 0))
+        present: Bools = np.ones(len(names), np.bool_)
+        self._learn_groups(requests, present)
         if quiet:
             quiet.complete(answers, self._nodes, self._services.topology(names, _services(members))[0], part, ends_s)
 
         times_s = part.start_s + part.step_s * np.arange(part.count, dtype=np.float64)
         evidence_s = fleet_survey.restarts.evidence_s(windows_s, times_s, answers[restarts_at:load_at])
         stretch = np.array([own.stretch(fleet_survey.scraped[0]) for own in fleet_survey.scraped])[class_of]
-        observations = []
+        observations = list[Observation]()
         # The first query of each signal has the shortest window.
         for tick in np.flatnonzero(np.isfinite(answers[begins]).any(axis=(0, 2))):
-            rows, at_s = answers[:restarts_at, tick], float(times_s[tick])
-            present = np.isfinite(rows).any(axis=0) if members is None else np.ones(len(names), np.bool_)
-            nodes = [names[position] for position in np.flatnonzero(present).tolist()]
-            topology, wider = self._services.topology(nodes, _services(members))
-            self._services.follow(self._nodes.index, topology)
+            rows, at_s, previous = answers[:restarts_at, tick], float(times_s[tick]), present
+            present = np.asarray(np.isfinite(rows).any(axis=0)) if members is None else present
+            if not observations or (present != previous).any():
+                self._learn_groups(requests, present & ~previous)  # the groups of absent nodes are not kept
+                nodes = [names[position] for position in np.flatnonzero(present).tolist()]
+                topology, wider = self._services.topology(nodes, _services(members))
+                self._services.follow(self._nodes.index, topology)
+                bad_min, warm_up_s = self._services.bad_min(topology), self._warm_ups.limits(topology)
+                limits = [self._services.worse_by(signal, topology) for signal in signals]
             values = [
-                self._values(signal, own, topology)
-                for signal, own in zip(signals, np.split(rows[:, present], begins[1:]), strict=True)
+                replace(signal.read(windows_s, own, topology), worse_by=limit)
+                for signal, limit, own in zip(signals, limits, np.split(rows[:, present], begins[1:]), strict=True)
             ]
             # Nodes that are scraped less often than most have no new evidence in some ticks.
             is_old = np.array([not own.is_new(at_s, part.step_s) for own in fleet_survey.scraped])
@@ -260,24 +273,23 @@ class PrometheusEvidence(EvidenceSource):
                     gauges=tuple(value for value in values if isinstance(value, GaugeValues)),
                     wider=wider,
                     repeated=is_old[class_of[present]] if is_old[1:].any() else None,
-                    bad_min=self._services.bad_min(topology),
+                    bad_min=bad_min,
                     load=None if fleet_survey.load is None else answers[load_at, tick, present],
-                    warm_up_s=self._warm_ups.limits(topology),
+                    warm_up_s=warm_up_s,
                 )
             )
         return observations
 
-    def _values(self, signal: Signal, rows: Floats, topology: Topology) -> RequestCounts | GaugeValues:
-        """The values of a signal at one tick, with the limits of each service."""
-        worse_by = self._services.worse_by(signal, topology)
-        return replace(signal.read(self._survey.scraped[0].windows_s, rows, topology), worse_by=worse_by)
+    def _learn_groups(self, requests: Sequence[Floats], chosen: Bools) -> None:
+        """Update the groups of the chosen nodes, bool[N], from the labels of their series.
 
-    def _learn_groups(self, series: NodeSeries, requests: Floats) -> None:
-        """Update the groups from the labels of series; of several of a node, the one with the most requests counts."""
-        if self._services.labels:
-            for pair in np.argsort(np.nan_to_num(requests[series.series]), kind="stable").tolist():
-                node = self._nodes.index.names[series.positions[pair]]
-                self._services.learn(node, series.labels[series.series[pair]])
+        `requests` has the latest value of each series of each signal. Of a node's series, the largest one counts.
+        """
+        for series, own in zip(self._series.values(), requests, strict=True) if self._services.labels else ():
+            pairs = np.argsort(np.nan_to_num(own[series.series]), kind="stable")
+            pairs = pairs[chosen[series.positions[pairs]]]
+            for position, number in zip(series.positions[pairs].tolist(), series.series[pairs].tolist(), strict=True):
+                self._services.learn(self._nodes.index.names[position], series.labels[number])
 
     def _with_habits(
         self, observations: Sequence[Observation], measured: Sequence[Observation], moment: Moment

@@ -130,6 +130,11 @@ def increase(selector: Selector, window_s: float, labels: Sequence[str]) -> str:
     return _sum(labels, f"increase({selector}[{_duration(window_s)}])")
 
 
+def increase_if_any(selector: Selector, window_s: float, labels: Sequence[str]) -> str:
+    """The same as `increase`, but without a value in place of 0, which is cheaper for counters of rare events."""
+    return _sum(labels, f"increase({selector}[{_duration(window_s)}]) > 0")
+
+
 def increase_up_to(buckets: Selector, bounds: Iterable[str], window_s: float, node: Sequence[str]) -> str:
     """How many requests took no longer than a bucket's bound, by the labels that identify a node.
 

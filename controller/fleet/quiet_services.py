@@ -1,18 +1,24 @@
-"""Reads the past of a large fleet with a quarter of the queries, by leaving out what quiet services do not need.
+"""Reads the past of a large fleet quickly, by leaving out what quiet services do not need.
 
 A service is *quiet* in a part of the past if none of its servers differs from the others by nearly enough to look bad.
-Only the shortest window is read of it, and the longer ones are estimated from that. All other services are read in
-full, so the same servers look bad at the same times and with the same figures.
+Only the shortest window is read of it, and the longer ones are estimated from that. Its durations are read for several
+scrapes together; its requests and errors are read for each, because the rules of balancers are replayed on them. All
+other services are read in full, so the same servers look bad, with the same figures.
+
+Prometheus answers the queries for the next *block* of parts while this one is replayed.
 """
 
+import time
 from collections.abc import Sequence
+from concurrent.futures import Future
 from dataclasses import dataclass
 
 import numpy as np
 
+from controller.fleet import promql
 from controller.fleet.nodes import NodesOfSeries, Services
 from controller.fleet.prometheus_client import Prometheus, Span, Table
-from controller.fleet.signal_kinds import Queried, Signal, Slow
+from controller.fleet.signal_kinds import Errors, Queried, Signal, Slow
 from controller.fleet.survey import Restarts
 from metrics.fleet.evidence import route_surplus_min, sum_of_others
 from metrics.gravity.node_comparison import Bools, in_both
@@ -21,6 +27,9 @@ from metrics.observation import Floats, Topology
 NODES_MIN = 100  # with fewer, a second round of queries takes longer than it saves
 MARGIN = 0.7  # part of the limits in `evidence.py` from which a server is not quiet, as estimates are not exact
 DEVIATIONS = 4.0  # of a server's bad requests from its peers'; less is never enough evidence
+DURATION_TICKS = 3  # for which durations are read together; a confirmation takes as long by default
+BLOCK_PARTS_MAX = 6
+BLOCK_S = 300.0  # for the answers of a block
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,12 +41,34 @@ class _Query:
     shortest: int | None  # position of the same query for the shortest window; None if quiet services need neither
     window: int  # index of its own window
 
+    @property
+    def ticks(self) -> int:
+        """For how many ticks together it is read of quiet services."""
+        return DURATION_TICKS if isinstance(self.queried, Slow) else 1
+
+    @property
+    def counts_errors(self) -> bool:
+        """Whether it counts failed requests, and not all."""
+        return isinstance(self.queried, Errors) and self.number > self.window
+
 
 class QuietServices:
-    """Answers the queries for consecutive parts of a past; for each part, call `ask` and then `complete`."""
+    """Answers the queries for consecutive parts of a past; for each part, call `ask` and then `complete`.
 
-    def __init__(self, prometheus: Prometheus, services: Services, windows_s: Sequence[float]) -> None:
+    Args:
+        prometheus: the server to query.
+        services: has the limits of each service.
+        windows_s: the windows of the signals, ascending.
+        blocks: the past, each block with whole parts; see `in_blocks`.
+        ends_s: when all queries time out, `time.monotonic()`.
+    """
+
+    def __init__(
+        self, prometheus: Prometheus, services: Services, windows_s: Sequence[float], blocks: list[Span], ends_s: float
+    ) -> None:
         self._prometheus, self._services, self._windows_s = prometheus, services, windows_s
+        self._blocks, self._ends_s = blocks, ends_s
+        self._sent: dict[tuple[str, Span], Future[Table]] = {}  # by query and block
         self._queries: list[_Query] = []
         # The latest answers, float64[queries, T, N], with their nodes and their queries.
         self._earlier: tuple[Floats, Sequence[str], Sequence[str]] = np.zeros((0, 0, 0)), (), ()
@@ -53,13 +84,41 @@ class QuietServices:
                 window = number % windows if isinstance(queried, Signal) and queried.counts_requests else 0
                 is_needed = has_gauges or not isinstance(queried, Restarts)
                 self._queries.append(_Query(queried, number, begin + number - window if is_needed else None, window))
-        due = [at for at, query in enumerate(self._queries) if query.shortest == at or not self._is_continued]
-        tables = dict(zip(due, self._prometheus.ask([texts[at] for at in due], part, ends_s), strict=True))
-        return [tables.get(at, Table([], np.zeros((part.count, 0)))) for at in range(len(texts))]
+        if not self._is_continued:
+            return self._prometheus.ask(texts, part, ends_s)
+        self._blocks = [block for block in self._blocks if block.end_s + part.step_s / 2 > part.start_s]
+        self._sent = {key: answer for key, answer in self._sent.items() if key[1] in self._blocks[:2]}
+        due = {at: query for at, query in enumerate(self._queries) if query.shortest == at}
+        sent = [{at: self._send(query, block) for at, query in due.items()} for block in self._blocks[:2]]
+        ticks = round((part.start_s - self._blocks[0].start_s) / part.step_s) + np.arange(part.count)
+        tables = [Table([], np.zeros((part.count, 0)))] * len(texts)
+        for at, query in due.items():
+            table, scale = sent[0][at].result(), self._windows_s[0] / self._window_s(query, part.step_s)
+            tables[at] = Table(table.labels, scale * table.values[ticks // query.ticks])
+        return tables
+
+    def _window_s(self, query: _Query, step_s: float) -> float:
+        """The window in which a query is read of quiet services. It must include the scrape before its ticks."""
+        return max(self._windows_s[0], (query.ticks + 1) * step_s)
+
+    def _send(self, query: _Query, block: Span) -> Future[Table]:
+        """Send a query for a block, unless that was done before."""
+        queried, window_s = query.queried, self._window_s(query, block.step_s)
+        text = queried.queries([window_s, *self._windows_s[1:]], self._services.labels)[query.number]
+        if isinstance(queried, Errors) and query.counts_errors:
+            text = promql.increase_if_any(queried.bad, window_s, queried.node)
+        if (text, block) not in self._sent:
+            step_s = query.ticks * block.step_s
+            span = Span(block.start_s + step_s - block.step_s, step_s, -(-block.count // query.ticks))
+            self._sent[text, block] = self._prometheus.send(text, span, min(time.monotonic() + BLOCK_S, self._ends_s))
+        return self._sent[text, block]
 
     def complete(self, answers: Floats, nodes: NodesOfSeries, topology: Topology, part: Span, ends_s: float) -> None:
         """Fill in the missing rows of `answers`, float64[queries, T, N]; `topology` has all `nodes`."""
         earlier, earlier_nodes, _ = self._earlier
+        for at, query in enumerate(self._queries):
+            if query.counts_errors and not query.window:
+                answers[at][np.isnan(answers[at]) & np.isfinite(answers[at - query.number])] = 0.0
         before = np.full((len(answers), round(self._windows_s[-1] / part.step_s), len(topology.nodes)), np.nan)
         is_continued = self._is_continued
         if is_continued:
@@ -76,7 +135,9 @@ class QuietServices:
                 ticks = 1 + round((self._windows_s[query.window] - self._windows_s[0]) / part.step_s)
                 times = self._windows_s[query.window] / self._windows_s[0]
                 row[:] = times * _moving_mean(recent[query.shortest], ticks)[-part.count :]
-        differs = np.isin(topology.service_of, topology.service_of[self._differing(answers, topology)])
+        is_read = np.isfinite(answers[[query.ticks > 1 and not query.window for query in self._queries]])
+        comes_or_goes = (is_read.any(axis=1) & ~is_read.all(axis=1)).any(axis=0)
+        differs = np.isin(topology.service_of, topology.service_of[self._differing(answers, topology) | comes_or_goes])
         if differs.any():
             self._read_in_full(answers, nodes, differs, part, ends_s)
 
@@ -99,7 +160,7 @@ class QuietServices:
             share = of_others[0] / np.maximum(of_others[1], 1.0)
             deviation = np.sqrt(np.abs(total * share * (1.0 - share)) + 1.0)
             worse_by = self._services.worse_by(signal, topology)
-            least = np.maximum(DEVIATIONS * deviation, MARGIN * worse_by * total)
+            least = np.maximum(DEVIATIONS * deviation, MARGIN * worse_by * total / query.ticks)
             if query.window == len(self._windows_s) - 1:
                 slow_window_s = self._windows_s[-1] if isinstance(signal, Slow) else None
                 on_route = route_surplus_min(total * share, total, worse_by, bad_min, slow_window_s)
@@ -109,7 +170,7 @@ class QuietServices:
 
     def _read_in_full(self, answers: Floats, nodes: NodesOfSeries, chosen: Bools, part: Span, ends_s: float) -> None:
         """Replace the estimates of the `chosen` nodes, bool[N], by answers."""
-        missing = {at: query for at, query in enumerate(self._queries) if query.shortest != at}
+        missing = {at: query for at, query in enumerate(self._queries) if query.shortest != at or query.ticks > 1}
         texts = []
         for at, query in missing.items():
             first = at - query.number
@@ -120,6 +181,13 @@ class QuietServices:
         for (at, query), table in zip(missing.items(), self._prometheus.ask(texts, part, ends_s), strict=True):
             values = nodes.index.series(table.labels, query.queried.node).by_node(table.values, len(chosen))
             answers[at][:, chosen] = values[:, chosen]
+
+
+def in_blocks(parts: Sequence[Span], ticks_max: int) -> list[Span]:
+    """Join consecutive parts into blocks of at most so many ticks, which no single part exceeds."""
+    size = min(BLOCK_PARTS_MAX, ticks_max // max((part.count for part in parts), default=1))
+    joined = (parts[first : first + size] for first in range(0, len(parts), size))
+    return [Span(own[0].start_s, own[0].step_s, sum(part.count for part in own)) for own in joined]
 
 
 def _moving_mean(values: Floats, ticks: int) -> Floats:

@@ -441,25 +441,24 @@ class Slow(Signal):
         busy = np.flatnonzero(a_minute >= REQUESTS_MIN * YOUNG_EVERY_S / READ_EVERY_S).tolist()
         self.reader.busy = frozenset(topology.services[service] for service in busy)
         quick = np.full_like(total, np.nan)
-        bounds = {name: bound for name, bound in self.bounds.items() if isinstance(bound, SlowBound)}
-        service_bound_s = np.array([bounds[name].seconds if name in bounds else np.nan for name in topology.services])
-        node_bound_s = service_bound_s[topology.service_of]
-        for bound_s, requests in zip(self._by_bound(), upto, strict=True):
-            np.copyto(quick, requests, where=node_bound_s == bound_s)
+        meanings: dict[str, str] = {}
+        for services, requests in zip(self._by_bound().values(), upto, strict=True):
+            has_bound = np.array([name in services for name in topology.services], np.bool_)
+            np.copyto(quick, requests, where=has_bound[topology.service_of])
+            meanings |= dict.fromkeys(services, f"over {next(iter(services.values()))}")
         # Prometheus extrapolates both to the window separately, so the difference can be negative.
         bad = np.maximum(total - quick, 0.0)
-        meanings = {name: f"over {bound}" for name, bound in bounds.items()}
         reasons = [bound for bound in self.bounds.values() if isinstance(bound, str)]
         return RequestCounts(
             self.name,
-            meaning=meanings.popitem()[1] if len(set(meanings.values())) == 1 else "slow",
+            meaning=next(iter(meanings.values())) if len(upto) == 1 else "slow",
             kpi=SLOW_RATIO,
             windows_s=tuple(windows_s),
             bad=bad,
             of=np.where(np.isnan(bad), np.nan, total),
             worse_by=self.worse_by,
             warms_up=True,
-            unknown="" if bounds else next(iter(reasons), TOO_FEW),
+            unknown="" if upto else next(iter(reasons), TOO_FEW),
             meanings=meanings,
         )
 

@@ -193,8 +193,8 @@ def _failing_routes(counts: RouteCounts, bad_min: Floats) -> Iterator[tuple[Floa
 
 def usual_on_routes(bad: Floats, total: Floats) -> Floats:
     """How many requests of each node would be bad at the best quarter of the nodes; all are float64[W, M, R]."""
-    shares = bad / np.maximum(total, 1.0)
-    return np.asarray(total * np.quantile(shares, BEST_QUARTER, axis=1, method="lower", keepdims=True))
+    shares = np.sort(bad / np.maximum(total, 1.0), axis=1)
+    return np.asarray(total * shares[:, [int(BEST_QUARTER * (total.shape[1] - 1))]])
 
 
 def best_quarter(values: Floats, group: Indices) -> Floats:
@@ -359,19 +359,19 @@ def _compare_windows(
     worse_by = np.broadcast_to(counts.worse_by, len(group))
     usable, shorter = able, list[_Window]()
     by_route = np.full((4, *counts.of.shape), np.nan)
-    able_by_route = able & (evidence_s >= np.array(counts.windows_s)[:, None]) & has_requests(counts.bad, counts.of)
+    has_evidence = able & (evidence_s >= np.array(counts.windows_s)[:, None]) & has_requests(counts.bad, counts.of)
     for routes in counts.by_route:
         nodes = routes.nodes
-        by_route[:, :, nodes] = expected(routes, group[nodes], able_by_route[:, nodes], worse_by[nodes])
+        by_route[:, :, nodes] = expected(routes, group[nodes], has_evidence[:, nodes], worse_by[nodes])
     for number, (window_s, bad, total) in enumerate(zip(counts.windows_s, counts.bad, counts.of, strict=True)):
-        usable = usable & has_requests(bad, total) & (evidence_s >= window_s)
+        usable = usable & has_evidence[number]
         has_peers, window = _with_peers(bad, total, group, usable, worse_by)
-        requests = np.where(np.isnan(by_route[:, number]), window[:4], by_route[:, number])
-        window = _Window._make([*requests, worse_by])
+        if counts.by_route:
+            requests = np.where(np.isnan(by_route[:, number]), window[:4], by_route[:, number])
+            window = _Window._make([*requests, worse_by])
         usable &= has_peers
         excess = np.minimum(_excess(window, chance), window.bad / bad_min) * (window_s >= from_s)
-        if shorter:
-            at = np.flatnonzero(usable & (excess > np.fmax(result[0], NEGLIGIBLE)))
+        if shorter and (at := np.flatnonzero(usable & (excess > np.fmax(result[0], NEGLIGIBLE)))).size:
             excess[at] = _confirmed_excess(
                 excess[at], window.of_nodes(at), [previous.of_nodes(at) for previous in shorter]
             )

@@ -177,7 +177,8 @@ def suspicious_services(observation: Observation, signal: str) -> frozenset[Serv
         return frozenset()
     able = signals.admitted & signals.serving & ~signals.held
     suspicious = evidence.may_fail_on_a_route(own[0], topology.cluster_of.astype(np.intp), able, signals.bad_min)
-    if np.any(own[0].bad > SUSPICIOUS * own[0].worse_by * own[0].of):  # or no node can exceed its peers by that much
+    may_exceed = (own[0].bad > SUSPICIOUS * np.maximum(own[0].worse_by * own[0].of, signals.bad_min)).any(axis=0)
+    if np.any(may_exceed & ~suspicious):
         gravity, _, _ = _compare_nodes(replace(signals, counts=own, gauges=()), topology)
         suspicious |= gravity > SUSPICIOUS * GRAVITY_CRITICAL
     return frozenset(topology.services[service] for service in np.unique(topology.service_of[suspicious]).tolist())

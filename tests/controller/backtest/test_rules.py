@@ -238,12 +238,12 @@ def test_a_large_past_gives_the_same_result_without_the_shortcuts(tmp_path, monk
     bench, now_s = importlib.import_module("bench_rules"), time.time() // 600 * 600
     monkeypatch.setattr(bench, "time", SimpleNamespace(time=lambda: now_s + 1200))  # the same past at any time of day
     monkeypatch.setattr(command, "time", SimpleNamespace(time=lambda: now_s))
-    ask, values = Prometheus.ask, []
+    send, values = Prometheus.send, []
 
-    def counting_ask(*arguments):
-        tables = ask(*arguments)
-        values[-1] += sum(table.values.size for table in tables)
-        return tables
+    def counting_send(*arguments):
+        answer = send(*arguments)
+        values[-1] += answer.result().values.size
+        return answer
 
     def run():
         values.append(0)
@@ -253,7 +253,7 @@ def test_a_large_past_gives_the_same_result_without_the_shortcuts(tmp_path, monk
         decisions = document["configurations"][0]["decisions"]
         return document["against"], [own for own in decisions if own["kind"] == "ISOLATION_INTENDED"]
 
-    monkeypatch.setattr(Prometheus, "ask", counting_ask)
+    monkeypatch.setattr(Prometheus, "send", counting_send)
     with bench.WritablePrometheus(tmp_path) as prometheus:
         for body in bench.writes(120, 12, hours=2, interval_s=15):
             prometheus.write(body)
@@ -263,3 +263,26 @@ def test_a_large_past_gives_the_same_result_without_the_shortcuts(tmp_path, monk
         assert run() == (comparison, isolations)
     assert comparison["rules"][0]["found"] == len(bench.FAULTS)
     assert values[0] < 0.7 * values[1]
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("servers", [12, 120])
+def test_a_server_that_joins_is_compared_within_its_service(servers, tmp_path, monkeypatch, capsys):
+    """Servers of two services join in the middle of a part of the past; neither is compared with the other."""
+    monkeypatch.syspath_prepend(ROOT / "benchmarks")
+    bench, now_s = importlib.import_module("bench_rules"), int(time.time()) // 600 * 600
+    monkeypatch.setattr(command, "time", SimpleNamespace(time=lambda: now_s))
+    series = []
+    for server in range(servers):
+        times_s = np.arange(now_s - (1100 if server < 6 else 3000), now_s + 1200, STEP_S)
+        labels = {"__name__": "http_requests_total", "job": "web", "instance": f"web-{server}"}
+        service, errors = ("flaky", 4.0) if server == 0 or server >= servers - 3 else ("shop", 0.0)
+        for code, rate in (("200", 20.0), ("500", errors)):
+            values = rate * (times_s - times_s[0])
+            series.append(bench.series({**labels, "service": service, "code": code}, 1000 * times_s, values))
+    with bench.WritablePrometheus(tmp_path) as prometheus:
+        prometheus.write(b"".join(series))
+        assert main(["backtest", "--prometheus", prometheus.url, "--last", "40m", "--format", "json"]) == 0
+    document = json.loads(capsys.readouterr().out)
+    assert document["recording"]["nodes"] == servers
+    assert document["configurations"][0]["decisions"] == []
