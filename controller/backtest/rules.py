@@ -185,7 +185,7 @@ class TrafficLog:
         count_names = [own.name for own in (errors, slow) if own is not None]
         is_other = [name not in count_names for name in reading.names]
         is_bad = np.asarray((reading.components[:, is_other] > GRAVITY_CRITICAL).any(axis=1))
-        counts = np.nan_to_num(counts).clip(0.0, np.nan_to_num(counts[0]).clip(0.0))
+        counts = np.minimum(np.fmax(counts, 0.0), np.nan_to_num(counts[0]).clip(0.0))
         self._steps.append((len(self._edges_s) - 2, self._positions_of(topology), counts, is_bad))
 
     def traffic(self) -> Traffic:
@@ -276,9 +276,12 @@ class _Runs:
         steps = np.flatnonzero(shares > (CHANCE_MIN / max(attempts.max(), CHANCE_MIN)) ** (1 / length))
         steps = steps[attempts[steps] * shares[steps] ** length > CHANCE_MIN]
         starts_s, ends_s = edges_s[steps], edges_s[steps + 1]
-        columns = np.array([starts_s, ends_s, attempts[steps] / (ends_s - starts_s), shares[steps]])
+        shares = shares[steps]
+        # A run takes `means` attempts on average: first those for enough failures, then an exponential number.
+        means = np.divide(shares**-length - 1, 1 - shares, out=np.full(len(steps), float(length)), where=shares < 1)
+        columns = np.array([starts_s, ends_s, attempts[steps] / (ends_s - starts_s), shares, means - length / shares])
         views: list[Sequence[float]] = [column.data for column in columns]  # which give plain floats, without a copy
-        self._starts_s, self._ends_s, self._rates, self._shares = views
+        self._starts_s, self._ends_s, self._rates, self._shares, self._further = views
         self._length, self._random = length, Random(seed)  # noqa: S311 - a simulation
         self.are_possible = bool(steps.size)
 
@@ -289,13 +292,12 @@ class _Runs:
     def next_after(self, at_s: float) -> float:
         """The end of the first run that begins after `at_s`; infinite without one."""
         failures, length = 0.0, self._length
-        for step in range(bisect_right(self._ends_s, at_s), len(self._ends_s)):
-            if self._starts_s[step] > at_s:
-                at_s, failures = self._starts_s[step], 0.0
-            share, rate, end_s = self._shares[step], self._rates[step], self._ends_s[step]
-            # A run takes this many attempts on average: first those for enough failures, then an exponential number.
-            mean = (share**-length - 1) / (1 - share) if share < 1 else length
-            attempts = max(length - failures, 0.0) / share + self._random.expovariate(1.0) * (mean - length / share)
+        first, draw = bisect_right(self._ends_s, at_s), self._random.expovariate
+        columns = self._starts_s, self._ends_s, self._rates, self._shares, self._further
+        for start_s, end_s, rate, share, further in zip(*(column[first:] for column in columns), strict=True):
+            if start_s > at_s:
+                at_s, failures = start_s, 0.0
+            attempts = draw(1.0) * further + ((length - failures) / share if failures < length else 0.0)
             if at_s + attempts / rate <= end_s + ROUNDING_S:
                 return float(at_s + max(attempts / rate, ROUNDING_S))
             at_s, failures = end_s, failures + (end_s - at_s) * rate * share
@@ -526,10 +528,10 @@ class Threshold:
             if self.slower_than_s:
                 late = [_late(traffic, own, self.slower_than_s, in_doubt=case is not Case.WORST) for own in members]
                 bad = np.array(late, np.float32)
-            recent, requests = (
-                traffic.between(values.sum(axis=0), ends_s - window_s, ends_s)
-                for values in (bad, traffic.requests[members])
-            )
+            sums = bad.sum(axis=0), traffic.requests[members].sum(axis=0)
+            if self.is_share and not np.any(sums[0] > self.limit * sums[1]):  # as with most servers
+                continue
+            recent, requests = (traffic.between(values, ends_s - window_s, ends_s) for values in sums)
             for first, end in runs_of(recent > self.limit * (requests if self.is_share else window_s) + 1e-6):
                 from_s = float(ends_s[first]) + self.for_s + REACTION_MAX_S * (case is Case.WORST)
                 if from_s <= ends_s[end - 1]:

@@ -261,8 +261,10 @@ class Services:
     def learn(self, node: str, series: Labels) -> None:
         """Update a node's labels from one of its series; labels missing there are kept."""
         previous = self._values.get(node, ("",) * len(self.labels))
+        if not self.labels or previous == tuple(map(series.get, self.labels)):  # as nearly always
+            return
         values = tuple(series.get(label) or old for label, old in zip(self.labels, previous, strict=True))
-        if self.labels and self._values.get(node) != values:
+        if self._values.get(node) != values:
             self._values[node], self._latest_of = values, None
 
     def of_members(self, members: Sequence[Member]) -> GroupsOfNodes:

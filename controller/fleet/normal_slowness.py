@@ -16,7 +16,7 @@ from controller.fleet.survey import Restarts
 from metrics.errors import PlantError
 from metrics.fleet.activity import LONGEST_S, STARTS_MAX, STEP_S, longest_warm_up_s
 from metrics.fleet.evidence import BEST_QUARTER
-from metrics.fleet.peers import fleet_of, look_bad
+from metrics.fleet.peers import fleet_of, look_bad, possible_faults
 from metrics.observation import FleetSignals, Floats, NodeId, Observation, PerNode, RequestCounts, ServiceId, Topology
 
 SeriesOf = Callable[[Sequence[NodeId]], Sequence[Labels]]
@@ -136,7 +136,7 @@ class UsuallySlow:
         mild = {number for routes in counts.by_route for number in routes.nodes[routes.like_slower_machine].tolist()}
         for number in set(only_slow) - stuck:
             node, looked_s = topology.nodes[number], observation.plant_time_s
-            if node not in self._known or abs(looked_s - self._known[node][0]) >= READ_EVERY_S:
+            if not self._is_known(node, looked_s):
                 self._known[node] = looked_s, self._known.get(node, (0.0, None))[1]
                 with suppress(PlantError):  # the previous answer holds then
                     self._known[node] = looked_s, self._usual_shares(number, topology, slow, series_of, moment)
@@ -150,6 +150,20 @@ class UsuallySlow:
             if counts.bad[-1, number] <= most + CHANCE_DEVIATIONS * math.sqrt(requests * share * (1.0 - share)):
                 usual[node] = ALWAYS_SLOWER
         return usual
+
+    def may_be_normal(self, observation: Observation, counts: RequestCounts) -> bool:
+        """Whether a server that is suspicious by these counts may have always been slower, or may have a cold cache."""
+        signals, topology = fleet_of(observation)
+        is_suspicious = np.logical_or(*possible_faults(signals, topology, counts))
+        nodes = [topology.nodes[number] for number in np.flatnonzero(is_suspicious).tolist()]
+        has_cold_cache = any((routes.like_cold_cache & is_suspicious[routes.nodes]).any() for routes in counts.by_route)
+        return has_cold_cache or any(
+            not self._is_known(node, observation.plant_time_s) or self._known[node][1] for node in nodes
+        )
+
+    def _is_known(self, node: NodeId, at_s: float) -> bool:
+        """Whether the past of a server was read lately."""
+        return node in self._known and abs(at_s - self._known[node][0]) < READ_EVERY_S
 
     @staticmethod
     def _usual_shares(
@@ -224,8 +238,6 @@ def _surplus(counts: RequestCounts, topology: Topology, number: int, window: int
 
 def only_slow_nodes(signals: FleetSignals, topology: Topology, counts: RequestCounts) -> list[int]:
     """The nodes that look bad by these counts of slow requests, and by no other signal."""
-    if not counts.by_route:  # they are read whenever a node may look bad
-        return []
     other_signals = replace(signals, counts=tuple(own for own in signals.counts if own is not counts))
     is_bad = look_bad(replace(signals, counts=(counts,), gauges=()), topology)
     may_fail = any(own.by_route or np.any(is_bad & (own.bad > own.worse_by * own.of)) for own in other_signals.counts)

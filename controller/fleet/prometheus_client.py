@@ -213,6 +213,7 @@ class Prometheus:
         for transport in self._transports:
             self._idle.put(transport)
         self._pool = ThreadPoolExecutor(CONNECTIONS, thread_name_prefix="iace-prometheus")
+        self._background = ThreadPoolExecutor(1, thread_name_prefix="iace-prometheus")
 
     def now_s(self, ends_s: float) -> float:
         """The server's time of day, s."""
@@ -231,12 +232,13 @@ class Prometheus:
             for future in futures:
                 future.cancel()  # one failed query fails all of them
 
-    def send(self, query: str, span: Span, ends_s: float) -> Future[Table]:
-        """Send a query without waiting for its answer."""
+    def send(self, query: str, span: Span, ends_s: float, *, is_urgent: bool = True) -> Future[Table]:
+        """Send a query without waiting for its answer. Those that are not urgent are sent one at a time."""
         times = {"time": _time(span.start_s)}
         if span.count > 1:
             times = {"start": _time(span.start_s), "end": _time(span.end_s), "step": str(span.step_s)}
-        return self._pool.submit(self._query, {"query": query, **times}, lambda data: read_table(data, span), ends_s)
+        pool = self._pool if is_urgent else self._background
+        return pool.submit(self._query, {"query": query, **times}, lambda data: read_table(data, span), ends_s)
 
     def sample_times(self, query: str, at_s: float, ends_s: float) -> list[NDArray[np.float64]]:
         """When the samples of a range were taken (time of day, s), for each series."""
@@ -249,7 +251,8 @@ class Prometheus:
 
     def close(self) -> None:
         """Close the connections."""
-        self._pool.shutdown(cancel_futures=True)
+        for pool in (self._background, self._pool):
+            pool.shutdown(cancel_futures=True)
         for transport in self._transports:
             transport.close()
 

@@ -164,7 +164,7 @@ class PrometheusEvidence(EvidenceSource):
             part_ends_s = min(time.monotonic() + PART_S, ends_s)
             observations = self._with_routes(observations, span.step_s, part_ends_s)
             moment = Moment(self._prometheus, self.now_s(part_ends_s), part_ends_s)
-            yield from self._with_habits(observations, observations, moment)
+            yield from self._with_habits(observations, observations, moment, is_large=quiet is not None)
 
     def _former_members(
         self, balancer: BalancerKind, members: Sequence[Member], part: Span, ends_s: float
@@ -230,7 +230,7 @@ class PrometheusEvidence(EvidenceSource):
             own = slice(begin * classes, (begin + 1) * classes)
             self._series[signal.name] = NodeSeries.joined(answers_series[own])
             requests.append(np.concatenate([table.values[-1] for table in tables[own]]))
-        answers = np.stack(
+        answers = np.array(
             [own.by_node(table.values, len(names)) for table, own in zip(tables, answers_series, strict=True)]
         )
         answers = answers.reshape(len(answers) // classes, classes, *answers.shape[1:])  # there may be no node
@@ -256,9 +256,10 @@ class PrometheusEvidence(EvidenceSource):
                 self._services.follow(self._nodes.index, topology)
                 bad_min, warm_up_s = self._services.bad_min(topology), self._warm_ups.limits(topology)
                 limits = [self._services.worse_by(signal, topology) for signal in signals]
+            rows = rows.compress(present, axis=1)  # an index would order them by column, which slows every comparison
             values = [
                 replace(signal.read(windows_s, own, topology), worse_by=limit)
-                for signal, limit, own in zip(signals, limits, np.split(rows[:, present], begins[1:]), strict=True)
+                for signal, limit, own in zip(signals, limits, np.split(rows, begins[1:]), strict=True)
             ]
             # Nodes that are scraped less often than most have no new evidence in some ticks.
             is_old = np.array([not own.is_new(at_s, part.step_s) for own in fleet_survey.scraped])
@@ -292,11 +293,17 @@ class PrometheusEvidence(EvidenceSource):
                 self._services.learn(self._nodes.index.names[position], series.labels[number])
 
     def _with_habits(
-        self, observations: Sequence[Observation], measured: Sequence[Observation], moment: Moment
+        self,
+        observations: Sequence[Observation],
+        measured: Sequence[Observation],
+        moment: Moment,
+        *,
+        is_large: bool = False,
     ) -> list[Observation]:
         """Add for how long slowness after a start is normal, and which servers have always been slower.
 
-        The former is measured for servers that have recently returned in one of the `measured` ticks.
+        The former is measured for servers that have recently returned in one of the `measured` ticks. In a past that
+        `is_large`, the latter is only looked for among suspicious servers.
         """
         slow = next((signal for signal in self._signals if isinstance(signal, Slow)), None)
         if slow is None:
@@ -313,7 +320,9 @@ class PrometheusEvidence(EvidenceSource):
             signals, topology = fleet_of(observation)
             signals = replace(signals, warm_up_s=self._warm_ups.limits(topology))
             counts = next(counts for counts in signals.counts if counts.name == slow.name)
-            only_slow = only_slow_nodes(signals, topology, counts)
+            # Routes are read whenever a node may look bad.
+            is_due = counts.by_route and (not is_large or self._usually_slow.may_be_normal(observation, counts))
+            only_slow = only_slow_nodes(signals, topology, counts) if is_due else []
             watched_only = {
                 **self._cold_caches.among(observation, counts, only_slow),
                 **self._usually_slow.among(observation, counts, only_slow, slow, series_of, moment),

@@ -102,16 +102,18 @@ class QuietServices:
         return max(self._windows_s[0], (query.ticks + 1) * step_s)
 
     def _send(self, query: _Query, block: Span) -> Future[Table]:
-        """Send a query for a block, unless that was done before."""
+        """Send a query for a block, unless that was done before; one that waits is sent now if it is needed now."""
         queried, window_s = query.queried, self._window_s(query, block.step_s)
         text = queried.queries([window_s, *self._windows_s[1:]], self._services.labels)[query.number]
         if isinstance(queried, Errors) and query.counts_errors:
             text = promql.increase_if_any(queried.bad, window_s, queried.node)
-        if (text, block) not in self._sent:
+        key, is_urgent = (text, block), block == self._blocks[0]
+        if key not in self._sent or (is_urgent and self._sent[key].cancel()):
             step_s = query.ticks * block.step_s
             span = Span(block.start_s + step_s - block.step_s, step_s, -(-block.count // query.ticks))
-            self._sent[text, block] = self._prometheus.send(text, span, min(time.monotonic() + BLOCK_S, self._ends_s))
-        return self._sent[text, block]
+            ends_s = min(time.monotonic() + BLOCK_S, self._ends_s)
+            self._sent[key] = self._prometheus.send(text, span, ends_s, is_urgent=is_urgent)
+        return self._sent[key]
 
     def complete(self, answers: Floats, nodes: NodesOfSeries, topology: Topology, part: Span, ends_s: float) -> None:
         """Fill in the missing rows of `answers`, float64[queries, T, N]; `topology` has all `nodes`."""
@@ -149,15 +151,16 @@ class QuietServices:
     def _differing(self, answers: Floats, topology: Topology) -> Bools:
         """bool[N], the nodes that are clearly better or worse than the others of their service at some tick."""
         differs, bad_min = np.zeros(len(topology.nodes), np.bool_), self._services.bad_min(topology)
+        peers = (topology.service_of + len(topology.services) * np.arange(answers.shape[1])[:, None]).ravel()
         for at, query in enumerate(self._queries):
             signal = query.queried
             if not isinstance(signal, Signal) or not signal.counts_requests or query.number < len(self._windows_s):
                 continue  # the first queries of a signal count all requests, and the others a part of them
-            total = np.nan_to_num(answers[at - query.number + query.window])
-            selected = np.fmin(np.nan_to_num(answers[at]), total)
+            total = np.fmax(answers[at - query.number + query.window], 0.0)
+            selected = np.fmin(np.fmax(answers[at], 0.0), total)
             bad = total - selected if isinstance(signal, Slow) else selected
-            of_others = np.apply_along_axis(sum_of_others, -1, np.array([bad, total]), topology.service_of)
-            share = of_others[0] / np.maximum(of_others[1], 1.0)
+            others_bad, others = (sum_of_others(own.ravel(), peers).reshape(own.shape) for own in (bad, total))
+            share = others_bad / np.maximum(others, 1.0)
             deviation = np.sqrt(np.abs(total * share * (1.0 - share)) + 1.0)
             worse_by = self._services.worse_by(signal, topology)
             least = np.maximum(DEVIATIONS * deviation, MARGIN * worse_by * total / query.ticks)
@@ -191,7 +194,7 @@ def in_blocks(parts: Sequence[Span], ticks_max: int) -> list[Span]:
 
 
 def _moving_mean(values: Floats, ticks: int) -> Floats:
-    """The mean of the known values of float64[T, N] in so many ticks up to each one, from the first full mean on."""
-    sums, counts = (np.cumsum(own, axis=0) for own in (np.nan_to_num(values), np.isfinite(values)))
+    """The mean of the known counts in float64[T, N] in so many ticks up to each one, from the first full mean on."""
+    sums, counts = (np.cumsum(own, axis=0) for own in (np.fmax(values, 0.0), np.isfinite(values)))
     counts = counts[ticks:] - counts[:-ticks]
     return np.where(counts > 0, (sums[ticks:] - sums[:-ticks]) / np.maximum(counts, 1), np.nan)

@@ -436,7 +436,7 @@ class Slow(Signal):
         total, *upto = np.split(rows, len(rows) // len(windows_s))
         # Services that had too few requests for a bound, and now get more, need one soon.
         a_minute = np.bincount(
-            topology.service_of, np.nan_to_num(total[-1] * 60.0 / windows_s[-1]), len(topology.services)
+            topology.service_of, np.fmax(total[-1] * 60.0 / windows_s[-1], 0.0), len(topology.services)
         )
         busy = np.flatnonzero(a_minute >= REQUESTS_MIN * YOUNG_EVERY_S / READ_EVERY_S).tolist()
         self.reader.busy = frozenset(topology.services[service] for service in busy)

@@ -175,13 +175,19 @@ def suspicious_services(observation: Observation, signal: str) -> frozenset[Serv
     own = () if signals is None else tuple(counts for counts in signals.counts if counts.name == signal)
     if topology is None or signals is None or not own:
         return frozenset()
-    able = signals.admitted & signals.serving & ~signals.held
-    suspicious = evidence.may_fail_on_a_route(own[0], topology.cluster_of.astype(np.intp), able, signals.bad_min)
-    may_exceed = (own[0].bad > SUSPICIOUS * np.maximum(own[0].worse_by * own[0].of, signals.bad_min)).any(axis=0)
+    suspicious, may_exceed = possible_faults(signals, topology, own[0])
     if np.any(may_exceed & ~suspicious):
         gravity, _, _ = _compare_nodes(replace(signals, counts=own, gauges=()), topology)
         suspicious |= gravity > SUSPICIOUS * GRAVITY_CRITICAL
     return frozenset(topology.services[service] for service in np.unique(topology.service_of[suspicious]).tolist())
+
+
+def possible_faults(signals: FleetSignals, topology: Topology, counts: RequestCounts) -> tuple[Bools, Bools]:
+    """bool[N] each: the nodes that may fail on a route, and those that would be suspicious beside perfect peers."""
+    able = signals.admitted & signals.serving & ~signals.held
+    on_a_route = evidence.may_fail_on_a_route(counts, topology.cluster_of.astype(np.intp), able, signals.bad_min)
+    is_over = counts.bad > SUSPICIOUS * np.maximum(counts.worse_by * counts.of, signals.bad_min)
+    return on_a_route, np.asarray(is_over.any(axis=0))
 
 
 def look_bad(signals: FleetSignals, topology: Topology) -> Bools:

@@ -240,8 +240,8 @@ def test_a_large_past_gives_the_same_result_without_the_shortcuts(tmp_path, monk
     monkeypatch.setattr(command, "time", SimpleNamespace(time=lambda: now_s))
     send, values = Prometheus.send, []
 
-    def counting_send(*arguments):
-        answer = send(*arguments)
+    def counting_send(*arguments, **options):
+        answer = send(*arguments, **options)
         values[-1] += answer.result().values.size
         return answer
 
