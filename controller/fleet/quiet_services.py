@@ -70,13 +70,13 @@ class QuietServices:
         self._blocks, self._ends_s = blocks, ends_s
         self._sent: dict[tuple[str, Span], Future[Table]] = {}  # by query and block
         self._queries: list[_Query] = []
-        # The latest answers, float64[queries, T, N], with their nodes and their queries.
-        self._earlier: tuple[Floats, Sequence[str], Sequence[str]] = np.zeros((0, 0, 0)), (), ()
         self._texts: Sequence[str] = ()
+        self._known_s = 0.0  # for how long the past has been read with these queries
+        self._earlier: tuple[Floats, Sequence[str]] = np.zeros((0, 0, 0)), ()  # float64[queries, T, N], and the nodes
 
     def ask(self, all_queried: Sequence[Queried], texts: Sequence[str], part: Span, ends_s: float) -> list[Table]:
         """The answers to `texts`, the queries of `all_queried`; empty for those that `complete` fills in."""
-        self._queries, self._texts = [], texts
+        self._queries, self._texts, self._known_s = [], texts, self._known_s if texts == self._texts else 0.0
         has_gauges = any(isinstance(own, Signal) and not own.counts_requests for own in all_queried)
         for queried in all_queried:
             begin, windows = len(self._queries), len(self._windows_s)
@@ -84,7 +84,7 @@ class QuietServices:
                 window = number % windows if isinstance(queried, Signal) and queried.counts_requests else 0
                 is_needed = has_gauges or not isinstance(queried, Restarts)
                 self._queries.append(_Query(queried, number, begin + number - window if is_needed else None, window))
-        if not self._is_continued:
+        if self._known_s < self._windows_s[-1]:  # until then the longest window cannot be estimated
             return self._prometheus.ask(texts, part, ends_s)
         self._blocks = [block for block in self._blocks if block.end_s + part.step_s / 2 > part.start_s]
         self._sent = {key: answer for key, answer in self._sent.items() if key[1] in self._blocks[:2]}
@@ -117,20 +117,17 @@ class QuietServices:
 
     def complete(self, answers: Floats, nodes: NodesOfSeries, topology: Topology, part: Span, ends_s: float) -> None:
         """Fill in the missing rows of `answers`, float64[queries, T, N]; `topology` has all `nodes`."""
-        earlier, earlier_nodes, _ = self._earlier
+        (earlier, earlier_nodes), known_s = self._earlier, self._known_s
         for at, query in enumerate(self._queries):
             if query.counts_errors and not query.window:
                 answers[at][np.isnan(answers[at]) & np.isfinite(answers[at - query.number])] = 0.0
         before = np.full((len(answers), round(self._windows_s[-1] / part.step_s), len(topology.nodes)), np.nan)
-        is_continued = self._is_continued
-        if is_continued:
+        if known_s:
             source, target = in_both(earlier_nodes, topology.nodes)
             before[:, :, target] = earlier[:, :, source]
         recent = np.concatenate([before, answers], axis=1)
-        # At the start of a past, the longer windows cannot be estimated until the longest one has been read.
-        is_known = is_continued or part.count >= before.shape[1]
-        self._earlier = recent[:, part.count :], topology.nodes, self._texts if is_known else ()
-        if not is_continued:
+        self._earlier, self._known_s = (recent[:, part.count :], topology.nodes), known_s + part.count * part.step_s
+        if known_s < self._windows_s[-1]:
             return
         for row, query in zip(answers, self._queries, strict=True):
             if query.window:
@@ -142,11 +139,6 @@ class QuietServices:
         differs = np.isin(topology.service_of, topology.service_of[self._differing(answers, topology) | comes_or_goes])
         if differs.any():
             self._read_in_full(answers, nodes, differs, part, ends_s)
-
-    @property
-    def _is_continued(self) -> bool:
-        """Whether the ticks before this part were read with the same queries."""
-        return self._texts == self._earlier[2]
 
     def _differing(self, answers: Floats, topology: Topology) -> Bools:
         """bool[N], the nodes that are clearly better or worse than the others of their service at some tick."""
@@ -163,6 +155,7 @@ class QuietServices:
             share = others_bad / np.maximum(others, 1.0)
             deviation = np.sqrt(np.abs(total * share * (1.0 - share)) + 1.0)
             worse_by = self._services.worse_by(signal, topology)
+            # A fault may begin in the last of the ticks that are read together.
             least = np.maximum(DEVIATIONS * deviation, MARGIN * worse_by * total / query.ticks)
             if query.window == len(self._windows_s) - 1:
                 slow_window_s = self._windows_s[-1] if isinstance(signal, Slow) else None

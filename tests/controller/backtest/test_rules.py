@@ -232,7 +232,8 @@ def test_a_past_without_requests_is_refused(backtest, tmp_path):
 
 @pytest.mark.process
 @pytest.mark.proof
-def test_a_large_past_gives_the_same_result_without_the_shortcuts(tmp_path, monkeypatch, capsys):
+@pytest.mark.parametrize("interval_s", [15, 60])
+def test_a_large_past_gives_the_same_result_without_the_shortcuts(interval_s, tmp_path, monkeypatch, capsys):
     """Reading less of quiet services, and comparing the servers less often, changes no isolation and no figure."""
     monkeypatch.syspath_prepend(ROOT / "benchmarks")
     bench, now_s = importlib.import_module("bench_rules"), time.time() // 600 * 600
@@ -255,7 +256,7 @@ def test_a_large_past_gives_the_same_result_without_the_shortcuts(tmp_path, monk
 
     monkeypatch.setattr(Prometheus, "send", counting_send)
     with bench.WritablePrometheus(tmp_path) as prometheus:
-        for body in bench.writes(120, 12, hours=2, interval_s=15):
+        for body in bench.writes(120, 12, hours=2, interval_s=interval_s):
             prometheus.write(body)
         comparison, isolations = run()
         monkeypatch.setattr(quiet_services, "NODES_MIN", 1000)
