@@ -115,7 +115,8 @@ class Readmission:
             clean = self._clean_ticks(index, waited_s)
             if node in part.view.reading.signals.has_backup:  # it serves alone, and is judged as its group
                 calm = int(detector.clusters.calm[part.view.topology.cluster_of[index]])
-                calm = clean = min(calm, int(waited_s / self._evidence.tick_s))
+                calm = min(calm, int(waited_s / self._evidence.tick_s))
+                clean = calm if part.view.reading.requests_of[1, part.view.topology.service_of[index]].any() else 0
             self._forgive(draft, node, record, calm)
             if record.status is NodeStatus.PROBATION:
                 if clean >= self._probation_ticks:

@@ -301,8 +301,9 @@ def test_a_backup_takes_over_after_approval(is_shared):
     assert (stage.plant.isolated(), stage.state.requests) == (set() if is_shared else {"web1"}, {})
 
 
-def test_the_approval_of_a_backup_lasts_until_the_server_has_recovered():
-    """After a failed trial it is drained again at once, and after a good one its probation ends."""
+@pytest.mark.parametrize("has_requests", [True, False])
+def test_the_approval_of_a_backup_lasts_until_the_server_has_recovered(has_requests):
+    """After a failed trial it is drained again at once; its probation ends only after a good one, with requests."""
     stage = WeightedStage(2, {"backoff_base_s": 20.0, "probation_ticks": 20}, backup="web2")
     stage.suffer(25, web1=BROKEN)
     assert stage.command(Approve("web1")).accepted
@@ -310,5 +311,7 @@ def test_the_approval_of_a_backup_lasts_until_the_server_has_recovered():
     assert stage.state.wells == set()
     stage.suffer(35, web1=BROKEN)
     assert (stage.isolated(), stage.state.requests) == (["web1", "web1"], {})
+    if not has_requests:
+        stage.plant.stop_clients()
     stage.suffer(70)
-    assert (stage.plant.isolated(), len(stage.of(E.NODE_READMITTED))) == (set(), 1)
+    assert (stage.plant.isolated(), len(stage.of(E.NODE_READMITTED))) == (set(), int(has_requests))
