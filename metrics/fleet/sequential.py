@@ -4,7 +4,7 @@ The windows of `evidence.py` have fixed lengths, so a new fault is diluted by th
 server has a score, the log-likelihood ratio of "it has the fault" against "it is as its peers have been for ten
 minutes". A bad request raises the score and a good one lowers it; at 0 the test begins again. A fault is proven if
 
-- the score exceeds what chance reaches once in `CHANCE_EVERY_S` of a healthy server, by Wald's approximation,
+- the score exceeds what chance reaches once in `CHANCE_EVERY_S` of a healthy server, by Wald's inequality,
 - the peers had clearly fewer bad requests in the same time, so that a fault of all servers proves nothing,
 - it has lasted for longer than a pause does, and the latest reading still shows it.
 
@@ -23,7 +23,9 @@ from metrics.observation import Floats, ProvenFaults
 CHANCE_EVERY_S = 1000 * 3600.0
 MEMORY_S = 600.0  # time constant of the usual share of bad requests
 SAME_TIME_NATS = 5.0  # evidence against the peers in the same time, in addition to the logarithm of their number
-PAIR = 1.5  # what two bad requests in one reading count for: they may have one cause, or be as close by chance
+PAIR, PAIR_COUNTS = 2.0, 1.5  # two bad requests in one reading may have one cause, or be so close by chance
+PEERS_FAIL_NATS = 5.0  # further evidence if the peers fail too, as the tests of all servers then try again and again
+PEERS_FAIL_SHARE, PEERS_BY_CHANCE = 0.005, 2.0  # of their requests, and further bad ones, from which they fail
 OWN_BY_CHANCE = 2.0  # earlier bad requests of a server that do not make them usual for it
 STALE_S = 60.0  # without a bad request, after which a test begins again
 SCORE_MAX = 30.0  # so that a test ends soon after its fault
@@ -94,7 +96,7 @@ class SequentialTest:
         state.requests[:] += bad
         if hypothesis.by_seconds:
             bad, total = is_bad.astype(np.float64), (total > 0.0).astype(np.float64)
-        bad_count = np.where(bad == 2.0, PAIR, np.minimum(bad, 1.0)) if hypothesis.once_a_reading else bad
+        bad_count = np.where(bad > PAIR, 1.0, np.minimum(bad, PAIR_COUNTS)) if hypothesis.once_a_reading else bad
         usual = self._usual_share(state, group)
         nats_of_bad = np.log1p(hypothesis.added_share * (1.0 - usual) / usual)
         gain = bad_count * nats_of_bad + (total - bad) * math.log1p(-hypothesis.added_share)
@@ -117,10 +119,11 @@ class SequentialTest:
             peers[:] += sum_of_others(values, group)
             usual_sum[:] = usual_sum * math.exp(-length_s / MEMORY_S) + values
 
-        # The first bad request only starts a test. That happens `usual` times as often as a request comes. The
-        # score rises in steps, and passes a limit by a part of one, so chance passes it less often than Wald's bound.
+        # The first bad request only starts a test. That happens `usual` times as often as a request comes.
         rate = state.total / np.maximum(at_s - state.began_s, GAP_MAX_S)
-        required = np.log1p(CHANCE_EVERY_S * usual * rate) + nats_of_bad - np.log1p(nats_of_bad)
+        required = np.log1p(CHANCE_EVERY_S * usual * rate) + nats_of_bad
+        if hypothesis.once_a_reading:  # rare, large steps of the score overshoot the limit, which Wald's bound ignores
+            required -= np.log1p(nats_of_bad)
         self._conclude(state, at_s, np.flatnonzero(is_bad & (usual < USUAL_MAX)), required, group)
         goes_on = (at_s - state.last_bad_s < GAP_MAX_S) & ((bad == total) | is_first)
         self.may_be_proven_soon = goes_on & (2.0 * state.score > required) & (state.lasted_s < hypothesis.lasts_s)
@@ -144,9 +147,11 @@ class SequentialTest:
         own = _State(*self._values[:, at])
         share, peers_share = own.bad / own.total, own.peers_bad / own.peers_total
         nats = nats_between(own.bad, own.total, own.peers_bad, own.peers_total)
+        peers_fail = own.peers_bad > PEERS_FAIL_SHARE * own.peers_total + PEERS_BY_CHANCE
+        nats_min = SAME_TIME_NATS + PEERS_FAIL_NATS * (peers_fail & (not hypothesis.by_seconds))
         limits = (
             own.score / required[at],
-            nats / (SAME_TIME_NATS + np.log(np.bincount(group)[group[at]])),
+            nats / (nats_min + np.log(np.bincount(group)[group[at]])),
             (share - peers_share) / hypothesis.worse_by,
         )
         rows = np.zeros((len(ProvenFaults._fields), len(group)))

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from metrics.fleet.activity import SOME_ERRORS
+from metrics.fleet.activity import ONLY_ERRORS, SOME_ERRORS
 from metrics.fleet.sequential import CHANCE_EVERY_S, SequentialTest
 
 PEERS = 10
@@ -13,11 +13,11 @@ BAD_MIN = 5
 class Fleets:
     """Many fleets of ten servers, tested at the same time."""
 
-    def __init__(self, fleets, rate):
+    def __init__(self, fleets, rate, hypothesis=SOME_ERRORS):
         self.servers = fleets * PEERS
         self._rate, self._at_s, self._rng = rate, 0.0, np.random.default_rng(44)
         self._group = np.arange(self.servers, dtype=np.int32) // PEERS
-        self._test = SequentialTest(SOME_ERRORS)
+        self._test = SequentialTest(hypothesis)
         self._test.rearrange(np.full(self.servers, -1))
 
     def second(self, error_share):
@@ -51,3 +51,14 @@ def test_five_percent_errors_are_proven_with_the_fifth_error():
     proof_s, fifth_s = np.median(proven.argmax(axis=0)), np.median((errors.cumsum(axis=0) >= BAD_MIN).argmax(axis=0))
     assert proven.any(axis=0).all()
     assert proof_s <= fifth_s + 1
+
+
+@pytest.mark.parametrize("hypothesis", [SOME_ERRORS, ONLY_ERRORS], ids=["some errors", "only errors"])
+@pytest.mark.parametrize("error_share", [0.02, 0.05, 0.3])
+def test_errors_of_all_servers_hardly_ever_prove_a_fault_of_one(error_share, hypothesis):
+    """If all servers fail alike for two minutes, at most one fleet in a hundred has a server with a proven fault."""
+    fleets = Fleets(300, 5.5, hypothesis)
+    for _ in range(300):
+        fleets.second(0.001)
+    accused = np.any([fleets.second(error_share)[1] for _ in range(120)], axis=0)
+    assert accused.reshape(-1, PEERS).any(axis=1).mean() <= 0.01
