@@ -229,7 +229,8 @@ class PrometheusEvidence(EvidenceSource):
         for signal, begin in zip(signals, begins, strict=True):
             own = slice(begin * classes, (begin + 1) * classes)
             self._series[signal.name] = NodeSeries.joined(answers_series[own])
-            requests.append(np.concatenate([table.values[-1] for table in tables[own]]))
+            of_series = np.concatenate([table.values for table in tables[own]], axis=1)
+            requests.append(np.where(np.isnan(of_series).all(axis=0), -1.0, np.nan_to_num(of_series[-1])))
         answers = np.array(
             [own.by_node(table.values, len(names)) for table, own in zip(tables, answers_series, strict=True)]
         )
@@ -284,10 +285,11 @@ class PrometheusEvidence(EvidenceSource):
     def _learn_groups(self, requests: Sequence[Floats], chosen: Bools) -> None:
         """Update the groups of the chosen nodes, bool[N], from the labels of their series.
 
-        `requests` has the latest value of each series of each signal. Of a node's series, the largest one counts.
+        `requests` has the latest value of each series of each signal, -1 if it has none in this part. Of a node's
+        series, the largest one counts.
         """
         for series, own in zip(self._series.values(), requests, strict=True) if self._services.labels else ():
-            pairs = np.argsort(np.nan_to_num(own[series.series]), kind="stable")
+            pairs = np.argsort(own[series.series], kind="stable")
             pairs = pairs[chosen[series.positions[pairs]]]
             for position, number in zip(series.positions[pairs].tolist(), series.series[pairs].tolist(), strict=True):
                 self._services.learn(self._nodes.index.names[position], series.labels[number])
