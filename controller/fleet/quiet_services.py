@@ -29,7 +29,7 @@ MARGIN = 0.7  # part of the limits in `evidence.py` from which a server is not q
 DEVIATIONS = 4.0  # of a server's bad requests from its peers'; less is never enough evidence
 DURATION_TICKS = 3  # for which durations are read together; a confirmation takes as long by default
 BLOCK_PARTS_MAX = 6
-BLOCK_S = 300.0  # for the answers of a block
+BLOCK_S = 300.0  # timeout of the queries for a block
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +102,7 @@ class QuietServices:
         return max(self._windows_s[0], (query.ticks + 1) * step_s)
 
     def _send(self, query: _Query, block: Span) -> Future[Table]:
-        """Send a query for a block, unless that was done before; one that waits is sent now if it is needed now."""
+        """Send a query for a block only once. A queued query for the current block is sent immediately."""
         queried, window_s = query.queried, self._window_s(query, block.step_s)
         text = queried.queries([window_s, *self._windows_s[1:]], self._services.labels)[query.number]
         if isinstance(queried, Errors) and query.counts_errors:

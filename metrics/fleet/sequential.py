@@ -23,9 +23,9 @@ from metrics.observation import Floats, ProvenFaults
 CHANCE_EVERY_S = 1000 * 3600.0
 MEMORY_S = 600.0  # time constant of the usual share of bad requests
 SAME_TIME_NATS = 5.0  # evidence against the peers in the same time, in addition to the logarithm of their number
-PAIR, PAIR_COUNTS = 2.0, 1.5  # two bad requests in one reading may have one cause, or be so close by chance
+PAIR, PAIR_COUNTS = 2.0, 1.5  # two bad requests in one reading count as 1.5, because they may have one cause
 PEERS_FAIL_NATS = 5.0  # further evidence if the peers fail too, as the tests of all servers then try again and again
-PEERS_FAIL_SHARE, PEERS_BY_CHANCE = 0.005, 2.0  # of their requests, and further bad ones, from which they fail
+PEERS_FAIL_SHARE, PEERS_BY_CHANCE = 0.005, 2.0  # peers fail if they exceed this share by so many bad requests
 OWN_BY_CHANCE = 2.0  # earlier bad requests of a server that do not make them usual for it
 STALE_S = 60.0  # without a bad request, after which a test begins again
 SCORE_MAX = 30.0  # so that a test ends soon after its fault
