@@ -14,7 +14,6 @@ import logging
 import operator
 import os
 import re
-import tomllib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -27,6 +26,7 @@ from pydantic_core import ErrorDetails
 from controller.config.settings import Config, IsolationSettings, PlantSettings, ServiceSettings, merged
 from controller.fleet.settings import fleet_problems
 from controller.system.clock import BOOT_ID_VARIABLE, utc_ns
+from controller.system.documents import DocumentError, load_json, load_toml
 from controller.system.endpoint import Headers, basic, parse_endpoint, parse_webhook
 from controller.system.files import RenewedFile
 from controller.system.settings_section import as_table
@@ -155,8 +155,8 @@ def nested(values: Mapping[tuple[str, ...], object]) -> Nested:
 
 def _value(text: str) -> object:
     """A number or truth value as TOML has it, and any other text as it stands."""
-    with suppress(ValueError, RecursionError):
-        return tomllib.loads(f"value = {text}")["value"]
+    with suppress(DocumentError):
+        return load_toml(f"value = {text}")["value"]
     return text
 
 
@@ -337,14 +337,14 @@ def _read(path: Path) -> Nested | None:
     try:
         raw = _content(path)
         if len(raw) <= FILE_BYTES_MAX:
-            return tomllib.loads(toml_text(raw))
+            return load_toml(toml_text(raw))
         problem = f"expected at most {FILE_BYTES_MAX} bytes of TOML, got a larger file"
     except FileNotFoundError:
         return None
     except (OSError, NotTextError) as error:
         problem = f"cannot be read: {_reason(error)}"
-    except (tomllib.TOMLDecodeError, RecursionError) as error:
-        problem = f"invalid TOML: {error}"
+    except DocumentError as error:
+        problem = str(error)
     raise ConfigInvalidError(str(path), [problem])
 
 
@@ -385,7 +385,7 @@ def _listed(text: str) -> object:
     if not text.lstrip().startswith(("[", "{")):
         return [part for part in (part.strip().strip("\"'") for part in text.split(",")) if part]
     with suppress(ValueError):
-        return json.loads(text)
+        return load_json(text)
     return text
 
 

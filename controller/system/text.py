@@ -9,21 +9,26 @@ import gzip
 import io
 import json
 import re
-import tomllib
 import unicodedata
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from difflib import get_close_matches
 from typing import IO, Any
 
+from controller.system.documents import DocumentError, LimitError, load_toml, toml_structure
+
 BLOCK_BYTES = 1 << 20
 HEAD_BYTES = 1 << 16
 PAIRS_MIN = 4  # minimum number of byte pairs for a decision
 LINE_MAX = 1 << 20  # characters; a table of 10,000 columns with long names stays below
+TEXT_BYTES_MAX = 10_000_000_000
+UNPACKED_TIMES_MAX, UNPACKED_FREE_BYTES = 200, 16_000_000  # recordings shrink to a tenth or so, logs to a fiftieth
+BLANK_LINES_MAX = 1_100_000  # more than the other lines; a spreadsheet may write all of its 1,048,576 rows
 
 _MARK = "\ufeff"
 _CONTROL = re.compile(rb"[\x01-\x08\x0e-\x1a\x1c-\x1f]")  # text has none of these
 _BINARY = "is binary data and no text: unpack it, or export it as CSV or JSON"
+_BLANK_LINE = re.compile(r'\n[ \t,;|"]*+(?=\n)')
 _GZIP = b"\x1f\x8b"
 _MARKS = (
     (codecs.BOM_UTF8, "utf-8"),
@@ -35,7 +40,7 @@ _MARKS = (
 
 
 class NotTextError(ValueError):
-    """The bytes are not text in the expected encoding; the message has the place and the remedy."""
+    """The bytes are not text in the expected encoding, or beyond a limit; the message has the place and the remedy."""
 
 
 class OtherEncodingError(NotTextError):
@@ -67,7 +72,9 @@ class TextInput:
     def __init__(
         self, file: IO[bytes], encoding: str | None = None, *, progress: Callable[[int], None] = lambda _bytes: None
     ) -> None:
-        buffered = io.BufferedReader(_Counted(file, progress), HEAD_BYTES)
+        self._source = _Counted(file, progress)
+        self._text_bytes = 0
+        buffered = io.BufferedReader(self._source, HEAD_BYTES)
         is_packed = buffered.peek().startswith(_GZIP)
         self._file = gzip.GzipFile(fileobj=buffered) if is_packed else buffered
         head = self._read(HEAD_BYTES)
@@ -80,18 +87,24 @@ class TextInput:
     def blocks(self) -> Iterator[str]:
         """The text in blocks of about a megabyte, each line end as one newline.
 
-        Raises `NotTextError` if it is not text in its encoding, or the compressed data is damaged.
+        Raises `NotTextError` if it is not text in its encoding, the compressed data is damaged, or at a limit.
         """
         decoder = io.IncrementalNewlineDecoder(codecs.getincrementaldecoder(self._encoding)(), translate=True)
-        raw, number, is_first = self._head, 1, True
+        raw, number, blank_lines, is_first = self._head, 1, 0, True
         while raw or is_first:
             following = self._read(BLOCK_BYTES)
             try:
                 text = decoder.decode(raw, final=not following)
             except UnicodeDecodeError as error:
                 raise _foreign(number, error, self._encoding) from None
+            text = (text.lstrip(_MARK) if is_first else text).replace(
+                "\0", ""
+            )  # some tools pad columns with zero bytes
             number += text.count("\n")
-            yield (text.lstrip(_MARK) if is_first else text).replace("\0", "")  # some tools pad columns with zero bytes
+            blank_lines += len(_BLANK_LINE.findall(text))
+            if blank_lines > BLANK_LINES_MAX + (number - blank_lines):
+                raise NotTextError(f"has more than {BLANK_LINES_MAX:,} blank lines, and little else: remove them")
+            yield text
             raw, is_first = following, False
 
     @staticmethod
@@ -116,9 +129,16 @@ class TextInput:
 
     def _read(self, size: int) -> bytes:
         try:
-            return self._file.read(size)
+            raw = self._file.read(size)
         except (EOFError, zlib.error, gzip.BadGzipFile) as error:
             raise NotTextError(f"is packed by gzip, and damaged or cut off: {error}") from None
+        self._text_bytes += len(raw)
+        if self._text_bytes > max(UNPACKED_FREE_BYTES, UNPACKED_TIMES_MAX * self._source.bytes_read):
+            problem = f"is packed by gzip, and unpacks to more than {UNPACKED_TIMES_MAX} times its size"
+            raise NotTextError(f"{problem}: if it is the right file, unpack it first")
+        if self._text_bytes > TEXT_BYTES_MAX:
+            raise NotTextError(f"has more than {TEXT_BYTES_MAX:,} bytes of text: export a shorter time")
+        return raw
 
 
 def _encoding(head: bytes) -> tuple[str, int]:
@@ -152,7 +172,7 @@ class _Counted(io.RawIOBase):
         super().__init__()
         self._file = file
         self._progress = progress
-        self._done = 0
+        self.bytes_read = 0
 
     def readable(self) -> bool:
         return True
@@ -160,8 +180,8 @@ class _Counted(io.RawIOBase):
     def readinto(self, buffer: Any) -> int:  # noqa: ANN401 - any writable buffer
         raw = self._file.read(len(buffer))
         buffer[: len(raw)] = raw
-        self._done += len(raw)
-        self._progress(self._done)
+        self.bytes_read += len(raw)
+        self._progress(self.bytes_read)
         return len(raw)
 
 
@@ -300,25 +320,44 @@ def _numbers(name: str) -> list[str]:
 # Decodes TOML files, and reports characters that were copied from a web page, a chat or a word processor.
 
 
-_STRINGS = re.compile(r'"(?:[^"\\]|\\.)*"|\'[^\']*\'|#.*')  # and comments, which may hold any character
 _FOREIGN = re.compile(r"[^\x00-\x7f]")
+_FENCE = re.compile(r"[ \t]*+(?:```+|~~~+)[ \t]*+[\w.-]*+[ \t]*")
 
 
 def toml_text(raw: bytes) -> str:
-    """Decode the text of a TOML file; other errors are not checked.
+    """Decode the text of a TOML file, without a Markdown fence around it; other errors are not checked.
 
-    Raises `NotTextError` if it is not text, or has an invalid character, such as a typographic quote.
+    Raises `NotTextError` if it is not text, or has an invalid character, such as a typographic quote, and `LimitError`.
     """
     text = decoded(raw)
-    try:
-        tomllib.loads(text)
-    except (tomllib.TOMLDecodeError, RecursionError):
-        for number, line in enumerate(text.split("\n"), start=1):
-            if (match := _FOREIGN.search(_STRINGS.sub("", line))) is not None:
-                name = unicodedata.name(match[0], repr(match[0])).lower()
-                problem = f"line {number} has a foreign character ({name}) outside quotes"
-                raise NotTextError(f"{problem}: type it again, with plain spaces and quotes") from None
+    if _is_toml(text):
+        return text
+    lines, structure = text.split("\n"), toml_structure(text).split("\n")
+    fences = [index for index, line in enumerate(structure) if _FENCE.fullmatch(line)]
+    for index in fences:
+        lines[index] = structure[index] = ""  # the other lines keep their numbers
+    text = "\n".join(lines)
+    if fences and _is_toml(text):
+        return text
+    if fences and (fences[2:] or "".join(structure[: fences[0]] + structure[fences[-1] :]).strip()):
+        problem = f"line {fences[0] + 1} is the fence of a Markdown code block"
+        raise NotTextError(f"{problem}: keep only the settings, without the fences and the text around them")
+    for number, line in enumerate(structure, start=1):
+        if (match := _FOREIGN.search(line)) is not None:
+            name = unicodedata.name(match[0], repr(match[0])).lower()
+            problem = f"line {number} has a foreign character ({name}) outside quotes"
+            raise NotTextError(f"{problem}: type it again, with plain spaces and quotes")
     return text
+
+
+def _is_toml(text: str) -> bool:
+    try:
+        load_toml(text)
+    except LimitError:
+        raise
+    except DocumentError:
+        return False
+    return True
 
 
 # Formats values as TOML for the commands that print a configuration.

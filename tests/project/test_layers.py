@@ -37,7 +37,12 @@ HOMES = {
     "transitions": ("state/machine/event.py",),
     "urllib3": ("metrics/store/influx.py",),
     "waitress": ("controller/system/http_server.py", "controller/api/server.py"),
-    "yaml": ("controller/fleet/balancers/", "controller/fleet/watched_file.py", "controller/backtest/rule_files.py"),
+    "yaml": (
+        "controller/system/documents.py",
+        "controller/fleet/balancers/",
+        "controller/fleet/watched_file.py",
+        "controller/backtest/rule_files.py",
+    ),
 }
 IMPURE = {"time", "datetime", "random", "threading", "socket", "subprocess", "os", "fcntl"}
 # What may touch the outside world in the two packages that measure and decide.

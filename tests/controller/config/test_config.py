@@ -187,7 +187,7 @@ def test_an_unusable_file_has_its_own_message(tmp_path):
     assert problems(tmp_path / "bytes.toml") == [message]
     assert problems(write(tmp_path / "huge.toml", "#" * 1_000_001))[0].startswith("expected at most 1000000 bytes")
     deep = write(tmp_path / "deep.toml", "a = " + "[" * 100_000)
-    assert problems(deep)[0].startswith("invalid TOML: ")
+    assert problems(deep) == ["it is nested too deeply: at most 100 levels are read"]
 
 
 def test_an_unreadable_file_is_an_error(tmp_path):

@@ -5,6 +5,7 @@ import io
 
 import pytest
 
+from controller.system.documents import load_toml
 from controller.system.text import NotTextError, TextInput, decoded, toml_text
 
 TEXT = "time,node\n1,süd\n2,北\n"
@@ -101,3 +102,39 @@ def test_invisible_characters_are_named(text, problem):
 def test_valid_text_is_not_changed(text):
     """Strings and comments may contain every character, and the parser reports other errors."""
     assert toml_text(text.encode()) == text
+
+
+@pytest.mark.parametrize("fence", ["```toml\n{}```\n", "\n```\n{}```", "~~~ toml\n{}~~~\n", "{}```\n", "```TOML\n{}"])
+def test_toml_in_a_markdown_fence_is_read(fence):
+    """Settings that were copied from a chat or a page with their fence are the same settings."""
+    settings = '[plant]\nname = """\n```\n"""\n'
+    assert load_toml(toml_text(fence.format(settings).encode())) == {"plant": {"name": "```\n"}}
+
+
+def test_text_around_a_fence_is_named():
+    """It is not left out silently, as it may be meant as a setting."""
+    with pytest.raises(NotTextError, match="line 2 is the fence of a Markdown code block: keep only the settings"):
+        toml_text(b"Here's your file:\n```toml\n[plant]\n```\n")
+
+
+@pytest.mark.parametrize(
+    ("start", "repeated", "pack", "message"),
+    [
+        (b"", b"x", gzip.compress, "unpacks to more than 200 times its size"),
+        (b"time,node\n", b"\n", gzip.compress, "1,100,000 blank lines"),
+        (b"time,node\n", b",, \r\n", bytes, "1,100,000 blank lines"),
+        (b"", b"1,web-1\n" + b"\n" * 1000, bytes, "1,100,000 blank lines"),
+    ],
+    ids=["gzip", "blank lines in gzip", "empty cells", "few rows"],
+)
+def test_endless_input_is_refused(start, repeated, pack, message):
+    """Reading ends at the limit, not at the end of the file."""
+    block = pack(repeated * (4_000_000 // len(repeated)))
+    with pytest.raises(NotTextError, match=message):
+        sum(map(len, TextInput(io.BytesIO(pack(start) + block * 10)).blocks()))
+
+
+def test_a_blank_line_after_each_row_is_no_limit():
+    """Some tools on Windows end each line twice."""
+    raw = b"1,a\r\r\n" * 1_200_000
+    assert sum(map(len, TextInput(io.BytesIO(raw)).blocks())) == 5 * 1_200_000
