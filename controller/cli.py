@@ -18,6 +18,7 @@ from pathlib import Path
 
 from controller.commands.parser import Parser
 from metrics.errors import IaceError, RequestRefusedError
+from metrics.shell_text import harmless
 from state.exit_codes import ExitCode, code_of
 
 # The commands by the module of `controller.commands` that adds them, in the order of the help.
@@ -121,7 +122,7 @@ def _parser(command: str | None = None) -> argparse.ArgumentParser:
 
 
 def _say(text: str) -> None:
-    print(text, file=sys.stderr)  # noqa: T201 - this is the command line
+    print(harmless(text), file=sys.stderr)  # noqa: T201 - this is the command line
 
 
 def _crash_file(error: Exception) -> str:

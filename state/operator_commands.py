@@ -16,6 +16,7 @@ from typing import Any
 
 from metrics.haru.tuning import outlook
 from metrics.observation import Parameters, ServiceId
+from metrics.shell_text import iace_command
 from metrics.time_text import duration
 from state import action as cmd
 from state.action import SAFETY_GUARDS, Guard, Refusal
@@ -294,7 +295,7 @@ class OperatorCommands:
             _check(service in paused, f"{_named(service)} is not paused")
             draft.record(EventKind.SERVICE_RESUMED, service=service, by=commanded.actor)
             return _accepted(f"{_named(service)} is no longer paused")
-        advice = f"; to resume a service: iace resume {paused[0]}" if paused else ""
+        advice = f"; to resume a service: {iace_command('resume', paused[0])}" if paused else ""
         _check(state.pause, f"the controller is not paused{advice}")
         _check(
             state.phase is Phase.PAUSED,
@@ -365,7 +366,7 @@ class OperatorCommands:
         _check_guards(self._nodes.isolate_for_operator(draft, node, allowed, order), draft.state)
         if (share := draft.state.nodes[node].weight_share) is not None:
             return _accepted(f"{node} will get {100 * share:.0f} % of its requests until it has recovered")
-        return _accepted(f"{node} will be isolated; to see when it returns: iace explain {node}")
+        return _accepted(f"{node} will be isolated; to see when it returns: {iace_command('explain', node)}")
 
     def _restore(self, draft: Draft, command: cmd.Restore, commanded: Commanded, allowed: AllowedActions) -> Answer:
         node, state = command.node, draft.state
@@ -379,7 +380,7 @@ class OperatorCommands:
             _check(not self._nodes.drained_by_others(node), _drained_by_others_text(node), Guard.MAINTENANCE)
             exempt = state.exemptions.get(node)
             why = f" ({exempt.reason})" if exempt and exempt.owner == records.POLICY else ""
-            raise _RefusedError(f"{node} is not isolated by IACE now{why}: see iace explain {node}")
+            raise _RefusedError(f"{node} is not isolated by IACE now{why}: see {iace_command('explain', node)}")
         self._check_node(node)
         guard = allowed.forbidden_by
         _check(guard is not Guard.TRIAL_OPEN, "a trial is under way: pause, or wait for its end", guard)
@@ -416,7 +417,7 @@ class OperatorCommands:
         for_s = max(RESTORED_EXEMPTION_S, self._nodes.probation_s)
         _record_exemption(draft, cmd.Exempt(node, cmd.ExemptionKind.VETO, for_s), commanded)
         exempt = f"IACE will not isolate it for {duration(for_s)}"
-        return f"; {evidence}, but {exempt}. To allow it sooner: iace exempt {node} --end"
+        return f"; {evidence}, but {exempt}. To allow it sooner: {iace_command('exempt', node, '--end')}"
 
     def _exempt(self, draft: Draft, command: cmd.Exempt, commanded: Commanded, _allowed: AllowedActions) -> Answer:
         node = command.node
@@ -523,7 +524,7 @@ def _forbidden(state: DurableState, guard: str, node: str) -> str:
     if guard == Guard.IN_FLIGHT:
         return f"{text}: it is out of service already, or an earlier action on it is still in progress"
     if guard == Guard.VETO:
-        return f"{text}: end the exemption first (iace exempt {node} --end)"
+        return f"{text}: end the exemption first ({iace_command('exempt', node, '--end')})"
     if guard != Guard.STATE:
         return text
     if state.phase is Phase.SAFE_MODE:
@@ -533,7 +534,7 @@ def _forbidden(state: DurableState, guard: str, node: str) -> str:
 
 
 def _drained_by_others_text(node: str) -> str:
-    return f"{node} is out of service, but not through IACE. To see how it returns: iace explain {node}"
+    return f"{node} is out of service, but not through IACE. To see how it returns: {iace_command('explain', node)}"
 
 
 def _next_step(record: ProposalRecord) -> str:

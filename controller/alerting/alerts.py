@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 from controller.report.event_text import named, refused_action, times
 from metrics.kpi import EVERY_KPI, Kpi, KpiStatus, Limit, Side
 from metrics.number_text import percent, quantity
+from metrics.shell_text import iace_command, with_name
 from metrics.store.sqlite import BYTES_A_MIB
 from metrics.time_text import date_time, unix_time
 from state.journal.records import OUT, NodeStatus
@@ -391,7 +392,7 @@ def reduced_text(shares: Mapping[str, float]) -> str:
 def _reduced(now: LiveStatus) -> Matches:
     if records := reduced_records(now.state):
         text = reduced_text({name: record["weight_share"] for name, record in records.items()})
-        to_do = by_name()["IaceTrafficReduced"].to_do.replace("NODE", min(records))
+        to_do = with_name(by_name()["IaceTrafficReduced"].to_do, min(records))
         yield {"what": text, "to_do": to_do, "since_s": _earliest_s(now, records.values())}
 
 
@@ -429,7 +430,7 @@ def _blocked(now: LiveStatus) -> Matches:
 
 def _waiting(now: LiveStatus) -> Matches:
     waiting = now.state.get("requests", {})
-    to_do = f"See the reasons with `iace approve`, then: iace approve {next(iter(sorted(waiting)), '')}"
+    to_do = f"See the reasons with `iace approve`, then: {iace_command('approve', min(waiting, default=''))}"
     their, since_s = "its" if len(waiting) == 1 else "their", _earliest_s(now, waiting.values())
     return when(waiting, servers=servers_are(len(waiting), waiting), their=their, since_s=since_s, to_do=to_do)
 

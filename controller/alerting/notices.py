@@ -13,6 +13,7 @@ from typing import Protocol
 from controller.alerting.alerts import Json, Severity, by_name, reduced_text, refusal, servers_are
 from controller.report.event_text import headline, named, printable
 from metrics.export.snapshot import ProblemSample
+from metrics.shell_text import iace_command
 from metrics.time_text import duration
 from state.action import Guard
 from state.journal.records import OUT, POLICY
@@ -27,7 +28,7 @@ GAP_S = 10.0  # the same for a problem that was too short to be reported
 DESCRIBED_MAX = 5  # servers that are described in a message; the others are only counted
 EVENTS_MAX = 4  # of a server, if there was no message when its problem began
 REPORTS_MAX = 200  # limits the size of a scrape; further problems are reported when these end
-LINE_MAX = 500  # characters of a line in a message
+LINE_MAX = 1000  # characters of a line in a message; enough for advice with a long name in two commands
 
 BAD, BLOCKED, APPROVAL = "IaceGravityWell", "IaceIsolationBlocked", "IaceApprovalWaiting"
 ISOLATED, OUT_LONG, REDUCED = "IaceNodeIsolated", "IaceNodeOutLong", "IaceTrafficReduced"
@@ -47,6 +48,9 @@ class Source(Protocol):
 
     def explain(self, subject: str) -> Json | None:
         """Why a server or group is, or is not, isolated."""
+
+    def service_of(self, subject: str) -> str:
+        """The service of a server or group; "" if it has no name."""
 
     def bad_now(self) -> Collection[str]:
         """The servers in service that are bad at the latest tick, and the bad clusters of a QECS system."""
@@ -85,6 +89,11 @@ class Notice:
     def is_of_service(self) -> bool:
         """Whether it concerns a service as a whole, or one of its zones."""
         return self.alert in _OF_SERVICES or (self.alert in (APPROVAL, REDUCED) and bool(self.text))
+
+    @property
+    def is_of_controller(self) -> bool:
+        """Whether it concerns neither servers nor a service, but IACE, its stores or a KPI."""
+        return not self.is_of_service and self.alert not in _OF_SERVERS
 
     @property
     def needed_operator(self) -> bool:
@@ -144,19 +153,19 @@ class Notices:
         is_judging = state["connected"] and state["tick"] is not None and state["phase"] not in BEFORE_GOVERNING
         present = dict(_of_controller(state, now_s))
         if is_judging:
-            present |= _of_services(state, now_s)
+            present |= _of_services(state, self._source.service_of, now_s)
             alerts = self._alerts_of_servers(state, now_s)
             # A cause that was reported lasts as long as several of its servers are bad, whatever happens to others.
             for key, notice in self.by_key.items():
                 if notice.alert == COMMON_CAUSE and notice.is_known and len(alerts.keys() & notice.servers) > 1:
                     present[key] = notice
             present |= _of_causes(state, now_s)
-            present |= self._of_servers(state, alerts, present, now_s)
+            present |= self._of_servers(alerts, present, now_s)
         for key, current in present.items():
             self.by_key[key] = _continued(self.by_key.get(key, current), current)
         unproven = set(self._source.unproven())
         for key, notice in self.by_key.items():
-            is_measured = notice.is_of_service or notice.alert in _OF_SERVERS
+            is_measured = not notice.is_of_controller
             is_unknown = is_measured and (not is_judging or not unproven.isdisjoint((notice.subject, *notice.servers)))
             notice.is_present = key in present
             if notice.is_present or (is_unknown and notice.is_known):
@@ -166,7 +175,7 @@ class Notices:
         self._report(state, now_s)
 
     def _of_servers(
-        self, state: Json, alerts: Mapping[str, tuple[str, float]], present: Mapping[str, Notice], now_s: float
+        self, alerts: Mapping[str, tuple[str, float]], present: Mapping[str, Notice], now_s: float
     ) -> dict[str, Notice]:
         """The servers with a problem that no other notice covers, and the bad clusters of a QECS system."""
         of_services = (notice for notice in present.values() if notice.alert != COMMON_CAUSE)
@@ -175,7 +184,7 @@ class Notices:
         explained = {name for notice in (*reported, *present.values()) for name in notice.servers}
         notices = {}
         for name, (alert, wait_s) in alerts.items():
-            service, earlier = _service_of(name, state), self.by_key.get(name)
+            service, earlier = self._source.service_of(name), self.by_key.get(name)
             is_explained = name in explained and alert not in (APPROVAL, OUT_LONG)
             # Isolations and requests for approval have the short wait, and are news even if their service fails.
             is_symptom = wait_s > TOGETHER_S and not failing.isdisjoint({service, ""})
@@ -225,7 +234,7 @@ class Notices:
                 reported.setdefault(key, []).append(notice.alert)
 
         def is_new(key: str, notice: Notice) -> bool:
-            has_rule = notice.is_of_service or notice.alert in _OF_SERVERS  # other problems have metrics of their own
+            has_rule = not notice.is_of_controller  # other problems have metrics of their own
             return has_rule and not notice.is_covered_by(reported.get(key, ()))
 
         due = sorted(self.due(is_new, now_s), key=lambda keys: -_urgency(self.by_key[keys[0]].alert))
@@ -257,7 +266,7 @@ class Notices:
         `anonymous` leaves out the names and reasons of operators.
         """
         first, services = notices[0], {notice.service for notice in notices[:DESCRIBED_MAX]}
-        services.update(sorted({_service_of(name, state) for name in first.servers})[:DESCRIBED_MAX])
+        services.update(sorted(set(map(self._source.service_of, first.servers)))[:DESCRIBED_MAX])
         answers = [self._source.explain(notice.subject) or {} for notice in notices[:DESCRIBED_MAX] if not notice.text]
         if first.ended_s:
             lines, to_do = list(_ended(notices, answers)), ""
@@ -269,7 +278,7 @@ class Notices:
             shares = {item["node"]: item["weight_share"] for item in state["reduced"]}
             *lines, to_do = _begun(notices, list(map(_anonymous, answers)) if anonymous else answers, shares)
         if to_do and "iace " not in to_do:
-            to_do += ". More: iace status" if first.text else f". More: iace explain {first.subject}"
+            to_do += ". More: iace status" if first.text else f". More: {iace_command('explain', first.subject)}"
         return [*lines, *(headline(item) for item in state["services"] if item["service"] in services), to_do]
 
 
@@ -295,7 +304,7 @@ def _of_controller(state: Json, now_s: float) -> Iterator[tuple[str, Notice]]:
             yield f"{alert} {subject}", Notice(alert, subject, subject, now_s, now_s, problem["what"], problem["to_do"])
 
 
-def _of_services(state: Json, now_s: float) -> Iterator[tuple[str, Notice]]:
+def _of_services(state: Json, service_of: Callable[[str], str], now_s: float) -> Iterator[tuple[str, Notice]]:
     """The services that have a problem as a whole."""
     servers = defaultdict[str, list[str]](list)  # the zone of a service, and servers that have no problem of their own
     for request in state["approvals"]:
@@ -304,7 +313,7 @@ def _of_services(state: Json, now_s: float) -> Iterator[tuple[str, Notice]]:
         reduced = [item["node"] for item in state["reduced"] if item["zone"] == zone["zone"]]
         servers[zone["service"]] += [zone["zone"], *reduced]
     for name in (name for cause in state["causes"] for name in cause["servers"]):
-        servers[_service_of(name, state)].append(name)
+        servers[service_of(name)].append(name)
     for service in state["services"]:
         if alert := service["alert"]:
             name, to_do = service["service"], service["to_do"]
@@ -335,20 +344,12 @@ def _of_causes(state: Json, now_s: float) -> dict[str, Notice]:
     return notices
 
 
-def _service_of(name: str, state: Json) -> str:
-    """The service of a server; "" for a node of a cluster."""
-    counts = state["service_counts"]
-    if counts is None or counts["total"] == 1:
-        return state["services"][0]["service"] if counts else ""
-    return name.rpartition("/")[0] or name
-
-
 def _anonymous(answer: Json) -> Json:
     """An explanation without the operator who isolated the server."""
     node = answer.get("node") or {}
     if node.get("status") not in OUT or node["by"] == POLICY:
         return answer
-    to_do = f"Ask the operator, whose name is in: iace explain {node['node']}"
+    to_do = f"Ask the operator, whose name is in: {iace_command('explain', node['node'])}"
     return {**answer, "node": {**node, "why": "isolated by an operator", "does": "keeps it isolated", "to_do": to_do}}
 
 

@@ -289,7 +289,7 @@ class Notifier:
             "status": "resolved" if first.ended_s else "problem",
             "alert": first.alert,
             "severity": by_name()[first.alert].severity.value,
-            "service": first.service,
+            "service": "" if first.is_of_controller else first.service,
             "servers": list(dict.fromkeys(names)),
             "since": iso_time(first.since_s),
             "until": None if first.ended_s is None else iso_time(first.ended_s),

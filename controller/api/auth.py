@@ -32,6 +32,7 @@ from typing import Any
 
 from controller.system.files import json_bytes, write_atomically
 from metrics.errors import BadDataError, IaceError, NotPermittedError, StoreFailedError
+from metrics.shell_text import shell_command
 from metrics.time_text import iso_time
 
 FILE = "tokens.json"
@@ -283,7 +284,9 @@ def _read(path: Path) -> tuple[Token, ...]:
     try:
         with path.open("rb") as file:
             if rights_of_others(path) & (stat.S_IWGRP | stat.S_IWOTH):
-                raise NotPermittedError(f"{path} is writable by other users, who could add tokens: chmod 600 {path}")
+                raise NotPermittedError(
+                    f"{path} is writable by other users, who could add tokens: {shell_command('chmod', '600', path)}"
+                )
             raw = file.read(_FILE_BYTES_MAX + 1)
     except FileNotFoundError:
         return ()

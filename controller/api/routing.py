@@ -12,7 +12,6 @@ import base64
 import functools
 import hashlib
 import json
-import shlex
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -28,6 +27,7 @@ from spectree.models import SecureType, SecuritySchemeData
 from controller.api.auth import ApiError, Rule
 from controller.api.models import Answer, CommandAnswer, Error, IdempotencyHeaders
 from controller.system.text import parse_object
+from metrics.shell_text import shell_command
 
 TITLE = "IACE"
 BEARER = "bearer"
@@ -316,12 +316,12 @@ def curl(document: Mapping[str, Any], path: str, method: str, operation: Mapping
     """A request as a shell command on the daemon's machine."""
     for name, value in PATH_EXAMPLES.items():
         path = path.replace(f"{{{name}}}", value)
-    line = shlex.join(["curl", "-sS", f"http://127.0.0.1:8470{path}"])
+    line = shell_command("curl", "-sS", f"http://127.0.0.1:8470{path}")
     if operation.get("security"):
         line += ' -H "Authorization: Bearer $IACE_TOKEN"'
     if method == "post":
         body = json.dumps(body_example(document, operation), ensure_ascii=False)
-        line += f" -H 'Content-Type: application/json' -d {shlex.quote(body)}"
+        line += f" -H 'Content-Type: application/json' -d {shell_command(body)}"
     return line
 
 

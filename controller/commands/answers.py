@@ -34,6 +34,7 @@ from controller.report.event_text import (
 from controller.report.progress import rich_console
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.number_text import counted, percent, quantity
+from metrics.shell_text import iace_command
 from metrics.time_text import date_time, unix_time
 from state.journal.records import POLICY
 from state.machine.event import BEFORE_GOVERNING
@@ -97,7 +98,7 @@ def _status(state: Json, services_max: int) -> RenderableType:
     for item in state.get("not_judged") or ():
         names = list(map(str, item["services"]))
         scope = f" in {named(names, int(item['count']))}" if counts["total"] > 1 else ""
-        parts.append(line(f"not judged{scope}: {item['text']}. More: iace explain {names[0]}"))
+        parts.append(line(f"not judged{scope}: {item['text']}. More: {iace_command('explain', names[0])}"))
     problems = _problems(state)
     styles = [tables.SEVERITY_STYLES.get(str(problem.get("severity")), "") for problem in problems]
     texts = [f"{problem.get('what')} (since {when(problem, 'since')})" for problem in problems]
@@ -368,7 +369,7 @@ def _to_do(state: Json, services: Sequence[Json], problems: Sequence[Json], *, s
         problems = _distinct(state.get("problems") or ())  # those of the nodes that are out of service
     for problem in problems[:1]:
         yield f"{problem.get('to_do')}"
-    if more := [f"iace explain {problem.get('subject') or problem.get('alert')}" for problem in problems[1:]]:
+    if more := [iace_command("explain", str(item.get("subject") or item.get("alert"))) for item in problems[1:]]:
         yield f"More about the others: {'; '.join(more[:LISTED_MAX])}"
     advice_: dict[str, list[str]] = {}  # services with the same problem share a line
     steps = {str(own["service"]): str(own["to_do"]).split(ALSO) for own in services if own.get("problem")}

@@ -297,7 +297,7 @@ def _of_recording(
         report = _of_nodes(options, recording, configs, times_s, calendar)
         described = backtest.describe(recording)
     for bad in recording.bad if options.format == "json" else ():  # the text has them below its summary
-        sys.stderr.write(f"{recording.source}:{bad.line}: {bad.text()}\n")
+        sys.stderr.write(f"{recording.source}:{bad.line}: {visible(bad.text())}\n")
     return {**described, **report}
 
 

@@ -57,6 +57,7 @@ from metrics.errors import BadDataError, ConfigInvalidError, IaceError, JournalA
 from metrics.fleet.common_causes import Attribute
 from metrics.number_text import counted
 from metrics.observation import FleetSignals, Topology
+from metrics.shell_text import shell_command
 from metrics.store.influx import InfluxClient
 from metrics.store.spool import refused_lines
 from metrics.store.sqlite import SqliteStore
@@ -342,7 +343,7 @@ def _expects_daemon(options: argparse.Namespace) -> bool:
 def _tokens(doctor: Doctor) -> str:
     path = doctor.options.data_dir / FILE
     is_private = not path.exists() or not rights_of_others(path)
-    require(is_private, f"{path} is accessible to other users", f"chmod 600 {path}")
+    require(is_private, f"{path} is accessible to other users", shell_command("chmod", "600", path))
     with remedy("restore the file, or remove it and create new tokens", IaceError):
         tokens = TokenFile(path).tokens()
     if not tokens:

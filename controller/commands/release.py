@@ -22,10 +22,12 @@ from controller.fleet.release import Outcome, Release, leased, release_at_each
 from controller.leadership.journal_access import open_stored
 from controller.leadership.plant_lease import LEASE_S, RENEW_S, Claim, PlantHeldError, describe_process
 from controller.lifecycle.cleanup import describe_returns
+from controller.report.event_text import printable
 from controller.report.run_summary import next_step
 from controller.report.timeline import PlantCalendar
 from controller.system.data_dir import DAEMON, DATA_DIR, JOURNAL, has_journal, journal_path, run_directory, run_numbers
 from metrics.errors import ConfigInvalidError, IaceError, PlantError
+from metrics.shell_text import harmless
 from metrics.time_text import date_time_and_age
 from state.exit_codes import ExitCode, code_of
 from state.journal.journal import Entry, recover
@@ -54,7 +56,7 @@ def release(options: argparse.Namespace) -> int:
         if data_dir is not None:
             nodes = _journaled(journal_path(data_dir, DAEMON))
     except IaceError as error:  # the marks at the balancer are enough
-        sys.stderr.write(f"iace: {error}\n")
+        sys.stderr.write(harmless(f"iace: {error}\n"))
         code = code_of(error)
     lock = (data_dir or DATA_DIR) / DAEMON / FILE  # held by the controller of this directory
     for balancer in balancers:
@@ -65,11 +67,11 @@ def release(options: argparse.Namespace) -> int:
         at_balancer = partial(at_balancer, on_probation=on_probation, data_dir=data_dir or DATA_DIR)
         for result in _release_at(balancer, at_balancer, None if is_shared else lock, deadline_s, options):
             if isinstance(result, PlantError):  # continue with the other balancers
-                sys.stderr.write(f"iace: {result}\n")
+                sys.stderr.write(harmless(f"iace: {result}\n"))
                 code = ExitCode.PLANT_UNAVAILABLE
                 continue
             isolated += 1
-            sys.stdout.write(f"{_sentence(result, now_s, dry_run=options.dry_run)}\n")
+            sys.stdout.write(f"{printable(_sentence(result, now_s, dry_run=options.dry_run))}\n")
             released = released or result.outcome is Outcome.RELEASED
             if result.outcome is Outcome.REFUSED:
                 code = ExitCode.PLANT_UNAVAILABLE
@@ -160,7 +162,7 @@ def _warn_of_controller(balancer: BalancerKind, lock: Path, deadline_s: float) -
     except PlantHeldError as held:
         if held.silent_s is None or held.silent_s <= 2 * RENEW_S:  # or else it was killed
             advice = "stop it first, or use `iace exempt SERVER`"
-            sys.stdout.write(f"{held.by} governs these servers, and will isolate bad ones again: {advice}\n")
+            sys.stdout.write(f"{printable(held.by)} governs these servers, and will isolate bad ones again: {advice}\n")
 
 
 def _take_over(balancer: BalancerKind, deadline_s: float) -> None:

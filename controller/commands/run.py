@@ -10,7 +10,6 @@ import json
 import math
 import os
 import re
-import shlex
 import sys
 import time
 from collections.abc import Mapping, Sequence
@@ -24,6 +23,7 @@ from controller.fleet.balancer_flags import BALANCER_FLAGS
 from controller.system.data_dir import DATA_DIR
 from controller.system.processes import ReloadSignals, end_at_sigterm, set_up_log
 from metrics.errors import IaceError
+from metrics.shell_text import shell_command
 
 if TYPE_CHECKING:
     from controller.config.loader import Source
@@ -305,7 +305,7 @@ def _release_command(options: argparse.Namespace) -> str:
         file = configured(options).file
         arguments = ["--config", str(file.absolute())] if file.exists() else []
         arguments += ["--data-dir", str(options.data_dir.absolute())]
-    return shlex.join(["iace", "release", "--all", *arguments])
+    return shell_command("iace", "release", "--all", *arguments)
 
 
 def _again(options: argparse.Namespace, config: Config) -> str:
@@ -323,7 +323,7 @@ def _again(options: argparse.Namespace, config: Config) -> str:
         for item in () if name in _ONLY_HERE else value if isinstance(value, list | tuple) else [value]:
             if item is not None and item is not False:
                 arguments += [flag] if item is True else [flag, str(item)]
-    return shlex.join([*arguments, AGAIN])
+    return shell_command(*arguments, AGAIN)
 
 
 def _check_config(options: argparse.Namespace) -> int:
@@ -361,9 +361,9 @@ def _govern(options: argparse.Namespace) -> int:
     source = configured(options)
     config = source.load()
     set_up_log(config.log.level, config.log.format)
-    command = shlex.join(["iace", *sys.argv[1:]])
-    if options.notify:  # a secret, and the command is journaled
-        command = command.replace(options.notify, "URL")
+    # The URL is a secret, and the command is journaled.
+    words = [word.replace(options.notify, "URL") if options.notify else word for word in sys.argv[1:]]
+    command = shell_command("iace", *words)
     with RunConsole(config.catalogue(), system=config.plant.kind, real_time=True) as console:
         job = GovernJob(
             config,

@@ -29,6 +29,7 @@ from controller.report.event_text import (
 )
 from controller.report.progress import rich_console
 from metrics.number_text import counted, moment, percent, quantity
+from metrics.shell_text import iace_command
 from metrics.time_text import date_time, date_time_and_age, duration, unix_time
 from state.journal.records import POLICY
 
@@ -176,7 +177,7 @@ def approvals(waiting: Sequence[Json]) -> RenderableType:
         return Text("no isolation waits for approval")
     rows = [{**item, "name": item["node"], "action": _action(item), "expires": when(item, "until")} for item in waiting]
     table = _rows(rows, "name", "action", "reason", "expires")
-    return Group(table, line(f"To approve: iace approve {waiting[0]['node']}"))
+    return Group(table, line(f"To approve: {iace_command('approve', waiting[0]['node'])}"))
 
 
 def _action(request: Json) -> str:

@@ -28,6 +28,7 @@ from metrics.errors import PlantError
 from metrics.fleet.evidence import NATS_MIN, Bools
 from metrics.fleet.peers import fleet_of
 from metrics.observation import BalancerNote, FleetSignals, Floats, MissingData, NodeId, Observation, Topology
+from metrics.shell_text import iace_command
 from metrics.time_text import duration
 
 LOOK_EVERY_S = 15.0
@@ -147,7 +148,7 @@ class MissingDataFinder:
         amount = "hardly any request" if requests > 0.0 else "no request"
         remedy = "take it out of service yourself"
         if self._can_isolate:  # which a limit may forbid
-            remedy = f"isolate it: iace isolate {node} --reason TEXT. If IACE refuses, {remedy}"
+            remedy = f"isolate it: {iace_command('isolate', node, '--reason', 'TEXT')}. If IACE refuses, {remedy}"
         return MissingData(
             frozenset((node,)),
             f"{amount} answered for {duration(silent_s)}, although each of its peers answers {rate:.2g} a second: "

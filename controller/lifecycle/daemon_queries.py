@@ -32,6 +32,7 @@ from controller.report.timeline import PlantCalendar
 from controller.system.data_dir import PROPOSALS, TELEMETRY
 from metrics.export.snapshot import ExportSnapshot
 from metrics.kpi import Kpi
+from metrics.shell_text import iace_command
 from metrics.store.frame_stream import Telemetry
 from metrics.store.rollups import Store
 from metrics.store.sqlite import DiskSpace, SqliteStore
@@ -292,9 +293,10 @@ def _proposal_to_do(proposal: Mapping[str, Any]) -> str:
     """The next step for an operator."""
     name = proposal["id"]
     if proposal["status"] == ProposalStatus.PROPOSED:
-        return f"Read it: iace proposals show {name}. Then: iace proposals approve {name} --reason TEXT, or reject"
+        approve = iace_command("proposals approve", name, "--reason", "TEXT")
+        return f"Read it: {iace_command('proposals show', name)}. Then: {approve}, or reject"
     if proposal["status"] == ProposalStatus.APPROVED and proposal.get("carried_out_by") == MANUAL:
-        return f"Carry it out: iace proposals show {name}"
+        return f"Carry it out: {iace_command('proposals show', name)}"
     return "Nothing"
 
 

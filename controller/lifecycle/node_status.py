@@ -19,6 +19,7 @@ from metrics.fleet.common_causes import Attribute
 from metrics.gravity.node_comparison import NodeFigure
 from metrics.number_text import percent
 from metrics.observation import BalancerNote, NodeId
+from metrics.shell_text import PLACEHOLDER, iace_command, with_name
 from state.action import Guard
 from state.governor_inputs import NodeView
 from state.journal.records import OUT, POLICY, NodeStatus
@@ -39,11 +40,11 @@ class Idle:
     """Why the controller takes no action."""
 
     why: str  # in a sentence, without a full stop
-    way_out: str = ""  # what an operator can do about a bad NODE meanwhile; "" for nothing
+    way_out: str = ""  # what an operator can do about a bad node meanwhile; "" for nothing
 
 
-def idle(status: DaemonStatus) -> Idle | None:  # noqa: PLR0911 - a list of cases
-    """Why the controller isolates no server and changes no parameters; None if it acts."""
+def idle(status: DaemonStatus, node: NodeId = PLACEHOLDER) -> Idle | None:  # noqa: PLR0911 - a list of cases
+    """Why the controller isolates no server and changes no parameters; None if it acts. The way out is for `node`."""
     if status.held_by:
         return Idle("another controller governs")
     if status.record.dry_run:
@@ -54,7 +55,9 @@ def idle(status: DaemonStatus) -> Idle | None:  # noqa: PLR0911 - a list of case
         return Idle("the governed system supports no isolations")
     if status.durable["safe_mode"] is not None:
         doubted = status.durable["safe_mode_cause"] in _OVERRULED
-        return Idle("it is in SAFE_MODE", _BY_HAND if doubted else "The way out of SAFE_MODE: iace status")
+        return Idle(
+            "it is in SAFE_MODE", with_name(_BY_HAND, node) if doubted else "The way out of SAFE_MODE: iace status"
+        )
     if status.durable["pause"]:
         return Idle("an operator has paused IACE", "To end the pause: iace resume --reason TEXT")
     return Idle("it is still checking its measurements") if status.phase in BEFORE_GOVERNING else None
@@ -79,20 +82,20 @@ def _why_no_action(status: DaemonStatus, node: NodeId) -> Idle | None:  # noqa: 
     if node in durable["blocked"]:
         return None
     if record.get("pause"):
-        return Idle("its service is paused", f"To end the pause: iace resume {name}")
+        return Idle("its service is paused", f"To end the pause: {iace_command('resume', name)}")
     is_out = durable["nodes"].get(node, {}).get("status") in OUT  # it readmits nodes in every mode
     deployment = None if is_out else record.get("deployment")
     if deployment and view.reading.up_s(index) < status.now_s - deployment["since_s"]:
-        return Idle("a deployment has started it", f"If the deployment is over: iace deploy-ended {name}")
+        return Idle("a deployment has started it", f"If the deployment is over: {iace_command('deploy-ended', name)}")
     if node in durable["requests"]:
-        return Idle("it waits for approval", "To approve: iace approve NODE")
+        return Idle("it waits for approval", f"To approve: {iace_command('approve', node)}")
     watched, mode = view.reading.watched_because(index), status.policies.of_size(service, servers).mode
     if has_backup and not is_out and status.policies.of_size(service, servers).backup_mode == Mode.OBSERVE:
         return Idle("isolation.backup_mode is observe", f"To let its backup take over, {_manual_drain(status, node)}")
     if is_out or (mode is Mode.ACT and not watched):
         return None
     way_out = f"{_BY_HAND}. If it always behaves so: iace exempt NODE --for 30d" if watched else _BY_HAND
-    return Idle(watched or f"the mode of its service is {mode.value}", way_out)
+    return Idle(watched or f"the mode of its service is {mode.value}", with_name(way_out, node))
 
 
 def _has_backup(status: DaemonStatus, node: NodeId) -> bool:
@@ -413,40 +416,42 @@ def node_advice(status: DaemonStatus, node: Mapping[str, Any]) -> dict[str, str]
     blocked_by = status.durable["blocked"].get(name)
     peers = status.peers(name) if blocked_by else {}
     out = [peer for peer, is_in_service in peers.items() if not is_in_service]
-    idleness = idle(status) or _why_no_action(status, name)
+    idleness = idle(status, name) or _why_no_action(status, name)
     if node_state == NodeStatus.PROBATION and (node["gravity"] or 0.0) > status.policies.common.gravity_critical:
         node, node_state = {**node, "status": NodeStatus.SUSPECT}, NodeStatus.SUSPECT
     case = _case(node, blocked_by)
     alert = by_name().get(_ALERTS.get(case, ""))
     does, to_do = (alert.does, alert.to_do) if alert else _OTHERS.get(case, _OTHERS[NodeStatus.HEALTHY])
+    to_do = with_name(to_do, name)
     if case == "by an operator":
-        does, to_do = f"keeps it isolated until the time limit that {author} has set", f"To readmit it now: {_RESTORE}"
+        does = f"keeps it isolated until the time limit that {author} has set"
+        to_do = with_name(f"To readmit it now: {_RESTORE}", name)
     elif idleness is not None and node_state in _TREATED and case not in ("flapping", "exempt"):
         does = f"only observes it: {idleness.why}"
-        to_do = f"Repair NODE. {idleness.way_out}".strip() if node_state == NodeStatus.SUSPECT else to_do
+        to_do = f"Repair {name}. {idleness.way_out}".strip() if node_state == NodeStatus.SUSPECT else to_do
     elif case == REDUCED and node["balancer_note"]:
-        to_do = f"Repair NODE. {node['balancer_note']['to_do']}"
+        to_do = f"Repair {name}. {node['balancer_note']['to_do']}"
     elif case == NodeStatus.PROBATION and _was_reduced(status, name):
         does = "watches it, and lowers its weight again if it fails"
     elif case == "blocked" and len(peers) == PAIR and not out:
         service = toml_key(status.service_of(name))
-        to_do = f"Repair NODE, or {_manual_drain(status, name)}. If the other server can take all requests, "
+        to_do = f"Repair {name}, or {_manual_drain(status, name)}. If the other server can take all requests, "
         to_do += f"let IACE isolate this one: quorum = 1 in [services.{service}.isolation]"
     elif case == "blocked" and out:
-        to_do = f"Repair {named([name, *out])}. IACE isolates NODE once enough others are in service. "
+        to_do = f"Repair {named([name, *out])}. IACE isolates {name} once enough others are in service. "
         to_do += f"If they can do without it now, {_manual_drain(status, name)}"
     elif node_state == NodeStatus.UNSEEN and status.view and (lacks := status.view.reading.missing_data_of(name)):
         to_do = lacks.to_do
     has_backup, is_group_bad = _has_backup(status, name), node["cluster"] in status.at_fault
     if node["cluster"] in status.durable.get("zones", {}):
         does = "moves requests away from its zone, and restores its weight once the zone is healthy"
-        to_do = f"Repair the zone: iace explain {node['cluster']}"
+        to_do = f"Repair the zone: {iace_command('explain', node['cluster'])}"
     elif has_backup and name in status.durable["requests"]:
-        does, to_do = "waits for your decision", "To let its backup take over: iace approve NODE"
+        does, to_do = "waits for your decision", f"To let its backup take over: {iace_command('approve', name)}"
     elif is_group_bad and not has_backup and node_state in (NodeStatus.HEALTHY, NodeStatus.SUSPECT):
         does = "isolates no single server if a whole group is bad"
-        to_do = f"Look at {node['cluster']}, which is bad as a whole: iace explain {node['cluster']}"
-    return {"does": does, "to_do": to_do.replace("NODE", name)}
+        to_do = f"Look at {node['cluster']}, which is bad as a whole: {iace_command('explain', node['cluster'])}"
+    return {"does": does, "to_do": to_do}
 
 
 def fails_check(node: Mapping[str, Any]) -> bool:

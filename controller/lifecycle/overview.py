@@ -1,7 +1,6 @@
 """Summarises the state of services and clusters for operators: what is wrong with each, and what to do."""
 
 import math
-import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
@@ -30,6 +29,7 @@ from metrics.gravity.node_comparison import SharedFault
 from metrics.kpi import ERROR_RATIO, KpiStatus, critical_errors
 from metrics.number_text import counted, percent
 from metrics.observation import Floats, ServiceId
+from metrics.shell_text import iace_command
 from metrics.store.rollups import Aggregate, Reader
 from metrics.store.writer import NS_PER_S
 from state.governor_inputs import NodeView
@@ -71,7 +71,8 @@ def explained_cluster(status: DaemonStatus, name: str) -> dict[str, Any] | None:
         idleness = idle(status)
         does = "isolates servers that are clearly worse than their peers"
         advice["does"] = does if idleness is None else f"only observes it: {idleness.why}"
-        advice["to_do"] = f"Look at {', '.join(cluster['worst_nodes'])}: iace explain {cluster['worst_nodes'][0]}"
+        worst = cluster["worst_nodes"]
+        advice["to_do"] = f"Look at {', '.join(worst)}: {iace_command('explain', worst[0])}"
     return {**cluster, **advice}
 
 
@@ -153,7 +154,7 @@ def services(status: DaemonStatus) -> list[dict[str, Any]]:
         if fields["problem"]:
             fields["to_do"] = _with_rollback(fields["to_do"], status, view, members, is_shared=name in shared)
         if fields["pause"] and fields["pause"]["by"] == POLICY:  # the balancer did not do what IACE requested
-            fields["to_do"] = f"Find the cause with `iace doctor`, then: iace resume {fields['service']}"
+            fields["to_do"] = f"Find the cause with `iace doctor`, then: {iace_command('resume', fields['service'])}"
         summaries.append(fields)
 
     def urgency(service: Mapping[str, Any]) -> tuple[int, str]:
@@ -262,7 +263,7 @@ def _shared_problems(
         sample, text = by_name[name], "; ".join(text for _, text, _ in by_kpi.values())
         alert, _, to_do = max(by_kpi.values(), key=lambda problem: problem[0].endswith("Critical"))
         if sample.deploying:  # IACE isolates none of the new servers
-            end = f"iace deploy-ended {sample.service}".strip()
+            end = iace_command("deploy-ended", sample.service)
             problems[name] = alert, f"{text}, during a deployment", _STOP_DEPLOYMENT + end
         elif not (sample.bad or sample.waiting or sample.reduced or sample.service in suspects):
             problems[name] = alert, f"{text}, and no single server is the cause", to_do
@@ -274,7 +275,8 @@ def _shared_problems(
     for node, request in status.durable["requests"].items():
         if request.get("to_backup") and request["service"] in by_name:
             text = f"its only active server is bad ({request['reason']}), and waits for your decision"
-            problems[request["service"]] = _WAITING, text, f"To let its backup take over: iace approve {node}"
+            to_do = f"To let its backup take over: {iace_command('approve', node)}"
+            problems[request["service"]] = _WAITING, text, to_do
     failing = sorted(name for name, (_, _, to_do) in problems.items() if to_do == _FIND_SHARED_CAUSE)
     common = _FIND_SHARED_CAUSE.replace("they", f"the services {named(failing)}")
     return {
@@ -333,7 +335,7 @@ def _zones(status: DaemonStatus, view: NodeView) -> Iterator[tuple[str, ServiceI
     for zone, request in durable["requests"].items():
         if request.get("servers") and request["service"] in services:
             text = f"the zone {zone} is bad ({request['reason']}), and waits for your decision"
-            to_do = f"To move its requests to the other zones: iace approve {shlex.quote(zone)}"
+            to_do = f"To move its requests to the other zones: {iace_command('approve', zone)}"
             yield zone, request["service"], (_WAITING, text, to_do)
     for zone, shift in durable.get("zones", {}).items():
         shares = [weight_share(record) for record in durable["nodes"].values() if record.get("zone") == zone]
@@ -344,7 +346,7 @@ def _zones(status: DaemonStatus, view: NodeView) -> Iterator[tuple[str, ServiceI
                 f": it has lowered the weight of {counted(len(lowered), 'server')} to {percent(max(lowered))} or less"
             )
         to_do = "Repair the zone: its requests return once it is healthy. "
-        to_do += f"To bring them back now: iace restore {shlex.quote(zone)}"
+        to_do += f"To bring them back now: {iace_command('restore', zone)}"
         if shift["service"] in services:
             yield zone, shift["service"], ("IaceTrafficReduced", text, to_do)
 

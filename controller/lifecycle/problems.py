@@ -21,6 +21,7 @@ from controller.report.event_text import vocabulary, why_refused
 from controller.report.run_record import Refused
 from metrics.export.snapshot import ExportSnapshot
 from metrics.kpi import Kpi, KpiStatus, critical_errors
+from metrics.shell_text import with_name
 from metrics.time_text import iso_time
 from state.action import SAFETY_GUARDS
 from state.journal.records import OUT, NodeStatus
@@ -252,9 +253,10 @@ def _problem(problem: Problem, status: DaemonStatus, out: Sequence[Mapping[str, 
         if node["status"] not in OUT:
             fields |= node_advice(status, node)
             to_do = fields["to_do"]
-        to_do = to_do.replace("NODE", str(node["node"]))
+        else:
+            to_do = with_name(to_do, str(node["node"]))
     elif problem.alert == "IaceGravityWell" and (bad := bad_nodes(status)):
-        to_do = to_do.replace("NODE", bad[0])
+        to_do = with_name(to_do, bad[0])
     return {
         **fields,
         "to_do": to_do,

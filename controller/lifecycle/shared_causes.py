@@ -3,7 +3,6 @@
 The test is in `metrics/fleet/common_causes.py`, and the attributes come from `controller/fleet/attributes.py`.
 """
 
-import shlex
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import lru_cache
@@ -16,6 +15,7 @@ from controller.lifecycle.node_status import described
 from controller.report.event_text import printable
 from metrics.fleet.common_causes import SERVERS_MIN, Attribute, Attributes, CommonCause, common_causes
 from metrics.observation import NodeId
+from metrics.shell_text import shell_command
 from metrics.time_text import date_time
 from state.governor_inputs import NodeView
 from state.journal.records import OUT, POLICY, NodeStatus
@@ -27,7 +27,7 @@ START_GAPS_S = (20.0, 300.0, 3600.0)  # starts belong together if they are close
 _TEXTS: Mapping[str, tuple[str, str]] = {
     Attribute.NODE: (
         "run on {}",
-        "Move all pods off the node, also those of other workloads: kubectl drain {} --ignore-daemonsets",
+        "Move all pods off the node, also those of other workloads: {drain}",
     ),
     Attribute.HOST: ("run on the host {}", "Repair the host {}, or move its servers to other hosts"),
     Attribute.ZONE: ("are in the zone {}", "Check the network and the provider's status of the zone {}"),
@@ -136,7 +136,7 @@ def _described(
     if attribute in _OF_RELEASES and all(commands):
         to_do = f"Undo the rollout: {'; '.join(sorted(commands))}"
     else:
-        to_do = to_do.format(shlex.quote(value))
+        to_do = to_do.format(value, drain=shell_command("kubectl", "drain", cause.value, "--ignore-daemonsets"))
     share = f"All {len(bad)}" if len(servers) == len(bad) else f"{len(servers)} of {len(bad)}"
     alike, records = peer_values.count(cause.value), status.durable["nodes"]
     if alike and attribute == Attribute.NODE:

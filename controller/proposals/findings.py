@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import math
-import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -24,6 +23,7 @@ from metrics.haru.plant_model import Contradiction, Environment
 from metrics.kpi import Kpi, KpiStatus, Limit, Side
 from metrics.number_text import counted, quantity
 from metrics.observation import Floats, Parameters
+from metrics.shell_text import iace_command
 from state.journal.replay import DOUBTS
 from state.machine.event import Phase
 
@@ -211,14 +211,14 @@ def _nodes(nodes: Sequence[str]) -> Iterator[tuple[str, str]]:
     """Commands that help during a repair, for the first of the nodes."""
     if not nodes:
         return
-    name, more = shlex.quote(nodes[0]), len(nodes) - 1
+    name, more = nodes[0], len(nodes) - 1
     more_names = f"; the same with each of the {counted(more, 'other name')}" if more else ""
     yield (
-        f'iace exempt {name} --kind maintenance --for 2h --reason "under repair"',
+        iace_command("exempt", name, "--kind", "maintenance", "--for", "2h", "--reason", "under repair"),
         f"keeps IACE from acting on the node during the repair, for two hours or the time in --for{more_names}",
     )
     yield (
-        f'iace restore {name} --reason "repaired"',
+        iace_command("restore", name, "--reason", "repaired"),
         f"readmits the node on probation, without waiting until it has been healthy for long enough{more_names}",
     )
 

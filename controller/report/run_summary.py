@@ -459,14 +459,14 @@ def _brief(text: str) -> str:
 
 def inline(text: str) -> str:
     """One line that is displayed as written: names may contain HTML or Markdown, which must have no effect."""
-    return _ACTIVE.sub(r"\\\g<0>", " ".join(text.split()))
+    return _ACTIVE.sub(r"\\\g<0>", printable(text))
 
 
 def _code(text: str) -> str:
     """`text` as code, even if it has backticks itself."""
     fence = "`" * (1 + max(map(len, re.findall("`+", text)), default=0))
     padding = " " if "`" in text else ""
-    return f"{fence}{padding}{' '.join(text.split())}{padding}{fence}"
+    return f"{fence}{padding}{printable(text)}{padding}{fence}"
 
 
 # Summarises the anomalies of a run: one entry per detector and kind, with count, times and severity.

@@ -4,12 +4,12 @@ A run has `<data-dir>/runs/<n>/`, never reused; the daemon has `<data-dir>/gover
 directory until everything that the run left at its plant is undone (`cleanup.py`).
 """
 
-import shlex
 import shutil
 from contextlib import suppress
 from pathlib import Path
 
 from metrics.errors import BadDataError, unwritable
+from metrics.shell_text import shell_command
 
 DATA_DIR = Path(".iace")
 REPORT_DIR = Path("reports")
@@ -67,7 +67,7 @@ def command_options(data_dir: Path, number: int | str | None) -> str:
     """The command-line options that select this journal, quoted for a shell; no data directory for `.iace`."""
     run = () if number is None else ("--run", str(number))
     directory = () if data_dir == DATA_DIR else ("--data-dir", str(data_dir))
-    return shlex.join((*run, *directory))
+    return shell_command(*run, *directory)
 
 
 def new_run(data_dir: Path) -> tuple[int, Path]:

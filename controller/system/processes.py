@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import IO, NoReturn, Self, TextIO
 
 from controller.system.clock import left_s
+from metrics.shell_text import harmless
 from state.exit_codes import ExitCode, code_of
 
 OUTPUT_MAX_BYTES = 16 * 1024 * 1024
@@ -201,7 +202,7 @@ class _Lines(logging.Formatter):
         from metrics.time_text import date_time, iso_time  # noqa: PLC0415 - it imports numpy, which takes a while
 
         if not self._as_json:
-            return f"[{date_time(record.created)}] {super().format(record)}"
+            return f"[{date_time(record.created)}] {harmless(super().format(record))}"
         fields = {"level": record.levelname.lower(), "logger": record.name, "message": record.getMessage()}
         return json.dumps({"time": iso_time(record.created), **fields}, ensure_ascii=False)
 

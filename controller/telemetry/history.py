@@ -18,6 +18,7 @@ from controller.system.text import nearest
 from metrics.errors import BadDataError
 from metrics.kpi import ERROR_RATIO, FLEET_CATALOGUE, SLOW_RATIO
 from metrics.number_text import moment, percent
+from metrics.shell_text import iace_command
 from metrics.store.rollups import Aggregate, Reader, Sample
 from metrics.store.writer import NS_PER_S
 from metrics.time_text import date_time, iso_time
@@ -155,7 +156,9 @@ def as_overview(histories: Sequence[History]) -> str:
         course = sparkline([math.nan if (own := row[column]) is None else own for _, row in rows], OVERVIEW_CHARACTERS)
         lines.append(f"{labels[name]:{width}}  {course:{OVERVIEW_CHARACTERS}}  {values}")
     if is_fleet:
-        lines.append(f"one of these in detail: iace history {'|'.join(FLEET_COUNTS.get(n, n) for n in by_name)}")
+        first, *others = (FLEET_COUNTS.get(name, name) for name in by_name)
+        alternatives = f" (or {', '.join(others)})" if others else ""
+        lines.append(f"one of these in detail: {iace_command('history', first)}{alternatives}")
     return "\n".join(lines) + "\n"
 
 

@@ -8,6 +8,7 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from metrics.shell_text import iace_command
 from metrics.store.writer import StoreAccounts
 
 
@@ -112,6 +113,11 @@ class ProblemSample:
     node: str
     description: str
     to_do: str
+
+    @property
+    def command(self) -> str:
+        """The command that tells more."""
+        return iace_command("explain", self.node) if self.node else "iace status"
 
 
 @dataclass(frozen=True, slots=True)

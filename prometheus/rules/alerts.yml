@@ -285,6 +285,7 @@ groups:
           severity: 'critical'
           scope: 'plant'
           alert: ''
+          command: ''
           description: ''
           instance: ''
           to_do: ''
@@ -303,6 +304,7 @@ groups:
           severity: 'critical'
           scope: 'plant'
           alert: ''
+          command: ''
           description: ''
           instance: ''
           to_do: ''
@@ -321,6 +323,7 @@ groups:
           severity: 'critical'
           scope: 'plant'
           alert: ''
+          command: ''
           description: ''
           instance: ''
           to_do: ''
@@ -340,6 +343,7 @@ groups:
           scope: 'plant'
           kpi: 'error_ratio'
           alert: ''
+          command: ''
           description: ''
           instance: ''
           to_do: ''
@@ -359,6 +363,7 @@ groups:
           scope: 'plant'
           kpi: 'error_ratio'
           alert: ''
+          command: ''
           description: ''
           instance: ''
           to_do: ''
@@ -378,6 +383,7 @@ groups:
           scope: 'plant'
           kpi: 'slow_ratio'
           alert: ''
+          command: ''
           description: ''
           instance: ''
           to_do: ''
@@ -397,6 +403,7 @@ groups:
           scope: 'plant'
           kpi: 'slow_ratio'
           alert: ''
+          command: ''
           description: ''
           instance: ''
           to_do: ''
@@ -415,6 +422,7 @@ groups:
           severity: 'critical'
           scope: 'controller'
           alert: ''
+          command: ''
           description: ''
           instance: ''
           to_do: ''
@@ -422,7 +430,7 @@ groups:
           summary: 'A bad server stays in service because a limit prevents its isolation.'
           description: '{{ $labels.description }}'
           to_do: '{{ $labels.to_do }}'
-          command: 'iace explain {{ $labels.node }}'
+          command: '{{ or $labels.command "iace status" }}'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceIsolationBlocked.md'
       - alert: IaceGravityWell
         expr: |-
@@ -433,6 +441,7 @@ groups:
           severity: 'warning'
           scope: 'plant'
           alert: ''
+          command: ''
           description: ''
           instance: ''
           to_do: ''
@@ -440,7 +449,7 @@ groups:
           summary: 'A bad server is in service: it is far worse than its peers.'
           description: '{{ $labels.description }}'
           to_do: '{{ $labels.to_do }}'
-          command: 'iace explain {{ $labels.node }}'
+          command: '{{ or $labels.command "iace status" }}'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceGravityWell.md'
       - alert: IaceApprovalWaiting
         expr: |-
@@ -451,6 +460,7 @@ groups:
           severity: 'warning'
           scope: 'controller'
           alert: ''
+          command: ''
           description: ''
           instance: ''
           to_do: ''
@@ -458,7 +468,7 @@ groups:
           summary: 'The isolation of a bad server waits for approval.'
           description: '{{ $labels.description }}'
           to_do: '{{ $labels.to_do }}'
-          command: 'iace explain {{ $labels.node }}'
+          command: '{{ or $labels.command "iace status" }}'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceApprovalWaiting.md'
       - alert: IaceNodeIsolated
         expr: |-
@@ -469,6 +479,7 @@ groups:
           severity: 'warning'
           scope: 'controller'
           alert: ''
+          command: ''
           description: ''
           instance: ''
           to_do: ''
@@ -476,7 +487,7 @@ groups:
           summary: 'A server is out of service.'
           description: '{{ $labels.description }}'
           to_do: '{{ $labels.to_do }}'
-          command: 'iace explain {{ $labels.node }}'
+          command: '{{ or $labels.command "iace status" }}'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceNodeIsolated.md'
       - alert: IaceNodeOutLong
         expr: |-
@@ -487,6 +498,7 @@ groups:
           severity: 'warning'
           scope: 'controller'
           alert: ''
+          command: ''
           description: ''
           instance: ''
           to_do: ''
@@ -494,7 +506,7 @@ groups:
           summary: 'A server is out of service until a person acts, or for more than an hour.'
           description: '{{ $labels.description }}'
           to_do: '{{ $labels.to_do }}'
-          command: 'iace explain {{ $labels.node }}'
+          command: '{{ or $labels.command "iace status" }}'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceNodeOutLong.md'
       - alert: IaceTrafficReduced
         expr: |-
@@ -505,6 +517,7 @@ groups:
           severity: 'warning'
           scope: 'controller'
           alert: ''
+          command: ''
           description: ''
           instance: ''
           to_do: ''
@@ -512,7 +525,7 @@ groups:
           summary: 'A bad server gets only a part of its requests.'
           description: '{{ $labels.description }}'
           to_do: '{{ $labels.to_do }}'
-          command: 'iace explain {{ $labels.node }}'
+          command: '{{ or $labels.command "iace status" }}'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceTrafficReduced.md'
   - name: iace-kpi
     rules:

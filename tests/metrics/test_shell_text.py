@@ -1,8 +1,10 @@
 import json
+import re
 import subprocess
 import sys
 
 import pytest
+from repository import ROOT
 
 from controller.report.event_text import printable
 from metrics.shell_text import harmless, iace_command, shell_command, with_name
@@ -46,3 +48,11 @@ def test_the_only_service_has_no_name():
 def test_control_characters_are_written_out():
     """Only line breaks reach the terminal."""
     assert harmless("größe\x1b[31m\r\n\x9b") == "größe\\x1b[31m\\x0d\n\\xc2\\x9b"
+
+
+def test_no_other_module_puts_a_value_into_a_command():
+    """A formatted string does not continue a command of IACE or kubectl with a name."""
+    built = re.compile(r"\b(?:iace (?:proposals )?[a-z-]+|kubectl [a-z]+(?: [a-z]+)?|chmod \d+) \{(?!ID\})")
+    sources = [path for package in ("controller", "state") for path in (ROOT / package).rglob("*.py")]
+    lines = [line for path in sources for line in path.read_text(encoding="utf-8").splitlines()]
+    assert [line for line in lines if built.search(line) or re.search(r"shlex\.(quote|join)", line)] == []

@@ -14,7 +14,6 @@ the effect is unknown. `iace doctor` sets IACE_DOCTOR for `nodes`: the program c
 """
 
 import re
-import shlex
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -36,6 +35,7 @@ from controller.fleet.balancers.kind import (
 )
 from controller.system.doctor_findings import remedy, require
 from metrics.errors import ConfigInvalidError, PlantError, PlantUnavailableError
+from metrics.shell_text import shell_command
 
 _STATES = ("in", "down", "isolated", "held")
 _REFUSED = 77
@@ -72,7 +72,7 @@ class CommandKind(BalancerKind):
 
     def check_access(self, deadline_s: float) -> str:
         """Check that the program lists nodes."""
-        call = shlex.join([*self.command, "nodes"])
+        call = shell_command(*self.command, "nodes")
         to_do = "run it as IACE's user, and see docs/balancers/command.md for the answer that is expected"
         with remedy(to_do, PlantError):
             members = Command(self.command, {"IACE_DOCTOR": "1"}).nodes(frozenset(), deadline_s)
@@ -165,7 +165,7 @@ class Command(Actuator):
 
     def _called(self, verb: str) -> str:
         """A call as an operator would type it."""
-        return f"`{shlex.join([*self._command, verb])}`"
+        return f"`{shell_command(*self._command, verb)}`"
 
     def _run(self, request: str, ends_s: float, *arguments: str) -> str:
         """Run the program, and return its output."""

@@ -39,6 +39,7 @@ RECORDINGS = [*rules("recording.yml"), HELD]
 OF_PROBLEMS = [name for name, rule in RULES.items() if HELD["record"] in rule["expr"]]
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 SECTIONS = ["Meaning", "Impact", "Diagnosis", "Mitigation"]
+OWN_COMMAND = '{{ or $labels.command "iace status" }}'
 
 
 def run(*command, directory=ROOT):
@@ -59,7 +60,7 @@ def test_each_alert_has_its_rule():
     for name, rule in RULES.items():
         assert rule["annotations"]["command"] in (
             f"iace explain {name}",
-            "iace explain {{ $labels.node }}",
+            OWN_COMMAND,
             "iace status",
         )
         assert re.fullmatch(rf"http://.+/runbooks/{name}\.md", rule["annotations"]["runbook_url"])
@@ -243,7 +244,7 @@ def test_a_runbook_has_all_sections(name):
     assert re.findall(r"^## (.+)$", text, re.MULTILINE) == SECTIONS
     bodies = [body.strip() for body in re.split(r"^## .+$", text, flags=re.MULTILINE)[1:]]
     assert all(len(body.split()) >= 10 for body in bodies)
-    command = RULES[name]["annotations"]["command"].replace("{{ $labels.node }}", "n17")
+    command = RULES[name]["annotations"]["command"].replace(OWN_COMMAND, "iace explain n17")
     assert re.search(r"^(?:iace|promtool|curl|df) .*", bodies[2], re.MULTILINE)[0].split("#")[0].strip() == command
     for link in LINK.findall(text):
         assert "://" in link or (RUNBOOKS / link.partition("#")[0]).resolve().exists(), link
@@ -292,7 +293,7 @@ def exposed():
     """The address of an exporter that shows one isolated node."""
     exporter = Exporter()
     none = Durations((1.0,), (0, 0), 0.0)
-    problem = ProblemSample("IaceNodeIsolated", "n1", "", "n1", 'n1 is "out"\n{{ as text }}', "Repair n1")
+    problem = ProblemSample("IaceNodeIsolated", "n1", "", "n|1", 'n1 is "out"\n{{ as text }}', "Repair n1")
     exporter.publish(ExportSnapshot("GOVERNING", ("GOVERNING",), none, none, problems=(problem,), leader=True))
     server = wsgiref.simple_server.make_server("127.0.0.1", 0, make_wsgi_app(exporter), handler_class=SilentHandler)
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.05})
@@ -322,14 +323,14 @@ def test_an_isolation_reaches_the_webhook(exposed, need_programs, tmp_path):
         "severity": "warning",
         "scope": "controller",
         "job": "iace",
-        "node": "n1",
+        "node": "n|1",
         "about": "n1",
     }
     assert alert["annotations"] == {
         "summary": "A server is out of service.",
         "description": 'n1 is "out"\n{{ as text }}',
         "to_do": "Repair n1",
-        "command": "iace explain n1",
+        "command": "iace explain 'n|1'",
         "runbook_url": f"http://{exposed}/runbooks/IaceNodeIsolated.md",
     }
     assert {notified["labels"]["alertname"] for path, n in webhook.received for notified in n["alerts"]} == {
@@ -385,6 +386,7 @@ for (kpi_name, limit_level), values in OUTSIDE.items():
 def problem_cases(alert):
     """A problem that a controller reports, until it says that the problem has ended."""
     own = f'alert="{alert}",about="a/1",node="a/1",service="a",description="It fails",to_do="Repair it"'
+    own += ',command="iace explain a/1"'
     problem, standby = f"iace_problem{{{own}}}", 'job="iace",instance="two:8470"'
     firing = {"labels": {"job": "iace", "about": "a/1", "node": "a/1", "service": "a"}, "text": "It fails"}
     killed = {problem: "1x5 stale", "iace_problems_open": "1x5 stale", "up": "1x5 0x500"}
@@ -416,7 +418,7 @@ def as_test(alert, case):
     if "text" in case:
         labels = case.get("labels", {})
         labels = labels if "job" in labels else ONE | labels
-        command = rule["annotations"]["command"].replace("{{ $labels.node }}", labels.get("node", ""))
+        command = rule["annotations"]["command"].replace(OWN_COMMAND, "iace explain a/1")
         has_target = any(series.partition("{")[0] == "up" for series in case["series"])
         is_of_job = "instance" not in labels or rule["labels"]["scope"] == "run"
         host = case.get("host") or (

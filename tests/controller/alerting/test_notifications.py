@@ -54,12 +54,13 @@ def webhook():
 def isolated(*servers):
     """The status of a daemon that has isolated these servers, each of its own service."""
     out = [{"node": f"{name}/web-1", "status": "isolated", "flapping": False} for name in servers]
-    state = defaultdict(list, held_by=None, connected=True, tick=1, phase="GOVERNING", service_counts={"total": 99})
+    state = defaultdict(list, held_by=None, connected=True, tick=1, phase="GOVERNING")
     node = {"status": "isolated", "by": "policy", "reason": "30 % failed", "does": "waits", "to_do": "Repair it"}
     return SimpleNamespace(
         state=lambda: state | {"system": "fleet", "dry_run": False},
         explain=lambda _: {"node": node, "not_done": [], "events": [{"text": "it was repaired"}]},
         out_nodes=lambda: out,
+        service_of=lambda name: name.partition("/")[0],
         unproven=lambda: (),
         bad_now=lambda: (),
     )

@@ -4,13 +4,13 @@ Columns are found by their names in the header, so that versions with more colum
 """
 
 import csv
-import shlex
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 
 from controller.fleet.balancers.haproxy import GovernedBackends
 from controller.fleet.balancers.haproxy.stats import StatsSocket
+from metrics import shell_text
 from metrics.observation import BalancerNote
 
 # Bits of `srv_admin_state`.
@@ -180,7 +180,7 @@ def explain_outage(server: Server, check: str, path: str, address: str) -> Balan
 
 def shell_command(command: str, address: str) -> str:
     """The shell command that sends a command to the HAProxy at this `stats socket`."""
-    return shlex.join(["iace", "haproxy", address, command])
+    return shell_text.shell_command("iace", "haproxy", address, command)
 
 
 _CAN_SERVE = ("UP", "no check", "DRAIN")  # beginnings of a status

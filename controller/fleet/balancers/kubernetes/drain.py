@@ -23,9 +23,19 @@ from controller.fleet.balancers.kind import Actuator, BalancerRefusedError, Held
 from controller.fleet.balancers.kubernetes import pods as kubernetes
 from controller.fleet.balancers.kubernetes.api import MANAGER, ConflictError, Document, KubernetesApi
 from controller.fleet.balancers.kubernetes.lease import OtherControllers
-from controller.fleet.balancers.kubernetes.pods import ISOLATED, SERVES, Fleet, Pod, PodKey, Service, Snapshot
+from controller.fleet.balancers.kubernetes.pods import (
+    ISOLATED,
+    SERVES,
+    Fleet,
+    Pod,
+    PodKey,
+    Service,
+    Snapshot,
+    label_command,
+)
 from metrics.errors import PlantError, PlantUnavailableError
 from metrics.observation import ServiceId
+from metrics.shell_text import iace_command
 
 Metadata = dict[str, Any]
 
@@ -377,15 +387,15 @@ class Kubernetes(Actuator):
         """Show an isolation in `kubectl describe pod`, if IACE may create events."""
         end = "It returns once it is healthy"
         if self._replace and pod.is_replaceable:
-            keep = f"kubectl label pod {pod.name} --namespace {pod.namespace} --overwrite {self._label}=mine"
+            keep = label_command(pod, f"{self._label}=mine")
             end = f"Another pod replaces it, and it is deleted when its isolation ends. To keep it: {keep}"
-        now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+        now, explain = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()), iace_command("explain", node)
         event = {
             "metadata": {"generateName": f"{pod.name}-"},
             "involvedObject": {"kind": "Pod", "namespace": pod.namespace, "name": pod.name, "uid": pod.uid},
             "type": "Warning",
             "reason": "Isolated",
-            "message": f"IACE has taken this pod out of service: {reason}. {end}. More: iace explain {node}",
+            "message": f"IACE has taken this pod out of service: {reason}. {end}. More: {explain}",
             "source": {"component": MANAGER},
             "firstTimestamp": now,
             "lastTimestamp": now,

@@ -19,6 +19,7 @@ from controller.fleet.balancers.kubernetes.api import MANAGER, Document, Kuberne
 from metrics.errors import PlantRefusedError
 from metrics.fleet.common_causes import Attribute
 from metrics.observation import BalancerNote, ServiceId
+from metrics.shell_text import shell_command
 
 PodKey = tuple[str, str]  # namespace and name
 
@@ -405,13 +406,19 @@ def state_note(pod: Pod, label: str, snapshot: Snapshot) -> BalancerNote | None:
         return None
     if pod.is_starting(snapshot.now_s):
         return BalancerNote("it is starting, and not ready yet", "Nothing yet: wait until the new pod is ready")
-    return BalancerNote("it is not ready", f"See why: kubectl describe pod {pod.name} --namespace {pod.namespace}")
+    command = shell_command("kubectl", "describe", "pod", pod.name, "--namespace", pod.namespace)
+    return BalancerNote("it is not ready", f"See why: {command}")
+
+
+def label_command(pod: Pod, label: str) -> str:
+    """The command that sets a label of a pod, given as NAME=VALUE."""
+    return shell_command("kubectl", "label", "pod", pod.name, "--namespace", pod.namespace, "--overwrite", label)
 
 
 def held_note(pod: Pod, label: str) -> BalancerNote:
     """For a pod that an operator, or another controller, keeps out of service."""
     value = "missing" if pod.serving_label is None else repr(pod.serving_label)
-    command = f"kubectl label pod {pod.name} --namespace {pod.namespace} --overwrite {label}={SERVES}"
+    command = label_command(pod, f"{label}={SERVES}")
     text = f"its label {label} is {value}, which this IACE has not set"
     return BalancerNote(text, f"Nothing, if that is intended. To readmit it: {command}")
 
@@ -445,6 +452,8 @@ class Rollouts:
             older = [pod for pod in own if pod.attributes[Attribute.REVISION] != latest]
             # If an older revision gets pods again the rollout is being undone, and a second `undo` would repeat it.
             if len(revisions) > 1 and new and all(pod.created_s <= new[0].created_s for pod in older):
-                command = f"kubectl rollout undo {kind.lower()}/{name} --namespace {namespace}"
+                command = shell_command(
+                    "kubectl", "rollout", "undo", f"{kind.lower()}/{name}", "--namespace", namespace
+                )
                 commands |= {pod.key: command for pod in new}
         return commands
