@@ -127,10 +127,16 @@ class ShadowGovernor:
         for item in withheld:
             item["first_s"] = item.pop("at_s")
         unseen = self._last_evidence.unseen()
+        passed_s = np.cumsum(lasted_s) - lasted_s  # until each tick, without the gaps
+        out_s = {
+            node: float(np.diff(np.interp([period[:2] for period in periods], self._times_s, passed_s)).sum())
+            for node, periods in isolations_in(self._decisions).items()
+        }
         return {
             "fingerprint": configuration.fingerprint(self._config),
             "unseen": unseen,
             "bad_at_end": sorted(self._bad),
+            "out_s": out_s,
             "no_verdict": {str(node["node"]): "no data" if node["last_s"] is None else NO_DATA for node in unseen},
             "incidents": self._incidents.results(),
             "decisions": self._decisions,
@@ -433,7 +439,7 @@ def _withheld(refusal: Json, as_time: FormatTime) -> str:
 
 def _isolated(result: Json, recording: Json, as_time: FormatTime, *, conclusive: bool) -> Iterator[str]:
     """The nodes that would have been isolated: when, how often, for how long, and why."""
-    last_s, noun = recording["last_s"], "server" if recording["evidence"] == PEERS else "node"
+    noun = "server" if recording["evidence"] == PEERS else "node"
     times_out = isolations_in(result["decisions"])
     if times_out:
         yield f"  {counted(len(times_out), noun)} would have been isolated"
@@ -446,8 +452,9 @@ def _isolated(result: Json, recording: Json, as_time: FormatTime, *, conclusive:
         (from_s, _, data), to_s = isolations[0], isolations[-1][1]
         span = f"from {as_time(from_s)} on" if to_s == math.inf else _span(from_s, to_s, as_time)
         if len(isolations) > 1:
-            out_s = sum(min(end_s, last_s) - start_s for start_s, end_s, _ in isolations)
-            span = f"{len(isolations)} times from {as_time(from_s)} on, out for {duration(out_s)} in all"
+            span = (
+                f"{len(isolations)} times from {as_time(from_s)} on, out for {duration(result['out_s'][node])} in all"
+            )
         ending = ", still bad at the end" if node in result["bad_at_end"] else ""
         lowered = f", with a lower weight only: it {reduced(data['weight_share'])}" if data.get("weight_share") else ""
         lines.append(f"    {node} [{span}{ending}]{lowered}: {data['reason']}")

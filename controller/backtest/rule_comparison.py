@@ -185,18 +185,19 @@ class _Scorer:
         shares = [float(own.sum() / max(self.avoidable.sum(), 1.0)) for own in spared]
         servers, delays_s, healthy_s, recovered_s = [], [], list[float](), 0.0
         for server, times_s in by_server[0].items():
-            is_healthy = np.ones(len(times_s), np.bool_)
+            is_healthy, lengths_s = np.ones(len(times_s), np.bool_), np.diff(self.traffic.without_gaps(times_s)).ravel()
             for bad in self.bad_periods[server]:
                 is_healthy &= (times_s[:, 1] <= bad["from_s"]) | (times_s[:, 0] > bad["until_s"] + WINDOW_S)
-                starts_s, ends_s = times_s.clip(bad["from_s"], bad["until_s"]).T
+                starts_s, ends_s = self.traffic.without_gaps(times_s.clip(bad["from_s"], bad["until_s"])).T
                 if out_s := float((ends_s - starts_s).sum()):
                     recovered_s -= out_s
-                    delays_s.append(float(starts_s[ends_s > starts_s].min()) - bad["from_s"])
+                    bad_from_s = self.traffic.without_gaps(np.array(bad["from_s"]))
+                    delays_s.append(float(starts_s[ends_s > starts_s].min() - bad_from_s))
                     bad["taken_out"] |= {name: {"after_s": delays_s[-1], "out_s": out_s}} if name else {}
-            recovered_s += float(np.diff(times_s[~is_healthy]).sum())
-            healthy_s += np.diff(times_s[is_healthy]).ravel().tolist()
+            recovered_s += float(lengths_s[~is_healthy].sum())
+            healthy_s += lengths_s[is_healthy].tolist()
             periods = list(zip(*times_s.round(1).T.tolist(), is_healthy.tolist(), strict=True))
-            servers.append({**self._named(server), "out_s": float(np.diff(times_s).sum()), "periods": periods})
+            servers.append({**self._named(server), "out_s": float(lengths_s.sum()), "periods": periods})
         return {
             "found": len(delays_s),
             "delay_s": float(np.median(delays_s)) if delays_s else None,

@@ -33,6 +33,7 @@ WORSE_BY = (0.01, 0.1)  # least share of failed requests above that of the peers
 DEVIATIONS = 4.0  # by which it must exceed chance
 BAD_MIN = 4.0  # further bad requests in the window
 STEP_MIN_S = 5.0  # the shortest window of a live fleet, so ticks in between add nothing
+STEP_MAX_S, LONG_PAST_S = 3600.0, 31 * 86_400.0  # rules act within seconds: long steps are replayed on short pasts only
 
 Counts = NDArray[np.float32]
 
@@ -49,6 +50,7 @@ class Traffic:
     slow: Counts  # float32[N, T]
     slow_s: Floats  # float64[N], the duration above which a request counts as slow; 0 if that is unknown
     otherwise_bad: Bools  # bool[N, T], by a signal that counts no requests
+    gaps: Sequence[int] = ()  # the steps between two measurements that are far apart, of which nothing is known
 
     @cached_property
     def lengths_s(self) -> Floats:
@@ -58,7 +60,21 @@ class Traffic:
     @cached_property
     def step_s(self) -> float:
         """The usual length of a step."""
-        return float(np.median(self.lengths_s))
+        return float(np.median(self._known_lengths_s[self._known_lengths_s > 0]))
+
+    @cached_property
+    def _known_lengths_s(self) -> Floats:
+        lengths_s = self.lengths_s.astype(np.float64)
+        lengths_s[list(self.gaps)] = 0.0
+        return lengths_s
+
+    @cached_property
+    def _gaps_until_s(self) -> Floats:
+        return np.concatenate([[0.0], np.cumsum(self.lengths_s - self._known_lengths_s)])
+
+    def without_gaps(self, times_s: Floats) -> Floats:
+        """These times on a clock that stands still in the gaps, so that their differences are the times with data."""
+        return np.asarray(times_s - np.interp(times_s, self.edges_s, self._gaps_until_s))
 
     @cached_property
     def service_of(self) -> Indices:
@@ -104,7 +120,10 @@ class Traffic:
         return np.asarray(np.interp(until_s, self.edges_s, totals) - np.interp(from_s, self.edges_s, totals))
 
     def intervals(self, interval_s: float) -> Iterator[tuple[float, Floats]]:
-        """The end of each interval, with its requests and errors in whole numbers, float64[2, N]."""
+        """The end of each interval, with its requests and errors in whole numbers, float64[2, N].
+
+        The intervals within a step without requests are skipped, however long it is.
+        """
         before, previous = np.zeros((2, 2, len(self.nodes)))
         at_s = float(self.edges_s[0]) + interval_s
         for step, (start_s, end_s) in enumerate(zip(self.edges_s.tolist(), self.edges_s[1:].tolist(), strict=False)):
@@ -113,6 +132,8 @@ class Traffic:
                 totals = np.rint(before + counts * ((at_s - start_s) / (end_s - start_s)))
                 yield at_s, totals - previous
                 previous, at_s = totals, at_s + interval_s
+                if at_s <= end_s and not counts.any():
+                    at_s += (end_s - at_s) // interval_s * interval_s + interval_s
             before += counts
 
     def _compare(self, servers: Indices, bad: Counts, excess: Counts, worse_by: float) -> None:
@@ -161,6 +182,7 @@ class TrafficLog:
         self._topology: Topology | None = None
         self._positions: Indices = np.zeros(0, np.intp)
         self._edges_s: list[float] = []
+        self._gaps: list[int] = []
         self._steps: list[tuple[int, Indices, Counts, Bools]] = []
 
     def add(self, observation: Observation, reading: PeerReading, row: tuple[float, Floats] | None = None) -> None:
@@ -189,7 +211,7 @@ class TrafficLog:
         self._steps.append((len(self._edges_s) - 2, self._positions_of(topology), counts, is_bad))
 
     def traffic(self) -> Traffic:
-        """All that was added, which the log then forgets; `BadDataError` without requests and errors."""
+        """All that was added, which the log then forgets; `BadDataError` if rules cannot be replayed on it."""
         counts = np.zeros((3, len(self._servers), max(len(self._edges_s) - 1, 0)), np.float32)
         is_bad = np.zeros(counts.shape[1:], np.bool_)
         while self._steps:
@@ -202,12 +224,19 @@ class TrafficLog:
             )
         services = [self._services[node] for node in self._servers]
         slow_s = np.array([self._slow_s.get(service, 0.0) for service in services])
-        requests, errors, slow = counts
-        return Traffic([*self._servers], services, np.array(self._edges_s), requests, errors, slow, slow_s, is_bad)
+        (requests, errors, slow), edges_s = counts, np.array(self._edges_s)
+        traffic = Traffic([*self._servers], services, edges_s, requests, errors, slow, slow_s, is_bad, self._gaps)
+        if traffic.step_s > STEP_MAX_S and np.ptp(traffic.without_gaps(edges_s)) > LONG_PAST_S:
+            raise BadDataError(
+                f"the rules of balancers act within seconds, and these rows are {duration(traffic.step_s)} apart: "
+                f"export a row at least every {duration(STEP_MAX_S)}, or at most {duration(LONG_PAST_S)}"
+            )
+        return traffic
 
     def _add_step(self, now_s: float, passed_s: float, known_s: float) -> float:
         """End a step now and return its length; after a gap it covers only the time that is known."""
         if passed_s > 2 * known_s:
+            self._gaps += [len(self._edges_s) - 1] if self._edges_s else []
             self._edges_s.append(now_s - known_s)
         self._edges_s.append(now_s)
         return now_s - self._edges_s[-2]
