@@ -219,16 +219,8 @@ class PastPrometheus(Prometheus):
         for series in self._series:
             times_s = self._scrapes[series.server]
             recent = np.flatnonzero(series.exists & (times_s > self._now_s - PRESENT_S) & (times_s <= self._now_s))
-            samples = [
-                _field(0x12, b"\x09" + value.tobytes() + b"\x10" + _varint(round(at_s * 1000)))
-                for value, at_s in zip(series.values[recent], times_s[recent].tolist(), strict=True)
-            ]
-            labels = [
-                _field(0x0A, _field(0x0A, name.encode()) + _field(0x12, text.encode()))
-                for name, text in sorted(series.labels.items())
-            ]
-            if samples:
-                parts.append(_field(0x0A, b"".join(labels + samples)))
+            if recent.size:
+                parts.append(encode_series(series.labels, times_s[recent], series.values[recent]))
         return b"".join(parts)
 
 
@@ -283,6 +275,18 @@ class WritablePrometheus(Daemon):
             answer = connection.getresponse()
             if answer.status >= 300:
                 raise RuntimeError(f"Prometheus refused the samples: HTTP {answer.status}, {answer.read(300)!r}")
+
+
+def encode_series(labels: Mapping[str, str], times_s: Floats, values: Floats) -> bytes:
+    """The samples of a series as a part of the body of a remote write."""
+    samples = [
+        _field(0x12, b"\x09" + value.tobytes() + b"\x10" + _varint(round(at_s * 1000)))
+        for value, at_s in zip(values, times_s.tolist(), strict=True)
+    ]
+    names = [
+        _field(0x0A, _field(0x0A, name.encode()) + _field(0x12, text.encode())) for name, text in sorted(labels.items())
+    ]
+    return _field(0x0A, b"".join(names + samples))
 
 
 def _field(tag: int, content: bytes) -> bytes:

@@ -1,0 +1,248 @@
+"""Measures what users get with IACE and without it, on simulated servers that have workers and queues.
+
+Each seed is a service with 2 to 30 servers at 10 to 95 % of their capacity, with or without a fault
+(`tests/support/queueing_servers.py`). It gets the same requests twice. IACE has its default settings, and judges by the
+balancer's counters or by a real Prometheus.
+
+    python benchmarks/bench_queues.py --fleets 200 --seed 5000    # the figures
+    python benchmarks/bench_queues.py --only 17                   # one fleet, with all that IACE did
+
+The score is the users' mean waiting time, in which a failed request counts as 10 s more. Queues depend on chance, so a
+fleet counts as worse off if its score with IACE exceeds the score without it by more than 2 %, plus three standard
+deviations of eight runs without IACE in which the balancer passes over one turn in fifty. The exit code is 1 if any is.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import random
+import statistics
+import sys
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # before numpy is imported
+
+import numpy as np
+from past_prometheus import WritablePrometheus, encode_series  # which also finds tests/support
+
+# isort: split
+from governed_queues import GovernedQueues, by_counters
+from queueing_servers import BUCKETS_S, FAULTS, QueueingServers, Service, UserResult
+
+from controller.config import loader
+from controller.config.settings import Config
+from controller.fleet.prometheus_client import Prometheus
+from controller.fleet.prometheus_source import PrometheusEvidence
+from controller.fleet.sources import EvidenceSource
+from state.machine.event import EventKind
+
+LOADS = (0.1, 0.3, 0.5, 0.7, 0.85, 0.95)
+TOLERATED, DEVIATIONS, RERUNS = 0.02, 3.0, 8
+RATE_MAX = 120.0  # requests a second of a service
+WORK_MAX_S = 1.2  # of the mean request
+FROM_S = 1_767_600_000.0  # Prometheus' time of day at the start of the first fleet
+SHOWN = {
+    EventKind.ISOLATION_INTENDED,
+    EventKind.RESTORATION_INTENDED,
+    EventKind.ISOLATION_JUDGED,
+    EventKind.ISOLATION_BLOCKED,
+    EventKind.STORM_DETECTED,
+}
+
+
+def draw_fleet(seed: int) -> tuple[Service, float]:
+    """The service of a seed, and its scrape interval; 0 if IACE reads the balancer's counters."""
+    draw = random.Random(seed)  # noqa: S311 - a simulation
+    servers, load = draw.choice((2, 3, 4, 4, 6, 10, 16, 30)), draw.choice(LOADS)
+    rate = min(draw.choice((4.0, 8.0, 20.0)), RATE_MAX / servers)
+    workers = draw.choice([count for count in (1, 2, 4, 8, 16, 32) if load * count / rate <= WORK_MAX_S])
+    fault = draw.choice(sorted(FAULTS)) if draw.random() < 0.65 else ""
+    scrape_s = draw.choice((0.0, 0.0, 0.0, 0.0, 5.0, 15.0))
+    stretch = 2.5 if scrape_s else 1.0  # a Prometheus needs more time to learn, and to judge
+    service = Service(
+        seed=seed,
+        servers=servers,
+        workers=workers,
+        load=load,
+        rate=rate,
+        work=draw.choice(("steady", "wide", "reports")),
+        balance=draw.choice(("roundrobin", "roundrobin", "leastconn", "tuned")),
+        has_weights=not scrape_s or draw.random() < 0.5,
+        quiet_s=draw.choice((0.0, 110.0 * stretch)),
+        fault=fault,
+        faulty=2 if servers >= 6 and draw.random() < 0.2 else 1,
+        fault_s=(150.0 * stretch, 350.0 * stretch),
+        surge=max(1.0, 0.9 / load) if 0.5 <= load <= 0.7 and draw.random() < 0.3 else 1.0,
+        length_s=420.0 * stretch,
+    )
+    return service, scrape_s
+
+
+class ScrapingPrometheus(Prometheus):
+    """A client whose clock is that of a simulated service, and which writes the servers' metrics as that advances."""
+
+    def __init__(self, server: WritablePrometheus, servers: QueueingServers, job: str, origin_s: float) -> None:
+        super().__init__(server.url)
+        self._server, self._servers, self._job, self._origin_s = server, servers, job, origin_s
+        self._scraped_s = -1.0
+
+    def now_s(self, ends_s: float) -> float:
+        """The simulated time of day; scrapes the servers if that has advanced."""
+        del ends_s
+        now_s = self._origin_s + self._servers.now_s
+        if now_s > self._scraped_s:
+            self._scraped_s, at_s = now_s, np.array([now_s - 0.2])
+            self._server.write(
+                b"".join(encode_series(own, at_s, np.array([value], float)) for own, value in self._samples())
+            )
+        return now_s
+
+    def _samples(self) -> Iterator[tuple[dict[str, str], float]]:
+        for server in self._servers.servers:
+            target, upto = {"job": self._job, "instance": f"{server.name}:80"}, np.cumsum(server.by_bucket).tolist()
+            yield {**target, "__name__": "requests_total", "code": "200"}, upto[-1] - server.errors
+            yield {**target, "__name__": "requests_total", "code": "500"}, server.errors
+            yield {**target, "__name__": "duration_seconds_count"}, upto[-1]
+            yield {**target, "__name__": "duration_seconds_sum"}, server.took_s
+            for bound, requests in zip((*map(str, BUCKETS_S), "+Inf"), upto, strict=True):
+                yield {**target, "__name__": "duration_seconds_bucket", "le": bound}, requests
+
+
+def by_prometheus(
+    server: WritablePrometheus, number: int, scrape_s: float, servers: QueueingServers
+) -> tuple[EvidenceSource, Config]:
+    """The servers' metrics as the only evidence, after two minutes of scrapes; later fleets have higher numbers."""
+    job = f"fleet{number}"
+    prometheus = ScrapingPrometheus(server, servers, job, FROM_S + 1800.0 * number)
+    for at_s in np.arange(scrape_s, 121.0, scrape_s).tolist():
+        servers.advance_to(at_s)
+        prometheus.now_s(0.0)
+    signals = {
+        "errors": {"bad": f'requests_total{{job="{job}",code="500"}}', "of": f'requests_total{{job="{job}"}}'},
+        "slow": {"histogram": f'duration_seconds{{job="{job}"}}'},
+    }
+    config = loader.load(None, {"plant": {"kind": "fleet", "url": server.url}, "fleet": {"signals": signals}})
+    return PrometheusEvidence(prometheus, config.fleet), config
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """A fleet with IACE and without it.
+
+    Attributes:
+        bound_s: the highest score with IACE that is not worse.
+        found: the bad servers that were drained, or got a lower weight, during their fault.
+        healthy_drained: how often a server without a fault was drained.
+        healthy_lowered: how often one got a lower weight.
+    """
+
+    service: Service
+    scrape_s: float
+    without: UserResult
+    with_iace: UserResult
+    bound_s: float
+    found: int
+    healthy_drained: int
+    healthy_lowered: int
+
+    @property
+    def is_worse(self) -> bool:
+        """Whether users fare worse with IACE, beyond chance."""
+        return self.with_iace.cost_s > self.bound_s
+
+    def __str__(self) -> str:
+        own, before, after = self.service, self.without, self.with_iace
+        setup = [
+            f"{own.servers} servers with {own.workers} workers",
+            f"{own.load:.0%} busy{' with a surge' if own.surge > 1 else ''}",
+            f"{own.work} {1000 * own.work_s:.0f} ms",
+            own.balance if own.has_weights else f"{own.balance} without weights",
+            f"scraped every {self.scrape_s:g} s" if self.scrape_s else "counters",
+            f"{own.faulty} x {own.fault}" if own.fault else "no fault",
+        ]
+        return (
+            f"seed {own.seed}: {', '.join(setup)}: failed {before.failed} -> {after.failed}, "
+            f"score {before.cost_s:.3f} -> {after.cost_s:.3f} s, bound {self.bound_s:.3f}; found {self.found}, "
+            f"healthy servers drained {self.healthy_drained}, lowered {self.healthy_lowered}"
+        )
+
+
+def compare(seed: int, number: int, prometheus: WritablePrometheus, *, shows_events: bool = False) -> Comparison:
+    """Run the fleet of a seed with IACE and without it."""
+    service, scrape_s = draw_fleet(seed)
+    source = partial(by_prometheus, prometheus, number, scrape_s) if scrape_s else by_counters
+    with closing(GovernedQueues(service, source)) as governed:
+        with_iace = governed.run().servers.result()
+    for event in (event for event in governed.events if shows_events and event.kind in SHOWN):
+        facts = {name: event.data.get(name) for name in ("node", "weight_share", "reason", "helped", "guard")}
+        print(f"{event.at_s:5.0f} s {event.kind}", *(value for value in facts.values() if value is not None))
+    isolations = governed.of(EventKind.ISOLATION_INTENDED)
+    without = QueueingServers(service).result() if isolations else with_iace
+    bound_s = (1.0 + TOLERATED) * without.cost_s
+    if with_iace.cost_s > bound_s:
+        reruns = [QueueingServers(service, shuffle + 1).result().cost_s for shuffle in range(RERUNS)]
+        bound_s += DEVIATIONS * statistics.stdev(reruns)
+    faulty = {f"web{index + 1}" for index in range(service.faulty)} if service.fault else set()
+    of_faulty = [event for event in isolations if event.data["node"] in faulty and event.at_s > service.fault_s[0]]
+    found = {event.data["node"] for event in of_faulty if event.at_s < service.fault_s[1]}
+    is_drain = ["weight_share" not in event.data for event in isolations if event not in of_faulty]
+    return Comparison(service, scrape_s, without, with_iace, bound_s, len(found), sum(is_drain), is_drain.count(False))
+
+
+def table(comparisons: Sequence[Comparison]) -> Iterator[str]:
+    """The figures by load, fault, balancer and source, as lines; means are over fleets."""
+    parts: dict[str, Callable[[Comparison], bool]] = {
+        **{f"{load:.0%} busy": lambda own, load=load: own.service.load == load for load in LOADS},
+        "no fault": lambda own: not own.service.fault,
+        **{fault: lambda own, fault=fault: own.service.fault == fault for fault in FAULTS},
+        **{name: lambda own, name=name: own.service.balance == name for name in ("roundrobin", "leastconn", "tuned")},
+        "counters": lambda own: not own.scrape_s,
+        "Prometheus": lambda own: bool(own.scrape_s),
+        "all": lambda _: True,
+    }
+    columns = "{:<20}{:>7}{:>15}{:>15}{:>7}{:>10}{:>18}"
+    yield columns.format("", "", "failed, %", "waited, s", "worse", "bad ones", "healthy ones")
+    yield columns.format("", "fleets", "without / with", "without / with", "off", "isolated", "drained / lowered")
+    for name, selects in parts.items():
+        if not (part := list(filter(selects, comparisons))):
+            continue
+        results = np.array([(own.without, own.with_iace) for own in part])
+        failed, waited_s = (np.mean(results[..., column] / results[..., 0], axis=0) for column in (1, 2))
+        yield columns.format(
+            name,
+            len(part),
+            "{:.2f} / {:.2f}".format(*100 * failed),
+            "{:.2f} / {:.2f}".format(*waited_s),
+            sum(own.is_worse for own in part),
+            f"{sum(own.found for own in part)} of {sum(own.service.faulty for own in part if own.service.fault)}",
+            f"{sum(own.healthy_drained for own in part)} / {sum(own.healthy_lowered for own in part)}",
+        )
+
+
+def main() -> int:
+    """Print each fleet that is worse off or lost a healthy server, then the figures."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--fleets", type=int, default=20, help="how many are run (default 20)")
+    parser.add_argument("--seed", type=int, default=0, help="that of the first fleet (default 0)")
+    parser.add_argument("--only", type=int, nargs="+", metavar="SEED", help="run these, and list what IACE did")
+    parser.add_argument("--verbose", action="store_true", help="list every fleet")
+    options = parser.parse_args()
+    comparisons = []
+    with tempfile.TemporaryDirectory(prefix="iace-queues-") as folder, WritablePrometheus(Path(folder)) as prometheus:
+        for number, seed in enumerate(options.only or range(options.seed, options.seed + options.fleets)):
+            comparisons.append(own := compare(seed, number, prometheus, shows_events=bool(options.only)))
+            if options.verbose or options.only or own.is_worse or own.healthy_drained:
+                print(f"{'WORSE OFF ' * own.is_worse}{own}", flush=True)
+    if not options.only:
+        print(*table(comparisons), sep="\n")
+    return int(any(own.is_worse for own in comparisons))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,382 @@
+"""Simulates servers with workers and queues behind a HAProxy, and users who give up and try again.
+
+A server works on a request even if its user has left, as a gunicorn worker does. So an overloaded service collapses,
+and a drain has a price. The requests follow from the seed alone: every run of a `Service` gets the same ones.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+import random
+from bisect import bisect_left
+from collections import deque
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
+
+import numpy as np
+
+from controller.fleet.balancers.haproxy.stats import SAMPLES, total_duration_ms
+from controller.fleet.balancers.kind import Actuator, Member, ServerCounters, Weight, WeightTable
+from metrics.observation import Activity, Count
+
+PATIENCE_S = 10.0  # after which a user gives up
+TIMEOUT_S = 30.0  # HAProxy's `timeout server` and `timeout queue`
+TRIES_AGAIN = 0.3  # share of the users who repeat a failed request once
+WORK_MAX_S = 8.0  # so that a request that need not wait is answered in time
+QUIET_LOAD, RAMP_S = 0.3, 30.0  # part of its load with which a service may begin, and how long the rise takes
+PROBATION_SHARE = 0.1
+BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+
+
+class Fault(NamedTuple):
+    """What is wrong with a server."""
+
+    errors: float = 0.0  # share of the requests that it answers with 500 at once
+    times: float = 1.0  # by which the work takes longer
+    late_s: float = 0.0  # by which answers are late, without keeping a worker busy
+    stuck: float = 0.0  # share of its workers that take no request
+
+
+HEALTHY = Fault()
+FAULTS = {
+    "5 % errors": Fault(errors=0.05),
+    "30 % errors": Fault(errors=0.3),
+    "only errors": Fault(errors=1.0),
+    "twice as slow": Fault(times=2.0),
+    "five times as slow": Fault(times=5.0),
+    "0.5 s late": Fault(late_s=0.5),
+    "most workers stuck": Fault(stuck=0.75),
+    "hangs": Fault(stuck=1.0),
+}
+
+
+@dataclass(frozen=True)
+class Service:
+    """A service, its traffic and its fault.
+
+    Attributes:
+        load: the share of the time for which workers are busy while all servers are healthy.
+        rate: requests a second of each server at that load.
+        work: "steady" and "wide" are log-normal durations; in "reports" a few long requests take most of the time.
+        balance: "roundrobin"; "leastconn"; or "tuned", which is `leastconn` with `maxconn` and retries.
+        quiet_s: until when it has only `QUIET_LOAD` of its requests.
+        fault: a name in `FAULTS`, which the first `faulty` servers have from `fault_s[0]` until `fault_s[1]`.
+        surge: the factor by which requests increase halfway through the time of the fault, until its end.
+    """
+
+    seed: int = 0
+    servers: int = 4
+    workers: int = 4
+    load: float = 0.85
+    rate: float = 3.5
+    work: str = "reports"
+    balance: str = "roundrobin"
+    has_weights: bool = True
+    quiet_s: float = 0.0
+    fault: str = ""
+    faulty: int = 1
+    fault_s: tuple[float, float] = (150.0, 350.0)
+    surge: float = 1.0
+    length_s: float = 420.0
+
+    @property
+    def work_s(self) -> float:
+        """The mean time for which a request keeps a worker busy."""
+        return self.load * self.workers / self.rate
+
+    def requests(self) -> list[tuple[float, float, float]]:
+        """Each request of a user: its time, its work, and a random number that decides on errors and retries."""
+        draw, peak = np.random.default_rng([self.seed, 1]), self.servers * self.rate * self.surge
+        at_s = np.sort(draw.uniform(0.0, self.length_s, draw.poisson(peak * self.length_s)))
+        level = np.interp(at_s, [self.quiet_s - RAMP_S, self.quiet_s], [QUIET_LOAD, 1.0])
+        level *= np.where((at_s > sum(self.fault_s) / 2) & (at_s < self.fault_s[1]), 1.0, 1.0 / self.surge)
+        at_s = at_s[draw.random(len(at_s)) < level]
+        work = draw.lognormal(0.0, {"steady": 0.4, "wide": 1.0, "reports": 0.8}[self.work], len(at_s))
+        if self.work == "reports":
+            work *= np.where(draw.random(len(at_s)) < 0.4, 30.0, 1.0)
+        for _ in range(3):
+            work = np.minimum(work * self.work_s / work.mean(), WORK_MAX_S)
+        return list(zip(at_s.tolist(), work.tolist(), draw.random(len(at_s)).tolist(), strict=True))
+
+
+class UserResult(NamedTuple):
+    """What users got: their requests, those that failed in the end, and their time spent waiting."""
+
+    requests: int
+    failed: int
+    waited_s: float
+
+    @property
+    def cost_s(self) -> float:
+        """The mean waiting time, in which a failed request counts as `PATIENCE_S` more."""
+        return (self.waited_s + PATIENCE_S * self.failed) / self.requests
+
+
+@dataclass(slots=True, eq=False)
+class _Request:
+    at_s: float
+    work_s: float
+    luck: float
+    is_second: bool = False  # the user's second try
+    sent_s: float = 0.0  # to a server
+    retried_from: _Server | None = None
+    has_user: bool = True
+    is_open: bool = True  # at the balancer
+
+
+@dataclass(slots=True, eq=False)
+class _Server:
+    name: str
+    fault: Fault = HEALTHY
+    drained: bool = False
+    on_probation: bool = False
+    credit: float = 0.0  # of the weighted round robin
+    busy: int = 0
+    open: int = 0
+    queue: deque[_Request] = field(default_factory=deque)
+    counts: list[float] = field(default_factory=lambda: [0.0] * len(Count))
+    answered: int = 0
+    sum_ms: int = 0  # behind HAProxy's average
+    # What its own metrics show since its start. They include the time in its queue.
+    errors: int = 0
+    took_s: float = 0.0
+    by_bucket: list[int] = field(default_factory=lambda: [0] * (len(BUCKETS_S) + 1))
+
+
+class QueueingServers(Actuator, ServerCounters):
+    """The servers web1, web2 and so on, their balancer and their users.
+
+    Args:
+        service: what is simulated.
+        shuffle: a seed by which the balancer passes over one turn in fifty; 0 for none. It shows the part of chance.
+
+    Attributes:
+        now_s: simulated time since the start.
+        servers: all of them.
+    """
+
+    name = "a balancer"
+    watched_only: Mapping[str, str] = {}
+
+    def __init__(self, service: Service, shuffle: int = 0) -> None:
+        self.now_s = 0.0
+        self.servers = [_Server(f"web{number + 1}") for number in range(service.servers)]
+        self._service, self._shuffle = service, random.Random(shuffle) if shuffle else None
+        self._named = {server.name: server for server in self.servers}
+        self._table = {server.name: Weight(100) for server in self.servers}
+        self._weights: list[tuple[_Server, float]] = []
+        self._arrivals = deque(service.requests())
+        self._requests, self._failed, self._waited_s = len(self._arrivals), 0, 0.0
+        self._events, self._order = [], 0
+        self._unanswered: deque[_Request] = deque()  # in the order in which their users give up
+        self._sent: deque[tuple[_Request, _Server, float]] = deque()  # in the order in which they time out
+        self._queue: deque[_Request] = deque()  # at the balancer
+        self._read = np.zeros((2, service.servers))
+        self._read_s = 0.0
+        self._at(service.fault_s[0], self._set_fault, FAULTS.get(service.fault, HEALTHY))
+        self._at(service.fault_s[1], self._set_fault, HEALTHY)
+
+    def advance_to(self, until_s: float) -> None:
+        """Simulate the time until then."""
+        self._weights = [
+            (server, self._table[server.name].value * (PROBATION_SHARE if server.on_probation else 1.0))
+            for server in self.servers
+            if not server.drained
+        ]
+        self._send_queued()
+        while True:
+            arrival_s = self._arrivals[0][0] if self._arrivals else math.inf
+            event_s = self._events[0][0] if self._events else math.inf
+            give_up_s = self._unanswered[0].at_s + PATIENCE_S if self._unanswered else math.inf
+            timeout_s = self._sent[0][2] if self._sent else math.inf
+            next_s = min(arrival_s, event_s, give_up_s, timeout_s)
+            if next_s > until_s or next_s == math.inf:
+                break
+            self.now_s = next_s
+            if next_s == event_s:
+                _, _, handler, arguments = heapq.heappop(self._events)
+                handler(*arguments)
+            elif next_s == arrival_s:
+                self._ask(_Request(*self._arrivals.popleft()))
+            elif next_s == give_up_s:
+                self._end(self._unanswered.popleft(), is_good=False)
+            else:
+                self._time_out(*self._sent.popleft()[:2])
+        self.now_s = until_s
+
+    def result(self) -> UserResult:
+        """Let all requests end, and return what users got."""
+        self.advance_to(math.inf)
+        return UserResult(self._requests, self._failed, self._waited_s)
+
+    # Users
+
+    def _ask(self, request: _Request) -> None:
+        self._unanswered.append(request)
+        self._queue.append(request)
+        self._send_queued()
+
+    def _end(self, request: _Request, *, is_good: bool) -> None:
+        if not request.has_user:
+            return
+        request.has_user = False
+        self._waited_s += self.now_s - request.at_s
+        if is_good:
+            return
+        if not request.is_second and request.luck * 1000 % 1 < TRIES_AGAIN:
+            self._ask(_Request(self.now_s, request.work_s, request.luck * 997 % 1, is_second=True))
+        else:
+            self._failed += 1
+
+    # The balancer
+
+    def _send_queued(self) -> None:
+        while self._queue:
+            request = self._queue[0]
+            if self.now_s - request.at_s < TIMEOUT_S:
+                server = self._choose(request)
+                if server is None:
+                    return
+                request.sent_s = self.now_s
+                server.open += 1
+                server.counts[Count.STARTED] += 1
+                self._sent.append((request, server, self.now_s + TIMEOUT_S))
+                server.queue.append(request)
+                self._work(server)
+            self._queue.popleft()
+
+    def _choose(self, request: _Request) -> _Server | None:
+        choices, balance = self._weights, self._service.balance
+        if balance == "tuned":
+            choices = [choice for choice in choices if choice[0].open < self._service.workers]
+            choices = [choice for choice in choices if choice[0] is not request.retried_from] or choices
+        if balance != "roundrobin" and choices:
+            least = min(server.open and (server.open + 1) / weight for server, weight in choices)
+            choices = [(own, weight) for own, weight in choices if (own.open and (own.open + 1) / weight) == least]
+        best, total = None, 0.0
+        for server, weight in choices:
+            server.credit += weight
+            total += weight
+            if best is None or server.credit > best.credit:
+                best = server
+        if best is not None:
+            best.credit -= total
+        return self._choose(request) if self._shuffle and self._shuffle.random() < 0.02 else best
+
+    def _answer(self, request: _Request, server: _Server, is_error: bool) -> None:  # noqa: FBT001 - an event's argument
+        took_s = self.now_s - request.sent_s
+        server.errors += is_error
+        server.took_s += took_s
+        server.by_bucket[bisect_left(BUCKETS_S, took_s)] += 1
+        if not request.is_open:
+            return
+        request.is_open, counts = False, server.counts
+        server.open -= 1
+        counts[Count.ENDED] += 1
+        counts[Count.ERRORS] += is_error
+        if is_error and self._service.balance == "tuned" and request.retried_from is None and request.has_user:
+            self._retry(request, server)
+        else:
+            counts[Count.ANSWERED] += 1
+            counts[Count.GIVEN_UP] += self.now_s - request.at_s > PATIENCE_S
+            server.answered += 1
+            faded = -(-server.sum_ms // int(SAMPLES)) if server.answered > SAMPLES else 0
+            server.sum_ms += round(1000.0 * took_s) - faded
+            self._end(request, is_good=not is_error)
+        self._send_queued()
+
+    def _retry(self, request: _Request, server: _Server) -> None:
+        request.has_user = False
+        again = replace(request, luck=request.luck * 991 % 1, retried_from=server, has_user=True, is_open=True)
+        self._at(request.at_s + PATIENCE_S, lambda: self._end(again, is_good=False))
+        self._queue.appendleft(again)
+
+    def _time_out(self, request: _Request, server: _Server) -> None:
+        if request.is_open:
+            request.is_open = False
+            server.open -= 1
+            server.counts[Count.ENDED] += 1
+            server.counts[Count.ERRORS] += 1
+            self._send_queued()
+
+    # Servers
+
+    def _work(self, server: _Server) -> None:
+        fault = server.fault
+        while server.queue and server.busy < math.ceil(self._service.workers * (1.0 - fault.stuck)):
+            request = server.queue.popleft()
+            is_error = request.luck < fault.errors
+            server.busy += 1
+            work_s = 0.001 if is_error else request.work_s * fault.times
+            self._at(self.now_s + work_s, self._finish, request, server, is_error)
+
+    def _finish(self, request: _Request, server: _Server, is_error: bool) -> None:  # noqa: FBT001 - the same
+        server.busy -= 1
+        self._work(server)
+        if server.fault.late_s:
+            self._at(self.now_s + server.fault.late_s, self._answer, request, server, is_error)
+        else:
+            self._answer(request, server, is_error)
+
+    def _set_fault(self, fault: Fault) -> None:
+        for server in self.servers[: self._service.faulty]:
+            server.fault = fault
+            self._work(server)
+
+    def _at(self, at_s: float, handler, *arguments) -> None:
+        self._order += 1
+        heapq.heappush(self._events, (at_s, self._order, handler, arguments))
+
+    # What IACE sees and does
+
+    def read(self, servers: Sequence[str], at_s: float, ends_s: float) -> Activity:
+        """What HAProxy has counted since the last call."""
+        del ends_s
+        counts = np.array([server.counts for server in self.servers]).T
+        answered, sum_ms = np.array([(server.answered, server.sum_ms) for server in self.servers], float).T
+        average_ms = np.ceil(sum_ms / np.clip(answered, 1, SAMPLES))
+        counts[Count.TOOK_MS] = total_duration_ms(self._read[0], answered, self._read[1], average_ms)
+        counts[Count.WAITING] = [server.open for server in self.servers]
+        for server in self.servers:
+            server.counts = [0.0] * len(Count)
+        length_s, self._read_s, self._read = self.now_s - self._read_s, self.now_s, np.array([answered, average_ms])
+        return Activity(at_s, length_s, tuple(servers), counts.astype(np.float32))
+
+    def nodes(self, *_) -> Sequence[Member]:
+        """All servers."""
+        return [
+            Member(
+                server.name,
+                f"{server.name}:80",
+                None,
+                admitted=not server.drained,
+                serving=not server.drained,
+                held=False,
+                drained=server.drained,
+                partly=server.on_probation,
+                passes_check=True,
+                has_weight=self._service.has_weights,
+            )
+            for server in self.servers
+        ]
+
+    def isolate(self, node: str, *_) -> None:
+        """Drain a server."""
+        self._named[node].drained = True
+
+    def restore(self, node: str, *_) -> None:
+        """End a drain."""
+        server = self._named[node]
+        server.drained, server.on_probation = False, server.drained and self._service.has_weights
+
+    def complete(self, on_probation: frozenset[str], *_, **__) -> None:
+        """End the probation of all other servers."""
+        for server in self.servers:
+            server.on_probation &= server.name in on_probation
+
+    def weights(self, *_) -> Sequence[WeightTable]:
+        """The only table."""
+        table = {name: replace(weight, serves=not self._named[name].drained) for name, weight in self._table.items()}
+        return [WeightTable(table, 256, lambda weights, _: self._table.update(weights))] * self._service.has_weights
