@@ -22,6 +22,7 @@ from controller.backtest.rules import TrafficLog
 from controller.config import loader as configuration
 from controller.config.settings import SMALL, Config, for_size
 from controller.fleet.promql import windows_s
+from controller.fleet.roles import ALIKE_TIMES, Levels, find_roles, name_pattern, usual_levels
 from controller.plants.recorded.notation import WORDS, Hints
 from controller.plants.recorded.recording import Recording
 from controller.report.event_text import named
@@ -391,39 +392,31 @@ def _sum(rows: Floats) -> Floats:
     return np.where(np.isfinite(rows).any(axis=0), np.nansum(rows, axis=0), np.nan)
 
 
-BEFORE_FAULT = 0.25  # quantile of a server's values that shows its level, also if it fails for most of the time
+ALWAYS = 0.05  # quantile of a server's values that it has exceeded for the whole time, apart from single rows
 
-_POD = re.compile(r"-[a-z0-9]{6,10}-[a-z0-9]{5}$")  # what Kubernetes adds to the name of a deployment
-_TRACK = re.compile(r"[-_](?:canary|stable|primary|preview|blue|green)\b")  # the version in the name of a deployment
 _VERSION = re.compile(r"v\d[\w.+-]*|(?!\d+(?:\.\d+){3})\d+\.\d+[\w.+-]*|canary|stable|blue|green")  # no IP address
 
 
 def with_roles(recording: Recording, worse: str | None = None) -> Recording:
-    """The recording with the roles in its servers' names as services, if they have different usual values.
-
-    "db-1" and "db-2" are not compared with "web-1" to "web-6" if all of them are well above the usual web server. A
-    single bad server never splits a group, because every server of a role must be above that level.
+    """The recording with a service for each kind of server, if they do different work; see `fleet/roles.py`.
 
     Of the metric `worse`, higher is worse.
     """
-    roles = tuple(re.sub(r"\d+", "#", _TRACK.sub("", _POD.sub("", node))) for node in recording.nodes)
-    by_role = replace(recording, services=roles)
-    members = members_by_service(by_role).values()
-    if recording.services or len(members) < 2 or min(map(len, members)) < 2:  # noqa: PLR2004 - compared with another
-        return recording
+    levels = []
     for signal in signals_in(recording.metrics, worse):
-        values = compared_values(recording.values, signal)
-        has_values = np.isfinite(values).any(axis=0)
-        levels = np.full(len(roles), np.nan)
-        levels[has_values] = np.nanquantile(values[:, has_values], BEFORE_FAULT, axis=0)
-        ranges = [(levels[servers].min(), np.median(levels[servers])) for servers in members]
-        lowest_usual = min(usual for _, usual in ranges)
-        if any(least > signal.meaning.value * lowest_usual > 0.0 for least, _ in ranges):
-            return by_role
-    return recording
+        values, meaning = compared_values(recording.values, signal), signal.meaning
+        kind = {"is_duration": meaning is Meaning.SLOWNESS, "is_errors": meaning is Meaning.ERRORS}
+        levels.append(Levels(usual_levels(values), meaning.value, least=usual_levels(values, ALWAYS), **kind))
+    services = list(recording.services or [""] * len(recording.nodes))
+    for service, servers in members_by_service(recording).items():
+        own = [signal.of(servers) for signal in levels]
+        roles = find_roles([recording.nodes[server] for server in servers], own)
+        for server, role in zip(servers, roles or (), strict=False):
+            services[server] = f"{service} {role.removeprefix(f'{name_pattern(service)}/')}".strip()
+    is_split = len(set(services)) > max(1, len(set(recording.services)))
+    return replace(recording, services=tuple(services)) if is_split else recording
 
 
-ALIKE_TIMES = 2.0  # by which the usual values of servers that do the same work differ at most
 ALIKE_SHARE = 0.6  # of the servers, to which that applies
 
 NOT_APPLIED = ("A recording cannot show how the other servers would have reacted to an isolation.",)
@@ -477,7 +470,7 @@ def judge(
     The first two are JSON values. A server counts as bad above |g| of `reference_g`, and of the metric `worse`, higher
     is worse. `progress` is given the time that has been reached, s, and `traffic` the requests of each row.
     """
-    has_services = bool(recording.services)
+    given_services = recording.services
     recording = with_roles(recording, worse)
     fleet = RecordedFleet(recording, worse)
     sizes = [_usual_size(recording.values[:, servers]) for servers in fleet.members if len(servers) > 1]
@@ -521,9 +514,11 @@ def judge(
         notes.append(f"not compared, as the only server of its service: {named(sorted(alone))}")
     if pairs:
         notes.append(f"two servers do not show which of them is at fault, so none is isolated: {named(pairs)}")
-    if recording.services and not has_services:
+    if recording.services != given_services:
+        by_name = len(set(recording.services)) <= len(set(map(name_pattern, recording.nodes)))
+        differing = "names and usual values" if by_name else "usual values"
         names = names_of_servers(recording.nodes, recording.services)
-        notes.append(f"compared in groups, as their names and usual values differ: {names}")
+        notes.append(f"compared in groups, as their {differing} differ: {names}")
     return outcomes, replay.moments, [*notes, *fleet.gaps(), *_not_compared(recording.metrics, worse)]
 
 

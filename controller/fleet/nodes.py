@@ -235,8 +235,8 @@ class Services:
     """The services and groups of one fleet, and the limits by which their nodes are compared.
 
     The service of a node comes from its balancer or, without balancers, from the labels of its series. The nodes of a
-    service with equal values of the labels in `fleet.group` form a group. A node that has no series at present keeps
-    its last group.
+    service with the same role, and equal values of the labels in `fleet.group`, form a group. A node that has no series
+    at present keeps its last group.
 
     Args:
         fleet: the common settings.
@@ -245,11 +245,13 @@ class Services:
     Attributes:
         settings: returns the settings of a service.
         labels: the labels that identify services and groups, beginning with those of the service.
+        roles: the work of each node, in services whose nodes do different work; see `role_finder.py`.
     """
 
     def __init__(self, fleet: FleetSettings, settings_of: SettingsOf | None = None) -> None:
         self.settings: SettingsOf = cache(settings_of or (lambda _: fleet))
         self.labels = tuple(dict.fromkeys((*fleet.service_labels, *fleet.group)))
+        self.roles: Mapping[NodeId, str] = {}
         self._service_at = range(len(fleet.service_labels))  # in `labels`
         self._group_at = [self.labels.index(label) for label in fleet.group]
         self._values: dict[str, Values] = {}  # the values of `labels` by node
@@ -266,6 +268,17 @@ class Services:
         values = tuple(series.get(label) or old for label, old in zip(self.labels, previous, strict=True))
         if self._values.get(node) != values:
             self._values[node], self._latest_of = values, None
+
+    def set_roles(self, roles: Mapping[NodeId, str]) -> None:
+        """Compare these nodes only with those of the same role."""
+        if roles != self.roles:
+            self.roles, self._latest_of = roles, None
+
+    def configured_group(self, node: NodeId) -> Values:
+        """What a node shares with its peers, apart from its role: its service and its labels."""
+        index = self._topology.index.get(node)
+        service = "" if index is None else self._topology.services[self._topology.service_of[index]]
+        return (service, *self._values.get(node, ()))
 
     def of_members(self, members: Sequence[Member]) -> GroupsOfNodes:
         """The same as `topology` for the balancers' servers."""
@@ -288,8 +301,8 @@ class Services:
             of_service = [tuple(node_values[at] for at in self._service_at) for node_values in values]
             group_at = [at for at in self._group_at if at not in self._service_at]
         groups = [
-            (*service, *(node_values[at] for at in group_at))
-            for service, node_values in zip(of_service, values, strict=True)
+            (*service, *filter(None, [self.roles.get(node)]), *(node_values[at] for at in group_at))
+            for node, service, node_values in zip(nodes, of_service, values, strict=True)
         ]
         names, cluster_of = _numbered(groups)
         topology = Topology(nodes, tuple(group_name(name) or _ALL_NODES for name in names), cluster_of)

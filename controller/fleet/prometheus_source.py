@@ -22,6 +22,7 @@ from controller.fleet.nodes import Admission, Labels, NodeIndex, NodeSeries, Nod
 from controller.fleet.normal_slowness import ColdCaches, UsuallySlow, WarmUpTimes, only_slow_nodes
 from controller.fleet.prometheus_client import Moment, Prometheus, Span, Table, TokenRefusedError, scrape_interval_s
 from controller.fleet.quiet_services import QuietServices
+from controller.fleet.role_finder import RoleFinder
 from controller.fleet.settings import FleetSettings
 from controller.fleet.signal_kinds import READ_EVERY_S, RouteCube, Signal, Slow
 from controller.fleet.sources import EvidenceSource, Pace, observe
@@ -64,6 +65,7 @@ class PrometheusEvidence(EvidenceSource):
         self._warm_ups = WarmUpTimes(self._services, Restarts())
         self._usually_slow = UsuallySlow()
         self._cold_caches = ColdCaches()
+        self._roles = RoleFinder(self._services)
         self._missing_data = MissingDataFinder(can_isolate=fleet.actuator.balancer is not None)
         self._notes = ServerNotes()
         self._attributes = LabelAttributes(fleet.group)
@@ -132,7 +134,7 @@ class PrometheusEvidence(EvidenceSource):
         """
         observations: list[Observation] = []
         for part in self._parts(span):
-            observations += self._with_routes(self._read(part, admission, ends_s), span.step_s, ends_s)
+            observations += self._with_routes(self._read_by_role(part, admission, ends_s), span.step_s, ends_s)
         if not observations:
             raise PlantUnavailableError(
                 f"{self._prometheus.url} has scraped no node of the fleet lately: see its page /targets for the reason"
@@ -160,7 +162,8 @@ class PrometheusEvidence(EvidenceSource):
             nodes = [*(members or ())]
             if members and balancer is not None:
                 nodes += self._former_members(balancer, members, part, part_ends_s)
-            observations = self._read(part, None if members is None else all_admitted(nodes), part_ends_s, quiet)
+            admission = None if members is None else all_admitted(nodes)
+            observations = self._read_by_role(part, admission, part_ends_s, quiet)
             part_ends_s = min(time.monotonic() + PART_S, ends_s)
             observations = self._with_routes(observations, span.step_s, part_ends_s)
             moment = Moment(self._prometheus, self.now_s(part_ends_s), part_ends_s)
@@ -198,6 +201,15 @@ class PrometheusEvidence(EvidenceSource):
     def _signals_at(self, span: Span, ends_s: float) -> Sequence[Signal]:
         """The signals for queries at the times of `span`; raises `PlantError` like a query."""
         return [signal.at(span, self._services, self._prometheus, ends_s) for signal in self._survey.signals]
+
+    def _read_by_role(
+        self, part: Span, admission: Admission | None, ends_s: float, quiet: QuietServices | None = None
+    ) -> Sequence[Observation]:
+        """The same as `_read`, but again if its nodes turn out to do different work."""
+        observations = self._read(part, admission, ends_s, quiet)
+        moment = Moment(self._prometheus, part.end_s, (time.monotonic() + ends_s) / 2)
+        has_changed = self._roles.update(self._signals, self._nodes.index, moment)
+        return self._read(part, admission, ends_s, quiet) if has_changed else observations
 
     def _read(
         self, part: Span, admission: Admission | None, ends_s: float, quiet: QuietServices | None = None

@@ -305,3 +305,36 @@ def test_standard_input_gives_the_same_as_a_file(tmp_path, monkeypatch, capsys):
         outputs.append(capsys.readouterr().out.partition(": ")[2])  # the first words name the source
     assert outputs[0] == outputs[1]
     assert "suspects at 2026-03-03 08:40:00Z:\n  1. shop/shop-4" in outputs[0]
+
+
+def two_kinds(others, times):
+    """Values of healthy servers, of which the last ones always have a multiple of the others'."""
+    return changed(usual(80.0, spread=0.05), slice(SERVERS - others, None), slice(None), times=times)
+
+
+@pytest.mark.parametrize("bad", [None, 3])
+@pytest.mark.parametrize(
+    "metrics",
+    [
+        pytest.param({"latency": (2, 5.0)}, id="two on a level of their own"),
+        pytest.param({"latency": (4, 2.0)}, id="half of them"),
+        pytest.param({"latency": (1, 10.0), "wait_duration": (1, 0.1)}, id="one is slower here and faster there"),
+    ],
+)
+def test_two_kinds_of_servers_are_compared_separately(backtest, metrics, bad):
+    """Servers that differ from beginning to end are no fault, and a bad one is still found among its own kind."""
+    values = {name: two_kinds(*kind) for name, kind in metrics.items()}
+    if bad:
+        changed(values["latency"], bad, times=2.0)
+    report = backtest(table(**values))
+    assert isolated(report) == ({BAD} if bad else set())
+    assert any("compared in groups, as their usual values differ" in note for note in report["recording"]["notes"])
+
+
+@pytest.mark.parametrize(("servers", "rows"), [([3], slice(None)), ([3, 5], slice(15, None))])
+def test_bad_servers_are_no_kind_of_their_own(backtest, servers, rows):
+    """Neither are a single server that is always slow, nor two that become slow early."""
+    latency = usual(80.0, spread=0.05)
+    for server in servers:
+        changed(latency, server, rows, times=5.0)
+    assert isolated(backtest(table(latency=latency))) == {f"web-{server + 1}" for server in servers}

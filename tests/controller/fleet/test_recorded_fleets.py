@@ -307,6 +307,25 @@ def test_inference_servers_are_compared_by_their_tokens(tmp_path, capsys, engine
         assert out[STOPPED].startswith("stopped")
 
 
+@pytest.mark.parametrize(("engine", "name"), [("vllm", "10.0.0.{number}:8000"), ("sglang", "{role}-{number}:8000")])
+def test_prefill_and_decode_servers_are_compared_with_their_own_kind(tmp_path, capsys, engine, name):
+    """Their times or their names tell them apart, and only the decode server with a slow GPU is isolated."""
+    fleet, (histogram, others) = RecordedFleet(tmp_path, span_s=1800), ENGINES[engine]
+    for number, role in enumerate(["decode"] * 6 + ["prefill"] * 2):
+        labels = {"instance": name.format(role=role, number=number), "job": "llm", "model_name": "chat"}
+        requests, is_prefill = fleet.rng.poisson(22, len(fleet.ago_s)), role == "prefill"
+        token_s = np.where((number == 0) & (fleet.ago_s < 600), 0.024, 1e-5 if is_prefill else 0.008)
+        tokens = requests * (0 if is_prefill else 250)  # after the first one
+        amounts = {"requests": requests, "tokens": tokens, "tokens_s": tokens * token_s, "prompts": 1000 * requests}
+        amounts |= {"first_s": requests * (0.3 if is_prefill else 0.03), "running": 0 * requests}
+        for metric, amount in map(str.split, others.split(", ")):
+            fleet.series(metric, labels, np.cumsum(amounts[amount]))
+        if histogram:
+            add_histogram(fleet, histogram, labels, requests, token_s, TOKEN_BUCKETS)
+    with backtested(fleet, capsys) as (_, out):
+        assert list(out) == [name.format(role="decode", number=0)]
+
+
 def latest_notes(config):
     """What `iace explain` adds about each server."""
     with contextlib.closing(make_plant(load(config, environ={}), None)) as plant:
