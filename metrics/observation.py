@@ -255,6 +255,28 @@ class RequestCounts:
 
 
 @dataclass(frozen=True, slots=True, eq=False)
+class ServiceRequests:
+    """What the clients of each service got, in windows that all end at the time of the observation.
+
+    Attributes:
+        windows_s: length of each window, s, ascending.
+        requests: float64[W, S], requests that ended in any way; a retried one counts once.
+        failed: float64[W, S], those that got an error, timed out, were given up, or were refused by the balancer.
+        queued: float64[S], requests that wait in the balancer now; NaN if that is unknown.
+    """
+
+    windows_s: tuple[float, ...]
+    requests: Floats
+    failed: Floats
+    queued: Floats
+
+    @property
+    def middle(self) -> int:
+        """Index of the window that is long enough to rule out chance."""
+        return len(self.windows_s) // 2
+
+
+@dataclass(frozen=True, slots=True, eq=False)
 class GaugeValues:
     """A gauge of each node for which higher is worse, such as requests in flight.
 
@@ -338,6 +360,7 @@ class FleetSignals:
         reweighted: nodes that it had reduced, until an operator changed one of the weights.
         has_backup: nodes that serve alone, and whose requests a healthy backup would get if they were drained.
         attributes: what else is known of each node, such as its zone, by the names in `common_causes.Attribute`.
+        service_requests: what clients got, by the balancers' own counters; None without these.
     """
 
     counts: tuple[RequestCounts, ...]
@@ -368,6 +391,7 @@ class FleetSignals:
     reweighted: frozenset[NodeId] = frozenset()
     has_backup: frozenset[NodeId] = frozenset()
     attributes: Mapping[NodeId, Mapping[str, str]] = field(default_factory=dict)
+    service_requests: ServiceRequests | None = None
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -412,6 +436,17 @@ class Count(IntEnum):
     WAITING = 4  # requests in flight at the end
     ANSWERED = 5
     TOOK_MS = 6  # sum of the durations of the answered requests
+    REDIRECTED = 7  # answers with 3xx
+    REJECTED = 8  # answers with 4xx
+    NOT_CONNECTED = 9  # errors because no connection could be opened
+    # The other rows are of a whole service: add them up over its servers. They are 0 where the balancer lacks them.
+    SERVICE_REQUESTS = 10  # requests of clients that ended in any way, each once however often it was retried
+    SERVICE_FAILED = 11  # those that got a 5xx from a server or from the balancer, timed out, or were given up
+    SERVICE_QUEUED = 12  # requests that wait in the balancer at the end
+    SERVICE_REJECTED = 13  # answers with 3xx or 4xx whose server is unknown
+
+
+LEVELS = (Count.WAITING, Count.SERVICE_QUEUED)  # the rows that are not added up over time
 
 
 AnyFloat = TypeVar("AnyFloat", bound=np.floating[Any])

@@ -25,13 +25,14 @@ from metrics.fleet.activity import MEMORY_S, STEP_S, ActivityEvidence, learned_w
 from metrics.fleet.peers import fleet_of, look_bad
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import (
+    LEVELS,
     Activity,
     Capability,
-    Count,
     FleetSignals,
     Observation,
     PerNode,
     ServiceId,
+    ServiceRequests,
     Topology,
     columns_of,
 )
@@ -266,6 +267,9 @@ class BalancerEvidence(EvidenceSource):
             missing=self._counters.missing,
             watched_only={**dict.fromkeys(evidence.different(counts), DIFFERENT), **self._counters.watched_only},
             not_judged=self._counters.not_judged,
+            service_requests=evidence.service_requests(
+                len(topology.services), sees_clients_leave=self._counters.sees_clients_leave
+            ),
         )
 
     def _stored(self, from_s: float, to_s: float, members: Sequence[Member]) -> Iterator[Activity]:
@@ -307,7 +311,7 @@ def _names(members: Sequence[Member]) -> tuple[str, ...]:
 def _joined(parts: Sequence[Activity]) -> Activity:
     """The counts of consecutive readings of the same servers together."""
     counts = np.sum([part.counts for part in parts], axis=0)
-    counts[Count.WAITING] = parts[-1].counts[Count.WAITING]
+    counts[[*LEVELS]] = parts[-1].counts[[*LEVELS]]
     return replace(parts[-1], length_s=sum(part.length_s for part in parts), counts=counts)
 
 
@@ -320,6 +324,11 @@ def _in_order(activities: Iterable[Activity], names: tuple[str, ...]) -> Iterato
     """The counts of these servers, in their order; NaN for a missing server."""
     for own in activities:
         yield Activity(own.at_s, own.length_s, names, columns_of(own.counts, own.servers, names))
+
+
+def _by_services(requests: ServiceRequests | None, topology: Topology, other: Topology) -> ServiceRequests | None:
+    """The requests of the services of `topology`, if the `other` one divides the same nodes into the same services."""
+    return requests if np.array_equal(topology.service_of, other.service_of) else None
 
 
 READINGS_REQUIRED = 3
@@ -495,6 +504,7 @@ class CombinedEvidence(EvidenceSource):
             wider=metrics.wider,
             bad_min=metrics.bad_min,
             load=metrics.load,
+            service_requests=_by_services(signals.service_requests, topology, topology_of_metrics),
             attributes=metrics.attributes,
             warm_up_s=metrics.warm_up_s,
             missing=tuple(missing),

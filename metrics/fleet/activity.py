@@ -27,7 +27,7 @@ from numpy.typing import NDArray
 from metrics.fleet.evidence import best_quarter, ended_faults, group_quantile, sum_of_others
 from metrics.fleet.sequential import Hypothesis, SequentialTest, clearest
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
-from metrics.observation import Activity, Count, Floats, PerNode, ProvenFaults, RequestCounts
+from metrics.observation import Activity, Count, Floats, PerNode, ProvenFaults, RequestCounts, ServiceRequests
 
 # Learns which mean durations are usual for the servers of a service, from the last ten minutes.
 #
@@ -138,6 +138,8 @@ MISSED_MIN = 5.0  # requests that it would usually have had in that time
 ERRORS_WORSE_BY = 0.02
 FAILURES_MIN = 5.0  # in a window, from which a server counts as failing
 SLOW_WORSE_BY = 0.25  # of the seconds
+PATIENCE_MS = 10_000.0  # after which clients are taken to have left, where the balancer does not see that
+PATIENCE_TIMES = 5.0  # the usual duration of a service, for which they wait in any case
 TOOK_ERROR_MS = 512.0  # by which a sum of durations may be too high, as HAProxy rounds its averages
 
 LONG_PART = 0.2  # of the readings, which single long requests may rule
@@ -214,6 +216,7 @@ class ActivityEvidence:
         self._on_trial = np.zeros(0, np.bool_)  # it gets a part of its requests: on probation, or for a fault
         self._counts = _Rows(WINDOWS_S[-1] + ANSWER_S + GAP_MAX_S)
         self._durations = _Rows(_PERIODS[-1].windows_s[-1])  # number of answers, and the sum of their durations
+        self._late = _Rows(WINDOWS_S[-1])  # answers for which clients have hardly waited
         self._slow = {periods: _Rows(periods.windows_s[-1]) for periods in _PERIODS}
         self._usual = {periods: UsualDurations(periods.length_s) for periods in _PERIODS}
         self._only_errors, self._some_errors = SequentialTest(ONLY_ERRORS), SequentialTest(SOME_ERRORS)
@@ -270,7 +273,16 @@ class ActivityEvidence:
             part = min(1.0, activity.length_s / periods.length_s)
             flags = np.array([is_known & (mean_ms > limit_ms), is_known], dtype=np.float32)
             self._slow[periods].add(activity.at_s, flags * np.float32(part))
+        self._late.add(activity.at_s, self._late_answers(counts)[None])
         self._test(activity.length_s, counts.astype(np.float64), service_of if group_of is None else group_of)
+
+    def _late_answers(self, counts: NDArray[np.float32]) -> NDArray[np.float32]:
+        """float32[N], the latest good answers of servers that have taken longer on average than clients wait."""
+        answered, took_ms = self._durations.total(self._at_s - WINDOWS_S[0], self._at_s)
+        usual_ms = self._usual[_PERIODS[-1]].median_ms
+        is_late = (answered >= REQUESTS_MIN) & (took_ms > answered * np.maximum(PATIENCE_MS, PATIENCE_TIMES * usual_ms))
+        good = np.maximum(counts[Count.ENDED] - counts[Count.ERRORS], 0.0)
+        return np.asarray(good * (is_late & (usual_ms > 0.0)), np.float32)
 
     def _test(self, length_s: float, counts: Floats, group_of: NDArray[np.int32]) -> None:
         """Add the latest counts to the sequential tests."""
@@ -308,6 +320,23 @@ class ActivityEvidence:
         """The signals at the time of the latest counts."""
         return (self._errors(), self._unanswered(), *(self._unusual(periods) for periods in _PERIODS))
 
+    def service_requests(self, services: int, *, sees_clients_leave: bool) -> ServiceRequests:
+        """What the clients of so many services got; by the counts of its servers where a service has none itself.
+
+        A balancer may not notice that a client has left, and count the answer as good. Then late answers are failures.
+        """
+        windows = np.concatenate([self._totals(self._counts, WINDOWS_S), self._totals(self._late, WINDOWS_S)], axis=1)
+        rows = (Count.SERVICE_REQUESTS, Count.SERVICE_FAILED, Count.STARTED, Count.ENDED, Count.ERRORS, Count.GIVEN_UP)
+        requests, failed, started, ended, errors, given_up, late = np.array(
+            [[np.bincount(self._service_of, window[row], services) for window in windows] for row in (*rows, -1)]
+        )
+        given_up = np.minimum(given_up, np.maximum(started - ended, 0.0))  # the others were closed after their answer
+        is_counted = requests[-1] > 0.0
+        requests = np.where(is_counted, requests, ended + given_up)
+        failed = np.where(is_counted, failed, errors + given_up) + (0.0 if sees_clients_leave else late)
+        queued = np.bincount(self._service_of, self._counts.at(self._at_s)[Count.SERVICE_QUEUED], services)
+        return ServiceRequests(WINDOWS_S, requests, np.minimum(failed, requests), queued.astype(np.float64))
+
     def different(self, signals: Sequence[RequestCounts]) -> list[str]:
         """The servers that have been slower than the others since the first minute, and do not fail by `signals`."""
         is_different = ~np.all([usual.has_been_usual for usual in self._usual.values()], axis=0)
@@ -330,7 +359,7 @@ class ActivityEvidence:
         previous = {name: position for position, name in enumerate(self._servers)}
         positions = np.array([previous.get(name, -1) for name in activity.servers], dtype=np.intp)
         if self._servers:
-            for rows in (self._counts, self._durations, *self._slow.values()):
+            for rows in (self._counts, self._durations, self._late, *self._slow.values()):
                 rows.rearrange(positions)
             for usual in self._usual.values():
                 usual.rearrange(positions)

@@ -29,7 +29,7 @@ from metrics.fleet import evidence
 from metrics.fleet.evidence import Bools, Indices
 from metrics.fleet.reading import GroupFailures, PeerReading
 from metrics.gravity.node_comparison import GRAVITY_CRITICAL, FieldReading, in_both
-from metrics.kpi import FLEET_CATALOGUE, Kpi, Persistence
+from metrics.kpi import ERROR_RATIO, FLEET_CATALOGUE, Kpi, Persistence
 from metrics.observation import FleetSignals, Floats, Observation, RequestCounts, ServiceId, Topology
 
 __all__ = ["PeerField", "PeerReading", "fleet_shares", "look_bad", "suspicious_services"]
@@ -127,17 +127,19 @@ def fleet_shares(signals: FleetSignals, topology: Topology) -> dict[str, float]:
 
     Of several services the worst counts, because the average would hide a failing one. To exclude chance, its share
     is reduced by three standard deviations. If several signals belong to a KPI, the worst counts as well. NaN
-    without requests.
+    without requests. What the balancer has counted of whole services is a further signal of failed requests.
     """
     requests, _ = requests_by_service(signals, topology)
+    by_signal = [(counts.kpi, *requests[:, :, signal]) for signal, counts in enumerate(signals.counts)]
+    if (of_clients := signals.service_requests) is not None:
+        by_signal.append((ERROR_RATIO, of_clients.failed[of_clients.middle], of_clients.requests[of_clients.middle]))
     shares: dict[str, float] = {}
-    for signal, counts in enumerate(signals.counts):
-        bad, total = requests[:, :, signal]
+    for kpi, bad, total in by_signal:
         share = math.nan
         if total.any():
             least = (bad - DEVIATIONS * np.sqrt(bad)) / np.maximum(total, 1.0)
             share = max(float(bad.sum() / total.sum()), float(least.max()))
-        shares[counts.kpi] = float(np.fmax(shares.get(counts.kpi, math.nan), share))
+        shares[kpi] = float(np.fmax(shares.get(kpi, math.nan), share))
     return shares
 
 

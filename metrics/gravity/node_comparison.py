@@ -29,6 +29,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.averages import gap_weight, median
+from metrics.kpi import ERROR_RATIO
 from metrics.observation import (
     BalancerNote,
     FleetSignals,
@@ -37,6 +38,7 @@ from metrics.observation import (
     NodeId,
     NodeSignals,
     Observation,
+    ServiceRequests,
     Topology,
 )
 
@@ -273,7 +275,27 @@ class FieldReading:
             by_signal = (self.requests_of[0] / self.requests_of[1]).T
         for counts, share in zip(self.signals.counts, by_signal, strict=True):
             shares[counts.kpi] = np.fmax(shares.get(counts.kpi, share), share)
+        if (of_clients := self.signals.service_requests) is not None:
+            failed, requests = of_clients.failed[of_clients.middle], of_clients.requests[of_clients.middle]
+            share = failed / np.where(requests > 0.0, requests, np.nan)
+            shares[ERROR_RATIO] = np.fmax(shares.get(ERROR_RATIO, share), share)
         return shares
+
+    def service_requests(self) -> ServiceRequests | None:
+        """What the clients of each service got; None if nothing counts failed requests.
+
+        Without a balancer's counters it is what the first signal of errors shows, and the queue is unknown.
+        """
+        counts = next((counts for counts in self.signals.counts if counts.kpi == ERROR_RATIO), None)
+        if self.signals.service_requests is not None or counts is None:
+            return self.signals.service_requests
+        service_of, services = self.topology.service_of, len(self.topology.services)
+        total = np.nan_to_num(counts.of, posinf=0.0).clip(min=0.0)
+        requests, failed = (
+            np.array([np.bincount(service_of, window, services) for window in values], np.float64)
+            for values in (total, np.clip(np.nan_to_num(counts.bad), 0.0, total))
+        )
+        return ServiceRequests(counts.windows_s, requests, failed, np.full(services, np.nan))
 
     def totals(self, service: int = 0) -> dict[str, FleetFigure]:
         """The requests of the serving nodes of a service together in the middle window, by signal."""

@@ -13,7 +13,7 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.observation import Activity, Floats
+from metrics.observation import Activity, Count, Floats
 from metrics.store.sqlite import DiskSpace, errors_explained, open_database, reading
 
 APPLICATION_ID = 0x49414341  # "IACA", in the header of every file of ours
@@ -29,6 +29,8 @@ _TABLES = (
     )""",
     "CREATE INDEX by_time ON activity (last_s)",
 )
+# Schema 1 has the first seven rows of `Count`. Its counts stay as they are, and the further rows are read as 0.
+_UPGRADES = (_TABLES, ())
 
 
 class ActivityStore:
@@ -61,7 +63,7 @@ class ActivityStore:
         with errors_explained(self.path):
             self.path.parent.mkdir(parents=True, exist_ok=True)
             self._space.require()
-            with closing(open_database(self.path, APPLICATION_ID, (_TABLES,))) as database, database as connection:
+            with closing(open_database(self.path, APPLICATION_ID, _UPGRADES)) as database, database as connection:
                 connection.execute("BEGIN IMMEDIATE")
                 connection.execute("INSERT OR IGNORE INTO fleets (servers) VALUES (?)", (names,))
                 (fleet,) = connection.execute("SELECT id FROM fleets WHERE servers = ?", (names,)).fetchone()
@@ -127,4 +129,6 @@ def _unpacked(servers: tuple[str, ...], packed: bytes) -> tuple[Floats, NDArray[
     times = np.frombuffer(content, dtype="<f8", count=2 * ticks).reshape(ticks, 2)
     planes: NDArray[np.uint8] = np.frombuffer(content, dtype=np.uint8, offset=times.nbytes).reshape(4, -1)
     integers = planes.T.copy().view("<i4").reshape(-1, len(servers), ticks)
-    return times, np.where(integers == _UNKNOWN, np.nan, integers).astype(np.float32)
+    counts = np.where(integers == _UNKNOWN, np.nan, integers).astype(np.float32)
+    further = np.where(np.isnan(counts[:1]), counts[:1], np.float32(0.0))
+    return times, np.concatenate([counts, *[further] * (len(Count) - len(counts))])

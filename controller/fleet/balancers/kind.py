@@ -270,6 +270,7 @@ class ServerCounters(Protocol):
     name: str  # the address of the source
     # The balancers that did not answer the latest reading, while others did, each with the reason.
     missing: tuple[str, ...] = ()
+    sees_clients_leave: bool = False  # whether it counts every request that a client gives up before the answer
 
     @property
     def other_names(self) -> frozenset[str]:
@@ -284,6 +285,11 @@ class ServerCounters(Protocol):
     def not_judged(self) -> Mapping[str, BalancerNote]:
         """For each server the faults that the counters cannot show, and which signal would."""
         return {}
+
+    @property
+    def with_own_clients(self) -> frozenset[str]:
+        """The servers whose clients stay with them, as by a cookie."""
+        return frozenset()
 
     @property
     def failures(self) -> Mapping[ServiceId, str]:

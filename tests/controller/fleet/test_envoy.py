@@ -6,6 +6,7 @@ import socket
 import time
 import tomllib
 import urllib.request
+from collections import Counter
 from contextlib import ExitStack, closing, suppress
 
 import numpy as np
@@ -225,6 +226,7 @@ def test_counters_have_errors_and_durations(tmp_path, monkeypatch, zones):
         counters, totals = stack.enter_context(closing(stage.kind().make_counters())), np.zeros((len(Count), 4))
         assert np.isnan(counters.read(nodes, 0.0, time.monotonic() + DEADLINE_S).counts).all()
         assert ("estimated" in counters.describe(DEADLINE_S)) != zones
+        stage.web[nodes[0]].status = 429
         stage.web[nodes[1]].status, stage.web[nodes[2]].delay_s = 500, 1.5
 
         def has_slow_answers():
@@ -236,6 +238,47 @@ def test_counters_have_errors_and_durations(tmp_path, monkeypatch, zones):
         until(has_slow_answers)
         assert (totals[Count.STARTED] > 0).all()
         assert totals[Count.ERRORS].tolist() == (totals[Count.STARTED] * [0, 1, 0, 1]).tolist()
+        assert totals[Count.NOT_CONNECTED].tolist() == (totals[Count.STARTED] * [0, 0, 0, 1]).tolist()
+        assert totals[Count.REJECTED].tolist() == (totals[Count.STARTED] * [zones, 0, 0, 0]).tolist()
+        assert totals[Count.SERVICE_REJECTED].sum() == (0 if zones else totals[Count.STARTED, 0])
+        assert totals[Count.SERVICE_REQUESTS].sum() == totals[Count.STARTED].sum()
+        assert totals[Count.SERVICE_FAILED].sum() == totals[Count.ERRORS].sum()
+
+
+def test_requests_that_a_circuit_breaker_refuses_are_failures(tmp_path, monkeypatch):
+    """Envoy counts them for no server."""
+    monkeypatch.setattr(admin, "IDLE_S", DEADLINE_S)  # for a busy machine
+    breaker = {"thresholds": [{"max_pending_requests": 0}]}
+    stage = EnvoyStage(tmp_path, health_checks=[], circuit_breakers=breaker)
+    with stage, closing(stage.kind().make_counters()) as counters:
+        counters.read(stage.nodes, 0.0, time.monotonic() + DEADLINE_S)
+        for _ in range(6):
+            ask(stage.users_url)
+        counts = counters.read(stage.nodes, 1.0, time.monotonic() + DEADLINE_S).counts
+    assert counts[[Count.SERVICE_REQUESTS, Count.SERVICE_FAILED, Count.ERRORS]].sum(axis=1).tolist() == [6, 6, 0]
+
+
+def test_the_time_of_a_failed_attempt_is_not_that_of_the_server_that_answers(monkeypatch):
+    """One of two servers hangs, and Envoy's histogram of the other one includes the 3 s before each retry."""
+    now_s, (healthy, hanging) = [0.0], ((CLUSTER, name) for name in SERVERS[:2])
+
+    def hosts(envoy, _):
+        envoy.clusters = {CLUSTER: admin.Cluster("", CLUSTER, 50.0, *[False] * 4)}
+        second = round(now_s[0])
+        return {
+            healthy: admin.Host(NO_NODES, "", "", 0, 30 * second + 1, 0, 30 * second, 0, 1),
+            hanging: admin.Host(NO_NODES, "", "", 0, second + 3, 0, 0, second, 3),
+        }
+
+    monkeypatch.setattr(admin.Admin, "hosts", hosts)
+    monkeypatch.setattr(admin.Admin, "totals", lambda *_: Counter({(CLUSTER, "", "retry"): round(now_s[0])}))
+    monkeypatch.setattr(admin.Admin, "durations", lambda *_: {healthy: (30 * now_s[0], 4000 * now_s[0])})
+    monkeypatch.setattr(admin, "time", type("Clock", (), {"monotonic": lambda: now_s[0]}))
+    monkeypatch.setattr(admin, "SAMPLE_S", DEADLINE_S)
+    with closing(EnvoyKind(cluster=CLUSTER).make_counters()) as counters:
+        for now_s[0] in np.arange(1.0, 10.0).tolist():
+            counts = counters.read(SERVERS[:2], now_s[0], time.monotonic() + DEADLINE_S).counts
+    assert counts[Count.TOOK_MS, 0] == pytest.approx(1000.0)
 
 
 @pytest.mark.parametrize(
@@ -263,6 +306,7 @@ def test_long_requests_are_not_taken_for_slowness(monkeypatch, waiting, streams,
         }
 
     monkeypatch.setattr(admin.Admin, "hosts", hosts)
+    monkeypatch.setattr(admin.Admin, "totals", lambda *_: Counter())
     monkeypatch.setattr(admin, "time", type("Clock", (), {"monotonic": lambda: now_s[0]}))
     monkeypatch.setattr(admin, "SAMPLE_S", DEADLINE_S)
     with closing(EnvoyKind(cluster=CLUSTER).make_counters()) as counters:

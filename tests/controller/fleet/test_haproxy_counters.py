@@ -103,6 +103,38 @@ def test_retries_do_not_hide_errors(tmp_path, settings):
         counts = counters.read(NAMES, 101.0, ends_s()).counts
     assert counts[Count.ERRORS, 1] == counts[Count.ENDED, 1] >= 10
     assert counts[Count.ERRORS, [0, 2]].tolist() == [0, 0]
+    assert counts[Count.SERVICE_REQUESTS].sum() == 30
+    assert counts[Count.SERVICE_FAILED].sum() == (0 if "redispatch" in settings else 10)
+
+
+def test_statuses_and_refusals_of_haproxy_itself_are_counted(tmp_path):
+    """Redirects and 4xx are counted for their server, and a 503 for lack of a server for the backend."""
+    with behind_haproxy(tmp_path, "  http-request deny if { path /private }\n") as (haproxy, servers):
+        counters = HAProxyCounters([haproxy.socket], SHOP)
+        counters.read(NAMES, 100.0, ends_s())
+        servers[1].status, servers[2].status = 304, 404
+        request(haproxy)
+        request(haproxy, 2, "/private")
+        for name in NAMES:
+            StatsSocket(haproxy.socket).ask(f"set server shop/{name} state drain", ends_s())
+        request(haproxy, 5)
+        counts = counters.read(NAMES, 101.0, ends_s()).counts
+    assert counts[[Count.REDIRECTED, Count.REJECTED, Count.ERRORS]].tolist() == [[0, 10, 0], [0, 0, 10], [0, 0, 0]]
+    assert counts[[Count.SERVICE_REQUESTS, Count.SERVICE_FAILED]].sum(axis=1).tolist() == [37, 5]
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [("", ()), ("  cookie SRV insert\n", NAMES), ("  stick-table type ip size 9\n  stick on src\n", NAMES)],
+    ids=["round robin", "cookie", "stick table"],
+)
+def test_servers_with_their_own_clients_are_recognised(tmp_path, settings, expected):
+    """A stick table is not in the statistics, but its effect is."""
+    with behind_haproxy(tmp_path, settings) as (haproxy, _):
+        counters = HAProxyCounters([haproxy.socket], SHOP)
+        request(haproxy)
+        counters.read(NAMES, 100.0, ends_s())
+    assert counters.with_own_clients == set(expected)
 
 
 def test_reload_loses_a_single_reading(tmp_path):

@@ -9,7 +9,7 @@ from fleet_nodes import errors, seen
 
 from metrics.fleet.activity import GAP_MAX_S, ActivityEvidence
 from metrics.fleet.evidence import idle_by_chance, incomparable
-from metrics.fleet.peers import PeerField
+from metrics.fleet.peers import PeerField, fleet_shares
 from metrics.gravity.node_comparison import GRAVITY_CRITICAL
 from metrics.observation import Activity, Count, FleetSignals, Observation, Topology
 from state.nodes.bad_nodes import Confirmation
@@ -269,7 +269,7 @@ def test_servers_keep_their_evidence_when_others_join():
         evidence.add(activity, service_of[:10])
     before = evidence.signals()[0]
     (activity,) = servers.seconds(1)
-    joined = np.concatenate([np.full((7, 1), np.nan, np.float32), activity.counts], axis=1)
+    joined = np.concatenate([np.full((len(Count), 1), np.nan, np.float32), activity.counts], axis=1)
     evidence.add(Activity(activity.at_s, 1.0, ("new", *activity.servers), joined), service_of)
     assert evidence.evidence_s[0] == 0.0
     assert evidence.evidence_s[1] == 70.0
@@ -307,3 +307,29 @@ def test_a_server_that_no_request_reaches_lacks_evidence():
     requests = np.outer([1.0, 5.0, 20.0], [0.0, 1.0, 1.0, 1.0])
     observation = seen(errors(np.zeros((3, 4)), requests))
     assert idle_by_chance(observation.fleet, observation.topology).tolist() == [False, True, True, True]
+
+
+@pytest.mark.parametrize(("sees_clients_leave", "share"), [(False, 0.25), (True, 0.0)])
+def test_answers_that_no_client_waits_for_are_failures(sees_clients_leave, share):
+    """HAProxy counts an answer after 15 s as good, although its client has left. Envoy would have seen that."""
+    servers = CountedServers(seed=1, count=4)
+    watch = Watch(servers).take(servers.seconds(75)).take(servers.seconds(25, slower_ms={3: 15_000.0}))
+    clients = watch.evidence.service_requests(1, sees_clients_leave=sees_clients_leave)
+    assert clients.failed[1, 0] / clients.requests[1, 0] == pytest.approx(share, abs=0.02)
+
+
+def test_requests_that_the_balancer_refuses_are_failures():
+    """No server has an error, and the share of failed requests is that of the whole service all the same."""
+    servers, evidence, everyone = CountedServers(seed=1, count=4), ActivityEvidence(), np.ones(4, np.bool_)
+    topology = Topology(servers.names, ("all",), np.zeros(4, np.int32))
+    for activity in servers.seconds(20):
+        activity.counts[[Count.SERVICE_REQUESTS, Count.SERVICE_FAILED, Count.SERVICE_QUEUED], 2] = 100, 19, 7
+        evidence.add(activity, topology.service_of)
+    clients = evidence.service_requests(1, sees_clients_leave=True)
+    signals = FleetSignals(
+        evidence.signals(), (), everyone, everyone, ~everyone, evidence.evidence_s, service_requests=clients
+    )
+    reading = PeerField().update(Observation(1, 1.0, 1.0, {}, topology, fleet=signals))
+    assert reading.service_shares()["error_ratio"].tolist() == [0.19]
+    assert fleet_shares(signals, topology)["error_ratio"] == 0.19
+    assert reading.service_requests().queued.tolist() == [7]

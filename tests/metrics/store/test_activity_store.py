@@ -1,5 +1,9 @@
 """Storing what a balancer counted of each server."""
 
+import sqlite3
+from contextlib import closing
+from dataclasses import replace
+
 import numpy as np
 import pytest
 from counted_servers import CountedServers
@@ -41,6 +45,21 @@ def test_a_row_can_be_written_while_it_grows(store):
     store.write(written[:20])
     store.write(written[5:30])
     assert [activity.at_s for activity in store.read(0.0, 1e9)] == [activity.at_s for activity in written]
+
+
+def test_a_file_of_schema_1_is_read_and_continued(store):
+    """It has seven kinds of counts; the further ones are 0 there, or unknown like the others."""
+    written = list(CountedServers(seed=2).seconds(20))
+    written[0].counts[:] = np.nan
+    store.write([replace(activity, counts=activity.counts[:7]) for activity in written[:10]])
+    with closing(sqlite3.connect(store.path)) as database:
+        database.execute("PRAGMA user_version = 1")
+    assert [same(*pair) for pair in zip(written, store.read(0.0, 1e9), strict=False)] == [True] * 10
+    written[15].counts[7:] = 3.0
+    store.write(written[10:])
+    assert [same(*pair) for pair in zip(written, store.read(0.0, 1e9), strict=True)] == [True] * 20
+    with closing(sqlite3.connect(store.path)) as database:
+        assert database.execute("PRAGMA user_version").fetchone() == (2,)
 
 
 def test_old_counts_are_deleted(tmp_path):

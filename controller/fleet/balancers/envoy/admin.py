@@ -3,7 +3,8 @@
 Envoy counts the requests and errors of each server, but measures durations only for each zone. So the durations of a
 server that is alone in its zone are exact. For other servers they are estimated from the requests that wait for an
 answer, which are read five times a second: their number, summed over time, is the sum of their durations (Little's
-law).
+law). That is also done while a cluster retries requests, since Envoy adds the time of a failed attempt to the server
+that answers. Statuses below 500 are known for each zone, too, and otherwise only for the whole cluster.
 """
 
 import json
@@ -39,6 +40,9 @@ _ZONE_LINE = re.compile(
     r'^envoy_cluster_zone_(\w+)_upstream_rq_time_(sum|count)\{[^}]*envoy_cluster_name="([^"]*)"[^}]*\} (\S+)$',
     re.MULTILINE,
 )
+_TOTALS = "upstream_rq_(completed%7C.xx%7Ccancelled%7Cpending_active%7Cretry)$"
+_TOTAL_LINE = re.compile(r"^envoy_cluster_(?:zone_(\w+?)_)?upstream_rq_(\w+)\{([^}]*)\} (\S+)$", re.MULTILINE)
+_LABEL = re.compile(r'(\w+)="([^"]*)"')
 _HASHING = re.compile(r"ring_?hash|maglev", re.IGNORECASE)
 _AVAILABLE = frozenset({"healthy", "degraded_active_hc", "degraded_eds_health", "pending_dynamic_removal"})
 
@@ -124,6 +128,16 @@ class Admin:
             if (key[0], zone, "sum") in values
         }
 
+    def totals(self, ends_s: float) -> Counter[tuple[str, str, str]]:
+        """The counters of requests by cluster, pair of zones ("" for all) and name, such as "retry" or "5xx"."""
+        totals = Counter[tuple[str, str, str]]()
+        text = self._get(f"/stats/prometheus?usedonly&filter={_TOTALS}", ends_s)
+        for zone, name, label_text, value in _TOTAL_LINE.findall(text):
+            labels = dict(_LABEL.findall(label_text))
+            full_name = labels.get("envoy_response_code_class", "") + name
+            totals[labels.get("envoy_cluster_name", ""), zone, full_name] += int(float(value))
+        return totals
+
     def close(self) -> None:
         """Close the connection."""
         self._transport.close()
@@ -197,6 +211,7 @@ LONG_READINGS = 10  # in which only further long requests are new, as those of a
 LONG_MEMORY_S = 600.0
 LONG_BY_CHANCE = 3.0  # long requests, and standard deviations of their number
 DEVIATIONS = 2.5  # by which an estimate may exceed that of the peers by chance
+RETRY_S = 5.0  # after a retry, in which its answer is expected to appear in the histograms
 LIGHT_SHARE = 1 / 3  # of the peers' requests; a server with fewer, as on probation, keeps its own estimate
 
 _NO_HTTP = BalancerNote(
@@ -245,6 +260,7 @@ class _Server:
         self._counts[Count.ENDED] += ended
         self._counts[Count.ANSWERED] += max(ended - refused, 0)
         self._counts[Count.ERRORS] += errors
+        self._counts[Count.NOT_CONNECTED] += min(refused, errors)
         self._counts[Count.GIVEN_UP] += expected - waiting
         self._counts[Count.TOOK_MS] += 1000.0 * length_s * (self._waiting + waiting) / 2.0
         self.host, self._at_s, self._waiting = host, at_s, waiting
@@ -273,6 +289,31 @@ def _unanswered(host: Host) -> int:
     return host.sent + host.refused - host.succeeded - host.errors
 
 
+def _add_totals(
+    counts: Mapping[ServerKey, Floats],
+    zones: Mapping[ServerKey, str],
+    risen: Counter[tuple[str, str, str]],
+    totals: Counter[tuple[str, str, str]],
+) -> None:
+    """Add to the servers' `counts` what Envoy counts only for their `zones`, or for their whole cluster."""
+    by_cluster = dict[str, list[ServerKey]]()
+    for key, own in counts.items():
+        by_cluster.setdefault(key[0], []).append(key)
+        if key in zones:
+            own[[Count.REDIRECTED, Count.REJECTED]] = [risen[key[0], zones[key], name] for name in ("3xx", "4xx")]
+    for cluster, keys in by_cluster.items():
+        of_servers, first = np.sum([counts[key] for key in keys], axis=0), counts[keys[0]]
+        given_up = of_servers[Count.GIVEN_UP] + risen[cluster, "", "cancelled"]
+        # Only the cluster has the 503 of a circuit breaker, and only the servers have the errors of gRPC.
+        errors = max(risen[cluster, "", "5xx"], of_servers[Count.ERRORS] - risen[cluster, "", "retry"])
+        if totals[cluster, "", "completed"]:
+            first[Count.SERVICE_REQUESTS] = max(risen[cluster, "", "completed"], errors) + given_up
+            first[Count.SERVICE_FAILED] = errors + given_up
+        first[Count.SERVICE_QUEUED] = totals[cluster, "", "pending_active"]
+        if keys[0] not in zones:
+            first[Count.SERVICE_REJECTED] = risen[cluster, "", "3xx"] + risen[cluster, "", "4xx"]
+
+
 class _Balancer:
     """One Envoy, with a thread that takes samples as long as it is read regularly."""
 
@@ -282,6 +323,8 @@ class _Balancer:
         self.servers: Mapping[ServerKey, _Server] = {}
         self._governed = governed
         self._streaming: set[str] = set()  # clusters that have had long answers
+        self._totals: Counter[tuple[str, str, str]] | None = None  # of the latest reading
+        self._retried_s: dict[str, float] = {}  # monotonic time of each cluster's latest retry
         self._sampled_s = self._read_s = -math.inf
         self._turn = threading.Lock()
         self._closed = threading.Event()
@@ -297,8 +340,15 @@ class _Balancer:
             raise PlantUnavailableError(f"{self.admin.url} does not answer in time: check whether Envoy hangs")
         try:
             hosts = self.sample(ends_s)
-            durations, estimated = self.admin.durations(hosts, ends_s), dict[str, list[ServerKey]]()
+            before, self._totals = self._totals if length_s < IDLE_S else None, None
+            self._totals = totals = self.admin.totals(ends_s)
+            risen = Counter[tuple[str, str, str]]() if before is None else totals - before
+            self._retried_s |= {cluster: self._read_s for cluster, _, name in risen if name == "retry"}
+            retrying = {cluster for cluster, at_s in self._retried_s.items() if self._read_s - at_s < RETRY_S}
+            durations = {key: own for key, own in self.admin.durations(hosts, ends_s).items() if key[0] not in retrying}
             counts = {key: server.take(durations.get(key)) for key, server in self.servers.items()}
+            _add_totals(counts, self.admin.timed(hosts), risen, totals)
+            estimated = dict[str, list[ServerKey]]()
             for key in counts.keys() - durations.keys():
                 estimated.setdefault(key[0], []).append(key)
             for cluster, keys in estimated.items():
@@ -344,8 +394,9 @@ class _Balancer:
         """Remove long requests and noise from the estimated durations in the `counts` of a cluster's servers."""
         if self.admin.clusters[cluster].is_http2 or any(server.is_streaming for server in servers):
             self._streaming.add(cluster)
-        answered, took_ms = np.array(counts).T[[Count.ANSWERED, Count.TOOK_MS]]
-        if not answered.any():
+        answered, took_ms, errors = np.array(counts).T[[Count.ANSWERED, Count.TOOK_MS, Count.ERRORS]]
+        is_working = errors < answered / 2.0  # the time of timeouts says nothing about the other servers
+        if not is_working.any():
             return
         long = np.array([server.long_requests for server in servers])
         most = math.inf if cluster in self._streaming else LONG_BY_CHANCE * (1.0 + math.sqrt(np.median(long)))
@@ -353,11 +404,12 @@ class _Balancer:
         if most == LONG_BY_CHANCE and np.count_nonzero(have_had_long) <= 1:
             most = 1.0
         usual_ms, sample_ms = (
-            answered * np.median(took_ms[answered > 0] / answered[answered > 0]),
+            answered * np.median(took_ms[is_working] / answered[is_working]),
             1000.0 * LONG_S / len(servers[0].samples),
         )
         is_usual = took_ms <= usual_ms + DEVIATIONS * np.sqrt((usual_ms + sample_ms) * sample_ms)
-        common_ms = answered * took_ms[is_usual].sum() / max(answered[is_usual].sum(), 1.0)
+        is_common = is_usual & (is_working | (errors == 0.0))
+        common_ms = answered * took_ms[is_common].sum() / max(answered[is_common].sum(), 1.0)
         for number, ignored in enumerate(np.clip(long - np.median(long), 0.0, most).tolist()):
             server, own_ms = servers[number], took_ms[number] - 1000.0 * length_s * ignored
             if answered[number] >= LIGHT_SHARE * np.median(answered):
@@ -371,6 +423,8 @@ class _Balancer:
 
 class EnvoyCounters(ServerCounters):
     """The activity of the servers behind Envoy; the counts of several Envoys are added up."""
+
+    sees_clients_leave = True
 
     def __init__(self, settings: EnvoyKind) -> None:
         self._governed = settings.governed

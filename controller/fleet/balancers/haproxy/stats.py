@@ -16,8 +16,9 @@ import csv
 import re
 import socket
 import time
+from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
 import numpy as np
@@ -226,6 +227,7 @@ def total_duration_ms(
 _ANSWERS = ("hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx", "hrsp_5xx", "hrsp_other")
 _RISING = (*_ANSWERS, "econ", "eresp", "wredis", "wretr", "stot", "cli_abrt", "bin", "bout")
 _COLUMNS = (*_RISING, "scur", "rtime")
+_BACKEND_COLUMNS = (*_ANSWERS, "cli_abrt", "dreq", "qcur")
 _IN_TCP_MODE = {"hrsp_other": "lbtot", "rtime": "ttime"}  # whole connections take the place of answers
 # Also for a single backend: a frontend may have the same name, and HAProxy would answer for that one.
 EVERY_SERVER = "show info;show stat -1 6 -1"  # backends and servers
@@ -252,6 +254,7 @@ _NOT_JUDGED_TCP = BalancerNote(
 # Methods of `balance`. In TCP mode, a server of few clients may look bad because of one of them.
 _BY_CONTENT = frozenset({"uri", "url_param", "hdr", "hash"})
 _BY_CLIENT = frozenset({"source", "rdp-cookie"})
+_UNBALANCED_MAX = 10.0  # requests of a backend that reach a server without `balance`, as long as no client sticks
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -267,6 +270,10 @@ class Reading:
     not_judged: Mapping[str, BalancerNote]  # for each server the faults that these counters do not show
     version: str  # of HAProxy
     groups_max: int  # thread groups that count the requests for the averages separately
+    backend_of: Mapping[str, str] = field(default_factory=dict)  # of each server
+    # By backend in HTTP mode, its `_BACKEND_COLUMNS` and under "servers" the sum of its servers' 4xx and other answers.
+    totals: Mapping[str, Mapping[str, float]] = field(default_factory=dict)
+    with_own_clients: frozenset[str] = frozenset()  # the servers of backends in which clients stay with their server
 
 
 class HAProxyCounters(ServerCounters):
@@ -298,6 +305,11 @@ class HAProxyCounters(ServerCounters):
         """For each server the errors that HAProxy does not recognise."""
         readings = [balancer.reading for balancer in self._balancers if balancer.reading]
         return {server: note for reading in readings for server, note in reading.not_judged.items()}
+
+    @property
+    def with_own_clients(self) -> frozenset[str]:
+        """The servers of backends with cookies, stick tables or `balance source`."""
+        return frozenset[str]().union(*(own.reading.with_own_clients for own in self._balancers if own.reading))
 
     @property
     def failures(self) -> Mapping[ServiceId, str]:
@@ -372,6 +384,10 @@ class _Balancer:
             open_count = float(np.nansum(now[_COLUMNS.index("scur")]))
             unanswered = self._connections.find_unanswered(names, open_count, ends_s)
             counts[:, own] = self._connections.corrected(counts[:, own], names, old, new, unanswered)
+        known = np.flatnonzero(np.isfinite(counts[0])).tolist()
+        for backend, number in {reading.backend_of[servers[number]]: number for number in known}.items():
+            if backend in previous.totals and backend in reading.totals:
+                counts[_OF_SERVICE, number] = _of_backend(previous.totals[backend], reading.totals[backend])
         return counts
 
 
@@ -413,7 +429,55 @@ def parse(text: str, at_s: float, backends: GovernedBackends) -> Reading:
     version = facts.get("Version", "")
     counts_by_group = [int(number) for number in re.findall(r"\d+", version)[:2]] >= [3, 3]
     groups_max = max(1, int(facts.get("Nbthread", "1")) // 2) if counts_by_group else 1
-    return Reading(at_s, process, names, values, in_tcp_mode, watched_only, not_judged, version, groups_max)
+    reading = Reading(at_s, process, names, values, in_tcp_mode, watched_only, not_judged, version, groups_max)
+    return _with_backends(reading, {server: row[0] for server, row in servers}, rows, cell)
+
+
+def _with_backends(
+    reading: Reading,
+    backend_of: Mapping[str, str],
+    rows: Sequence[Sequence[str]],
+    cell: Callable[[Sequence[str], str], str],
+) -> Reading:
+    """Add what the rows of `show stat` say about whole backends; `cell` returns a column of a row."""
+
+    def number(row: Sequence[str], column: str) -> float:
+        return float(cell(row, column) or 0.0)
+
+    of_servers = defaultdict[str, list[Sequence[str]]](list)
+    for row in rows:
+        if cell(row, "type") == _SERVER:
+            of_servers[row[0]].append(row)
+    totals, sticky = {}, set()
+    for row in (row for row in rows if cell(row, "type") == _BACKEND and cell(row, "mode") != "tcp"):
+        servers = of_servers[row[0]]
+        totals[row[0]] = own = {column: number(row, column) for column in _BACKEND_COLUMNS}
+        own["qcur"] += sum(number(server, "qcur") for server in servers)
+        own["servers"] = sum(number(server, "hrsp_4xx") + number(server, "hrsp_other") for server in servers)
+        # Stick tables only show in requests that `balance` has not assigned. Those from the queue look the same.
+        unbalanced = sum(number(own, "stot") - number(own, "lbtot") - number(own, "wretr") for own in servers)
+        has_stick_table = unbalanced > _UNBALANCED_MAX and cell(row, "qmax") == "0"
+        if cell(row, "cookie") or cell(row, "algo") in _BY_CLIENT or has_stick_table:
+            sticky.add(row[0])
+    with_own_clients = frozenset(server for server, backend in backend_of.items() if backend in sticky)
+    return replace(reading, backend_of=backend_of, totals=totals, with_own_clients=with_own_clients)
+
+
+_OF_SERVICE = (Count.SERVICE_REQUESTS, Count.SERVICE_FAILED, Count.SERVICE_QUEUED)
+
+
+def _of_backend(before: Mapping[str, float], now: Mapping[str, float]) -> tuple[float, float, float]:
+    """The counts `_OF_SERVICE` of a backend between two readings.
+
+    Its 5xx include those of HAProxy itself, for a timeout or for lack of a server. Clients also abort downloads and
+    WebSockets, so an abort only counts as far as requests have ended without a server's answer.
+    """
+    risen = {column: now[column] - before[column] for column in now}
+    if any(risen[column] < 0.0 for column in _ANSWERS):  # by `clear counters all`
+        return 0.0, 0.0, now["qcur"]
+    unanswered = risen["hrsp_4xx"] + risen["hrsp_other"] - risen["servers"] - risen["dreq"]
+    given_up = max(min(risen["cli_abrt"], unanswered), 0.0)
+    return sum(risen[column] for column in _ANSWERS), risen["hrsp_5xx"] + given_up, now["qcur"]
 
 
 def _between(
@@ -429,12 +493,14 @@ def _between(
     # With `retry-on` clients do not see the failures, and HAProxy counts a retry at the same server twice.
     retried = np.maximum(risen["wredis"], risen["wretr"] / 2.0)
     failures = risen["econ"] + risen["eresp"] + retried  # refused connections, broken or missing answers
-    result = np.empty((len(Count), before.shape[1]))
+    result = np.zeros((len(Count), before.shape[1]))
     result[Count.STARTED] = risen["stot"]
     ended = risen["stot"] - new["scur"] + old["scur"]
     result[Count.ANSWERED] = np.where(in_tcp_mode, np.maximum(ended, 0.0), answers - answers_before)
     result[Count.ENDED] = result[Count.ANSWERED] + failures
     result[Count.ERRORS] = risen["hrsp_5xx"] + failures
+    result[Count.REDIRECTED], result[Count.REJECTED] = risen["hrsp_3xx"], risen["hrsp_4xx"]
+    result[Count.NOT_CONNECTED] = risen["econ"]
     result[Count.GIVEN_UP] = risen["cli_abrt"]
     result[Count.WAITING] = new["scur"] if has_waited else 0.0
     averages = answers_before, answers, old["rtime"], new["rtime"]
