@@ -3,7 +3,9 @@
     python .ci/former_names.py [OLD=NEW ...]
 
 Run it after code has moved. A name that was changed as well needs its old and new path once, such as
-`state.governor.Obey=state.governor.Decide`. The names of the releases are in `../shared/released`.
+`state.governor.Obey=state.governor.Decide`. The new path must be the same thing, never its nearest relative. An
+internal name that was removed gets an empty one (`state.governor.Obey=`); a public one moves to `metrics/former/`.
+The names of the releases are in `../shared/released`.
 """
 
 from __future__ import annotations
@@ -42,7 +44,8 @@ def main() -> int:
         if module in available:
             written |= {f"{module}.{name}": home for name, home in homes.items()}
         elif counted := Counter(part for home in homes.values() if (part := home.rpartition(".")[0]) in available):
-            main_home = written[module] = counted.most_common(1)[0][0]
+            known = table.get(module, "")
+            main_home = written[module] = known if known in available else counted.most_common(1)[0][0]
             written |= {f"{module}.{name}": home for name, home in homes.items() if home != f"{main_home}.{name}"}
         elif module in table:
             written[module] = table[module]
@@ -73,7 +76,7 @@ def _current_names() -> tuple[Mapping[str, set[str]], Mapping[str, set[str]]]:
         tree = ast.parse(path.read_text(encoding="utf-8"))
         own = set(_bound_names(tree.body, imported=False))
         available[module] = own | set(_bound_names(tree.body, imported=True))
-        for name in own:
+        for name in () if module.startswith("metrics.former.") else own:
             defined[name].add(module)
     return defined, available
 
@@ -101,9 +104,11 @@ def _find(
     defined: Mapping[str, set[str]],
     available: Mapping[str, set[str]],
 ) -> str | None:
-    """Today's path of a released name: by the table, or else where the only or the nearest definition is."""
+    """Today's path of a released name: by the table, where "" means removed, or else at its only definition."""
     path = f"{module}.{name}"
     for _ in range(len(table)):  # follow the renames of earlier releases
+        if table.get(path) == "":
+            return ""
         home, _, last = path.rpartition(".")
         new = table.get(path) or (
             f"{table[home]}.{last}" if home in table and last not in available.get(home, ()) else path
@@ -116,13 +121,7 @@ def _find(
     if last in available.get(home, ()) or owner in available.get(package, ()) or path in available:
         return path
     places = defined.get(last, set())
-    return f"{max(places, key=lambda place: _nearness(place, home))}.{last}" if places else None
-
-
-def _nearness(place: str, home: str) -> tuple[int, str]:
-    """How many packages two modules share, and the name, so that the choice is always the same."""
-    pairs = zip(place.split("."), home.split("."), strict=False)
-    return next((index for index, (one, other) in enumerate(pairs) if one != other), 99), place
+    return f"{min(places)}.{last}" if len(places) == 1 else None
 
 
 if __name__ == "__main__":

@@ -1,28 +1,36 @@
 """Serves the import paths of earlier releases, as listed in `former_names.json`.
 
 A module that has moved can still be imported by its old path, and so can a renamed class or function. Either way a
-DeprecationWarning names the new path. That also holds for a package that has taken an old module's name.
+DeprecationWarning names the new path. That also holds for a package that has taken an old module's name. An internal
+class or function without a successor has an empty path: it can be imported, and raises an error when it is called.
+
+The decorators keep the arguments and fields of the public API working (docs/python.md).
 """
 
+import inspect
 import json
 import sys
 import warnings
 from collections.abc import Callable, Mapping, Sequence
-from functools import cache
+from functools import cache, wraps
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from pathlib import Path
 from pkgutil import resolve_name
 from types import CodeType, ModuleType
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar, cast
 
 if TYPE_CHECKING:
     from importlib.abc import Loader
 
+_Arguments = ParamSpec("_Arguments")
+_Result = TypeVar("_Result")
+_Class = TypeVar("_Class", bound=type)
+
 
 @cache
 def moved() -> Mapping[str, str]:
-    """The new path of each module, class or function that has moved, by its old path."""
+    """The new path of each module, class or function that has moved, by its old path; "" if it was removed."""
     paths: dict[str, str] = json.loads(Path(__file__).with_suffix(".json").read_text(encoding="utf-8"))
     return paths
 
@@ -90,6 +98,9 @@ def former_member(module: str) -> Callable[[str], object]:
         unknown = AttributeError(f"module {module!r} has no attribute {name!r}")
         if name.startswith("__") or new == old:
             raise unknown
+        if not new:
+            warnings.warn(f"{old} was internal, and has been removed", DeprecationWarning, stacklevel=2)
+            return _removed(module, name)
         try:
             member: object = resolve_name(new)
         except (AttributeError, ImportError):
@@ -98,6 +109,16 @@ def former_member(module: str) -> Callable[[str], object]:
         return member
 
     return find
+
+
+@cache
+def _removed(module: str, name: str) -> type:
+    """A class in place of a removed name, so that a program which only imports it still starts."""
+
+    def refuse(*_arguments: object, **_keywords: object) -> NoReturn:
+        raise ImportError(f"{module}.{name} was internal, and has been removed: docs/python.md lists the public API")
+
+    return type(name, (), {"__module__": module, "__new__": refuse, "__doc__": "Removed."})
 
 
 def former_method(new: str) -> property:
@@ -109,6 +130,64 @@ def former_method(new: str) -> property:
         return getattr(instance, new)
 
     return property(find, doc=f"The former name of `{new}`.")
+
+
+def former_call(
+    former: Callable[..., object],
+) -> Callable[[Callable[_Arguments, _Result]], Callable[_Arguments, _Result]]:
+    """Decorate a function, so that a call with a keyword that only `former` has goes to `former`."""
+
+    def decorate(function: Callable[_Arguments, _Result]) -> Callable[_Arguments, _Result]:
+        current, earlier = inspect.signature(function), inspect.signature(former)
+        outdated = [name for name in earlier.parameters if name not in current.parameters]
+
+        @wraps(function)
+        def call(*arguments: _Arguments.args, **keywords: _Arguments.kwargs) -> _Result:
+            if not keywords or keywords.keys().isdisjoint(outdated):
+                return function(*arguments, **keywords)
+            message = f"{function.__qualname__} has other arguments: pass {', '.join(current.parameters)}"
+            warnings.warn(message, DeprecationWarning, stacklevel=2)
+            return cast("_Result", former(*arguments, **keywords))
+
+        # `inspect.signature` shows every argument that is accepted; `signatures` has the two ways to combine them.
+        accepted = [
+            *(
+                parameter.replace(default=... if parameter.default is parameter.empty else parameter.default)
+                for parameter in current.parameters.values()
+            ),
+            *(inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=...) for name in outdated),
+        ]
+        vars(call).update(__signature__=current.replace(parameters=accepted), signatures=(current, earlier))
+        return call
+
+    return decorate
+
+
+def former_arguments(**new_names: str) -> Callable[[Callable[_Arguments, _Result]], Callable[_Arguments, _Result]]:
+    """Decorate a function, so that it accepts renamed arguments by their former names: `old="new"`."""
+
+    def decorate(function: Callable[_Arguments, _Result]) -> Callable[_Arguments, _Result]:
+        def former(*arguments: Any, **keywords: Any) -> _Result:  # noqa: ANN401 - those of any function
+            return function(*arguments, **{new_names.get(name, name): value for name, value in keywords.items()})
+
+        signature, old_names = inspect.signature(function), {new: old for old, new in new_names.items()}
+        parameters = [own.replace(name=old_names.get(name, name)) for name, own in signature.parameters.items()]
+        vars(former)["__signature__"] = signature.replace(parameters=parameters)
+        return former_call(former)(function)
+
+    return decorate
+
+
+def former_fields(**new_names: str) -> Callable[[_Class], _Class]:
+    """Decorate a dataclass, so that renamed fields can be passed and read by their former names: `old="new"`."""
+
+    def decorate(kind: _Class) -> _Class:
+        members = {old: former_method(new) for old, new in new_names.items()}
+        for name, member in {"__init__": former_arguments(**new_names)(vars(kind)["__init__"]), **members}.items():
+            setattr(kind, name, member)
+        return kind
+
+    return decorate
 
 
 def _warn(old: str, new: str, *, stacklevel: int) -> None:

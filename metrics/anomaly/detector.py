@@ -31,7 +31,12 @@ from typing import Any, Protocol, TypeAlias
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
+from metrics.former_names import former_arguments
+
 Arrays: TypeAlias = dict[str, NDArray[Any]]
+
+STATE_VERSION = 1  # of the arrays that `Persistent.state` returns, for all classes; 0 is a state without a number
+VERSION_KEY = "schema_version"
 
 
 class StateMismatchError(ValueError):
@@ -49,6 +54,26 @@ class StateMismatchError(ValueError):
         self.field = field
 
 
+class NewerStateError(StateMismatchError):
+    """A saved state comes from a newer release."""
+
+    def __init__(self, version: str) -> None:
+        super().__init__(VERSION_KEY, f"at most {STATE_VERSION}", version)
+        self.args = (f"expected a saved state of version {STATE_VERSION} at most, got {version}: use a newer IACE",)
+
+
+def state_version(state: Mapping[str, NDArray[Any]]) -> int:
+    """The version of a saved state; 0 if it has none.
+
+    Raises:
+        NewerStateError: this release does not know it.
+    """
+    version = str(state.get(VERSION_KEY, 0))
+    if not version.isdecimal() or int(version) > STATE_VERSION:
+        raise NewerStateError(version)
+    return int(version)
+
+
 class Persistent:
     """Adds ``state()`` and ``restore()`` to a class, whose learned state is then plain named arrays.
 
@@ -57,17 +82,19 @@ class Persistent:
     """
 
     def state(self) -> Arrays:
-        """A copy of every learned array, nested ones under ``outer.inner``."""
-        return {name: array.copy() for name, array in self._arrays().items()}
+        """A copy of every learned array, nested ones under ``outer.inner``, and the version of their format."""
+        return {name: array.copy() for name, array in self._arrays().items()} | {VERSION_KEY: np.array(STATE_VERSION)}
 
     def restore(self, state: Mapping[str, NDArray[Any]]) -> None:
         """Replaces the learned arrays by ``state``, so that results continue exactly as they would have.
 
         Raises:
-            StateMismatchError: an array is missing, unknown, or of another shape or type; nothing is changed then.
+            StateMismatchError: the state is of a newer release, or an array is missing, unknown, or of another shape
+                or type; nothing is changed then.
         """
+        state_version(state)
         own = self._arrays()
-        for name in [*own, *state]:
+        for name in [*own, *(name for name in state if name != VERSION_KEY)]:
             expected, got = _describe(own.get(name)), _describe(state.get(name))
             if expected != got:
                 raise StateMismatchError(name, expected, got)
@@ -143,6 +170,7 @@ class Excursions(Persistent):
         self.since, self.side = np.full(series, np.nan), np.zeros(series)
         self.first_row, self.last_row = np.zeros(series), np.full(series, -np.inf)
 
+    @former_arguments(side="sign")
     def update(self, at: Indices, sign: Floats, rows: Floats, t: Floats) -> None:
         """Begins or extends the excursions of the series ``at`` to one side, +1 or -1; all arrays are ``(m,)``."""
         begins = rows - self.last_row[at] > GAP_ROWS
@@ -213,10 +241,15 @@ class RecentPast(Persistent):
 
 
 class View(IntEnum):
-    """The respect in which a value is unusual. Stored numbers never change their meaning."""
+    """The respect in which a value is unusual; `VIEWS` has those in use. Stored numbers never change their meaning."""
 
+    LEVEL = 0
+    SHORT_MEAN = 1
+    JUMP = 2
+    COMPRESSED_JUMP = 3
     DAY = 4
     """Against what is usual in this hour of the day."""
+    DAY_FINE = 5
     WEEK = 6
     """Against what is usual in this hour of the week."""
     LONGER_MEAN = 7
@@ -361,11 +394,11 @@ class StreamingDetector(Persistent):
         Reset series have no evidence for ``WARMUP_ROWS``, so there is no false alarm.
 
         Raises:
-            StateMismatchError: the state is of other series, or of no detector; nothing is changed then.
+            StateMismatchError: the state is of other series, of a newer release, or of no detector; nothing is changed.
         """
         same_series = "rows" in state and np.shape(state["rows"]) == self.rows.shape
         same_views = "limit" in state and np.shape(state["limit"]) == self.limit.shape
-        if same_series and not same_views:
+        if not state_version(state) and same_series and not same_views:
             state = StreamingDetector(self.rows.size, news=self._news).state()
         super().restore(state)
 

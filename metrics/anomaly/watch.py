@@ -11,7 +11,7 @@ Left out: the confirmation of bad nodes, which is up to the governor, and the re
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum
 
 import numpy as np
@@ -70,6 +70,24 @@ class Anomaly:
     severity: str
     reason: str
     at_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class Mismatch:
+    """A figure that the plant publishes, and that has differed by more than `tolerance` from its recomputation."""
+
+    kpi: str
+    published: float
+    recomputed: float
+    tolerance: float
+
+    def anomaly(self, at_s: float) -> Anomaly:
+        """The report of this difference at a plant time."""
+        reason = (
+            f"published {self.kpi} {self.published:.4g}, recomputed {self.recomputed:.4g} "
+            f"from the nodes' signals: they differ by more than {self.tolerance:.2g}"
+        )
+        return Anomaly(self.kpi, None, abs(self.published - self.recomputed), "warning", reason, at_s)
 
 
 class AnomalyWatch:
@@ -152,6 +170,10 @@ class AnomalyWatch:
         if len(new) > 1:
             reason += f"; and so are {len(new) - 1} others"
         yield Anomaly(WELLS, first, gravity, "warning", reason, at_s)
+
+    def of_figures(self, mismatches: Sequence[Mismatch], at_s: float) -> Iterator[Anomaly]:
+        """Published figures that differ from those computed from the nodes' signals; they belong to no event."""
+        return (mismatch.anomaly(at_s) for mismatch in mismatches)
 
     def of_sensors(self, disagreement: float, at_s: float) -> Iterator[Anomaly]:
         """Suspicion of all phase sensors while D exceeds its limit; it ends below half the limit (hysteresis)."""
@@ -298,11 +320,7 @@ class Recomputation:
             differs = self._ticks > SETTLED_TICKS and abs(published - recomputed) > tolerance  # False where NaN
             self._differing_ticks[kpi] = self._differing_ticks[kpi] + 1 if differs else 0
             if self._differing_ticks[kpi] == PERSISTENCE_TICKS:
-                reason = (
-                    f"published {kpi} {published:.4g}, recomputed {recomputed:.4g} from the nodes' signals: "
-                    f"they differ by more than {tolerance:.2g}"
-                )
-                yield Anomaly(kpi, None, abs(published - recomputed), "warning", reason, observation.plant_time_s)
+                yield Mismatch(kpi, published, recomputed, tolerance).anomaly(observation.plant_time_s)
 
 
 def _cost(signals: NodeSignals, parameters: Parameters) -> float:
@@ -451,21 +469,28 @@ class IncidentScores:
         onset: bool[K], an incident begins.
         deviation: float64[K], the same as `score`, signed.
         rows: the streaming detector's scores of the row.
-        usual: float64[K], the recent means.
+        usual: float64[K], the recent means; NaN if they are not given.
     """
 
     score: Floats
     onset: NDArray[np.bool_]
     deviation: Floats
     rows: Scores
-    usual: Floats
+    usual: Floats = field(default_factory=lambda: np.array(math.nan))
+
+    def __post_init__(self) -> None:
+        """Give each series an unknown mean if there are none."""
+        if np.ndim(self.usual) == 0:
+            object.__setattr__(self, "usual", np.full(np.shape(self.score), math.nan))
 
     def reason(self, index: int) -> str:
         """Describe how far series `index` is from its usual value, and since when."""
         deviation = float(self.deviation[index])
         direction = "above" if deviation > 0 else "below"
         far = f"{abs(deviation):.1f}" if abs(deviation) < DEVIATIONS_MAX else f"over {DEVIATIONS_MAX:g}"
-        text = f"{far} standard deviations {direction} its recent mean of {float(self.usual[index]):.4g}"
+        text = f"{far} standard deviations {direction} its recent mean"
+        if not np.isnan(self.usual[index]):
+            text += f" of {float(self.usual[index]):.4g}"
         since = float(self.rows.since[index])
         return text if np.isnan(since) else f"{text}, since {moment(since)}"
 

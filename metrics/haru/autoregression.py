@@ -19,14 +19,16 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
+from typing import Any
 
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
-from metrics.anomaly.detector import Persistent
+from metrics.anomaly.detector import Persistent, StateMismatchError, state_version
 from metrics.haru.environment import BACK_TICKS, SETTLED_TICKS
 from metrics.kpi import Kpi, Limit
 from metrics.observation import PARAMETER_BOUNDS, Floats, Observation
+from metrics.spectrum import strongest_periods
 
 WINDOW_TICKS = 600
 FAST_TICKS, SLOW_TICKS = 10.0, 200.0  # time constants of the means
@@ -40,6 +42,10 @@ FEATURE_MAX = 1e3  # cap: after a long constant stretch a jump is a huge multipl
 INPUT_UNIT_MIN, INPUT_MAX = 0.01, 4.0  # inputs are relative to their mean, which may be near 0
 VALUE_MAX = 1e100  # larger values are invalid, and their squares would overflow
 SHARES = np.linspace(0.0, 1.0, 5)  # of the model in a forecast
+PERIODS = 2  # reported for each series
+MOVEMENT_TICKS = 100  # the coefficients are compared with those without so many of the latest ticks
+STILL = 0.25  # movement below which the coefficients have converged
+ROWS_PER_FEATURE = 10  # rows needed before they can have converged
 _OWN = 6  # features of a series: a constant, the distances from two means, three changes
 
 
@@ -53,12 +59,35 @@ class Forecast:
     high: Floats
 
 
+@dataclass(frozen=True, slots=True, eq=False)
+class Convergence:
+    """How much the regression has learned from the latest `WINDOW_TICKS` ticks, one entry for each series.
+
+    Attributes:
+        rows: float64[K], changes learned since the start.
+        skill: float64[K], 1 − squared error / squared error of "no change", one tick ahead; NaN if nothing changed.
+        movement: float64[K], relative change of the coefficients by the latest `MOVEMENT_TICKS` ticks.
+        converged: bool[K], enough rows, and little movement.
+        periods: float64[K, PERIODS], the strongest periods in ticks; NaN where none is known.
+        coverage: float64[K, H], share of the values that today's intervals would have contained, for each horizon; NaN
+            before the first.
+    """
+
+    rows: Floats
+    skill: Floats
+    movement: Floats
+    converged: NDArray[np.bool_]
+    periods: Floats
+    coverage: Floats
+
+
 class HarmonicAutoregression(Persistent):
     """Forecasts `series` series together; `state()` and `restore()` preserve it exactly across a restart.
 
     Args:
         series: K.
         inputs: number of tunable parameters.
+        horizons: ticks ahead for which `convergence` reports the coverage; `forecast` takes any horizon.
         coverage: share of values that the intervals should contain, 0 to 1.
 
     Attributes:
@@ -76,8 +105,10 @@ class HarmonicAutoregression(Persistent):
     True
     """
 
-    def __init__(self, series: int, *, inputs: int = 0, coverage: float = 0.9) -> None:
-        self._coverage = coverage
+    def __init__(
+        self, series: int, *, inputs: int = 0, horizons: tuple[int, ...] = (1, 5, 15, 60), coverage: float = 0.9
+    ) -> None:
+        self._horizons, self._coverage = horizons, coverage
         self.clock = np.full(1, -1, dtype=np.int64)
         self.history = np.full((WINDOW_TICKS, 5, series), math.nan)
         self.history[:, 3:] = 0.0
@@ -152,8 +183,68 @@ class HarmonicAutoregression(Persistent):
         """
         if horizon < 1:
             raise ValueError(f"expected a horizon of at least 1 tick, got {horizon}")
-        value, _, _, size, count = self.history.swapaxes(0, 1)
-        unit = size[-1] + 1e-9 * np.abs(np.nan_to_num(value[-1])) + 1e-12
+        return self._forecast(horizon)[0]
+
+    def convergence(self) -> Convergence:
+        """Return how far the regression has converged."""
+        value, _, _, _, count = self.history.swapaxes(0, 1)
+        unit = self._unit()
+        features, is_new = self._features(unit), np.diff(count, axis=0) > 0.0
+        theta = self._coefficients(features, unit, is_new)
+        is_earlier = np.arange(len(is_new))[:, np.newaxis] < len(is_new) - MOVEMENT_TICKS
+        earlier = self._coefficients(features, unit, is_new & is_earlier)
+        movement = np.linalg.norm(theta - earlier, axis=1) / (0.1 + np.linalg.norm(earlier, axis=1))
+        changes = np.where(is_new, np.diff(value, axis=0) / unit, math.nan)
+        errors = changes - (features[:, :-1] @ theta[:, :, np.newaxis])[:, :, 0].T
+        unchanged = np.nansum(changes**2, axis=0)
+        periods = [strongest_periods(own[np.isfinite(own), np.newaxis], PERIODS)[0] for own in value.T]
+        return Convergence(
+            rows=np.maximum(count[-1] - 1.0, 0.0),
+            skill=1.0 - np.nansum(errors**2, axis=0) / np.where(unchanged > 0.0, unchanged, math.nan),
+            movement=movement,
+            converged=(count[-1] >= MOVEMENT_TICKS + ROWS_PER_FEATURE * theta.shape[1]) & (movement < STILL),
+            periods=np.reshape(periods, (-1, PERIODS)),
+            coverage=np.transpose([self._forecast(horizon)[1] for horizon in self._horizons]),
+        )
+
+    def restore(self, state: Mapping[str, NDArray[Any]]) -> None:
+        """Restore the learned state. From the state of an earlier forecaster, learn the values that it has kept.
+
+        Raises:
+            StateMismatchError: the state is of other series or inputs, or of a newer release; nothing is changed then.
+        """
+        if not state_version(state) and "periods.rings" in state:
+            state = self._converted(state)
+        super().restore(state)
+
+    def _converted(self, state: Mapping[str, NDArray[Any]]) -> Mapping[str, NDArray[Any]]:
+        """Today's state for that of a forecaster with harmonics, which has the latest values in a ring buffer."""
+        series, inputs = self.outliers.size, self.input_mean.size
+        shapes = {"clock": (1,), "raw": (series,), "input": (inputs,), "input_mean": (inputs,), "periods.counts": (3,)}
+        for name, shape in (shapes | {"periods.rings": (3, 1024, series)}).items():
+            if name not in state or np.shape(state[name]) != shape:
+                raise StateMismatchError(name, str(shape), str(np.shape(state[name])) if name in state else "nothing")
+        ring, count = state["periods.rings"][0], int(state["periods.counts"][0])
+        rows = ring[np.arange(max(count - len(ring), 0), count) % len(ring)]
+        # It stored zeros before the first value of a series.
+        rows[~np.logical_or.accumulate(rows != 0.0, axis=0) & (state["raw"] != 0.0)] = math.nan
+        converted = HarmonicAutoregression(series, inputs=inputs)
+        for tick, row in enumerate(rows, 1):
+            converted.update(tick, row, state["input" if tick == len(rows) else "input_mean"])
+        converted.clock[:] = state["clock"]
+        return converted.state()
+
+    def _unit(self) -> Floats:
+        """float64[K], the usual size of a change; never 0."""
+        value, _, _, size, _ = self.history[-1]
+        unit: Floats = size + 1e-9 * np.abs(np.nan_to_num(value)) + 1e-12
+        return unit
+
+    def _forecast(self, horizon: int) -> tuple[Forecast, Floats]:
+        """The forecast, and float64[K], the share of earlier values that its interval would have contained."""
+        value, _, _, _, count = self.history.swapaxes(0, 1)
+        unit = self._unit()
+        reach, horizon = horizon, min(horizon, WINDOW_TICKS - 1)  # the window shows nothing about a longer one
         features = self._features(unit)
         is_new = np.diff(count, axis=0) > 0.0
         ahead = features @ _summed(self._coefficients(features, unit, is_new), horizon)[:, :, np.newaxis]
@@ -168,9 +259,11 @@ class HarmonicAutoregression(Persistent):
         number = np.count_nonzero(comparable, axis=0)
         rank = np.minimum(np.ceil(self._coverage * (number + 1)), np.maximum(number, 1)).astype(np.intp) - 1
         half = np.where(number >= WARM_UP_TICKS, errors[rank, np.arange(len(rank))], 1.6 * math.sqrt(horizon))
+        covered = np.count_nonzero(errors <= half, axis=0) / np.where(number > 0, number, math.nan)
+        half *= math.sqrt(reach / horizon)
         furthest = np.abs(moves).max(axis=0)  # a series has never moved further in that time
         mean = value[-1] + unit * np.clip(share * expected[-1], -furthest, furthest)
-        return Forecast(mean, mean - unit * half, mean + unit * half)
+        return Forecast(mean, mean - unit * half, mean + unit * half), covered
 
     def _features(self, unit: Floats) -> Floats:
         """float64[K, WINDOW_TICKS, d], the regressors of the change that follows each tick; 0 where unknown."""

@@ -19,13 +19,14 @@ Pure functions of values; any shape of candidates, elementwise. Source: docs/mod
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import ArrayLike
 
+from metrics.former_names import former_arguments, former_call, former_fields
 from metrics.observation import Floats, Parameters
 
 GLOBAL_COUPLING = 0.6  # K2 = 0.6 s λ2
@@ -95,6 +96,7 @@ class Prediction:
     coherence: Floats  # C
     gas: Floats  # GAS
     action_cost: Floats  # I_eff; infinite where nothing would commit
+    success: Floats = field(default_factory=lambda: np.array(math.nan))  # p, share of attempts that commit
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -106,6 +108,15 @@ class Gains:
     effort: Floats
 
 
+def _gains(lambda1: ArrayLike, lambda2: ArrayLike, *, price: float, load: float, action_cost_limit: float) -> Gains:
+    # [()] makes a number of an array without axes, which costs several times as much in every operation.
+    lambda1, lambda2 = np.asarray(lambda1, np.float64)[()], np.asarray(lambda2, np.float64)[()]
+    effort = price * (EFFORT_LAMBDA1 * lambda1 + EFFORT_LAMBDA2 * lambda2)
+    scale = np.minimum(action_cost_limit * load / np.maximum(effort, _TINY), 1.0)
+    return Gains(scale * lambda1, scale * GLOBAL_COUPLING * lambda2, scale * effort)
+
+
+@former_call(_gains)
 def limited_gains(
     environment: Environment, parameters: Parameters, lambda1: ArrayLike | None = None, lambda2: ArrayLike | None = None
 ) -> Gains:
@@ -117,12 +128,13 @@ def limited_gains(
         lambda1: candidates for λ1; None takes that of `parameters`.
         lambda2: likewise λ2, broadcast against `lambda1`.
     """
-    # [()] makes a number of an array without axes, which costs several times as much in every operation.
-    lambda1 = np.asarray(parameters.lambda1 if lambda1 is None else lambda1, np.float64)[()]
-    lambda2 = np.asarray(parameters.lambda2 if lambda2 is None else lambda2, np.float64)[()]
-    effort = environment.price * (EFFORT_LAMBDA1 * lambda1 + EFFORT_LAMBDA2 * lambda2)
-    scale = np.minimum(parameters.action_cost_limit * environment.load / np.maximum(effort, _TINY), 1.0)
-    return Gains(scale * lambda1, scale * GLOBAL_COUPLING * lambda2, scale * effort)
+    return _gains(
+        parameters.lambda1 if lambda1 is None else lambda1,
+        parameters.lambda2 if lambda2 is None else lambda2,
+        price=environment.price,
+        load=environment.load,
+        action_cost_limit=parameters.action_cost_limit,
+    )
 
 
 def predict(
@@ -145,6 +157,7 @@ def predict(
         coherence=np.minimum(np.maximum(prediction.coherence + bias.coherence, 0.0), 1.0),
         gas=np.minimum(np.maximum(prediction.gas + bias.gas, 0.0), 1.0),
         action_cost=np.maximum(prediction.action_cost + bias.action_cost, 0.0),
+        success=prediction.success,
     )
 
 
@@ -196,7 +209,7 @@ def _unbiased(environment: Environment, gains: Gains) -> Prediction:
     spread = 1.0 + 1.5 * (variance[_NODES] + variance[_CLUSTER] + variance[_SYSTEM])
     from_beacon, spread = np.concatenate([lag - upper[::-1], lag + upper]), np.concatenate([spread[::-1], spread])
     success = np.moveaxis(SUCCESS_MAX * np.exp(-0.75 * from_beacon**2 / spread) / np.sqrt(spread), 0, -1)
-    return Prediction(coherence, gas, _cost(environment, gains, success))
+    return Prediction(coherence, gas, _cost(environment, gains, success), success.mean(axis=-1))
 
 
 def _cost(environment: Environment, gains: Gains, success: Floats) -> Floats:
@@ -234,6 +247,7 @@ TOLERANCES: Mapping[str, Tolerance] = {
 }
 
 
+@former_fields(said="predicted", seen="observed")
 @dataclass(frozen=True, slots=True)
 class Contradiction:
     """A KPI that the model does not explain."""
@@ -253,6 +267,7 @@ class Contradiction:
         return f"the model predicts {self.kpi} {self.predicted:.3f}, but it is {self.observed:.3f}"
 
 
+@former_arguments(seen="observed")
 def contradiction(
     environment: Environment, parameters: Parameters, observed: Mapping[str, float]
 ) -> Contradiction | None:

@@ -17,7 +17,7 @@ RELEASED = SHARED / "released"
 RELEASES = sorted(path.parent.name for path in RELEASED.glob("*/names.json"))
 for package in ("controller.loop", "controller.plants", "state.nodes"):
     importlib.import_module(package)  # which registers the former names of its modules
-MOVED = former_names.moved()
+MOVED = {old: new for old, new in former_names.moved().items() if new}
 
 
 def test_what_has_moved_is_found_by_its_old_path():
