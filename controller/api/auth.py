@@ -31,6 +31,7 @@ from pathlib import Path
 from typing import Any
 
 from controller.system.files import json_bytes, write_atomically
+from controller.system.format_version import VERSION_KEY, NewerFormatError, check_version, read_document
 from metrics.errors import BadDataError, IaceError, NotPermittedError, StoreFailedError
 from metrics.shell_text import shell_command
 from metrics.time_text import iso_time
@@ -41,6 +42,7 @@ MODE = 0o600
 PREFIX = "iace_"  # allows scanners for leaked secrets to recognise a token
 TOKENS_MAX = 1000
 _SCHEMA_VERSION = 1
+_OWNER_VERSION = 1
 _BITS = 256
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
 _FILE_BYTES_MAX = 1_000_000
@@ -125,7 +127,7 @@ class TokenFile:
         except KeyError:  # as in many containers
             account = f"user {os.geteuid()}"
         with contextlib.suppress(OSError):  # on a full disk the owner needs a token, too
-            write_atomically(path, json_bytes({"port": port, "token": secret}), MODE)
+            write_atomically(path, json_bytes({VERSION_KEY: _OWNER_VERSION, "port": port, "token": secret}), MODE)
             self._owners = (Token(f"{account} (local)", Role.OPERATOR, _digest(secret), self._clock()),)
             self.owner_path = path
 
@@ -237,7 +239,7 @@ class TokenFile:
                 fcntl.flock(lock, fcntl.LOCK_EX)
                 tokens = list(_read(self.path))
                 yield tokens
-                document = {"schema_version": _SCHEMA_VERSION, "tokens": [asdict(token) for token in tokens]}
+                document = {VERSION_KEY: _SCHEMA_VERSION, "tokens": [asdict(token) for token in tokens]}
                 write_atomically(self.path, json_bytes(document), MODE)
         except PermissionError as error:
             raise NotPermittedError(
@@ -250,8 +252,8 @@ class TokenFile:
 def owner_token(path: object, port: int) -> str | None:
     """The token in the file that an API at this port has named; None if this account cannot read one for that port."""
     if isinstance(path, str) and Path(path).name == OWNER_FILE:
-        with contextlib.suppress(OSError, ValueError, TypeError, KeyError):
-            content = json.loads(Path(path).read_bytes()) if Path(path).is_file() else {}
+        with contextlib.suppress(OSError, ValueError, KeyError, NewerFormatError):
+            content = read_document(Path(path), _OWNER_VERSION) if Path(path).is_file() else {}
             return str(content["token"]) if content["port"] == port else None
     return None
 
@@ -294,7 +296,8 @@ def _read(path: Path) -> tuple[Token, ...]:
         raise NotPermittedError(f"{path} cannot be read: {error.strerror or error}") from error
     try:
         document = json.loads(raw.decode("utf-8"))
-        if document["schema_version"] != _SCHEMA_VERSION:
+        check_version(path, document, _SCHEMA_VERSION)
+        if document[VERSION_KEY] != _SCHEMA_VERSION:
             raise ValueError("its version is unknown")  # noqa: TRY301 - reported as all other damage
         return tuple(map(token_of, document["tokens"]))
     except (ValueError, TypeError, KeyError, RecursionError) as error:

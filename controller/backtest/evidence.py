@@ -32,7 +32,15 @@ from numpy.typing import NDArray
 from controller.plants.recorded.recording import Recording
 from controller.plants.recorded.samples import GRAVITY, Floats
 from controller.system.files import write_atomically
-from metrics.anomaly.detector import VALUE_MAX, Persistent, Scores, StateMismatchError, StreamingDetector
+from metrics.anomaly.detector import (
+    VALUE_MAX,
+    NewerStateError,
+    Persistent,
+    Scores,
+    StateMismatchError,
+    StreamingDetector,
+    state_version,
+)
 from metrics.anomaly.watch import Reason, strangeness, strength, verdict
 from metrics.errors import BadDataError
 from metrics.gravity.node_comparison import SILENT_TICKS
@@ -172,6 +180,10 @@ class Evidence(Persistent):
             done, identity, why = (saved.pop(name) for name in ("done", "identity", "why"))
         except (OSError, EOFError, KeyError, ValueError, BadZipFile, zlib.error) as error:
             raise BadDataError(f"{path} is not a checkpoint of this recording: start without --resume") from error
+        try:
+            state_version(saved)
+        except NewerStateError as error:
+            raise BadDataError(f"{path}: {error}, or start without --resume") from error
         if identity.tolist() != self.identity().tolist():
             raise BadDataError(f"{path} is the checkpoint of another recording: start without --resume")
         with suppress(StateMismatchError):  # its evidence cannot be combined with ours

@@ -1,7 +1,6 @@
 """Readmits servers that a stopped controller has left isolated (`iace release`), and lists them for `iace status`."""
 
 import argparse
-import json
 import math
 import shlex
 import sys
@@ -17,7 +16,7 @@ from controller.config import loader as configuration
 from controller.fleet.balancer_flags import BALANCER_FLAGS
 from controller.fleet.balancers.kind import BalancerKind, Mark
 from controller.fleet.balancers.settings import KINDS
-from controller.fleet.readmission_process import FILE, RELEASED, is_governed
+from controller.fleet.readmission_process import FILE, FILE_VERSION, RELEASED, is_governed, overwrite
 from controller.fleet.release import Outcome, Release, leased, release_at_each
 from controller.leadership.journal_access import open_stored
 from controller.leadership.plant_lease import LEASE_S, RENEW_S, Claim, PlantHeldError, describe_process
@@ -26,6 +25,7 @@ from controller.report.event_text import printable
 from controller.report.run_summary import next_step
 from controller.report.timeline import PlantCalendar
 from controller.system.data_dir import DAEMON, DATA_DIR, JOURNAL, has_journal, journal_path, run_directory, run_numbers
+from controller.system.format_version import NewerFormatError, read_document
 from metrics.errors import ConfigInvalidError, IaceError, PlantError
 from metrics.shell_text import harmless
 from metrics.time_text import date_time_and_age
@@ -89,14 +89,15 @@ def _end_readmissions(data_dir: Path, deadline_s: float) -> None:
     runs = (run_directory(data_dir, number) for number in run_numbers(data_dir)[-1:])
     for file in (directory / FILE for directory in (data_dir / DAEMON, *runs)):
         with suppress(OSError, ValueError, LookupError, IaceError):  # it still ends at its time limit
-            balancer = _balancer_in(json.loads(file.read_bytes()))
+            balancer = _balancer_in(read_document(file, FILE_VERSION))
             nodes = _marks(_journaled(file.with_name(JOURNAL)))
             left = release_at_each(
                 balancer, nodes, now_s=0.0, grace_s=-math.inf, deadline_s=deadline_s, data_dir=data_dir, dry_run=True
             )
             is_done = all(isinstance(item, Release) and item.outcome is Outcome.HELD for item in left)
             if is_done and not is_governed(file):
-                file.write_bytes(RELEASED)
+                with file.open("r+b") as opened:
+                    overwrite(opened.fileno(), RELEASED)
 
 
 def _balancer_in(left: Mapping[str, str]) -> BalancerKind:
@@ -264,10 +265,12 @@ def still_drained(data_dir: Path, deadline_s: float = _STATUS_S) -> list[str]:
     """
     file = data_dir / DAEMON / FILE
     try:
-        left = json.loads(file.read_bytes())
+        left = read_document(file, FILE_VERSION)
         latest_s = file.stat().st_mtime + left["patience_s"]
         balancer = _balancer_in(left)
         nodes = _journaled(journal_path(data_dir, DAEMON))
+    except NewerFormatError as error:
+        return [f"it is unknown which servers are still drained: {error}"]
     except (OSError, ValueError, LookupError, IaceError):
         return []
     if is_governed(file):

@@ -18,7 +18,9 @@ from contextlib import suppress
 from typing import Any
 
 FILE = "balancer.json"  # in the directory of a controller's journal; names the load balancer
-RELEASED = b"released"  # the content of that file once `iace release` has readmitted all servers
+FILE_VERSION = 1
+# The content of that file once `iace release` has readmitted all servers.
+RELEASED = b'{"released": true, "schema_version": %d}' % FILE_VERSION
 CHECK_S = 1.0  # interval at which it checks that file, once its controller has ended
 RETRY_S = 5.0  # after a failed attempt
 GIVE_UP_S = 3600.0  # after the last time limit, since the load balancer seems to be gone
@@ -109,6 +111,12 @@ def is_governed(file: str | os.PathLike[str]) -> bool:
     finally:
         os.close(handle)
     return False
+
+
+def overwrite(handle: int, content: bytes) -> None:
+    """Replace the JSON in the open `FILE`, which is never empty meanwhile; a new file would not have the lock."""
+    os.pwrite(handle, content.ljust(os.fstat(handle).st_size), 0)
+    os.ftruncate(handle, len(content))
 
 
 def _log(text: str) -> None:

@@ -17,6 +17,7 @@ from typing import Self
 from controller.leadership.election import Database, SharedJournal, require_driver
 from controller.system.data_dir import SHARED_JOURNAL
 from controller.system.files import json_bytes, network_file_system, write_atomically
+from controller.system.format_version import VERSION_KEY, check_version, read_document
 from metrics.errors import BadDataError, NotLeaderError, unwritable
 from state.journal.journal import Journal
 
@@ -172,6 +173,9 @@ def _digest(plant: str) -> str:
 # the shared journal, on any machine with a controller of the plant.
 
 
+_POINTER_VERSION = 1
+
+
 def open_stored(path: Path) -> Journal:
     """The journal that belongs at `path`, for reading.
 
@@ -192,6 +196,7 @@ def shared_place(path: Path) -> tuple[str, str, float] | None:
     pointer = path.with_name(SHARED_JOURNAL)
     try:
         place_data = json.loads(pointer.read_bytes())
+        check_version(pointer, place_data, _POINTER_VERSION)
         return str(place_data["url"]), str(place_data["plant"]), float(place_data["deadline_s"])
     except FileNotFoundError:
         return None
@@ -204,12 +209,15 @@ def note_place(path: Path, address: tuple[str, str, float] | None) -> None:
 
     Raises:
         NotPermittedError, StoreFailedError: it cannot be written.
+        NewerFormatError: a newer release has stored an address.
     """
     pointer = path.with_name(SHARED_JOURNAL)
+    read_document(pointer, _POINTER_VERSION)
     try:
         if address is None:
             pointer.unlink(missing_ok=True)
         else:
-            write_atomically(pointer, json_bytes(dict(zip(("url", "plant", "deadline_s"), address, strict=True))))
+            fields = dict(zip(("url", "plant", "deadline_s"), address, strict=True))
+            write_atomically(pointer, json_bytes({VERSION_KEY: _POINTER_VERSION, **fields}))
     except OSError as error:
         raise unwritable(pointer, error) from error

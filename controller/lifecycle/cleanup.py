@@ -28,6 +28,7 @@ from controller.config.settings import Config
 from controller.fleet import readmission_process
 from controller.plants.plant import Plant
 from controller.system.data_dir import JOURNAL, OPEN, run_directory, run_numbers, settle_run
+from controller.system.format_version import VERSION_KEY, read_document
 from metrics.errors import PlantError, PlantRefusedError
 from metrics.observation import NodeId, Parameters
 from metrics.time_text import date_time_and_age
@@ -152,6 +153,9 @@ class ReadmissionProcess:
         command: the command that readmits them immediately.
         holder: this controller's name for its lease.
         data_dir: has the copy of the notes on weights.
+
+    Raises:
+        NewerFormatError: a newer release has written `file`.
     """
 
     def __init__(self, config: Config, file: Path, *, command: str, holder: str, data_dir: Path | None = None) -> None:
@@ -179,14 +183,13 @@ class ReadmissionProcess:
         self._process: subprocess.Popen[bytes] | None = None
         self._calls = threading.Lock()
         self._lock: int | None = None
+        read_document(file, readmission_process.FILE_VERSION)  # that of a newer release is not overwritten
+        document = {name: self._left[name] for name in ("kind", "settings", "patience_s", "deadline_s")}
+        document |= {VERSION_KEY: readmission_process.FILE_VERSION, "command": command}
         with suppress(OSError):  # the lease at the balancer excludes other controllers, too
             self._lock = os.open(file, os.O_RDWR | os.O_CREAT, 0o600)
             fcntl.flock(self._lock, fcntl.LOCK_EX)  # the process of an earlier controller ends now
-            os.ftruncate(self._lock, 0)
-            names = ("kind", "settings", "patience_s", "deadline_s")
-            os.write(
-                self._lock, json.dumps({"command": command, **{name: self._left[name] for name in names}}).encode()
-            )
+            readmission_process.overwrite(self._lock, json.dumps(document).encode())
         self.ensure_running()
 
     def update(self, state: DurableState, now_s: float) -> None:

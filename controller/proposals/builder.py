@@ -25,6 +25,7 @@ from controller.report.run_record import RunRecord
 from controller.report.run_summary import grouped, would_isolate
 from controller.report.timeline import PlantCalendar, Timeline
 from controller.system.files import jsonable, write_atomically
+from controller.system.format_version import check_version
 from controller.system.text import parse_object
 from metrics.errors import BadDataError, IaceError
 from state.governor_inputs import ProposalWritten
@@ -279,7 +280,7 @@ def load(path: Path) -> dict[str, Any]:
     """Read a proposal from a file, as written or as the API returned it, and remove its status.
 
     Raises:
-        BadDataError: the file does not exist, or is not plain JSON.
+        BadDataError: the file does not exist, is not plain JSON, or has a newer format.
     """
     try:
         content = path.read_bytes()
@@ -291,6 +292,7 @@ def load(path: Path) -> dict[str, Any]:
         document = document["proposal"]
     if "id" not in document:
         raise BadDataError(f"{path} is not a proposal: it has no id")
+    check_version(path, document, SCHEMA_VERSION)
     return bare(document)
 
 

@@ -135,11 +135,7 @@ def open_database(
         (version,) = connection.execute("PRAGMA user_version").fetchone()
         if tables and application != application_id:
             raise StoreFailedError(f"{path} is a database of another program: name another file")
-        if version > len(upgrades):
-            raise StoreFailedError(
-                f"{path} has schema {version}, written by a newer version; this version supports {len(upgrades)}: "
-                "upgrade, or name another file"
-            )
+        _refuse_newer(path, version, len(upgrades))
         for statement in set_up:
             connection.execute(statement)
         if version < len(upgrades):
@@ -155,14 +151,24 @@ def open_database(
 
 
 @contextmanager
-def reading(path: Path) -> Iterator[sqlite3.Connection]:
-    """A connection that only reads, with errors explained."""
+def reading(path: Path, schema_max: int | None = None) -> Iterator[sqlite3.Connection]:
+    """A connection that only reads, with errors explained; `StoreFailedError` for a schema above `schema_max`."""
     uri = f"{path.resolve().as_uri()}?mode=ro"
     with (
         errors_explained(path),
         closing(sqlite3.connect(uri, uri=True, timeout=BUSY_TIMEOUT_S, isolation_level=None)) as connection,
     ):
+        if schema_max is not None:
+            _refuse_newer(path, connection.execute("PRAGMA user_version").fetchone()[0], schema_max)
         yield connection
+
+
+def _refuse_newer(path: Path, version: int, supported: int) -> None:
+    if version > supported:
+        raise StoreFailedError(
+            f"{path} has schema {version}, written by a newer version; this version supports {supported}: "
+            "upgrade, or name another file"
+        )
 
 
 APPLICATION_ID = 0x49414345  # "IACE", in the header of every file of ours

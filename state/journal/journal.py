@@ -97,7 +97,8 @@ def keep_free_pages(connection: sqlite3.Connection, size: int) -> None:
         connection.execute("DROP TABLE reserve")
 
 
-SCHEMA_VERSION = 1
+# Raise it whenever an earlier release would misread new events or fields, as it takes a lower weight for a drain in 1.
+SCHEMA_VERSION = 2
 GENESIS = "0" * 64
 BUSY_TIMEOUT_S = 5.0
 ROWS_AT_ONCE = 1000
@@ -159,6 +160,8 @@ class Journal:
         BadDataError: it has a newer schema, or is not a journal.
     """
 
+    _has_older_schema = False  # the number is raised with the first new event
+
     def __init__(self, path: Path, *, read_only: bool = False) -> None:
         self.path = path
         self.failures = 0
@@ -203,6 +206,9 @@ class Journal:
             tip = Tip(seq, digest)
         if rows:
             try:
+                if self._has_older_schema:
+                    self.note("schema_version", str(SCHEMA_VERSION))
+                    self._has_older_schema = False
                 self._write(rows)
             except errors.IaceError:
                 self.failures += 1
@@ -269,7 +275,7 @@ class Journal:
                 "or choose another journal.name"
             )
         count = sum(1 for _ in source.entries())  # nothing damaged is copied
-        for name, value in source.notes().items():
+        for name, value in (source.notes() | {"schema_version": str(SCHEMA_VERSION)}).items():
             self.note(name, value)
         start = source._base()[0] + 1
         while rows := source._rows(start):
@@ -354,6 +360,8 @@ class Journal:
             raise BadDataError(
                 f"{self.path}: expected journal schema {SCHEMA_VERSION}, got {version}: use a newer IACE"
             )
+        else:
+            self._has_older_schema = int(version) < SCHEMA_VERSION
 
     def _read_tip(self) -> tuple[Tip, int]:
         last = "SELECT seq, hash, epoch FROM journal ORDER BY seq DESC LIMIT 1"

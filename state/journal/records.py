@@ -426,7 +426,7 @@ ADDED = (  # to records since version 4
     "servers",
     "to_backup",
 )
-STATE_VERSION = 4  # of the fields and the effect of events; snapshots of other versions cannot be compared
+STATE_VERSION = 5  # of the fields and the effect of events; snapshots of other versions cannot be compared
 
 
 @dataclass(slots=True)

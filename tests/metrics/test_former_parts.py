@@ -100,9 +100,10 @@ def test_peers_are_compared_with_the_former_results():
     assert (reading.everyone.tolist(), reading.without[0].tolist()) == ([0.125], [0.0])
     assert reading.groups[0].excess < 1.0
     assert reading.figures(0)[0].own == 0.5
-    assert reading.totals()["errors"].requests == 400.0
+    assert reading.totals()["errors"].requests == counts.of[counts.middle].sum()
     compare = old("anomaly.peer_evidence").compare_counts
-    assert compare(counts, np.zeros(4, np.intp), signals.serving, signals.evidence_s, bad_min=5.0).own.tolist() == [
+    comparison = compare(counts, np.zeros(4, np.intp), signals.serving, signals.evidence_s, bad_min=5.0)
+    assert comparison.own.tolist() == [
         0.5,
         0,
         0,

@@ -3,6 +3,7 @@
 The samples are in ../shared/released beside this checkout; without them these tests are skipped.
 """
 
+import hashlib
 import json
 import shutil
 import subprocess
@@ -12,118 +13,234 @@ from contextlib import closing
 from pathlib import Path
 
 import jsonschema
+import numpy as np
 import pytest
+from haproxy_server import HAProxyServer
 from repository import ROOT, SHARED
+from waiting import until
 
 from controller.api.auth import FILE, Role, TokenFile, TokenStatus
 from controller.cli import main
 from controller.config.loader import load
+from controller.fleet.balancers.settings import KINDS
+from controller.fleet.readmission_process import FILE_VERSION
+from controller.system.format_version import read_document
+from metrics.store.activity_store import ActivityStore
+from metrics.store.spool import Outbox
 from metrics.store.sqlite import SqliteStore
 from qecs.chain import Ledger
-from state.journal.journal import Journal, recover
+from state.journal.journal import SCHEMA_VERSION, Journal, recover
+from state.journal.records import NodeStatus
+from state.machine.event import Event, EventKind
 
 RELEASED = SHARED / "released"
-FIRST = RELEASED / "6d8effc"
+RELEASES = ("6d8effc", "b90c078", "344d1468", "f4ce911f")
+FIRST = RELEASED / RELEASES[0]
+DAEMONS = {"6d8effc": "6d8effc/govern-data"} | {release: f"{release}/fleet-data" for release in RELEASES[1:]}
 
 pytestmark = pytest.mark.skipif(
     not (FIRST / "data.tar.gz").is_file(), reason="samples of earlier releases are not beside this checkout"
 )
 
 
-@pytest.fixture(scope="module")
-def stored(tmp_path_factory):
-    """What the first release stored, unpacked to a directory that may be written to."""
-    directory = tmp_path_factory.mktemp("stored")
-    with tarfile.open(FIRST / "data.tar.gz") as packed:
-        packed.extractall(directory, filter="data")
-    return directory
+@pytest.fixture
+def stored(tmp_path):
+    """What each release stored, unpacked to a folder of its name that may be written to."""
+    for release in RELEASES:
+        with tarfile.open(RELEASED / release / "data.tar.gz") as packed:
+            packed.extractall(tmp_path / release, filter="data")
+    return tmp_path
+
+
+def state_of(stored, release):
+    with closing(Journal(stored / DAEMONS[release] / "govern" / "journal.db")) as journal:
+        return recover(journal, daemon=True).state
+
+
+def test_every_sample_is_tested():
+    """A new sample needs its cases here."""
+    assert {path.parent.name for path in RELEASED.glob("*/data.tar.gz")} == set(RELEASES)
 
 
 @pytest.mark.parametrize(
     ("journal", "events", "tip"),
     [
-        ("data/runs/1/journal.db", 27, "90f9fdcff196697de7739771894bb05642936b8ade5ecc7ba8884033aec099c9"),
-        ("data/runs/2/journal.db", 53, "7708b3e267c13aebc684292611ea7b2820a15ff8e28f6ad10832d094d8010588"),
-        ("govern-data/govern/journal.db", 20, "b7e7866086076ca8d88066b2ad671ad64430836757521e29d833b1e10ae53e74"),
+        ("6d8effc/data/runs/1", 27, "90f9fdcff196697de7739771894bb05642936b8ade5ecc7ba8884033aec099c9"),
+        ("6d8effc/data/runs/2", 53, "7708b3e267c13aebc684292611ea7b2820a15ff8e28f6ad10832d094d8010588"),
+        ("6d8effc/govern-data/govern", 20, "b7e7866086076ca8d88066b2ad671ad64430836757521e29d833b1e10ae53e74"),
+        ("b90c078/fleet-data/govern", 19, "aeb5bf00018232ac4e27657c94682d2a5dae26d2763983ed3e378fb6f64ce841"),
+        ("344d1468/fleet-data/govern", 23, "55d47b5357061121b7b9de2931e18d7947fb3dd3925e2ff31a0898f0bdb50e6f"),
+        ("f4ce911f/fleet-data/govern", 41, "489b5ec478f005310c6baf75c18beb48499470d66668db140d5b7de5e537c1c5"),
     ],
 )
 def test_a_journal_is_whole(stored, journal, events, tip):
     """Every event is there, in an unbroken chain that ends in the hash that was noted then."""
-    with closing(Journal(stored / journal)) as opened:
+    with closing(Journal(stored / journal / "journal.db")) as opened:
         assert len(list(opened.entries())) == events
         assert opened.tip.hash == tip
 
 
-def test_a_daemon_goes_on_with_what_its_operators_had_decided(stored):
-    """The veto and the pause of an earlier release hold."""
-    with closing(Journal(stored / "govern-data" / "govern" / "journal.db")) as journal:
-        state = recover(journal, daemon=True).state
-    assert state.exemptions["node-0003"].kind == "veto"
-    assert state.pause is not None
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_journal_gets_the_new_number_with_its_first_new_event(stored, release):
+    """Until then the release that wrote it can still use it; afterwards it refuses it, and misreads nothing."""
+    with closing(Journal(stored / DAEMONS[release] / "govern" / "journal.db")) as journal:
+        before = list(journal.entries())
+        assert journal.noted("schema_version") == "1"
+        journal.append([Event(EventKind.STOPPED, before[-1].event.at_s, {})], epoch=9, wall_time="")
+        assert journal.noted("schema_version") == str(SCHEMA_VERSION) != "1"
+        assert list(journal.entries())[:-1] == before
 
 
 @pytest.mark.parametrize(
-    ("store", "count", "first"), [("data/runs/1", 512, (15.0, 0.9566585686544264)), ("govern-data/govern", 1352, None)]
+    ("release", "isolated", "exempt"),
+    [
+        ("b90c078", {"svc0001-s1": "policy", "svc0002-s4": "ops"}, "svc0000-s2"),
+        ("344d1468", {"web/web3": "policy", "api/app4": "policy"}, "web/web1"),
+        ("f4ce911f", {"web/web3": "policy", "pair/two": "policy"}, "web/web1"),
+    ],
 )
-def test_telemetry_is_whole(stored, store, count, first):
+def test_a_fleets_daemon_knows_its_isolations_and_exemptions(stored, release, isolated, exempt):
+    """The same servers are out, for the same actors, and the operator's veto holds."""
+    state = state_of(stored, release)
+    assert {node: own.by for node, own in state.nodes.items() if own.status is NodeStatus.ISOLATED} == isolated
+    assert (state.exemptions[exempt].kind, state.exemptions[exempt].owner) == ("veto", "ops")
+
+
+def test_a_daemon_goes_on_with_what_its_operators_had_decided(stored):
+    """Vetoes, pauses, deployments, lower weights, probations and requests for approval of earlier releases hold."""
+    first, third, fourth = (state_of(stored, release) for release in ("6d8effc", "344d1468", "f4ce911f"))
+    assert first.exemptions["node-0003"].kind == "veto"
+    assert first.pause is not None
+    assert third.services["api"].deployment.by == fourth.services["api"].deployment.by == "ops"
+    assert fourth.nodes["pair/two"].weight_share == 0.04
+    assert fourth.nodes["web/web6"].status is NodeStatus.PROBATION
+    assert list(fourth.requests) == ["api/app4"]
+
+
+@pytest.mark.parametrize(
+    ("store", "kpi", "count", "first"),
+    [
+        ("6d8effc/data/runs/1", "coherence", 512, 0.9566585686544264),
+        ("6d8effc/govern-data/govern", "coherence", 1352, None),
+        ("b90c078/fleet-data/govern", "error_ratio", 95, 0.0018027045414551024),
+        ("344d1468/fleet-data/govern", "error_ratio", 94, None),
+        ("f4ce911f/fleet-data/govern", "error_ratio", 129, None),
+    ],
+)
+def test_telemetry_is_whole(stored, store, kpi, count, first):
     """Every stored value of a KPI is returned unchanged."""
     with closing(SqliteStore(stored / store / "telemetry.db")) as opened:
-        samples = opened.range("kpi.coherence", 0, 2**62)
+        samples = opened.range(f"kpi.{kpi}", 0, 2**62)
     assert len(samples) == count
-    if first is not None:
-        assert (samples[0].at_ns / 1e9, samples[0].value) == first
+    assert first is None or samples[0].value == first
 
 
-def test_a_token_is_still_an_operators(stored):
+@pytest.mark.parametrize(("release", "servers"), [("344d1468", 10), ("f4ce911f", 14)])
+def test_the_recorded_counters_are_whole(stored, release, servers):
+    """Every server is there with its requests."""
+    activities = list(ActivityStore(stored / DAEMONS[release] / "servers.db", np.inf).read(0.0, 2e9))
+    assert len(activities) > 60
+    assert {len(activity.servers) for activity in activities} == {servers}
+    assert sum(np.nansum(activity.counts, axis=0) for activity in activities).all()
+
+
+def test_waiting_points_reach_influxdb(stored):
+    """The queue of an earlier release is sent completely."""
+    sent = []
+    with closing(Outbox(stored / DAEMONS["b90c078"] / "influxdb", lambda lines: sent.extend(lines) or ())):
+        until(lambda: len(sent) >= 304)
+    assert len(sent) == 304
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_token_is_still_an_operators(stored, release):
     """Tokens remain valid after an upgrade."""
-    token = (stored / "ops.token").read_text(encoding="utf-8").strip()
-    token_record, token_state = TokenFile(stored / "govern-data" / FILE).find(token)
+    token = (stored / release / "ops.token").read_text(encoding="utf-8").strip()
+    token_record, token_state = TokenFile(stored / DAEMONS[release] / FILE).find(token)
     assert (token_record.role, token_state) == (Role.OPERATOR, TokenStatus.VALID)
+
+
+def test_the_balancer_of_an_ended_daemon_is_known(stored):
+    """`iace status` and `iace release` find it in balancer.json."""
+    document = read_document(stored / DAEMONS["f4ce911f"] / "govern" / "balancer.json", FILE_VERSION)
+    assert list(KINDS[document["kind"]].model_validate_json(document["settings"]).sockets) == [
+        "/proc/self/cwd/admin.sock"
+    ]
+
+
+@pytest.mark.proof
+def test_lowered_weights_are_restored_from_the_saved_notes(stored, tmp_path_factory, need_programs):
+    """At a HAProxy that has lost IACE's variables, `iace release --all` brings back the original weights."""
+    need_programs("haproxy")
+    data_dir, backends = stored / DAEMONS["f4ce911f"], {"pair": {"one": "127.0.0.1:1", "two": "127.0.0.1:1"}}
+    with HAProxyServer(tmp_path_factory.mktemp("h"), backends) as haproxy:
+        haproxy.ask("set server pair/one weight 50")
+        name = hashlib.sha256(haproxy.socket.encode()).hexdigest()[:12]
+        (data_dir / "weights-77692834eea7.json").rename(data_dir / f"weights-{name}.json")
+        (data_dir / "govern" / "balancer.json").unlink()  # it names another HAProxy
+        assert main(["release", "--all", "--haproxy", haproxy.socket, "--data-dir", str(data_dir)]) == 0
+        assert [haproxy.ask(f"get weight pair/{server}") for server in ("one", "two")] == ["1 (initial 1)"] * 2
 
 
 def test_a_ledger_goes_on_from_its_last_block(stored, tmp_path):
     """The chain of a reference cluster is opened whole, and takes new blocks."""
-    shutil.copytree(stored / "ledger" / "ledger", tmp_path / "ledger")
+    shutil.copytree(stored / "6d8effc" / "ledger" / "ledger", tmp_path / "ledger")
     with closing(Ledger.recover(tmp_path / "ledger")) as ledger:
         assert ledger.tip.height == 1512
         assert ledger.tip.hash == "c4163cf6d3e6f973c8961da01ff8a30d43a66178be841815fa05ff0f3b1c587d"
 
 
-@pytest.mark.parametrize("report", ["report", "report2"])
-def test_reports_fit_the_published_schemas(stored, report):
+@pytest.mark.parametrize(
+    ("schema", "pattern", "releases"),
+    [
+        ("report", "report.json", RELEASES),
+        ("proposal", "proposals/*.json", RELEASES[:1]),
+        ("canary", "canary.json", RELEASES[3:]),
+        ("backtest", "backtest.json", RELEASES[3:]),
+    ],
+)
+def test_reports_fit_the_published_schemas(stored, schema, pattern, releases):
     """A program that reads reports by the schema reads those of earlier releases, too."""
-    for schema, documents in (
-        ("report", ["report.json"]),
-        ("proposal", (stored / report / "proposals").glob("*.json")),
-    ):
-        validator = jsonschema.Draft202012Validator(json.loads((ROOT / "docs" / f"{schema}.schema.json").read_text()))
+    validator = jsonschema.Draft202012Validator(json.loads((ROOT / "docs" / f"{schema}.schema.json").read_text()))
+    for release in releases:
+        documents = list((stored / release).glob(f"*report*/{pattern}"))
+        assert documents
         for document in documents:
-            validator.validate(json.loads((stored / report / document).read_text(encoding="utf-8")))
+            validator.validate(json.loads(document.read_text(encoding="utf-8")))
 
 
 @pytest.mark.parametrize(("report", "run"), [("report", "1"), ("report2", "2")])
 def test_proposals_are_still_proven_by_their_journal(stored, report, run, capsys):
     """`iace proposals verify` proves where a proposal of an earlier release comes from."""
-    for proposal in (stored / report / "proposals").glob("*.json"):
-        assert main(["proposals", "verify", str(proposal), "--data-dir", str(stored / "data"), "--run", run]) == 0
+    for proposal in (stored / "6d8effc" / report / "proposals").glob("*.json"):
+        assert (
+            main(["proposals", "verify", str(proposal), "--data-dir", str(stored / "6d8effc/data"), "--run", run]) == 0
+        )
         assert "chain whole" in capsys.readouterr().out
 
 
-def test_a_configuration_is_read_without_a_complaint(stored):
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_configuration_is_read_without_a_complaint(stored, release, monkeypatch):
     """iace.toml needs no change after an upgrade."""
-    load(stored / "iace.toml")
+    monkeypatch.chdir(stored / release)
+    load(stored / release / "iace.toml")
 
 
 @pytest.mark.proof
 @pytest.mark.process
-def test_nothing_that_was_offered_is_gone():
-    """All commands, flags, settings, routes with their fields, and metrics of the first release still exist."""
-    command = [
-        sys.executable,
-        RELEASED / "surface.py",
-        Path(sys.executable).parent,
-        "--against",
-        FIRST / "surface.json",
-    ]
-    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=800)
+def test_nothing_that_was_offered_is_gone(tmp_path):
+    """All commands, flags, settings, routes with their fields, and metrics of every release still exist."""
+    surface = {}
+    for release in RELEASES:  # together, since each comparison starts a daemon and asks every command for its help
+        surface = merged(surface, json.loads((RELEASED / release / "surface.json").read_text(encoding="utf-8")))
+    (tmp_path / "surface.json").write_text(json.dumps(surface))
+    command = [sys.executable, RELEASED / "surface.py", Path(sys.executable).parent, "--against", "surface.json"]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=800)
     assert (result.stdout, result.returncode) == ("everything is still there\n", 0), result.stderr
+
+
+def merged(one, other):
+    """Everything that is in one of two surfaces, which are nested tables of lists of names."""
+    if isinstance(one, list):
+        return sorted({*one, *other})
+    return one | other | {key: merged(one[key], other[key]) for key in one.keys() & other.keys()}

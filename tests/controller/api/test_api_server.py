@@ -525,7 +525,7 @@ def test_a_changed_file_is_read_again(tokens):
         "",
         "[]",
         "{}",
-        '{"schema_version": 2, "tokens": []}',
+        '{"schema_version": 0, "tokens": []}',
         '{"schema_version": 1, "tokens": [{"name": "x"}]}',
         "[" * 9999,
     ],

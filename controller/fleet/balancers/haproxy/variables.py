@@ -1,7 +1,6 @@
 """Keeps marks and leases at HAProxy, in the variables of its process, and in a file what must outlast these."""
 
 import hashlib
-import json
 import logging
 import re
 import time
@@ -15,6 +14,7 @@ from controller.fleet.balancers.haproxy.stats import StatsSocket, ask_each
 from controller.leadership.plant_lease import Claim, Holder, LeaseKeeper, PlantHeldError
 from controller.system.doctor_findings import listed
 from controller.system.files import json_bytes, write_atomically
+from controller.system.format_version import VERSION_KEY, read_document
 
 # Keeps a text beside each governed server of one HAProxy, in process variables.
 #
@@ -48,24 +48,27 @@ class ServerVariables:
         return f"proc.{self._prefix}.{path.replace('/', '.')}"
 
 
+NOTES_VERSION = 1
+
+
 class SavedNotes(dict[str, str]):
     """Texts about the servers of one HAProxy, in a file of IACE's data directory once `keep_in` has named one."""
 
     _file: Path | None = None
 
     def keep_in(self, file: Path) -> None:
-        """Keep the texts in this file, and read those that it has."""
+        """Keep the texts in this file, and read those that it has; `NewerFormatError` if a newer release wrote it."""
+        self.update({key: str(text) for key, text in read_document(file, NOTES_VERSION).items()})
         self._file = file
-        with suppress(OSError, ValueError, AttributeError):
-            self.update({key: str(text) for key, text in json.loads(file.read_bytes()).items()})
 
     def save(self, key: str, text: str) -> None:
         """Set a text, or delete it with an empty one."""
         if self.get(key, "") != text:
             self[key] = text
             if self._file is not None:
+                notes = {name: own for name, own in self.items() if own}
                 with suppress(OSError):  # the variables are enough until a reload
-                    write_atomically(self._file, json_bytes({name: own for name, own in self.items() if own}))
+                    write_atomically(self._file, json_bytes({VERSION_KEY: NOTES_VERSION, **notes}))
 
 
 def read_variables(socket: StatsSocket, names: Mapping[str, str], ends_s: float) -> Mapping[str, str]:
