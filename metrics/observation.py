@@ -222,6 +222,7 @@ class RequestCounts:
             peers; NaN where unknown. Only for messages.
         meanings: what makes a request bad in services where that is another duration than in others.
         proven: what tests of each single reading have found; None without a fault, or without such tests.
+        is_waiting: whether its errors are requests that have waited for long, which a queue explains as well.
     """
 
     name: str
@@ -238,6 +239,7 @@ class RequestCounts:
     response_ms: Floats | None = None
     meanings: Mapping[ServiceId, str] = field(default_factory=dict)
     proven: ProvenFaults | None = None
+    is_waiting: bool = False
 
     @property
     def counted(self) -> str:
@@ -274,6 +276,25 @@ class ServiceRequests:
     def middle(self) -> int:
         """Index of the window that is long enough to rule out chance."""
         return len(self.windows_s) // 2
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Traffic:
+    """The work of each node in the latest window, which shows queues without a load gauge; NaN where unknown.
+
+    Attributes:
+        window_s: the length of that window.
+        started: float64[N], requests a second that were sent to the node.
+        ended: float64[N], requests a second that it answered, or that failed.
+        errors: float64[N], requests a second that failed.
+        open: float64[N], requests that wait for the node's answer.
+    """
+
+    window_s: float
+    started: Floats
+    ended: Floats
+    errors: Floats
+    open: Floats
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -361,6 +382,7 @@ class FleetSignals:
         has_backup: nodes that serve alone, and whose requests a healthy backup would get if they were drained.
         attributes: what else is known of each node, such as its zone, by the names in `common_causes.Attribute`.
         service_requests: what clients got, by the balancers' own counters; None without these.
+        traffic: the work of each node; None if no source measures durations.
     """
 
     counts: tuple[RequestCounts, ...]
@@ -392,6 +414,7 @@ class FleetSignals:
     has_backup: frozenset[NodeId] = frozenset()
     attributes: Mapping[NodeId, Mapping[str, str]] = field(default_factory=dict)
     service_requests: ServiceRequests | None = None
+    traffic: Traffic | None = None
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -37,6 +37,7 @@ from metrics.observation import (
     RouteCounts,
     ServiceId,
     Topology,
+    Traffic,
 )
 from state.nodes.isolation import ROUNDING
 
@@ -335,6 +336,8 @@ def _of_nodes(signals: Any, chosen: NDArray[np.intp], nodes: int) -> Any:  # noq
         value = getattr(signals, name)
         if isinstance(value, np.ndarray) and value.shape[-1:] == (nodes,):
             changes[name] = value[..., chosen]
+        elif isinstance(value, Traffic):
+            changes[name] = _of_nodes(value, chosen, nodes)
         elif isinstance(value, tuple) and value and is_dataclass(value[0]):
             inner = [_of_nodes(item, chosen, nodes) for item in value]
             changes[name] = tuple(item for item in inner if not isinstance(item, RouteCounts) or len(item.nodes))

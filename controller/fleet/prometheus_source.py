@@ -21,6 +21,7 @@ from controller.fleet.missing_data import MissingDataFinder, Scrape, ServerNotes
 from controller.fleet.nodes import Admission, Labels, NodeIndex, NodeSeries, NodesOfSeries, Services, all_admitted
 from controller.fleet.normal_slowness import ColdCaches, UsuallySlow, WarmUpTimes, only_slow_nodes
 from controller.fleet.prometheus_client import Moment, Prometheus, Span, Table, TokenRefusedError, scrape_interval_s
+from controller.fleet.prometheus_traffic import with_traffic
 from controller.fleet.quiet_services import QuietServices
 from controller.fleet.role_finder import RoleFinder
 from controller.fleet.settings import FleetSettings
@@ -145,6 +146,8 @@ class PrometheusEvidence(EvidenceSource):
         scrape = Scrape(self._survey, self._signals, self._series, self._nodes.index)
         for addition in (self._missing_data, self._notes, self._attributes):
             observations[-1] = addition.added_to(observations[-1], scrape, moment)
+        if admission is not None and not self._fleet.has_counters:
+            observations[-1] = with_traffic(observations[-1], scrape, moment)
         return observations
 
     def past(self, span: Span, members: Sequence[Member] | None, ends_s: float) -> Iterator[Observation]:

@@ -267,6 +267,7 @@ class BalancerEvidence(EvidenceSource):
             missing=self._counters.missing,
             watched_only={**dict.fromkeys(evidence.different(counts), DIFFERENT), **self._counters.watched_only},
             not_judged=self._counters.not_judged,
+            traffic=evidence.traffic(),
             service_requests=evidence.service_requests(
                 len(topology.services), sees_clients_leave=self._counters.sees_clients_leave
             ),
@@ -505,6 +506,7 @@ class CombinedEvidence(EvidenceSource):
             bad_min=metrics.bad_min,
             load=metrics.load,
             service_requests=_by_services(signals.service_requests, topology, topology_of_metrics),
+            traffic=signals.traffic,
             attributes=metrics.attributes,
             warm_up_s=metrics.warm_up_s,
             missing=tuple(missing),

@@ -27,7 +27,7 @@ from numpy.typing import NDArray
 from metrics.fleet.evidence import best_quarter, ended_faults, group_quantile, sum_of_others
 from metrics.fleet.sequential import Hypothesis, SequentialTest, clearest
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
-from metrics.observation import Activity, Count, Floats, PerNode, ProvenFaults, RequestCounts, ServiceRequests
+from metrics.observation import Activity, Count, Floats, PerNode, ProvenFaults, RequestCounts, ServiceRequests, Traffic
 
 # Learns which mean durations are usual for the servers of a service, from the last ten minutes.
 #
@@ -142,6 +142,7 @@ PATIENCE_MS = 10_000.0  # after which clients are taken to have left, where the 
 PATIENCE_TIMES = 5.0  # the usual duration of a service, for which they wait in any case
 TOOK_ERROR_MS = 512.0  # by which a sum of durations may be too high, as HAProxy rounds its averages
 
+BACKLOG_MEMORY_S = 60.0  # time constant with which requests are forgotten that no counter has seen end
 LONG_PART = 0.2  # of the readings, which single long requests may rule
 
 # A test of errors counts requests, and only those that the server has answered itself: refused connections may be a
@@ -224,6 +225,7 @@ class ActivityEvidence:
         self._tests = self._only_errors, self._some_errors, self._hanging, self._far_slower
         self._tolerated_ms = np.zeros(0)  # the mean duration from which it is far slower than its peers are now
         self._surplus_ms = np.zeros(0)  # by which its latest requests took longer than that
+        self._backlog = np.zeros(0)  # open requests without an answer; downloads and WebSockets have one
         self._at_s = self._looked_s = 0.0
 
     @property
@@ -260,6 +262,9 @@ class ActivityEvidence:
         self._busy_s[is_busy | is_new] = activity.at_s
         counts = np.where(is_new, np.float32(0.0), activity.counts)
         self._counts.add(activity.at_s, counts)
+        unanswered = counts[Count.STARTED] - counts[Count.ENDED]
+        backlog = self._backlog * np.exp(-activity.length_s / BACKLOG_MEMORY_S) + unanswered
+        self._backlog = np.clip(backlog, 0.0, counts[Count.WAITING])
         self._durations.add(activity.at_s, counts[[Count.ANSWERED, Count.TOOK_MS]])
         for periods in _PERIODS:
             latest = self._counts.total(activity.at_s - max(periods.length_s, activity.length_s), activity.at_s)
@@ -320,6 +325,20 @@ class ActivityEvidence:
         """The signals at the time of the latest counts."""
         return (self._errors(), self._unanswered(), *(self._unusual(periods) for periods in _PERIODS))
 
+    def traffic(self) -> Traffic:
+        """The work of each server in the shortest window.
+
+        By Little's law, the durations of a second add up to the mean number of open requests. They lack the requests
+        that have not ended, so the backlog counts where it is larger.
+        """
+        window_s = WINDOWS_S[0]
+        rates = self._totals(self._counts, [window_s])[0] / window_s
+        rates[:, self.evidence_s < 1.0] = np.nan
+        is_open = np.maximum(rates[Count.TOOK_MS] / 1000.0, self._backlog - 1.0)  # a single one is there by chance
+        return Traffic(
+            window_s, rates[Count.STARTED], rates[Count.ENDED], rates[Count.ERRORS], np.maximum(is_open, 0.0)
+        )
+
     def service_requests(self, services: int, *, sees_clients_leave: bool) -> ServiceRequests:
         """What the clients of so many services got; by the counts of its servers where a service has none itself.
 
@@ -370,6 +389,7 @@ class ActivityEvidence:
         self._drained_s = np.append(self._drained_s, -np.inf)[positions]
         self._on_trial = np.append(self._on_trial, np.False_)[positions]
         self._surplus_ms = np.append(self._surplus_ms, 0.0)[positions]
+        self._backlog = np.append(self._backlog, 0.0)[positions]
         for test in self._tests:
             test.rearrange(positions)
         self._servers = activity.servers
@@ -399,7 +419,9 @@ class ActivityEvidence:
         stuck = np.clip(old - in_flight_before, 0.0, None)
         bad = np.minimum(stuck + given_up, np.clip(began - latest[:, Count.ENDED], 0.0, None))
         meaning, proven = f"without an answer for over {ANSWER_S:g} s", self._hanging.faults
-        return RequestCounts("unanswered", meaning, ERROR_RATIO, WINDOWS_S, bad, began, ERRORS_WORSE_BY, proven=proven)
+        return RequestCounts(
+            "unanswered", meaning, ERROR_RATIO, WINDOWS_S, bad, began, ERRORS_WORSE_BY, proven=proven, is_waiting=True
+        )
 
     def _totals(self, rows: _Rows, windows_s: Sequence[float]) -> Floats:
         """float64[windows, rows, N], the sums in these windows."""
