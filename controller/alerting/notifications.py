@@ -1,37 +1,32 @@
-"""Notifies operators of problems without a Prometheus: in a chat, at any webhook, or by mail.
+"""Notifies operators of problems without a Prometheus: in a chat, at a pager or any webhook, or by mail.
 
 There is one message when a problem begins. Another one follows only if the situation changes, such as a bad server that
 IACE can no longer isolate. The end has a message if the problem needed an operator, or if a program reads them.
 
 `Notifier` runs in its own thread, so governing never waits for a message. It updates the notices of `notices.py`, also
-if only Prometheus reads them, and sends what is new. The notices are stored with the journal. So a restart repeats
-nothing, and messages that could not be sent are sent later.
+if only Prometheus reads them, and sends what is new through `delivery.py`. The notices are stored with the journal. So
+a restart repeats nothing, and messages that could not be sent are sent later.
 """
 
 import json
 import logging
-import re
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing, suppress
-from dataclasses import asdict, dataclass, field
-from email.message import EmailMessage
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import asdict, replace
 from itertools import chain
-from tempfile import TemporaryFile
 from typing import Self
 
-from controller.alerting.alerts import Json, by_name
-from controller.alerting.notices import DESCRIBED_MAX, LINE_MAX, Notice, Notices, Source
-from controller.config.loader import secret
+from controller.alerting.alerts import Json, Severity, by_name
+from controller.alerting.delivery import deliver, format_of, obstacle, url_of
+from controller.alerting.messages import Delivery, Message
+from controller.alerting.notices import DESCRIBED_MAX, Notice, Notices, Source
 from controller.config.settings import NotifySettings
-from controller.report.event_text import printable
-from controller.system.endpoint import parse_webhook
-from controller.system.http_client import NoAnswerError, Transport
-from controller.system.processes import run_program
 from metrics.errors import ConfigInvalidError
 from metrics.export.snapshot import ProblemSample
-from metrics.time_text import duration, iso_time
+from metrics.time_text import iso_time
 
 POLL_S = 3.0
 CPU_SHARE_MAX = 0.03  # of one processor, for comparing the status
@@ -39,134 +34,25 @@ BURST, REFILL_S = 5, 60.0  # messages in quick succession, and the time after wh
 RETRIES_S = (5.0, 15.0, 60.0, 300.0)
 ENDS_APART_S = 15.0  # problems of one kind that end within this time share a message
 _END = "ended"
-_ANSWER_MAX = 200  # characters of an answer that are shown
-_DISCORD_MAX = 2000  # characters of a message
+_MessageId = tuple[str, str, float]  # the subject, alert and start of a problem
 
 _log = logging.getLogger(f"iace.{__name__}")
 
-# Sends a single message. Names of servers and reasons of operators stay text: no chat may format them, or take them for
-# a link or a mention.
-
-
-@dataclass(frozen=True, slots=True)
-class Message:
-    """A message: its lines, and the same as JSON fields for programs."""
-
-    lines: Sequence[str]
-    fields: Json = field(default_factory=dict)
-
-    @property
-    def text(self) -> str:
-        """The message as plain text."""
-        return "\n".join(printable(line)[:LINE_MAX] for line in self.lines)
-
-
-TEST = Message(("This is a test of IACE", "It reports here when servers are bad, and when they are healthy again"), {})
-
-
-@dataclass(frozen=True, slots=True)
-class Delivery:
-    """The result of an attempt to send a message."""
-
-    delivered: bool
-    answer: str  # what the other side answered, without secrets
-
-
-def _unformatted(text: str) -> str:
-    """`text` as Markdown that shows it unchanged; an invisible space after @ and < prevents mentions."""
-    return re.sub(r"([@<])", "\\1\u200b", re.sub(r"([\\`*_~|#>\[\]])", r"\\\1", text))
-
-
-def _card(message: Message) -> Json:
-    """An Adaptive Card. Unlike a TextBlock, a TextRun is never formatted."""
-    lines = [
-        {"type": "RichTextBlock", "inlines": [{"type": "TextRun", "text": line}]} for line in message.text.split("\n")
-    ]
-    schema = "http://adaptivecards.io/schemas/adaptive-card.json"
-    card = {"$schema": schema, "type": "AdaptiveCard", "version": "1.4", "body": lines}
-    attachment = {"contentType": "application/vnd.microsoft.card.adaptive", "content": card}
-    return {"type": "message", "attachments": [attachment]}
-
-
-def _slack(message: Message) -> Json:
-    text = message.text.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
-    return {"text": text, "mrkdwn": False}
-
-
-# For each format the URLs (host and path) that need it, and the body of a request.
-FORMATS: Mapping[str, tuple[str, Callable[[Message], Json]]] = {
-    "slack": (r"hooks\.slack(-gov)?\.com/.*", _slack),
-    "discord": (
-        r"([^/]+\.)?discord(app)?\.com/.*",
-        lambda message: {"content": _unformatted(message.text)[:_DISCORD_MAX], "allowed_mentions": {"parse": []}},
-    ),
-    "teams": (r"[^/]+\.(office|logic\.azure|powerplatform)\.com/.*", _card),
-    "mattermost": (r"[^/]+/(.+/)?hooks/[a-z0-9]{26}", lambda message: {"text": _unformatted(message.text)}),
-    "json": (r".*", lambda message: {"text": message.text, **message.fields}),
-}
-
-
-def deliver(settings: NotifySettings, message: Message) -> Delivery:
-    """Send a message, and say what the other side answered."""
-    try:
-        return _mail(settings, message) if settings.command else _post(settings, message)
-    except ConfigInvalidError as error:
-        return Delivery(delivered=False, answer="; ".join(error.problems))
-
-
-def _url(settings: NotifySettings) -> str:
-    return settings.url.get_secret_value() if settings.url else secret("notify.url_file", settings.url_file) or ""
-
-
-def _format(settings: NotifySettings) -> str:
-    server, route = parse_webhook(_url(settings))
-    address = server.host + route.partition("?")[0]
-    return settings.format or next(name for name, (pattern, _) in FORMATS.items() if re.fullmatch(pattern, address))
-
-
-def _wants_every_end(settings: NotifySettings) -> bool:
-    """Whether the end of each problem has a message; by default only for programs, which may have to close a ticket."""
-    if settings.resolved is not None:
-        return settings.resolved == "all"
-    with suppress(ConfigInvalidError):  # the next delivery reports it
-        return not settings.command and _format(settings) == "json"
-    return True
-
-
-def _post(settings: NotifySettings, message: Message) -> Delivery:
-    server, route = parse_webhook(_url(settings))
-    body = json.dumps(FORMATS[_format(settings)][1](message)).encode()
-    try:
-        with closing(Transport(server, server=server.host, address="notify.url")) as transport:
-            answer = transport.request("POST", route, deadline_s=settings.timeout_s, body=body, repeatable=False)
-    except NoAnswerError as error:  # its message has the whole URL
-        return Delivery(delivered=False, answer=f"{server.host} did not answer: {error.cause}")
-    text = answer.body.decode(errors="replace")
-    for part in re.findall(r"[^/?&=]{6,}", route):  # an error page may repeat the URL
-        text = text.replace(part, "…")
-    text = f"{server.host} answered {answer.status}: {printable(text)[:_ANSWER_MAX]}".removesuffix(": ")
-    return Delivery(answer.status // 100 == 2, text)  # noqa: PLR2004 - the statuses of success
-
-
-def _mail(settings: NotifySettings, message: Message) -> Delivery:
-    mail = EmailMessage()
-    mail["Subject"] = f"IACE: {printable(message.lines[0])}"
-    mail["Auto-Submitted"] = "auto-generated"
-    mail.set_content(f"{message.text}\n")
-    program = settings.command[0]
-    try:
-        with TemporaryFile() as file:
-            file.write(mail.as_bytes())
-            file.seek(0)
-            ended = run_program(settings.command, time.monotonic() + settings.timeout_s, source=file)
-    except (OSError, ValueError) as error:
-        reason = str(error) or f"it did not end within {duration(settings.timeout_s)}"
-        return Delivery(delivered=False, answer=f"{program} failed: {reason}")
-    output = printable(ended.errors or ended.output)[:_ANSWER_MAX]
-    return Delivery(ended.code == 0, f"{program} ended with exit code {ended.code}: {output}".removesuffix(": "))
-
-
-# Decides which messages are sent.
+# It has every field of a real message, so that a receiver that refuses one of them refuses the test too.
+TEST = Message(
+    ("This is a test of IACE", "It reports here when servers are bad, and when they are healthy again"),
+    {
+        "status": "problem",
+        "alert": "IaceTest",
+        "severity": Severity.INFO.value,
+        "service": "",
+        "servers": [],
+        "since": iso_time(time.time()),
+        "until": None,
+        "dry_run": False,
+    },
+    opens={"IaceTest": Severity.INFO.value},
+)
 
 
 class Notifier:
@@ -190,7 +76,9 @@ class Notifier:
         self._notices = Notices(source, {})
         with suppress(ValueError, TypeError, LookupError, AttributeError):  # another version may have stored it
             self._notices = Notices(source, json.loads(self._stored))
-        self._latest_settings = settings()
+        self._destination: tuple[NotifySettings, str] | None = None  # the settings and the URL of the latest update
+        self._refused: dict[_MessageId, str] = {}  # with the answers; these are not sent there again
+        self._failures = Counter[_MessageId]()
         self._allowed, self._allowed_s = float(BURST), 0.0  # messages that may be sent now, and when that was counted
         self._attempts, self._next_attempt_s = 0, 0.0
         self._stopping = threading.Event()
@@ -222,8 +110,7 @@ class Notifier:
     def update(self, now_s: float) -> None:
         """Compare the status at Unix time `now_s` with the messages so far, and send what is new."""
         settings = self._settings()
-        if settings != self._latest_settings:  # they may have been corrected
-            self._latest_settings, self.failure, self._attempts, self._next_attempt_s = settings, "", 0, 0.0
+        self._note_destination(settings)
         state = self._source.state()
         if state["held_by"]:  # the other controller sends messages
             return
@@ -241,33 +128,86 @@ class Notifier:
         if content != self._stored and self._store(content):
             self._stored = content
 
+    def _note_destination(self, settings: NotifySettings) -> None:
+        """Check a new destination before a problem needs it, and send there what the previous one has refused."""
+        url = ""
+        with suppress(ConfigInvalidError):  # `obstacle` reports it
+            url = url_of(settings)
+        if (settings, url) != self._destination:
+            self._destination, self._attempts, self._next_attempt_s, self._refused = (settings, url), 0, 0.0, {}
+            self.failure = obstacle(settings)
+            if self.failure:
+                _log.warning("messages about problems cannot be delivered: %s", self.failure)
+
     def _send(self, settings: NotifySettings, state: Json, now_s: float) -> None:
         """Send the messages that are due; if there are too many, the last one only counts the others."""
         self._allowed = min(BURST, self._allowed + (now_s - self._allowed_s) / REFILL_S)
-        self._allowed_s = now_s
-        due = self._due(settings, now_s)
-        while due and self._allowed >= 1:
-            is_last = self._allowed < 2 and len(due) > 1  # noqa: PLR2004 - the last message that is allowed now
+        self._allowed_s, began_s = now_s, time.monotonic()
+        current = set(map(_id, self._notices.by_key.values()))
+        self._refused = {key: answer for key, answer in self._refused.items() if key in current}
+        self._failures = Counter({key: count for key, count in self._failures.items() if key in current})
+        # A message that keeps failing lets the others go first.
+        due = sorted(self._due(settings, now_s), key=lambda notices: self._failures[_id(notices[0])])
+        may_summarise = True
+        for _ in range(BURST):
+            if not due or self._allowed < 1:
+                break
+            is_last = may_summarise and self._allowed < 2 and len(due) > 1  # noqa: PLR2004 - the last one allowed now
             sent = due if is_last else due[:1]
             messages = [self._message(notices, state) for notices in sent[:DESCRIBED_MAX]]
-            delivery = deliver(settings, _summary(messages, len(sent)) if is_last else messages[0])
-            if not delivery.delivered:
-                if delivery.answer != self.failure:
-                    _log.warning("a message could not be delivered, and is sent again later: %s", delivery.answer)
-                self.failure = delivery.answer
-                self._next_attempt_s = now_s + RETRIES_S[min(self._attempts, len(RETRIES_S) - 1)]
-                self._attempts += 1
+            notices, due = list(chain.from_iterable(sent)), due[len(sent) :]
+            message = self._with_incidents(_summary(messages, len(sent)) if is_last else messages[0], notices)
+            delivery = deliver(settings, message)
+            if delivery.delivered:
+                self.failure, self._attempts, self._allowed = (
+                    next(iter(self._refused.values()), ""),
+                    0,
+                    self._allowed - 1,
+                )
+                for notice in notices:
+                    notice.sent_alerts.append(notice.alert if notice.ended_s is None else _END)
+            elif delivery.is_final and is_last:  # each problem may be accepted by itself
+                due, may_summarise = sent, False
+            elif delivery.is_final:
+                self._give_up(notices, message, delivery)
+            else:
+                self._retry_later(
+                    notices, delivery, now_s + (time.monotonic() - began_s if delivery.retry_after_s else 0)
+                )
                 break
-            self.failure, self._attempts, self._allowed = "", 0, self._allowed - 1
-            for notice in chain.from_iterable(sent):
-                notice.sent_alerts.append(notice.alert if notice.ended_s is None else _END)
-            due = due[len(sent) :]
+
+    def _give_up(self, notices: Sequence[Notice], message: Message, delivery: Delivery) -> None:
+        _log.warning("the message %r was refused, and is not sent again: %s", message.subject, delivery.answer)
+        self.failure = delivery.answer
+        for notice in notices:
+            if notice.ended_s is None:
+                self._refused[_id(notice)] = delivery.answer
+            else:
+                notice.sent_alerts.append(_END)
+
+    def _retry_later(self, notices: Sequence[Notice], delivery: Delivery, now_s: float) -> None:
+        if delivery.answer != self.failure:
+            _log.warning("a message could not be delivered, and is sent again later: %s", delivery.answer)
+        self.failure = delivery.answer
+        self._failures.update(map(_id, notices))
+        self._next_attempt_s = now_s + max(delivery.retry_after_s, RETRIES_S[min(self._attempts, len(RETRIES_S) - 1)])
+        self._attempts += 1
+
+    def _with_incidents(self, message: Message, notices: Sequence[Notice]) -> Message:
+        """Add what a message means for a pager. Problems with the same alert and service share an incident."""
+        ended = [notice for notice in notices if notice.ended_s is not None]
+        begun = [notice for notice in notices if notice.ended_s is None]
+        opens = {_incident(notice, notice.alert): by_name()[notice.alert].severity.value for notice in begun}
+        done = set(map(_id, ended))
+        others = [notice for notice in self._notices.by_key.values() if _id(notice) not in done]
+        closes = _incidents(ended) - _incidents(notice for notice in others if _END not in notice.sent_alerts)
+        return replace(message, opens=opens, closes=sorted(closes))
 
     def _due(self, settings: NotifySettings, now_s: float) -> list[list[Notice]]:
         """The problems that need a message now, those that share a message together."""
 
         def is_new(_key: str, notice: Notice) -> bool:
-            return (
+            return _id(notice) not in self._refused and (
                 not notice.is_covered_by(notice.sent_alerts)
                 if notice.is_of_service
                 else notice.alert not in notice.sent_alerts
@@ -298,6 +238,28 @@ class Notifier:
         return Message([*lines, f"To do: {to_do}"] if to_do else lines, fields)
 
 
+def _id(notice: Notice) -> _MessageId:
+    return notice.subject, notice.alert, notice.since_s
+
+
+def _incident(notice: Notice, alert: str) -> str:
+    return f"{alert} {notice.service}"
+
+
+def _incidents(notices: Iterable[Notice]) -> set[str]:
+    """The incidents that messages about these problems have opened."""
+    return {_incident(notice, alert) for notice in notices for alert in notice.sent_alerts if alert != _END}
+
+
+def _wants_every_end(settings: NotifySettings) -> bool:
+    """Whether the end of each problem has a message; by default only where it may have to close a ticket."""
+    if settings.resolved is not None:
+        return settings.resolved == "all"
+    with suppress(ConfigInvalidError):  # the next delivery reports it
+        return not settings.command and format_of(settings) in ("json", "pagerduty://")
+    return True
+
+
 def _needs_end(notice: Notice, settings: NotifySettings, now_s: float) -> bool:
     """Whether the end of a problem still needs a message; it always does if that about its beginning was lost."""
     if not notice.sent_alerts:
@@ -309,4 +271,6 @@ def _summary(messages: Sequence[Message], count: int) -> Message:
     """One message instead of too many."""
     more = [f"and {count - len(messages)} more"] if count > len(messages) else []
     lines = [f"{count} more problems have begun or ended:", *(message.lines[0] for message in messages), *more]
-    return Message([*lines, "To do: See all of them with `iace status`"], {"status": "summary", "count": count})
+    severity = min((Severity(message.fields["severity"]) for message in messages), key=list(Severity).index)
+    fields = {"status": "summary", "count": count, "severity": severity.value}
+    return Message([*lines, "To do: See all of them with `iace status`"], fields)

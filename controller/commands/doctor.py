@@ -23,6 +23,7 @@ from urllib.parse import urlencode
 
 import numpy as np
 
+from controller.alerting.delivery import obstacle
 from controller.api.auth import FILE, Role, TokenFile, TokenStatus, rights_of_others
 from controller.api.client import ApiClient, ApiRefusedError, ApiUnreachableError
 from controller.backtest.fleet import isolation_summary, judge_past
@@ -356,6 +357,8 @@ def _tokens(doctor: Doctor) -> str:
 
 
 def _notify(doctor: Doctor) -> str:
+    reason = obstacle(doctor.config.notify)
+    require(not reason, f"messages about problems cannot be delivered: {reason}", "correct [notify] or --notify")
     path = doctor.options.data_dir / DAEMON / JOURNAL
     if has_journal(path):
         with closing(open_stored(path)) as journal:

@@ -39,7 +39,7 @@ def add_commands(commands: cli.Commands) -> None:
 
     notify = cli.add_command(commands, "notify", _notify, "--config")
     cli.add_argument(notify, "--test", "send a test message", required=True)
-    cli.add_argument(notify, "url URL", "webhook to test (default: the one in [notify])", nargs="?")
+    cli.add_argument(notify, "url URL", "webhook or URL of Apprise to test (default: the one in [notify])", nargs="?")
 
     canary = cli.add_command(commands, "canary", _canary)
     new = "servers of the new version: a name such as 'shop-canary-*', or a label such as version=2.4.1"
@@ -157,14 +157,16 @@ def _backtest(options: argparse.Namespace) -> int:
 def _notify(options: argparse.Namespace) -> int:
     """Test the messages about problems.
 
-    Send a test message as [notify] in the configuration says, or to a webhook, and print what the other side answered.
-    The exit code is 1 if the message was not accepted.
+    Send a test message as [notify] in the configuration says, or to a URL, and print what the other side answered.
+    It has the same fields as a real one. The exit code is 1 if the message was not accepted.
 
     Examples:
       iace notify --test
       iace notify --test https://hooks.slack.com/services/...
+      iace notify --test 'mailto://localhost?from=iace@example.com&to=ops@example.com'
     """
-    from controller.alerting.notifications import TEST, deliver
+    from controller.alerting.delivery import caveat, check_url, deliver
+    from controller.alerting.notifications import TEST
     from controller.config.loader import load
     from metrics.errors import ConfigInvalidError
 
@@ -172,7 +174,11 @@ def _notify(options: argparse.Namespace) -> int:
     if not config.notify.is_configured:
         raise ConfigInvalidError("notify.url", ["is not set, so there are no messages: see docs/alerting.md"])
     delivery = deliver(config.notify, TEST)
+    if not delivery.delivered:
+        check_url(config.notify)
     sys.stdout.write(f"{delivery.answer}\n")
+    if delivery.delivered and (note := caveat(config.notify)):
+        sys.stderr.write(f"iace: {note}\n")
     return int(not delivery.delivered)
 
 

@@ -27,7 +27,7 @@ from controller.config.settings import Config, IsolationSettings, PlantSettings,
 from controller.fleet.settings import fleet_problems
 from controller.system.clock import BOOT_ID_VARIABLE, utc_ns
 from controller.system.documents import DocumentError, load_json, load_toml
-from controller.system.endpoint import Headers, basic, parse_endpoint, parse_webhook
+from controller.system.endpoint import Headers, basic, is_service_url, parse_endpoint, parse_webhook
 from controller.system.files import RenewedFile
 from controller.system.settings_section import as_table
 from controller.system.text import NotTextError, decoded, suggestion, toml_key, toml_text, toml_value
@@ -668,8 +668,10 @@ def _notify(config: Config) -> Problems:
     settings = config.notify
     if sum(map(bool, (settings.url, settings.url_file, settings.command))) > 1:
         yield "notify", "messages go to one place: set url, url_file or command"
+    url = settings.url.get_secret_value() if settings.url else ""
     try:
-        parse_webhook(settings.url.get_secret_value() if settings.url else "http://localhost")
+        if url and not is_service_url(url):  # loading Apprise would delay every command; `check_url` asks it
+            parse_webhook(url)
     except ConfigInvalidError as error:
         yield "notify.url", "; ".join(error.problems)
 

@@ -447,20 +447,20 @@ class PrometheusSettings(Section):
 
 
 class NotifySettings(Section):
-    """Messages about problems to a chat, a webhook or by mail; see [alerting.md](alerting.md#without-a-prometheus)."""
+    """Messages to a chat, a pager, a webhook or by mail; see [alerting.md](alerting.md#without-a-prometheus)."""
 
     url: SecretStr | None = None
-    """Webhook that gets the messages. It is enough to post there, so IACE never shows it."""
+    """Webhook that gets the messages, or a URL of Apprise such as `mailto://...`. IACE never shows it."""
     url_file: Path | None = Field(default=None, strict=False)
-    """File that holds the webhook's URL, instead of `notify.url`."""
-    format: Literal["json", "slack", "mattermost", "teams", "discord"] | None = None
-    """What the webhook expects. Not set: recognised by the URL, otherwise `json`."""
+    """File that holds the URL, instead of `notify.url`."""
+    format: Literal["json", "slack", "mattermost", "teams", "discord", "google_chat"] | None = None
+    """What a webhook at an http(s) URL expects. Not set: recognised by the URL, otherwise `json`."""
     command: tuple[str, ...] = Field(default=(), strict=False)
     """Program that sends mail, such as `["/usr/sbin/sendmail", "ops@example.com"]`; it gets each message on standard
-    input."""
+    input. The systemd unit forbids what Postfix and Exim need: use `mailto://` there."""
     resolved: Literal["all", "needed"] | None = None
     """Which problems have a message when they end: `all`, or those that `needed` an operator. Not set: `all` for the
-    format `json`, otherwise `needed`."""
+    format `json` and PagerDuty, otherwise `needed`."""
     timeout_s: float = _number(10.0, "s", gt=0, le=60)
     """Total time for one message; governing does not wait for it."""
 

@@ -4,11 +4,12 @@ Whether a server answers is not checked here.
 """
 
 import os
+import re
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from ipaddress import ip_address, ip_network
-from urllib.parse import SplitResult, unquote, urlsplit
+from urllib.parse import SplitResult, quote, unquote, urlsplit
 
 from metrics.errors import ConfigInvalidError
 
@@ -53,16 +54,47 @@ def parse_endpoint(url: str, setting: str = "plant.url") -> Endpoint:
     return Endpoint(parts.scheme, host, port or _DEFAULT_PORTS[parts.scheme], parts.path.rstrip("/"))
 
 
-def parse_webhook(url: str) -> tuple[Endpoint, str]:
-    """The server of a webhook, and the route with the query; errors as for `parse_endpoint`.
+@dataclass(frozen=True, slots=True)
+class Webhook:
+    """The parts of a webhook's URL. The route and the headers are secrets."""
 
-    The route is a secret, so no message shows it.
-    """
-    server, slash, route = url.partition("://")[2].partition("/")
-    endpoint = parse_endpoint(f"{url.partition('://')[0]}://{server}")
+    server: Endpoint
+    route: str  # with the query
+    headers: Mapping[str, str]  # with the user and password of the URL
+
+    @property
+    def url(self) -> str:
+        """The URL without user and password."""
+        return self.server.url + self.route
+
+
+def webhook_of(url: str) -> Webhook:
+    """Parse the URL of a webhook; errors as for `parse_endpoint`, but no message shows a secret."""
+    scheme, _, address = url.partition("://")
+    authority, slash, route = address.partition("/")
+    credentials, _, server = authority.rpartition("@")
+    try:
+        endpoint = parse_endpoint(f"{scheme}://{server}", "notify.url")
+    except ConfigInvalidError:
+        if "@" not in route:
+            raise
+        raise ConfigInvalidError("notify.url", ["it is not a URL; write a / in a password as %2F"]) from None
     if not route.isascii() or not route.isprintable() or " " in route:
         raise ConfigInvalidError("notify.url", ["it must be printable ASCII without blanks"])
-    return endpoint, slash + route
+    user, _, password = credentials.partition(":")
+    headers = {"Authorization": basic(f"{unquote(user)}:{unquote(password)}")} if credentials else {}
+    return Webhook(endpoint, slash + route, headers)
+
+
+def parse_webhook(url: str) -> tuple[Endpoint, str]:
+    """The server of a webhook, and the route with the query; errors as for `webhook_of`."""
+    webhook = webhook_of(url)
+    return webhook.server, webhook.route
+
+
+def is_service_url(url: str) -> bool:
+    """Whether a URL names a service in the notation of Apprise, such as `mailto://`, instead of a webhook."""
+    return re.match(r"(?!https?:)[a-z0-9]{2,32}://", url, re.IGNORECASE) is not None
 
 
 def checked_token(token: str) -> str:
@@ -111,6 +143,11 @@ class Proxy:
     def url(self) -> str:
         """Its address, without the credentials."""
         return f"http://{f'[{self.host}]' if ':' in self.host else self.host}:{self.port}"
+
+    @property
+    def full_url(self) -> str:
+        """Its address with the credentials."""
+        return self.url.replace("//", f"//{quote(self.credentials, safe=':')}@") if self.credentials else self.url
 
     @property
     def headers(self) -> dict[str, str]:

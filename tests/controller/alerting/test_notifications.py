@@ -14,7 +14,9 @@ from governed_fleet import SIGNALS, GoverningFleet
 from served import ServedHttp
 
 from controller import cli
-from controller.alerting.notifications import TEST, Message, Notifier, deliver
+from controller.alerting.delivery import deliver
+from controller.alerting.messages import Message
+from controller.alerting.notifications import TEST, Notifier
 from controller.api.auth import FILE, TokenFile
 from controller.api.server import create_app
 from controller.config import loader as configuration
@@ -349,7 +351,7 @@ def test_chats_show_text_as_it_is(webhook, form, shown):
     (body,) = webhook.bodies
     card = body.get("attachments", [{"content": {"body": [{"inlines": [{}]}]}}])[0]["content"]["body"][0]["inlines"][0]
     assert (body.get("text") or body.get("content") or card["text"]) == shown
-    assert body.get("mrkdwn", body.get("allowed_mentions")) == {"slack": False, "discord": {"parse": []}}.get(form)
+    assert body.get("mrkdwn") == {"slack": False}.get(form)
 
 
 def test_a_program_gets_a_mail(tmp_path):

@@ -1,0 +1,249 @@
+"""Sends one message through Apprise, as a process of its own.
+
+So the daemon never loads Apprise, a service that hangs cannot outlast the time limit, and Apprise's log, which may
+contain secrets, reaches no log of IACE. Apprise only reports whether it succeeded. This process therefore also records
+what the servers answer, by wrapping the HTTP and SMTP clients that Apprise uses.
+
+It reads a `Request` from the environment, and prints an `Outcome`; both are JSON.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+import os
+import re
+import signal
+import smtplib
+import ssl
+import sys
+from dataclasses import asdict, dataclass, field
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any, NoReturn
+from urllib.parse import urlsplit
+
+from controller.system.endpoint import proxy_for
+from metrics.tls_trust import accept_old_authorities
+
+if TYPE_CHECKING:
+    from apprise import NotifyBase
+
+VARIABLE = "IACE_APPRISE_REQUEST"  # other users can read the arguments of a process, but not its environment
+_ANSWER_MAX = 4000  # characters
+_KINDS = {"critical": "failure", "warning": "warning", "info": "info", "resolved": "success"}  # in Apprise's terms
+# Apprise's names of the services that show text as it is and mention nobody, so that names need no change.
+_LITERAL = ("NotifyEmail", "NotifyNtfy", "NotifyPagerDuty", "NotifyJSON", "NotifyXML", "NotifyForm")
+_MARKDOWN = ("NotifyMattermost", "NotifyDiscord")  # they format a text that Apprise sends as plain
+_BLOCK = "```\n{}\n```"
+_SHORT_MESSAGE_MAX = 500  # a service with a lower limit, such as SMS, gets the beginning of a text
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """What to send, and where.
+
+    Attributes:
+        url: the service, in Apprise's notation.
+        timeout_s: total time for sending.
+        webhook, headers: where the request goes instead of the address that Apprise knows, and with which credentials.
+        subject, text: the message; without a text, the URL is only checked.
+        severity: that of an alert, or "resolved".
+        opens, closes: as in a `Message`.
+    """
+
+    url: str
+    timeout_s: float
+    webhook: str = ""
+    headers: dict[str, str] = field(default_factory=dict)
+    subject: str = ""
+    text: str = ""
+    severity: str = "info"
+    opens: dict[str, str] = field(default_factory=dict)
+    closes: list[str] = field(default_factory=list)
+
+
+@dataclass(frozen=True, slots=True)
+class Reply:
+    """The answer of an HTTP or SMTP server; its text may contain secrets."""
+
+    status: int
+    text: str
+    retry_after: str = ""
+    smtp_command: str = ""  # "mail", "rcpt" or "data"; "" for HTTP
+
+
+@dataclass(slots=True)
+class Outcome:
+    """What has happened.
+
+    Attributes:
+        service: the name of the service; "" if the URL is not valid.
+        delivered: whether Apprise has succeeded.
+        error: the first reason why it has not; it may contain secrets.
+        replies: those to the message, and any other that reports a failure.
+    """
+
+    service: str = ""
+    delivered: bool = False
+    error: str = ""
+    replies: list[Reply] = field(default_factory=list)
+
+
+class _Ended(BaseException):
+    """Ends the attempt; Apprise catches ordinary exceptions."""
+
+
+class _Errors(logging.Handler):
+    """Keeps the cause of Apprise's first warning."""
+
+    def __init__(self, outcome: Outcome) -> None:
+        super().__init__(logging.WARNING)
+        self._outcome = outcome
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Prefer the exception that Apprise is handling, which says more than its warning."""
+        error = sys.exception()
+        self._outcome.error = self._outcome.error or (_root_cause(error) if error else record.getMessage())
+
+
+def main() -> None:
+    """Carry out the request."""
+    request, outcome = Request(**json.loads(os.environ.pop(VARIABLE))), Outcome()
+    logging.getLogger("apprise").addHandler(_Errors(outcome))
+    try:
+        service = _service(request.url)
+        if service is not None:
+            outcome.service, outcome.error = str(service.service_name), ""
+        if service is not None and request.text:
+            _record_http(request, outcome)
+            _record_smtp(outcome)
+            _limit_time(service, request.timeout_s)
+            outcome.delivered = _page(service, request) if _is(service, "NotifyPagerDuty") else _send(service, request)
+    except (Exception, _Ended) as error:  # noqa: BLE001 - each service has its own errors
+        outcome.error = str(error) or type(error).__name__
+    signal.signal(signal.SIGALRM, signal.SIG_IGN)
+    sys.stdout.write(f"\n{json.dumps(asdict(outcome))}\n")
+
+
+def _service(url: str) -> NotifyBase | None:
+    from apprise import Apprise, AppriseAsset  # noqa: PLC0415 - the daemon imports this module for its classes
+
+    # Without these masks, messages have pictures from Apprise's web site. A redirect could turn a POST into a GET.
+    pictures = {"image_url_mask": "", "image_url_logo": "", "image_path_mask": False}
+    names = {"app_id": "IACE", "app_desc": "IACE", "app_url": ""}
+    settings: dict[str, Any] = {**pictures, **names, "http_redirects": False, "interpret_emojis": False}
+    return Apprise.instantiate(url, asset=AppriseAsset(**settings), suppress_exceptions=False)
+
+
+def _is(service: NotifyBase, *names: str) -> bool:
+    return any(base.__name__ in names for base in type(service).__mro__)
+
+
+def _limit_time(service: NotifyBase, timeout_s: float) -> None:
+    def end(*_: object) -> NoReturn:
+        raise _Ended(f"there was no answer within {timeout_s:g} s")
+
+    service.socket_connect_timeout = service.socket_read_timeout = 2 * timeout_s
+    if service.request_rate_per_sec > 1:  # the seconds between two requests, despite its name
+        service.request_rate_per_sec = 1.0
+    signal.signal(signal.SIGALRM, end)
+    signal.setitimer(signal.ITIMER_REAL, timeout_s)
+
+
+def _send(service: NotifyBase, request: Request) -> bool:
+    """Send the text so that names in it neither format it, nor mention anybody."""
+    subject, text = request.subject if service.title_maxlen > 0 else "", request.text
+    if _is(service, *_MARKDOWN):
+        subject, text = "", re.sub(r"([\\`*_~|#>\[\]])", r"\\\1", text)
+    if not _is(service, *_LITERAL):  # an invisible space prevents mentions
+        subject, text = (re.sub(r"([@<])", "\\1\u200b", part) for part in (subject, text))
+    kind = _KINDS[request.severity]
+    if _is(service, "NotifyGoogleChat"):  # only a code block shows names as they are; Apprise would add backslashes
+        text = _shortened(text.replace("``", "`\u200b`\u200b"), service.body_maxlen - len(_BLOCK.format("")))
+        return bool(service.notify(body=_BLOCK.format(text), notify_type=kind))
+    text = _shortened(text, service.body_maxlen)
+    return bool(service.notify(title=subject, body=text, notify_type=kind, body_format="text", overflow="truncate"))
+
+
+def _page(service: Any, request: Request) -> bool:  # noqa: ANN401 - Apprise's class for PagerDuty
+    """Open and resolve the incidents of a message."""
+    prefix, service.request_rate_per_sec = service.dedup or "iace", 0
+    service.source = "IACE" if service.source == "Apprise" else service.source
+    service.details = {**service.details, "description": request.text}
+    for key, severity in {**dict.fromkeys(request.closes, "resolved"), **request.opens}.items():
+        service.action = "resolve" if severity == "resolved" else "trigger"
+        service.dedup = f"{prefix}-{hashlib.sha256(key.encode(errors='replace')).hexdigest()[:32]}"
+        if not service.notify(body=_shortened(request.text, service.body_maxlen), notify_type=_KINDS[severity]):
+            return False
+    return True
+
+
+def _shortened(text: str, limit: int) -> str:
+    """At most `limit` characters. The last line is kept whole, because it has a command."""
+    if len(text) <= limit:
+        return text
+    head, _, last = text.rpartition("\n")
+    room = limit - len(last) - len("…\n")
+    if limit < _SHORT_MESSAGE_MAX or room <= 0:
+        return f"{(head or text)[: limit - 1]}…"
+    return f"{head[:room]}…\n{last}"
+
+
+def _record_http(request: Request, outcome: Outcome) -> None:
+    """Record the answers to requests, which also use the proxy and the authorities of IACE's other requests."""
+    import requests  # noqa: PLC0415 - as for Apprise
+
+    class Recording(requests.adapters.HTTPAdapter):
+        def build_connection_pool_key_attributes(self, request: Any, verify: Any, cert: Any = None) -> Any:  # noqa: ANN401
+            """Trust the authorities of the system."""
+            host, pool = super().build_connection_pool_key_attributes(request, verify, cert)
+            trust = {"ssl_context": accept_old_authorities(ssl.create_default_context())}
+            return host, {**pool, **trust} if verify and host["scheme"] == "https" else pool
+
+        def send(self, prepared: Any, *_: Any, **options: Any) -> Any:  # type: ignore[override]  # noqa: ANN401
+            """Send a request, and end the attempt if the server asks for a pause."""
+            prepared.url = request.webhook or prepared.url
+            prepared.headers.update(request.headers)
+            url = urlsplit(prepared.url)
+            proxy = proxy_for(url.scheme, url.hostname or "", url.port or (443 if url.scheme == "https" else 80))
+            response = super().send(prepared, **options | {"proxies": {"all": proxy.full_url} if proxy else {}})
+            wait = response.headers.get("Retry-After", "")
+            outcome.replies.append(Reply(response.status_code, response.text[:_ANSWER_MAX], wait))
+            if response.status_code == HTTPStatus.TOO_MANY_REQUESTS:
+                raise _Ended
+            return response
+
+    requests.sessions.HTTPAdapter = Recording  # type: ignore[attr-defined]
+
+
+def _record_smtp(outcome: Outcome) -> None:
+    """Record the replies to a sender, a recipient and a mail."""
+
+    def recording(name: str) -> Any:  # noqa: ANN401 - a method
+        method = getattr(smtplib.SMTP, name)
+
+        def record(*arguments: object, **options: object) -> tuple[int, bytes]:
+            code, text = method(*arguments, **options)
+            if name == "data" or code >= HTTPStatus.BAD_REQUEST:  # failures begin at 400 in SMTP too
+                outcome.replies.append(Reply(code, text.decode(errors="replace"), smtp_command=name))
+            return code, text
+
+        return record
+
+    for name in ("mail", "rcpt", "data"):
+        setattr(smtplib.SMTP, name, recording(name))
+
+
+def _root_cause(error: BaseException) -> str:
+    """The error that the others wrap; theirs would name the URL."""
+    while not isinstance(error, smtplib.SMTPException) and (cause := error.__cause__ or error.__context__):
+        error = cause
+    if isinstance(error, smtplib.SMTPResponseException):
+        text = error.smtp_error
+        return f"{error.smtp_code} {text.decode(errors='replace') if isinstance(text, bytes) else text}"
+    return str(error) or type(error).__name__
+
+
+if __name__ == "__main__":
+    main()
