@@ -65,6 +65,7 @@ class EnvoyServer(real_servers.Daemon):
         super().__init__("envoy", directory, "/ready")
         self.file = directory / "shop.json"
         self.clusters = [file_cluster(CLUSTER, self.file, **settings)]
+        self.bootstrap = {}  # further settings
         self.front = f"http://127.0.0.1:{real_servers.free_port()}"
 
     def command(self) -> list[str]:
@@ -86,6 +87,7 @@ class EnvoyServer(real_servers.Daemon):
             "stats_flush_interval": "1s",
             "admin": socket_address(f"127.0.0.1:{self.port}"),
             "static_resources": {"listeners": [listener], "clusters": self.clusters},
+            **self.bootstrap,
         }
         (self.directory / "envoy.json").write_text(json.dumps(config))
         return envoy_command(self.directory / "envoy.json")

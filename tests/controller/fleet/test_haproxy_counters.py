@@ -302,8 +302,9 @@ def test_durations_are_recovered_from_averages(before, count, opened):
     assert recovered_ms == pytest.approx(took_ms[before:].sum(), abs=650.0)
 
 
+@pytest.mark.parametrize("threads", ["Version: 3.3.1\nNbthread: 4", "Version: 3.4.0\nNbthread: 64\nNbThreadGroups: 2"])
 @pytest.mark.parametrize(("before", "is_known"), [(300, True), (600, False), (950, False), (3000, True)])
-def test_averages_of_several_thread_groups_are_not_used_too_early(monkeypatch, before, is_known):
+def test_averages_of_several_thread_groups_are_not_used_too_early(monkeypatch, before, is_known, threads):
     """HAProxy 3.3 publishes averages that are too high until each thread group has had 512 requests."""
     average_ms, total_ms = {}, 0.0
     for number in range(1, before + 101):  # two groups take turns, and each request takes 20 ms
@@ -315,7 +316,7 @@ def test_averages_of_several_thread_groups_are_not_used_too_early(monkeypatch, b
         if command != EVERY_SERVER:
             return "# socket lvl processes"
         count = next(requests)
-        info = "Version: 3.3.1\nNbthread: 4\nPid: 7\nStart_time_sec: 1\n"
+        info = f"{threads}\nPid: 7\nStart_time_sec: 1\n"
         return f"{info}\n# pxname,svname,type,stot,hrsp_2xx,rtime\nshop,s1,2,{count},{count},{average_ms[count]:g}\n"
 
     monkeypatch.setattr(StatsSocket, "ask", answer)

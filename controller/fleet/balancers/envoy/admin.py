@@ -13,7 +13,7 @@ import re
 import threading
 import time
 from collections import Counter, deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -36,14 +36,12 @@ CONFIG_S = 10.0  # for which the configuration is kept, since its dump can be la
 PANIC_PERCENT = 50.0  # Envoy's default
 _SHOWN_BYTES = 80
 _HOST_LINE = re.compile(r"^(.+?)::([\d.]+:\d+|\[[^\]\n]+\]:\d+)::(\w+)::(.*)$", re.MULTILINE)
-_ZONE_LINE = re.compile(
-    r'^envoy_cluster_zone_(\w+)_upstream_rq_time_(sum|count)\{[^}]*envoy_cluster_name="([^"]*)"[^}]*\} (\S+)$',
-    re.MULTILINE,
-)
 _TOTALS = "upstream_rq_(completed%7C.xx%7Ccancelled%7Cpending_active%7Cretry)$"
-_TOTAL_LINE = re.compile(r"^envoy_cluster_(?:zone_(\w+?)_)?upstream_rq_(\w+)\{([^}]*)\} (\S+)$", re.MULTILINE)
+_STAT_LINE = re.compile(r"^envoy_cluster_(\w*?)_?upstream_rq_(\w+)\{([^}]*)\} (\S+)$", re.MULTILINE)
 _LABEL = re.compile(r'(\w+)="([^"]*)"')
 _HASHING = re.compile(r"ring_?hash|maglev", re.IGNORECASE)
+# Policies that ignore the weight of a server, or apply it only within its zone.
+_WITHOUT_WEIGHTS = re.compile(r"\bRANDOM\b|\.Random'|ClientSideWeighted|WrrLocality|locality_weighted_lb_config")
 _AVAILABLE = frozenset({"healthy", "degraded_active_hc", "degraded_eds_health", "pending_dynamic_removal"})
 
 ServerKey = tuple[str, str]
@@ -61,6 +59,10 @@ class Cluster:
     has_subsets: bool
     is_hashed: bool  # the server is selected by the content of a request, or by its client
     is_http2: bool
+    follows_weights: bool = True  # a server's `load_balancing_weight` decides its share of the cluster's requests
+    watched_directory: str = ""  # only a rename in this folder makes Envoy read `path` again; "" without one
+    discovery: str = "EDS"  # where its servers come from: its `type`, or the name of its `cluster_type`
+    stat_name: str = ""  # in Envoy's statistics
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +78,7 @@ class Host:
     succeeded: int  # counted when the answer begins, for gRPC when it ends
     errors: int  # with timeouts, and attempts that were retried
     active: int
+    region: str = ""
 
     @property
     def is_available(self) -> bool:
@@ -95,6 +98,7 @@ class Admin:
         self.clusters: Mapping[str, Cluster] = {}  # as of the latest `hosts`
         self._transport = Transport(endpoint, server="Envoy", address="the address of its admin interface")
         self._config_s = -math.inf
+        self._by_stat_name: Mapping[str, str] = {}  # the clusters that have statistics of their own
         self._zone = ""  # of Envoy itself; "" if it has none, or updates its histograms less often than each second
 
     def hosts(self, ends_s: float) -> dict[ServerKey, Host]:
@@ -112,31 +116,44 @@ class Admin:
 
     def timed(self, hosts: Mapping[ServerKey, Host]) -> dict[ServerKey, str]:
         """The servers whose durations Envoy measures, each with the pair of zones that names its histogram."""
-        zones = {key: re.sub(r"\W", "_", f"{self._zone}_{host.zone}", flags=re.ASCII) for key, host in hosts.items()}
+        zones = {key: _flat(f"{self._zone}_{host.zone}") for key, host in hosts.items()}
         sizes = Counter((cluster, zone) for (cluster, _), zone in zones.items())
         shared = {key[0] for key, zone in zones.items() if sizes[key[0], zone] > 1 or not hosts[key].zone}
-        return {key: zone for key, zone in zones.items() if self._zone and key[0] not in shared}
+        separate = set(self._by_stat_name.values()) - shared
+        return {key: zone for key, zone in zones.items() if self._zone and key[0] in separate}
 
     def durations(self, hosts: Mapping[ServerKey, Host], ends_s: float) -> dict[ServerKey, tuple[float, float]]:
         """The number of answers and the sum of their durations in ms, for the servers whose histogram exists."""
         timed = self.timed(hosts)
-        text = self._get("/stats/prometheus?filter=zone.*upstream_rq_time$", ends_s) if timed else ""
-        values = {(cluster, zone, part): float(value) for zone, part, cluster, value in _ZONE_LINE.findall(text)}
+        values = dict(self._statistics("filter=zone.*upstream_rq_time$", ends_s)) if timed else {}
         return {
-            key: (values[key[0], zone, "count"], values[key[0], zone, "sum"])
+            key: (values[key[0], zone, "time_count"], values[key[0], zone, "time_sum"])
             for key, zone in timed.items()
-            if (key[0], zone, "sum") in values
+            if (key[0], zone, "time_sum") in values
         }
 
     def totals(self, ends_s: float) -> Counter[tuple[str, str, str]]:
         """The counters of requests by cluster, pair of zones ("" for all) and name, such as "retry" or "5xx"."""
         totals = Counter[tuple[str, str, str]]()
-        text = self._get(f"/stats/prometheus?usedonly&filter={_TOTALS}", ends_s)
-        for zone, name, label_text, value in _TOTAL_LINE.findall(text):
-            labels = dict(_LABEL.findall(label_text))
-            full_name = labels.get("envoy_response_code_class", "") + name
-            totals[labels.get("envoy_cluster_name", ""), zone, full_name] += int(float(value))
+        for key, value in self._statistics(f"usedonly&filter={_TOTALS}", ends_s):
+            totals[key] += int(value)
         return totals
+
+    def _statistics(self, query: str, ends_s: float) -> Iterator[tuple[tuple[str, str, str], float]]:
+        """The statistics `upstream_rq_NAME` that a query selects, by cluster, pair of zones ("" for all) and NAME.
+
+        The label of a cluster ends at the first dot of its name, and the rest begins the name of the metric.
+        """
+        for scope, name, label_text, value in _STAT_LINE.findall(self._get(f"/stats/prometheus?{query}", ends_s)):
+            if name == "time_bucket":
+                continue
+            labels = dict(_LABEL.findall(label_text))
+            parts = "_".join(filter(None, (_flat(labels.get("envoy_cluster_name", "")), scope))).split("_zone_")
+            for end in range(len(parts), 0, -1):  # "zone" may be a part of either name
+                if cluster := self._by_stat_name.get("_zone_".join(parts[:end])):
+                    full_name = labels.get("envoy_response_code_class", "") + name
+                    yield (cluster, "_zone_".join(parts[end:]), full_name), float(value)
+                    break
 
     def close(self) -> None:
         """Close the connection."""
@@ -150,6 +167,8 @@ class Admin:
         dumps = [get(f"/config_dump?resource={name}") for name in ("static_clusters", "dynamic_active_clusters")]
         configs = [item["cluster"] for dump in dumps for item in dump.get("configs", ())]
         self.clusters = {config["name"]: _cluster(config, override) for config in configs}
+        uses = Counter(cluster.stat_name for cluster in self.clusters.values())
+        self._by_stat_name = {own.stat_name: name for name, own in self.clusters.items() if uses[own.stat_name] == 1}
         (dump,) = get("/config_dump?mask=bootstrap.node.locality,bootstrap.stats_flush_interval")["configs"]
         bootstrap = dump.get("bootstrap", {})
         is_prompt = float(bootstrap.get("stats_flush_interval", "5s").removesuffix("s")) <= 1.0
@@ -175,6 +194,8 @@ def _cluster(config: Mapping[str, Any], panic_override: str | None) -> Cluster:
     eds = config.get("eds_cluster_config", {})
     source = eds.get("eds_config", {})
     threshold = config.get("common_lb_config", {}).get("healthy_panic_threshold", {"value": PANIC_PERCENT})
+    policies = config.get("load_balancing_policy", {}).get("policies", ())  # the first replaces the older fields
+    balancing = policies[:1] or (config.get("lb_policy"), config.get("common_lb_config"))
     return Cluster(
         path=source.get("path_config_source", source).get("path", ""),
         assignment=eds.get("service_name") or config["name"],
@@ -183,13 +204,24 @@ def _cluster(config: Mapping[str, Any], panic_override: str | None) -> Cluster:
         has_subsets="lb_subset_config" in config or "subset" in str(config.get("load_balancing_policy")),
         is_hashed=_HASHING.search(f"{config.get('lb_policy')} {config.get('load_balancing_policy')}") is not None,
         is_http2="http2_protocol_options" in str(config),
+        follows_weights=_WITHOUT_WEIGHTS.search(str(balancing)) is None,
+        watched_directory=source.get("path_config_source", {}).get("watched_directory", {}).get("path", ""),
+        discovery=config.get("cluster_type", {}).get("name") or config.get("type", "STATIC"),
+        stat_name=_flat(config.get("alt_stat_name") or config["name"]),
     )
 
 
+def _flat(name: str) -> str:
+    """A name as a part of the name of a metric."""
+    return re.sub(r"\W", "_", name, flags=re.ASCII)
+
+
 def _host(values: Mapping[str, str]) -> Host:
-    counters = (int(values[name]) for name in ("rq_total", "cx_connect_fail", "rq_success", "rq_error", "rq_active"))
+    names = ("rq_total", "cx_connect_fail", "rq_success", "rq_error", "rq_active")
+    sent, refused, succeeded, errors, active = (int(values[name]) for name in names)
     flags = frozenset(values["health_flags"].strip("/").split("/"))
-    return Host(flags, values["hostname"], values["zone"], int(values["priority"]), *counters)
+    hostname, zone, region, priority = (values[name] for name in ("hostname", "zone", "region", "priority"))
+    return Host(flags, hostname, zone, int(priority), sent, refused, succeeded, errors, active, region)
 
 
 # Turns Envoy's counters into the activity of each server.
@@ -468,10 +500,17 @@ class EnvoyCounters(ServerCounters):
             admin = balancer.admin
             hosts = balancer.sample(time.monotonic() + deadline_s)
             text = f"{admin.url}: Envoy counts the requests of {counted(len(hosts), 'server')}"
-            if estimated := {cluster for cluster, _ in hosts.keys() - admin.timed(hosts).keys()}:
+            timed, measured = admin.timed(hosts), admin.durations(hosts, time.monotonic() + deadline_s)
+            if estimated := {cluster for cluster, _ in hosts.keys() - timed.keys()}:
                 text += (
                     f". Response times in {listed(sorted(estimated))} are estimated; for exact ones give each server "
-                    "a separate zone, and set `node.locality.zone` and `stats_flush_interval: 1s`"
+                    "a separate zone, and set `node.locality.zone` and `stats_flush_interval: 1s`. Clusters must "
+                    "not share an `alt_stat_name`"
+                )
+            if missing := {key[0] for key in timed.keys() - measured.keys() if hosts[key].succeeded}:
+                text += (
+                    f". Response times in {listed(sorted(missing))} are estimated, because Envoy publishes no "
+                    "`cluster.NAME.zone.FROM.TO.upstream_rq_time` for them: see `stats_config` in its bootstrap"
                 )
             texts.append(text)
         return "; ".join(texts)

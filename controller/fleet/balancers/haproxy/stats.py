@@ -193,8 +193,8 @@ def ask_each(
 #
 # Since 3.3 a thread group only begins to remove parts of the sum after its own N requests. Until all groups do, the
 # averages are too high, and a server with fewer requests than others would look two to three times as slow. So the
-# durations of these requests count as unknown. HAProxy does not publish the number of groups: at most half as many as
-# threads are expected.
+# durations of these requests count as unknown. HAProxy publishes the number of groups since 3.4; in 3.3 at most half as
+# many as threads are expected.
 
 
 SAMPLES = 512.0  # N: TIME_STATS_SAMPLES in HAProxy's sources, the same from 2.0 to 3.3
@@ -428,7 +428,8 @@ def parse(text: str, at_s: float, backends: GovernedBackends) -> Reading:
     names = tuple(server for server, _ in servers)
     version = facts.get("Version", "")
     counts_by_group = [int(number) for number in re.findall(r"\d+", version)[:2]] >= [3, 3]
-    groups_max = max(1, int(facts.get("Nbthread", "1")) // 2) if counts_by_group else 1
+    groups = int(facts.get("NbThreadGroups", 0)) or int(facts.get("Nbthread", 1)) // 2
+    groups_max = max(1, groups) if counts_by_group else 1
     reading = Reading(at_s, process, names, values, in_tcp_mode, watched_only, not_judged, version, groups_max)
     return _with_backends(reading, {server: row[0] for server, row in servers}, rows, cell)
 
