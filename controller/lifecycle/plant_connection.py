@@ -238,7 +238,8 @@ class PlantConnection:
                 self.store,
                 job.data_dir,
                 plant=info.name,
-                run=name,
+                # Virtual runs that end at the present may overlap, so each needs its own name.
+                run=record.run_id if config.influxdb.base_time is None else name,
                 real_time=real_time,
                 state=self.governor.state,
                 calendar=record.calendar if is_daemon else None,
@@ -362,9 +363,13 @@ class PlantConnection:
             self.publisher.event(Recorded(entry.seq, entry.hash, entry.event, entry.wall_time))
 
     def metrics(self, config: Config, loop: Loop | None, *, leader: bool = True) -> ExportSnapshot:
-        """The current metrics for Prometheus; `loop` is None while no plant is connected."""
+        """The current metrics for Prometheus; `loop` is None while no plant is connected.
+
+        Their time of receipt is on the machine's clock in a daemon, which is scraped in real time whatever its plant,
+        and on `plant_clock` in a run.
+        """
         governor = None if loop is None and not self._is_daemon else self.governor
-        return snapshot(
+        values = snapshot(
             self.meter,
             self.record,
             config,
@@ -377,6 +382,9 @@ class PlantConnection:
             journal_failures=self.journal.failures,
             leader=leader,
         )
+        if self._is_daemon and self.plant_clock is self.virtual and values.received_s is not None:
+            return replace(values, received_s=self.virtual.advanced_at)
+        return values
 
     def close(self, *, all_requests: bool = False) -> None:
         """Close the connection to the plant, and the stores; `StoreFailedError` if buffered data is lost.

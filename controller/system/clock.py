@@ -112,14 +112,20 @@ class SystemClock:
 
 
 class VirtualClock(SystemClock):
-    """A clock that stands still until it is advanced; the embedded plant advances it with every tick."""
+    """A clock that stands still until it is advanced; the embedded plant advances it with every tick.
+
+    Attributes:
+        advanced_at: the machine's monotonic time at which it was last advanced, s.
+    """
 
     def __init__(self) -> None:
         self._now_s = 0.0
+        self.advanced_at = super().monotonic_s()
 
     def advance_to(self, now_s: float) -> None:
         """Move forward; a time in the past is ignored."""
         self._now_s = max(self._now_s, now_s)
+        self.advanced_at = super().monotonic_s()
 
     def monotonic_s(self) -> float:
         """The virtual time, s."""
