@@ -375,8 +375,8 @@ def need_programs():
 
 @pytest.fixture(scope="session")
 def influx_server(need_programs, tmp_path_factory):
-    """A running InfluxDB 1.6 with the v2 write route."""
-    need_programs("influxd", "nginx")
+    """A running InfluxDB 1.6."""
+    need_programs("influxd")
     with real_servers.InfluxServer(tmp_path_factory.mktemp("influx")) as server:
         yield server
 

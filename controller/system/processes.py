@@ -214,6 +214,13 @@ def set_up_log(level: str, form: str) -> None:
     logger = logging.getLogger("iace")
     logger.handlers[:] = [handler]
     logger.setLevel(level.upper())
+    # Without a handler there, a library's call of `logging.debug` adds one, which would repeat each of our lines.
+    root = logging.getLogger()
+    if all(isinstance(own, _StandardError) for own in root.handlers):
+        of_libraries = _StandardError()
+        of_libraries.setFormatter(handler.formatter)
+        of_libraries.addFilter(lambda record: record.name.partition(".")[0] != logger.name)
+        root.handlers[:] = [of_libraries]
     # A tick is skipped while another one runs, and the loop processes it later: no warning needed.
     logging.getLogger("apscheduler").setLevel(logging.ERROR)
 

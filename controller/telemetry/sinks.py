@@ -55,7 +55,7 @@ class Sinks:
         store: the run's own store; the caller closes it.
         data_dir: the directory with InfluxDB's spool, shared by all runs.
         plant, run: their names.
-        real_time: whether the plant runs in real time; a virtual one has no time of day.
+        real_time: whether the plant runs in real time; the data of a virtual one is sent to InfluxDB at the end.
         state: the governor's, which the sinks read.
         calendar: a daemon's times of day, which are stored with the data; None for a run, whose journal has them.
         telemetry: the stream to publish to, if it has subscribers already.
@@ -96,11 +96,10 @@ class Sinks:
         self._influx: InfluxSink | None = None
         if config.influxdb.url is None:
             return
-        if config.influxdb.base_time is None and not real_time:
-            _log.info("nothing goes to InfluxDB: a run in virtual time has no time of day without influxdb.base_time")
-            return
         try:
-            self._influx = InfluxSink(config, data_dir, plant=plant, run=run, state=state, space=space)
+            self._influx = InfluxSink(
+                config, data_dir, plant=plant, run=run, state=state, space=space, real_time=real_time
+            )
         except (StoreFailedError, NotPermittedError) as error:
             _log.warning("nothing goes to InfluxDB: %s", error)
 
@@ -261,16 +260,27 @@ class InfluxSink:
     """
 
     def __init__(
-        self, config: Config, data_dir: Path, *, plant: str, run: str, state: DurableState, space: DiskSpace | None
+        self,
+        config: Config,
+        data_dir: Path,
+        *,
+        plant: str,
+        run: str,
+        state: DurableState,
+        space: DiskSpace | None,
+        real_time: bool = True,
     ) -> None:
         from metrics.store.influx import InfluxStore  # noqa: PLC0415 - see the top of this module
         from metrics.store.spool import Pace  # noqa: PLC0415 - the same
+        from metrics.store.virtual_run import VirtualRunStore  # noqa: PLC0415 - the same
 
         settings = config.influxdb
         self._state, self._gravity_critical = state, config.gravity.critical
         self._clusters: dict[str, str] = {}  # of each node
-        self._anchor = Anchor(None if settings.base_time is None else utc_ns(settings.base_time))
-        self.store = InfluxStore(
+        base_ns = None if settings.base_time is None else utc_ns(settings.base_time)
+        ends_now = base_ns is None and not real_time
+        self._anchor = Anchor(0 if ends_now else base_ns)
+        self.store = (VirtualRunStore if ends_now else InfluxStore)(
             target(config),
             data_dir / DIRECTORY,
             plant=plant,

@@ -5,6 +5,7 @@
 Left out: roll-ups, which the server does (continuous queries, tasks), and creating databases.
 """
 
+import base64
 import gzip
 import json
 import math
@@ -33,9 +34,9 @@ from metrics.tls_trust import accept_old_authorities
 
 # Writes batches to InfluxDB, reads from it, and finds out which lines of a batch were refused.
 #
-# Writing goes through `influxdb-client` to the v2 route, which 1.8, 2.x, 3.x and VictoriaMetrics share; reading goes to
-# `/query` in InfluxQL, which 1.x, 2.x and 3.x share. Every call has a deadline. Only status 204 acknowledges a write: a
-# login page answers 200.
+# Writing goes through `influxdb-client` to the v2 route, which 1.8, 2.x, 3.x and VictoriaMetrics share. A server that
+# lacks it, as 1.x before 1.8 does, gets the lines at `/write`. Reading goes to `/query` in InfluxQL, which 1.x, 2.x and
+# 3.x share. Every call has a deadline. Only status 204 acknowledges a write: a login page answers 200.
 #
 # Lines that the server names are refused. Where it names none, the batch is sent again in halves until each refused
 # line is known with its own reason: writing a line twice changes nothing. Similar lines are kept together, because they
@@ -52,7 +53,9 @@ from metrics.tls_trust import accept_old_authorities
 
 _COMPRESSION = 1  # level 9, the client's default, halves the throughput
 _SHAPE = re.compile(rb"((?:\\.|[^,\\ ])*)(?:\\.|[^\\ ])* ((?:\\.|[^=\\])*)", re.DOTALL)
-_WRITTEN, _BAD_REQUEST, _TOO_LARGE, _UNPROCESSABLE = 204, 400, 413, 422
+_WRITTEN, _BAD_REQUEST, _UNAUTHORIZED, _TOO_LARGE, _UNPROCESSABLE = 204, 400, 401, 413, 422
+_NO_SUCH_ROUTE = (404, 405)
+_LINES_TYPE = "text/plain; charset=utf-8"
 _TEXT_CHARACTERS = 500
 _DROPPED = re.compile(r"dropped=(\d+)")
 # Server messages that refer to lines, and never to a request.
@@ -66,7 +69,7 @@ _ADVICE = {
     400: "check influxdb.org and influxdb.bucket, and the server's log",
     401: "check its token",
     403: "check what its token may do",
-    404: "check its bucket, organisation and database",
+    404: "check its bucket, organisation and database; IACE does not create them",
 }
 
 
@@ -76,9 +79,9 @@ class InfluxTarget:
 
     Attributes:
         url: address of the server, such as "http://127.0.0.1:8086".
-        bucket: 2.x, 3.x: the bucket or database; 1.8: "database" or "database/retention policy".
+        bucket: 2.x, 3.x: the bucket or database; 1.x: "database" or "database/retention policy".
         org: the organisation; required by 2.x, ignored by the others.
-        token: for 1.8 "user:password", or what returns it; "" or None if the server requires none.
+        token: for 1.x "user:password", or what returns it; "" or None if the server requires none.
         database: the bucket's name in InfluxQL; "" for the same name.
         ca_file: additional CA certificates for https; "" for none.
         timeout_s: bound on one request.
@@ -118,6 +121,19 @@ class _Refusal(NamedTuple):
     of_lines: bool  # whether the reason blames lines; False where it may as well be the request
 
 
+class _Answer(NamedTuple):
+    """A server's answer to a write."""
+
+    status: int
+    body: str = ""
+    retry_after_s: float = 0.0
+
+    @property
+    def lacks_route(self) -> bool:
+        """Whether the route does not exist. A missing bucket has the same status, but is explained in JSON."""
+        return self.status in _NO_SUCH_ROUTE and not _object(self.body)
+
+
 class InfluxClient:
     """The connection to `target`; thread-safe.
 
@@ -141,6 +157,7 @@ class InfluxClient:
         )
         self._writing = WriteService(self._client.api_client)  # type: ignore[no-untyped-call] # the client has few types
         self._pool: urllib3.PoolManager = self._client.api_client.rest_client.pool_manager
+        self._routes = (self._write_v2, self._write_v1)  # the one that answered last comes first
 
     def send(self, lines: Sequence[bytes]) -> list[Refused]:
         """Write lines; return those that the server refused, each with its reason.
@@ -214,6 +231,31 @@ class InfluxClient:
     def _post(self, lines: Sequence[bytes]) -> _Refusal | None:
         """Send one request; return how the server refused its lines, None if it has them all."""
         body = gzip.compress(b"\n".join(lines), _COMPRESSION, mtime=0)
+        answer = self._write(body)
+        if answer.status == _WRITTEN:
+            return None
+        reason = _said(answer.body)
+        if answer.status not in (_BAD_REQUEST, _TOO_LARGE, _UNPROCESSABLE):
+            raise self._away(answer.status, reason, answer.retry_after_s)
+        reason = "it is too large for the server" if answer.status == _TOO_LARGE else reason
+        return _refusal(reason, answer.body, len(lines))
+
+    def _write(self, body: bytes) -> _Answer:
+        """Send compressed lines to the route that the server has, which may change with an upgrade."""
+        usual, other = self._routes
+        answer = usual(body)
+        if not answer.lacks_route:
+            return answer
+        answer = other(body)
+        if answer.lacks_route:
+            raise InfluxAwayError(
+                f"{self.target.name} has neither /api/v2/write nor /write (status {answer.status}): "
+                "check that influxdb.url is the address of InfluxDB, without the path of a route"
+            )
+        self._routes = other, usual
+        return answer
+
+    def _write_v2(self, body: bytes) -> _Answer:
         self._client.api_client.default_headers.update(self._authorization())
         try:
             _, status, _ = self._writing.post_write_with_http_info(  # type: ignore[no-untyped-call] # the same
@@ -221,29 +263,32 @@ class InfluxClient:
                 bucket=self.target.bucket,
                 body=body,
                 content_encoding="gzip",
-                content_type="text/plain; charset=utf-8",
+                content_type=_LINES_TYPE,
                 precision=WritePrecision.NS,
             )
         except ApiException as error:
             if not error.status:
                 raise self._silent(error.reason) from error
-            status, reason = int(error.status), _said(error.body or "")
-            if status not in (_BAD_REQUEST, _TOO_LARGE, _UNPROCESSABLE):
-                raise self._away(status, reason, _retry_after_s(error.headers or {})) from error
-            return _refusal(
-                "it is too large for the server" if status == _TOO_LARGE else reason, error.body or "", len(lines)
-            )
+            return _Answer(int(error.status), error.body or "", _retry_after_s(error.headers or {}))
         except (HTTPError, ValueError) as error:  # the client decodes every answer as UTF-8
             raise self._silent(error) from error
-        if status != _WRITTEN:
-            raise self._away(status, "")
-        return None
+        return _Answer(status)
 
-    def _authorization(self) -> dict[str, str]:
+    def _write_v1(self, body: bytes) -> _Answer:
+        database, _, policy = self.target.bucket.partition("/")
+        arguments = {"db": database, "precision": "ns"} | ({"rp": policy} if policy else {})
+        headers = {"Content-Encoding": "gzip", "Content-Type": _LINES_TYPE, **self._authorization(basic=True)}
+        response = self._request("POST", "write", arguments, headers, body)
+        return _Answer(response.status, response.data.decode(errors="replace"), _retry_after_s(response.headers))
+
+    def _authorization(self, *, basic: bool = False) -> dict[str, str]:
+        """The header with the token; "user:password" as `basic` authentication, which 1.x needs before 1.8."""
         if self.target.ca_file:
             with suppress(OSError):  # it may be gone for a moment; the authorities from before stay
                 self._trust.load_verify_locations(self.target.ca_file)  # they may have been renewed
         token = self.target.token() if callable(self.target.token) else self.target.token
+        if basic and token and ":" in token:
+            return {"Authorization": f"Basic {base64.b64encode(token.encode()).decode()}"}
         return {"Authorization": f"Token {token}"} if token else {}
 
     def _away(self, status: int, reason: str, retry_after_s: float = 0.0) -> InfluxAwayError:
@@ -252,13 +297,26 @@ class InfluxClient:
 
     def _ask(self, arguments: Mapping[str, str]) -> tuple[int, bytes]:
         """Status and body of the answer to a query."""
-        url = f"{self.target.url.rstrip('/')}/query?{urlencode(arguments)}"
+        headers = self._authorization()
+        response = self._request("GET", "query", arguments, headers)
+        if response.status == _UNAUTHORIZED and (basic := self._authorization(basic=True)) != headers:
+            response = self._request("GET", "query", arguments, basic)
+        return response.status, response.data
+
+    def _request(
+        self,
+        method: str,
+        route: str,
+        arguments: Mapping[str, str],
+        headers: Mapping[str, str],
+        body: bytes | None = None,
+    ) -> urllib3.BaseHTTPResponse:
+        url = f"{self.target.url.rstrip('/')}/{route}?{urlencode(arguments)}"
         timeout = urllib3.Timeout(total=self.target.timeout_s)
         try:
-            response = self._pool.request("GET", url, headers=self._authorization(), timeout=timeout)
+            return self._pool.request(method, url, body=body, headers=headers, timeout=timeout)
         except HTTPError as error:
             raise self._silent(error) from error
-        return response.status, response.data
 
     def _silent(self, error: object) -> InfluxAwayError:
         return InfluxAwayError(f"{self.target.name} does not answer: {_plain(error)}")

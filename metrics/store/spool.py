@@ -185,6 +185,13 @@ class Outbox:
             dropped = produced - written - rejected - buffered
             return StoreAccounts(produced, written, rejected, dropped, buffered, dict(self._refused))
 
+    def wait_until_stored(self, timeout_s: float) -> None:
+        """Wait while a full batch is in memory, so that a producer that is faster than the disk loses nothing."""
+        with self._changed:
+            self._changed.wait_for(
+                lambda: self._points["memory"] < self._pace.batch_points or self._disk_failure is not None, timeout_s
+            )
+
     def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
         """Send what can be sent within `timeout_s`, and leave the rest on disk; may be called twice.
 

@@ -14,7 +14,7 @@ EVERY_BOARD = pytest.mark.parametrize("board", BOARDS, ids=lambda board: board["
 @pytest.fixture(scope="module")
 def stage(need_programs, tmp_path_factory):
     """A real Prometheus and InfluxDB with an eventful time of a governed plant, and with pipelines' runs."""
-    need_programs("influxd", "nginx", "prometheus")
+    need_programs("influxd", "prometheus")
     with dashboard_stage.staged(tmp_path_factory.mktemp("stage")) as stage:
         yield stage
 

@@ -1,6 +1,7 @@
 """`iace run`, `iace backtest` and `iace history` with a real InfluxDB, also after an outage."""
 
 import json
+import time
 from contextlib import closing
 
 import pytest
@@ -25,7 +26,7 @@ UNSENT = {"IACE_INFLUXDB__BASE_TIME": ""}
 @pytest.fixture
 def influx(need_programs, tmp_path):
     """The `url` of a server that is not started yet."""
-    need_programs("influxd", "nginx")
+    need_programs("influxd")
     server = real_servers.InfluxServer(tmp_path / "influx")
     yield server
     server.stop()
@@ -89,6 +90,24 @@ def test_an_outage_of_influxdb_loses_no_data(influx, plant, iace, tmp_path):
     data = json.loads(history.out)["data"]
     assert sorted(sample["value"] for sample in data) == sorted(value for _, values, _ in runs for value in values)
     assert data[0]["unix_time_s"] > 1.7e9
+
+
+def test_a_run_in_virtual_time_ends_at_the_present(influx, iace):
+    """Without any further setting all its ticks arrive, a second apart; a missing database is named once."""
+    influx.start()
+    env = {"IACE_INFLUXDB__URL": influx.url}
+    run = ("run", "--nodes", NODES, "--seed", CALM_SEED, "--ticks", 10)
+    assert iace(*run, env=env).err.count("database not found") == 1
+    influx.create("iace")
+    started_ns = time.time_ns()
+    second = iace(*run, env=env)
+    assert second.code == 0, second.err[-3000:]
+    influx.deliver(second.cwd / ".iace")
+    runs = influx.query('SELECT "lambda1" FROM iace_parameter GROUP BY "run"', "iace")
+    earlier, later = sorted([at_ns for at_ns, _ in part["values"]] for part in runs)
+    assert earlier[-1] < started_ns < later[-1] < time.time_ns()
+    assert later == list(range(later[0], later[-1] + 1, 10**9))
+    assert len(earlier) == len(later) == stored(second.cwd, 2)[0]
 
 
 def test_backtest_and_replay_read_influxdb_as_the_runs_own_store(influx, iace):

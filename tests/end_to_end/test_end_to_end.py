@@ -209,7 +209,7 @@ class Stack:
 
 @pytest.fixture
 def stack(need_programs, start_iace, tmp_path):
-    need_programs("influxd", "nginx", "prometheus", "promtool", "prometheus-alertmanager", "amtool")
+    need_programs("influxd", "prometheus", "promtool", "prometheus-alertmanager", "amtool")
     with Stack(start_iace, tmp_path) as running:
         yield running
 

@@ -1,8 +1,7 @@
-"""Real servers for tests, as Debian packages them: InfluxDB behind nginx, VictoriaMetrics, Prometheus, Alertmanager.
+"""Real servers for tests, as Debian packages them: InfluxDB, VictoriaMetrics, Prometheus, Alertmanager.
 
-Each listens on a free loopback port, keeps its files in the given directory, and is stopped by its process id. Debian's
-InfluxDB lacks the v2 write route, so nginx rewrites it to the v1 one; the engine, its parser, its type rules and
-InfluxQL are real. `stop` and `start` simulate an outage: the port and the data stay.
+Each listens on a free loopback port, keeps its files in the given directory, and is stopped by its process id.
+`stop` and `start` simulate an outage: the port and the data stay.
 """
 
 from __future__ import annotations
@@ -52,6 +51,7 @@ bind-address = "127.0.0.1:0"
 [http]
   bind-address = "127.0.0.1:{port}"
   log-enabled = false
+  auth-enabled = {auth}
 [logging]
   level = "error"
 """
@@ -71,20 +71,6 @@ http {{
   uwsgi_temp_path {directory}/uwsgi;
   scgi_temp_path {directory}/scgi;
 {http}}}
-"""
-_WRITE_ROUTE = """
-  client_max_body_size 32m;
-  client_body_buffer_size 8m;
-  map $arg_precision $v1_precision {{ default $arg_precision; us u; "" ns; }}
-  server {{
-    listen 127.0.0.1:{port};
-    proxy_set_header Authorization "";
-    location = /api/v2/write {{
-      rewrite ^ /write?db=$arg_bucket&precision=$v1_precision? break;
-      proxy_pass http://127.0.0.1:{behind};
-    }}
-    location / {{ proxy_pass http://127.0.0.1:{behind}; }}
-  }}
 """
 
 
@@ -155,18 +141,6 @@ class Daemon:
             return response.read().decode()
 
 
-class Influxd(Daemon):
-    """InfluxDB 1.x itself."""
-
-    def __init__(self, directory: Path) -> None:
-        super().__init__("influxd", directory, "/ping")
-
-    def command(self) -> list[str]:
-        config = self.directory / "influxd.conf"
-        config.write_text(_INFLUXD.format(directory=self.directory, port=self.port))
-        return [binary("influxd"), "-config", str(config)]
-
-
 class Nginx(Daemon):
     """An nginx; a subclass defines its `http` block."""
 
@@ -181,49 +155,17 @@ class Nginx(Daemon):
         return [binary("nginx"), "-p", str(self.directory), "-c", str(config), "-e", str(self.directory / "error.log")]
 
 
-class WriteRoute(Nginx):
-    """The proxy that gives InfluxDB 1.6 the v2 write route."""
+class InfluxServer(Daemon):
+    """InfluxDB 1.x; with `needs_login` it serves only users that it knows."""
 
-    def __init__(self, directory: Path, behind: int) -> None:
-        super().__init__("nginx", directory, "/ping")
-        self._behind = behind
+    def __init__(self, directory: Path, *, needs_login: bool = False) -> None:
+        super().__init__("influxd", directory, "/ping")
+        self._auth = str(needs_login).lower()
 
-    def http(self) -> str:
-        return _WRITE_ROUTE.format(port=self.port, behind=self._behind)
-
-
-class InfluxServer:
-    """InfluxDB behind nginx, at `url`; `with` starts and ends both."""
-
-    def __init__(self, directory: Path) -> None:
-        self._influxd = Influxd(directory / "influxd")
-        self._nginx = WriteRoute(directory / "nginx", self._influxd.port)
-        self.url = f"http://127.0.0.1:{self._nginx.port}"
-
-    def __enter__(self) -> Self:
-        self.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.stop()
-
-    def start(self) -> None:
-        """Start with the existing data."""
-        self._influxd.start()
-        self._nginx.start()
-
-    def stop(self) -> None:
-        """Stop both; connections are refused from now on."""
-        self._nginx.stop()
-        self._influxd.stop()
-
-    def stop_database(self) -> None:
-        """End InfluxDB only: nginx answers 502 from now on; `start_database` ends that."""
-        self._influxd.stop()
-
-    def start_database(self) -> None:
-        """Start InfluxDB again, behind the nginx that is running."""
-        self._influxd.start()
+    def command(self) -> list[str]:
+        config = self.directory / "influxd.conf"
+        config.write_text(_INFLUXD.format(directory=self.directory, port=self.port, auth=self._auth))
+        return [binary("influxd"), "-config", str(config)]
 
     def deliver(self, data_directory: Path, database: str = "iace") -> None:
         """Send what a controller has left in its data directory, as its next start would.

@@ -78,23 +78,19 @@ def test_unsent_data_is_counted_and_sent_later(opened, plant, caplog):
     reopened.close()
 
 
-@pytest.mark.parametrize(
-    ("settings", "real_time"),
-    [({}, True), ({"influxdb": {"url": NOWHERE}}, False)],
-    ids=["not configured", "virtual time"],
-)
-def test_influxdb_is_not_used_without_a_url_or_a_time_of_day(opened, plant, settings, real_time, tmp_path):
-    """Without a URL, and in virtual time without a base time, there is no spool and no account."""
-    sinks = opened(settings, real_time=real_time)
+def test_influxdb_is_not_used_without_a_url(opened, plant, tmp_path):
+    """There is no spool and no account then."""
+    sinks = opened({})
     live(sinks, plant)
     sinks.close()
     assert list(sinks.accounts()) == ["sqlite"]
     assert not (tmp_path / "influxdb").exists()
 
 
-def test_a_virtual_run_with_a_base_time_uses_influxdb(opened, plant):
-    """With a base time a virtual run has a time of day."""
-    sinks = opened({"influxdb": {"url": NOWHERE, "base_time": "2026-01-01T00:00:00Z"}}, real_time=False)
+@pytest.mark.parametrize("base_time", [None, "2026-01-01T00:00:00Z"])
+def test_a_virtual_run_uses_influxdb(opened, plant, base_time):
+    """It does so with and without a base time."""
+    sinks = opened({"influxdb": {"url": NOWHERE, "base_time": base_time}}, real_time=False)
     live(sinks, plant)
     sinks.close()
     assert sinks.accounts()["influxdb"].buffered > 0

@@ -10,8 +10,11 @@ import threading
 from contextlib import ExitStack, closing, suppress
 from http.server import BaseHTTPRequestHandler
 from itertools import count
+from urllib.parse import urlencode
+from urllib.request import urlopen
 
 import pytest
+import real_servers
 import store_contract
 from hypothesis import HealthCheck, Phase, example, given, settings, strategies as st
 from served import ServedHttp
@@ -30,6 +33,7 @@ from metrics.store.influx import (
 )
 from metrics.store.rollups import Aggregate, Point, Sample
 from metrics.store.spool import Pace, refused_lines
+from metrics.store.virtual_run import VirtualRunStore
 from metrics.store.writer import StoreAccounts
 
 globals().update(store_contract.TESTS)
@@ -181,18 +185,10 @@ def test_other_plants_are_not_read(target, tmp_path):
 
 
 def test_an_outage_loses_nothing(open_store, influx_server, target, tmp_path):
-    """What is written while the database is down, and while even the proxy is, arrives once they are back."""
+    """What is written while the database is down arrives once it is back."""
     store = open_store(target)
-    store.write(points(100))
+    store.write(points(200))
     sent(store)
-    influx_server.stop_database()
-    try:
-        store.write(points(100, 100))
-        until(lambda: store.failure is not None)
-        assert "answers with status 502" in str(store.failure)
-    finally:
-        influx_server.start_database()
-    until(lambda: store.accounts().written == 200)
     influx_server.stop()
     try:
         store.write(points(100, 200))
@@ -238,6 +234,81 @@ def test_a_missing_database_is_no_refusal(open_store, influx_server):
     )
     influx_server.create(name)
     until(lambda: store.accounts().written == 10)
+
+
+def test_the_write_route_is_found_and_remembered(answering):
+    """A server without the v2 route gets the lines at /write, until an upgrade swaps the routes."""
+    requests, routes = [], ["/write"]
+
+    def answer(_method, path, _body):
+        requests.append(path)
+        return (204, {}, b"") if path.partition("?")[0] in routes else (404, {}, b"404 page not found")
+
+    with closing(InfluxClient(InfluxTarget(answering(answer), "db/week"))) as client:
+        assert client.send([b"m v=1 1"]) == client.send([b"m v=1 2"]) == []
+        routes[:] = ["/api/v2/write"]
+        assert client.send([b"m v=1 3"]) == client.send([b"m v=1 4"]) == []
+        routes.clear()
+        with pytest.raises(StoreFailedError, match=r"has neither .* check that influxdb\.url"):
+            client.send([b"m v=1 5"])
+    assert "".join("2" if "v2" in path else "1" for path in requests) == "21112221"
+    assert requests[1] == "/write?db=db&precision=ns&rp=week"
+
+
+def test_a_missing_bucket_is_no_missing_route(answering):
+    """InfluxDB 2 explains its 404 in JSON, and is not asked at the old route."""
+    requests = []
+
+    def answer(_method, path, _body):
+        requests.append(path)
+        return 404, {}, b'{"code":"not found","message":"bucket b not found"}'
+
+    client = InfluxClient(InfluxTarget(answering(answer), "b"))
+    with closing(client), pytest.raises(StoreFailedError, match="bucket b not found: check its bucket"):
+        client.send([b"m v=1 1"])
+    assert len(requests) == 1
+
+
+def test_a_user_logs_in_at_a_real_server(need_programs, tmp_path):
+    """With "user:password" as the token, lines are written and read; a wrong password costs no line."""
+    need_programs("influxd")
+    with real_servers.InfluxServer(tmp_path, needs_login=True) as server:
+        server.query(f"CREATE USER ann WITH PASSWORD '{SECRET}' WITH ALL PRIVILEGES", method="POST")
+        arguments = urlencode({"q": "CREATE DATABASE iace", "u": "ann", "p": SECRET})
+        urlopen(f"{server.url}/query?{arguments}", b"", timeout=PATIENCE_S).close()
+        with closing(InfluxClient(InfluxTarget(server.url, "iace/autogen", token=f"ann:{SECRET}"))) as client:
+            assert client.send([b"m v=1 1"]) == []
+            assert client.query("SELECT v FROM m")[0]["values"] == [[1, 1]]
+        client = InfluxClient(InfluxTarget(server.url, "iace", token=f"ann:not-{SECRET}"))
+        with closing(client), pytest.raises(StoreFailedError, match="check its token"):
+            client.send([b"m v=2 2"])
+
+
+def test_a_virtual_run_ends_at_the_present(target, influx_server, bucket, tmp_path):
+    """Its points keep their distances, and none is lost although they are far more than the outbox has in memory."""
+    pace = Pace(batch_points=100, memory_points_max=300)
+    store = VirtualRunStore(target, tmp_path, plant="p", run="r", pace=pace, wall_ns=lambda: T0)
+    for start in range(0, 2000, 50):
+        store.write(Point("kpi.gas", at_ns, float(at_ns)) for at_ns in range(start, start + 50))
+    store.write_event(kind="K", state="S", text="a text 7", seq=1, at_ns=2000)
+    assert store.accounts() == StoreAccounts(produced=2001, written=0, rejected=0, dropped=0, buffered=2001)
+    store.close(PATIENCE_S)
+    assert store.accounts() == StoreAccounts(produced=2001, written=2001, rejected=0, dropped=0, buffered=0)
+    assert influx_server.query("SELECT text FROM iace_event", bucket)[0]["values"] == [[T0, "a text 7"]]
+    stored = influx_server.query("SELECT gas FROM iace_kpi", bucket)[0]["values"]
+    assert stored == [[T0 - 2000 + value, value] for value in range(2000)]
+
+
+def test_a_virtual_run_keeps_its_latest_points_within_the_limit(target, influx_server, bucket, tmp_path):
+    """The oldest points are dropped and counted."""
+    store = VirtualRunStore(target, tmp_path, plant="p", run="r", spool_bytes_max=10_000, wall_ns=lambda: T0)
+    for start in range(0, 10_000, 100):
+        store.write(points(100, start))
+    store.close(PATIENCE_S)
+    accounts = store.accounts()
+    assert (accounts.produced, accounts.written + accounts.dropped) == (10_000, 10_000)
+    assert 0 < accounts.written < 10_000
+    assert influx_server.query("SELECT last(coherence) FROM iace_kpi", bucket)[0]["values"] == [[T0, 9999 / 8]]
 
 
 def test_unparsable_lines_are_told_apart_by_the_real_parser(target):
