@@ -30,7 +30,7 @@ from state.machine.event import Event, EventKind, Phase
 
 SCENARIO = "byzantine-node"
 TARGET = Path(__file__).resolve().parents[1] / "docs" / "run.svg"
-WIDTH = 100
+WIDTH = 80
 LATER_TICKS = 40  # so that the dip of the KPIs and their recovery are visible
 
 

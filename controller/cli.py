@@ -36,21 +36,21 @@ COMMANDS = {
 
 NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO})
 
-DESCRIPTION = """IACE finds servers that are slow or failing while their health checks stay green, drains them at the
-load balancer, and readmits them once they have recovered."""
+DESCRIPTION = """IACE governs QECS clusters, and servers behind load balancers. It isolates nodes that are slow or
+failing, heals what it can, verifies that this helped, and readmits the nodes once they have recovered."""
 
-EPILOG = """start here, with your own servers:
+EPILOG = """start here, with a simulated QECS cluster:
+  iace run --scenario byzantine-node                          isolate a faulty node among 50
+  iace qecs serve --port 8600                                 start it as a server ...
+  iace run --plant http --url http://127.0.0.1:8600           ... and govern it over HTTP
+
+or with your own servers:
   iace doctor --haproxy /run/haproxy/admin.sock               check the setup
   iace run --dry-run --haproxy /run/haproxy/admin.sock        report bad servers, and change nothing
   iace govern --haproxy /run/haproxy/admin.sock               isolate bad servers of all its HTTP backends
   iace status                                                 show what is wrong, and what to do
   iace init --prometheus http://127.0.0.1:9090 >iace.toml     propose a configuration
   iace backtest --last 24h                                    show which servers would have been isolated
-
-or with a simulated cluster:
-  iace run --scenario byzantine-node                          isolate a faulty node among 50
-  iace qecs serve --port 8600                                 start it as a server ...
-  iace run --plant http --url http://127.0.0.1:8600           ... and govern it over HTTP
 
 exit codes of `iace run`: 0 success; 10, 20, 30, 40 a check failed; 50 outside limits, such as too many errors;
 51 isolation blocked; 60 safe mode; 61 inconclusive; 65 bad data; 69 no connection; 70 internal error;

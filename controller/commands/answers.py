@@ -31,6 +31,7 @@ from controller.report.event_text import (
     status_text,
     vocabulary,
 )
+from controller.report.fitted_text import ShortLine, text_grid
 from controller.report.progress import rich_console
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.number_text import counted, percent, quantity
@@ -205,12 +206,13 @@ def overview(services: Sequence[Json], counts: Json, services_max: int, healthy:
     table = Table.grid(padding=(0, 2), expand=True)
     table.add_column(overflow="fold")  # a name that was cut off could not be used in a command
     table.add_column(no_wrap=True)
-    table.add_column(no_wrap=len(services) > WRAPPED_MAX, overflow="ellipsis", ratio=1)
+    table.add_column(overflow="fold", ratio=1)
     for service in services[:services_max]:
         in_service = int(service["nodes"]) - int(service["out"])
         style = "bold red" if service.get("problem") else ""
         text = plain("; ".join(notes(service)) or _condition(service))
-        table.add_row(styled(service["service"], style), f"{in_service} of {service['nodes']} in service", text)
+        condition = ShortLine(text.plain) if len(services) > WRAPPED_MAX else text
+        table.add_row(styled(service["service"], style), f"{in_service} of {service['nodes']} in service", condition)
     parts: list[RenderableType] = [Padding.indent(table, 2)] if services else []
     if len(services) > services_max:
         parts.append(line(f"and {len(services) - services_max} more services that need attention: iace clusters"))
@@ -452,8 +454,8 @@ def _events(data: Json) -> Iterator[RenderableType]:
         yield plain(event.get("text", ""))
         if kind and event.get("data"):
             yield plain(json.dumps(event["data"], sort_keys=True))
-    events = Table.grid(padding=(0, 2))
-    events.add_column(justify="right", no_wrap=True)
+    events = text_grid()
+    events.columns[0].justify, events.columns[0].no_wrap = "right", True
     for item in list(data.get("events") or ())[-EXPLAINED_EVENTS_MAX:]:
         events.add_row(str(item.get("seq")), plain(f"{when(item, 'at')}  {item.get('text')}"))
     if events.rows:
@@ -580,7 +582,7 @@ def _headline(problem: Json) -> RenderableType:
 
 def _advice(problem: Json) -> RenderableType:
     """What IACE does, did and does not do, and what to do now, one below the other."""
-    table = Table.grid(padding=(0, 2))
+    table = text_grid()
     for label, text in lines(problem):
         if text:
             table.add_row(styled(label, "bold" if label == "to do" else "dim"), styled(text))

@@ -102,17 +102,36 @@ API_OPTIONS = ("--api", "--token-file", "--format")
 
 
 class Paragraphs(argparse.RawDescriptionHelpFormatter):
-    """Wraps paragraphs at the width of the terminal, but not examples and tables."""
+    """Wraps paragraphs at the width of the terminal, and of examples and tables only the remarks."""
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:
         return "\n\n".join(self._paragraph(paragraph, width, indent) for paragraph in text.split("\n\n"))
 
     def _paragraph(self, text: str, width: int, indent: str) -> str:
         if any(line.startswith(" ") or "  " in line.strip() for line in text.splitlines()):
+            lines = text.splitlines()
+            if any(len(indent + line) > width and _REMARK.fullmatch(line) for line in lines):
+                text = "\n".join(part for line in lines for part in _stacked(line, width - len(indent)))
             return super()._fill_text(text, width, indent)
         plain = " ".join(text.split())
         fitting = textwrap.TextWrapper(width, indent, indent, break_on_hyphens=False, break_long_words=False)
         return fitting.fill(plain)
+
+
+_REMARK = re.compile(r"( +)(\S.*?)  +(\S.*)")  # an indented command, and what it does
+
+
+def _stacked(line: str, width: int) -> list[str]:
+    """A command with its remark on other lines: a shell's comment above it, any other remark below."""
+    match = _REMARK.fullmatch(line)
+    if match is None:
+        return [line]
+    indent, command, remark = match.groups()
+    is_comment = remark.startswith("# ")
+    prefix = indent + ("# " if is_comment else "    ")
+    wrapper = textwrap.TextWrapper(width, prefix, prefix, break_on_hyphens=False, break_long_words=False)
+    remarks = wrapper.wrap(remark.removeprefix("# "))
+    return [*remarks, indent + command] if is_comment else [indent + command, *remarks]
 
 
 class Parser(argparse.ArgumentParser):
@@ -280,7 +299,8 @@ _ENVIRONMENT = {
     "NO_COLOR": "If it is set, output has no colours.",
 }
 INSTALL = """bash:  iace completion bash > ~/.local/share/bash-completion/completions/iace
-zsh:   iace completion zsh > DIR/_iace       with DIR in $fpath before compinit; or: source <(iace completion zsh)
+zsh:   iace completion zsh > DIR/_iace, with DIR in $fpath before compinit
+       or: source <(iace completion zsh)
 fish:  iace completion fish > ~/.config/fish/completions/iace.fish"""
 
 

@@ -130,7 +130,7 @@ def _add_governing_options(parser: argparse.ArgumentParser, qecs: argparse._Argu
 
 def add_plant_options(parser: argparse.ArgumentParser) -> argparse._ArgumentGroup:
     """Add the options that choose configuration and plant; returns the group of those that a fleet does not need."""
-    qecs = parser.add_argument_group("options for QECS clusters and recordings, not needed for your servers")
+    qecs = parser.add_argument_group("options for QECS clusters and recordings")
     cli.add_argument(parser, "--config")
     text = "what to govern: a simulated cluster (the default without a load balancer), a real one, servers, a recording"
     cli.add_argument(qecs, "--plant {embedded,http,fleet,replay}", text)
@@ -210,15 +210,18 @@ def _recording(options: argparse.Namespace) -> str | None:
 
 
 def _run(options: argparse.Namespace) -> int:
-    """Judge the servers for some minutes, write a report, and end with an exit code.
+    """Govern for some minutes, write a report, and end with an exit code.
 
-    Compare the servers with their peers for five minutes, isolate bad ones unless it is a dry run, and write a report.
-    Without a load balancer or a configuration, it checks a simulated QECS cluster instead.
+    Take a QECS cluster through phases I to IV: check it, isolate its gravity wells, heal its parameters, and write
+    proposals and a report. Without --url or a configuration, it is the embedded, simulated cluster. With a load
+    balancer, compare its servers with their peers for five minutes, and isolate bad ones unless it is a dry run.
 
     Examples:
-      iace run --dry-run --haproxy /run/haproxy/admin.sock    # which servers would IACE isolate?
-      iace run --dry-run --ticks 60 --format json             # one minute, for the servers of iace.toml
-      iace run --scenario cluster-fault; echo $?              # simulated; 51: a limit prevented the isolation
+      iace run --scenario byzantine-node              # isolates a faulty node
+      iace run --scenario cluster-fault; echo $?      # 51: a limit prevented that
+      iace run --url http://127.0.0.1:8600            # a real QECS cluster
+      iace run --dry-run --haproxy /run/haproxy/admin.sock
+      iace run --dry-run --ticks 60 --format json     # the servers of iace.toml
       iace run --plant replay --from recorded.csv
     """
     end_at_sigterm()  # before the imports, and until the run takes its signals itself

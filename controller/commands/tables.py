@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from rich.box import SIMPLE_HEAD
 from rich.console import Group, RenderableType
 from rich.padding import Padding
 from rich.progress import Progress
@@ -27,6 +26,7 @@ from controller.report.event_text import (
     visible,
     vocabulary,
 )
+from controller.report.fitted_text import FittedTable, text_grid
 from controller.report.progress import rich_console
 from metrics.number_text import counted, moment, percent, quantity
 from metrics.shell_text import iace_command
@@ -42,7 +42,7 @@ SEVERITY_STYLES = {"critical": "bold red", "warning": "yellow", "info": "dim"}
 _STANDINGS = {"finding": "{}", "advice": "advice", "ok": "passed", "skipped": "not checked"}
 # Other columns hold names, which are not wrapped.
 _FLOWING = ("", "why", "title", "created", "expires", "reason")
-_FLOWING_MIN = 10
+_OPTIONAL = ("cluster", "group", "kind", "created", "no data")  # left out in a narrow terminal, in this order
 _PAST = ("at", "since", "first", "last", "started")  # always in the past, even if the clocks differ
 
 
@@ -152,7 +152,7 @@ def findings(results: Sequence[dict[str, str]]) -> RenderableType:
                 names.setdefault((result["text"], result["mend"]), []).append(result["name"])
         if not names:
             continue
-        table = Table.grid(padding=(0, 2))
+        table = text_grid()
         for (text, remedy), (first, *alike) in names.items():
             table.add_row(first, plain(f"{text} (also {', '.join(alike)})" if alike else text))
             if standing == "finding":
@@ -305,11 +305,9 @@ def clusters(ranked: Sequence[Json], system: str) -> RenderableType:
 
 def new_table(*columns: str, flowing: Sequence[str] = _FLOWING, right: Sequence[str] = ()) -> Table:
     """An empty table; `flowing` names the columns that may wrap, `right` those of numbers."""
-    table = Table(box=SIMPLE_HEAD, pad_edge=False)
+    table = FittedTable(optional=[column for column in _OPTIONAL if column in columns[1:]])
     for column in columns:
-        wraps = column in flowing
-        table.add_column(column, overflow="fold", no_wrap=not wraps, min_width=_FLOWING_MIN if wraps else None)
-        table.columns[-1].justify = "right" if column in right else "left"
+        table.add_column(column, no_wrap=column not in flowing, justify="right" if column in right else "left")
     return table
 
 

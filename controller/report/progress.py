@@ -16,10 +16,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Any, Self, cast
 
-from rich.box import SIMPLE_HEAD
 from rich.console import Console, Group, RenderableType
 from rich.live import Live
-from rich.table import Table
 from rich.text import Text
 
 from controller.report import run_summary
@@ -33,6 +31,7 @@ from controller.report.event_text import (
     visible,
     vocabulary,
 )
+from controller.report.fitted_text import FittedTable
 from controller.report.run_record import KpiHistory, RunRecord
 from controller.report.run_summary import limit_text, sparkline
 from controller.report.timeline import PlantCalendar
@@ -208,9 +207,12 @@ class _ErrorIgnoringStream:
 SHOWN = ("coherence", "gas", "rsi", "action_cost")
 STAGES = (Phase.PHASE_I, Phase.PHASE_II, Phase.PHASE_III, Phase.GOVERNING, Phase.PHASE_IV)
 ROWS_MAX = 10
-BAR_CHARACTERS = 30
+BAR_CHARACTERS = 24
 PLAIN_WIDTH = 100
 _COURSE_TICKS = 120
+# Columns of the summary that a narrow terminal leaves out, in this order, and those that never wrap.
+_OPTIONAL = ("course", "time", "cluster", "undecided", "skipped", "times outside", "decided", "about", "range")
+_UNWRAPPED = ("course", "time", "range")
 
 _KPI_STYLES: Mapping[KpiStatus, str] = {
     KpiStatus.HEALTHY: "green",
@@ -257,7 +259,7 @@ def rich_console(stream: IO[str]) -> Console:
 
 def live_view(status: RunStatus) -> Text:
     """The whole live view, as one text: tables would take ten times as long at every redraw."""
-    text = Text() if status.terms.is_fleet else Text(no_wrap=True, overflow="ellipsis")
+    text = Text()
     if status.terms.is_fleet:
         text.append(_fleet_status(status), "bold")
     else:
@@ -298,10 +300,9 @@ def summary(record: RunRecord, paths: Sequence[Path], *, is_fleet: bool = False)
 
 def _table(summary_: run_summary.Table) -> RenderableType:
     header, *rows = summary_.lines()
-    table = Table(*header, box=SIMPLE_HEAD, title=summary_.title, title_justify="left", title_style="bold")
-    table.pad_edge = False
-    table.columns[0].overflow = "fold"  # a name that was cut off could not be used in a command
-    table.columns[-1].no_wrap = True  # times, or a sparkline
+    table = FittedTable(summary_.title, optional=_OPTIONAL)
+    for name in header:
+        table.add_column(name, no_wrap=name in _UNWRAPPED)
     for row in rows[:ROWS_MAX]:
         table.add_row(*(Text(printable(cell), _STYLES.get(cell, "")) for cell in row))
     more = [Text(f"and {len(rows) - ROWS_MAX} more, all in the report", "dim")] if len(rows) > ROWS_MAX else []

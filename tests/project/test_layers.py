@@ -22,6 +22,7 @@ HOMES = {
     "PIL": ("controller/report/plots.py",),
     "qecs": ("qecs/", "controller/commands/admin.py", "controller/plants/qecs/embedded"),
     "rich": (
+        "controller/report/fitted_text.py",
         "controller/report/progress.py",
         "controller/commands/tables.py",
         "controller/commands/answers.py",

@@ -25,6 +25,17 @@ def test_a_command_is_read_without_the_others(command):
     assert alone[command].format_help() == WHOLE[command].format_help()
 
 
+@pytest.mark.parametrize("command", ["", *WHOLE])
+def test_help_fits_a_narrow_terminal(command, monkeypatch):
+    """At 80 columns only a command to copy may be longer than a line, and no word is lost."""
+    parser = WHOLE[command] if command else _parser()
+    monkeypatch.setenv("COLUMNS", "80")
+    narrow = parser.format_help()
+    too_long = [line.strip() for line in narrow.splitlines() if len(line) > 80]
+    assert [line for line in too_long if "  " in line or "iace " not in line] == []
+    assert set((parser.epilog or "").split()) <= set(narrow.split())
+
+
 @pytest.mark.parametrize(
     ("code", "modules"),
     [

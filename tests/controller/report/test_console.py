@@ -75,8 +75,8 @@ def play(console, record, ticks=40):
         console.finish(record, [Path("reports/report.json")])
 
 
-def text(renderable):
-    console = Console(file=io.StringIO(), width=PLAIN_WIDTH, markup=False, highlight=False)
+def text(renderable, width=PLAIN_WIDTH):
+    console = Console(file=io.StringIO(), width=width, markup=False, highlight=False)
     console.print(renderable)
     return console.file.getvalue()
 
@@ -188,7 +188,7 @@ def test_the_live_view_shows_the_status(eventful_run):
     )
     output = text(live_view(status))
     assert "✔ PHASE_I    2 of 2 checks passed" in output
-    assert "▶ GOVERNING  ━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━ tick 150 of 300 · gravity-well daemon" in output
+    assert "▶ GOVERNING  ━━━━━━━━━━━━━━━━━━━━━━━━ tick 150 of 300 · gravity-well daemon" in output
     assert "· PHASE_IV   improvement proposal and corrections" in output
     assert "coherence    0.977   ≥ 0.9" in output
     assert "ISOLATING  isolated 1: n07" in output
@@ -226,6 +226,19 @@ def test_the_summary_counts_checks_and_names_the_verdict(eventful_run):
     assert any(row[:5] == ["coherence", "0.9766", "≥", "0.9", "healthy"] for row in rows)
     for start in (["n03", "c1", "3.25"], ["n07", "c1", "3.25"], ["n08", "1.90", "43", "%"]):
         assert any(row[: len(start)] == start for row in rows)
+
+
+@pytest.mark.parametrize("width", [40, 60, 80, 100, 160])
+def test_a_narrow_terminal_cuts_no_word_and_no_number(eventful_run, width):
+    """The summary has fewer columns instead, and the live view wraps."""
+    event = "[331 s] " + "n07 is a gravity well, |g| 4.37e-08; " * 3
+    status = RunStatus(CATALOGUE, Phase.GOVERNING, 150, 300, history=eventful_run.history, lines=deque([event]))
+    for view in (summary(eventful_run, []), live_view(status)):
+        words, all_words = ({word for word in text(view, own).split() if word.isascii()} for own in (width, 1000))
+        assert {word.rstrip(":") for word in words} <= {word.rstrip(":") for word in all_words}
+        assert {"coherence", "n07"} <= words
+        assert "…" not in text(view, width)
+        assert max(map(len, text(view, width).splitlines())) <= width
 
 
 def test_a_pipe_has_a_hundred_columns():
