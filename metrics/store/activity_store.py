@@ -99,7 +99,7 @@ class ActivityStore:
         """The rows with counts of this time; a few at a time, so that writers are not blocked."""
         after: tuple[float, int] = (-np.inf, -1)
         while self.path.exists():
-            with reading(self.path) as connection:
+            with reading(self.path, len(_UPGRADES)) as connection:
                 rows = connection.execute(
                     "SELECT servers, counts, first_s, activity.rowid FROM activity JOIN fleets ON id = fleet_id "
                     "WHERE last_s > ? AND first_s <= ? AND (first_s, activity.rowid) > (?, ?) "

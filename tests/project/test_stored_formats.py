@@ -4,6 +4,7 @@ import json
 import sqlite3
 from contextlib import closing
 
+import numpy as np
 import pytest
 from repository import ROOT
 
@@ -17,6 +18,8 @@ from controller.lifecycle.cleanup import ReadmissionProcess
 from controller.proposals import builder
 from controller.system.format_version import NewerFormatError
 from metrics.errors import IaceError
+from metrics.observation import Activity, Count
+from metrics.store.activity_store import ActivityStore
 from metrics.store.sqlite import SqliteStore
 from state.journal.journal import Journal
 
@@ -105,7 +108,16 @@ def test_the_journal_has_its_documented_version(tmp_path):
         assert journal.noted("schema_version") == str(documented("journal.db"))
 
 
+def record_counters(path):
+    store = ActivityStore(path, 3600.0)
+    if path.exists():
+        list(store.read(0.0, 9.0))  # a backtest only reads
+    else:
+        store.write([Activity(1.0, 1.0, ("s1",), np.ones((len(Count), 1), np.float32))])
+
+
 DATABASES = {
+    "servers.db": record_counters,
     "telemetry.db": lambda path: SqliteStore(path).close(),
 }
 
