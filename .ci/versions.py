@@ -26,6 +26,7 @@ TOOLS = ("pytest", "pytest-timeout", "pytest-xdist", "hypothesis", "jsonschema",
 TESTS = (
     "tests/controller/api/test_api.py",
     "tests/controller/api/test_api_server.py",
+    "tests/controller/backtest/test_rule_files.py",
     "tests/controller/commands/test_run_again.py",
     "tests/controller/config",
     "tests/controller/lifecycle/test_standby.py",

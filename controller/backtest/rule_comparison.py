@@ -3,9 +3,8 @@
 Source: docs/backtest.md.
 """
 
-import re
 import tomllib
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from importlib.resources import files
 from itertools import chain
@@ -16,15 +15,15 @@ import numpy as np
 
 from controller.backtest.backtest import isolations_in
 from controller.backtest.fleet import ACTION_LAG_TICKS
-from controller.backtest.rule_files import FoundRule, RuleFile, parse_rules
-from controller.backtest.rules import WINDOW_S, Case, OutlierDetection, Period, Rule, Traffic
+from controller.backtest.rule_coverage import Parts, own_rules
+from controller.backtest.rule_files import RuleFile, parse_rules
+from controller.backtest.rule_formats.found import FoundRule
+from controller.backtest.rules import WINDOW_S, Case, OutlierDetection, Period, Traffic
 from controller.report.event_text import named
-from metrics.gravity.node_comparison import Indices
 from metrics.observation import Floats
 from state.machine.event import EventKind
 
 SETTINGS = tomllib.loads(files(__package__).joinpath("rules.toml").read_text(encoding="utf-8"))
-OWN_RULES_MAX = 6
 PROBATION_SHARE = 0.1  # of its requests, which a server on probation gets by default
 HEALTHY_SHARE_MAX = 0.05  # of its ejections, up to which a setting is recommended
 GAIN_MIN = 0.02  # share of the bad requests that a recommended setting must spare in addition
@@ -44,8 +43,8 @@ def compare_rules(
     progress: Callable[[float], None] = lambda _share: None,
 ) -> Json:
     """Compare IACE's `decisions` with the user's rules, the usual ones and other settings; returns JSON values."""
-    scorer, everywhere = _Scorer(traffic), np.arange(len(traffic.nodes))
-    notes = [f"not replayed, as no limit on bad requests: {named(own.other_alerts)}"] if own.other_alerts else []
+    scorer = _Scorer(traffic)
+    applicable, notes = own_rules(traffic, own)
     # A readmitted server gets all its requests, as with a balancer without weights. At best it gets a part of them.
     cases = [
         _isolations(traffic, decisions, end) for end in (EventKind.RESTORATION_INTENDED, EventKind.NODE_READMITTED)
@@ -53,20 +52,13 @@ def compare_rules(
     scorer.add("IACE", "IACE", "iace", "out if clearly worse than its peers; back on probation, later each time", cases)
     likely, best = scorer.results[0]["spared_range"]
     scorer.results[0]["spared_range"] = [likely, best - PROBATION_SHARE * (best - likely)]
-    by_name: defaultdict[str, list[FoundRule]] = defaultdict(list)
-    for file_rule in own.rules:
-        by_name[
-            f"your alert {file_rule.names[0]}" if file_rule.product == "alert" else f"your {file_rule.product}"
-        ].append(file_rule)
-    if more := list(by_name)[OWN_RULES_MAX:]:
-        notes.append(f"not replayed, as the limit is {OWN_RULES_MAX} rules: {named(more)}")
-    for name, candidates in list(by_name.items())[:OWN_RULES_MAX]:
-        scorer.replay(name, candidates[0].product, "yours", _servers_by_rule(traffic, name, candidates, notes))
+    for row in applicable:
+        scorer.replay(row.name, row.product, "yours", row.parts)
     usual, advice = usual_rules(), list[Json]()
-    products = list(dict.fromkeys(file_rule.product for file_rule in own.rules)) or ["HAProxy", "Envoy", "probe"]
+    products = list(dict.fromkeys(row.product for row in applicable)) or ["HAProxy", "Envoy", "probe"]
     for number, (name, file_rule) in enumerate(usual.items()):
         progress(number / (len(usual) + len(products)))
-        scorer.replay(name, file_rule.product, "usual", {file_rule.rule: everywhere})
+        scorer.replay(name, file_rule.product, "usual", [(file_rule.rule, range(len(traffic.nodes)))])
     for number, product in enumerate(products, start=len(usual)):
         progress(number / (len(usual) + len(products)))
         advice.append(_advice(scorer, product))
@@ -93,40 +85,6 @@ def _isolations(traffic: Traffic, decisions: Sequence[Mapping[str, Any]], end: E
         for server, node in enumerate(traffic.nodes)
         for from_s, until_s, data in isolations.get(node, ())
     ]
-
-
-def _servers_by_rule(traffic: Traffic, name: str, rules: Sequence[FoundRule], notes: list[str]) -> dict[Rule, Indices]:
-    """The servers to which each rule of one product applies; adds to `notes`. If none fits, one applies to all."""
-    members = {service: np.flatnonzero(np.array(traffic.services) == service) for service in set(traffic.services)}
-    matches = {own: _best_match(rules, own, [traffic.nodes[at] for at in members[own].tolist()]) for own in members}
-    if not any(matches.values()):
-        largest = max(rules, key=lambda match: len(match.names))
-        matches = dict.fromkeys(members, largest)
-        if len(members) > 1 or len({match.rule for match in rules}) > 1:
-            notes.append(f"{name} names none of these servers, so all get the rule of {named(largest.names[:1])}")
-    elif missing := sorted(service for service, match in matches.items() if not match):
-        notes.append(f"{name} has no rule for {named(missing)}")
-    parts: dict[Rule, Indices] = {}
-    for service, servers in sorted(members.items()):
-        if match := matches[service]:
-            parts[match.rule] = np.union1d(parts.get(match.rule, servers), servers)
-            notes += [f"{name}: {note}" for note in match.notes]
-            if isinstance(match.rule, OutlierDetection) and not match.rule.may_eject(0, len(servers)):
-                notes.append(f"{name} never ejects one of {len(servers)} servers: that is more than its limit")
-    return parts
-
-
-def _best_match(rules: Sequence[FoundRule], service: str, nodes: Sequence[str]) -> FoundRule | None:
-    """The rule with the name of a service, or else with the names, addresses or workload of most of its servers."""
-    servers = {node.rpartition("/")[2] for node in nodes}
-    workloads = {re.sub(r"(-[a-z0-9]{6,10})?-([a-z0-9]{5}|\d+)$|:\d+$", "", server) for server in servers}
-
-    def fit(found: FoundRule) -> tuple[bool, int, int]:
-        names = {*found.names, *(re.sub(r"^.*\||\.[a-z].*|:\d+$", "", name) for name in found.names)} - {""}
-        return service.rpartition("/")[2] in names, len(names & servers), len(names & workloads)
-
-    best = max(rules, key=fit)
-    return best if any(fit(best)) else None
 
 
 def _advice(scorer: "_Scorer", product: str) -> Json:
@@ -159,16 +117,24 @@ class _Scorer:
         self.bad_periods = [list(self._bad_periods(server)) for server in range(len(traffic.nodes))]
         self.results: list[Json] = []
 
-    def replay(self, name: str, product: str, origin: str, parts: Mapping[Rule, Indices]) -> None:
+    def replay(self, name: str, product: str, origin: str, parts: Parts) -> None:
         """Add the result of rules, each on its servers."""
-        is_certain = all(isinstance(rule, OutlierDetection) and not rule.consecutive_5xx for rule in parts)
+        is_certain = all(isinstance(rule, OutlierDetection) and not rule.consecutive_5xx for rule, _ in parts)
         cases = [
-            [period for rule, servers in parts.items() for period in rule.replay(self.traffic, servers, case)]
+            [period for rule, servers in parts for period in rule.replay(self.traffic, np.array(servers), case)]
             for case in ([Case.LIKELY] if is_certain else [Case.LIKELY, Case.WORST, Case.BEST])
         ]
-        texts = {str(rule): sorted({self.traffic.services[at] for at in own.tolist()}) for rule, own in parts.items()}
-        lines = [f"{named(services)}: {text}" if len(texts) > 1 else text for text, services in texts.items()]
+        lines = [f"{self._label(servers)}: {rule}" if len(parts) > 1 else str(rule) for rule, servers in parts]
         self.add(name, product, origin, "\n".join(lines), cases)
+
+    def _label(self, servers: Sequence[int]) -> str:
+        """The services of these servers, or their own names if they are only a part of one."""
+        services = self.traffic.services
+        chosen, sizes = Counter(services[at] for at in servers), Counter(services)
+        names = (
+            services[at] if chosen[services[at]] == sizes[services[at]] else self.traffic.nodes[at] for at in servers
+        )
+        return named(sorted(set(names)))
 
     def add(self, name: str, product: str, origin: str, text: str, cases: Sequence[Sequence[Period]]) -> None:
         """Add a result, and note in each bad period what the rule did about it."""

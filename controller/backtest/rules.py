@@ -11,11 +11,11 @@ import re
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from functools import cached_property
 from random import Random
-from typing import NamedTuple
+from typing import ClassVar, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -51,6 +51,7 @@ class Traffic:
     slow_s: Floats  # float64[N], the duration above which a request counts as slow; 0 if that is unknown
     otherwise_bad: Bools  # bool[N, T], by a signal that counts no requests
     gaps: Sequence[int] = ()  # the steps between two measurements that are far apart, of which nothing is known
+    only_service: str = ""  # the users' name of the service if there is just one, and that name is known
 
     @cached_property
     def lengths_s(self) -> Floats:
@@ -175,6 +176,7 @@ class TrafficLog:
     """Collects the traffic of a past, tick by tick."""
 
     def __init__(self) -> None:
+        self.only_service = ""  # as in `Traffic`
         self._servers: dict[str, int] = {}  # the position of each
         self._services: dict[str, str] = {}
         self._slow_s: dict[str, float] = {}  # by service
@@ -231,7 +233,7 @@ class TrafficLog:
                 f"the rules of balancers act within seconds, and these rows are {duration(traffic.step_s)} apart: "
                 f"export a row at least every {duration(STEP_MAX_S)}, or at most {duration(LONG_PAST_S)}"
             )
-        return traffic
+        return replace(traffic, only_service=self.only_service)
 
     def _add_step(self, now_s: float, passed_s: float, known_s: float) -> float:
         """End a step now and return its length; after a gap it covers only the time that is known."""
@@ -259,16 +261,16 @@ class TrafficLog:
                 self._slow_s[service] = float(match[1]) / (1000 if match[2] else 1)
 
 
-# Replays the rules by which HAProxy, Envoy, Kubernetes and alerts take servers out of service.
+# Replays the rules by which HAProxy, nginx, Envoy, Kubernetes and alerts take servers out of service.
 #
 # A past has the number of requests and errors in each step, but neither their order nor the results of health checks.
 # So a rule is replayed in the likely case, and in the worst and the best case for it. Random draws have a fixed seed.
 #
 # Sources: HAProxy 2.6's configuration manual and its `health_adjust`; Envoy's `config.cluster.v3.OutlierDetection` and
-# its `outlier_detection_impl.cc`; docs/backtest.md.
+# its `outlier_detection_impl.cc`; nginx' `ngx_http_upstream_round_robin.c`; docs/backtest.md.
 
 CHANCE_MIN = 1e-5  # of a run of failures in one step; less likely ones are not drawn
-ROUNDING_S = 1e-4
+ROUNDING_S, ROUNDING = 1e-4, 1e-6  # of times, and of numbers of requests
 REACTION_MAX_S = 900.0  # of a person to an alert, in the worst case
 
 
@@ -364,11 +366,15 @@ class HealthCheck:
     fast_interval_s: float  # between the checks of a server that is about to change its state
     error_limit: int = 0  # errors in a row, between two checks, that count as a failed one; 0 without `observe`
     limits_needed: int = 1  # how often that must happen before the next check passes
+    detail: str = field(default="", compare=False)  # what is checked, in the words of the file
 
     def __str__(self) -> str:
         if self.target is Target.NOTHING:
             return "no health check, so no server is ever isolated"
-        checks = f"{self.fall} failed checks of {self.target.value} (one every {duration(self.interval_s)})"
+        details = [self.detail, f"one every {duration(self.interval_s)}"]
+        if self.timeout_s != self.interval_s and self.target is not Target.PORT:
+            details.append(f"timeout {duration(self.timeout_s)}")
+        checks = f"{self.fall} failed checks of {self.target.value} ({', '.join(filter(None, details))})"
         often = f" {self.limits_needed} times" if self.limits_needed > 1 else ""
         errors = f"{self.error_limit} errors in a row{often} between two checks, or " if self.error_limit else ""
         return f"out after {errors}{checks}; back after {self.rise} passed"
@@ -417,6 +423,66 @@ class HealthCheck:
                     continue
             check_s, reached = min(check_s, at_s + self.fast_interval_s), reached + 1
         return at_s, check_s
+
+
+@dataclass(frozen=True, slots=True)
+class MaxFails:
+    """nginx' `max_fails`, with its defaults.
+
+    nginx adds up failures until `fail_timeout_s` pass without one. At the limit, the server is out for that time. Then
+    it gets one request, and stays out if that fails too.
+    """
+
+    STATUSES: ClassVar = (500, 502, 503, 504)  # those that `proxy_next_upstream` can name
+    ROUNDING_S: ClassVar = 0.5  # nginx counts whole seconds, which makes each time so much longer on average
+
+    max_fails: int = 1  # 0 if failures are not counted
+    fail_timeout_s: float = 10.0
+    statuses: tuple[int, ...] = ()  # that count as failures, besides failed connections and timeouts
+    read_timeout_s: float = 60.0
+
+    def __str__(self) -> str:
+        if not self.max_fails:
+            return "no failures are counted, so no server is ever isolated"
+        timeout = duration(self.fail_timeout_s)
+        failures = "1 failure" if self.max_fails == 1 else f"{self.max_fails} failures at most {timeout} apart"
+        statuses = f"status {', '.join(map(str, self.statuses))}" if self.statuses else "but no status 5xx"
+        kinds = f"no connection, no answer in {duration(self.read_timeout_s)}, {statuses}"
+        return f"out for {timeout} after {failures} ({kinds}); back when a request succeeds"
+
+    def replay(self, traffic: Traffic, servers: Indices, case: Case) -> Iterator[Period]:
+        """When these servers are out. A past does not show of which kind an error was, so the case decides."""
+        counts_errors = {Case.WORST: self.statuses == self.STATUSES, Case.LIKELY: bool(self.statuses)}.get(case, True)
+        edges_s = traffic.edges_s.tolist()
+        for server in servers.tolist() if self.max_fails else ():
+            failures = _late(traffic, server, self.read_timeout_s, in_doubt=False)
+            failures += traffic.errors[server] if counts_errors else 0.0
+            if failures.any():
+                shares, totals = share_of(failures, traffic.requests[server]), np.cumsum(np.append(0.0, failures))
+                yield from self._periods(server, edges_s, totals.tolist(), shares, are_even=case is Case.WORST)
+
+    def _periods(
+        self, server: int, edges_s: Sequence[float], totals: Sequence[float], shares: Floats, *, are_even: bool
+    ) -> Iterator[Period]:
+        """`totals` are the failures until each edge, and `shares` those of the requests of each step."""
+        random, timeout_s = Random(server), self.fail_timeout_s + self.ROUNDING_S  # noqa: S311 - a simulation
+        passed, fails, failed_s = 0.0, 0, -math.inf
+        while (passed := passed + (1.0 if are_even else random.expovariate(1.0))) < totals[-1]:
+            step = bisect_right(totals, passed) - 1
+            part = (passed - totals[step]) / (totals[step + 1] - totals[step])
+            at_s = edges_s[step] + part * (edges_s[step + 1] - edges_s[step])
+            fails, failed_s = 1 + (fails if at_s - failed_s <= timeout_s else 0), at_s
+            if fails < self.max_fails:
+                continue
+            while (at_s := at_s + timeout_s) < edges_s[-1]:
+                step = bisect_right(edges_s, at_s) - 1
+                if random.random() >= shares[step]:
+                    break
+            yield Period(server, failed_s, at_s)
+            if at_s >= edges_s[-1]:
+                return
+            part = (at_s - edges_s[step]) / (edges_s[step + 1] - edges_s[step])
+            passed, fails = totals[step] + part * (totals[step + 1] - totals[step]), 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -539,33 +605,98 @@ class Threshold:
     is_share: bool = True
     slower_than_s: float = 0.0  # 0 if failed requests are counted
     per_server: bool = True  # otherwise the limit is for the whole service, and its worst server is drained
+    per_service: bool = True  # otherwise it is for all services together
+    inclusive: bool = False  # whether the limit itself is too much
 
     def __str__(self) -> str:
+        return str(Combination(((self,),), self.for_s))
+
+    @property
+    def condition(self) -> str:
+        """When it is exceeded, in words."""
         amount = f"{percent(self.limit)} of the requests" if self.is_share else f"{self.limit:g} requests a second"
         bad = f"take over {duration(self.slower_than_s)}" if self.slower_than_s else "fail"
-        for_text = f", for {duration(self.for_s)}" if self.for_s else ""
-        scope = "a server" if self.per_server else "its service"
-        return f"a person drains it while over {amount} of {scope} {bad} within {duration(self.window_s)}{for_text}"
+        scope = "a server" if self.per_server else "its service" if self.per_service else "all services together"
+        return f"{'at least' if self.inclusive else 'over'} {amount} of {scope} {bad} {_within(self.window_s)}"
 
     def replay(self, traffic: Traffic, servers: Indices, case: Case) -> Iterator[Period]:
         """When these servers are out; they are whole services."""
-        groups = servers if self.per_server else traffic.service_of[servers]
+        return Combination(((self,),), self.for_s).replay(traffic, servers, case)
+
+    def bad_requests(self, traffic: Traffic, servers: Indices, case: Case) -> Counts:
+        """float32[servers, T], the requests that it counts."""
+        if not self.slower_than_s:
+            return traffic.errors[servers]
+        late = [_late(traffic, own, self.slower_than_s, in_doubt=case is not Case.WORST) for own in servers]
+        return np.array(late, np.float32)
+
+    def holds(self, traffic: Traffic, servers: Indices, case: Case) -> Bools:
+        """bool[T], whether these servers together exceed it at the end of each step."""
+        sums = self.bad_requests(traffic, servers, case).sum(axis=0), traffic.requests[servers].sum(axis=0)
+        if self.is_share and not np.any(_exceeds(sums[0], self.limit * sums[1], inclusive=self.inclusive)):
+            return np.zeros(len(sums[0]), np.bool_)  # as with most servers
         ends_s, window_s = traffic.edges_s[1:], max(self.window_s, traffic.step_s)
+        recent, requests = (traffic.between(values, ends_s - window_s, ends_s) for values in sums)
+        return _exceeds(recent, self.limit * (requests if self.is_share else window_s), inclusive=self.inclusive)
+
+
+@dataclass(frozen=True, slots=True)
+class MinimumTraffic:
+    """The condition of an alert that there are enough requests."""
+
+    rate: float  # requests a second
+    window_s: float
+    inclusive: bool = False
+
+    @property
+    def condition(self) -> str:
+        """When it holds, in words."""
+        return (
+            f"{'at least' if self.inclusive else 'over'} {self.rate:g} requests a second come {_within(self.window_s)}"
+        )
+
+    def holds(self, traffic: Traffic, servers: Indices, _case: Case) -> Bools:
+        """bool[T], whether these servers together have enough at the end of each step."""
+        ends_s, window_s = traffic.edges_s[1:], max(self.window_s, traffic.step_s)
+        requests = traffic.between(traffic.requests[servers].sum(axis=0), ends_s - window_s, ends_s)
+        return _exceeds(requests, self.rate * window_s, inclusive=self.inclusive)
+
+
+@dataclass(frozen=True, slots=True)
+class Combination:
+    """An alert that fires if all conditions of any alternative hold. Its thresholds are for the same servers."""
+
+    alternatives: tuple[tuple[Threshold | MinimumTraffic, ...], ...]
+    for_s: float = 0.0
+
+    def __str__(self) -> str:
+        conditions = ", or ".join(" and ".join(own.condition for own in part) for part in self.alternatives)
+        return f"a person drains it while {conditions}" + (f", for {duration(self.for_s)}" if self.for_s else "")
+
+    def replay(self, traffic: Traffic, servers: Indices, case: Case) -> Iterator[Period]:
+        """When these servers are out; they are whole services."""
+        limits = [own for part in self.alternatives for own in part if isinstance(own, Threshold)]
+        groups = servers if limits[0].per_server else traffic.service_of[servers] * limits[0].per_service
+        ends_s = traffic.edges_s[1:]
         for group in np.unique(groups):
             members = servers[groups == group]
-            bad = traffic.errors[members]
-            if self.slower_than_s:
-                late = [_late(traffic, own, self.slower_than_s, in_doubt=case is not Case.WORST) for own in members]
-                bad = np.array(late, np.float32)
-            sums = bad.sum(axis=0), traffic.requests[members].sum(axis=0)
-            if self.is_share and not np.any(sums[0] > self.limit * sums[1]):  # as with most servers
-                continue
-            recent, requests = (traffic.between(values, ends_s - window_s, ends_s) for values in sums)
-            for first, end in runs_of(recent > self.limit * (requests if self.is_share else window_s) + 1e-6):
+            holds = [[own.holds(traffic, members, case) for own in part] for part in self.alternatives]
+            runs = runs_of(np.any([np.all(part, axis=0) for part in holds], axis=0))
+            bad = np.sum([own.bad_requests(traffic, members, case) for own in limits], axis=0) if runs else np.zeros(0)
+            for first, end in runs:
                 from_s = float(ends_s[first]) + self.for_s + REACTION_MAX_S * (case is Case.WORST)
                 if from_s <= ends_s[end - 1]:
                     worst = int(members[bad[:, first:end].sum(axis=1).argmax()])
                     yield Period(worst, from_s, float(ends_s[min(end, len(ends_s) - 1)]))
 
 
-Rule = HealthCheck | OutlierDetection | Threshold
+def _exceeds(values: Counts | Floats, limits: Counts | Floats | float, *, inclusive: bool) -> Bools:
+    """Where the values are above their limits, beyond rounding; no requests exceed nothing."""
+    return np.asarray((values >= limits - ROUNDING if inclusive else values > limits + ROUNDING) & (values > ROUNDING))
+
+
+def _within(window_s: float) -> str:
+    return f"within {duration(window_s)}" if window_s else "between two scrapes"
+
+
+Rule = HealthCheck | MaxFails | OutlierDetection | Threshold | Combination

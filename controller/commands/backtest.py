@@ -206,6 +206,8 @@ def _of_fleet(
     for name, config in configs.items():
         alike.setdefault(config.model_dump_json(include={"plant", "fleet"}), []).append(name)
     bad = BadNodes(next(iter(configs.values())).gravity.critical)
+    if traffic:
+        traffic.only_service = next(iter(configs.values())).only_service
     to_s = time.time()
     from_s = to_s - (options.last or LAST_S)
     outcomes: dict[str, dict[str, object]] = {}

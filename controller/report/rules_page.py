@@ -39,13 +39,11 @@ def rules_text(comparison: Json, source: str) -> str:
     if periods := comparison["bad_periods"][:PERIODS_ON_SCREEN]:
         lines += [*_aligned(list(zip(*_period_rows(comparison, periods), strict=True))), ""]
     own = [rule for rule in comparison["rules"] if rule["origin"] == "yours"]
-    notes = [
-        *(f"{rule['name']}: {text}" for rule in own for text in rule["text"].split("\n")[:3]),
-        *comparison["notes"],
-    ]
+    notes = comparison["notes"]
+    lines += [f"{rule['name']}: {text}" for rule in own for text in rule["text"].split("\n")[:3]]
     lines += notes[:NOTES_ON_SCREEN]
     if len(notes) > NOTES_ON_SCREEN:
-        lines.append(f"and {len(notes) - NOTES_ON_SCREEN} more notes")
+        lines.append(f"and {len(notes) - NOTES_ON_SCREEN} more notes: see --html FILE or --format json")
     lines += [*map(_advice_text, comparison["advice"]), "", *_limits(comparison)]
     wrapped = (fill(visible(line).replace(" %", "\0%"), WIDTH, subsequent_indent="  ") for line in lines)
     return "\n".join(wrapped).replace("\0", " ") + "\n"  # a number stays on the line of its unit

@@ -1,4 +1,4 @@
-"""The replayed rules take out the same servers at the same times as a real HAProxy and a real Envoy do.
+"""The replayed rules take out the same servers at the same times as a real HAProxy, nginx and Envoy do.
 
 Each program has the same web servers twice: with the rule, and without any. Both get the same load. The answers without
 a rule are the recording, which `iace backtest --against` replays with the program's own configuration file.
@@ -6,6 +6,7 @@ a rule are the recording, which `iace backtest --against` replays with the progr
 
 import http.client
 import json
+import re
 import sys
 import time
 from contextlib import ExitStack, closing
@@ -90,6 +91,28 @@ class Envoy(real_servers.Daemon):
         return {self._servers[line[1]] for line in lines}
 
 
+class Nginx(real_servers.Nginx):
+    def __init__(self, directory, webs, settings):
+        super().__init__("nginx", directory, "/")
+        self.ports, self.config = [real_servers.free_port() for _ in webs], directory / "nginx.conf"
+        self._webs, self._settings, self._requests = webs, settings, []
+
+    def http(self):
+        lines = [f"server {{ listen 127.0.0.1:{self.port}; return 200; }}"]
+        for port, (name, own) in zip(self.ports, self._webs.items(), strict=True):
+            limits, failures = self._settings if name == "ruled" else ("max_fails=0", "off")
+            lines += [f"upstream {name} {{", *(f"server {web.address} {limits};" for web in own.values()), "}"]
+            lines += [f"server {{ listen 127.0.0.1:{port}; proxy_next_upstream {failures};"]
+            lines += [f"location / {{ proxy_pass http://{name}; }} }}"]
+        return "\n".join(lines)
+
+    def out(self):
+        """The servers that got no request in three rounds, as nginx does not show their state."""
+        self._requests.append({server: web.requests for server, web in self._webs["ruled"].items()})
+        now, before = self._requests[-1], self._requests[-4] if len(self._requests) > 3 else {}
+        return {server for server in now if now[server] == before.get(server)}
+
+
 def address(port):
     return {"address": {"socket_address": {"address": "127.0.0.1", "port_value": int(port)}}}
 
@@ -141,6 +164,8 @@ OBSERVE = "check observe layer7"
         pytest.param(HAProxy, f"{OBSERVE} error-limit 2 on-error mark-down", ["x"], 1, id="mark-down"),
         pytest.param(HAProxy, f"{OBSERVE} error-limit 1 fall 2", ["x"], 1, id="fail-check"),
         pytest.param(HAProxy, f"{OBSERVE} inter 500ms on-error mark-down error-limit 30", ["x"], 0, id="checks reset"),
+        pytest.param(Nginx, ("max_fails=3 fail_timeout=2s", "http_500"), ["x"], 1, id="max_fails"),
+        pytest.param(Nginx, ("max_fails=1", "error timeout"), ["x"], 0, id="status 500 is no failure"),
         pytest.param(Envoy, ONE, ["x"], 1, id="consecutive 5xx"),
         pytest.param(Envoy, {}, ["x"], 0, id="one of six is over 10 %"),
         pytest.param(Envoy, BY_RATE, ["x."], 1, id="success rate"),
@@ -163,7 +188,8 @@ def test_the_replay_ejects_like_the_real_program(kind, settings, patterns, expec
         recording, real, row_s = drive(program, webs)
     (directory / "plain.csv").write_text(recording, encoding="utf-8")
     # Only the backend with the rule is compared.
-    text = program.config.read_text().partition("frontend plain")[0]
+    text = re.sub(r"upstream plain \{[^}]*\}", "", program.config.read_text().partition("frontend plain")[0])
+    text = json.dumps(json.loads(text)["static_resources"]["clusters"][0]) if kind is Envoy else text
     (directory / "own").write_text(text, encoding="utf-8")
     arguments = ["--from", directory / "plain.csv", "--as", "compare=peers", "--against", directory / "own"]
     assert main(["backtest", *map(str, arguments), "--format", "json"]) == 0

@@ -13,7 +13,17 @@ from repository import ROOT
 
 from controller.backtest import fleet
 from controller.backtest.rule_files import BYTES_MAX, parse_rules
-from controller.backtest.rules import Case, HealthCheck, OutlierDetection, Target, Threshold, Traffic
+from controller.backtest.rules import (
+    Case,
+    Combination,
+    HealthCheck,
+    MaxFails,
+    MinimumTraffic,
+    OutlierDetection,
+    Target,
+    Threshold,
+    Traffic,
+)
 from controller.cli import main
 from controller.commands import backtest as command
 from controller.fleet import quiet_services
@@ -22,6 +32,7 @@ from controller.fleet.prometheus_client import Prometheus
 START_S, STEP_S, STEPS, FAULT = 1_772_524_800, 15, 120, slice(40, 80)
 OBSERVE = HealthCheck(Target.ENDPOINT, 2.0, 2.0, 3, 2, 2.0, error_limit=10)
 PROBE = HealthCheck(Target.PAGE, 10, 1, 3, 1, 10)
+SHORT, LONG, BUSY = Threshold(0.1, 60.0), Threshold(0.1, 600.0), MinimumTraffic(25.0, 60.0)
 CONSECUTIVE = OutlierDetection(success_rate_stdev_factor=0, always_eject_one_host=True)
 HAPROXY = """
 defaults
@@ -32,8 +43,6 @@ backend shop  # für Kunden
 backend api
   server web-1 10.0.1.1:80 check
 """
-ERRORS = 'rate(http_requests_total{code=~"5.."}[2m])'
-ALL = "rate(http_requests_total[2m])"
 
 
 def traffic_with(share, requests=300.0, servers=(0,)):
@@ -64,6 +73,13 @@ def periods(rule, traffic, case=Case.LIKELY):
         pytest.param(replace(PROBE, target=Target.PORT), traffic_with(1.0), Case.BEST, None, id="of a port"),
         pytest.param(Threshold(0.05, 60.0, 120.0), traffic_with(0.3), Case.LIKELY, 735.0, id="alert"),
         pytest.param(Threshold(0.06, 60.0, per_server=False), traffic_with(0.3), Case.LIKELY, None, id="of a service"),
+        pytest.param(Combination(((SHORT, LONG),)), traffic_with(0.3), Case.LIKELY, 810.0, id="both windows"),
+        pytest.param(Combination(((SHORT,), (LONG,))), traffic_with(0.3), Case.LIKELY, 630.0, id="either window"),
+        pytest.param(Combination(((SHORT, BUSY),)), traffic_with(0.3), Case.LIKELY, None, id="too few requests"),
+        pytest.param(Threshold(1.0, 60.0, inclusive=True), traffic_with(1.0), Case.LIKELY, 660.0, id="all fail"),
+        pytest.param(MaxFails(), traffic_with(1.0), Case.LIKELY, None, id="nginx ignores status 500"),
+        pytest.param(MaxFails(10, 10, MaxFails.STATUSES), traffic_with(0.1), Case.WORST, 605.0, id="max_fails"),
+        pytest.param(MaxFails(2, 1, MaxFails.STATUSES), traffic_with(0.01), Case.WORST, None, id="far apart"),
     ],
 )
 def test_when_a_rule_first_takes_a_server_out(rule, traffic, case, first_s):
@@ -83,58 +99,6 @@ def test_a_failure_of_all_servers_is_no_bad_period():
     """Taking one of them out would spare nothing."""
     assert traffic_with(0.3).bad_periods(0) == [(600.0, 1200.0)]
     assert traffic_with(0.3, servers=range(6)).bad_periods(0) == []
-
-
-@pytest.mark.parametrize(
-    ("text", "rule"),
-    [
-        (HAPROXY, HealthCheck(Target.ENDPOINT, 3.0, 3.0, 3, 2, 3.0, 5, 1)),
-        ("listen a\n server s h:1 observe layer7", HealthCheck(Target.NOTHING, 2.0, 2.0, 3, 2, 2.0)),
-        (
-            "defaults d\n option httpchk\ndefaults\nbackend a from d\n server s h:1 check observe layer7 fastinter 500",
-            HealthCheck(Target.PAGE, 2.0, 2.0, 3, 2, 0.5, 10, 3),
-        ),
-        ('{"clusters": [{"name": "a", "outlierDetection": {"interval": "1m"}}]}', OutlierDetection(interval_s=60.0)),
-        (
-            "```yaml\noutlier_detection: {enforcing_failure_percentage: 100, enforcing_consecutive_5xx: 0}\n```",
-            OutlierDetection(consecutive_5xx=0, failure_percentage_threshold=85),
-        ),
-        (
-            "kind: Service\n---\ntrafficPolicy: {outlierDetection: {consecutive5xxErrors: 7, baseEjectionTime: 15m}}",
-            OutlierDetection(7, 0, base_ejection_time_s=900.0, max_ejection_time_s=900.0),
-        ),
-        ("readinessProbe: {httpGet: {path: /ready}, periodSeconds: 5}", HealthCheck(Target.ENDPOINT, 5, 1, 3, 1, 5)),
-        (f"alert: A\nfor: 5m\nexpr: 100 * {ERRORS} / {ALL} > 5", Threshold(0.05, 120.0, 300.0)),
-        (
-            f"alert: A\nexpr: sum by (job) ({ERRORS}) / sum by (job) ({ALL}) > .1",
-            Threshold(0.1, 120.0, per_server=False),
-        ),
-        (f"alert: A\nexpr: {ALL} > 1 and {ERRORS} / ({ALL} > 0) > 0.1", Threshold(0.1, 120.0)),
-        (f"- {{alert: A, expr: 'a:b > 0.1'}}\n- record: a:b\n  expr: {ERRORS} / {ALL}", Threshold(0.1, 120.0)),
-        ('alert: A\nexpr: http_seconds{quantile="0.5"} > 2', Threshold(0.5, 300.0, slower_than_s=2.0)),
-        ("containers: [readinessProbe: {tcpSocket: {}}, livenessProbe: {httpGet: {path: /}}]", PROBE),
-        (
-            "a: !vault x\noutlier_detection: {max_ejection_percent: {value: 5}}",
-            OutlierDetection(max_ejection_percent=5),
-        ),
-        (
-            'global\n setenv A 5s\nbackend a\n server-template s 9 h check inter "$A" fall "${B-4}"\n server b backup',
-            HealthCheck(Target.PORT, 5.0, 5.0, 4, 2, 5.0),
-        ),
-        (
-            "kind: ConfigMap\ndata:\n  haproxy.cfg: |\n    backend a\n      server s h:1 check",
-            HealthCheck(Target.PORT, 2.0, 2.0, 3, 2, 2.0),
-        ),
-        (f"alert: A\nexpr: sum({ERRORS}) by (pod) > 2", Threshold(2.0, 120.0, is_share=False)),
-        (
-            "alert: A\nexpr: histogram_quantile(0.75, rate(http_duration_seconds_bucket[5m])) > 0.5",
-            Threshold(0.25, 300.0, slower_than_s=0.5),
-        ),
-    ],
-)
-def test_files_are_read_as_their_programs_read_them(text, rule):
-    """Defaults, inherited settings and units are those of each program."""
-    assert parse_rules(text, "file").rules[0].rule == rule
 
 
 @pytest.fixture
@@ -168,6 +132,16 @@ def test_each_backend_gets_its_own_rule(backtest, tmp_path):
     (advice,) = comparison["advice"]
     assert advice["spared"] > 0.9
     assert parse_rules(advice["settings"], "advice").rules[0].product == "HAProxy"
+
+
+def test_nginx_gets_advice_that_it_accepts(backtest, tmp_path):
+    """By default nginx does not count an answer with status 500, and the proposed settings do."""
+    (tmp_path / "nginx.conf").write_text("upstream shop { server a:1; server b:1; }", encoding="utf-8")
+    comparison = json.loads(backtest("--against", "nginx.conf", "--format", "json")[1])["against"]
+    own, (advice,) = comparison["rules"][1], comparison["advice"]
+    assert (own["name"], own["ejections"]) == ("your nginx", 0)
+    assert own["spared_range"][1] == pytest.approx(0.5, abs=0.02)  # if the errors were failed connections
+    assert advice["spared"] > 0.9
 
 
 @pytest.mark.proof
@@ -206,9 +180,9 @@ def test_one_screen_and_a_page_that_loads_nothing(backtest, tmp_path):
         ("readinessProbe:\n  {{- toYaml .Values.probe }}\n  a: b", "helm template"),
         ("alert: Down\nexpr: up == 0", "no rule that can be replayed"),
         ('alert: Busy\nexpr: rate(http_requests_total{instance="web:5000"}[1m]) > 9', "no rule that can be replayed"),
-        ("upstream shop {\n  server 10.0.0.1:80 max_fails=3;\n}", "the rules of nginx are not replayed"),
+        ("upstream shop {\n  include shop.servers;\n}", "pass the output of `nginx -T`"),
         ("# nothing yet", "no rule that can be replayed"),
-        ("a: &a [*a]", "no rule that can be replayed"),
+        ("a: &a [*a]", "never end"),
         pytest.param("[" * 100_000, "nested too deeply", id="deep"),
         pytest.param("#" * (BYTES_MAX + 1), "keep only the part with the rules", id="long"),
     ],

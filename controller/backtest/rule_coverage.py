@@ -1,0 +1,182 @@
+"""Decides to which servers of a past each rule of a user's file applies, and names the rules that are left out."""
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+
+from controller.backtest.recorded_fleet import FLEET
+from controller.backtest.rule_files import RuleFile
+from controller.backtest.rule_formats.alert_series import SERVICE_LABEL
+from controller.backtest.rule_formats.found import FoundRule, LabelMatcher, LeftOut
+from controller.backtest.rules import OutlierDetection, Rule, Traffic
+from controller.report.event_text import named
+from metrics.observation import ONE_SERVICE
+
+UNNAMED = (FLEET, "all", *ONE_SERVICE)  # what a past calls its only service
+OWN_RULES_MAX = 6
+REASONS_MAX = 20  # rules that are left out, each with its own note
+
+Parts = Sequence[tuple[Rule, Sequence[int]]]  # rules, each with the positions of its servers
+
+
+@dataclass(frozen=True, slots=True)
+class OwnRule:
+    """A row of the comparison: all rules of one product, or one alert."""
+
+    name: str
+    product: str
+    parts: Parts
+
+
+@dataclass(frozen=True)
+class _Service:
+    name: str  # "" if the past does not name it
+    servers: dict[int, str]  # the name of each, by its position
+
+    @cached_property
+    def workloads(self) -> set[str]:
+        """The names of its servers without port, number or the suffix of a pod."""
+        return {re.sub(r"(-[a-z0-9]{6,10})?-([a-z0-9]{5}|\d+)$|:\d+$", "", server) for server in self.servers.values()}
+
+    @cached_property
+    def names(self) -> set[str]:
+        """All names by which a rule may know it."""
+        return {self.name, *self.name.split("/"), *self.workloads} - {""}
+
+    def __str__(self) -> str:
+        return self.name or "these servers"
+
+
+def own_rules(traffic: Traffic, file: RuleFile) -> tuple[list[OwnRule], list[str]]:
+    """The rules that apply to a past, and notes: first what is left out, then how the others were read."""
+    members: defaultdict[str, dict[int, str]] = defaultdict(dict)
+    for position, (service, node) in enumerate(zip(traffic.services, traffic.nodes, strict=True)):
+        members[service][position] = node.rpartition("/")[2]
+    services = [_Service(traffic.only_service if name in UNNAMED else name, members[name]) for name in sorted(members)]
+    left_out = [f"not replayed: {own.reason}" for own in file.left_out if own.reason]
+    if len(left_out) > REASONS_MAX:
+        names = [own.names[0] for own in file.left_out if own.reason and own.names][REASONS_MAX:]
+        left_out[REASONS_MAX:] = [f"not replayed either: {named(names)}"]
+    everything: list[FoundRule | LeftOut] = [*file.rules, *file.left_out]
+    rows: list[tuple[OwnRule, list[str]]] = []
+    for product in dict.fromkeys(own.product for own in file.rules if own.product != "alert"):
+        candidates = [own for own in everything if own.product == product]
+        notes: list[str] = []
+        if parts := _balancer_parts(f"your {product}", candidates, services, notes):
+            rows.append((OwnRule(f"your {product}", product, parts), notes))
+        else:
+            left_out += notes
+    numbers, foreign = Counter[str](), []
+    alerts = [own for own in file.rules if own.product == "alert"]
+    matchers = {own for alert in alerts for own in alert.selectors if SERVICE_LABEL.fullmatch(own.label)}
+    is_named = any(service.name or any(_names(own, service) for own in matchers) for service in services)
+    for alert in alerts:
+        servers, notes = _alert_servers(alert, services, is_named=is_named)
+        if not servers:
+            foreign.append(f"{alert.names[0]} ({', '.join(map(str, alert.selectors))})")
+            continue
+        numbers[alert.names[0]] += 1
+        name = f"your alert {alert.names[0]}" + (f" ({numbers[alert.names[0]]})" if numbers[alert.names[0]] > 1 else "")
+        rows.append((OwnRule(name, "alert", [(alert.rule, servers)]), [f"{name}: {note}" for note in notes]))
+    for cause, names in (
+        (f"they do not select {named([*map(str, services)])}", foreign),
+        (f"the limit is {OWN_RULES_MAX} rules", [row.name for row, _ in rows[OWN_RULES_MAX:]]),
+        ("no limit on bad requests", [*file.other_alerts]),
+    ):
+        left_out += [f"not replayed, as {cause}: {named(names)}"] if names else []
+    rows = rows[:OWN_RULES_MAX]
+    return [row for row, _ in rows], [*left_out, *(note for _, notes in rows for note in notes)]
+
+
+def _balancer_parts(
+    name: str, candidates: Sequence[FoundRule | LeftOut], services: Sequence[_Service], notes: list[str]
+) -> Parts:
+    """The servers of each rule of one product; adds to `notes`."""
+    aliases = [_aliases(own) for own in candidates]
+    general = next((own for own in candidates if not own.names and isinstance(own, FoundRule)), None)
+    matches = [_best_match(candidates, aliases, service) or general for service in services]
+    owners = named([own.names[0] for own in candidates if own.names])
+    if not any(matches):
+        is_one_rule = len({own.rule if isinstance(own, FoundRule) else None for own in candidates}) == 1
+        if any(service.name for service in services) or not is_one_rule:
+            past = named([service.name or named([*service.servers.values()]) for service in services])
+            notes.append(
+                f"not replayed: {name} is for {owners}, and this past has {past}; use its names in a copy of the file"
+            )
+            return []
+        notes.append(f"{name} names none of these servers, so they are taken to be those of {owners}")
+        matches = [candidates[0]] * len(services)
+    if missing := [str(own) for own, match in zip(services, matches, strict=True) if not isinstance(match, FoundRule)]:
+        others = named([own.names[0] for own in candidates if own.names and isinstance(own, FoundRule)])
+        notes.append(f"{name} has no rule that is replayed for {named(missing)}, only for {others}")
+    parts: defaultdict[tuple[Rule, str], list[int]] = defaultdict(list)  # with its text, which tells more
+    for service, match in zip(services, matches, strict=True):
+        if not isinstance(match, FoundRule):
+            continue
+        for position, server in service.servers.items():
+            rule = match.by_server.get(server, match.rule)
+            parts[rule, str(rule)].append(position)
+        notes += [f"{name}: {note}" for note in match.notes]
+        if isinstance(match.rule, OutlierDetection) and not match.rule.may_eject(0, len(service.servers)):
+            notes.append(f"{name} never ejects one of {len(service.servers)} servers: that is more than its limit")
+    return [(rule, sorted(servers)) for (rule, _), servers in parts.items()]
+
+
+def _aliases(candidate: FoundRule | LeftOut) -> tuple[set[str], set[str]]:
+    """The names of its service, and all its names; each also without domain, port, and Istio's prefix."""
+    forms = [{name, re.sub(r"^.*\||\.[a-z].*|:\d+$", "", name)} - {""} for name in candidate.names]
+    of_service = forms if candidate.product == "probe" else forms[:1]
+    return set().union(*of_service), set().union(*forms)
+
+
+def _best_match(
+    candidates: Sequence[FoundRule | LeftOut], aliases: Sequence[tuple[set[str], set[str]]], service: _Service
+) -> FoundRule | LeftOut | None:
+    """The one with the name of a service, or else with the names, addresses or workload of most of its servers."""
+    servers, own_name = set(service.servers.values()), service.name.rpartition("/")[2]
+    fits = [
+        (
+            own_name in of_service,
+            len(every & servers),
+            bool(of_service & service.workloads),
+            len(every & service.workloads),
+        )
+        for of_service, every in aliases
+    ]
+    best = max(range(len(fits)), key=lambda at: (fits[at], isinstance(candidates[at], FoundRule)))
+    return candidates[best] if any(fits[best]) else None
+
+
+def _alert_servers(alert: FoundRule, services: Sequence[_Service], *, is_named: bool) -> tuple[list[int], list[str]]:
+    """The positions of the servers that an alert selects, and its notes; `is_named` if the services are known."""
+    of_services = [own for own in alert.selectors if SERVICE_LABEL.fullmatch(own.label)]
+    excluding = [own for own in of_services if own.is_negative]
+    naming = [own for own in of_services if not own.is_negative]
+    # A past does not say which label named its services, so a matcher counts if it names any of them.
+    fitting = [own for own in naming if any(_names(own, service) for service in services)]
+    notes = [*alert.notes]
+    if assumed := [str(own) for own in naming if own not in fitting]:
+        if is_named and not fitting:
+            return [], []
+        notes.append(f"these servers are taken to have {', '.join(assumed)}")
+    chosen = [
+        service
+        for service in services
+        if all(_names(own, service) for own in fitting) and not any(_names(own, service) for own in excluding)
+    ]
+    if missing := [str(service) for service in services if service not in chosen]:
+        notes.append(f"it does not select {named(missing)}")
+    of_servers = [own for own in alert.selectors if own not in of_services]
+    return sorted(position for service in chosen for position in _selected(service, of_servers)), notes
+
+
+def _names(matcher: LabelMatcher, service: _Service) -> bool:
+    """Whether a matcher has a name of the service, also as the first part of a host or of one of Traefik."""
+    first_part = re.split(r"[.@]", matcher.value)[0] if matcher.operator.endswith("=") else ""
+    return first_part in service.names or any(map(matcher.names, service.names))
+
+
+def _selected(service: _Service, matchers: Sequence[LabelMatcher]) -> Iterator[int]:
+    return (position for position, name in service.servers.items() if all(own.accepts(name) for own in matchers))

@@ -1,0 +1,1 @@
+"""Reads the rules of each product from its own notation, for `iace backtest --against FILE`."""
