@@ -1,5 +1,5 @@
 # A fresh machine needs Python 3.11 or newer and make. Everything is installed into .venv, nothing elsewhere.
-#   make run ARGS="--scenario byzantine-node"
+#   make run ARGS="--scenario cluster-fault"
 # make ends in 2 whatever a recipe ends in; where the exit code matters, call .venv/bin/iace.
 
 PYTHON ?= python3
@@ -14,15 +14,18 @@ STEP := @printf '\n== %s\n'
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help run demo-fleet test proof compiled lint wheel deb versions check bench explore simulate crashes failovers soak clean
+.PHONY: help run stack demo-fleet has-haproxy test proof compiled lint wheel deb versions check bench explore simulate crashes failovers soak clean
 
 help:  ## list the targets
 	@sed -n '/^[a-z-]*:.*## /{s/:.*## */            /;s/^\(.\{12\}\) */  make \1/;p;}' $(firstword $(MAKEFILE_LIST))
 
-run: $(VENV)/installed  ## the main job on the embedded plant; ARGS are handed to iace run
-	@$(BIN)/iace run $(ARGS)
+run: $(VENV)/installed  ## govern the embedded cluster through all phases, with a faulty node; or iace run ARGS
+	@$(BIN)/iace run $(or $(ARGS),$(if $(wildcard iace.toml),,--scenario byzantine-node))
 
-demo-fleet: $(VENV)/installed  ## in three minutes: a web server behind HAProxy fails, and IACE drains it
+stack:  ## start docker-compose.yml: a cluster, IACE, Prometheus, Alertmanager, InfluxDB, Grafana
+	@$(PYTHON) deploy/compose/start.py
+
+demo-fleet: has-haproxy $(VENV)/installed  ## in three minutes: a web server behind HAProxy fails, and IACE drains it
 	@$(BIN)/python benchmarks/demo_fleet.py
 
 test: compiled  ## what a change may break, in a few minutes
@@ -79,6 +82,10 @@ simulate: $(VENV)/installed  ## 10,000 simulated hours and 100 with the full pla
 
 clean:  ## remove the environment, caches and builds; journals (.iace) and reports stay
 	rm -rf $(VENV) dist build .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis
+
+has-haproxy:
+	@PATH="$$PATH:/usr/sbin:/sbin"; command -v haproxy >/dev/null || \
+	  { echo 'make: the demo needs HAProxy (Debian: apt install haproxy); make run needs none' >&2; exit 1; }
 
 # The tests start some hundred processes, and each would compile our modules anew where Python is told to keep nothing.
 compiled: $(VENV)/installed-test

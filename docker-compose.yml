@@ -1,4 +1,4 @@
-# The whole stack: docs/deploy.md. A reference cluster (qecs) is governed by the controller, which tells Prometheus and
+# The whole stack: `make stack`, docs/deploy.md. The controller governs a reference cluster (qecs), and tells Prometheus and
 # InfluxDB; Alertmanager and Grafana tell people. Secrets come from .env (see .env.example). Ports are published on
 # loopback only. To govern a cluster of yours, change plant.url in deploy/compose/iace.toml and leave qecs out.
 
@@ -153,6 +153,7 @@ services:
       - --config.file=/etc/prometheus/prometheus.yml
       - --storage.tsdb.path=/prometheus
       - --storage.tsdb.retention.time=30d
+      - --web.external-url=http://127.0.0.1:9090  # for the links in alerts
     ports: ["127.0.0.1:9090:9090"]
     volumes:
       - ./deploy/compose/prometheus.yml:/etc/prometheus/prometheus.yml:ro
@@ -181,6 +182,7 @@ services:
       - --config.file=/etc/alertmanager/alertmanager.yml
       - --storage.path=/alertmanager
       - --cluster.listen-address=
+      - --web.external-url=http://127.0.0.1:9093
     ports: ["127.0.0.1:9093:9093"]
     volumes:
       - ./prometheus/alertmanager.yml:/etc/alertmanager/alertmanager.yml:ro
@@ -234,6 +236,7 @@ services:
       INFLUXDB_TOKEN: ${INFLUXDB_TOKEN:?is missing, see .env.example}
       GF_SECURITY_ADMIN_PASSWORD: ${GRAFANA_PASSWORD:?is missing, see .env.example}
       GF_USERS_ALLOW_SIGN_UP: "false"
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /var/lib/grafana/dashboards/overview.json
       GF_LOG_MODE: console
       # The data sources stay those of the image: Grafana would stop one to update it, and cannot write to its root.
       GF_PLUGINS_PREINSTALL_DISABLED: "true"

@@ -23,6 +23,10 @@ scrape_configs:
       - files: [targets/iace.yml]
     dns_sd_configs:
       - {names: [controller-2], type: A, port: 8470}
+    # Alerts link to the runbooks at `instance`, so that is the published address, which an operator's browser reaches.
+    relabel_configs:
+      - {source_labels: [__address__], regex: "controller:8470", target_label: instance, replacement: "127.0.0.1:8470"}
+      - {source_labels: [__meta_dns_name], regex: controller-2, target_label: instance, replacement: "127.0.0.1:8471"}
 
   # Runs that have ended, pushed by `iace run --pushgateway` as job "iace_run" with the plant's name.
   - job_name: pushgateway

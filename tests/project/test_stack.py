@@ -120,17 +120,63 @@ def test_the_example_of_secrets_names_them_all_and_gives_none_away():
     assert ".env" in (ROOT / ".gitignore").read_text(encoding="utf-8").splitlines()
 
 
-@pytest.mark.parametrize("page", ["docs/deploy.md"])
-def test_the_documented_command_draws_every_secret(page, need_programs, tmp_path):
-    """It fills in random values, and only the owner may read the file."""
-    need_programs("openssl")
-    shutil.copy(ROOT / ".env.example", tmp_path)
-    (command,) = re.findall(r"^\(umask .+\)", (ROOT / page).read_text(encoding="utf-8"), re.MULTILINE)
-    subprocess.run(["bash", "-ec", command], cwd=tmp_path, check=True, timeout=60)
-    secrets = re.findall(r"^(\w+)=([0-9a-f]{48})$", (tmp_path / ".env").read_text(), re.MULTILINE)
-    assert [name for name, _ in secrets] == list(SECRETS)
-    assert len({value for _, value in secrets}) == len(SECRETS)
-    assert mode(tmp_path / ".env") == 0o600
+@pytest.fixture
+def make(tmp_path):
+    """Call it to run a target in a copy of the stack's files, with no programs but those in `tmp_path`/bin."""
+    (tmp_path / "bin").mkdir()
+    for name in ("Makefile", ".env.example", "deploy/compose/start.py"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / name, tmp_path / name)
+
+    def run(*arguments):
+        command = [shutil.which("make"), f"PYTHON={sys.executable}", *arguments]
+        environment = {"PATH": str(tmp_path / "bin")}
+        return subprocess.run(
+            command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=120, check=False
+        )
+
+    return run
+
+
+@pytest.mark.parametrize(
+    "before", [None, "", "INFLUXDB_TOKEN=kept\nGRAFANA_PASSWORD='' # to do\nOTHER=1", "export INFLUXDB_TOKEN=kept\r\n"]
+)
+def test_make_stack_writes_the_missing_secrets_and_starts_compose(make, tmp_path, before):
+    """Existing values stay, the others are random, and only the owner may read the file."""
+    docker, file = tmp_path / "bin" / "docker", tmp_path / ".env"
+    docker.write_text(f"#!{sys.executable}\nimport sys; print('docker', *sys.argv[1:])\n")
+    docker.chmod(0o755)
+    if before is not None:
+        file.write_text(before)
+    result = make("stack")
+    assert result.returncode == 0, result.stderr
+    assert "docker compose up --detach --build" in result.stdout
+    text = file.read_text()
+    secrets = dict(re.findall(r"^(\w+)=([0-9a-f]{48})$", text, re.MULTILINE))
+    assert secrets.keys() == SECRETS.keys() - ({"INFLUXDB_TOKEN"} if before else set())
+    assert len(set(secrets.values())) == len(secrets)
+    assert not any(secret in result.stdout for secret in secrets.values())
+    assert all(line in text.splitlines() for line in (before or "").splitlines() if "to do" not in line)
+    assert mode(file) == 0o600
+    assert make("stack").returncode == 0
+    assert file.read_text() == text
+
+
+def test_make_stack_names_what_it_needs(make):
+    """Without Docker it says how to get it."""
+    result = make("stack")
+    assert result.returncode != 0
+    assert "needs Docker with Compose" in result.stderr
+
+
+def test_the_demo_looks_for_haproxy_before_it_installs(make, tmp_path):
+    """Without HAProxy it ends at once, and says how to get it."""
+    makefile = tmp_path / "Makefile"
+    makefile.write_text(makefile.read_text().replace(":/usr/sbin:/sbin", ""))  # where this machine may have it
+    result = make("demo-fleet")
+    assert result.returncode != 0
+    assert "apt install haproxy" in result.stderr
+    assert not (tmp_path / ".venv").exists()
 
 
 def test_no_secret_stands_in_the_file():
@@ -263,10 +309,30 @@ def test_prometheus_is_configured_as_everywhere_but_for_its_token():
     (job,) = [job for job in stack_config["scrape_configs"] if job["job_name"] == "iace"]
     token = job.pop("authorization")
     assert job.pop("dns_sd_configs") == [{"names": ["controller-2"], "type": "A", "port": 8470}]
+    del job["relabel_configs"]
     assert stack_config == common
     (volume,) = [source for source, target, _ in mounts("prometheus") if target.match("/etc/prometheus/tokens")]
     (written,) = [target for source, target, _ in mounts("tokens") if source == volume]
     assert str(written / PurePosixPath(token["credentials_file"]).name) == SERVICES["tokens"]["command"][1]
+
+
+def test_links_in_alerts_lead_to_published_addresses():
+    """They are made from the label `instance`, which must not be a name within the stack's networks."""
+    config = yaml.safe_load((ROOT / "deploy" / "compose" / "prometheus.yml").read_text(encoding="utf-8"))
+    (job,) = [job for job in config["scrape_configs"] if job["job_name"] == "iace"]
+    (listed,) = yaml.safe_load((ROOT / "prometheus" / "compose-targets" / "iace.yml").read_text(encoding="utf-8"))
+    targets = {"__address__": listed["targets"], "__meta_dns_name": job["dns_sd_configs"][0]["names"]}
+    assert [[rule["regex"]] for rule in job["relabel_configs"]] == list(targets.values())
+    for rule in job["relabel_configs"]:
+        assert (targets[rule["source_labels"][0]], rule["target_label"]) == ([rule["regex"]], "instance")
+        assert SERVICES[rule["regex"].partition(":")[0]]["ports"] == [f"{rule['replacement']}:8470"]
+
+
+def test_grafana_opens_with_the_overview():
+    """Its home dashboard is one of the mounted files."""
+    home = PurePosixPath(SERVICES["grafana"]["environment"]["GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH"])
+    (folder,) = [source for source, target, _ in mounts("grafana") if target == home.parent]
+    assert json.loads((ROOT / folder / home.name).read_text(encoding="utf-8"))["uid"] == "iace-overview"
 
 
 def test_prometheus_accepts_what_is_mounted(need_programs, tmp_path):
