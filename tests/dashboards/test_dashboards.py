@@ -62,7 +62,7 @@ FIELDS = {
     EVENT: {"text", "seq"},
 }
 TAGS = {KPI: {"plant", "run"}, NODE: {"plant", "cluster", "node"}, EVENT: {"plant", "kind", "state"}}
-MODEL_TERMS = re.compile(r"(?i)\b(gas|rsi|haru|caf|entropy|contraction|gravity|wells?|objective|epoch|quorum)\b")
+MODEL_TERMS = re.compile(r"(?i)\b(gas|rsi|haru|caf|entropy|contraction|objective|epoch|quorum)\b")
 
 
 def exported():
@@ -166,6 +166,23 @@ def test_every_variable_that_is_used_is_defined(board):
     own = {variable["name"] for variable in board["templating"]["list"]}
     assert used <= own | {"timeFilter", "tag_node", "tag_cluster", "__url_time_range", "__value"}
     assert own <= used | {"signal"}
+
+
+def test_the_overview_opens_with_coherence_and_the_phase():
+    """They fill its first row, and gravity wells have their name."""
+    (overview,) = [board for board in BOARDS if board["uid"] == "iace-overview"]
+    first_row = [query_of(panel["targets"][0]) for panel in overview["panels"] if panel["gridPos"]["y"] == 0]
+    assert [selectors(query)[0].name for query in first_row] == ["iace_coherence_ratio", "iace_state"]
+    with_wells = {board["uid"] for board, panel in PANELS if "gravity" in panel["title"].lower()}
+    assert with_wells == {"iace-overview", "iace-nodes"}
+
+
+@pytest.mark.parametrize("uid", ["iace-fleet", "iace-ci-runs", "iace-ledger"])
+def test_a_dashboard_that_may_stay_empty_says_why(uid):
+    """These need a fleet, a Pushgateway or a ledger. Tables are left out: they would show the text in empty cells."""
+    panels = [panel for board, panel in PANELS if board["uid"] == uid and panel["type"] != "table"]
+    assert panels
+    assert [panel["title"] for panel in panels if not panel["fieldConfig"]["defaults"].get("noValue")] == []
 
 
 def steps(limit):
