@@ -195,7 +195,8 @@ def _summary(proposal: Proposal) -> str:
     elif choice.backend is None:
         text += "; without a load balancer IACE will only watch"
     redirect = "To write this to a file, add >iace.toml\n" if sys.stdout.isatty() else ""
-    return f"{printable(text)}\n{redirect}{NEXT}"
+    warnings = "".join(f"{signal.warning}\n" for signal in choice.signals if signal.warning)
+    return f"{printable(text)}\n{warnings}{redirect}{NEXT}"
 
 
 def _service_term(choice: Choice) -> str:
@@ -305,6 +306,8 @@ def _facts(counter: Counted, service_term: str) -> Iterator[str]:
     yield _comment(f"{who}: {counted(len(counter.requests), 'server')}, {traffic} requests a minute each")
     if why := counter.metric.why or _PREFERRED[counter.metric.whose]:
         yield _comment(f"preferred because {why}")
+    if counter.warning:
+        yield _comment(counter.warning)
     if counter.statuses and counter.bad is not None and not counter.metric.bad:
         label = next(iter(counter.bad.labels - counter.of.labels))
         yield _comment(f"label {label} holds the status; seen: {listed(counter.statuses)}")

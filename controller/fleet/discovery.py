@@ -57,6 +57,7 @@ class RequestMetric:
     proxy: bool = False
     node: Sequence[str] = field(default=(), compare=False)
     backend: str = ""
+    merges: str = ""
     where: str = ""
     bad: str = ""
     inference: bool = False
@@ -148,6 +149,11 @@ class Counted:
     mean_s: float = 0.0  # of the histogram of an inference server; 0 for others
     # Those of the metric's further signals whose metrics the job has, by name.
     signals: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+
+    @property
+    def warning(self) -> str:
+        """Why several servers may count as one node, with the remedy; "" if its label tells them apart."""
+        return self.metric.merges if self.node in self.metric.node[1:] else ""
 
     @property
     def is_usable(self) -> bool:

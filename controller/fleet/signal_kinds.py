@@ -32,7 +32,8 @@ if TYPE_CHECKING:
 LOOK_S = 300.0  # as long as Prometheus returns a series without new samples
 # Counters of requests that lack failed ones: Envoy does not count refused requests as sent, Triton only successes.
 WITHOUT_FAILURES = ("envoy_cluster_endpoint_rq_total", "nv_inference_request_success")
-IN_MILLISECONDS = ("_milliseconds", "_millis", "_ms", "apisix_http_latency")  # how the names of such histograms end
+# How the names of histograms in milliseconds end; APISIX and OpenTelemetry for Node.js add no unit.
+IN_MILLISECONDS = ("_milliseconds", "_millis", "_ms", "apisix_http_latency", "http_server_duration")
 BUCKETS_ALONE = (
     "a set of buckets, such as a recording rule of their rates. IACE needs the histogram's own counters: give the name "
     "that these have before _bucket and _count"
