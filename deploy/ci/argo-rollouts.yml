@@ -16,7 +16,11 @@ spec:
         job:
           spec:
             backoffLimit: 0 # a second attempt would be a second chance for a bad version
+            activeDeadlineSeconds: 1800 # more than `within`; a job that hangs must not hold up the rollout for ever
             template:
+              metadata: # the sidecar of a mesh would keep the job running after the verdict
+                labels: {sidecar.istio.io/inject: "false"}
+                annotations: {linkerd.io/inject: disabled}
               spec:
                 restartPolicy: Never
                 automountServiceAccountToken: false

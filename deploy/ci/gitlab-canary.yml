@@ -4,6 +4,7 @@ deploy:
   image: python:3.12-bookworm
   timeout: 60m
   resource_group: deploy # two new versions at the same time cannot be told apart
+  environment: production # so that GitLab refuses to deploy an older commit after a newer one; see docs/ci.md
   rules: [{if: $CI_COMMIT_BRANCH == $CI_DEFAULT_BRANCH}]
   variables:
     VERSION: $CI_COMMIT_SHA

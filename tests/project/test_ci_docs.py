@@ -303,6 +303,25 @@ def test_the_short_job_and_the_deployment_keep_their_reports():
         assert (job["steps"][-1]["if"], job["steps"][-1]["with"]["path"]) == ("always()", "reports/")
 
 
+def test_gitlab_can_refuse_an_outdated_deployment():
+    """It does so only for a job with an environment, and the page sets the order of that job's resource group."""
+    job = yaml.safe_load(DEPLOYMENTS[1])["deploy"]
+    assert job["environment"]
+    assert f"resource_groups/{job['resource_group']} --field process_mode=newest_first" in PAGE
+
+
+def test_the_job_of_argo_rollouts_always_ends():
+    """It gets no sidecar, and has a deadline that leaves time for the verdict."""
+    template = yaml.safe_load((CI / "argo-rollouts.yml").read_text(encoding="utf-8"))["spec"]
+    job = template["metrics"][0]["provider"]["job"]["spec"]
+    (within,) = [item["value"] for item in template["args"] if item["name"] == "within"]
+    assert job["activeDeadlineSeconds"] > 60 * int(within.removesuffix("m")) + 300
+    assert job["template"]["metadata"] == {
+        "labels": {"sidecar.istio.io/inject": "false"},
+        "annotations": {"linkerd.io/inject": "disabled"},
+    }
+
+
 def test_argo_rollouts_selects_the_pods_of_both_versions():
     """With the arguments of the page's step, the job's command line is valid and selects pods by their hashes."""
     template = yaml.safe_load((CI / "argo-rollouts.yml").read_text(encoding="utf-8"))
