@@ -6,6 +6,9 @@
 The rule forwards to several target groups, such as one for each zone or version. Each group is one server for IACE, so
 Prometheus needs a label with its name: set `fleet.node` to that label. AWS lets no program change a listener's default
 rule in this way. Tags of the rule remember the original weights. A group with a weight of 0 and no tag stays out.
+Terraform deletes tags that it does not know, so give its provider:
+
+    ignore_tags { key_prefixes = ["iace/", "iace-weight/"] }
 
 The role needs DescribeRules, DescribeTags, DescribeTargetHealth, AddTags, RemoveTags and ModifyRule. Each call takes a
 second or more: use a `schedule.interval_s` of 10 or more, and raise `plant.deadline_s`.
@@ -21,6 +24,10 @@ from typing import Any
 REFUSED = 77
 REFUSALS = re.compile(r"\((AccessDenied|OperationNotPermitted|ValidationError)")
 NO_NOTE = "-"
+NO_TAG = (
+    "{0} has a weight of 0, and no tag iace/{0} has its earlier weight: set the weight yourself. If Terraform has "
+    "deleted the tag, add iace/ and iace-weight/ to the key_prefixes of its ignore_tags\n"
+)
 rule, verb, *chosen = sys.argv[1:]
 
 
@@ -106,6 +113,9 @@ def main() -> None:
     elif verb == "isolate":
         remember({f"iace/{chosen[0]}": f"{chosen[1]} {present.weight(chosen[0])}"})
         present.set_weights({chosen[0]: 0})
+    elif not present.weight(chosen[0]):
+        sys.stderr.write(NO_TAG.format(chosen[0]))
+        sys.exit(REFUSED)
     else:
         present.set_weights({chosen[0]: present.weight(chosen[0])})
         remember({f"iace/{chosen[0]}": ""})

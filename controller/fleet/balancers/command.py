@@ -35,9 +35,15 @@ from controller.fleet.balancers.kind import (
 )
 from controller.system.doctor_findings import remedy, require
 from metrics.errors import ConfigInvalidError, PlantError, PlantUnavailableError
+from metrics.observation import BalancerNote
 from metrics.shell_text import shell_command
 
 _STATES = ("in", "down", "isolated", "held")
+_UNMARKED = BalancerNote(
+    "IACE had isolated it, but its mark at the load balancer is gone",
+    "Nothing, if an operator has taken it over. Otherwise readmit it at the load balancer, and keep tools from "
+    "deleting the marks, Terraform by ignore_tags: see docs/balancers/command.md",
+)
 _REFUSED = 77
 _LINE = "NAME STATE [ADDRESS] [MARK], with a state of " + ", ".join(_STATES)
 _TEXT_MAX = 500
@@ -88,18 +94,20 @@ class Command(Actuator):
             raise ConfigInvalidError("fleet.actuator.command", ["expected a program, such as /etc/iace/balancer"])
         self._command, self._environment = tuple(command), environment
         self._ours: frozenset[str] = frozenset()
+        self._unmarked: frozenset[str] = frozenset()  # held nodes that IACE had isolated
         self._unchanged: dict[str, _Node] = {}  # the nodes in the latest listing that were not changed since
         self._unchanged_until_s = 0.0
         self._weights: dict[str, Weight] = {}  # as of the latest listing or change
 
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """The nodes in the program's order."""
-        self._ours = ours
+        earlier, self._ours = self._ours | self._unmarked, ours
         listed = self._listed(time.monotonic() + deadline_s)
-        return [
-            replace(member, held=True) if member.drained and name not in ours else member
-            for name, (member, *_) in listed.items()
+        self._unmarked = frozenset(name for name in earlier | ours if name in listed and listed[name].member.held)
+        members = [
+            replace(own, note=_UNMARKED) if name in self._unmarked else own for name, (own, *_) in listed.items()
         ]
+        return [replace(own, held=True) if own.drained and own.name not in ours else own for own in members]
 
     def isolate(self, node: str, mark: Mark, deadline_s: float) -> None:
         """Let the program isolate the node, even if it is isolated, because the mark is new."""
@@ -150,7 +158,8 @@ class Command(Actuator):
         return self._unchanged.pop(node)
 
     def _held(self, request: str) -> HeldByOthersError:
-        return HeldByOthersError(request, f"it was not isolated by IACE, according to {self._called('nodes')}")
+        reason = f"it was not isolated by IACE, according to {self._called('nodes')}"
+        return HeldByOthersError(request, f"{reason}, or its mark was deleted: readmit it at the load balancer")
 
     def _listed(self, ends_s: float) -> dict[str, _Node]:
         lines = [line for line in self._run("to list the nodes", ends_s, "nodes").splitlines() if line.strip()]

@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 
 import pytest
-from command_stage import PROGRAMS, ConsulStage, NginxStage, TargetGroupStage
+from command_stage import PROGRAMS, ConsulStage, ListenerRuleStage, NginxStage, TargetGroupStage
 
 from controller.fleet.balancers import command
 from controller.fleet.balancers.command import Command
@@ -182,6 +182,22 @@ def test_address_of_a_replaced_task_is_not_registered(target_group):
     actuator.restore(node, MARK, DEADLINE_S)
     assert target_group.state()["health"] == {}
     assert target_group.state()["tags"] == {"team": "shop"}
+
+
+def test_group_whose_tag_was_deleted_stays_out_with_a_remedy(tmp_path):
+    """Terraform deletes unknown tags. An operator may have done so too, so neither IACE nor the program readmits it."""
+    with ListenerRuleStage(tmp_path) as stage:
+        actuator, node = stage.actuator(), stage.nodes[0]
+        actuator.isolate(node, MARK, DEADLINE_S)
+        stage.weigh_manually(node, 0, removed_tag=f"iace/{node}")
+        for ours in (frozenset({node}), frozenset()):
+            member = actuator.nodes(ours, DEADLINE_S)[0]
+            assert member.held
+            assert "ignore_tags" in member.note.to_do
+        ended = run_program([*stage.command, "restore", node], time.monotonic() + DEADLINE_S)
+        assert (ended.code, "ignore_tags" in ended.errors, stage.serves(node)) == (77, True, False)
+        stage.enable_manually(node)
+        assert actuator.nodes(frozenset(), DEADLINE_S)[0].note is None
 
 
 def test_reason_of_aws_is_named(target_group):
