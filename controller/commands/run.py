@@ -48,7 +48,7 @@ def add_commands(commands: cli.Commands) -> None:
     take_over = "if another IACE governs these servers, replace it now instead of waiting for its end"
     cli.add_argument(govern, "--take-over", take_over)
     cli.add_argument(govern, "--no-api", "do not serve the HTTP API")
-    text = "post problems to this webhook, such as one of Slack, Teams, Mattermost or Discord; to try it: iace notify"
+    text = "send problems to this webhook, such as Slack's, or URL of Apprise, such as mailto://; see iace notify"
     cli.add_argument(govern, "--notify URL", text)
     _add_governing_options(govern, qecs)
 
@@ -331,7 +331,9 @@ def _again(options: argparse.Namespace, config: Config) -> str:
 
 def _check_config(options: argparse.Namespace) -> int:
     """Validate the configuration and list every problem."""
-    configured(options).load()
+    from controller.alerting.delivery import check_url
+
+    check_url(configured(options).load().notify)
     return cli.output("the configuration is valid\n")
 
 
@@ -357,12 +359,14 @@ def _govern(options: argparse.Namespace) -> int:
     """
     end_at_sigterm()  # before the imports, which take more than a second
     hangups = ReloadSignals()
+    from controller.alerting.delivery import check_url
     from controller.lifecycle.daemon import GovernJob
     from controller.lifecycle.daemon_process import govern
     from controller.report.progress import RunConsole
 
     source = configured(options)
     config = source.load()
+    check_url(config.notify)
     set_up_log(config.log.level, config.log.format)
     # The URL is a secret, and the command is journaled.
     words = [word.replace(options.notify, "URL") if options.notify else word for word in sys.argv[1:]]

@@ -14,6 +14,7 @@ MODULES = sorted(path.relative_to(ROOT).as_posix() for package in PACKAGES for p
 # Each library is used only in a few modules, so that it can be replaced.
 HOMES = {
     "anyio": ("controller/agents/",),
+    "apprise": ("controller/alerting/apprise_process.py",),
     "argcomplete": ("controller/commands/parser.py",),
     "apscheduler": ("controller/system/scheduler.py",),
     "flask": ("qecs/host.py", "qecs/routes.py", "controller/api/"),
@@ -21,6 +22,7 @@ HOMES = {
     "mcp": ("controller/agents/",),
     "PIL": ("controller/report/plots.py",),
     "qecs": ("qecs/", "controller/commands/admin.py", "controller/plants/qecs/embedded"),
+    "requests": ("controller/alerting/apprise_process.py",),
     "rich": (
         "controller/report/fitted_text.py",
         "controller/report/progress.py",
