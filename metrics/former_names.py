@@ -58,7 +58,7 @@ class _FormerNames:
             if isinstance(spec.loader, SourceFileLoader):
                 spec.loader = _Module(fullname, spec.loader.path)
             return spec
-        if fullname not in moved():
+        if not moved().get(fullname):
             return None
         is_package = any(old.startswith(f"{fullname}.") for old in moved())
         return ModuleSpec(fullname, cast("Loader", self), origin=moved()[fullname], is_package=is_package)
@@ -118,7 +118,8 @@ def _removed(module: str, name: str) -> type:
     def refuse(*_arguments: object, **_keywords: object) -> NoReturn:
         raise ImportError(f"{module}.{name} was internal, and has been removed: docs/python.md lists the public API")
 
-    return type(name, (), {"__module__": module, "__new__": refuse, "__doc__": "Removed."})
+    bases = (Exception,) if name.endswith("Error") else ()  # an `except` may name it
+    return type(name, bases, {"__module__": module, "__new__": refuse, "__doc__": "Removed."})
 
 
 def former_method(new: str) -> property:

@@ -54,6 +54,26 @@ print(*gone, sep="\\n", end="")
     assert (result.stdout, result.returncode) == ("", 0), result.stderr
 
 
+def test_a_removed_name_leads_to_nothing_else():
+    """An internal class or function without a successor can be imported, keeps its name, and refuses to be used."""
+    removed = [old.rpartition(".") for old, new in former_names.moved().items() if not new]
+    assert removed
+    assert [module for module, _, _ in removed if module.startswith(("metrics.haru", "metrics.anomaly."))] == []
+    for module, _, name in removed:
+        with pytest.warns(DeprecationWarning, match="has been removed|has moved"):
+            member = getattr(importlib.import_module(module), name)
+        assert (member.__module__, member.__name__) == (module, name)
+        with pytest.raises(ImportError, match="has been removed"):
+            member()
+
+
+def test_no_former_class_leads_to_a_function():
+    """The case of a name tells what it was; a module's path has no such rule."""
+    paths = {old: new for old, new in MOVED.items() if not isinstance(resolve_name(new), ModuleType)}
+    starts_upper = {path: path.rpartition(".")[2].lstrip("_")[0].isupper() for pair in paths.items() for path in pair}
+    assert {old: new for old, new in paths.items() if starts_upper[old] != starts_upper[new]} == {}
+
+
 def test_an_old_path_can_be_run():
     """`python -m` with the old path of a module runs that module."""
     command = [sys.executable, "-W", "ignore", "-m", "controller.config_reference"]
