@@ -11,9 +11,10 @@ import math
 import re
 from array import array
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence, Set as AbstractSet
+from collections.abc import Callable, Collection, Iterator, Sequence, Set as AbstractSet
 from dataclasses import asdict, replace
 from operator import itemgetter
+from typing import cast
 
 import numpy as np
 
@@ -218,7 +219,20 @@ def judge(
             if decision["subject"] in topology.index and decision["kind"] in EXPLAINED:
                 decision["why"] = moment.why(topology.index[str(decision["subject"])])
         progress(row + 1)
-    return governor.outcome()
+    return with_unread(governor.outcome(), recording, recording.metrics)
+
+
+def with_unread(outcome: Outcome, recording: Recording, metrics: Collection[str]) -> Outcome:
+    """The outcome without a verdict on the nodes whose values of these metrics could not be used for a while."""
+    unread = {
+        node: f"its values of {metric} could not be used from {as_text(from_s)} on"
+        for (node, metric), from_s in recording.unread_s.items()
+        if metric in metrics and node in recording.nodes
+    }
+    if sum(loss.rows for loss in recording.bad) > GAP_STEPS_MAX:  # a row that cannot be read names no node
+        silent = (node["node"] for node in cast("list[Json]", outcome["unseen"]))
+        unread = dict.fromkeys(silent, f"{NO_DATA}, perhaps as its rows could not be read") | unread
+    return {**outcome, "unread": unread, "no_verdict": {**cast("Json", outcome["no_verdict"]), **unread}}
 
 
 def capabilities_of(recording: Recording) -> frozenset[Capability]:
@@ -277,6 +291,8 @@ def data_problems(document: Json) -> list[str]:
     problems = [main_loss(recording)] if recording["bad"] else []
     if silent := [server["node"] for server in document["configurations"][0]["unseen"]]:
         problems.append(f"no data at the end, so their state is unknown and they may be down: {named(silent)}")
+    if unread := list(document["configurations"][0].get("unread", ())):
+        problems.append(f"no verdict, as some of their values could not be used: {named(unread)}")
     return [*problems, *recording["notes"][:NAMES_SHOWN]]
 
 
@@ -382,7 +398,7 @@ def _lines(document: Json, as_time: FormatTime) -> Iterator[str]:
         if len(document["configurations"]) > 1 or recording["evidence"] != PEERS:
             yield f"configuration {result['name']}"
         is_judged = len(result["no_verdict"]) < recording["nodes"] or not recording["nodes"]
-        conclusive = why is None and recording.get("compared_by") != [] and is_judged
+        conclusive = why is None and recording.get("compared_by") != [] and is_judged and not result.get("unread")
         yield from _isolated(result, recording, as_time, conclusive=conclusive)
         yield from _other_findings(result, as_time)
     if document["comparison"] is not None:
@@ -419,6 +435,7 @@ def _other_findings(result: Json, as_time: FormatTime) -> Iterator[str]:
         yield "  looked bad, but too briefly or not clearly enough to be isolated"
         yield from _some(lines)
     yield from _some([_withheld(refusal, as_time) for refusal in result["withheld"] if refusal["rule"] != "restore"])
+    yield from _some([f"  no verdict on {node}: {reason}" for node, reason in result.get("unread", {}).items()])
     if silent := [server["node"] for server in result["unseen"]]:
         yield f"  no data at the end, so their state is unknown and they may be down: {named(silent)}"
     lines = []

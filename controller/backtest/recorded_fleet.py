@@ -508,6 +508,7 @@ def judge(
         reasons = {backtest.NO_DATA: unseen, f"fewer than {needed} values": few}
         reasons |= {"the only server of its service": alone, "one of two servers, either of which may be bad": pairs}
         outcome["no_verdict"] = {node: reason for reason, nodes in reasons.items() for node in nodes}
+        outcome.update(backtest.with_unread(outcome, recording, _compared_metrics(recording.metrics, worse)))
     if all(map(_VERSION.fullmatch, recording.nodes)):
         notes.append("these are versions, not servers: `iace canary --new` compares them")
     if alone:
@@ -529,14 +530,19 @@ def _usual_size(values: Floats) -> int:
     return int(np.quantile((until_now & from_now[::-1]).sum(axis=1), 0.1))
 
 
+def _compared_metrics(metrics: Sequence[str], worse: str | None) -> set[str]:
+    """The metrics by which servers are judged."""
+    signals = signals_in(metrics, worse)
+    return {metrics[index] for signal in signals for index in (*signal.bad, *signal.requests, *signal.per)}
+
+
 def _not_compared(metrics: Sequence[str], worse: str | None) -> list[str]:
     """A note of the metrics by which no server is judged."""
-    signals = signals_in(metrics, worse)
-    used = {base_name(metrics[index]) for signal in signals for index in (*signal.bad, *signal.requests, *signal.per)}
+    used = set(map(base_name, _compared_metrics(metrics, worse)))
     names = [name for name in dict.fromkeys(map(base_name, metrics)) if name not in used]
     if not names:
         return []
-    problem = "not compared:" if signals else "no server can be judged by"
+    problem = "not compared:" if used else "no server can be judged by"
     choice = f"--as worse={names[0]} if more of it is worse"
     return [f"{problem} {named(names)}, as the name does not say which side is bad ({choice})"]
 

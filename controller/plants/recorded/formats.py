@@ -119,8 +119,12 @@ def _has_pairs(head: Sequence[str]) -> bool:
 
 def _records_of_pairs(lines: Texts, intake: Intake) -> Iterator[tuple[int, dict[str, str]]]:
     headings: dict[str, str] = {}
+    skipped = 0  # lines of text since the latest record
     for number, text in lines:
+        if (skipped := skipped + bool(text)) > sections.SKIPPED_LINES_MAX:
+            raise sections.without_data(number - sections.SKIPPED_LINES_MAX)
         if pairs := _pairs_in(text.strip()):
+            skipped = 0
             yield number, pairs if any(map(is_time_name, pairs)) and "time" in headings else headings | pairs
         elif heading := heading_in(text):
             headings |= heading
@@ -134,7 +138,7 @@ def _records_of_pairs(lines: Texts, intake: Intake) -> Iterator[tuple[int, dict[
 RECORD_LINES_MAX = 20  # a cell with more line breaks is a quote that is never closed
 MARKS = ("\t", ";", "|", "│", ",")  # if several fit, the first is the separator
 
-_WORD_WITH_SPACES = rf"{FORMATS['times']['within_line']}|(?i:date +time)\b|[\d.,]+ (?:[mµun]?s|%)(?!\S)"
+_WORD_WITH_SPACES = rf"{FORMATS['times']['within_line']}|(?i:date +time)\b|[\d.,]+ (?:[mµun]?s(?:ecs?)?|%)(?!\S)"
 _SPACED = {  # the cells between any spaces, and between several
     "spaces": re.compile(rf'"[^"]*"(?!\S)|(?:# *|\[)?(?:{_WORD_WITH_SPACES})\]?|(?:# *)?\S+?(?=:?(?!\S))(?<!:)'),
     "gaps": re.compile(r"\S+(?: \S+)*"),

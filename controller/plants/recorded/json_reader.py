@@ -19,11 +19,13 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from controller.plants.recorded import failed_queries
 from controller.plants.recorded.layout import is_time_name
 from controller.plants.recorded.notation import Hints, Numbers, Times, is_moment, plain_name
 from controller.plants.recorded.samples import Intake, Series
-from controller.plants.recorded.sections import heading_in
-from controller.plants.recorded.series_names import VALUE, labels_in, like_nodes
+from controller.plants.recorded.sections import SKIPPED_LINES_MAX, heading_in, without_data
+from controller.plants.recorded.series_names import NODE_LABELS, VALUE, labels_in, like_nodes
+from controller.system.documents import DEPTH_MAX
 from controller.system.text import BLOCK_BYTES, NotTextError
 from metrics.errors import BadDataError
 
@@ -199,6 +201,7 @@ _NO_RECORDING = (
     "nor has it records with a time: export it as CSV"
 )
 EMPTY_MAX = 5000  # values without a time, after which the others are not read
+VALUE_CHARACTERS_MAX = 500_000_000  # of one answer, which is parsed as a whole
 _MARK = re.compile(r"[^\s,]|\Z")
 _LIST_OF_OBJECTS = re.compile(r"\[(?=\s*\{)")
 _NAME = re.compile(r"[^\W\d][\w.:-]*")
@@ -213,33 +216,66 @@ def read(blocks: Iterator[str], intake: Intake, hints: Hints) -> Iterator[tuple[
     series = _Series(intake, hints)
     is_instant = is_answer = has_items = False
     headings: Labels = {}
-    line = 1
+    line, message, skipped = 1, "", 0
     try:
-        for count, (line, value) in enumerate(_values_in(blocks)):
-            if count > EMPTY_MAX and not has_items:
-                raise BadDataError(_NO_RECORDING)
+        for line, value in _values_in(blocks):
+            if (skipped := skipped + 1) > (SKIPPED_LINES_MAX if has_items else EMPTY_MAX):
+                raise without_data(max(1, line - SKIPPED_LINES_MAX)) if has_items else BadDataError(_NO_RECORDING)
             if isinstance(value, str):
                 headings |= _heading(value, line, intake)
-            elif isinstance(value, dict):
-                is_instant |= _is_instant(value, intake)
+            elif isinstance(value, dict) and not _is_record(value, headings):
+                _check_answer(value, intake)
+                message = message or failed_queries.message_in(value)
+                is_instant |= _is_instant(value)
                 is_answer |= not value.keys().isdisjoint({"data", "results", "series"})
             for item in items_in(value, headings):
-                has_items = True
+                has_items, skipped = True, 0
                 if isinstance(item, Points):
                     series.take(item, line)
                 else:
                     yield line, item
     except RecursionError:
-        raise BadDataError(f"line {line}: is nested too deep, which no recording is") from None
+        raise BadDataError(f"line {line}: is nested too deep: a recording has less than {DEPTH_MAX} levels") from None
     except NotTextError:
         raise
-    except (AttributeError, LookupError, TypeError, ValueError) as error:  # a key has another type than it should
+    except (
+        AttributeError,
+        LookupError,
+        TypeError,
+        ValueError,
+        OverflowError,
+    ) as error:  # a key has another type than it should
         raise BadDataError(f"line {line}: {_NO_RECORDING}") from error
     series.times.finish(intake)
     if is_instant and len(np.unique(intake.samples["at_s"])) <= 1:
         raise BadDataError("holds a single moment (vector): ask `query_range`, not `query`")
     if not has_items and not is_answer:
-        raise BadDataError(_NO_RECORDING)
+        raise _failed(message) if message else BadDataError(_NO_RECORDING)
+
+
+def _is_record(value: Labels, headings: Labels) -> bool:
+    """Whether an object has measurements of its own, so that its keys are columns and say nothing about a query."""
+    if any(map(is_time_name, value)):
+        return True
+    has_numbers = failed_queries.has_numbers(value)
+    return has_numbers and any(_is_time_or_node(key) for key in (*headings, *_flat(value)))
+
+
+def _is_time_or_node(key: str) -> bool:
+    name = key.rpartition(".")[2]
+    return is_time_name(name) or name in _TIMES or key.lower() in NODE_LABELS
+
+
+def _check_answer(answer: Labels, intake: Intake) -> None:
+    """Note a server's warnings; raises BadDataError if the query failed."""
+    if error := failed_queries.error_in(answer):
+        raise _failed(error)
+    for warning in failed_queries.warnings_in(answer):
+        intake.note(warning)
+
+
+def _failed(message: str) -> BadDataError:
+    return BadDataError(f"is the answer to a query that failed: {message}; correct that, and save the answer again")
 
 
 def _heading(text: str, line: int, intake: Intake) -> Mapping[str, str]:
@@ -261,10 +297,16 @@ def _values_in(blocks: Iterator[str]) -> Iterator[tuple[int, Json]]:
                 lists, at, value = lists + (1 if text[begin] == "[" else -1), begin + 1, None
             elif lists or BEGINNING.match(text, begin):
                 value, at = decode(text, begin)
+            elif (at := text.find("\n", begin)) < 0:
+                raise EOFError  # noqa: TRY301 - the line goes on in the next block, like a value
             else:
-                at = text.index("\n", begin)
                 value = text[begin:at]
-        except ValueError as error:
+        except (json.JSONDecodeError, EOFError) as error:
+            if len(text) - begin > VALUE_CHARACTERS_MAX:
+                problem = f"line {line}: a value of JSON may have {VALUE_CHARACTERS_MAX:,} characters"
+                raise BadDataError(f"{problem}: ask for a shorter time, and append the answers to one file") from None
+            if isinstance(error, json.JSONDecodeError) and _is_damaged(error):
+                raise BadDataError(f"line {line}: is not JSON, or cut off: {error.msg}") from None
             # Twice the text at each attempt, so that a long value is not parsed many times.
             more = "".join(islice(blocks, 1 + (len(text) - begin) // BLOCK_BYTES))
             if not more and isinstance(error, json.JSONDecodeError):
@@ -272,22 +314,20 @@ def _values_in(blocks: Iterator[str]) -> Iterator[tuple[int, Json]]:
             if not more:
                 return
             text, at = text[begin:] + more, 0
+        except ValueError:  # Python's own limit
+            raise BadDataError(f"line {line}: a number has thousands of digits, which no measurement has") from None
         else:
             yield line, value
             line += text.count("\n", begin, at)
 
 
-def _is_instant(answer: Labels, intake: Intake) -> bool:
-    """Note a server's warnings; returns whether its answer has a single time. BadDataError if the query failed."""
-    results = answer.get("results")
-    for part in [answer, *(results if isinstance(results, list) else [])]:
-        if isinstance(part, dict) and isinstance(part.get("error"), str):
-            raise BadDataError(f"is the answer to a query that failed: {part['error'][:200]}")
-    if answer.get("isPartial") is True:
-        intake.notes.append("the server called this answer partial: series may be missing")
-    for notes in (answer.get("warnings"), answer.get("infos")):
-        if isinstance(notes, list):
-            intake.notes += [f"the server warned: {str(note)[:200]}" for note in notes[:3]]
+def _is_damaged(error: json.JSONDecodeError) -> bool:
+    """Whether more text cannot make the value valid: no token goes on beyond the end of its line."""
+    return error.doc.find("\n", error.pos + 1) >= 0
+
+
+def _is_instant(answer: Labels) -> bool:
+    """Whether an answer of Prometheus has a single time."""
     data = answer.get("data")
     return isinstance(data, dict) and data.get("resultType") in {"vector", "scalar"}
 
@@ -298,6 +338,7 @@ class _Series:
     def __init__(self, intake: Intake, hints: Hints) -> None:
         self._intake = intake
         self.times = Times(hints)
+        self._numbers = Numbers()
         self._ends: dict[Series, float] = {}
         self._last_times: Sequence[Json] = ()
         self._last_s = np.zeros(0)
@@ -314,5 +355,5 @@ class _Series:
             answer += 1
             series = series._replace(field=f"{VALUE} {answer}")
         self._ends[series] = float(at_s.max(initial=-np.inf))
-        values = Numbers().column(repeat(name), ["" if value is None else str(value) for value in points.values])
+        values = self._numbers.column(repeat(name), ["" if value is None else str(value) for value in points.values])
         self._intake.add_series(series, at_s, values, line)

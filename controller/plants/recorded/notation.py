@@ -1,7 +1,7 @@
 """Reads the cells of recorded files: numbers and times as tools, spreadsheets and users write them.
 
 A number with a unit of time, size or count is converted to seconds, bytes or ones, as tools change the unit from cell
-to cell ("980 ms", "1.02 s"). Other units are left out, but all cells of a column must have the same.
+to cell ("980 ms", "1.02 s", "1m34s"). Other units are left out, but all cells of a column must have the same.
 
 A time is in seconds, ms, µs or ns since 1970, ISO 8601, a notation that spreadsheets and tools show, or in days of a
 spreadsheet. Without a zone it is UTC, or in the zone that the caller names. Dates like 05/01/26 are collected first;
@@ -19,6 +19,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, fields, replace
 from datetime import UTC, date, datetime, timedelta, tzinfo
 from functools import cache, lru_cache
+from itertools import chain
 from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -108,20 +109,32 @@ OPEN_MAX = 1000  # ambiguous numbers, after which further ones are not examined
 _NUMBER = re.compile(r"([-+\u2212]?)\s?(\d(?:[\d.,'\u2019 \u00a0\u202f]*\d)?|[.,]\d+)((?:[eE][-+]?\d+)?)\s*(\D*)")
 _GROUPS = re.compile(r"[1-9]\d{0,2}([.,'\u2019 \u00a0\u202f])(?:(?<=,)\d\d,)*\d{3}(?:\1\d{3})*")  # or 2,50,000
 _COUNTS: Mapping[str, float] = WORDS["counts"]
-_SCALES: Mapping[str, float] = (
-    {"KB": 1e3, **_COUNTS, **WORDS["units"]}
-    | {f"{prefix}{unit}": 1000.0**power for unit in "Bb" for power, prefix in enumerate(["", *"kMGTP"])}
-    | {f"{prefix}i{unit}": 1024.0**power for unit in "Bb" for power, prefix in enumerate("KMGTP", start=1)}
+_SECONDS = {name: float(seconds) for seconds, names in WORDS["units"].items() for name in names}
+_SIZE = re.compile(
+    r"(?P<prefix>kilo|mega|giga|tera|peta|[kmgtp])?(?P<binary>(?<=.)i)?(?:b|bytes?|bits?)(?:ps|/s|/sec|/second)?",
+    re.IGNORECASE,
 )
+_DURATION_PART = re.compile(r"(\d++(?:[.,]\d++)?) ?([^\W\d_]++),? ?")
+_DURATION = re.compile(rf"PT(?:{_DURATION_PART.pattern}){{1,3}}|(?:{_DURATION_PART.pattern}){{2,5}}")  # 1m34.2s, PT1.5S
+_UNIT_IN_NAME = re.compile(r"(?<![^\W_])(?:[mµun]s|millis|milliseconds|s|sec|seconds)(?![^\W_])|(?<=[a-z])Ms\b")
+TIME, MILLI_OR_MINUTES, NO_UNIT = "seconds", "m", ""  # what is left of a unit after the conversion
+SECONDS_MAX = 100.0  # a usual duration without a unit that is longer is not in seconds
 
 
 def factor_of(unit: str) -> tuple[float, str]:
     """The factor for a number with this unit, and the rest of the unit."""
-    per = re.sub(r"(?<=[Bb])/s(ec)?$", "", unit)
-    if per in _SCALES:
-        return _SCALES[per], ""
-    count, _, rest = unit.partition(" ")  # "1.2K req/s"
-    return (_COUNTS[count], rest) if count in _COUNTS and rest else (1.0, unit)
+    if seconds := _seconds_in_unit(unit):
+        return seconds, ""
+    if size := _SIZE.fullmatch(unit):
+        power = "kmgtp".index(size["prefix"][0].lower()) + 1 if size["prefix"] else 0
+        return (1024.0 if size["binary"] else 1000.0) ** power, ""
+    count, rest = re.match(r"([^ /]*) ?(.*)", unit, re.DOTALL).groups()  # type: ignore[union-attr]  # "1.2K req/s", "1.2k/s"
+    return (float(_COUNTS[count]), rest) if count in _COUNTS else (1.0, unit)
+
+
+def _seconds_in_unit(unit: str) -> float:
+    """0 if it is no unit of time."""
+    return _SECONDS.get(unit.lower().removesuffix("."), 0.0)
 
 
 def is_number(cell: str) -> bool:
@@ -137,7 +150,8 @@ class Numbers:
         self._decided: Counter[str] = Counter()  # numbers that only one mark explains
         self._open: list[tuple[str, str]] = []  # digits and unit of 1.250 and the like
         self._whole_units: set[str] = set()
-        self._units: dict[Hashable, str] = {}
+        self._units: dict[Hashable, str] = {}  # of each metric, that of its first number with a unit
+        self._plain: dict[Hashable, float] = {}  # the first number of each metric, if that has no unit
         self.learn(first)
         self._decimal = {"comma": ",", "point": "."}.get(hints.decimal or "") or self._mark() or "."
         self._known = lru_cache(MEMO_MAX)(self._number)
@@ -167,9 +181,15 @@ class Numbers:
         if self._decimal == ",":
             joined = "\n".join(cells)
             plain = () if "." in joined else joined.replace(",", ".").split("\n")
-        with suppress(ValueError):
-            return np.fromiter(map(float, plain), np.float64, len(cells))
-        return np.fromiter(map(self._known, cells, names), np.float64, len(cells))
+        names = iter(names)
+        first = next(names, None)
+        if self._units.get(first) not in {TIME, MILLI_OR_MINUTES}:  # beside which a plain number needs a conversion
+            with suppress(ValueError):
+                values = np.fromiter(map(float, plain), np.float64, len(cells))
+                if first not in self._plain and (usual := values[values > 0.0]).size:
+                    self._plain[first] = float(usual[0])
+                return values
+        return np.fromiter(map(self._known, cells, chain([first], names)), np.float64, len(cells))
 
     def finish(self) -> None:
         """Raise BadDataError if the decimal mark is ambiguous, and ReadAgainError if it is another one."""
@@ -195,7 +215,34 @@ class Numbers:
         if cell.strip().lower() in MISSING:
             return NAN
         number, unit = _number_in(cell, self._decimal) or (math.inf, None)
-        return number if unit is None or self._units.setdefault(name, unit) == unit else math.inf
+        if number == 0.0 or not math.isfinite(number):
+            return number
+        if unit in {None, NO_UNIT} and name not in self._units:
+            self._plain.setdefault(name, number)
+        if unit is not None and name not in self._units:
+            self._units[name] = unit
+        return number * self._factor(name, unit)
+
+    def _factor(self, name: Hashable, unit: str | None) -> float:
+        """The factor from this unit to that of the metric's first number; infinite if they do not fit together."""
+        first = None if name in self._plain else self._units.get(name)
+        if unit == first or (first is None and unit == NO_UNIT):
+            return 1.0
+        if {first, unit} <= {None, TIME}:  # "950" and "1.2 s"
+            plain_s = _seconds_in_unit(own[0]) if (own := _UNIT_IN_NAME.search(_text_of(name))) else 0.0
+            if not plain_s and self._plain.get(name, 0.0) >= SECONDS_MAX:
+                return math.inf
+            return (plain_s or 1.0) ** (1 if unit is None else -1)
+        if MILLI_OR_MINUTES in {first, unit}:  # "52s" and "2m", or "950m" and "2" as Kubernetes counts cores
+            other = first if unit == MILLI_OR_MINUTES else unit
+            size = {TIME: 60.0, None: 0.001}.get(other)
+            return math.inf if size is None else size ** (1 if unit == MILLI_OR_MINUTES else -1)
+        return 1.0 if unit in {None, self._units.get(name)} else math.inf
+
+
+def _text_of(name: Hashable) -> str:
+    """The name of a metric, which a table gives as that of the column and that in the row."""
+    return " ".join(map(str, name)) if isinstance(name, tuple) else str(name)
 
 
 def _number_in(cell: str, decimal: str) -> tuple[float, str | None] | None:
@@ -205,11 +252,23 @@ def _number_in(cell: str, decimal: str) -> tuple[float, str | None] | None:
         with suppress(ValueError):
             return float(text), None
     number = _NUMBER.fullmatch(text)
+    if number is None and _DURATION.fullmatch(text):
+        return _duration_in(text)
     digits = None if number is None else _with_point(number[2], decimal)
     if number is None or digits is None or len(number[4]) > UNIT_MAX:
         return None
     factor, unit = factor_of(number[4].strip())
+    unit = TIME if _seconds_in_unit(number[4].strip()) else unit
     return (-1.0 if number[1] in {"-", "\u2212"} else 1.0) * float(digits + number[3]) * factor, unit
+
+
+def _duration_in(text: str) -> tuple[float, str] | None:
+    """The seconds in a duration of several parts, the largest first; None if it is none."""
+    parts = _DURATION_PART.findall(text)
+    sizes_s = [60.0 if unit.lower() == MILLI_OR_MINUTES else _seconds_in_unit(unit) for _, unit in parts]
+    if not all(sizes_s) or sizes_s != sorted(set(sizes_s), reverse=True):
+        return None
+    return sum(float(digits.replace(",", ".")) * size for (digits, _), size in zip(parts, sizes_s, strict=True)), TIME
 
 
 def _with_point(digits: str, decimal: str) -> str | None:

@@ -7,10 +7,12 @@ recording is a gap here. `controller/backtest/backtest.py` shows what a controll
 """
 
 import logging
+import re
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, nullcontext
+from contextlib import closing, nullcontext, suppress
 from io import BufferedReader
+from itertools import islice
 from pathlib import Path
 from tempfile import SpooledTemporaryFile
 from typing import IO, cast
@@ -25,7 +27,7 @@ from controller.plants.recorded.recording import EmptyRecordingError, Recording,
 from controller.plants.recorded.samples import GRAVITY, Intake, Series
 from controller.system.clock import VirtualClock
 from controller.system.data_dir import DAEMON, TELEMETRY, journal_path
-from controller.system.text import NotTextError, OtherEncodingError
+from controller.system.text import NotTextError, OtherEncodingError, did_you_mean, nearest
 from metrics.errors import BadDataError, ConfigInvalidError, NotPermittedError, RecordingEndedError, StoreFailedError
 from metrics.observation import SIGNAL_NAMES, Capability, NodeSignals, Observation, Topology
 from metrics.store.rollups import Reader
@@ -117,6 +119,7 @@ def recorded(store: Reader, source: str, *, last_s: float | None = None, signals
 # Loads a recording from a file, a run of IACE or InfluxDB, as `--from` and `plant.recording` name it.
 
 HELD_BYTES = 1 << 26  # more goes to the disk
+FILES_COMPARED = 1000  # with the name of a missing one
 STANDARD_INPUT = Path("-")
 SQLITE_HEADER = b"SQLite format 3\x00"
 
@@ -148,8 +151,9 @@ def load(
     except PermissionError as error:
         raise NotPermittedError(f"{source} may not be read: {error.strerror}") from error
     except OSError as error:
-        remedy = "name a file, - for standard input, the number of a run, govern, prometheus or influxdb"
-        raise BadDataError(f"{source} cannot be read: {error.strerror}; {remedy}") from error
+        raise BadDataError(f"{source} cannot be read: {error.strerror}; {_path_remedy(path)}") from error
+    except MemoryError:
+        raise BadDataError(f"{source} does not fit into the memory: export a shorter time, or fewer metrics") from None
     except StoreFailedError as error:
         raise BadDataError(str(error)) from error
     except NotTextError as error:
@@ -160,6 +164,21 @@ def load(
     if problem := recording.problem():
         raise (BadDataError if recording.bad or recording.used else EmptyRecordingError)(f"{source}: {problem}")
     return recording
+
+
+def _path_remedy(path: Path) -> str:
+    """What to do about a path without a file: where it was looked for, and the files that may have been meant."""
+    others = "- for standard input, the number of a run, govern, prometheus or influxdb"
+    if re.match(r"https?:/", str(path)):
+        return "save the answer of this address to a file first, or use `iace backtest --prometheus URL`"
+    with suppress(OSError):
+        if path.is_dir():
+            return f"name a file in it, or join its files: tail -n +1 {path}/*.csv | iace backtest --from -"
+        folder = next(parent for parent in path.absolute().parents if parent.is_dir())
+        missing = path.absolute().relative_to(folder).parts[0]
+        similar = did_you_mean(nearest(missing, (entry.name for entry in islice(folder.iterdir(), FILES_COMPARED))))
+        return f"{folder} has no {missing}{similar or '.'} Correct the path, or name {others}"
+    return f"name a file, {others}"
 
 
 def resolve_source(source: str, data_dir: Path) -> str:

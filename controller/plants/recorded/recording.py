@@ -14,9 +14,20 @@ from functools import reduce
 
 import numpy as np
 
-from controller.plants.recorded.notation import WORDS, Hints
+from controller.plants.recorded.notation import Hints
+from controller.plants.recorded.row_checks import out_of_order, refuse_repeated_hour, refuse_requests
 from controller.plants.recorded.samples import GRAVITY, Floats, Intake, Integers, Loss, Samples
-from controller.plants.recorded.series_names import NAMES_SHOWN, NODE_LABELS, Names, has_status, named, totals_note
+from controller.plants.recorded.series_names import (
+    ERROR_STEMS,
+    NAMES_SHOWN,
+    NODE_LABELS,
+    REQUEST_STEMS,
+    Names,
+    has_status,
+    is_count_of,
+    named,
+    totals_note,
+)
 from metrics.errors import BadDataError
 from metrics.kpi import CATALOGUE
 from metrics.number_text import moment
@@ -24,7 +35,10 @@ from metrics.observation import PARAMETER_BOUNDS, SIGNAL_NAMES, Parameters, Topo
 
 CLUSTER = "recorded"  # all nodes are in one, as recordings name none
 CELLS_MAX = 200_000_000  # 1.6 GB
+SPARSE_CELLS_MAX, SPARSE_TIMES = 10_000_000, 500  # of a table that has so many times as many cells as values
 SPARSE_SHARE = 0.5  # of the values that the fullest metric has; one with fewer is reported
+UNREAD_ROWS_MIN = 3  # in a row, which could have confirmed a bad server
+WORSE_TIMES = 1.5  # a dropped value that is so much higher than the one that counts may have changed the verdict
 
 
 class EmptyRecordingError(BadDataError):
@@ -54,6 +68,8 @@ class Recording:
     by_status: frozenset[str] = frozenset()  # metrics that were recorded by the status of requests
     aliases: Mapping[str, frozenset[str]] = field(default_factory=dict)  # further names of the nodes, such as pods
     restarts: Floats | None = None  # float64[T, N], 1 where a node's counters began again; None without counters
+    # By node and metric, the start of the first period in which values are in the file, but could not be used.
+    unread_s: Mapping[tuple[str, str], float] = field(default_factory=dict)
 
     @property
     def share(self) -> float:
@@ -98,7 +114,8 @@ class Recording:
 def recording_of(intake: Intake, source: str, hints: Hints, *, last_s: float | None = None) -> Recording:
     """The recording in a file called `source`, or its newest `last_s` seconds.
 
-    Raises BadDataError if several labels may name the node, or there are too many values to be held.
+    Raises BadDataError if several labels may name the node, rows are not one for each node and time, or there are
+    too many values to be held.
     """
     used = len(intake.samples)
     names, samples = named(intake, hints)
@@ -112,14 +129,18 @@ def recording_of(intake: Intake, source: str, hints: Hints, *, last_s: float | N
     places, of_plant = ({name: index for index, name in enumerate(own)} for own in (metrics, plant))
     columns = [begins[item.node] + places[item.metric] if item.node else of_plant[item.metric] for item in names]
     times_s, cells_of = _rows(samples, np.array(columns, np.int64), width)
-    if len(times_s) * width > CELLS_MAX:
+    if len(times_s) * width > min(CELLS_MAX, max(SPARSE_CELLS_MAX, SPARSE_TIMES * len(samples))):
+        refuse_requests(names, samples, intake.columns)
         size = f"{len(times_s)} times of {len(nodes)} nodes with {len(metrics)} metrics are too many to be held"
         raise BadDataError(f"{size}: read a shorter time. Or does what should name the node name something else?")
     table = np.full((len(times_s), width), np.nan)
     for batch in _batches(samples[::-1]):  # of several values for a cell the first one counts
         table.ravel()[cells_of(batch)] = batch["value"]
     if np.count_nonzero(np.isfinite(table)) < len(samples):
-        used -= _lose_repeats(intake, samples, cells_of(samples), names)
+        used -= _lose_repeats(intake, samples, cells_of(samples), names, hints)
+    refuse_requests(names, samples, intake.columns)
+    if intake.is_local:
+        refuse_repeated_hour(out_of_order(samples), hints.timezone)
     samples = batch = np.empty(0, samples.dtype)  # they take three times the memory of the table
 
     plant_series = {name: table[:, index].copy() for index, name in enumerate(plant)}
@@ -158,7 +179,22 @@ def recording_of(intake: Intake, source: str, hints: Hints, *, last_s: float | N
         by_status=frozenset(item.metric.partition("{")[0] for item in names if has_status(item)),
         aliases=dict(aliases),
         restarts=np.delete(restarts, sums, axis=1) if counters else None,
+        unread_s=_unread_periods(names, times_s),
     )
+
+
+def _unread_periods(names: Sequence[Names], times_s: Floats) -> dict[tuple[str, str], float]:
+    """By node and metric, when values could not be used in several rows in a row for the first time."""
+    unread: defaultdict[tuple[str, str], list[float]] = defaultdict(list)
+    for item in (item for item in names if item.node and item.unread_s and len(times_s) > 1):
+        unread[item.node, item.metric] += item.unread_s
+    step_s, periods = float(np.median(np.diff(times_s))) if unread else 0.0, {}
+    for key, at_s in ((key, np.unique(own)) for key, own in unread.items()):
+        at_s = at_s[at_s >= times_s[0] - UNREAD_ROWS_MIN * step_s]  # noqa: PLW2901 - only the requested time
+        spans_s = at_s[UNREAD_ROWS_MIN - 1 :] - at_s[: 1 - UNREAD_ROWS_MIN]
+        if (starts := np.flatnonzero(spans_s < (UNREAD_ROWS_MIN - 0.5) * step_s)).size:
+            periods[key] = float(at_s[starts[0]])
+    return periods
 
 
 # Groups the samples into rows: one for each time, with all nodes.
@@ -211,17 +247,21 @@ def _cadence(at_s: Floats, series: Integers) -> float | None:
     return None if apart.size <= SHARED_EXCESS * max(fullest, covered) else step_s
 
 
-HOUR_S = 3600.0
 MINUTE_S = 60.0
 
 
-def _lose_repeats(intake: Intake, samples: Samples, cells: Integers, names: Sequence[Names]) -> int:
+def _lose_repeats(intake: Intake, samples: Samples, cells: Integers, names: Sequence[Names], hints: Hints) -> int:
     """Report values that differ from an earlier one of the same cell, with the likely cause; returns their number.
 
-    An identical repeated value, as in overlapping exports, is no loss.
+    An identical repeated value, as in overlapping exports, is no loss. Raises BadDataError for a repeated hour.
     """
     _, first, position = np.unique(cells, return_index=True, return_inverse=True)
     earlier = samples[first[position]]
+    if intake.is_local:
+        refuse_repeated_hour(samples["at_s"][samples["value"] != earlier["value"]], hints.timezone)
+    worse = samples[(samples["value"] / WORSE_TIMES > earlier["value"]) & (samples["value"] > earlier["value"])]
+    for at_s, series in zip(worse["at_s"].tolist(), worse["series"].tolist(), strict=True):
+        names[series].unread_s.append(at_s)
     is_same_time = samples["at_s"] == earlier["at_s"]
     if merged := int(np.count_nonzero(~is_same_time)):
         intake.notes.append(f"{merged} values came twice within one step of the cadence; the first counts")
@@ -231,13 +271,9 @@ def _lose_repeats(intake: Intake, samples: Samples, cells: Integers, names: Sequ
     example, rows = lost[np.argmin(lost["line"])], len(np.unique(lost["line"]))
     name = names[int(example["series"])]
     reason = f"{name.metric} of {name.node or 'the plant'} at {moment(float(example['at_s']))} was given before"
-    is_hour = intake.is_local and 0.0 < np.ptp(lost["at_s"]) <= HOUR_S
-    zone = "name their zone, e.g. --as timezone=Europe/Berlin, if these are local times and the clocks went back"
     if rows > intake.rows / 4 and not (samples["at_s"] % MINUTE_S).any():
         reason = f"{rows} rows repeat a minute: export these times with seconds, and each metric to its own file"
-        reason += f", or {zone}" if is_hour else ""
-    elif is_hour:
-        reason = f"{rows} rows repeat an hour: {zone}"
+        reason += ". If each row is a request, count those of each server and minute"
     intake.lose("repeats", int(example["line"]), reason, len(lost), rows=rows)
     intake.rows -= rows
     return len(lost)
@@ -260,9 +296,6 @@ LEFT_STEPS = 3.0  # usual increases, which may have been counted since the resta
 SUFFIXES = ("_total", "_count", "_sum", "_bucket")
 RISES_MIN = 4  # of one node's requests, and for each fall, that show a counter in a short or quiet recording
 
-_ERRORS, _REQUESTS = WORDS["metrics"]["errors"], [*WORDS["metrics"]["requests"], "^count$", "^total$"]
-_NO_COUNT = [*WORDS["metrics"]["slowness"], *WORDS["metrics"]["busy"], *WORDS["counters"]["no_count"]]
-
 
 def _convert_counters(times_s: Floats, metrics: Sequence[str], values: Floats) -> tuple[tuple[str, ...], Floats]:
     """Replace the counters in `values`, float64[T, N, K], by their increase a second.
@@ -283,19 +316,12 @@ def _convert_counters(times_s: Floats, metrics: Sequence[str], values: Floats) -
 
     for metric in [metric for metric, series in columns.items() if _is_counter(metric, series)]:
         convert(metric)
-    requests = {metric.partition("{")[0] for metric in counters if _is_count_of(_REQUESTS, metric)}
+    requests = {metric.partition("{")[0] for metric in counters if is_count_of(REQUEST_STEMS, metric)}
     for metric in list(columns) if requests else ():
-        is_related = _is_count_of(_ERRORS, metric) or metric.partition("{")[0] in requests
+        is_related = is_count_of(ERROR_STEMS, metric) or metric.partition("{")[0] in requests
         if is_related and _accumulates(columns[metric], restarts):
             convert(metric)
     return tuple(sorted(counters)), restarts
-
-
-def _is_count_of(events: Sequence[str], metric: str) -> bool:
-    """Whether a metric's name says that it is a number of these events, and no rate, share or duration."""
-    name = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", metric.partition("{")[0]).lower()
-    is_event, is_other = (re.search(rf"(?<![a-z])(?:{'|'.join(stems)})", name) for stems in (events, _NO_COUNT))
-    return is_event is not None and is_other is None
 
 
 def _accumulates(series: Floats, restarts: Floats) -> bool:
@@ -319,7 +345,7 @@ def _is_counter(metric: str, series: Floats) -> bool:
     before, after = (series - steps)[is_step], series[is_step]
     grows, falls = after > before, after < before
     rises = (steps > 0.0).sum(axis=0).max(initial=0)
-    counts_requests = _is_count_of(_REQUESTS, metric) and not _is_count_of(_ERRORS, metric)
+    counts_requests = is_count_of(REQUEST_STEMS, metric) and not is_count_of(ERROR_STEMS, metric)
     keeps_rising = counts_requests and rises >= RISES_MIN and grows.sum() >= RISES_MIN * falls.sum()
     if (before.size < STEPS_MIN and not keeps_rising) or min(before.min(), after.min()) < 0.0:
         return False

@@ -1,5 +1,7 @@
 """Collects the samples of a recording while it is read, and lists the rows and cells that cannot be used."""
 
+from array import array
+from collections import defaultdict
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -15,6 +17,8 @@ Integers = NDArray[np.int64]
 
 GRAVITY = "gravity"
 SERIES_MAX = 300_000  # 10,000 nodes with 30 metrics each
+SAMPLES_MAX = 200_000_000  # 4.8 GB
+NOTES_MAX = LOSSES_MAX = 1000  # further ones tell the reader nothing new
 
 
 @dataclass(slots=True)
@@ -48,6 +52,8 @@ class Intake:
         self.series: dict[Series, int] = {}  # each with its index
         self._losses: dict[str, Loss] = {}  # by cause, so that a fault in every row gives one message
         self.lost = 0  # values that were not used
+        self.unread_s: defaultdict[int, array[float]] = defaultdict(lambda: array("d"))  # their times, by series
+        self.columns: set[str] = set()  # the names in all headers
         self.notes: list[str] = []  # how the file was read, for the user
         self.rows = 0  # of the file that were used, or samples where it has no rows
         self.is_local = False  # whether times named no zone
@@ -60,11 +66,13 @@ class Intake:
 
     def note(self, text: str) -> None:
         """Add a note on how the file was read, only once."""
-        if text not in self.notes:
+        if len(self.notes) < NOTES_MAX and text not in self.notes:
             self.notes.append(text)
 
     def add(self, at_s: Floats, series: Integers, values: Floats, lines: Integers) -> None:
-        """Add samples in any order, in arrays of one length."""
+        """Add samples in any order, in arrays of one length; raises BadDataError if there are too many."""
+        if len(self._samples) // SAMPLE.itemsize + len(at_s) > SAMPLES_MAX:
+            raise BadDataError(f"it has more than {SAMPLES_MAX:,} values: export a shorter time, or fewer metrics")
         samples = np.empty(len(at_s), SAMPLE)
         samples["at_s"], samples["value"], samples["series"], samples["line"] = at_s, values, series, lines
         self._samples += samples.tobytes()
@@ -77,10 +85,18 @@ class Intake:
             self.lose(problem, line, problem, lost, rows=0)
         count = int(np.count_nonzero(usable))
         self.rows += count
-        self.add(at_s[usable], np.full(count, self.number_of(series)), values[usable], np.full(count, line))
+        number, is_unread = self.number_of(series), np.isinf(values) & np.isfinite(at_s)
+        self.add(at_s[usable], np.full(count, number), values[usable], np.full(count, line))
+        self.add_unread(at_s[is_unread], np.full(np.count_nonzero(is_unread), number))
+
+    def add_unread(self, at_s: Floats, series: Integers) -> None:
+        """Record at which times series have a value that cannot be used, and that may be a bad one."""
+        for time_s, number in zip(at_s.tolist(), series.tolist(), strict=True):
+            self.unread_s[number].append(time_s)
 
     def lose(self, kind: str, line: int, reason: str, values: int, *, rows: int = 1) -> None:
         """Record so many lost values: those of whole `rows`, or 0 if the rest of their rows is used."""
+        kind = kind if kind in self._losses or len(self._losses) < LOSSES_MAX else "further"
         loss = self._losses.setdefault(kind, Loss(line, reason))
         if line < loss.line:
             loss.line, loss.reason = line, reason

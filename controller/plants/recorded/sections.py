@@ -18,10 +18,12 @@ from controller.plants.recorded.layout import UNNAMED, NoTableError, is_time_nam
 from controller.plants.recorded.notation import is_moment, is_number, plain_name, seconds_in, time_within
 from controller.plants.recorded.series_names import NODE_LABELS, TABLE, TITLE, names_metric
 from controller.plants.recorded.tables import TIME_ABOVE, Line, Row, Tables, has_times_as_columns
+from metrics.errors import BadDataError
 
 HEADER_WITHIN = 40  # lines; titles and export details above a table are shorter
 HEADER_LINES_MAX = 4
 TEXT_LINES_MAX = 2000  # before the first row of data
+SKIPPED_LINES_MAX = 10_000  # of text in a row, after the first row of data
 BATCH_ROWS = 64
 HEADING_MAX = 200  # characters
 
@@ -44,9 +46,11 @@ def read(lines: Iterator[Line], tables: Tables, header: str) -> None:
     for is_data, group in groupby(_classified(lines, header), key=itemgetter(0)):
         rows = map(itemgetter(1), group)
         if not is_data:
-            above = list(islice(rows, None if section.ends else TEXT_LINES_MAX))
+            above = list(islice(rows, SKIPPED_LINES_MAX if section.ends else TEXT_LINES_MAX))
             if len(above) == TEXT_LINES_MAX and not section.ends:
                 raise NoTableError
+            if len(above) == SKIPPED_LINES_MAX:
+                raise without_data(above[0][0])
         while batch := list(islice(rows, BATCH_ROWS)):
             section.add(above, batch)
             above = []
@@ -55,6 +59,11 @@ def read(lines: Iterator[Line], tables: Tables, header: str) -> None:
     else:  # an empty table, or none
         tables.add(next((_names(row) for _, row in above if names_time(row)), [UNNAMED]), [])
     tables.finish()
+
+
+def without_data(number: int) -> BadDataError:
+    """The error for too many lines of text, from the line with this number on."""
+    return BadDataError(f"from line {number} on, {SKIPPED_LINES_MAX:,} lines in a row have no data: remove them")
 
 
 def names_time(row: Row) -> bool:
@@ -77,14 +86,19 @@ def _classified(lines: Iterator[Line], header: str) -> Iterator[tuple[bool, Line
     has_begun = any(map(is_time_name, header.split(",")))
     awaits_header = not header and any(names_time(row) for _, row in head)
     width, second_name = -1, ""  # of the latest table with its own times
+    rules = 0
     for line in chain(head, lines):
         number, row = line
         is_regular = len(row) == width and row[1] != second_name and (row[-1] or any(row[1:]))
         if is_regular and (row[0][:1].isdigit() or (row[0][:1] != "#" and any(map(is_moment, row)))):
+            rules = 0
             yield True, line
             continue
-        if _RULE.fullmatch(_text(row)):
+        if _RULE.fullmatch(text := _text(row)):
+            if (rules := rules + bool(text)) > SKIPPED_LINES_MAX:  # blank lines have a limit of their own
+                raise without_data(number - SKIPPED_LINES_MAX)
             continue
+        rules = 0
         moments = [cell for cell in row if is_moment(time_within(cell))]
         has_number = any(is_number(cell.strip()) for cell in row if cell not in moments)
         if len(moments) == 1 and not has_number and len(row) > 2 and _is_header(row):  # noqa: PLR2004 - a time, a server and a value

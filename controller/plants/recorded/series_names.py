@@ -9,7 +9,7 @@ import re
 import unicodedata
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import compress, product
 from operator import itemgetter
@@ -47,6 +47,8 @@ _SERIAL = re.compile(r"-(?=[a-z]*\d)[a-z0-9]{6,10}-[a-z0-9]{5}$|\b[0-9a-f]{8,}\b
 _ADDRESS = re.compile(r"(?:\w+://)?[\w.-]+:\d{2,5}")
 _PORT = re.compile(r"(?<=.):\d{1,5}$")
 _METRIC_WORD = re.compile("|".join(stem for stems in WORDS["metrics"].values() for stem in stems), re.IGNORECASE)
+ERROR_STEMS, REQUEST_STEMS = WORDS["metrics"]["errors"], [*WORDS["metrics"]["requests"], "^count$", "^total$"]
+_NO_COUNT = [*WORDS["metrics"]["slowness"], *WORDS["metrics"]["busy"], *WORDS["counters"]["no_count"]]
 _LABELLED = re.compile(r"([^{]*)\{(.*)\}\s*")
 _PAIR = re.compile(r'\s*([^\s=:,"]+)\s*[=:]\s*(?:"((?:[^"\\]|\\.)*)"|((?:[^,\\]|\\.|\\$)*))\s*(?:,|$)')
 _DIMENSION = re.compile(r"(?<![^\s,])([A-Za-z_]+)[:=]([^\s,]+)")
@@ -65,6 +67,7 @@ class Names:
     labels: dict[str, str]  # the others
     table: str = ""  # the number of its table, if several have the same times
     service: str = ""  # of the node, if not all do the same work
+    unread_s: list[float] = field(default_factory=list)  # the times of its values that could not be used
 
 
 def named(intake: Intake, hints: Hints) -> tuple[list[Names], Samples]:
@@ -73,6 +76,8 @@ def named(intake: Intake, hints: Hints) -> tuple[list[Names], Samples]:
     Raises BadDataError if it is ambiguous what names the node.
     """
     items = [Names("", series.field, dict(series.labels)) for series in intake.series]
+    for number, times_s in intake.unread_s.items():
+        items[number].unread_s += times_s
     titles = sorted({item.labels.get(TITLE, "") for item in items})
     for item in items:
         title, item.table = item.labels.pop(TITLE, ""), item.labels.pop(TABLE, "")
@@ -96,7 +101,7 @@ def named(intake: Intake, hints: Hints) -> tuple[list[Names], Samples]:
         is_used = np.array([index not in totals for index in range(len(items))])
         items, samples = list(compress(items, is_used)), samples[is_used[samples["series"]]]
         samples["series"] = (is_used.cumsum() - 1)[samples["series"]]
-    for item, item.service in zip(items, _services_of(items, hints.service), strict=True):
+    for item, item.service in zip(items, _services_of(items, samples, hints.service), strict=True):
         item.node = f"{item.service}/{item.node}" if item.node and item.service else item.node
     intake.notes += _number_tables(items, samples)
     _add_labels(items, samples)
@@ -165,6 +170,13 @@ def _are_nodes(names: Iterable[str]) -> bool:
 def names_metric(text: str) -> bool:
     """Whether a word of a text is that of a known kind of metric."""
     return any(map(_METRIC_WORD.match, re.split(r"[\W_]", text)))
+
+
+def is_count_of(events: Sequence[str], metric: str) -> bool:
+    """Whether a metric's name says that it is a number of these events, and no rate, share, size or duration."""
+    name = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", metric.partition("{")[0]).lower()
+    is_event, is_other = (re.search(rf"(?<![a-z])(?:{'|'.join(stems)})", name) for stems in (events, _NO_COUNT))
+    return is_event is not None and is_other is None
 
 
 def labels_in(text: str) -> tuple[tuple[str, str], ...]:
@@ -314,7 +326,7 @@ def has_status(item: Names) -> bool:
 
 
 def _unused_statuses(items: Sequence[Names]) -> list[str]:
-    """A note if each row is a request, of which the failed ones are not counted."""
+    """A note if a status says that requests have failed, but nothing counts them."""
     pairs = {pair for item in items for pair in item.labels.items() if f"{pair[0]}=" not in item.metric}
     digits = {(name, value[0]) for name, value in pairs if STATUS.fullmatch(value)}
     names = sorted(name for name, digit in digits if digit == "5" and (name, "2") in digits)
@@ -366,24 +378,44 @@ def _coinciding(samples: Samples, keys: Sequence[Hashable], different: Sequence[
 # Finds the service of each server: those of one service do the same work, and are compared with each other only.
 #
 # Server names are unique only within a backend, so "web-1" of two backends is two servers. Other labels, such as the
-# job of Prometheus, name a service only where each server has a single one; otherwise they split a server's values.
+# job of Prometheus, name a service where each server has a single one, or where a name would otherwise stand for two
+# servers: it has the same metric twice at the same time.
 
 
-def _services_of(items: Sequence[Names], hint: str | None) -> list[str]:
+def _services_of(items: Sequence[Names], samples: Samples, hint: str | None) -> list[str]:
     """The service of each series; all "" where the servers do the same work. `hint` is the label that names it."""
     nodes, names = [item.node for item in items], {name.lower(): name for item in items for name in item.labels}
-    balancers = WORDS["labels"]["balancer"]
-    for usual in filter(names.__contains__, [hint.lower()] if hint else balancers + WORDS["labels"]["service"]):
+    balancers, usual_names, places = (WORDS["labels"][kind] for kind in ("balancer", "service", "place"))
+    for usual in filter(names.__contains__, [hint.lower()] if hint else balancers + usual_names + places):
         services = [item.labels.get(names[usual], "") for item in items]
         spellings = {_spelling_key(name): name for name, _ in sorted(Counter(services).items(), key=itemgetter(1, 0))}
         services = [spellings[_spelling_key(service)] for service in services]  # the most frequent one
         pairs = {pair for pair in zip(nodes, services, strict=True) if all(pair)}
         of_node, of_service = (Counter(pair[position] for pair in pairs) for position in (0, 1))
-        if hint or (1 < len(of_service) < len(pairs) and (len(of_node) == len(pairs) or usual in balancers)):
+        if len(of_node) == len(pairs):
+            is_service = usual not in places
+        else:
+            is_service = usual in balancers or (usual != "component" and _has_namesakes(items, services, samples))
+        if hint or (1 < len(of_service) < len(pairs) and is_service):
             # A metric without the label belongs to the only service of its node.
             only = {node: service for node, service in pairs if of_node[node] == 1}
             return [service or only.get(node, "") for node, service in zip(nodes, services, strict=True)]
     return [""] * len(nodes)
+
+
+def _has_namesakes(items: Sequence[Names], services: Sequence[str], samples: Samples) -> bool:
+    """Whether a name has a metric in two services at the same time, and has not just moved from one to the other."""
+    first_s, last_s = np.full(len(items), np.inf), np.full(len(items), -np.inf)
+    np.minimum.at(first_s, samples["series"], samples["at_s"])
+    np.maximum.at(last_s, samples["series"], samples["at_s"])
+    latest: dict[tuple[str, str], tuple[float, str]] = {}  # the end and the service of the series that lasts longest
+    for index in np.argsort(first_s).tolist():
+        item, service = items[index], services[index]
+        end_s, other = latest.get((item.node, item.metric), (-np.inf, ""))
+        if item.node and service and other not in {"", service} and first_s[index] <= end_s:
+            return True
+        latest[item.node, item.metric] = max((end_s, other), (float(last_s[index]), service))
+    return False
 
 
 def _spelling_key(name: str) -> str:

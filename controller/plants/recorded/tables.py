@@ -25,7 +25,9 @@ Columns = Sequence[Sequence[str]]
 
 BATCH_ROWS, BATCH_CELLS = 2048, 200_000  # at most; longer batches keep the garbage collector busy
 RECORDS_MAX = 20_000  # are read as one table
+RECORD_CELLS_MAX = 20_000_000  # of such a table, if nearly all of them are empty
 COLUMNS_MAX = 20_000
+HEADERS_MAX = 20_000  # different ones in a file
 TIME_ABOVE = "@time"  # the column for a time that stands above the rows
 DETAIL_COLUMNS = 4  # a time, a title, a key and its value
 
@@ -44,8 +46,9 @@ class Tables:
 
     def add(self, header: Row, lines: Sequence[Line]) -> None:
         """Add rows that have a cell for each column; errors as for `finish`."""
-        if len(header) > COLUMNS_MAX:
-            raise BadDataError(f"{len(header):,} columns are too many: a table may have {COLUMNS_MAX:,}")
+        _check_width(header)
+        if max(len(self._waiting), len(self._tables)) > HEADERS_MAX:
+            raise BadDataError(f"it has more than {HEADERS_MAX:,} different headers: export one table")
         waiting = self._waiting[tuple(header)]
         waiting += lines
         if len(waiting) >= min(BATCH_ROWS, BATCH_CELLS // len(header)):
@@ -55,6 +58,10 @@ class Tables:
         """Read all records of a file, each with its line's number; errors as for `finish`."""
         while part := list(islice(records, RECORDS_MAX)):
             header = list(dict.fromkeys(key for _, record in part for key in record))
+            _check_width(header)
+            if len(header) * len(part) > max(RECORD_CELLS_MAX, 10 * sum(len(record) for _, record in part)):
+                problem = f"its records have {len(header):,} different keys, and each has only a few of them"
+                raise BadDataError(f"{problem}: give all records the same keys, such as time, node and errors")
             rows = (["" if cell is None else str(cell) for cell in map(record.get, header)] for _, record in part)
             self.add(list(map(notation.plain_name, header)), list(zip((line for line, _ in part), rows, strict=True)))
         self.finish()
@@ -85,6 +92,11 @@ class Tables:
                 self._tables[tuple(names)] = _Table(layout, self.intake, self._hints)
             if rows:
                 self._tables[tuple(names)].take(rows)
+
+
+def _check_width(header: Row) -> None:
+    if len(header) > COLUMNS_MAX:
+        raise BadDataError(f"{len(header):,} columns are too many: a table may have {COLUMNS_MAX:,}")
 
 
 def has_times_as_columns(header: Row) -> bool:
@@ -140,6 +152,7 @@ class _Table:
         self._layout = layout
         self._intake = intake
         self._hints = hints
+        intake.columns.update(layout.names)
         self._unreadable: Counter[str] = Counter()  # cells of a column that are no numbers, less those that are
         first = [cell for index in layout.values for cell in self._with_units(index, layout.columns)]
         self._numbers = notation.Numbers(hints, first)
@@ -199,6 +212,8 @@ class _Table:
         self._intake.rows += int(np.count_nonzero(usable.any(axis=1)))
         row, _ = np.nonzero(usable)
         self._intake.add(at_s[row], series[usable], values[usable], lines[row])
+        is_unread = np.isinf(values) & (series >= 0)
+        self._intake.add_unread(at_s[np.nonzero(is_unread)[0]], series[is_unread])
 
     def _series_of(self, columns: Columns) -> Integers:
         """int64[rows, columns of numbers], the number of each cell's series; -1 where no metric is named."""

@@ -251,15 +251,33 @@ def test_the_only_server_of_a_service_is_not_compared(backtest):
     assert report["recording"]["notes"] == ["not compared, as the only server of its service: mail/mail-1"]
 
 
-def test_services_on_the_same_servers_are_summed(backtest):
-    """If every server serves every service, the errors of a server are added up."""
+def test_services_on_the_same_servers_are_kept_apart(backtest):
+    """The same name in two services is two servers, as it is in two backends."""
     rows = [
         f"{START_S + 60 * minute},{service},web-{number},{9 if number == 3 and minute > BROKEN_FROM else minute % 2}"
         for minute in range(MINUTES)
         for service in SERVICES
         for number in range(1, 7)
     ]
-    assert isolated(backtest("\n".join(["time,service,node,errors", *rows]))) == {"web-3"}
+    assert isolated(backtest("\n".join(["time,service,node,errors", *rows]))) == {"search/web-3", "shop/web-3"}
+
+
+@pytest.mark.parametrize(
+    ("written", "second_row"),
+    [("over a second", False), ("900,12", False), ("950", True)],
+    ids=["text", "cut", "twice"],
+)
+def test_values_that_were_not_used_allow_no_verdict(tmp_path, capsys, written, second_row):
+    """The values that cannot be read, or that come second for their time, may be those of a bad server."""
+    rows = ["time,node,latency"]
+    for row, number in np.ndindex(ROWS, SERVERS):
+        start, is_bad = f"{START_S + 60 * row},web-{number + 1}", number == 3 and row >= FROM
+        rows += [f"{start},{100 + row % 7}"] * (second_row or not is_bad) + [f"{start},{written}"] * is_bad
+    (tmp_path / "recorded.csv").write_text("\n".join(rows))
+    assert main(["backtest", "--from", str(tmp_path / "recorded.csv"), "--fail-on-isolation"]) == 61
+    output = capsys.readouterr().out
+    assert "whether a server would have been isolated is not known" in output
+    assert "no verdict on web-4" in output
 
 
 @pytest.mark.parametrize("bad", [None, ("shop", 4), ("search", 2)])

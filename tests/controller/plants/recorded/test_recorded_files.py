@@ -282,10 +282,10 @@ def test_counted_lines_of_a_log_need_no_header(read, failed):
 
 
 def test_requests_are_no_counts_of_errors(read):
-    """A log with a row for each request can be compared by its durations only, and the notes say so."""
+    """A log with a row for each request is refused, as its errors would not be compared."""
     rows = [f"{START_S + second},{NODES[second % 3]},{500 if second % 7 else 200},0.1" for second in range(99)]
-    recorded = read(table(*rows, header="time,node,status,duration"))
-    assert recorded.notes == ("errors are not compared: count the rows of each server, minute and status",)
+    with pytest.raises(BadDataError, match=r"a row for each request \(each has its own status\)"):
+        read(table(*rows, header="time,node,status,duration"))
 
 
 def test_a_label_may_be_empty_at_first(read):
@@ -490,12 +490,12 @@ def test_days_of_a_spreadsheet_are_not_seconds(read):
 
 
 def test_a_repeated_hour_is_reported(read):
-    """Local times repeat an hour when the clocks go back; the report explains it, and `--as timezone` corrects it."""
+    """Local times repeat an hour when the clocks go back; the zone is asked for, and `--as timezone` corrects it."""
     times = [datetime(2025, 10, 25, 22, tzinfo=UTC) + timedelta(minutes=minute) for minute in range(360)]
     local = [time.astimezone(ZoneInfo("Europe/Berlin")).strftime("%Y-%m-%d %H:%M:%S") for time in times]
     text = table(*(f"{time},{node},{row + len(node)}" for row, time in enumerate(local) for node in "ab"))
-    (lost,) = read(text).bad
-    assert lost.text().startswith("120 rows repeat an hour: name their zone, e.g. --as timezone=Europe/Berlin")
+    with pytest.raises(BadDataError, match=r"2025-10-26 02:29 comes twice.*--as timezone=Europe/Berlin"):
+        read(text)
     recorded = read(text, "timezone=Europe/Berlin")
     assert (recorded.bad, recorded.times_s.tolist()) == ((), [time.timestamp() for time in times])
 
