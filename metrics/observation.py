@@ -371,6 +371,7 @@ class FleetSignals:
         replaced: names that refer to another machine than at the last observation.
         restarted: nodes that have been down since this controller isolated them, and are up again.
         watched_only: nodes that only operators may isolate, each with the reason.
+        not_drainable: those of them that their balancer does not let IACE drain, not even for an operator.
         not_judged: faults that no signal of a node shows, and which signal would.
         missing: sources of evidence that do not answer, each with the reason, while others do.
         missing_data: what sources that answer lack.
@@ -412,6 +413,7 @@ class FleetSignals:
     reduced: frozenset[NodeId] = frozenset()
     reweighted: frozenset[NodeId] = frozenset()
     has_backup: frozenset[NodeId] = frozenset()
+    not_drainable: frozenset[NodeId] = frozenset()
     attributes: Mapping[NodeId, Mapping[str, str]] = field(default_factory=dict)
     service_requests: ServiceRequests | None = None
     traffic: Traffic | None = None

@@ -255,7 +255,8 @@ def add_balancer_options(parser: argparse.ArgumentParser, text: str = PROTECT, *
     for kind, flag in BALANCER_FLAGS.items():
         if every_kind or flag.suffices:
             usage = f"{flag.flag} {flag.metavar}"
-            add_argument(parser, usage, text.format(flag.example), dest=kind, action="append")
+            limit = f". {flag.limit}" if flag.limit and text == PROTECT else ""
+            add_argument(parser, usage, text.format(flag.example) + limit, dest=kind, action="append")
 
 
 def balancers_in(options: argparse.Namespace) -> dict[str, list[str]]:

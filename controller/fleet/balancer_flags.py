@@ -17,6 +17,7 @@ class BalancerFlag:
     help: str
     example: str
     suffices: bool = False  # whether it can replace the configuration, because such a balancer counts requests itself
+    limit: str = ""  # which of its servers IACE can drain, if not all
 
 
 BALANCER_FLAGS: Mapping[str, BalancerFlag] = {
@@ -31,10 +32,13 @@ BALANCER_FLAGS: Mapping[str, BalancerFlag] = {
     "envoy": BalancerFlag(
         flag="--envoy",
         metavar="URL",
-        help="admin interface of the Envoy in front of the nodes, so that IACE can isolate nodes; URL,FOLDER if its "
-        "files of endpoints are in another folder here than for Envoy; repeat it for each Envoy that shares them",
+        help="admin interface of the Envoy in front of the nodes, so that IACE can isolate those in its files of "
+        "endpoints (EDS); URL,FOLDER if these are in another folder here than for Envoy; repeat it for each Envoy "
+        "that shares them",
         example="http://127.0.0.1:9901",
         suffices=True,
+        limit="IACE drains only servers that Envoy reads from a file of endpoints (EDS), and watches all others: see "
+        "docs/balancers/envoy.md",
     ),
     "kubernetes": BalancerFlag(
         flag="--pods",

@@ -56,7 +56,7 @@ def idle(status: DaemonStatus, node: NodeId = PLACEHOLDER) -> Idle | None:  # no
     if status.durable["safe_mode"] is not None:
         doubted = status.durable["safe_mode_cause"] in _OVERRULED
         return Idle(
-            "it is in SAFE_MODE", with_name(_BY_HAND, node) if doubted else "The way out of SAFE_MODE: iace status"
+            "it is in SAFE_MODE", _by_hand(status, node) if doubted else "The way out of SAFE_MODE: iace status"
         )
     if status.durable["pause"]:
         return Idle("an operator has paused IACE", "To end the pause: iace resume --reason TEXT")
@@ -94,8 +94,15 @@ def _why_no_action(status: DaemonStatus, node: NodeId) -> Idle | None:  # noqa: 
         return Idle("isolation.backup_mode is observe", f"To let its backup take over, {_manual_drain(status, node)}")
     if is_out or (mode is Mode.ACT and not watched):
         return None
-    way_out = f"{_BY_HAND}. If it always behaves so: iace exempt NODE --for 30d" if watched else _BY_HAND
-    return Idle(watched or f"the mode of its service is {mode.value}", with_name(way_out, node))
+    exempt = with_name(". If it always behaves so: iace exempt NODE --for 30d", node) if watched else ""
+    return Idle(watched or f"the mode of its service is {mode.value}", _by_hand(status, node) + exempt)
+
+
+def _by_hand(status: DaemonStatus, node: NodeId) -> str:
+    """How an operator takes a node out of service that IACE leaves in: through IACE, if that can drain it."""
+    if status.view is not None and node in status.view.reading.signals.not_drainable:
+        return f"If the others can do without it, {_manual_drain(status, node)}"
+    return with_name(_BY_HAND, node)
 
 
 def _has_backup(status: DaemonStatus, node: NodeId) -> bool:

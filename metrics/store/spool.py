@@ -45,6 +45,7 @@ _SET_UP = (
     "PRAGMA synchronous = FULL",
     "CREATE TABLE IF NOT EXISTS records (id INTEGER PRIMARY KEY AUTOINCREMENT, points INTEGER, record BLOB)",
 )
+_UPGRADES = ((),)  # version 1 has the column `reason`, which a file without a version may have or lack
 _INSERT = "INSERT INTO records (points, record, reason) VALUES (?, ?, ?)"
 _OLDEST = "SELECT id, points, length(record) FROM records WHERE reason IS NULL AND id > ? ORDER BY id LIMIT 1"
 _DROP_REFUSED = """DELETE FROM records WHERE id IN (SELECT id FROM
@@ -367,7 +368,7 @@ def _path(directory: Path) -> Path:
 
 def _opened(path: Path) -> sqlite3.Connection:
     path.parent.mkdir(parents=True, exist_ok=True)
-    database = open_database(path, 0, (), _SET_UP)
+    database = open_database(path, 0, _UPGRADES, _SET_UP)
     with suppress(sqlite3.OperationalError):  # the column exists already, except in files of an earlier release
         database.execute("ALTER TABLE records ADD COLUMN reason TEXT")
     database.execute("CREATE INDEX IF NOT EXISTS reasons ON records (reason)")

@@ -20,6 +20,7 @@ from controller.system.format_version import NewerFormatError
 from metrics.errors import IaceError
 from metrics.observation import Activity, Count
 from metrics.store.activity_store import ActivityStore
+from metrics.store.spool import Outbox
 from metrics.store.sqlite import SqliteStore
 from state.journal.journal import Journal
 
@@ -117,6 +118,7 @@ def record_counters(path):
 
 
 DATABASES = {
+    "queue.db": lambda path: Outbox(path.parents[1], lambda _: ()).close(),
     "servers.db": record_counters,
     "telemetry.db": lambda path: SqliteStore(path).close(),
 }
@@ -125,7 +127,8 @@ DATABASES = {
 @pytest.mark.parametrize("name", DATABASES)
 def test_a_newer_database_is_refused(name, tmp_path):
     """A database is created with its documented version; one with the next version is not changed."""
-    path = tmp_path / name
+    path = tmp_path / "spool" / name
+    path.parent.mkdir()
     DATABASES[name](path)
     with closing(sqlite3.connect(path)) as database:
         assert database.execute("PRAGMA user_version").fetchone() == (documented(name),)

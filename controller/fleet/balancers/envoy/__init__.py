@@ -86,7 +86,7 @@ class EnvoyKind(BalancerKind):
             return counters.describe(deadline_s)
 
     def check_access(self, deadline_s: float) -> str:
-        to_do = "see docs/balancers/envoy.md for a cluster whose servers IACE can drain"
+        to_do = "see docs/balancers/envoy.md: IACE drains only servers in a file of endpoints, and reports all others"
         with remedy(to_do, PlantError):
             members = self.read_members(deadline_s)
         require(members, f"{', '.join(self.admin)}: no governed cluster has a server", "see fleet.actuator.clusters")
@@ -94,7 +94,13 @@ class EnvoyKind(BalancerKind):
         watched = "; ".join(f"{name} is only watched: {problem}" for name, problem in problems.items() if problem)
         drainable = [name for name, problem in problems.items() if not problem]
         require(drainable, watched, to_do)
-        return f"IACE can drain the servers of {listed(drainable)}; {watched}".removesuffix("; ")
+        unweighted = {own.service or self.service_name() for own in members if not own.has_weight} & {*drainable}
+        weights = (
+            f"IACE lowers no weights in {listed(sorted(unweighted))}, where Envoy would not follow them: use "
+            "ROUND_ROBIN or LEAST_REQUEST, without weights of localities"
+        )
+        parts = (f"IACE can drain the servers of {listed(drainable)}", watched, weights if unweighted else "")
+        return "; ".join(filter(None, parts))
 
     def check_reload(self, deadline_s: float) -> str:
         del deadline_s
