@@ -211,12 +211,12 @@ class PatientClock:
 
 
 class NamedFleet(VirtualFleet):
-    """Its servers are called by their services: shop/web-1 to shop/web-8 where they have eight."""
+    """Its servers are called by their services: shop/web-1 to shop/web-8 where they have eight, or `nodes`."""
 
-    def __init__(self, names, size=SIZE, **fleet):
+    def __init__(self, names, size=SIZE, nodes=(), **fleet):
         super().__init__(_Clock(), names, size, services=len(names) > 1, **fleet)
         prefixes = [f"{name}/" if len(names) > 1 else "" for name in names for _ in range(size)]
-        nodes = tuple(f"{prefix}web-{number % size + 1}" for number, prefix in enumerate(prefixes))
+        nodes = nodes or tuple(f"{prefix}web-{number % size + 1}" for number, prefix in enumerate(prefixes))
         old = self._topology
         self._topology = type(old)(nodes, old.clusters, old.cluster_of, old.services, old.service_of)
 

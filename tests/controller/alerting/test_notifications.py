@@ -20,6 +20,7 @@ from controller.alerting.notifications import TEST, Notifier
 from controller.api.auth import FILE, TokenFile
 from controller.api.server import create_app
 from controller.config import loader as configuration
+from metrics.shell_text import iace_command
 from state.action import Isolate, Restore, StartDeployment
 
 PATH = "/services/T0001/SECRET"
@@ -247,6 +248,23 @@ def with_attributes(fleet, **attributes):
         values[server] = {name: value(server) for name, value in attributes.items()}
     fleet.fleet.observe = lambda *_: [replace(own, fleet=replace(own.fleet, attributes=values)) for own in observe()]
     return fleet
+
+
+ODD_NAMES = ["web3", "outbound|8080||shop/10.0.0.3:80", "it's  NODE\x1b[31m"]
+
+
+@pytest.mark.parametrize("name", ODD_NAMES)
+def test_a_name_says_nothing_about_the_service_and_stays_one_word(night, webhook, name):
+    """The alert and the message have the server's real service, and every command on it is quoted."""
+    nodes = tuple(name if server == "api/web-2" else server for server in BOTH)
+    fleet = night(faults=[(40, 900, "errors", [name], 0.9)], nodes=nodes)
+    (sample,) = reports(fleet, 30)
+    (body,) = webhook.bodies
+    assert (sample.service, body["service"], body["servers"]) == ("api", "api", [name])
+    assert sample.command == iace_command("explain", name)
+    explained, problems = fleet.daemon.explain(name)["node"], fleet.daemon.state()["problems"]
+    for text in (body["text"], sample.to_do, explained["to_do"], problems[0]["to_do"]):
+        assert iace_command("restore", name, "--reason", "TEXT") in text
 
 
 ON_NODE_17 = ["api/web-1", "api/web-2", "shop/web-1", "shop/web-2"]
