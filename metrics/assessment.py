@@ -23,6 +23,7 @@ from metrics.anomaly.detector import Detector, DetectorScores
 from metrics.anomaly.watch import Anomaly, AnomalyWatch, IncidentDetector, Recomputation
 from metrics.averages import gap_weight
 from metrics.gravity import node_comparison as gravity
+from metrics.gravity.common_drift import CommonDrift
 from metrics.gravity.node_comparison import DISAGREEMENT_MAX, FieldReading, SensorCrossCheck
 from metrics.haru.autoregression import KpiAhead, KpiForecast
 from metrics.haru.environment import CostShares, EnvironmentIdentifier
@@ -61,6 +62,7 @@ class Assessment:
         admitted: bool[N], nodes configured to take part, which is what an action changes; None if equal to `active`.
         held: bool[N], nodes drained by another party; None for plants where that is impossible.
         replaced: names that refer to another machine than before, so all earlier data on them is invalid.
+        drifting: bool[N], nodes that are at most out of phase, while all nodes drift apart; None without such a drift.
     """
 
     tick: int
@@ -81,6 +83,7 @@ class Assessment:
     admitted: NDArray[np.bool_] | None = None
     held: NDArray[np.bool_] | None = None
     replaced: frozenset[str] = frozenset()
+    drifting: NDArray[np.bool_] | None = None
 
     def unhealthy(self) -> tuple[str, ...]:
         """Names of the KPIs that are persistently outside a limit."""
@@ -170,6 +173,7 @@ class _Run:
         self._gravity_critical = gravity_critical
         self._persistence = {name: Persistence(kpi, persistence_ticks) for name, kpi in catalogue.items()}
         self._sensors = SensorCrossCheck()
+        self._drift = CommonDrift(gravity_critical)
         self._recomputation = Recomputation()
         self._watch = AnomalyWatch(catalogue)
         self._identifier = EnvironmentIdentifier()
@@ -192,6 +196,7 @@ class _Run:
             disagreement=disagreement,
             sensors_doubted=disagreement > DISAGREEMENT_MAX,
             plant_safe_mode=observation.safe_mode,
+            drifting=self._drift.update(observation, reading),
         )
 
     def assess_rest(self, observation: Observation, nodes: Assessment) -> Assessment:

@@ -174,6 +174,7 @@ class Guard(StrEnum):
     QUORUM = "quorum"
     LOOK_AGAIN = "look_again"
     CLUSTER_WELL = "cluster_well"
+    DRIFT = "common_drift"
     NO_HELP = "no_help"
     LOAD = "load"
     LOAD_UNKNOWN = "load_unknown"

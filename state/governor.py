@@ -32,6 +32,7 @@ __all__ = ["Governor", "GovernorSettings", "Refusal"]
 EVIDENCE_MAX_S = 10.0  # plant time by which evidence may lag behind the newest received
 RETRY_BASE_S = 30.0  # wait before a daemon repeats the checks of a failed phase, doubled with each failure
 RETRY_MAX_S = 600.0
+CHANGE_KPIS = frozenset({"delta_lambda", "delta_entropy"})  # every return of a node moves them, also of a healthy one
 ALWAYS_FORBID = frozenset({Guard.STALE, Guard.CAPABILITY, Guard.DRY_RUN})  # even the renewal of a time limit
 ACTING = frozenset({Phase.PHASE_III, Phase.GOVERNING, Phase.ISOLATING})  # nodes may be isolated and restored
 STATIC = frozenset({Phase.SAFE_MODE, Phase.PAUSED, Phase.PHASE_IV, Phase.HEALING})  # isolated nodes stay isolated
@@ -149,7 +150,7 @@ class Governor:
         if self.state.phase.final:
             return
         assessment = assessed.assessment
-        self._nodes.evidence.unhealthy_kpis = len(assessment.unhealthy())
+        self._nodes.evidence.unhealthy_kpis = len(set(assessment.unhealthy()) - CHANGE_KPIS)
         self._trials.count(assessment, doubted=self.evidence_doubted)
         self._trials.advance(draft, assessed)
         self._operators.advance(draft)

@@ -4,6 +4,9 @@ Ticks whose evidence is suspect as a whole do not count. The counters are volati
 node is confirmed again. Only the result, a node confirmed as bad or recovered, is a durable event. `node_governance.py`
 decides what is done about it.
 
+While all nodes of a QECS cluster drift apart, one that is only out of phase must look bad for much longer: stronger
+coupling gets the first try.
+
 Source: docs/model.md sections 3 and 5.
 """
 
@@ -15,11 +18,12 @@ from collections.abc import Sequence
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.gravity.node_comparison import SILENT_TICKS, FieldReading, in_both
+from metrics.gravity.node_comparison import NO_FLEET, SILENT_TICKS, FieldReading, in_both
 from metrics.observation import Floats, Topology
 from state.governor_inputs import Draft, NodeView, known
 from state.machine.event import EventKind
 from state.nodes.isolation import ROUNDING, IsolationPolicy, lasting_ticks
+from state.nodes.usual_gravity import UsualGravity
 
 # Counts for how many consecutive ticks each node has looked bad, or clean.
 #
@@ -59,6 +63,7 @@ class Confirmation:
         *,
         suspect: NDArray[np.bool_] | None = None,
         proven: NDArray[np.bool_] | None = None,
+        clean_below: Floats | None = None,
     ) -> NDArray[np.bool_]:
         """Count one tick; returns where it looked bad.
 
@@ -67,10 +72,11 @@ class Confirmation:
             trusted: bool[n].
             suspect: bool[n], subjects whose counters stay unchanged in this tick; None if there are none.
             proven: bool[n], subjects whose fault has lasted before this tick, if they look bad; None if there are none.
+            clean_below: float64[n], each subject's own re-admission value; None for the common one.
         """
         valid = trusted & np.isfinite(value)
         bad = valid & (value > self._critical)
-        clean = valid & (value < self._clean_below)
+        clean = valid & (value < (self._clean_below if clean_below is None else clean_below))
         increments = np.array((bad, valid ^ bad, clean), dtype=np.int32)
         if suspect is not None:
             saved_counts = self._counts[:, suspect], self._blind[suspect]
@@ -225,6 +231,7 @@ GONE_TICKS = 20  # length of the gravity field's averages
 DRIFT_SPREAD = 1.15  # above it the environment has changed; a detuned cluster leaves the spread of the nodes at 1.0
 PULLED_MAX = 2.0  # times the critical gravity, up to which one bad node may raise its healthy peers
 DRIFT_TICKS = 60  # how long a drift is remembered, because isolating the worst nodes narrows the spread for a while
+DRIFTING_CONFIRM_TICKS = 90  # a trial begins within some 30 ticks of a drift, and takes 50
 
 
 class BadNodeDetector:
@@ -237,6 +244,7 @@ class BadNodeDetector:
         suspect: bool[N], nodes whose evidence does not count in this tick, because it is suspect as a whole.
         storm: numbers of bad and of assessed nodes if all of them are in a storm, else None.
         assessed_nodes: bool[N], active nodes with trusted evidence in this tick, except those under maintenance.
+        drifting: bool[N], nodes that look bad, but have only been out of phase in a drift of all nodes since they do.
     """
 
     def __init__(self, policy: IsolationPolicy) -> None:
@@ -248,7 +256,9 @@ class BadNodeDetector:
         self.in_storm = self.suspect = np.zeros(0, dtype=np.bool_)
         self.storm: tuple[int, int] | None = None
         self.assessed_nodes = np.zeros(0, dtype=np.bool_)
+        self.drifting = np.zeros(0, dtype=np.bool_)
         self._drift_ticks = 0
+        self._usual = UsualGravity(policy, 0)
 
     def count(
         self,
@@ -257,6 +267,7 @@ class BadNodeDetector:
         *,
         doubted: bool = False,
         extra_ticks: int = 0,
+        drifting: Bools | None = None,
     ) -> None:
         """Count the tick's evidence.
 
@@ -265,6 +276,7 @@ class BadNodeDetector:
             maintained: nodes under maintenance, whose evidence does not count.
             doubted: whether something else makes the whole tick suspect.
             extra_ticks: extra ticks before a node is confirmed that began to look bad in a suspect tick.
+            drifting: bool[N], nodes that are at most out of phase in a drift of all; None without a drift.
         """
         self.storm, self.assessed_nodes = None, np.zeros(0, dtype=np.bool_)
         if view is None:
@@ -285,7 +297,13 @@ class BadNodeDetector:
         if doubted:
             self.suspect = np.ones_like(self.suspect)
         suspect = self.suspect if np.count_nonzero(self.suspect) else None
-        self.nodes.update(gravity, trusted, suspect=suspect, proven=view.reading.proven)
+        clean_below = None
+        if view.reading.signals is NO_FLEET:
+            # The averages of a node that has looked bad need some time to fall back.
+            self._usual.learn(gravity, assessed & ~self.suspect & ~self.looking_bad & (self.nodes.calm >= GONE_TICKS))
+            clean_below = self._usual.clean_below()
+            self.drifting = self.looking_bad & (self.drifting if drifting is None else drifting)
+        self.nodes.update(gravity, trusted, suspect=suspect, proven=view.reading.proven, clean_below=clean_below)
         if suspect is not None:
             unconfirmed = (self.nodes.bad >= 0) & (self.nodes.bad < self._policy.confirm_ticks)
             self.nodes.delay_confirmation(self.looking_bad & suspect & unconfirmed, extra_ticks)
@@ -307,7 +325,15 @@ class BadNodeDetector:
 
     def confirmed(self) -> NDArray[np.bool_]:
         """bool[N], nodes that have looked bad for long enough, isolated ones among them."""
-        return self.nodes.confirmed(self._policy.confirm_ticks)
+        return self.nodes.confirmed(self._policy.confirm_ticks) & ~self.awaiting_healing()
+
+    def awaiting_healing(self) -> NDArray[np.bool_]:
+        """bool[N], drifting nodes that are not confirmed yet, since a trial of the couplings may bring them back."""
+        return self.drifting & (self.nodes.bad < DRIFTING_CONFIRM_TICKS)
+
+    def clean_below(self, index: int) -> float:
+        """The |g| below which the node at this index counts as clean."""
+        return float(self._usual.clean_below()[index])
 
     def confirmed_clusters(self) -> NDArray[np.intp]:
         """Indices of the clusters that have looked bad for long enough."""
@@ -357,6 +383,8 @@ class BadNodeDetector:
             if before.nodes[index] not in current.index
         }
         self.nodes = self.nodes.moved_to(before.nodes, current.nodes)
+        self._usual = self._usual.moved_to(before.nodes, current.nodes)
+        self.drifting = view.among([before.nodes[index] for index in np.flatnonzero(self.drifting).tolist()])
         self.clusters = self.clusters.moved_to(before.clusters, current.clusters)
         for cluster in clusters_left.intersection(current.clusters):
             self.confirm_again(view, current.clusters.index(cluster), PULLED_MAX * self._policy.gravity_critical)

@@ -246,6 +246,7 @@ class NodeGovernance:
             maintained if self._view is None else maintained | self._view.reading.signals.reduced,
             doubted=assessment.sensors_doubted,
             extra_ticks=self.doubts.extra_ticks(self.evidence.tick_s),
+            drifting=assessment.drifting,
         )
         storm, sensors = self.storm is not None, assessment.sensors_doubted
         self.doubts.count(self.evidence.tick_s, storm=storm, sensors=sensors, has_evidence=self.has_evidence)
@@ -378,7 +379,7 @@ class NodeGovernance:
         index = self._index(node)
         if self._view is None or index is None:
             return NO_EVIDENCE
-        reading, limit = self._view.reading, self._policy.readmit_gravity
+        reading, limit = self._view.reading, self._detector.clean_below(index)
         if self.looks_bad(node):
             reason = reading.reason(index) or f"|g| {reading.gravity[index]:.2f}, clean below {limit:g}"
             return f"it looks bad ({reason})"
@@ -387,8 +388,10 @@ class NodeGovernance:
 
     def looks_bad(self, node: str) -> bool:
         """Whether the latest tick shows `node` to be bad; False without evidence."""
-        index, limit = self._index(node), self._policy.readmit_gravity
-        return self._view is not None and index is not None and bool(self._view.reading.gravity[index] >= limit)
+        index = self._index(node)
+        if self._view is None or index is None:
+            return False
+        return bool(self._view.reading.gravity[index] >= self._detector.clean_below(index))
 
     def has_service(self, service: ServiceId) -> bool:
         """Whether the latest tick showed a service of that name."""
@@ -444,6 +447,7 @@ class NodeGovernance:
         for guard, nodes in (
             (suspected_by, self._detector.looking_bad & self._detector.suspect),
             (Guard.EVIDENCE_TICKS, bad & ~view.reading.trusted),
+            (Guard.DRIFT, self._detector.awaiting_healing() & ~self._detector.suspect),
             (Guard.MAINTENANCE, bad & view.reading.trusted & view.among(self._maintained)),
         ):
             for index in worst_first(np.flatnonzero(nodes), gravity):
