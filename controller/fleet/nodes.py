@@ -412,8 +412,8 @@ class Admission:
 
     `let_in_s` is the same, but minus infinity for nodes that this controller has readmitted, as they were not
     restarted. `notes` has the balancers' notes on nodes out of service. `replaced` names nodes whose address has
-    changed, and `restarted` those isolated by this controller whose health check has failed since, and passes again.
-    `members` are the balancers' servers, in the order of the arrays.
+    changed, and `restarted` those isolated by this controller that have stopped since, and pass their health check
+    again. `members` are the balancers' servers, in the order of the arrays.
 
     A node whose health check has just begun to fail has no evidence, because its balancer is about to take it out.
     """
@@ -445,20 +445,26 @@ class _History:
     failed_s: float | None = None
     passed_s: float | None = None  # the end of that
     fails_again: bool = False  # it has passed for a short time only
-    has_restarted: bool = False  # its check has failed since it was isolated, and passes again
+    has_stopped: bool = False  # a check of that failure has found no process
+    has_restarted: bool = False  # it has stopped since it was isolated, and its check passes again
 
-    def check(self, *, passes: bool | None, is_isolated: bool, now_s: float) -> float:
+    def check(self, *, passes: bool | None, still_runs: bool, is_isolated: bool, now_s: float) -> float:
         """Take the latest health check in, and return from which time on there is evidence of the server.
 
         A load balancer takes a node out after several failed checks in a row. Meanwhile a node that is being restarted
         refuses all requests, and would be isolated although its balancer is about to take it out, and to readmit it
         after the restart. So there is no evidence while the balancer may need time, and none from before the end of the
         failure. A check that fails repeatedly has no influence, because the balancer may never take that node out.
+
+        A node that `still_runs` is not being restarted: it hangs or is overloaded, and its check passes again as soon
+        as it gets no requests.
         """
         if self.failed_s is not None and self.passed_s is not None and now_s - self.failed_s >= MEMORY_S:
-            self.failed_s, self.passed_s, self.fails_again = None, None, False
+            self.failed_s, self.passed_s, self.fails_again, self.has_stopped = None, None, False, False
+        if passes is False and not still_runs and not self.has_stopped:  # a restart, whatever failed before
+            self.failed_s, self.passed_s, self.fails_again, self.has_stopped = None, None, False, True
         is_over = bool(passes) and self.failed_s is not None and self.passed_s is None
-        self.has_restarted = is_isolated and (self.has_restarted or is_over)
+        self.has_restarted = is_isolated and (self.has_restarted or (is_over and self.has_stopped))
         if is_over:
             self.passed_s = now_s
         if passes is False:
@@ -495,7 +501,9 @@ class Admissions:
             server.served = member.serving
             server.is_readmitted |= name in self._ours and not is_isolated and not server.has_restarted
             server.is_readmitted &= name not in replaced and (member.serving or is_isolated)
-            measured_from_s = server.check(passes=member.passes_check, is_isolated=is_isolated, now_s=now_s)
+            measured_from_s = server.check(
+                passes=member.passes_check, still_runs=member.still_runs, is_isolated=is_isolated, now_s=now_s
+            )
             in_service_s = max(server.since_s, now_s - member.unchanged_s)
             since_s[number] = max(in_service_s, measured_from_s)
             let_in_s[number] = -math.inf if server.is_readmitted else in_service_s

@@ -25,12 +25,19 @@ from controller.fleet.settings import FleetSettings
 from controller.fleet.sources import EvidenceSource, Pace
 from controller.plants.plant import Plant, PlantInfo
 from metrics.errors import PlantUnavailableError, UnsupportedError
+from metrics.fleet.failing_nodes import failing_nodes
 from metrics.fleet.peers import fleet_of
+from metrics.number_text import percent
 from metrics.observation import BalancerNote, Capability, FleetSignals, NodeId, Observation, ServiceId, Topology
 
 CATCH_UP_TICKS = 60  # the longest window at a scrape a second; what lies further back decides nothing any more
 CATCH_UP_VALUES = 5000  # in each answer, as reading more would make a busy machine late again
 PAST_VALUES_MAX = 250_000  # in all answers to a query about the past; of a larger fleet some ticks are left out
+WORTH_MOVING = 0.1  # share of a server's requests that must fail before its drain may move the clients of others
+MOVES_CLIENTS = (
+    "a drain would move most clients of the healthy servers too, unless HAProxy has `hash-type consistent`, so IACE "
+    f"drains it only if over {percent(WORTH_MOVING)} of its requests fail"
+)
 
 
 class FleetPlant(Plant):
@@ -66,6 +73,7 @@ class FleetPlant(Plant):
         self._present: Mapping[str, Any] = {}
         self._left_notes: Mapping[NodeId, BalancerNote] = {}
         self._drain_problems: Mapping[NodeId, str] = {}
+        self._moving_clients: frozenset[NodeId] = frozenset()  # whose drain moves the clients of others
         self._deadline_s = deadline_s
         self._isolated: frozenset[NodeId] = frozenset()
         self._ours = ours or (lambda: self._isolated)
@@ -289,6 +297,7 @@ class FleetPlant(Plant):
         has_backup = frozenset(own.name for own in in_use if own.has_backup and not own.drain_problem)
         self._present = {"reduced": reduced, "reweighted": reweighted, "has_backup": has_backup}
         self._drain_problems = {own.name: own.drain_problem for own in members if own.drain_problem}
+        self._moving_clients = frozenset(own.name for own in members if own.drain_moves_clients)
         return [replace(member, partly=True) if member.name in reduced else member for member in in_use]
 
     def _empty_observation(self, tick: int) -> Observation:
@@ -309,6 +318,9 @@ class FleetPlant(Plant):
         (signals, topology), at_s = fleet_of(observation), observation.plant_time_s
         remaining = remaining_requests(signals.counts, topology, standing, at_s) if standing else {}
         excess = self._weighted().notes(signals.counts, topology, at_s) if standing else {}
+        failing = failing_nodes(signals, WORTH_MOVING) if self._moving_clients else {}
+        not_worth_it = self._moving_clients.difference(topology.nodes[index] for index in failing)
+        watched_only = {**dict.fromkeys(not_worth_it, MOVES_CLIENTS), **signals.watched_only, **self._drain_problems}
         return replace(
             observation,
             tick=round(at_s / self.info.interval_s) + self._renumbered,
@@ -317,7 +329,7 @@ class FleetPlant(Plant):
                 signals,
                 notes={**remaining, **excess, **signals.notes, **self._left_notes},
                 attributes={} if is_past else self._attributes.of(observation, standing.members if standing else ()),
-                watched_only={**signals.watched_only, **self._drain_problems},
+                watched_only=watched_only,
                 **self._reported,
                 **(self._present if standing else {}),
             ),

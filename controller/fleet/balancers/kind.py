@@ -73,6 +73,9 @@ class Member:
     # Whether its latest health check has passed; None while one is in progress, or without any. Several may fail before
     # the balancer takes the node out.
     passes_check: bool | None = None
+    # Its health check fails, but nothing shows that its process has ended: the check times out, or gets a wrong answer.
+    still_runs: bool = False
+    drain_moves_clients: bool = False  # those of other servers too, as a hash is rebuilt without it
     drain_problem: str = ""  # why IACE must not drain it, although it may be bad; "" if it may
     has_backup: bool = False  # it serves alone, and a healthy backup would get its requests
     has_weight: bool = False  # whether IACE can give it fewer requests, see `Actuator.weights`
@@ -147,6 +150,7 @@ class Weight:
     note: WeightNote | None = None
     serves: bool = True  # whether it gets new requests
     is_stored: bool = True  # False if the balancer has lost the note
+    is_automatic: bool = False  # the balancer sets it, as from a DNS record, so a change is not an operator's
 
     @property
     def original(self) -> int:
@@ -162,6 +166,7 @@ class WeightTable:
     maximum: int
     # Sets some of them in this order, each together with its note, by a deadline in monotonic time.
     write: Callable[[Mapping[str, Weight], float], None]
+    may_multiply: bool = True  # False if that would move clients between healthy servers, as with a hash
 
 
 class BalancerRefusedError(PlantRefusedError):

@@ -2,7 +2,8 @@
 
 A weight of 1 cannot be lowered, so the weights of all servers of the backend may be multiplied first. The balancer
 stores a note beside each weight that IACE has set, with the weight before. So any controller can restore it. A weight
-that differs from its note is an operator's: it stays as it is, and the reductions in its backend end.
+that differs from its note is an operator's: it stays as it is, and the reductions in its backend end. The exceptions
+are weights that programs set, see `Reductions._with_automatic_changes`.
 
 Each balancer only reads and writes a `WeightTable`.
 """
@@ -31,9 +32,10 @@ ROUNDING_MAX = 0.02  # share of a server's usual requests that rounding may take
 REFUSED_S = 600.0  # for which a server counts as having no weight after its balancer has refused one
 EXCESS = 2.0  # times the requests by its weight, above which a server's weight is not followed
 _NOT_FOLLOWED = (
-    "Let the balancer use round robin: `leastconn` and the like follow weights only while all servers are busy, and "
-    "clients with a cookie keep their server"
+    "Look for what bypasses its weight: clients that keep their server or their connection, a rule that selects it, or "
+    "an algorithm that follows weights only while all servers are busy, such as `leastconn`"
 )
+SCALING_S = 10.0  # after a server has joined or left, in which a program may set the weights of its backend
 
 _Wanted = Mapping[str, tuple[float, Mark]]  # the share and the mark of each reduced server
 
@@ -46,10 +48,12 @@ class Reductions:
         self._refused_until_s: dict[str, float] = {}  # monotonic time
         self._tables: Sequence[WeightTable] = ()  # at the latest call of `shown`
         self._since_s: Mapping[str, float] = {}  # of each reduction, as far as this object has seen it
+        self._serves: dict[str, bool] = {}  # of each server beside a reduced one, at the latest reading
+        self._scaled_s: dict[str, float] = {}  # monotonic time at which one of these last joined or left
 
     def shown(self, deadline_s: float) -> tuple[frozenset[str], frozenset[str]]:
         """The reduced servers at the latest reading, and those in whose backend an operator has changed a weight."""
-        self._tables = tables = self._actuator.weights((), deadline_s)
+        self._tables = tables = self._read((), deadline_s)
         reduced = {node for table in tables for node in _reduced(table)}
         reweighted = {node for table in tables if _is_reweighted(table) for node in _reduced(table)}
         return frozenset(reduced - reweighted), frozenset(reweighted)
@@ -104,12 +108,42 @@ class Reductions:
         """End the reductions of all servers but `ours`, and repeat those that a balancer has missed or forgotten."""
         ends_s = time.monotonic() + deadline_s
         with suppress(PlantError):  # repeated at the next call
-            nodes = {node for table, _ in _due(self._actuator.weights((), deadline_s), ours) for node in table.weights}
-            for table, targets in _due(self._actuator.weights(nodes, deadline_s), ours) if nodes else ():  # read again
+            nodes = {node for table, _ in _due(self._read((), deadline_s), ours) for node in table.weights}
+            for table, targets in _due(self._read(nodes, deadline_s), ours) if nodes else ():  # read again
                 _apply(table, targets, ends_s)
 
     def _tables_of(self, node: str, deadline_s: float) -> Sequence[WeightTable]:
-        return [table for table in self._actuator.weights({node}, deadline_s) if node in table.weights]
+        return [table for table in self._read({node}, deadline_s) if node in table.weights]
+
+    def _read(self, nodes: Collection[str], deadline_s: float) -> Sequence[WeightTable]:
+        """The same as `Actuator.weights`, but weights that a program has set count as the usual ones."""
+        tables, now_s = self._actuator.weights(nodes, deadline_s), time.monotonic()
+        serves = {node: own.serves for table in tables if _reduced(table) for node, own in table.weights.items()}
+        for table in tables:
+            if not self._serves.keys().isdisjoint(table.weights):
+                changed = [node for node in table.weights if serves.get(node, False) != self._serves.get(node, False)]
+                self._scaled_s |= dict.fromkeys(changed, now_s)
+        self._serves = self._serves | serves if nodes else serves
+        self._scaled_s = {node: at_s for node, at_s in self._scaled_s.items() if now_s - at_s < SCALING_S}
+        return [self._with_automatic_changes(table) if _is_reweighted(table) else table for table in tables]
+
+    def _with_automatic_changes(self, table: WeightTable) -> WeightTable:
+        """The table in which the weights that a controller or DNS has set are due to be lowered or multiplied again.
+
+        A controller sets any weight in a slot that it fills or empties, and repeats the usual weights of the others. An
+        operator who wants to end a reduction does that too, so for a reduced server it counts only during scaling.
+        """
+        is_scaling, weights = not self._scaled_s.keys().isdisjoint(table.weights), dict(table.weights)
+        for node, own in table.weights.items():
+            if own.note is None or own.note.weight == own.value:
+                continue
+            is_repeated, is_slot = own.value == own.note.original, node in self._scaled_s or not own.serves
+            if (own.is_automatic and own.value) or (
+                is_repeated and is_scaling if own.note.mark else is_repeated or is_slot
+            ):
+                note = replace(own.note, original=own.value, weight=own.value)
+                weights[node] = replace(own, note=note, is_stored=False)
+        return replace(table, weights=weights)
 
 
 def planned_weights(table: WeightTable, shares: Mapping[str, float]) -> dict[str, int]:
@@ -125,7 +159,7 @@ def planned_weights(table: WeightTable, shares: Mapping[str, float]) -> dict[str
     exact = {node: weight * scale for node, weight in kept.items()}
 
     largest = max(1, table.maximum // max(weight for node, weight in usual.items() if node not in shares))
-    for factor in range(1, largest + 1):
+    for factor in range(1, (largest if table.may_multiply else 1) + 1):
         lowered = {node: math.ceil(factor * weight - 1e-6) - 1 for node, weight in exact.items()}  # just below
         losses = [shares[node] * (1 - lowered[node] / (factor * weight)) for node, weight in exact.items()]
         if min(lowered.values()) >= 1 and max(losses) <= ROUNDING_MAX:

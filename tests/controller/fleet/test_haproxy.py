@@ -92,7 +92,8 @@ def peer(path, answer):
 @pytest.mark.parametrize(
     ("admin", "operation", "weight", "check", "text"),
     [
-        (0, 0, 1, "L7STS 503", "its health check fails (L7STS 503)"),
+        (0, 0, 1, "L7STS 503", "its health check fails (L7STS 503: an answer with a wrong status)"),
+        (0, 0, 1, "HANA", "(HANA: too many of its requests failed"),
         (0, 0, 1, "L7OK 200", "its health check passes again (L7OK 200), but not yet often enough"),
         (1, 0, 1, "", "in maintenance at HAProxy"),
         (5, 0, 1, "", "in maintenance in HAProxy's configuration"),

@@ -169,6 +169,17 @@ def test_a_restart_of_an_isolated_node_is_noticed():
     assert not has_restarted(frozenset())
 
 
+def test_a_node_that_still_runs_has_not_restarted():
+    """A check that times out for a moment is no restart, and does not hide one that follows."""
+    admissions, out = Admissions(), {"admitted": False, "serving": False, "drained": True}
+    checks = [(True, False), (False, True), (True, False), (False, False), (True, False)]
+    restarted = [
+        bool(admissions.look([member("a", **out, passes_check=passes, still_runs=runs)], frozenset("a"), 9.0).restarted)
+        for passes, runs in checks
+    ]
+    assert restarted == [False, False, False, False, True]
+
+
 def test_partly_isolated_node_is_admitted():
     """A node that IACE has drained at only one of two balancers counts as admitted."""
     partial = member("a", admitted=False, serving=True, drained=False)

@@ -14,7 +14,7 @@ from kubernetes_stage import KubernetesStage
 from controller.fleet.balancers.kind import BalancerRefusedError, Mark
 from controller.fleet.balancers.kubernetes import KubernetesKind
 from controller.fleet.balancers.kubernetes.lease import KubernetesLeaseKeeper
-from controller.fleet.balancers.kubernetes.pods import DELETION_COST, REMOVED_LABELS, SAFE_TO_EVICT, matches
+from controller.fleet.balancers.kubernetes.pods import DELETION_COST, REMOVED_LABELS, SAFE_TO_EVICT, matches, read_pods
 from controller.fleet.release import Outcome, release_overdue
 from controller.leadership.plant_lease import Claim
 from controller.system.doctor_findings import CheckFailedError
@@ -160,6 +160,7 @@ def test_no_second_pod_is_isolated_if_the_first_was_replaced(stage):
     assert not any(member.drain_problem for member in members(actuator, {"web-a"}).values())
     del stage.server.pods["web-a"]["metadata"]["ownerReferences"]
     assert "its Deployment selects by the label" in members(actuator, {"web-a"})["web-b"].drain_problem
+    assert "it has lost its owner" in members(actuator, {"web-a"})["web-a"].note.text
     with pytest.raises(BalancerRefusedError, match="another pod was started for the isolated web-a"):
         actuator.isolate("web-b", MARK, DEADLINE_S)
     actuator.isolate("web-a", LATER, DEADLINE_S)
@@ -558,3 +559,19 @@ def test_doctor_tries_an_isolation(stage):
     stage.server.rights[""] = rights | {("delete", "pods")}
     assert "replaces an isolated one" in settings.check_access(DEADLINE_S)
     assert stage.server.pods == before
+
+
+@pytest.mark.parametrize(
+    ("state", "still_runs"),
+    [
+        ({"running": {"startedAt": "2026-01-01T08:00:00Z"}}, True),
+        ({"running": {"startedAt": "2026-01-01T09:00:01Z"}}, False),
+        ({"waiting": {"reason": "CrashLoopBackOff"}}, False),
+    ],
+)
+def test_a_pod_that_is_not_ready_still_runs_unless_a_container_has_stopped(state, still_runs):
+    """A failed readiness probe alone is no restart."""
+    ready = {"type": "Ready", "status": "False", "lastTransitionTime": "2026-01-01T09:00:00Z"}
+    status = {"conditions": [ready], "containerStatuses": [{"state": state}]}
+    (pod,) = read_pods([{"metadata": {"name": "web-a", "resourceVersion": "1"}, "status": status}], "serving")
+    assert pod.still_runs is still_runs

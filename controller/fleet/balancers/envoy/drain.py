@@ -224,6 +224,7 @@ class Envoy(Actuator):
             note=next((note for note, applies in notes.items() if applies), None),
             service=self._governed.service(cluster),
             passes_check="failed_active_hc" not in host.flags if server.cluster.has_health_check else None,
+            still_runs="active_hc_timeout" in host.flags,
             drain_problem=server.problem or ("" if is_out else panic_problem),
             has_weight=not server.problem,
         )

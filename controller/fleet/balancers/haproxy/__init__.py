@@ -111,6 +111,7 @@ class HAProxyKind(BalancerKind):
 
         servers: list[Server] = []
         unweighted: set[str] = set()
+        notes: dict[str, None] = {}
         to_do = (
             "check that HAProxy runs, that its `stats socket` line has `level admin`, that this user may open it, and "
             "that `fleet.actuator` names the right backends"
@@ -120,13 +121,14 @@ class HAProxyKind(BalancerKind):
                 balancer, socket = HAProxy([address], self.governed, self.readmit_share), StatsSocket(address)
                 require(balancer.nodes(frozenset(), deadline_s), f"{address}: no server in {self.governed}", to_do)
                 servers += balancer.servers
+                notes |= dict.fromkeys(balancer.notes())
                 ends_s = time.monotonic() + deadline_s
                 unweighted.update(ignoring_weights(socket, ends_s))
                 missing = socket.missing_level(ends_s)
                 require(not missing, missing, to_do)
         backends = listed(sorted({server.backend for server in servers}))
         access = f"{', '.join(self.sockets)}: level admin; backends: {backends}"
-        return "\n".join([access, *_advice(servers, unweighted, self.readmit_share)])
+        return "\n".join([access, *_advice(servers, unweighted, self.readmit_share), *notes])
 
     def check_reload(self, deadline_s: float) -> str:
         from controller.fleet.balancers.haproxy.stats import StatsSocket
@@ -317,7 +319,7 @@ _REMEDY = (
 def _reload_problem(pid: str) -> str:
     """Why a reload of process `pid` would end drains, or why that is unknown, with the remedy; else ""."""
     try:
-        lines = [line for path in _config_files(pid) for line in path.read_text(errors="replace").splitlines()]
+        lines = read_config(pid)
     except (OSError, ValueError) as error:
         return f"IACE cannot check whether drained servers stay drained after a reload ({error}); to be sure, {_REMEDY}"
     return "" if keeps_drains(lines) else f"a reload of HAProxy puts every drained server back into service; {_REMEDY}"
@@ -332,6 +334,11 @@ def keeps_drains(config: Iterable[str]) -> bool:
     folder, file = settings.get("server-state-base", ""), settings.get("server-state-file")
     loads = settings.get("load-server-state-from-file")
     return loads == "local" or (loads == "global" and file is not None and Path(folder, file).exists())
+
+
+def read_config(pid: str) -> list[str]:
+    """The lines of the configuration of a HAProxy on this machine; raises `OSError` or `ValueError` without them."""
+    return [line for path in _config_files(pid) for line in path.read_text(errors="replace").splitlines()]
 
 
 def _config_files(pid: str) -> Iterator[Path]:

@@ -21,13 +21,15 @@ import logging
 import math
 import time
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence, Set as AbstractSet
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set as AbstractSet
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 from controller.fleet.balancers.haproxy import EVERY_BACKEND, GovernedBackends, servers as answers
-from controller.fleet.balancers.haproxy.servers import Server, ServerStatistics, ignoring_weights
+from controller.fleet.balancers.haproxy.routing import BY_RULES, Routing
+from controller.fleet.balancers.haproxy.servers import CheckStatus, Server, ServerStatistics
+from controller.fleet.balancers.haproxy.standbys import IdleBackends, Standbys
 from controller.fleet.balancers.haproxy.stats import StatsSocket, ask_each
 from controller.fleet.balancers.haproxy.variables import SavedNotes, ServerVariables
 from controller.fleet.balancers.haproxy.weights import WEIGHT_MAX, ServerWeights
@@ -41,6 +43,7 @@ _SAME_S = 2.0  # by which two such times of one event may differ
 DRAINS_SAVED = 10  # of each server, to recognise them in an old state file
 AGENT_S = 600.0  # a server with an agent-check that is back this soon after a drain is not drained again
 STATISTICS_S = 60.0  # after which the statistics of all servers are read again: backups, and who follows whom
+HASHED_WEIGHT_MIN = 10  # that can be lowered without multiplying the others
 AWAY_S = 0.3  # for a balancer that did not answer last time, so that the others do not wait
 _BACKUP = BalancerNote("a backup server, which gets requests only if no other server can take them", "Nothing")
 _AGENT_REMEDY = (
@@ -76,6 +79,9 @@ class Balancer:
         self._serving: Mapping[str, bool] = {}  # whether each server got requests at that reading
         self._drain_problems: Mapping[str, str] = {}  # by the same names
         self._unweighted: Collection[str] = ()  # the backends that ignore weights
+        self.routing = Routing(self.socket)
+        self._standbys, self._idle_backends = Standbys(backends), IdleBackends(self.socket, backends)
+        self.down_by_design: Mapping[str, BalancerNote] = {}
 
     def look(self, request: str, ends_s: float, nodes: AbstractSet[str] | None = None) -> None:
         """Read its servers; `request` says in messages what for.
@@ -93,6 +99,10 @@ class Balancer:
             self._find_old_drains(before, ends_s)
             if nodes is None:
                 self._read_details(ends_s)
+                self.down_by_design = {
+                    **self._standbys.find(self.servers, self._statistics),
+                    **self._idle_backends.find(self.servers, self._statistics, ends_s),
+                }
         except PlantUnavailableError as error:
             if self.servers and not self.is_away:
                 _log.warning("a load balancer does not answer; it will be updated when it is back: %s", error)
@@ -110,13 +120,15 @@ class Balancer:
         served, sizes = {own.backend for own in active if own.serving}, Counter(own.backend for own in active)
         backups = {name for name in backups if self.servers[name].backend in served}
         with_backup = {self.servers[name].backend for name in backups if self.servers[name].serving}
-        waiting = (backups | answers.unused_entries(self.servers)) - ours
+        waiting = (backups | answers.unused_entries(self.servers) | self.down_by_design.keys()) - ours
         members = {}
         for name, server in self.servers.items():
             is_ours = server.drained and name in ours and not server.drained_by_others
             is_held = not server.admitted and not is_ours
             if is_held and name not in self._old_drains:
                 self._once_ours.discard(name)
+            is_too_light = server.backend in self.routing.hashed and server.configured < HASHED_WEIGHT_MIN
+            by_rules = BY_RULES if paths[name] in self.routing.by_rules else ""
             members[name] = Member(
                 name,
                 server.address,
@@ -131,9 +143,12 @@ class Balancer:
                 note=_BACKUP if name in backups else self._still_served(server) if is_ours else self.note(name),
                 service=self._backends.service(server.backend),
                 passes_check=server.passes_check,
-                drain_problem=self._drain_problems.get(paths[name], ""),
+                still_runs=server.passes_check is False and server.check_status != CheckStatus.REFUSED,
+                drain_moves_clients=server.backend in self.routing.remapping,
+                drain_problem=self._drain_problems.get(paths[name], by_rules),
                 has_backup=server.serving and server.backend in with_backup and sizes[server.backend] == 1,
-                has_weight=server.backend not in self._unweighted and not server.agent,  # an agent may set it
+                # An agent may set the weight.
+                has_weight=server.backend not in self._unweighted and not server.agent and not is_too_light,
             )
         return members
 
@@ -147,8 +162,11 @@ class Balancer:
         for name in weights:
             if self._is_backup(name):
                 weights[name] = replace(weights[name], serves=False)
-        tables = ({server.name: weights[server.name] for server in servers} for servers in backends.values())
-        return [WeightTable(table, WEIGHT_MAX, self.weights.write) for table in tables]
+        tables = {backend: {own.name: weights[own.name] for own in servers} for backend, servers in backends.items()}
+        return [
+            WeightTable(table, WEIGHT_MAX, self.weights.write, may_multiply=backend not in self.routing.hashed)
+            for backend, table in tables.items()
+        ]
 
     def _is_backup(self, node: str) -> bool:
         statistics = self._statistics.get(self._backends.path(node))
@@ -156,6 +174,8 @@ class Balancer:
 
     def note(self, node: str) -> BalancerNote | None:
         """Why a server is out of service; None if it is not."""
+        if node in self.down_by_design:
+            return self.down_by_design[node]
         path = self._backends.path(node)
         check = self._statistics[path].check if path in self._statistics else ""
         return answers.explain_outage(self.servers[node], check, path, self.socket.address)
@@ -325,7 +345,9 @@ class Balancer:
         if serving != self._serving or time.monotonic() > self._statistics_until_s:
             self._statistics = answers.read_statistics(self.socket, ends_s)
             self._drain_problems = answers.drain_problems(self._statistics)
-            self._unweighted = ignoring_weights(self.socket, ends_s)
+            backends = answers.read_backends(self.socket, ends_s)
+            self._unweighted = {name for name, backend in backends.items() if backend.ignores_weights}
+            self.routing.update(self._statistics, backends, ends_s)
             self._serving, self._statistics_until_s = serving, time.monotonic() + STATISTICS_S
 
 
@@ -351,6 +373,19 @@ class HAProxy(Actuator):
     def servers(self) -> Sequence[Server]:
         """The servers at each of the balancers, as of the latest read."""
         return [server for balancer in self._balancers for server in balancer.servers.values()]
+
+    def notes(self) -> Iterator[str]:
+        """What operators should know of how IACE treats some servers, as of the latest `nodes`."""
+        for balancer in self._balancers:
+            for note in dict.fromkeys(balancer.down_by_design.values()):
+                names = [name for name, own in balancer.down_by_design.items() if own is note]
+                yield f"IACE does not report {listed(names)}, which it takes for {note.text}"
+            governed = {server.backend for server in balancer.servers.values()}
+            if remapping := sorted(governed & balancer.routing.remapping):
+                yield (
+                    f"{listed(remapping)}: a drain may move the clients of healthy servers, so IACE only drains "
+                    "servers that fail. Set `hash-type consistent`, and let IACE read HAProxy's configuration"
+                )
 
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """All servers of the backends; for a balancer that does not answer, its last maintenance states still count.
@@ -558,5 +593,7 @@ def _merged(members: Sequence[Member]) -> Member:
         waiting=all(member.waiting for member in members),
         note=next((member.note for member in members if member.note), None),
         passes_check=False if False in checks else None if None in checks else True,
+        still_runs=False in checks and all(own.still_runs for own in members if own.passes_check is False),
+        drain_moves_clients=any(member.drain_moves_clients for member in members),
         drain_problem=next((member.drain_problem for member in members if member.drain_problem), ""),
     )

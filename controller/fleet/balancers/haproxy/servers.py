@@ -4,9 +4,11 @@ Columns are found by their names in the header, so that versions with more colum
 """
 
 import csv
+import math
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
+from enum import IntEnum
 
 from controller.fleet.balancers.haproxy import GovernedBackends
 from controller.fleet.balancers.haproxy.stats import StatsSocket
@@ -27,6 +29,29 @@ _STOPPING = 3  # finishes its sessions and gets no new ones
 _CHECK_ENABLED = 0x04  # a bit of `srv_agent_state`
 _PASSES = {"2": False, "3": True, "4": True}  # values of `srv_check_result`; 0 while a check is in progress
 _NOTHING = "-"
+_CHECKS = {  # HAProxy's names for the results of health checks
+    "HANA": "too many of its requests failed, which `observe` counts like a failed check",
+    "SOCKERR": "HAProxy could not open a socket",
+    "L4TOUT": "no connection in time",
+    "L4CON": "the connection was refused",
+    "L6TOUT": "no TLS handshake in time",
+    "L6RSP": "the TLS handshake failed",
+    "L7TOUT": "no answer in time",
+    "L7RSP": "an invalid answer",
+    "L7STS": "an answer with a wrong status",
+    "PROCERR": "the external check failed",
+    "PROCTOUT": "the external check did not end in time",
+}
+
+
+class CheckStatus(IntEnum):
+    """Some values of `srv_check_status`."""
+
+    REFUSED = 8  # L4CON
+    NO_ANSWER = 12  # L7TOUT
+    WRONG_ANSWER = 13  # L7RSP
+    WRONG_STATUS = 17  # L7STS
+    COMMAND_FAILED = 18  # PROCERR
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +72,13 @@ class Server:
     read_s: float  # monotonic time at which HAProxy was asked
     passes_check: bool | None = None  # whether its latest health check has passed; None if that is unknown
     mark: str | None = None  # the text of IACE's mark; None if it has had none since HAProxy's start, or was not read
+    check_status: int = 0  # the result of its latest health check, see `CheckStatus`
+    has_dns_record: bool = False  # whether an SRV record gives it its address and weight
+
+    @property
+    def is_up(self) -> bool:
+        """Whether its health checks allow requests; it may be drained."""
+        return self.operation in _HEALTHY
 
     @property
     def changed_s(self) -> float:
@@ -120,6 +152,8 @@ def read_servers(backends: GovernedBackends, answer: str, read_s: float) -> dict
                 backend_id=row["be_id"],
                 read_s=read_s,
                 passes_check=_PASSES.get(row["srv_check_result"]),
+                check_status=int(row.get("srv_check_status", 0)),
+                has_dns_record=row.get("srvrecord", _NOTHING) != _NOTHING,
             )
     return servers
 
@@ -161,7 +195,8 @@ def explain_outage(server: Server, check: str, path: str, address: str) -> Balan
         elif "OK" in check:
             why, to_do = f"down: its health check passes again ({check}), but not yet often enough (`rise`)", "Nothing"
         else:
-            why, to_do = f"down: its health check fails{f' ({check})' if check else ''}", "Repair it"
+            result = ": ".join(filter(None, (check, _CHECKS.get(check.partition(" ")[0]))))
+            why, to_do = f"down: its health check fails{f' ({result})' if check else ''}", "Repair it"
         return BalancerNote(why, f"{to_do}; HAProxy readmits it automatically")
     # Each command undoes only one of these: `enable server` ends maintenance, but not a drain.
     if server.manual & MAINTENANCE:
@@ -196,6 +231,26 @@ class ServerStatistics:
     can_serve: bool  # it is no backup and passes its checks, but it may be drained
     is_drained: bool
     address: str  # "host:port"
+    in_tcp_mode: bool = False
+    # Since HAProxy's start: its requests, or connections, and for how many of them the algorithm has chosen it.
+    requests: int = 0
+    chosen: int = 0
+    idle_s: float = math.inf  # since its latest request
+    down_s: float = 0.0  # for how long it was down in all
+
+
+@dataclass(frozen=True, slots=True)
+class BackendStatistics:
+    """The statistics of one backend."""
+
+    algorithm: str  # the method of `balance`
+    has_cookie: bool
+    refused: int  # requests that reached no server, since HAProxy's start
+
+    @property
+    def ignores_weights(self) -> bool:
+        """Whether changed weights have no effect; for hashes HAProxy does not show it."""
+        return self.algorithm in ("first", "static-rr")
 
 
 def read_statistics(socket: StatsSocket, ends_s: float) -> dict[str, ServerStatistics]:
@@ -203,7 +258,7 @@ def read_statistics(socket: StatsSocket, ends_s: float) -> dict[str, ServerStati
     answer = socket.ask("show stat -1 4 -1", ends_s).removeprefix("# ")
     statistics = {}
     for row in csv.DictReader(answer.splitlines()):
-        is_backup = row.get("bck") == "1"
+        is_backup, idle_s = row.get("bck") == "1", float(row.get("lastsess") or -1)
         statistics[f"{row['pxname']}/{row['svname']}"] = ServerStatistics(
             check=f"{row.get('check_status') or ''} {row.get('check_code') or ''}".strip().removeprefix("* "),
             is_backup=is_backup,
@@ -211,17 +266,27 @@ def read_statistics(socket: StatsSocket, ends_s: float) -> dict[str, ServerStati
             can_serve=not is_backup and row["weight"] != "0" and row["status"].startswith(_CAN_SERVE),
             is_drained=row["status"].startswith("DRAIN"),
             address=row.get("addr") or "",
+            in_tcp_mode=row.get("mode") == "tcp",
+            requests=int(row.get("stot") or 0),
+            chosen=int(row.get("lbtot") or 0),
+            idle_s=math.inf if idle_s < 0 else idle_s,
+            down_s=float(row.get("downtime") or 0),
         )
     return statistics
 
 
-_IGNORE_WEIGHTS = ("first", "static-rr")  # methods of `balance`; for the others HAProxy does not show it
+def read_backends(socket: StatsSocket, ends_s: float, number: str = "") -> dict[str, BackendStatistics]:
+    """The statistics of all backends, or of the one with this id; errors as for `StatsSocket.ask`."""
+    table = socket.ask(f"show stat {f'#{number}' if number else '-1'} 2 -1", ends_s).removeprefix("# ")
+    return {
+        row["pxname"]: BackendStatistics(row.get("algo") or "", bool(row.get("cookie")), int(row.get("econ") or 0))
+        for row in csv.DictReader(table.splitlines())
+    }
 
 
 def ignoring_weights(socket: StatsSocket, ends_s: float, number: str = "") -> Collection[str]:
     """All backends, or the one with this id, if changed weights have no effect; errors as for `StatsSocket.ask`."""
-    table = socket.ask(f"show stat {f'#{number}' if number else '-1'} 2 -1", ends_s).removeprefix("# ")
-    return {row["pxname"] for row in csv.DictReader(table.splitlines()) if row.get("algo") in _IGNORE_WEIGHTS}
+    return {name for name, backend in read_backends(socket, ends_s, number).items() if backend.ignores_weights}
 
 
 # Some servers follow others by `track`, also those of other backends: they share the health checks, and every drain.

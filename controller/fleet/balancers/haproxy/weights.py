@@ -105,7 +105,8 @@ class ServerWeights:
                 self._saved.save(path, note.text)
             elif name in texts and (ended := WeightNote.read(self._saved.get(path, ""))) and ended.original != value:
                 self._saved.save(path, "")  # the weight is an operator's, also after the next reload
-            weights[name] = Weight(value, note, server.serving, is_stored=note is None or name in texts)
+            is_stored = note is None or name in texts
+            weights[name] = Weight(value, note, server.serving, is_stored, is_automatic=server.has_dns_record)
         return weights
 
     def write(self, weights: Mapping[str, Weight], ends_s: float) -> None:

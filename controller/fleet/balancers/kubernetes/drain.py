@@ -119,6 +119,7 @@ class Kubernetes(Actuator):
         self._with_leftovers: list[Pod] = []  # pods in service with metadata of an earlier isolation
         self._waiting: set[str] = set()  # nodes that were restored, but not to their ReplicaSet
         self._problems: dict[ServiceId, str] = {}  # why no more pods of a service can be isolated
+        self._orphans: set[PodKey] = set()  # the pods whose loss of their owner was logged
         self._remedy = f'add the label {label}: "{SERVES}" to the pod template, and then to the selector of the Service'
 
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
@@ -144,6 +145,7 @@ class Kubernetes(Actuator):
                 members[pod.key] = self._member(self._former_service(pod, snapshot), pod, (), snapshot, "")
             else:
                 self._with_leftovers.append(pod)
+        self._orphans &= {key for key, member in members.items() if member.drained}
         return [*members.values()]
 
     def isolate(self, node: str, mark: Mark, deadline_s: float) -> None:
@@ -269,6 +271,12 @@ class Kubernetes(Actuator):
         endpoints = snapshot.endpoints(pod.namespace) or {}
         serving = admitted and not snapshot.unrouted(pod) and (pod.ready or pod.name in endpoints)
         is_starting = admitted and not serving and pod.is_starting(snapshot.now_s)
+        note = kubernetes.held_note(pod, self._label) if held else kubernetes.state_note(pod, self._label, snapshot)
+        if note is None and kubernetes.is_orphaned(pod, peers):
+            note = kubernetes.orphan_note(self._label)
+            if pod.key not in self._orphans:
+                self._orphans.add(pod.key)
+                _log.warning("%s: %s. %s", name, note.text, note.to_do)
         return Member(
             name=name,
             address=pod.address,
@@ -279,9 +287,10 @@ class Kubernetes(Actuator):
             held=held,
             drained=pod.isolated,
             unchanged_s=pod.unchanged_s(snapshot.now_s),
-            note=kubernetes.held_note(pod, self._label) if held else kubernetes.state_note(pod, self._label, snapshot),
+            note=note,
             service=service,
             passes_check=pod.ready,
+            still_runs=pod.still_runs,
             rollback=rollback,
             is_disposable=pod.isolated and bool(pod.removed),
             drain_problem=self._problems.get(service, ""),

@@ -60,6 +60,7 @@ class Pod:
     ready: bool  # passes its readiness checks
     has_failed: bool  # it was ready before, or one of its containers has restarted or cannot start
     changed_s: float  # time of day at which the label or the readiness was last changed, s; -inf if unknown
+    still_runs: bool = False  # it is not ready, but its containers have been running since before that
 
     @property
     def key(self) -> PodKey:
@@ -132,6 +133,8 @@ def _pod(metadata: Document, spec: Document, status: Document, label: str) -> Po
     ready: Document = next((entry for entry in status.get("conditions") or () if entry["type"] == "Ready"), {})
     label_changes, ready_s = [*_changes(metadata, "f:labels", label)], _time_s(ready.get("lastTransitionTime"))
     was_ready = "startTime" in status and ready_s > _time_s(status["startTime"]) + _SETTLED_S
+    running = [own.get("state", {}).get("running") or {} for own in status.get("containerStatuses") or ()]
+    is_older = [-math.inf < _time_s(own.get("startedAt")) < ready_s - _SETTLED_S for own in running]
     return Pod(
         name=metadata["name"],
         namespace=metadata.get("namespace", ""),
@@ -161,6 +164,7 @@ def _pod(metadata: Document, spec: Document, status: Document, label: str) -> Po
         ready=ready.get("status") == "True",
         has_failed=was_ready or any(map(_has_failed, status.get("containerStatuses") or ())),
         changed_s=max([ready_s, *(changed_s for _, changed_s in label_changes)]),
+        still_runs=ready.get("status") != "True" and bool(is_older) and all(is_older),
     )
 
 
@@ -367,12 +371,26 @@ def isolation_problem(pods: Sequence[Pod], label: str, remedy: str) -> str:
     """
     if pods and all(pod.serving_label is None for pod in pods):
         return remedy
-    released = [pod.name for pod in pods if pod.isolated and not pod.removed and not pod.owners]
-    if not released or not any(pod.owners for pod in pods):
+    released = [pod.name for pod in pods if is_orphaned(pod, pods)]
+    if not released:
         return ""
     return (
         f"another pod was started for the isolated {released[0]}, because its Deployment selects by the label {label}: "
         'recreate the Deployment without this label in its selector, or set isolate = "replace"'
+    )
+
+
+def is_orphaned(pod: Pod, peers: Sequence[Pod]) -> bool:
+    """Whether the owner of an isolated pod has given it up."""
+    return pod.isolated and not pod.removed and not pod.owners and any(peer.owners for peer in peers)
+
+
+def orphan_note(label: str) -> BalancerNote:
+    """For such a pod."""
+    return BalancerNote(
+        f"it has lost its owner, and another pod replaces it, because its Deployment selects by the label {label}",
+        'Recreate the Deployment without this label in its selector, or set fleet.actuator.isolate = "replace". IACE '
+        "isolates no further pod of the service while this one is out",
     )
 
 

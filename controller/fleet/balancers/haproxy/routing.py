@@ -1,0 +1,93 @@
+"""Finds out how a backend chooses its servers, where that changes the effect of a drain or a weight.
+
+HAProxy follows `use-server` also to a drained server. A hash by `balance source` or `uri` is rebuilt when a server
+leaves, unless it is consistent; a consistent one is rebuilt when the weights are multiplied. Both move the clients of
+healthy servers.
+"""
+
+from collections.abc import Collection, Iterable, Mapping, Set as AbstractSet
+from contextlib import suppress
+
+from controller.fleet.balancers.haproxy import read_config
+from controller.fleet.balancers.haproxy.servers import BackendStatistics, ServerStatistics
+from controller.fleet.balancers.haproxy.stats import StatsSocket
+
+REQUESTS_MIN = 20
+BY_RULES = "HAProxy selects it by a rule such as `use-server`, which sends it requests also while it is drained"
+_HASHES = frozenset({"source", "uri", "url_param", "hdr", "rdp-cookie", "hash"})  # methods of `balance`
+_PROXIES = frozenset({"defaults", "backend", "listen", "frontend"})  # sections of a configuration
+
+
+class Routing:
+    """How the backends of one HAProxy choose servers, as of the latest `update`.
+
+    Attributes:
+        by_rules: the servers, such as "shop/web1", that get most of their requests by rules.
+        hashed: the backends in which a hash keeps clients at their servers.
+        remapping: those of them whose hash is not known to be consistent.
+    """
+
+    def __init__(self, socket: StatsSocket) -> None:
+        self.by_rules: AbstractSet[str] = frozenset()
+        self.hashed: AbstractSet[str] = frozenset()
+        self.remapping: AbstractSet[str] = frozenset()
+        self._socket = socket
+        self._drained: Mapping[str, int] = {}  # the requests of each drained server at the beginning of its drain
+
+    def update(
+        self, servers: Mapping[str, ServerStatistics], backends: Mapping[str, BackendStatistics], ends_s: float
+    ) -> None:
+        """Take in HAProxy's latest statistics; errors as for `StatsSocket.ask`."""
+        # Cookies, stick tables and `prefer-last-server` bypass the algorithm too, but only after it has chosen once.
+        # The last of them does not lead to a drained server.
+        bypassing = {path for path, own in servers.items() if 2 * own.chosen < own.requests}
+        by_rules = {
+            path
+            for path in bypassing
+            if path in self.by_rules
+            or servers[path].requests - self._drained.get(path, servers[path].requests) >= REQUESTS_MIN
+            or (servers[path].requests >= REQUESTS_MIN and not servers[path].chosen)
+        }
+        hashed = {name for name, backend in backends.items() if backend.algorithm in _HASHES}
+        sticky = self._sticky(servers, backends, ends_s) if by_rules or hashed else set()
+        self.by_rules = {path for path in by_rules if path.partition("/")[0] not in sticky}
+        self.hashed = hashed - sticky
+        self.remapping = self.hashed - self._consistent(ends_s) if self.hashed else set()
+        self._drained = {
+            path: min(own.requests, self._drained.get(path, own.requests))
+            for path, own in servers.items()
+            if own.is_drained
+        }
+
+    def _sticky(self, servers: Collection[str], backends: Mapping[str, BackendStatistics], ends_s: float) -> set[str]:
+        """The backends that may keep clients at their servers by a cookie or a stick table."""
+        lines = self._socket.ask("show table", ends_s).splitlines()
+        tables = {line.removeprefix("# table: ").partition(",")[0] for line in lines if line.startswith("# table: ")}
+        # Any backend may use a table of a `peers` section, or of a backend that only exists to hold it.
+        holders = backends.keys() - {path.partition("/")[0] for path in servers}
+        has_shared_table = any("/" in table or table in holders for table in tables)
+        return {name for name, own in backends.items() if own.has_cookie or name in tables or has_shared_table}
+
+    def _consistent(self, ends_s: float) -> set[str]:
+        """The backends with a consistent hash. Only the configuration shows it, which may be on another machine."""
+        with suppress(OSError, ValueError):
+            return consistent_backends(read_config(self._socket.info(ends_s).get("Pid", "")))
+        return set()
+
+
+def consistent_backends(config: Iterable[str]) -> set[str]:
+    """The backends with `hash-type consistent`, by all lines of HAProxy's configuration."""
+    is_consistent: dict[tuple[str, str], bool] = {}  # by the kind and the name of a section
+    section = defaults = ("defaults", "")
+    for line in config:
+        keyword, *words = line.partition("#")[0].replace('"', "").split() or [""]
+        if keyword in _PROXIES:
+            name = "" if words[:1] in ([], ["from"]) else words[0]
+            inherits = ("defaults", words[-1]) if words[-2:-1] == ["from"] else defaults
+            is_new_default = keyword == "defaults" and "from" not in words
+            section = (keyword, name)
+            is_consistent[section] = not is_new_default and is_consistent.get(inherits, False)
+            defaults = section if keyword == "defaults" else defaults
+        elif keyword == "hash-type":
+            is_consistent[section] = words[:1] == ["consistent"]
+    return {name for (kind, name), value in is_consistent.items() if value and kind in ("backend", "listen")}
