@@ -288,6 +288,7 @@ class Traffic:
         ended: float64[N], requests a second that it answered, or that failed.
         errors: float64[N], requests a second that failed.
         open: float64[N], requests that wait for the node's answer.
+        waiting: float64[N], the same at the end of the window alone; None if the source has only means.
     """
 
     window_s: float
@@ -295,6 +296,7 @@ class Traffic:
     ended: Floats
     errors: Floats
     open: Floats
+    waiting: Floats | None = None
 
 
 @dataclass(frozen=True, slots=True, eq=False)
