@@ -330,6 +330,7 @@ class FleetPlant(Plant):
                 notes={**remaining, **excess, **signals.notes, **self._left_notes},
                 attributes={} if is_past else self._attributes.of(observation, standing.members if standing else ()),
                 watched_only=watched_only,
+                not_drainable=frozenset(self._drain_problems),
                 **self._reported,
                 **(self._present if standing else {}),
             ),

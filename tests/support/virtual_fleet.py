@@ -39,6 +39,7 @@ class VirtualFleet(Plant):
         shared: for each fault in work that moves between servers the first and last second, the signal, the servers
             that do this work first while they are in service, and its requests per second. All of them are bad.
         watched_only: servers of which too little is known to isolate one.
+        not_drainable: those of them that the balancer cannot drain.
         started: servers that were started in some second; the others have always run.
         idle: groups that get no requests.
         unused: further servers that the balancer does not use.
@@ -58,6 +59,7 @@ class VirtualFleet(Plant):
         *,
         services=False,
         watched_only=(),
+        not_drainable=(),
         unused=(),
     ):
         nodes = tuple(f"s{number + 1}" for number in range(size * len(groups)))
@@ -67,6 +69,7 @@ class VirtualFleet(Plant):
         self._clock, self._faults, self._held, self._shared, self._load = clock, faults, held, shared, load
         self._now_s = 1000.0
         self._watched_only = dict.fromkeys(watched_only, "too little is known of it")
+        self._not_drainable = frozenset(not_drainable)
         self._unused = dict.fromkeys(unused, BalancerNote("a backup server", "Nothing"))
         self._idle = np.isin(groups, list(idle))[group_of]
         self._started_s = np.array([dict(started).get(node, -np.inf) for node in nodes])
@@ -146,6 +149,7 @@ class VirtualFleet(Plant):
             evidence_s,
             load=load,
             watched_only=self._watched_only,
+            not_drainable=self._not_drainable,
             unused=self._unused,
             up_s=np.where(self._started_s <= after_s, after_s - self._started_s, np.inf),
             restarted=frozenset(node for node, out_s in self._out.items() if out_s < started_s[node] <= after_s),

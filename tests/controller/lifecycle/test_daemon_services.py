@@ -77,6 +77,23 @@ def test_a_service_with_too_few_counts_is_only_observed(governing):
     assert {service["service"]: service["mode"] for service in services} == {"shop": "observe", "api": "act"}
 
 
+@pytest.mark.parametrize("can_drain", [True, False])
+def test_a_watched_server_gets_only_advice_that_works(governing, can_drain):
+    """`iace isolate` is not suggested where the balancer would refuse it."""
+    bad = ["shop/web-1"]
+    fleet = governing(
+        "shop",
+        "api",
+        faults=[(20, 5000, "errors", bad, 0.5)],
+        ticks=80,
+        watched_only=bad,
+        not_drainable=() if can_drain else bad,
+    )
+    advice = fleet.daemon.explain(bad[0])["node"]["to_do"]
+    assert ("iace isolate" in advice, "drain it at the load balancer" in advice) == (can_drain, not can_drain)
+    assert can_drain or "iace isolate" not in text(answers.status(fleet.daemon.state()))
+
+
 def test_services_that_are_slow_as_a_whole_all_have_a_problem(governing, monkeypatch):
     """Each of them is named, with the same advice only once."""
     monkeypatch.setattr(PeerReading, "outages", lambda *_: ())  # slow requests are no outage

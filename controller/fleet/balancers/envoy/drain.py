@@ -43,6 +43,7 @@ from controller.fleet.balancers.kind import (
 from controller.fleet.watched_file import FileChangedError, WatchedFile, below, check_writable, end_of
 from controller.system.doctor_findings import listed
 from metrics.errors import PlantError, PlantUnavailableError
+from metrics.fleet.common_causes import Attribute
 from metrics.observation import BalancerNote
 
 PROBATION_S = 900.0  # time limit of a reduced weight, which the controller renews
@@ -55,6 +56,10 @@ _EJECTED = BalancerNote(
 _BACKUP = BalancerNote("a backup, with a lower `priority` than others", "Nothing")
 _HELD = BalancerNote(
     "taken out by its `health_status` in Envoy's endpoints, not by IACE", "Remove that once the server is healthy"
+)
+_UNLOADED = BalancerNote(
+    "has a `health_status` in its file that Envoy has not loaded, so it still gets requests",
+    "Replace the file by a rename, or see Envoy's log",
 )
 
 _log = logging.getLogger(f"iace.{__name__}")
@@ -92,6 +97,7 @@ class Envoy(Actuator):
         self._files: dict[Path, EndpointsFile] = {}
         self._hosts: Sequence[Mapping[ServerKey, Host]] = ()  # the latest, of each Envoy that has answered
         self._servers: Mapping[str, _Server] = {}
+        self._with_zones: Collection[str] = ()  # the clusters in which servers share a zone
 
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """The servers by cluster and address."""
@@ -119,7 +125,7 @@ class Envoy(Actuator):
             self._ours |= {node}
             return server.entry.drained(mark)
 
-        self._change(node, request, drained, deadline_s)
+        self._change(node, request, drained, deadline_s, undo=True)
 
     def restore(self, node: str, mark: Mark, deadline_s: float) -> None:
         """Return the server to its previous status, with a part of its weight."""
@@ -128,7 +134,9 @@ class Envoy(Actuator):
 
         def restored(server: _Server) -> Entry:
             if server.entry.is_isolated:
-                return server.entry.on_probation(self._settings.readmit_share)
+                return server.entry.on_probation(
+                    self._settings.readmit_share if server.cluster.follows_weights else 1.0
+                )
             if server.entry.is_out or (server.file is None and server.is_out):
                 raise HeldByOthersError(request, _HELD.text)
             return server.entry.original() if server.entry.mark else server.entry
@@ -209,7 +217,8 @@ class Envoy(Actuator):
         is_out = entry.is_out or any(own.flags & _BY_FILE for own in server.hosts)
         is_backup = host.priority > first_priority and not entry.is_isolated
         is_held = (entry.is_out if server.file else is_out) and not (entry.is_isolated and name in self._ours)
-        notes = {_BACKUP: is_backup, _HELD: is_held and not entry.is_isolated}
+        is_unloaded = is_held and not any(own.flags & _BY_FILE for own in server.hosts)
+        notes = {_BACKUP: is_backup, _UNLOADED: is_unloaded, _HELD: is_held and not entry.is_isolated}
         notes[_EJECTED] = "failed_outlier_check" in host.flags and not is_out
         return Member(
             name=name,
@@ -226,8 +235,15 @@ class Envoy(Actuator):
             passes_check="failed_active_hc" not in host.flags if server.cluster.has_health_check else None,
             still_runs="active_hc_timeout" in host.flags,
             drain_problem=server.problem or ("" if is_out else panic_problem),
-            has_weight=not server.problem,
+            has_weight=not server.problem and server.cluster.follows_weights,
+            attributes=self._locality(server),
         )
+
+    def _locality(self, server: _Server) -> Mapping[str, str]:
+        """Where a server runs. Zones of one server each only serve to measure response times, and are left out."""
+        host = server.hosts[0]
+        zone = host.zone if server.key[0] in self._with_zones else ""
+        return {name: value for name, value in ((Attribute.ZONE, zone), (Attribute.REGION, host.region)) if value}
 
     def _panic_problem(self, server: _Server) -> str:
         """Why the server cannot be drained while so few others are available; "" if it can."""
@@ -262,25 +278,32 @@ class Envoy(Actuator):
                 return True
         return False
 
-    def _change(self, node: str, request: str, changed: Callable[[_Server], Entry], deadline_s: float) -> None:
-        """Change the entry of a server in its file, and wait until Envoy has loaded it."""
-        ends_s, is_written = time.monotonic() + deadline_s, False
-        while True:  # until the deadline, because others may change the file at the same time
-            server = self._read(ends_s).get(node)
-            if server is None:
-                raise BalancerRefusedError(request, f"Envoy has no such server: there are {listed(self._servers)}")
-            if not is_written:
-                is_written = _write(server, changed(server), request)
-                if is_written:
-                    continue
-            elif server.is_loaded:
-                return
-            if time.monotonic() + _POLL_S > ends_s:
-                raise PlantUnavailableError(
-                    f"Envoy has not loaded the change of {node} in {server.cluster.path} yet: see its log, and mount "
-                    "the folder instead of the file if it runs in a container"
-                )
-            time.sleep(_POLL_S)
+    def _change(
+        self, node: str, request: str, changed: Callable[[_Server], Entry], deadline_s: float, *, undo: bool = False
+    ) -> None:
+        """Change the entry of a server in its file, and wait until Envoy has loaded it.
+
+        With `undo`, a change that no Envoy has loaded in time is taken back. It would otherwise look as if it were in
+        effect, and would take effect at some later reload.
+        """
+        ends_s = time.monotonic() + deadline_s
+        while not _write(before := self._server(node, request, ends_s), changed(before), request):
+            _pause(node, before, ends_s)  # others have changed the file at the same time
+        latest = before
+        try:
+            while not (latest := self._server(node, request, ends_s)).is_loaded:
+                _pause(node, latest, ends_s)
+        except PlantUnavailableError:
+            is_ignored = not any(host.flags & _BY_FILE for host in latest.hosts)
+            if undo and is_ignored and latest.entry.is_isolated and not before.entry.is_out:
+                _write(latest, before.entry, request)
+            raise
+
+    def _server(self, node: str, request: str, ends_s: float) -> _Server:
+        server = self._read(ends_s).get(node)
+        if server is None:
+            raise BalancerRefusedError(request, f"Envoy has no such server: there are {listed(self._servers)}")
+        return server
 
     def _read(self, ends_s: float) -> Mapping[str, _Server]:
         """The current state of the servers. An Envoy that does not answer will read the files when it starts."""
@@ -298,7 +321,8 @@ class Envoy(Actuator):
             servers[name] = server = _Server(key, hosts, cluster, file, entry or Entry({}), problem)
             if file is None and server.is_out and cluster.path and self._path(cluster).exists():
                 raise PlantUnavailableError(f"it is unknown who has drained {name}: {problem}")
-        self._servers = servers
+        zones = Counter((own.key[0], own.hosts[0].zone) for own in servers.values())
+        self._servers, self._with_zones = servers, {key[0] for key, count in zones.items() if key[1] and count > 1}
         return servers
 
     def _path(self, cluster: Cluster) -> Path:
@@ -311,7 +335,7 @@ class Envoy(Actuator):
     def _file(self, cluster: Cluster, uses: Mapping[tuple[str, str], int]) -> tuple[EndpointsFile | None, str]:
         """The file of a cluster, or its previous version during an edit, and why it cannot be changed."""
         if not cluster.path:
-            return None, "its servers are not in a file that Envoy watches: see docs/balancers/envoy.md"
+            return None, _without_file(cluster)
         path = self._path(cluster)
         try:
             if path not in self._files or not self._files[path].is_current():
@@ -326,10 +350,39 @@ class Envoy(Actuator):
         problems = {
             f"{path} has no endpoints of {cluster.assignment}": not self._files[path].entries(cluster.assignment),
             f"{path} is a symbolic link, and Envoy would not notice a change of its target": path.is_symlink(),
+            f"Envoy only notices changes in {cluster.watched_directory}: remove `watched_directory`, or put the file "
+            "directly into that folder": not _is_watched(cluster),
             "other clusters have the same endpoints, and would lose it too": uses[cluster.path, cluster.assignment] > 1,
             "its cluster has subsets, and a drain could leave one of them empty": cluster.has_subsets,
         }
         return self._files[path], next((problem for problem, applies in problems.items() if applies), "")
+
+
+def _pause(node: str, server: _Server, ends_s: float) -> None:
+    """Wait before the next look at a change; `PlantUnavailableError` if there is no time for one."""
+    if time.monotonic() + _POLL_S > ends_s:
+        raise PlantUnavailableError(
+            f"Envoy has not loaded the change of {node} in {server.cluster.path}: see its log, mount the folder "
+            "instead of the file if it runs in a container, and restart it if a link to that folder has changed"
+        )
+    time.sleep(_POLL_S)
+
+
+def _without_file(cluster: Cluster) -> str:
+    """Why IACE cannot change the servers of a cluster that has no file of endpoints, and what to do."""
+    if cluster.discovery == "EDS":
+        return (
+            "its servers come from a control plane, which IACE cannot change: with Istio or Envoy Gateway use --pods, "
+            'or else a program that drains them there (fleet.actuator.kind = "command")'
+        )
+    source = "come from DNS" if "dns" in cluster.discovery.lower() else "are in the cluster's configuration"
+    return f"its servers {source}, which IACE cannot change: put their addresses into a file of endpoints"
+
+
+def _is_watched(cluster: Cluster) -> bool:
+    """Whether Envoy notices that the file of a cluster is replaced."""
+    watched = cluster.watched_directory
+    return not watched or Path(watched).resolve() == Path(cluster.path).parent.resolve()
 
 
 def _write(server: _Server, entry: Entry, request: str) -> bool:
@@ -352,7 +405,7 @@ def _write(server: _Server, entry: Entry, request: str) -> bool:
 # stays unchanged, byte for byte, and a change is refused if it would have any other effect on the content.
 
 
-_OUT = ("DRAINING", 3, "UNHEALTHY", 2, "TIMEOUT", 4)  # by name and by number
+_OUT = {"2": "UNHEALTHY", "3": "DRAINING", "4": "TIMEOUT"}  # the statuses that take a server out, by their numbers
 _WEIGHT, _WEIGHT_NOTE = "load_balancing_weight", "iace.weight"
 _LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 _Keys = tuple[str | int, ...]
@@ -398,12 +451,12 @@ class Entry:
     @property
     def is_out(self) -> bool:
         """Whether its status takes it out of service."""
-        return _get(self.fields, "health_status") in _OUT
+        return self._status in _OUT.values()
 
     @property
     def is_isolated(self) -> bool:
         """In the state in which our isolation leaves it."""
-        return self.mark is not None and _get(self.fields, "health_status") == "DRAINING"
+        return self.mark is not None and self._status == "DRAINING"
 
     @property
     def probation_until_s(self) -> float | None:
@@ -421,6 +474,12 @@ class Entry:
         """Its weight; on probation, its weight afterwards."""
         note = WeightNote.read(str(_get(self.fields, "metadata", "filter_metadata", _WEIGHT_NOTE, "note")))
         return Weight(int(_get(self.original().fields, _WEIGHT) or 1), note)
+
+    @property
+    def _status(self) -> str:
+        """Its `health_status` in capitals; Envoy also accepts other letters, and numbers."""
+        status = str(_get(self.fields, "health_status") or "").upper()
+        return _OUT.get(status, status)
 
     @property
     def _notes(self) -> Mapping[str, Any]:
