@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from controller.report.event_text import visible
 from controller.report.run_summary import FLEET_COUNTS, sparkline
 from controller.report.timeline import PlantCalendar
 from controller.system.text import nearest
@@ -122,7 +123,7 @@ def _rows(histories: Sequence[History]) -> list[tuple[float, list[float | None]]
 
 def as_table(*histories: History) -> str:
     """Aligned columns: the time, and the value of each history."""
-    rows = [["time", *(history.series for history in histories)]]
+    rows = [["time", *(visible(history.series) for history in histories)]]
     for at_s, values in _rows(histories):
         rows.append([histories[0].when(at_s), *("" if value is None else f"{value:.6g}" for value in values)])
     width, *widths = (max(map(len, column)) for column in zip(*rows, strict=True))
@@ -133,10 +134,10 @@ def as_sparkline(history: History) -> str:
     """A sparkline, with first, last, lowest and highest value."""
     values = history.values
     if not values:
-        return f"{history.series}: nothing\n"
+        return f"{visible(history.series)}: nothing\n"
     course = sparkline(values, SPARKLINE_CHARACTERS)
     span = f"first {values[0]:.4g}  last {values[-1]:.4g}  lowest {min(values):.4g}  highest {max(values):.4g}"
-    return f"{history.series}  {course}\n{span}  over {len(values)} samples\n"
+    return f"{visible(history.series)}  {course}\n{span}  over {len(values)} samples\n"
 
 
 def as_overview(histories: Sequence[History]) -> str:
