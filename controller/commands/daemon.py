@@ -82,11 +82,7 @@ def add_commands(commands: cli.Commands) -> None:
     ended = _add_control(commands, "deploy-ended", "end an announced deployment early", end_, reason="deployment")
     cli.add_argument(ended, "service", "service that was deployed", nargs=None)
 
-    report = cli.add_command(commands, "report", _report)
-    default = f"default all, or the first {REPORTS_MAX}, those with a problem first"
-    cli.add_argument(report, "--service SERVICE", f"service to report on ({default})")
-    cli.add_argument(report, "--last DURATION", "default 7d", default="7d")
-    cli.add_options(report, *cli.API_OPTIONS)
+    _add_report(commands)
 
     actions = cli.add_group(commands, "proposals", "list, show, approve or reject improvement proposals")
     listed = cli.add_command(actions, "list", _proposals)
@@ -100,6 +96,17 @@ def add_commands(commands: cli.Commands) -> None:
     cli.add_options(proof, "--run", "--data-dir")
     for verb in ("approve", "reject"):
         _add_control(actions, verb, f"{verb} a proposal", _decide, "proposal").set_defaults(decision=verb)
+
+
+def _add_report(commands: cli.Commands) -> None:
+    """Add `iace report`."""
+    report = cli.add_command(commands, "report", _report)
+    default = f"default all, or the first {REPORTS_MAX}, those with a problem first"
+    service = report.add_mutually_exclusive_group()
+    cli.add_argument(service, "name SERVICE", f"service to report on ({default})", nargs="?")
+    cli.add_argument(service, "--service SERVICE", "the same as an option")
+    cli.add_argument(report, "--last DURATION", "default 7d", default="7d")
+    cli.add_options(report, *cli.API_OPTIONS)
 
 
 def _add_questions(commands: cli.Commands) -> None:
@@ -370,12 +377,13 @@ def _report(options: argparse.Namespace) -> int:
     """
     client = client_of(options)
     problems = {service["service"]: service.get("problem") for service in client.get("api", "services")["services"]}
-    names = list(problems) if options.service is None else [options.service]
+    chosen = options.name if options.service is None else options.service
+    names = list(problems) if chosen is None else [chosen]
     documents = [
         {**client.get("api", "report", service=name, last_s=options.last)["data"], "problem": problems.get(name)}
         for name in names[:REPORTS_MAX]
     ]
-    answer = documents if options.service is None else documents[0]
+    answer = documents if chosen is None else documents[0]
     return show(options, answer, "tables.reports", documents, len(names))
 
 

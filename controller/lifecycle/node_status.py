@@ -16,6 +16,7 @@ from controller.report.run_record import Recorded, Refused
 from controller.system.text import toml_key
 from controller.telemetry.counters import REASONS
 from metrics.fleet.common_causes import Attribute
+from metrics.fleet.failing_nodes import failing_nodes
 from metrics.gravity.node_comparison import NodeFigure
 from metrics.number_text import percent
 from metrics.observation import BalancerNote, NodeId
@@ -150,16 +151,19 @@ def _node(status: DaemonStatus, view: NodeView, index: int, gravity: float) -> d
     record = status.durable["nodes"].get(name, _NO_RECORD)
     is_unseen, is_isolated, active = math.isnan(gravity), record["status"] == "isolated", bool(view.active[index])
     node_state, share = record["status"], weight_share(record)
+    failed = failing_nodes(reading.signals).get(index)
     if share is not None:
         node_state = REDUCED
-    elif node_state == "healthy" and is_unseen:
+    elif node_state == "healthy" and is_unseen and not failed:
         node_state = NodeStatus.UNSEEN.value
-    elif node_state == "healthy" and gravity > status.policies.common.gravity_critical:
+    elif node_state == "healthy" and (gravity > status.policies.common.gravity_critical or failed):
         node_state = "suspect"
     exemption = status.durable["exemptions"].get(name)
     components = zip(reading.names, reading.components[index].tolist(), strict=True)
     reason = reading.reason(index)
     why = _why(status, view, index, gravity, reason)
+    if failed and active and share is None and not gravity > status.policies.common.gravity_critical:
+        why += f", but {percent(failed)} of its requests fail"
     if active and reading.gets_part(index) and share is None:
         why += ", with a part of its requests"
     if record["status"] in OUT and name in status.isolations and (active or share is None):
@@ -405,6 +409,10 @@ _OTHERS: Mapping[str, tuple[str, str]] = {
         "leaves it in service for now, because isolating it did not help",
         f"Look at what it shares with others, such as a database or a client. To isolate it anyway: {_ISOLATE}",
     ),
+    "fails like its peers": (
+        "leaves it in service, because it is not clearly worse than its peers",
+        "Look for a cause that the servers share: iace status",
+    ),
     NodeStatus.HEALTHY: ("watches it", "Nothing"),
     NodeStatus.SUSPECT: ("isolates it if it stays bad", f"Repair NODE. {_BY_HAND}"),
     NodeStatus.ISOLATING: ("waits until it is out of service", "Nothing yet"),
@@ -424,9 +432,11 @@ def node_advice(status: DaemonStatus, node: Mapping[str, Any]) -> dict[str, str]
     peers = status.peers(name) if blocked_by else {}
     out = [peer for peer, is_in_service in peers.items() if not is_in_service]
     idleness = idle(status, name) or _why_no_action(status, name)
-    if node_state == NodeStatus.PROBATION and (node["gravity"] or 0.0) > status.policies.common.gravity_critical:
+    is_worse = (node["gravity"] or 0.0) > status.policies.common.gravity_critical
+    if node_state == NodeStatus.PROBATION and is_worse:
         node, node_state = {**node, "status": NodeStatus.SUSPECT}, NodeStatus.SUSPECT
     case = _case(node, blocked_by)
+    case = "fails like its peers" if case == NodeStatus.SUSPECT and not is_worse else case
     alert = by_name().get(_ALERTS.get(case, ""))
     does, to_do = (alert.does, alert.to_do) if alert else _OTHERS.get(case, _OTHERS[NodeStatus.HEALTHY])
     to_do = with_name(to_do, name)

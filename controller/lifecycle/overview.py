@@ -375,7 +375,9 @@ def _group(
     if sample.servers == 1:
         return _OUTAGE, f"its only server is bad ({reason}){also}", _REPAIR_ONLY_SERVER
     of_group = "" if name == sample.service or len(view.topology.clusters) == 1 else f" of {name}"
-    return _OUTAGE, f"most servers{of_group} are {state}, so IACE isolates none ({reason}){also}", _FIND_SHARED_CAUSE
+    records = (record for node, record in status.durable["nodes"].items() if status.service_of(node) == sample.service)
+    which = "no further server" if any(record["status"] in OUT for record in records) else "none"
+    return _OUTAGE, f"most servers{of_group} are {state}, so IACE isolates {which} ({reason}){also}", _FIND_SHARED_CAUSE
 
 
 def _outage(fault: SharedFault) -> _Problem:

@@ -23,6 +23,7 @@ from controller.report.run_record import RunRecord
 from controller.telemetry.counters import Meter, heaviest
 from metrics.assessment import Assessment
 from metrics.export.snapshot import ExportSnapshot, NodeSample, ServiceSample
+from metrics.fleet.failing_nodes import failing_nodes
 from metrics.kpi import critical_errors
 from metrics.observation import Parameters, ServiceId, Topology
 from metrics.store.writer import StoreAccounts
@@ -136,6 +137,7 @@ def statuses(node_view: NodeView, state: DurableState | None, gravity_critical: 
     codes = np.full(len(node_view.topology.nodes), _CODE[NodeStatus.HEALTHY], dtype=np.int8)
     codes[node_view.reading.unseen()] = _CODE[NodeStatus.UNSEEN]
     codes[node_view.assessed() & (node_view.reading.gravity > gravity_critical)] = _CODE[NodeStatus.SUSPECT]
+    codes[[*failing_nodes(node_view.reading.signals)]] = _CODE[NodeStatus.SUSPECT]
     codes[~node_view.active] = _CODE[NodeStatus.ISOLATED]
     for name, record in ({} if state is None else state.nodes).items():
         index = node_view.topology.index.get(name)

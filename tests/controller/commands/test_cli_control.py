@@ -557,11 +557,18 @@ def test_a_service_can_be_looked_at_alone(capsys):
     assert "shop: 2 of 3 servers in service" in capsys.readouterr().out
     assert main(["report", "--service", "shop", "--last", "1h"]) == 0
     assert "IACE isolated no server" in capsys.readouterr().out
+    assert main(["report", "shop"]) == 0
+    assert "shop" in capsys.readouterr().out
     assert main(["report"]) == 0
     output = capsys.readouterr().out
     assert "shop, since" in output
     assert "At present: web-3 is out" in output
-    for arguments in (["status", "shpo"], ["report", "--service", "shpo"], ["nodes", "--service", "shpo"]):
+    for arguments in (
+        ["status", "shpo"],
+        ["report", "--service", "shpo"],
+        ["report", "shpo"],
+        ["nodes", "--service", "shpo"],
+    ):
         assert main(arguments) == 1
         assert "there is no service shpo; did you mean shop?" in capsys.readouterr().err
 

@@ -336,6 +336,22 @@ def test_each_kind_of_problem_has_its_step(wells):
     assert steps[2] == "Start or repair s5, s6; the load balancer readmits them when their checks pass"
 
 
+@pytest.mark.parametrize(("nodes", "which"), [({}, "none"), ({"s7": ISOLATED}, "no further server")])
+def test_a_bad_group_does_not_deny_an_earlier_isolation(nodes, which):
+    """The line of a service says that IACE isolates none only if none is isolated."""
+    (service,) = services(with_three_out(nodes=nodes, wells=["shop"]))
+    assert f"so IACE isolates {which} (" in service["problem"]
+
+
+def test_a_server_is_not_called_healthy_while_most_requests_fail():
+    """It is suspect even if its peers fail as well, and no isolation is announced."""
+    failing = (5, 1000, "errors", [f"s{number}" for number in range(1, 9)], 0.8)
+    node = node_status.explained(state_of(assessment_after(40, faults=[failing])), "s3")["node"]
+    assert node["status"] == "suspect"
+    assert re.fullmatch(r"like its peers, but \d+ % of its requests fail", node["why"])
+    assert node["does"].startswith("leaves it in service")
+
+
 def test_no_isolation_is_announced_in_a_bad_group():
     """The service's line says that IACE isolates none."""
     why = node_status.explained(with_three_out(wells=["shop"]), "s3")["node"]["why"]
