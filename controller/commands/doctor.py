@@ -50,6 +50,7 @@ from controller.report.event_text import named
 from controller.system.clock import VirtualClock
 from controller.system.data_dir import DAEMON, JOURNAL, TELEMETRY, has_journal, journal_path, run_directory, run_numbers
 from controller.system.doctor_findings import CheckFailedError, NotApplicableError, remedy, require, require_none
+from controller.system.documents import load_json
 from controller.system.endpoint import parse_endpoint
 from controller.system.files import network_file_system
 from controller.system.http_client import NoAnswerError, Transport
@@ -78,6 +79,7 @@ def examine(options: argparse.Namespace) -> int:
     config = configuration.load(options.config, balancer_overrides(options))
     if config.plant.kind == "embedded" and (governed := governed_plant(client)):
         config = configuration.load(options.config, governed)
+    configuration.check_plant_kind(config, str(configuration.chosen(options.config) or "configuration"))
     with Doctor(config, client, options) as doctor:
         results = [doctor.check(name) for name in CHECKS]
     is_fleet = config.plant.kind == "fleet"  # which has checks of other names
@@ -442,7 +444,7 @@ def _fetched(url: str, route: str, mend: str) -> tuple[int, Mapping[str, str], d
         raise CheckFailedError(f"{url} does not answer: {error.cause}", mend) from error
     document = None
     with suppress(ValueError):
-        document = json.loads(answer.body)
+        document = load_json(answer.body)
     return answer.status, answer.headers, document if isinstance(document, dict) else {}
 
 

@@ -196,7 +196,7 @@ def configured(options: argparse.Namespace) -> Source:
     """Where the configuration comes from, with what the command line sets."""
     from controller.config.loader import Source
 
-    return Source(options.config, overrides(options), os.environ)
+    return Source(options.config, overrides(options), os.environ, governs=True)
 
 
 def _recording(options: argparse.Namespace) -> str | None:

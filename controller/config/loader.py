@@ -221,12 +221,14 @@ class Source:
 
     Attributes:
         path, overrides, environ, overridden: as for `load`.
+        governs: the configuration decides which plant is governed, so `check_plant_kind` applies.
     """
 
     path: Path | None
     overrides: Mapping[str, Mapping[str, object]]
     environ: Mapping[str, str]
     overridden: str = FROM_COMMAND_LINE
+    governs: bool = False
     _is_found: bool = False
 
     @property
@@ -253,7 +255,28 @@ class Source:
             values_by_key = {key: value(lower) if callable(value) else value for key, value in settings.items()}
             flags[section] = {key: value for key, value in values_by_key.items() if value is not None}
         layers = (values or {}, f"in {source}"), (variables, "from {variable}"), (flags, self.overridden)
-        return _validated(layers, source, unknown)
+        config = _validated(layers, source, unknown)
+        if self.governs:
+            check_plant_kind(config, source)
+        return config
+
+
+def check_plant_kind(config: Config, source: str) -> None:
+    """Raise `ConfigInvalidError` if the settings name a real system, while the simulated cluster is only the default.
+
+    The kind is not guessed, as IACE would then change servers that it has left alone so far.
+    """
+    plant, fleet = config.plant, config.fleet
+    signs = {
+        "fleet.actuator names a load balancer": (fleet.actuator.balancer, "fleet"),
+        "fleet.signals names the metrics of servers": (fleet.signals, "fleet"),
+        "plant.recording names a recording": (plant.recording, "replay"),
+        "plant.url names a server": (plant.url, 'http" for a QECS cluster, or "fleet'),
+    }
+    for sign, (setting, kind) in signs.items():
+        if setting and "kind" not in plant.model_fields_set:
+            problem = f"plant.kind: is not set, so a simulated cluster would be judged, although {sign}"
+            raise ConfigInvalidError(source, [f'{problem}. Below [plant], add kind = "{kind}"'])
 
 
 def chosen(path: Path | None = None, environ: Mapping[str, str] = os.environ) -> Path | None:
