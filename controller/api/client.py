@@ -18,6 +18,7 @@ from urllib.parse import quote, urlencode
 
 from controller.api.auth import owner_token
 from controller.report.event_text import printable
+from controller.system.documents import load_json
 from controller.system.endpoint import Token, parse_endpoint
 from controller.system.http_client import Answer, NoAnswerError, StatusError, Transport
 from metrics.errors import ConfigInvalidError, NotPermittedError, PlantUnavailableError, RequestRefusedError
@@ -193,8 +194,8 @@ class ApiClient:
 
     def _parsed(self, raw: bytes) -> Json:
         try:
-            answer = json.loads(raw, object_hook=_AnswerObject)
-        except (ValueError, RecursionError):
+            answer = load_json(raw, object_hook=_AnswerObject)
+        except ValueError:
             answer = None
         if not isinstance(answer, dict):
             raise ApiUnreachableError(f"the server at {self.url} is not an IACE daemon: its answer is not JSON")

@@ -6,7 +6,6 @@ import io
 import math
 import sys
 import time
-import tomllib
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, redirect_stderr, redirect_stdout, suppress
@@ -41,7 +40,9 @@ from controller.report.run_summary import markdown_table
 from controller.report.timeline import PlantCalendar, calendar_of
 from controller.system.clock import VirtualClock
 from controller.system.data_dir import JOURNAL, TELEMETRY, has_journal
+from controller.system.documents import DocumentError, load_toml
 from controller.system.files import json_bytes, jsonable, write_atomically
+from controller.system.text import NotTextError, toml_text
 from metrics.errors import BadDataError, ConfigInvalidError, unwritable
 from metrics.number_text import UNIX_FROM_S, moment
 from metrics.observation import Observation
@@ -120,16 +121,22 @@ def _contestants(options: argparse.Namespace) -> tuple[dict[str, Config], RuleFi
         other_configs[f"{against} (against)"] = configuration.load(against, overrides)
     elif against is not None:
         text = read_text(against)
-        is_config = False
-        with suppress(tomllib.TOMLDecodeError, RecursionError):  # an empty file is valid TOML
-            is_config = bool(tomllib.loads(text)) or against.suffix not in (".cfg", ".json", ".yaml", ".yml")
-        if not is_config:
+        if not _is_config(text, against):
             rules = parse_rules(text, str(against))
         else:  # a pipe cannot be read again
             config = configuration.load(against, overrides) if against.is_file() else _config_of(text)
             other_configs[f"{against} (against)"] = config
     config = _proposed(options) if options.prometheus else configuration.load(options.config, overrides)
     return {str(options.config or "in force"): config, **other_configs}, rules
+
+
+def _is_config(text: str, path: Path) -> bool:
+    """Whether a file is a configuration of IACE, and not one with the rules of another program."""
+    try:
+        settings = load_toml(toml_text(text.encode()))
+    except (DocumentError, NotTextError):
+        return False
+    return bool(settings) or path.suffix not in (".cfg", ".json", ".yaml", ".yml")  # an empty file is valid TOML
 
 
 def _proposed(options: argparse.Namespace) -> Config:
@@ -338,7 +345,7 @@ def _calendar(options: argparse.Namespace) -> PlantCalendar | None:
         BadDataError: there is no such run, or its journal is damaged.
     """
     source = Path(resolve_source(options.source, options.data_dir))
-    journal = source.with_name(JOURNAL)
+    journal = source.parent / JOURNAL
     return calendar_of(journal, open_stored(journal)) if source.name == TELEMETRY and has_journal(journal) else None
 
 

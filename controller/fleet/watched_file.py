@@ -13,6 +13,7 @@ from pathlib import Path
 import yaml
 
 from controller.fleet.balancers.kind import BalancerRefusedError
+from controller.system.documents import read_file
 from controller.system.files import write_atomically
 
 _AT_FDCWD = -100  # these two as in Linux' renameat2(2)
@@ -24,16 +25,17 @@ class FileChangedError(Exception):
 
 
 class WatchedFile:
-    """The content of a file at one time; `OSError` if it cannot be read, `ValueError` if it is no UTF-8."""
+    """The content of a file at one time; `OSError` if it cannot be read, `ValueError` if it is no UTF-8 or too long."""
 
     def __init__(self, path: Path) -> None:
         self._path = path.resolve()
-        self._content = self._path.read_bytes()
+        self._content = read_file(self._path)
         self._text = self._content.decode()
 
     def is_current(self) -> bool:
         """Whether the file still has the same content."""
-        return self._path.read_bytes() == self._content
+        with self._path.open("rb") as file:
+            return file.read(len(self._content) + 1) == self._content
 
     def _replace(self, text: str) -> None:
         """Replace the file; raises `FileChangedError`, or `OSError` if it cannot be written."""

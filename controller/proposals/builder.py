@@ -24,6 +24,7 @@ from controller.report.report_files import writing
 from controller.report.run_record import RunRecord
 from controller.report.run_summary import grouped, would_isolate
 from controller.report.timeline import PlantCalendar, Timeline
+from controller.system.documents import check_json, read_file
 from controller.system.files import jsonable, write_atomically
 from controller.system.format_version import check_version
 from controller.system.text import parse_object
@@ -283,7 +284,8 @@ def load(path: Path) -> dict[str, Any]:
         BadDataError: the file does not exist, is not plain JSON, or has a newer format.
     """
     try:
-        content = path.read_bytes()
+        content = read_file(path)
+        check_json(content)
         document = parse_object(content)
         json.loads(content, parse_float=_as_written)
     except (OSError, ValueError) as error:

@@ -19,6 +19,7 @@ from typing import Any
 
 import numpy as np
 
+from controller.system.documents import load_json, read_file
 from metrics.errors import BadDataError
 from state.nodes.isolation import IsolationPolicy
 
@@ -122,7 +123,7 @@ class Schedule:
 def load(path: Path) -> Schedule:
     """Read a schedule from a file. Raises BadDataError if it is unreadable or invalid."""
     try:
-        raw = json.loads(path.read_text(encoding="utf-8"))
+        raw = load_json(read_file(path))
         faults = tuple(Fault(**{**fault, "kind": FaultKind(fault["kind"])}) for fault in raw.pop("faults"))
         schedule = Schedule(**raw, faults=faults)
         TICK_S[schedule.world]

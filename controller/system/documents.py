@@ -5,6 +5,7 @@ of its parts, and deep nesting ends in a RecursionError wherever the document is
 it is parsed. `text.py` limits gzip and streams of lines, and docs/limits.md lists all limits.
 """
 
+import csv
 import json
 import re
 import tomllib
@@ -14,6 +15,8 @@ from dataclasses import dataclass
 from itertools import accumulate
 from pathlib import Path
 from typing import Any
+
+from metrics.errors import PlantUnavailableError
 
 DEPTH_MAX = 100  # levels of lists and objects; the schemas of Kubernetes and Envoy's configurations have about 40
 FILE_BYTES_MAX = 64_000_000
@@ -43,6 +46,16 @@ def read_file(path: Path, bytes_max: int = FILE_BYTES_MAX) -> bytes:
             if len(content) > bytes_max:
                 raise LimitError(f"it has more than {bytes_max:,} bytes, which is the most that is read")
     return bytes(content)
+
+
+@contextmanager
+def expecting(expected: str, remedy: str) -> Iterator[None]:
+    """Raise `PlantUnavailableError` if an answer that is read within has another form than the `expected` one."""
+    try:
+        yield
+    except (LookupError, TypeError, ValueError, AttributeError, ArithmeticError, csv.Error) as error:
+        problem = str(error) if isinstance(error, DocumentError) else repr(error)[:200]
+        raise PlantUnavailableError(f"expected {expected}, but got another format ({problem}); {remedy}") from error
 
 
 _NO_STRUCTURE = bytes(set(range(256)) - set(b'[]{}",'))

@@ -1,9 +1,9 @@
 """Refuses stored JSON documents that a newer release has written. docs/interfaces.md lists all formats."""
 
-import json
 from pathlib import Path
 from typing import Any
 
+from controller.system.documents import load_json, read_file
 from metrics.errors import BadDataError
 
 VERSION_KEY = "schema_version"
@@ -27,7 +27,7 @@ def read_document(path: Path, supported: int) -> dict[str, Any]:
         NewerFormatError: it has a higher version than `supported`.
     """
     try:
-        document = json.loads(path.read_bytes())
+        document = load_json(read_file(path))
     except (OSError, ValueError):
         return {}
     check_version(path, document, supported)

@@ -18,6 +18,7 @@ from numpy.typing import NDArray
 
 from controller.leadership.plant_lease import Claim, Holder, PlantHeldError
 from controller.plants.plant import CommitAnswer, LedgerState, LedgerTip
+from controller.system.documents import load_json
 from controller.system.endpoint import Headers, Token, parse_endpoint
 from controller.system.http_client import Answer, Transport
 from controller.system.text import unique_keys
@@ -125,8 +126,8 @@ def parse_fields(body: bytes, source: str) -> Fields:
     """
     try:
         # NaN and the infinities are not valid JSON, but servers that write them mean "unknown".
-        value = json.loads(body.decode("utf-8"), parse_constant=lambda _: None, object_pairs_hook=unique_keys)
-    except (ValueError, RecursionError) as error:
+        value = load_json(body.decode("utf-8"), parse_constant=lambda _: None, object_pairs_hook=unique_keys)
+    except ValueError as error:
         raise PlantUnavailableError(
             f"{source}: expected JSON, but {excerpt(body[:1000].decode('utf-8', 'replace'))!r} came "
             f"({excerpt(str(error))}); see what listens there"

@@ -190,7 +190,7 @@ def test_plugin_token_is_cached_until_it_expires(tmp_path, valid_s, calls):
     [
         ("sys.exit('log in first')", "give-token: exit code 1, log in first"),
         ("print('{}')", "give-token: expected an ExecCredential with a token, but KeyError"),
-        ("print('hello')", "give-token: expected an ExecCredential with a token, but JSONDecodeError"),
+        ("print('hello')", "give-token: expected an ExecCredential with a token, but .*not valid JSON"),
     ],
 )
 def test_failed_plugin_is_described(tmp_path, monkeypatch, code, expected):

@@ -7,14 +7,13 @@ law). That is also done while a cluster retries requests, since Envoy adds the t
 that answers. Statuses below 500 are known for each zone, too, and otherwise only for the whole cluster.
 """
 
-import json
 import math
 import re
 import threading
 import time
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -25,6 +24,7 @@ from controller.fleet.balancers.haproxy import GovernedBackends
 from controller.fleet.balancers.haproxy.stats import ask_each
 from controller.fleet.balancers.kind import ServerCounters
 from controller.system.doctor_findings import listed
+from controller.system.documents import expecting, load_json
 from controller.system.endpoint import parse_endpoint
 from controller.system.http_client import Transport
 from metrics.errors import PlantError, PlantUnavailableError
@@ -35,10 +35,10 @@ from metrics.observation import Activity, BalancerNote, Count, Floats
 CONFIG_S = 10.0  # for which the configuration is kept, since its dump can be large
 PANIC_PERCENT = 50.0  # Envoy's default
 _SHOWN_BYTES = 80
-_HOST_LINE = re.compile(r"^(.+?)::([\d.]+:\d+|\[[^\]\n]+\]:\d+)::(\w+)::(.*)$", re.MULTILINE)
+_HOST_LINE = re.compile(r"^(.+?)::([\d.]+:\d+|\[[^\]\n]{1,100}\]:\d+)::(\w+)::(.*)$", re.MULTILINE)
 _TOTALS = "upstream_rq_(completed%7C.xx%7Ccancelled%7Cpending_active%7Cretry)$"
-_STAT_LINE = re.compile(r"^envoy_cluster_(\w*?)_?upstream_rq_(\w+)\{([^}]*)\} (\S+)$", re.MULTILINE)
-_LABEL = re.compile(r'(\w+)="([^"]*)"')
+_STAT_LINE = re.compile(r"^envoy_cluster_(\w*?)_?upstream_rq_(\w{1,100}+)\{([^}\n]*)\} (\S+)$", re.MULTILINE)
+_LABEL = re.compile(r'\b(\w++)="([^"]*)"')
 _HASHING = re.compile(r"ring_?hash|maglev", re.IGNORECASE)
 # Policies that ignore the weight of a server, or apply it only within its zone.
 _WITHOUT_WEIGHTS = re.compile(r"\bRANDOM\b|\.Random'|ClientSideWeighted|WrrLocality|locality_weighted_lb_config")
@@ -106,13 +106,10 @@ class Admin:
         values: dict[ServerKey, dict[str, str]] = {}
         for cluster, address, name, value in _HOST_LINE.findall(self._get("/clusters", ends_s)):
             values.setdefault((cluster, address), {})[name] = value
-        try:
+        with self._expecting():
             if time.monotonic() - self._config_s > CONFIG_S:
                 self._read_config(ends_s)
             return {key: _host(values[key]) for key in sorted(values) if key[0] in self.clusters}
-        except (LookupError, TypeError, ValueError, AttributeError) as error:
-            problem = f"expected Envoy's admin interface, but its answers have another format ({error!r})"
-            raise PlantUnavailableError(f"{self.url}: {problem}; use the port of `admin` in its bootstrap") from error
 
     def timed(self, hosts: Mapping[ServerKey, Host]) -> dict[ServerKey, str]:
         """The servers whose durations Envoy measures, each with the pair of zones that names its histogram."""
@@ -152,8 +149,16 @@ class Admin:
             for end in range(len(parts), 0, -1):  # "zone" may be a part of either name
                 if cluster := self._by_stat_name.get("_zone_".join(parts[:end])):
                     full_name = labels.get("envoy_response_code_class", "") + name
-                    yield (cluster, "_zone_".join(parts[end:]), full_name), float(value)
+                    yield (cluster, "_zone_".join(parts[end:]), full_name), self._number(value)
                     break
+
+    def _expecting(self) -> AbstractContextManager[None]:
+        return expecting(f"Envoy's admin interface at {self.url}", "use the port of `admin` in its bootstrap")
+
+    def _number(self, text: str) -> float:
+        with self._expecting():
+            _count(round(float(text)))
+        return float(text)
 
     def close(self) -> None:
         """Close the connection."""
@@ -161,7 +166,7 @@ class Admin:
 
     def _read_config(self, ends_s: float) -> None:
         def get(route: str) -> Any:  # noqa: ANN401 - any document
-            return json.loads(self._get(route, ends_s))
+            return load_json(self._get(route, ends_s))
 
         override = get("/runtime").get("entries", {}).get("upstream.healthy_panic_threshold", {}).get("final_value")
         dumps = [get(f"/config_dump?resource={name}") for name in ("static_clusters", "dynamic_active_clusters")]
@@ -211,6 +216,13 @@ def _cluster(config: Mapping[str, Any], panic_override: str | None) -> Cluster:
     )
 
 
+def _count(number: int) -> int:
+    """The number, if Envoy can have counted it; else `ValueError`."""
+    if not 0 <= number <= 2**64:
+        raise ValueError("a counter has more than 64 bits, or a sign")
+    return number
+
+
 def _flat(name: str) -> str:
     """A name as a part of the name of a metric."""
     return re.sub(r"\W", "_", name, flags=re.ASCII)
@@ -218,7 +230,7 @@ def _flat(name: str) -> str:
 
 def _host(values: Mapping[str, str]) -> Host:
     names = ("rq_total", "cx_connect_fail", "rq_success", "rq_error", "rq_active")
-    sent, refused, succeeded, errors, active = (int(values[name]) for name in names)
+    sent, refused, succeeded, errors, active = (_count(int(values[name])) for name in names)
     flags = frozenset(values["health_flags"].strip("/").split("/"))
     hostname, zone, region, priority = (values[name] for name in ("hostname", "zone", "region", "priority"))
     return Host(flags, hostname, zone, int(priority), sent, refused, succeeded, errors, active, region)

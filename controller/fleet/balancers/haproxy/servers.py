@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 
 from controller.fleet.balancers.haproxy import GovernedBackends
-from controller.fleet.balancers.haproxy.stats import StatsSocket
+from controller.fleet.balancers.haproxy.stats import StatsSocket, expecting_statistics
 from metrics import shell_text
 from metrics.observation import BalancerNote
 
@@ -256,6 +256,11 @@ class BackendStatistics:
 def read_statistics(socket: StatsSocket, ends_s: float) -> dict[str, ServerStatistics]:
     """The statistics of all servers, by names such as "api/web1"; errors as for `StatsSocket.ask`."""
     answer = socket.ask("show stat -1 4 -1", ends_s).removeprefix("# ")
+    with expecting_statistics():
+        return _server_statistics(answer)
+
+
+def _server_statistics(answer: str) -> dict[str, ServerStatistics]:
     statistics = {}
     for row in csv.DictReader(answer.splitlines()):
         is_backup, idle_s = row.get("bck") == "1", float(row.get("lastsess") or -1)
@@ -278,10 +283,11 @@ def read_statistics(socket: StatsSocket, ends_s: float) -> dict[str, ServerStati
 def read_backends(socket: StatsSocket, ends_s: float, number: str = "") -> dict[str, BackendStatistics]:
     """The statistics of all backends, or of the one with this id; errors as for `StatsSocket.ask`."""
     table = socket.ask(f"show stat {f'#{number}' if number else '-1'} 2 -1", ends_s).removeprefix("# ")
-    return {
-        row["pxname"]: BackendStatistics(row.get("algo") or "", bool(row.get("cookie")), int(row.get("econ") or 0))
-        for row in csv.DictReader(table.splitlines())
-    }
+    with expecting_statistics():
+        return {
+            row["pxname"]: BackendStatistics(row.get("algo") or "", bool(row.get("cookie")), int(row.get("econ") or 0))
+            for row in csv.DictReader(table.splitlines())
+        }
 
 
 def ignoring_weights(socket: StatsSocket, ends_s: float, number: str = "") -> Collection[str]:

@@ -18,6 +18,7 @@ import socket
 import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
@@ -29,6 +30,7 @@ from controller.fleet.balancers.haproxy.connections import ConnectionCounts
 from controller.fleet.balancers.kind import ServerCounters
 from controller.system.clock import left_s, resolve
 from controller.system.doctor_findings import listed
+from controller.system.documents import expecting
 from metrics.errors import ConfigInvalidError, PlantError, PlantRefusedError, PlantUnavailableError
 from metrics.fleet.activity import ANSWER_S
 from metrics.number_text import counted
@@ -118,7 +120,7 @@ class StatsSocket:
     def all_addresses(self, ends_s: float) -> frozenset[str]:
         """The addresses of all sockets at which this HAProxy takes commands; errors as for `ask`."""
         rows = self.ask("show cli sockets", ends_s).splitlines()[1:]
-        return frozenset(row.split()[0].removeprefix("unix@") for row in rows if row)
+        return frozenset(row.split()[0].removeprefix("unix@") for row in rows if row.strip())
 
     def _read(self, connection: socket.socket, ends_s: float) -> bytes:
         answer = bytearray()
@@ -391,12 +393,29 @@ class _Balancer:
         return counts
 
 
+def expecting_statistics() -> AbstractContextManager[None]:
+    """Raise `PlantUnavailableError` if an answer to `show stat` that is read within is cut off or damaged."""
+    return expecting("HAProxy's statistics", "see whether HAProxy itself listens at this socket")
+
+
 def parse(text: str, at_s: float, backends: GovernedBackends) -> Reading:
     """Parse the answer to `show info;show stat …`; columns that a HAProxy does not have count as 0.
 
     Raises:
         PlantUnavailableError: the answer has another format.
     """
+    with expecting_statistics():
+        return _parse(text, at_s, backends)
+
+
+def _number(cell: str) -> float:
+    """The number in a cell, 0 for an empty one; `ValueError` if HAProxy cannot have written it."""
+    if not abs(number := float(cell or 0.0)) <= 2**64:
+        raise ValueError(f"{cell[:40]} is no count")
+    return number
+
+
+def _parse(text: str, at_s: float, backends: GovernedBackends) -> Reading:
     info, _, table = text.partition("# pxname,")
     if not table:
         raise PlantUnavailableError(f"HAProxy did not answer with its statistics, but with {text[:80]!r}")
@@ -410,10 +429,10 @@ def parse(text: str, at_s: float, backends: GovernedBackends) -> Reading:
     rows = [row for row in rows if row[0] in backends]
     servers = [(backends.node(row[0], row[1]), row) for row in rows if cell(row, "type") == _SERVER]
     in_tcp_mode = frozenset(server for server, row in servers if cell(row, "mode") == "tcp")
-    values = np.array([[float(cell(row, column) or 0.0) for _, row in servers] for column in _COLUMNS])
+    values = np.array([[_number(cell(row, column)) for _, row in servers] for column in _COLUMNS])
     for number in [number for number, (server, _) in enumerate(servers) if server in in_tcp_mode]:
         for column, replacement in _IN_TCP_MODE.items():
-            values[_COLUMNS.index(column), number] = float(cell(servers[number][1], replacement) or 0.0)
+            values[_COLUMNS.index(column), number] = _number(cell(servers[number][1], replacement))
     process = f"{facts.get('Pid')} {facts.get('Start_time_sec')}"
     by_content = {row[0] for row in rows if cell(row, "type") == _BACKEND and cell(row, "algo") in _BY_CONTENT}
     watched_only = {server: _CONTENT for server, row in servers if row[0] in by_content}
@@ -443,7 +462,7 @@ def _with_backends(
     """Add what the rows of `show stat` say about whole backends; `cell` returns a column of a row."""
 
     def number(row: Sequence[str], column: str) -> float:
-        return float(cell(row, column) or 0.0)
+        return _number(cell(row, column))
 
     of_servers = defaultdict[str, list[Sequence[str]]](list)
     for row in rows:

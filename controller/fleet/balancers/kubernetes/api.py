@@ -29,9 +29,8 @@ from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import quote, urlencode
 
-import yaml
-
 from controller.fleet.balancers.kubernetes import KubernetesKind
+from controller.system.documents import DocumentError, LimitError, load_json, load_yaml, read_file
 from controller.system.endpoint import checked_token, parse_endpoint
 from controller.system.http_client import Answer, Transport
 from controller.system.processes import run_program
@@ -195,15 +194,17 @@ class KubernetesApi:
     def _read(self, answer: Answer, request: str, read: Callable[[Document], _T]) -> _T:
         """Interpret a successful answer; `request` describes the request, such as "to list the pods"."""
         try:
-            document = json.loads(answer.body)
-        except (ValueError, RecursionError):
+            document = load_json(answer.body)
+        except LimitError as error:
+            raise PlantUnavailableError(f"{self.url} was asked {request}: {error}; see what answers there") from error
+        except ValueError:
             document = None
         if not isinstance(document, dict) or answer.status not in (HTTPStatus.OK, HTTPStatus.CREATED):
             message = document.get("message") if isinstance(document, dict) else None
             raise self._error(answer.status, str(message or "")[:_MESSAGE_MAX], request)
         try:
             return read(document)
-        except (LookupError, TypeError, ValueError, AttributeError) as error:
+        except (LookupError, TypeError, ValueError, AttributeError, OverflowError) as error:
             raise PlantUnavailableError(
                 f"{self.url} was asked {request}: expected the form of Kubernetes' API, but {error!r}; see what "
                 "answers there"
@@ -301,7 +302,7 @@ class TokenPlugin:
             if ended.code:
                 problem = f"exit code {ended.code}, {' '.join(ended.errors.split())[-300:] or 'without a reason'}"
             else:
-                status = json.loads(ended.output)["status"]
+                status = load_json(ended.output)["status"]
                 token, ends = str(status["token"]), status.get("expirationTimestamp")
                 ends_s = time.time() + LASTS_S if ends is None else datetime.fromisoformat(ends).timestamp()
                 self._token, self._ends_s = token, ends_s
@@ -479,11 +480,11 @@ def read_kubeconfig(files: Sequence[Path], context: str | None) -> Credentials:
 
 def _parsed(file: Path) -> Entry:
     try:
-        document = yaml.safe_load(file.read_bytes())
+        document = load_yaml(read_file(file))
     except OSError as error:
         raise _invalid([file], f"cannot be read: {error.strerror}") from error
-    except yaml.YAMLError as error:
-        raise _invalid([file], f"is no YAML: {' '.join(str(error).split())}") from error
+    except DocumentError as error:
+        raise _invalid([file], str(error) if isinstance(error, LimitError) else f"is no YAML: {error}") from error
     if not isinstance(document, dict):
         raise _invalid([file], "is no kubeconfig: expected a mapping with clusters, users and contexts")
     return document

@@ -40,6 +40,7 @@ from controller.fleet.balancers.kind import (
 )
 from controller.fleet.watched_file import FileChangedError, WatchedFile, below, end_of
 from controller.system.clock import left_s
+from controller.system.documents import DocumentError, LimitError, check_yaml, load_json, load_yaml, read_file
 from controller.system.endpoint import parse_endpoint
 from controller.system.http_client import Transport
 from metrics.errors import PlantError, PlantUnavailableError
@@ -175,7 +176,7 @@ class Traefik(Actuator):
         deadline_s = max(0.0, ends_s - time.monotonic())
         answer = self._transport.request("GET", self._route, deadline_s=deadline_s, repeatable=True)
         try:
-            document = json.loads(answer.body)
+            document = load_json(answer.body)
             balancer, status = document["loadBalancer"], document.get("serverStatus") or {}
             weights = {address_of(server["url"]): server.get("weight", 1) for server in balancer.get("servers") or ()}
             return _Service(
@@ -380,9 +381,7 @@ class Server:
     def weight(self) -> Weight:
         """The weight in its lines."""
         match = _NOTED_WEIGHT.search(self.lines)
-        value = (
-            int(yaml.safe_load(self.lines)[0].get("weight", 1)) if self.listed_weight is None else self.listed_weight
-        )
+        value = int(load_yaml(self.lines)[0].get("weight", 1)) if self.listed_weight is None else self.listed_weight
         return Weight(value, match and WeightNote.read(match["note"]), serves=self.absence is None)
 
     def with_weight(self, weight: Weight) -> Server:
@@ -465,7 +464,13 @@ class ServiceFile(WatchedFile):
         """A server in the list."""
         url, weight = below(node, "url"), below(node, "weight")
         begin = self._text.rfind("\n", 0, node.start_mark.index) + 1
-        if url is None or getattr(node, "flow_style", None) or self._text[begin : node.start_mark.index].strip() != "-":
+        is_plain = all(part is None or isinstance(part, yaml.ScalarNode) for part in (url, weight))
+        if (
+            url is None
+            or not is_plain
+            or getattr(node, "flow_style", None)
+            or self._text[begin : node.start_mark.index].strip() != "-"
+        ):
             raise ValueError(f"{self._path}: expected each server on separate lines, beginning with `- url: `")
         end = self._text.find("\n", end_of(node)) + 1 or len(self._text)
         lines = self._text[begin:end]
@@ -483,7 +488,7 @@ class ServiceFile(WatchedFile):
     def _write(self, text: str, changed: Collection[str]) -> None:
         try:
             has_other_effect = self._others(self._text, changed) != self._others(text, changed)
-        except yaml.YAMLError:
+        except DocumentError:
             has_other_effect = True
         if has_other_effect:
             names = ", ".join(changed)
@@ -493,7 +498,7 @@ class ServiceFile(WatchedFile):
     def _others(self, text: str, changed: Collection[str]) -> Any:  # noqa: ANN401 - any document
         """What the text says, without the changed servers of this service."""
         # A copy in which references are replaced by their values.
-        document = json.loads(json.dumps(yaml.safe_load(text), default=str))
+        document = json.loads(json.dumps(load_yaml(text), default=str))
         balancer = document["http"]["services"][self._service]["loadBalancer"]
         servers = balancer["servers"] or ()
         balancer["servers"] = [server for server in servers if address_of(server["url"]) not in changed]
@@ -502,7 +507,7 @@ class ServiceFile(WatchedFile):
 
 def service_names(path: Path) -> list[str]:
     """The services in a file that have servers; `OSError` or `ValueError` if it cannot be read."""
-    return list(_server_lists(path.read_text(encoding="utf-8")))
+    return list(_server_lists(read_file(path).decode()))
 
 
 def address_of(url: str) -> str:
@@ -516,14 +521,17 @@ def address_of(url: str) -> str:
 def _server_lists(text: str) -> dict[str, tuple[int, yaml.Node]]:
     """The list of servers of each service, with the position behind the colon before it."""
     try:
+        check_yaml(text)
         services = below(yaml.compose(text, yaml.SafeLoader), "http", "services")
-    except yaml.YAMLError as error:
+    except LimitError:
+        raise
+    except (DocumentError, yaml.YAMLError) as error:
         raise ValueError(f"expected plain YAML, without templates: {error}") from error
     lists = {}
     for name, service in services.value if isinstance(services, yaml.MappingNode) else ():
         balancer = below(service, "loadBalancer")
         for key, servers in balancer.value if isinstance(balancer, yaml.MappingNode) else ():
-            if key.value == "servers":
+            if key.value == "servers" and isinstance(name.value, str):
                 lists[name.value] = (text.index(":", key.end_mark.index) + 1, servers)
     return lists
 
@@ -532,9 +540,9 @@ def _absent(match: re.Match[str]) -> tuple[str, Server]:
     """A server whose lines are comments."""
     lines = _COMMENT.sub(r"\1", match["lines"])
     try:
-        url = yaml.safe_load(lines)[0]["url"]
+        url = load_yaml(lines)[0]["url"]
         name = address_of(url)
-    except (yaml.YAMLError, LookupError, TypeError, ValueError) as error:
+    except (LookupError, TypeError, ValueError, AttributeError) as error:
         raise ValueError(f"expected a server in the comment {lines!r}: correct or delete it") from error
     mark = Mark.read(match["mark"] or "")
     absence = Absence(mark, is_down=mark is not None and match["down"] is not None)
