@@ -42,6 +42,7 @@ from controller.fleet.balancers.kind import (
 )
 from controller.fleet.watched_file import FileChangedError, WatchedFile, below, check_writable, end_of
 from controller.system.doctor_findings import listed
+from controller.system.documents import DocumentError, load_json, load_yaml
 from metrics.errors import PlantError, PlantUnavailableError
 from metrics.fleet.common_causes import Attribute
 from metrics.observation import BalancerNote
@@ -548,7 +549,7 @@ class EndpointsFile(WatchedFile):
                     address = f"[{host}]:{port}" if ":" in str(host) else f"{host}:{port}"
                     self._entries.setdefault(assignment, {}).setdefault(address, Entry(fields)).original()
                     self._keys.setdefault((assignment, address), []).append(keys)
-        except (yaml.YAMLError, LookupError, TypeError, AttributeError) as error:
+        except (DocumentError, LookupError, TypeError, AttributeError, OverflowError) as error:
             raise ValueError(f"expected `resources` with endpoints, in JSON or YAML: {error}") from error
 
     def entries(self, assignment: str) -> Mapping[str, Entry]:
@@ -579,7 +580,7 @@ class EndpointsFile(WatchedFile):
 
     def _parse(self, text: str) -> Any:  # noqa: ANN401 - any document
         """The document, in which references are replaced by copies of their values."""
-        return json.loads(json.dumps(yaml.load(text, _LOADER), default=str) if self._is_yaml else text)  # noqa: S506 - a safe loader
+        return json.loads(json.dumps(load_yaml(text), default=str)) if self._is_yaml else load_json(text)
 
 
 def _lb_endpoints(document: Any) -> Iterator[tuple[str, _Keys, Mapping[str, Any]]]:  # noqa: ANN401 - any document
