@@ -8,7 +8,8 @@ configuration that `iace init` proposes, and the backtest shows which servers it
     python benchmarks/bench_verdicts.py --only 17                # one fleet, with all that happened to it
 
 An isolation is wrong if no operator would have drained the server then, by the labels of the simulation. A bad server
-counts as found if it is isolated within ten minutes. The intervals have a confidence of 95 %: Wilson's for shares, and
+counts as found if it is isolated within ten minutes, and the median delay is that of the servers found. A fault is
+"only slow" if its requests neither fail nor time out. The intervals have a confidence of 95 %: Wilson's for shares, and
 Byar's for rates.
 """
 
@@ -30,7 +31,7 @@ from typing import Any, cast
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # before numpy is imported
 
 import numpy as np
-from competitors import Isolation, ejections
+from competitors import HANGS_S, Isolation, ejections
 from ordinary_fleets import FAULTS, LEAD_S, LIFE_S, Counts, Event, Fleet, count
 from past_prometheus import PastPrometheus
 
@@ -57,10 +58,12 @@ class Score:
         wrong: number of wrong isolations by cause.
         delays_s: for each bad server, by the kind of its fault, from its start to its isolation; infinite if it was
             missed.
+        only_slow: the numbers of bad servers without errors that were found (True) and missed (False).
     """
 
     wrong: Counter[str] = field(default_factory=Counter)
     delays_s: defaultdict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
+    only_slow: Counter[bool] = field(default_factory=Counter)
 
 
 def iace(fleet: Fleet, counts: Sequence[Counts]) -> tuple[list[Isolation], dict[int, str]]:
@@ -130,6 +133,8 @@ def judge(score: Score, fleet: Fleet, isolations: Sequence[Isolation], withheld:
             ]
             delay_s = max(0.0, min(out_s, default=math.inf) - event.start_s)
             score.delays_s[event.cause].append(delay_s if delay_s <= FOUND_S else math.inf)
+            if 0.0 < event.takes_s < HANGS_S:
+                score.only_slow[delay_s <= FOUND_S] += 1
             if delay_s > FOUND_S:
                 reason = withheld.get(event.server, "not found to be bad")
                 lines.append(
@@ -150,29 +155,31 @@ def explanations(fleet: Fleet, isolation: Isolation) -> list[Event]:
 
 def table(scores: Mapping[str, Score], server_hours: float) -> Iterable[str]:
     """The figures of every contestant, as lines."""
-    columns = "{:<26}{:>22}{:>26}{:>10}{:>8}"
-    yield columns.format("", "bad servers found, %", "wrong isolations", "after, s", "")
-    yield columns.format("", "(interval)", "in 1,000 h (interval)", "median", "90 %")
+    columns = "{:<30}{:>12}{:>16}{:>13}{:>12}{:>10}{:>7}{:>30}"
+    yield columns.format("", "bad servers", "", "with", "only", "median", "wrong", "")
+    yield columns.format("", "found", "% (interval)", "errors", "slow", "delay, s", "", "in 1,000 h (interval)")
     for name, score in scores.items():
         delays_s = np.array([delay_s for delays_s in score.delays_s.values() for delay_s in delays_s] or [np.nan])
-        median_s, most_s = np.quantile(delays_s, [0.5, 0.9], method="higher")
-        found, wrong = int(np.isfinite(delays_s).sum()), score.wrong.total()
-        low, high = share_interval(found, len(delays_s))
+        found_s, slow, wrong = delays_s[np.isfinite(delays_s)], score.only_slow, score.wrong.total()
+        low, high = share_interval(len(found_s), len(delays_s))
         least, most = (1000 * limit / server_hours for limit in count_interval(wrong))
         yield columns.format(
             name,
-            f"{100 * found / len(delays_s):.0f} ({100 * low:.0f} to {100 * high:.0f})",
+            f"{len(found_s)} of {len(delays_s)}",
+            f"{100 * len(found_s) / len(delays_s):.0f} ({100 * low:.0f} to {100 * high:.0f})",
+            f"{len(found_s) - slow[True]} of {len(delays_s) - slow.total()}",
+            f"{slow[True]} of {slow.total()}",
+            f"{np.median(found_s):.0f}" if len(found_s) else "none",
+            wrong,
             f"{1000 * wrong / server_hours:.1f} ({least:.1f} to {most:.1f})",
-            f"{median_s:.0f}",
-            f"{most_s:.0f}",
         )
     yield "\nBad servers found, by the kind of fault:"
-    by_kind = "{:<22}{:>4}" + "{:>19}" * len(scores)
-    for line in zip(*(name.split(maxsplit=1) if " " in name else (name, "") for name in scores), strict=True):
-        yield by_kind.format("", "", *line)
-    for kind in FAULTS:
-        found_by = [np.isfinite(score.delays_s[kind]) for score in scores.values()]
-        yield by_kind.format(kind, len(found_by[0]), *(found.sum() for found in found_by))
+    by_kind = "{:<30}" + "{:>12}" * len(FAULTS)
+    for line in zip(*(kind.split(maxsplit=1) for kind in FAULTS), strict=True):
+        yield by_kind.format("", *line)
+    for name, score in scores.items():
+        by_fault = [score.delays_s[kind] for kind in FAULTS]
+        yield by_kind.format(name, *(f"{np.isfinite(delays).sum()} of {len(delays)}" for delays in by_fault))
 
 
 def share_interval(successes: int, trials: int) -> tuple[float, float]:
@@ -197,7 +204,9 @@ def main() -> int:
     parser.add_argument("--fleets", type=int, default=40, help="how many are judged (default 40)")
     parser.add_argument("--seed", type=int, default=0, help="that of the first fleet (default 0)")
     parser.add_argument("--only", type=int, nargs="+", metavar="SEED", help="judge these; a single one with its events")
-    parser.add_argument("--iace-only", action="store_true", help="leave HAProxy's and Envoy's rules out")
+    contestants = parser.add_mutually_exclusive_group()
+    contestants.add_argument("--iace-only", action="store_true", help="leave HAProxy's and Envoy's rules out")
+    contestants.add_argument("--rivals-only", action="store_true", help="leave IACE out, which takes most of the time")
     parser.add_argument("--verbose", action="store_true", help="list every wrong verdict, with IACE's reason")
     options = parser.parse_args()
     seeds = options.only or range(options.seed, options.seed + options.fleets)
@@ -207,8 +216,8 @@ def main() -> int:
         fleet = Fleet(seed)
         server_hours += float(fleet.up[fleet.times_s > LEAD_S].sum()) * fleet.interval_s / 3600
         counts = count(fleet)
-        isolations, withheld = iace(fleet, counts)
-        lines = judge(scores[IACE], fleet, isolations, withheld)
+        isolations, withheld = ([], {}) if options.rivals_only else iace(fleet, counts)
+        lines = [] if options.rivals_only else judge(scores[IACE], fleet, isolations, withheld)
         if not options.iace_only:
             for name, isolations_ in ejections(fleet, counts, LEAD_S).items():
                 judge(scores[name], fleet, isolations_, {})
@@ -218,8 +227,9 @@ def main() -> int:
             print(*lines, sep="\n", end="\n" if lines else "")
             sys.stdout.flush()
     print(*table(scores, server_hours), sep="\n")
-    causes = ", ".join(f"{cause} {number}" for cause, number in scores[IACE].wrong.most_common())
-    print(f"\nIACE's wrong isolations by cause: {causes or 'none'}")
+    if not options.rivals_only:
+        causes = ", ".join(f"{cause} {number}" for cause, number in scores[IACE].wrong.most_common())
+        print(f"\nIACE's wrong isolations by cause: {causes or 'none'}")
     print(f"{len(seeds)} fleets, {server_hours:,.0f} server-hours, judged in {time.monotonic() - began_s:.0f} s")
     return 0
 

@@ -1,15 +1,15 @@
 """Applies other ways to find bad nodes to the simulations of the benchmarks.
 
-The rules of HAProxy, Envoy and Kubernetes are those of `iace backtest --against rules`, in `controller/backtest/`.
+The rules of HAProxy, Envoy and Kubernetes are not run in these programs, but replayed as by `iace backtest --against`.
 
 In the reference cluster (`bench_cluster.py`) a *request* is an attempted transaction: commits are its successes;
 retries, invalid and shed transactions its failures. An isolated node gets no requests, so there is no evidence about it
 until it returns. φ accrual, with the defaults of Akka Cluster, isolates a node if a heartbeat is improbably late.
 
-In ordinary fleets (`bench_verdicts.py`) an error is a 5xx or a request that hangs. HAProxy's health checks always pass.
-The readiness probe has its best case: it requests ordinary pages, in proportion to their traffic, and fails if these
-fail or take over 1 s. With a separate endpoint such as /health it would find none of these faults. As in IACE's
-backtest, an ejected server does not change the requests of the others.
+In ordinary fleets (`bench_verdicts.py`) an error is a 5xx or a request that hangs. A check of /health always passes.
+A check or probe of a page requests ordinary pages, in proportion to their traffic, and fails if these fail. With a
+timeout of 1 s, the default of a probe, it also fails if they are slower; a longer one counts only requests that hang.
+As in IACE's backtest, an ejected server does not change the requests of the others.
 
 Sources: N. Hayashibara, X. Défago, R. Yared, T. Katayama, "The φ accrual failure detector", SRDS 2004; Akka's
 documentation of `PhiAccrualFailureDetector` and `akka.cluster.failure-detector`.
@@ -18,7 +18,7 @@ documentation of `PhiAccrualFailureDetector` and `akka.cluster.failure-detector`
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Protocol
 
@@ -26,8 +26,8 @@ import numpy as np
 from numpy.typing import NDArray
 from ordinary_fleets import CODES, Counts, Fleet
 
-from controller.backtest.rule_comparison import usual_rules
-from controller.backtest.rules import Case, Ejections, OutlierDetection, Traffic
+from controller.backtest.rule_files import parse_rules
+from controller.backtest.rules import Case, Ejections, OutlierDetection, Period, Traffic
 from metrics.observation import NodeSignals
 
 Bools = NDArray[np.bool_]
@@ -48,6 +48,37 @@ HEARTBEAT_SHARE = 0.5  # share of a tick's arrivals that must be committed
 
 HANGS_S = 15.0  # Envoy's default timeout
 PROBE_TIMEOUT_S = 1.0  # Kubernetes' default
+
+_PAGE_CHECK = "backend shop\n  option httpchk GET /\n  default-server check"
+_TIMEOUT = "\n  timeout check 1s"
+_ERROR_ALERT = "- {alert: Errors, expr: 'rate(request_errors[1m]) / rate(requests[1m]) > 0.05'}"
+# The rivals in ordinary fleets, as their users write them: each product as it comes, and with better settings.
+RIVALS = {
+    "HAProxy, /health and observe": (
+        "backend shop\n  option httpchk GET /health\n  default-server check observe layer7 on-error mark-down"
+    ),
+    "HAProxy, check of a page": _PAGE_CHECK,
+    "HAProxy, page within 1 s": _PAGE_CHECK + _TIMEOUT,
+    "HAProxy, error-limit 3": (
+        "backend shop\n  default-server check inter 5s rise 12 observe layer7 error-limit 3 on-error mark-down"
+    ),
+    "HAProxy, all together": f"{_PAGE_CHECK} rise 12 observe layer7 error-limit 3 on-error mark-down{_TIMEOUT}",
+    "Envoy, defaults": "outlier_detection: {}",
+    "Envoy, one host ejectable": "outlier_detection: {always_eject_one_host: true}",
+    "Envoy, 20 % failures": """
+outlier_detection:
+  enforcing_success_rate: 0
+  enforcing_failure_percentage: 100
+  failure_percentage_threshold: 20
+  failure_percentage_request_volume: 20
+  failure_percentage_minimum_hosts: 3
+  max_ejection_percent: 34
+  always_eject_one_host: true""",
+    "readiness probe of a page": "readinessProbe: {httpGet: {path: /}}",
+    "alert on errors": _ERROR_ALERT,
+    "alerts on errors and latency": f"""{_ERROR_ALERT}
+- {{alert: Slow, expr: 'histogram_quantile(0.9, rate(request_duration_seconds_bucket[1m])) > 1'}}""",
+}
 
 
 class Competitor(Protocol):
@@ -137,7 +168,7 @@ class Isolation:
 
 
 def ejections(fleet: Fleet, counts: Sequence[Counts], after_s: float) -> dict[str, list[Isolation]]:
-    """The servers that each of the usual rules ejects.
+    """The servers that each of the `RIVALS` ejects.
 
     Args:
         fleet: the fleet.
@@ -157,7 +188,19 @@ def ejections(fleet: Fleet, counts: Sequence[Counts], after_s: float) -> dict[st
     servers = np.arange(len(fleet.names))
     slow_s, nothing = np.full(len(servers), PROBE_TIMEOUT_S), np.zeros(steps[0].shape, np.bool_)
     traffic = Traffic(fleet.names, [""] * len(servers), fleet.times_s[first:], *steps, slow_s, nothing)
-    return {
-        name: [Isolation(*period[:3]) for period in found.rule.replay(traffic, servers, Case.LIKELY)]
-        for name, found in usual_rules().items()
-    }
+    isolations = {}
+    for name, text in RIVALS.items():
+        by_rule = [found.rule.replay(traffic, servers, Case.LIKELY) for found in parse_rules(text, name).rules]
+        isolations[name] = _merged(period for periods in by_rule for period in periods)
+    return isolations
+
+
+def _merged(periods: Iterable[Period]) -> list[Isolation]:
+    """The isolations by several rules together: a server that is out already is not taken out again."""
+    isolations: list[Isolation] = []
+    for period in sorted(periods):
+        if isolations and (last := isolations[-1]).server == period.server and period.from_s < last.until_s:
+            isolations[-1] = replace(last, until_s=max(last.until_s, period.until_s))
+        else:
+            isolations.append(Isolation(period.server, period.from_s, period.until_s))
+    return isolations

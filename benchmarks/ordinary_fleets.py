@@ -54,6 +54,7 @@ class Event:
         end_s: its end.
         is_bad: whether an operator would drain the server for it.
         detail: its strength.
+        takes_s: for a fault that slows requests down, how long they take; otherwise 0.
     """
 
     cause: str
@@ -62,6 +63,7 @@ class Event:
     end_s: float
     is_bad: bool = False
     detail: str = ""
+    takes_s: float = 0.0
 
 
 class Fleet:
@@ -403,7 +405,7 @@ def _break(fleet: Fleet, kind: str, servers: Sequence[int], start_s: float, end_
     cells = np.ix_(steps, servers, routes)
     if rng.random() < fault.failing:
         fleet.failures[cells] += share
-        effect = "fail"
+        takes_s, effect = 0.0, "fail"
     else:
         usual_s = float(np.average(fleet.median_s[routes], weights=rates[routes]))
         least_s = usual_s + max(SLOWER_S, SLOWER_SHARE * usual_s) / share
@@ -414,7 +416,9 @@ def _break(fleet: Fleet, kind: str, servers: Sequence[int], start_s: float, end_
         f"{100 * share:.0f} % of the requests {effect} on {len(routes)} of {len(rates)} routes, which get "
         f"{rates[routes].sum():.1f} of {rates.sum():.1f} requests a second"
     )
-    fleet.events += [Event(kind, server, start_s, end_s, is_bad=True, detail=detail) for server in servers]
+    fleet.events += [
+        Event(kind, server, start_s, end_s, is_bad=True, detail=detail, takes_s=takes_s) for server in servers
+    ]
 
 
 def _log_uniform(rng: np.random.Generator, least: float, most: float) -> float:
