@@ -414,13 +414,13 @@ class InfluxdbSettings(Section):
     url: str | None = None
     """Base address of the server. Not set: nothing is sent."""
     bucket: str = Field(default="iace", min_length=1)
-    """Bucket, which must exist; on 1.8 the database, or `database/retention policy`."""
+    """Bucket, which must exist; on 1.x the database, or `database/retention policy`."""
     org: str = ""
     """Organisation; required by 2.x, ignored by other versions."""
     database: str = ""
     """The bucket's name in InfluxQL, if it differs."""
     token_file: Path | None = Field(default=None, strict=False)
-    """File that holds the token; `user:password` on 1.8. The configuration never holds it itself."""
+    """File that holds the token; `user:password` on 1.x. The configuration never holds it itself."""
     ca_file: Path | None = Field(default=None, strict=False)
     """Certificates to trust for https, if the system's are not enough."""
     timeout_s: float = _number(10.0, "s", gt=0, le=600)
@@ -433,7 +433,7 @@ class InfluxdbSettings(Section):
     """Maximum time before points in memory are written to disk: a killed process loses no more than that."""
     base_time: str | None = None
     """UTC time, ISO 8601, of plant time 0. Not set: data of a real-time plant has the wall clock's time, and a run in
-    virtual time sends nothing."""
+    virtual time ends at the present."""
 
 
 class PrometheusSettings(Section):
