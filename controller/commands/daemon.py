@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from controller.commands import parser as cli
+from controller.system.terminal import wrapped
 from metrics.errors import ConfigInvalidError, PlantUnavailableError
 from metrics.kpi import EVERY_KPI
 from metrics.shell_text import harmless
@@ -248,7 +249,7 @@ def _print_end(options: argparse.Namespace, client: ApiClient) -> None:
 
     if is_loopback(urlsplit(client.url).hostname or ""):
         lines = [*daemon_end(options.data_dir), *still_drained(options.data_dir)]
-        sys.stderr.writelines(f"{harmless(line)}\n" for line in lines)
+        sys.stderr.writelines(f"{wrapped(harmless(line))}\n" for line in lines)
 
 
 def _nodes(options: argparse.Namespace) -> int:
@@ -293,7 +294,7 @@ def _explain(options: argparse.Namespace) -> int:
         if options.format == "text":  # the meaning of an alert, as no daemon can say whether it is active
             from controller.commands.answers import in_general
 
-            sys.stdout.writelines(f"{harmless(line)}\n" for line in in_general(options.subject))
+            sys.stdout.writelines(f"{wrapped(harmless(line))}\n" for line in in_general(options.subject))
         _print_end(options, client)
         raise
     except ApiRefusedError as refusal:
@@ -315,7 +316,7 @@ def _print_run(options: argparse.Namespace) -> bool:
     lines = run_end(options.data_dir)
     if lines and options.format == "json":
         lines = [json.dumps({"subject": RUN_FAILED, "lines": lines}, ensure_ascii=False)]
-    sys.stdout.writelines(f"{harmless(line)}\n" for line in lines)
+    sys.stdout.writelines(f"{wrapped(harmless(line))}\n" for line in lines)
     return bool(lines)
 
 

@@ -23,6 +23,7 @@ from controller.system.data_dir import (
     journal_path,
     run_numbers,
 )
+from controller.system.terminal import wrapped
 from metrics.errors import BadDataError, IaceError
 
 if TYPE_CHECKING:
@@ -101,11 +102,12 @@ def _history(options: argparse.Namespace) -> int:
         ]
     histories = [replace(series, calendar=calendar) for series in histories]
     if not histories or (options.metric is None and options.format == "sparkline"):
-        return cli.output(history.as_overview(histories) + ("" if options.source else _latest_events(options)))
+        return cli.output(wrapped(history.as_overview(histories) + ("" if options.source else _latest_events(options))))
     if options.format == "json":  # one line for each metric
         return cli.output("".join(map(history.as_json, histories)))
     if options.format != "png":
-        return cli.output(getattr(history, f"as_{options.format}")(*histories))
+        text = getattr(history, f"as_{options.format}")(*histories)
+        return cli.output(wrapped(text) if options.format == "sparkline" else text)
     target = options.output or Path(f"{histories[0].series}.png")
     with writing(target, "--output"):
         history.as_png(histories[0], target)

@@ -12,12 +12,14 @@ from textwrap import fill
 import numpy as np
 
 from controller.report.event_text import Json, printable, times, visible
+from controller.system.terminal import terminal_width
 from metrics.number_text import counted, moment, percent
 from metrics.time_text import duration
 
 Rows = list[list[str]]
 
 WIDTH = 120
+_OPTIONAL_COLUMNS = (4, 3, 6, 2)  # of the comparison; a narrow terminal leaves them out in this order
 NAME_MAX, SERVER_MAX = 30, 28  # characters in a table, or beside a timeline
 PERIODS_ON_SCREEN, PERIODS_ON_PAGE, PERIODS_DRAWN = 3, 30, 3
 NOTES_ON_SCREEN = 8
@@ -35,9 +37,12 @@ TICKS_S = (1, 10, 60, 300, 900, 1800, 3600, 10_800, 21_600, 43_200, 86_400, 172_
 
 def rules_text(comparison: Json, source: str) -> str:
     """The comparison on one screen; `source` names the past."""
-    lines = [_source(comparison, source), *_headline(comparison), "", *_aligned(_comparison_rows(comparison)), ""]
+    width = terminal_width(WIDTH)
+    table = _fitted(_comparison_rows(comparison), width, _OPTIONAL_COLUMNS)
+    lines = [_source(comparison, source), *_headline(comparison), "", *table, ""]
     if periods := comparison["bad_periods"][:PERIODS_ON_SCREEN]:
-        lines += [*_aligned(list(zip(*_period_rows(comparison, periods), strict=True))), ""]
+        rows = list(zip(*_period_rows(comparison, periods), strict=True))
+        lines += [*_fitted(rows, width, range(len(periods), 1, -1)), ""]
     own = [rule for rule in comparison["rules"] if rule["origin"] == "yours"]
     notes = comparison["notes"]
     lines += [f"{rule['name']}: {text}" for rule in own for text in rule["text"].split("\n")[:3]]
@@ -45,7 +50,7 @@ def rules_text(comparison: Json, source: str) -> str:
     if len(notes) > NOTES_ON_SCREEN:
         lines.append(f"and {len(notes) - NOTES_ON_SCREEN} more notes: see --html FILE or --format json")
     lines += [*map(_advice_text, comparison["advice"]), "", *_limits(comparison)]
-    wrapped = (fill(visible(line).replace(" %", "\0%"), WIDTH, subsequent_indent="  ") for line in lines)
+    wrapped = (fill(visible(line).replace(" %", "\0%"), width, subsequent_indent="  ") for line in lines)
     return "\n".join(wrapped).replace("\0", " ") + "\n"  # a number stays on the line of its unit
 
 
@@ -230,6 +235,15 @@ def _length(seconds: float) -> str:
 
 def _short(name: str, length: int = NAME_MAX) -> str:
     return name if len(name) <= length else f"{name[: length // 2 - 1]}…{name[-length // 2 :]}"
+
+
+def _fitted(rows: Sequence[Sequence[str]], width: int, optional: Sequence[int]) -> list[str]:
+    """Aligned rows, without as many of the `optional` columns as are needed to fit the width."""
+    for count in range(len(optional) + 1):
+        lines = _aligned([[cell for index, cell in enumerate(row) if index not in optional[:count]] for row in rows])
+        if len(lines[0]) <= width:
+            break
+    return lines
 
 
 def _aligned(rows: Sequence[Sequence[str]]) -> list[str]:

@@ -15,6 +15,7 @@ from pathlib import Path
 from controller.report.event_text import visible
 from controller.report.run_summary import FLEET_COUNTS, sparkline
 from controller.report.timeline import PlantCalendar
+from controller.system.terminal import terminal_width
 from controller.system.text import nearest
 from metrics.errors import BadDataError
 from metrics.kpi import ERROR_RATIO, FLEET_CATALOGUE, SLOW_RATIO
@@ -27,6 +28,7 @@ from metrics.time_text import date_time, iso_time
 PLANT_TIME, UNIX_TIME = "plant_time_s", "unix_time_s"
 PREFIXES = ("", "kpi.", "parameter.", "node.")
 SPARKLINE_CHARACTERS, OVERVIEW_CHARACTERS = 60, 40
+CURVE_CHARACTERS_MIN = 10
 FLEET_LABELS = {ERROR_RATIO: "failed requests", SLOW_RATIO: "slow responses"}
 FLEET_LABELS |= {"gravity_wells": "bad servers, not isolated", "unseen_nodes": "servers without data"}
 
@@ -151,16 +153,22 @@ def as_overview(histories: Sequence[History]) -> str:
     labels = {name: FLEET_LABELS[name] if is_fleet else name for name in by_name}
     width = max(map(len, labels.values()))
     rows = _rows(list(by_name.values()))
-    for column, (name, history) in enumerate(by_name.items()):
-        as_text = percent if name in (ERROR_RATIO, SLOW_RATIO) else "{:.4g}".format
-        values = f"last {as_text(history.values[-1])}, highest {as_text(max(history.values))}"
-        course = sparkline([math.nan if (own := row[column]) is None else own for _, row in rows], OVERVIEW_CHARACTERS)
-        lines.append(f"{labels[name]:{width}}  {course:{OVERVIEW_CHARACTERS}}  {values}")
+    figures = {name: _last_and_highest(name, history) for name, history in by_name.items()}
+    text_width = width + max(map(len, figures.values())) + 4  # with the gaps beside the curve
+    length = max(terminal_width(text_width + OVERVIEW_CHARACTERS) - text_width, CURVE_CHARACTERS_MIN)
+    for column, name in enumerate(by_name):
+        course = sparkline([math.nan if (own := row[column]) is None else own for _, row in rows], length)
+        lines.append(f"{labels[name]:{width}}  {course:{length}}  {figures[name]}")
     if is_fleet:
         first, *others = (FLEET_COUNTS.get(name, name) for name in by_name)
         alternatives = f" (or {', '.join(others)})" if others else ""
         lines.append(f"one of these in detail: {iace_command('history', first)}{alternatives}")
     return "\n".join(lines) + "\n"
+
+
+def _last_and_highest(name: str, history: History) -> str:
+    as_text = percent if name in (ERROR_RATIO, SLOW_RATIO) else "{:.4g}".format
+    return f"last {as_text(history.values[-1])}, highest {as_text(max(history.values))}"
 
 
 def as_csv(*histories: History) -> str:

@@ -3,6 +3,7 @@
 import importlib
 import json
 import re
+import sys
 import time
 from dataclasses import replace
 from types import SimpleNamespace
@@ -161,6 +162,15 @@ def test_a_drain_lasts_longer_where_evidence_comes_slowly(backtest, tmp_path, st
 
 
 @pytest.mark.proof
+def test_a_narrow_terminal_gets_fewer_columns(backtest, monkeypatch):
+    """The comparison fits 80 columns, and keeps those that matter most."""
+    monkeypatch.setenv("COLUMNS", "80")
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    comparison = backtest("--against", "rules")[1].splitlines()[:-1]
+    assert max(map(len, comparison)) <= 80
+    assert any(line.startswith("rule ") and "found" in line and line.endswith("isolated") for line in comparison)
+
+
 def test_one_screen_and_a_page_that_loads_nothing(backtest, tmp_path):
     """Names stay text, and each service has a timeline."""
     code, text = backtest("--against", "rules", "--html", "report.html")
