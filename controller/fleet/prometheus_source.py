@@ -20,6 +20,7 @@ from controller.fleet.balancers.kind import BalancerKind, Member
 from controller.fleet.missing_data import MissingDataFinder, Scrape, ServerNotes
 from controller.fleet.nodes import Admission, Labels, NodeIndex, NodeSeries, NodesOfSeries, Services, all_admitted
 from controller.fleet.normal_slowness import ColdCaches, UsuallySlow, WarmUpTimes, only_slow_nodes
+from controller.fleet.other_statuses import with_other_statuses
 from controller.fleet.prometheus_client import Moment, Prometheus, Span, Table, TokenRefusedError, scrape_interval_s
 from controller.fleet.prometheus_traffic import with_traffic
 from controller.fleet.quiet_services import QuietServices
@@ -341,6 +342,7 @@ class PrometheusEvidence(EvidenceSource):
             is_due = counts.by_route and (not is_large or self._usually_slow.may_be_normal(observation, counts))
             only_slow = only_slow_nodes(signals, topology, counts) if is_due else []
             watched_only = {
+                **signals.watched_only,
                 **self._cold_caches.among(observation, counts, only_slow),
                 **self._usually_slow.among(observation, counts, only_slow, slow, series_of, moment),
             }
@@ -352,7 +354,7 @@ class PrometheusEvidence(EvidenceSource):
         """Add the requests by route of the services in which some node looks bad, or nearly so.
 
         A node that serves more requests of slow routes than its peers looks slow if only the totals are compared. These
-        queries cost several times as much as the usual ones, so they are sent only if needed.
+        queries cost several times as much as the usual ones, so they and those for statuses are sent only if needed.
 
         Args:
             observations: the ticks of one part, the oldest first.
@@ -378,7 +380,8 @@ class PrometheusEvidence(EvidenceSource):
                     answers = RouteAnswers(tables, signal, index)
                     for number, tick in enumerate(ticks, first):
                         refined[number] = answers.added_to(refined[number], tick, services, self._services)
-        return refined
+        scrape = Scrape(fleet_survey, self._signals, self._series, index)
+        return with_other_statuses(refined, scrape, step_s, self._prometheus, ends_s)
 
 
 def _services(members: Sequence[Member] | None) -> list[ServiceId] | None:

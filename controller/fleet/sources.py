@@ -60,6 +60,8 @@ def observe(
     admission: Admission | None,
     started_s_ago: PerNode,
     stretch: PerNode = 1.0,
+    *,
+    up_s: PerNode = math.inf,
     **measured: Any,  # noqa: ANN401 - the other fields of `FleetSignals`
 ) -> Observation:
     """What was `measured` of the nodes at `at_s` (time of day), with their state at the balancers.
@@ -70,12 +72,13 @@ def observe(
         admission: their state; without one, all nodes are in service.
         started_s_ago: time since the start of each node, s; infinite if no restart is known.
         stretch: ratio of a node's windows to the usual ones; above 1 if it is scraped less often.
+        up_s: time since a restart that does not end the node's evidence, s.
         measured: the signals, and further fields of `FleetSignals`.
     """
     standing = admission or all_admitted(len(topology.nodes))
     signals = FleetSignals(
         evidence_s=np.minimum(started_s_ago, np.maximum(at_s - standing.since_s, 0.0)) / stretch,
-        up_s=np.minimum(started_s_ago, np.maximum(at_s - standing.let_in_s, 0.0)),
+        up_s=np.minimum(np.minimum(started_s_ago, up_s), np.maximum(at_s - standing.let_in_s, 0.0)),
         **{name: getattr(standing, name) for name in STANDING},
         **measured,
     )
@@ -127,6 +130,15 @@ CLOSER_S = (0.25, 0.5, 0.75)  # after a reading, for a closer look at a server t
 KEPT_MIN = 10  # seconds; shorter histories, such as those of read-only commands, are not stored
 FLUSH_S = 60.0  # interval of writes; a killed process loses at most this much
 DIFFERENT = "it has been slower than the others since IACE first saw it, which may be normal for it"
+OVERTAKEN = (
+    "it is as fast as before, and the others have become quicker; "
+    "check whether they reject requests or send error pages"
+)
+ALWAYS_REJECTING = "it has answered with other statuses since IACE first saw it, which may be normal for it"
+ONE_CLIENT = (
+    "clients stay with their server, and only some of its requests are bad, which one client may cause; the access "
+    "log shows whether they are of one client or route, and a histogram by route in Prometheus lets IACE decide"
+)
 WARM_UPS_S = 86_400.0  # how far back it searches for starts
 
 
@@ -265,7 +277,14 @@ class BalancerEvidence(EvidenceSource):
             bad_min=self._services.bad_min(topology),
             warm_up_s=self._services.warm_up_s(topology, dict.fromkeys(topology.services, self._warm_up_s)),
             missing=self._counters.missing,
-            watched_only={**dict.fromkeys(evidence.different(counts), DIFFERENT), **self._counters.watched_only},
+            watched_only={
+                **dict.fromkeys(evidence.bad_for_few(counts, self._counters.with_own_clients), ONE_CLIENT),
+                **dict.fromkeys(evidence.overtaken(counts), OVERTAKEN),
+                **dict.fromkeys(evidence.always_rejecting(counts), ALWAYS_REJECTING),
+                **dict.fromkeys(evidence.different(counts), DIFFERENT),
+                **self._counters.watched_only,
+            },
+            up_s=evidence.up_s,
             not_judged=self._counters.not_judged,
             traffic=evidence.traffic(),
             service_requests=evidence.service_requests(
@@ -485,12 +504,14 @@ class CombinedEvidence(EvidenceSource):
         with_errors = {own.name for own in by_metrics if own.kpi == ERROR_RATIO}.difference(self._by_balancer)
         has_errors = np.any([no_nodes, *(has_data[name] for name in with_errors)], axis=0)
         # In some groups, the counters can compare no node well enough to isolate it.
-        can_compare = np.array([node not in signals.watched_only for node in topology.nodes], np.bool_)
+        for_now = (None, ONE_CLIENT, OVERTAKEN, ALWAYS_REJECTING)
+        can_compare = np.array([signals.watched_only.get(node) in for_now for node in topology.nodes], np.bool_)
+        has_histogram = np.any([no_nodes, *has_durations], axis=0)
         comparable = np.bincount(topology.cluster_of, can_compare, len(topology.clusters))[topology.cluster_of]
         by_metrics_alone = np.any([no_nodes, *has_data.values()], axis=0) & (comparable == 0)
         by_counters = []
         for counts in signals.counts:
-            is_unused = by_metrics_alone | np.any([no_nodes, *has_durations], axis=0) & (counts.kpi == SLOW_RATIO)
+            is_unused = by_metrics_alone | has_histogram & (counts.kpi == SLOW_RATIO)
             name = f"{counts.name} at the balancer" if counts.name in has_data else counts.name
             by_counters.append(
                 replace(within_evidence(counts, np.where(is_unused, 0.0, signals.evidence_s)), name=name)
@@ -513,7 +534,12 @@ class CombinedEvidence(EvidenceSource):
             missing_data=tuple(item for item in metrics.missing_data if not item.may_hang),  # the counters see that
             # What the counters cannot compare, the metrics can; who has always been slower is known to either of them.
             watched_only={
-                **{node: reason for node, reason in signals.watched_only.items() if reason == DIFFERENT},
+                **{
+                    node: reason
+                    for node, reason in signals.watched_only.items()
+                    if reason in {DIFFERENT, OVERTAKEN, ALWAYS_REJECTING}
+                    or (reason == ONE_CLIENT and not has_histogram[topology.index[node]])
+                },
                 **metrics.watched_only,
             },
             not_judged={

@@ -6,6 +6,7 @@
 | unanswered | requests that clients gave up, or that wait for over `ANSWER_S` | requests that began before that |
 | slow | seconds whose mean duration was unusual for the service | seconds with `REQUESTS_MIN` requests |
 | slightly slow | the same with periods of 5 s | |
+| rejected | unusual 3xx and 4xx, where they are most of a server's answers | requests that ended |
 
 One long request may rule the mean of a second, but it spoils only that one. So a server is judged by how often its mean
 is unusual. `UsualDurations` learns what is usual.
@@ -14,11 +15,11 @@ The mean of a few requests is inaccurate. After a server has recovered, HAProxy'
 and in many seconds they look slow. So the mean of the whole window, which is accurate, must be unusual as well.
 
 If all servers slow down to near the limit, a millisecond decides which of them exceed it. So servers whose means are
-alike count as equally slow.
+alike count as equally slow. A server that answers with other statuses is no measure for its peers: see `statuses.py`.
 """
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -26,6 +27,8 @@ from numpy.typing import NDArray
 
 from metrics.fleet.evidence import best_quarter, ended_faults, group_quantile, sum_of_others
 from metrics.fleet.sequential import Hypothesis, SequentialTest, clearest
+from metrics.fleet.single_clients import is_steadily_slow
+from metrics.fleet.statuses import Statuses, answered_errors
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Activity, Count, Floats, PerNode, ProvenFaults, RequestCounts, ServiceRequests, Traffic
 
@@ -37,6 +40,9 @@ from metrics.observation import Activity, Count, Floats, PerNode, ProvenFaults, 
 #
 # M is the median of all means. Periods in which most servers were slow do not count, as the cause is not theirs. A
 # usual server is above the limit in a tenth of its periods at most, and one bad server among several does not move it.
+#
+# The limit also falls if most servers become quicker, by a better release or by an error page with status 200. For a
+# server that stays as it was, the former limit is kept beside the new one.
 
 
 MEMORY_S = 600.0
@@ -58,6 +64,9 @@ class UsualDurations:
         self.limit_ms = np.zeros(0)  # float64[N], infinite until there are enough samples
         self.median_ms = np.zeros(0)  # float64[N], M of each one's service; 0 until then
         self.has_been_usual = np.zeros(0, np.bool_)  # bool[N], False for servers that differ
+        # float64[N], the limit if it only fell as far as the server's own durations have ever done; 0 until it is known
+        self.former_limit_ms = np.zeros(0)
+        self._own_limit_ms = np.zeros(0)  # the lowest limit that the server's own means have given
 
     def update(self, at_s: float, mean_ms: Floats, service_of: NDArray[np.int32], tolerated_ms: PerNode) -> Floats:
         """Learn from a period that has just ended, and return the limit of each server, float64[N], ms.
@@ -67,7 +76,8 @@ class UsualDurations:
         """
         if len(self.limit_ms) != len(mean_ms):
             self.limit_ms, self.has_been_usual = np.full(len(mean_ms), np.inf), np.zeros(len(mean_ms), np.bool_)
-            self.median_ms = np.zeros(len(mean_ms))
+            self.median_ms, self.former_limit_ms = np.zeros((2, len(mean_ms)))
+            self._own_limit_ms = np.full(len(mean_ms), np.inf)
         if not self._means or at_s - self._means[-1][0] >= self._every_s:
             self._means.append((at_s, mean_ms.astype(np.float32)))
         while self._means[0][0] <= at_s - MEMORY_S:
@@ -85,6 +95,8 @@ class UsualDurations:
         self._means = deque((at_s, np.where(is_new, np.float32(np.nan), row[positions])) for at_s, row in self._means)
         self.limit_ms = np.where(is_new, np.inf, self.limit_ms[positions])
         self.median_ms = np.where(is_new, 0.0, self.median_ms[positions])
+        self.former_limit_ms = np.where(is_new, 0.0, self.former_limit_ms[positions])
+        self._own_limit_ms = np.where(is_new, np.inf, self._own_limit_ms[positions])
         self.has_been_usual = is_new | self.has_been_usual[positions]  # a new server is expected to be like the others
 
     def _learn(self, service_of: NDArray[np.int32]) -> None:
@@ -102,6 +114,8 @@ class UsualDurations:
         servers = np.arange(len(due))
         highest = means[rank, servers]  # float32[n], what each server exceeds in a tenth of its periods
         median = means[np.maximum(samples - 1, 0) // 2, servers]
+        own_limit_ms = np.maximum(highest, median + np.maximum(SLOWER_MS, SLOWER_SHARE * median))
+        self._own_limit_ms[due] = np.fmin(self._own_limit_ms[due], own_limit_ms)
         for service in np.unique(service_of[due]):
             own = (service_of[due] == service) & (samples > 0)
             if own.any():
@@ -109,6 +123,8 @@ class UsualDurations:
                 usual = float(np.median(highest[own]))
                 self.limit_ms[due[own]] = limit = max(usual, middle + max(SLOWER_MS, SLOWER_SHARE * middle))
                 self.has_been_usual[due[own]] |= median[own] <= limit
+                kept_ms = np.minimum(self.former_limit_ms[due[own]], self._own_limit_ms[due[own]])
+                self.former_limit_ms[due[own]] = np.maximum(kept_ms, limit)
         self.has_been_usual[due[samples == 0]] = True
 
 
@@ -129,6 +145,7 @@ def _row_medians(values: NDArray[np.float32]) -> NDArray[np.float32]:
     return np.asarray((ordered[rows, low] + ordered[rows, high]) / 2)
 
 
+UNANSWERED, REJECTED = "unanswered", "rejected"  # names of signals
 WINDOWS_S = (5.0, 15.0, 60.0)
 ANSWER_S = 2.0  # a request that waits for longer counts as unanswered
 REQUESTS_MIN = 3  # in a period, or its mean is too uncertain
@@ -138,6 +155,9 @@ MISSED_MIN = 5.0  # requests that it would usually have had in that time
 ERRORS_WORSE_BY = 0.02
 FAILURES_MIN = 5.0  # in a window, from which a server counts as failing
 SLOW_WORSE_BY = 0.25  # of the seconds
+REJECTED_WORSE_BY = 0.25
+RESTART_S = 2.5  # after the first reading with refused connections, in which they do not count yet
+MOST_UNANSWERED, NEARLY_ALL = 0.5, 0.9  # shares of unanswered and of rejected requests that no single client explains
 PATIENCE_MS = 10_000.0  # after which clients are taken to have left, where the balancer does not see that
 PATIENCE_TIMES = 5.0  # the usual duration of a service, for which they wait in any case
 TOOK_ERROR_MS = 512.0  # by which a sum of durations may be too high, as HAProxy rounds its averages
@@ -226,12 +246,23 @@ class ActivityEvidence:
         self._tolerated_ms = np.zeros(0)  # the mean duration from which it is far slower than its peers are now
         self._surplus_ms = np.zeros(0)  # by which its latest requests took longer than that
         self._backlog = np.zeros(0)  # open requests without an answer; downloads and WebSockets have one
+        self._statuses = Statuses()
+        self._has_rejected = False  # whether any server has ever been found to reject most requests
+        self._refusing_s = np.zeros(0)  # time of day from which it has refused connections, with pauses below a minute
+        self._refused_s = np.zeros(0)  # and at which it last did; -inf if it never has
+        self._down_s = np.zeros(0)  # the same for a reading in which it refused all of them
+        self._overtaken_s = np.zeros(0)  # the same for a limit of slowness that has fallen clearly below its former one
         self._at_s = self._looked_s = 0.0
 
     @property
     def evidence_s(self) -> Floats:
         """float64[N], for how long there have been counts of each server, s."""
         return self._at_s - self._since_s
+
+    @property
+    def up_s(self) -> Floats:
+        """float64[N], the time since each server last refused all connections, as during a restart, s; or infinite."""
+        return self._at_s - self._down_s
 
     @property
     def needs_closer_look(self) -> bool:
@@ -241,7 +272,7 @@ class ActivityEvidence:
     def look_closer(self, activity: Activity, group_of: NDArray[np.int32]) -> None:
         """Take in a part of a second, of the same servers. After its last part, `add` needs the whole second."""
         counts = np.nan_to_num(activity.counts).astype(np.float64)
-        self._only_errors.add(activity.at_s, activity.length_s, *_answered_errors(counts), group_of)
+        self._only_errors.add(activity.at_s, activity.length_s, *answered_errors(counts), group_of)
         self._looked_s = activity.at_s
 
     def add(self, activity: Activity, service_of: NDArray[np.int32], group_of: NDArray[np.int32] | None = None) -> None:
@@ -266,20 +297,35 @@ class ActivityEvidence:
         backlog = self._backlog * np.exp(-activity.length_s / BACKLOG_MEMORY_S) + unanswered
         self._backlog = np.clip(backlog, 0.0, counts[Count.WAITING])
         self._durations.add(activity.at_s, counts[[Count.ANSWERED, Count.TOOK_MS]])
+        self._note_statuses(activity.length_s, counts.astype(np.float64))
+        is_measure = ~self._on_trial & ~self._statuses.is_other_kind  # or a bad one of two servers would become usual
         for periods in _PERIODS:
             latest = self._counts.total(activity.at_s - max(periods.length_s, activity.length_s), activity.at_s)
             answered, took_ms = latest[Count.ANSWERED], latest[Count.TOOK_MS]
             is_known = (answered >= REQUESTS_MIN) & (activity.at_s - self._since_s >= periods.length_s)
             mean_ms = np.where(is_known, took_ms / np.maximum(answered, 1.0), np.nan)
-            usual_ms = np.where(self._on_trial, np.nan, mean_ms)  # or a bad one of two servers would become usual
+            usual_ms = np.where(is_measure, mean_ms, np.nan)
             limit_ms = self._usual[periods].update(activity.at_s, usual_ms, service_of, self.slower_by_ms)
             is_known &= np.isfinite(limit_ms)
+            self._overtaken_s[self._usual[periods].former_limit_ms > limit_ms + SLOWER_MS / 2.0] = activity.at_s
             # Periods that are longer than the time between two readings overlap, so each counts in part.
             part = min(1.0, activity.length_s / periods.length_s)
             flags = np.array([is_known & (mean_ms > limit_ms), is_known], dtype=np.float32)
             self._slow[periods].add(activity.at_s, flags * np.float32(part))
         self._late.add(activity.at_s, self._late_answers(counts)[None])
         self._test(activity.length_s, counts.astype(np.float64), service_of if group_of is None else group_of)
+
+    def _note_statuses(self, length_s: float, counts: Floats) -> None:
+        """Follow the kinds of answers in the latest counts, and the refused connections."""
+        windows = [*self._totals(self._counts, WINDOWS_S[:2])]
+        self._statuses.add(length_s, counts, windows, self._service_of)
+        if (usual_ms := self._usual[_PERIODS[-1]].median_ms).size:
+            self._statuses.note_unassigned(windows[-1], usual_ms, self._service_of)
+        self._has_rejected |= bool(self._statuses.is_rejecting.any())
+        refused = counts[Count.NOT_CONNECTED]
+        self._refusing_s[(refused > 0.0) & (self._at_s - self._refused_s > WINDOWS_S[-1])] = self._at_s
+        self._refused_s[refused > 0.0] = self._at_s
+        self._down_s[(refused >= REQUESTS_MIN) & (counts[Count.ENDED] <= counts[Count.ERRORS])] = self._at_s
 
     def _late_answers(self, counts: NDArray[np.float32]) -> NDArray[np.float32]:
         """float32[N], the latest good answers of servers that have taken longer on average than clients wait."""
@@ -292,7 +338,7 @@ class ActivityEvidence:
     def _test(self, length_s: float, counts: Floats, group_of: NDArray[np.int32]) -> None:
         """Add the latest counts to the sequential tests."""
         at_s, answered = self._at_s, counts[Count.ANSWERED]
-        errors = _answered_errors(counts)
+        errors = answered_errors(counts)
         if self._looked_s != at_s:
             self._only_errors.add(at_s, length_s, *errors, group_of)
         self._some_errors.add(at_s, length_s, *errors, group_of)
@@ -303,13 +349,14 @@ class ActivityEvidence:
 
         # A second is slow if its requests exceeded the tolerated time by more than a rounding error.
         recent, recent_ms = self._durations.total(at_s - WINDOWS_S[0], at_s).astype(np.float64)
-        mean_ms = np.where(recent > 0.0, recent_ms / np.maximum(recent, 1.0), np.nan)
+        mean_ms = np.where((recent > 0.0) & ~self._statuses.is_other_kind, recent_ms / np.maximum(recent, 1.0), np.nan)
         usual_ms = np.fmax(group_quantile(mean_ms, group_of, 0.5)[group_of], self._usual[_PERIODS[-1]].median_ms)
         self._tolerated_ms = usual_ms + np.maximum(np.maximum(SLOWER_MS, self.slower_by_ms), usual_ms)
         surplus_ms = counts[Count.TOOK_MS] - answered * self._tolerated_ms
         self._surplus_ms = np.clip(self._surplus_ms, 0.0, TOOK_ERROR_MS) + surplus_ms
         is_slow = (surplus_ms > TOOK_ERROR_MS / 4.0) & (self._surplus_ms > TOOK_ERROR_MS)
-        self._far_slower.add(at_s, length_s, answered * is_slow, answered, group_of)
+        is_counted = ~self._statuses.is_other_kind | (is_slow & self._statuses.looks_quicker)
+        self._far_slower.add(at_s, length_s, answered * is_slow * is_counted, answered * is_counted, group_of)
 
     def note_trials(self, *, drained: NDArray[np.bool_], partly: NDArray[np.bool_]) -> None:
         """Note which servers the controller has drained, and which ones get only a part of their requests.
@@ -322,8 +369,9 @@ class ActivityEvidence:
             test.forget(drained | partly)
 
     def signals(self) -> tuple[RequestCounts, ...]:
-        """The signals at the time of the latest counts."""
-        return (self._errors(), self._unanswered(), *(self._unusual(periods) for periods in _PERIODS))
+        """The signals at the time of the latest counts; "rejected" only once a server has been found to reject."""
+        rejected = [self._rejected()] if self._has_rejected else []
+        return (self._errors(), self._unanswered(), *(self._unusual(periods) for periods in _PERIODS), *rejected)
 
     def traffic(self) -> Traffic:
         """The work of each server in the shortest window.
@@ -360,10 +408,62 @@ class ActivityEvidence:
         """The servers that have been slower than the others since the first minute, and do not fail by `signals`."""
         is_different = ~np.all([usual.has_been_usual for usual in self._usual.values()], axis=0)
         is_different &= np.isfinite([usual.limit_ms for usual in self._usual.values()]).any(axis=0)
+        return self._names(is_different & ~self._fails(signals))
+
+    def overtaken(self, signals: Sequence[RequestCounts]) -> list[str]:
+        """The servers that look slow by `signals` only because the others have become quicker, and do not fail."""
+        is_overtaken = self._at_s - self._overtaken_s < _PERIODS[-1].windows_s[-1]
+        if not is_overtaken.any():
+            return []
+        answered, took_ms = self._durations.total(self._at_s - WINDOWS_S[-1], self._at_s)
+        is_overtaken &= took_ms <= answered * np.max([own.former_limit_ms for own in self._usual.values()], axis=0)
+        return self._names(is_overtaken & self._is_suspect(signals) & ~self._fails(signals))
+
+    def always_rejecting(self, signals: Sequence[RequestCounts]) -> list[str]:
+        """The servers that have rejected most requests from the start, and do not fail otherwise by `signals`."""
+        other_signals = [counts for counts in signals if counts.name != REJECTED]
+        return self._names(self._statuses.has_always_rejected() & ~self._fails(other_signals))
+
+    def bad_for_few(self, signals: Sequence[RequestCounts], among: Collection[str]) -> list[str]:
+        """The servers `among` these that look bad by `signals`, although one client's requests may be the cause."""
+        if not among:
+            return []
+        (unanswered,) = (counts for counts in signals if counts.name == UNANSWERED)
+        hangs = (unanswered.bad > MOST_UNANSWERED * unanswered.of).any(axis=0)
+        hangs |= unanswered.proven is not None and unanswered.proven.excess > 1.0
+        fails = self._fails([counts for counts in signals if counts.name not in {UNANSWERED, REJECTED}])
+        for rejected in (counts for counts in signals if counts.name == REJECTED):
+            fails |= rejected.bad[0] > NEARLY_ALL * rejected.of[0]
+        suspects = np.flatnonzero(self._is_suspect(signals) & ~hangs & ~fails)
+        (_, answered), (_, took_ms) = (
+            self._durations.since(self._at_s - WINDOWS_S[-1], row, suspects) for row in (0, 1)
+        )
+        usual_ms = self._usual[_PERIODS[-1]].median_ms
+        return [
+            self._servers[server]
+            for number, server in enumerate(suspects.tolist())
+            if self._servers[server] in among
+            and not is_steadily_slow(answered[:, number], took_ms[:, number], usual_ms[server])
+        ]
+
+    def _names(self, servers: NDArray[np.bool_]) -> list[str]:
+        return [self._servers[server] for server in np.flatnonzero(servers)]
+
+    def _fails(self, signals: Sequence[RequestCounts]) -> NDArray[np.bool_]:
+        """bool[N], the servers with more failed requests than are tolerated by one of these signals."""
+        fails = np.zeros(len(self._servers), np.bool_)
         for counts in signals:
             if counts.kpi == ERROR_RATIO:
-                is_different &= ~((counts.bad >= FAILURES_MIN) & (counts.bad > counts.worse_by * counts.of)).any(axis=0)
-        return [self._servers[server] for server in np.flatnonzero(is_different)]
+                fails |= ((counts.bad >= FAILURES_MIN) & (counts.bad > counts.worse_by * counts.of)).any(axis=0)
+        return fails
+
+    def _is_suspect(self, signals: Sequence[RequestCounts]) -> NDArray[np.bool_]:
+        """bool[N], the servers that would look bad by one of these signals beside perfect peers."""
+        is_suspect = np.zeros(len(self._servers), np.bool_)
+        for counts in signals:
+            is_suspect |= (counts.bad > np.maximum(counts.worse_by * counts.of, 1.0)).any(axis=0)
+            is_suspect |= counts.proven is not None and counts.proven.excess > 1.0
+        return is_suspect
 
     def _was_out(self, at_s: float) -> NDArray[np.bool_]:
         """bool[N], whose requests before the latest pause were too many for it to be chance."""
@@ -386,7 +486,11 @@ class ActivityEvidence:
         self._since_s, self._busy_s = (
             np.append(times_s, activity.at_s)[positions] for times_s in (self._since_s, self._busy_s)
         )
-        self._drained_s = np.append(self._drained_s, -np.inf)[positions]
+        self._drained_s, self._refusing_s, self._refused_s, self._down_s, self._overtaken_s = (
+            np.append(times_s, -np.inf)[positions]
+            for times_s in (self._drained_s, self._refusing_s, self._refused_s, self._down_s, self._overtaken_s)
+        )
+        self._statuses.rearrange(positions)
         self._on_trial = np.append(self._on_trial, np.False_)[positions]
         self._surplus_ms = np.append(self._surplus_ms, 0.0)[positions]
         self._backlog = np.append(self._backlog, 0.0)[positions]
@@ -395,10 +499,21 @@ class ActivityEvidence:
         self._servers = activity.servers
 
     def _errors(self) -> RequestCounts:
+        """Failed requests, without a short fault that is over, or that may still turn out to be a restart."""
         totals = self._totals(self._counts, WINDOWS_S)
         bad, ended = totals[:, Count.ERRORS] - self._ended_faults(Count.ERRORS), totals[:, Count.ENDED]
+        may_restart = (self._at_s - self._refusing_s < RESTART_S) & ~self._on_trial
+        bad = np.maximum(bad - totals[:, Count.NOT_CONNECTED] * may_restart, 0.0)
         meaning, proven = "answered with an error", clearest(self._only_errors.faults, self._some_errors.faults)
         return RequestCounts("errors", meaning, ERROR_RATIO, WINDOWS_S, bad, ended, ERRORS_WORSE_BY, proven=proven)
+
+    def _rejected(self) -> RequestCounts:
+        """Unusual redirects and 4xx in place of other answers."""
+        totals, meaning = self._totals(self._counts, WINDOWS_S), "answered with an unusual 3xx or 4xx"
+        bad = np.array([self._statuses.rejected(window, self._service_of) for window in totals])
+        ended = totals[:, Count.ENDED] - [self._statuses.unusual(window) for window in totals] + bad
+        ended = np.where(ended > 0.0, ended, totals[:, Count.ENDED])
+        return RequestCounts(REJECTED, meaning, ERROR_RATIO, WINDOWS_S, bad, ended, REJECTED_WORSE_BY)
 
     def _unanswered(self) -> RequestCounts:
         """Requests that have waited for over `ANSWER_S`.
@@ -420,7 +535,7 @@ class ActivityEvidence:
         bad = np.minimum(stuck + given_up, np.clip(began - latest[:, Count.ENDED], 0.0, None))
         meaning, proven = f"without an answer for over {ANSWER_S:g} s", self._hanging.faults
         return RequestCounts(
-            "unanswered", meaning, ERROR_RATIO, WINDOWS_S, bad, began, ERRORS_WORSE_BY, proven=proven, is_waiting=True
+            UNANSWERED, meaning, ERROR_RATIO, WINDOWS_S, bad, began, ERRORS_WORSE_BY, proven=proven, is_waiting=True
         )
 
     def _totals(self, rows: _Rows, windows_s: Sequence[float]) -> Floats:
@@ -443,6 +558,9 @@ class ActivityEvidence:
         """Seconds, or longer periods, in which the mean duration was unusual."""
         slow, measured = np.moveaxis(self._totals(self._slow[periods], periods.windows_s), 1, 0)
         limit_ms = self._usual[periods].limit_ms.copy()
+        # A server that is slow in spite of quick refusals is no measure anyway, and is judged.
+        is_judged = ~self._statuses.is_other_kind | (self._statuses.looks_quicker & (slow > SLOW_WORSE_BY * measured))
+        slow, measured = slow * is_judged, measured * is_judged
         suspects = np.flatnonzero((slow > SLOW_WORSE_BY * measured).any(axis=0))
         if suspects.size:
             for number, window_s in enumerate(periods.windows_s):
@@ -455,7 +573,7 @@ class ActivityEvidence:
                 # Until its limit is known, a server may be slow by design.
                 tolerated_ms = np.where(np.isfinite(limit_ms), self._tolerated_ms, np.inf)[servers]
                 proven.excess[servers] *= self._is_slower(servers, self._at_s - proven.age_s[servers], tolerated_ms)
-            for server in np.flatnonzero(self._on_trial).tolist():
+            for server in np.flatnonzero(self._on_trial & ~self._statuses.is_other_kind).tolist():
                 slow[:, server], measured[:, server] = self._judge_trial(server, float(limit_ms[server]))
         return RequestCounts(
             periods.name,
@@ -472,15 +590,22 @@ class ActivityEvidence:
         )
 
     def _response_ms(self, window_s: float, limit_ms: Floats, proven: ProvenFaults | None) -> Floats:
-        """float64[2, N], each server's mean duration in this window or during its fault, and that of healthy peers."""
+        """float64[2, N], each server's mean duration in this window or during its fault, and that of its peers.
+
+        The peers that count are the healthy ones, if there are any. A mean that is lost in rounding errors is unknown.
+        """
         own = self._durations.total(self._at_s - window_s, self._at_s).astype(np.float64)
-        healthy = own * (own[1] / np.maximum(own[0], 1.0) <= limit_ms)
-        peers = np.array([sum_of_others(row, self._service_of) for row in healthy])
+        alike = own * ~self._statuses.is_other_kind
+        healthy = alike * (own[1] / np.maximum(own[0], 1.0) <= limit_ms)
+        of_healthy, of_all = (np.array([sum_of_others(row, self._service_of) for row in by]) for by in (healthy, alike))
+        peers = np.where(of_healthy[0] >= REQUESTS_MIN, of_healthy, of_all)
         if proven is not None:
             for server in np.flatnonzero(proven.excess)[:, None]:
                 own[:, server] = self._durations.total(self._at_s - proven.age_s[server[0]], self._at_s, server)
         answered, took_ms = np.stack([own, peers], axis=1)
-        return np.asarray(np.where(answered >= REQUESTS_MIN, took_ms / np.maximum(answered, 1.0), np.nan))
+        return np.asarray(
+            np.where((answered >= REQUESTS_MIN) & (took_ms > 0.0), took_ms / np.maximum(answered, 1.0), np.nan)
+        )
 
     def _level_alike(self, slow: Floats, measured: Floats, window_s: float) -> None:
         """Give the same share of slow periods to all servers that are hardly slower than the best of their service.
@@ -529,13 +654,6 @@ class ActivityEvidence:
         rank = np.arange(len(times_s))[:, None]
         is_long = (rank == 0) | ((rank < LONG_PART * is_recent.sum(axis=0)) & (surplus_ms > 2.0 * TOOK_ERROR_MS))
         return np.asarray(is_known & (surplus_ms.sum(axis=0, where=~is_long) > TOOK_ERROR_MS))
-
-
-def _answered_errors(counts: Floats) -> tuple[Floats, Floats]:
-    """float64[N] each: the answers with an error, and all answers."""
-    good = np.maximum(counts[Count.ENDED] - counts[Count.ERRORS], 0.0)
-    errors = np.clip(counts[Count.ANSWERED] - good, 0.0, counts[Count.ERRORS])
-    return errors, errors + good
 
 
 # Measures how long servers are slow after a start, from what their balancer counted.

@@ -162,9 +162,11 @@ def _known_of(signals: FleetSignals, topology: Topology) -> tuple[Bools, Bools, 
 def _response_time(counts: RequestCounts, node: int, limit_ms: float, share: float, peers_share: float) -> str:
     """A node's response time beside its peers'; how often it was slow if that is unknown, or usual at the moment."""
     own_ms, peers_ms = (math.nan, math.nan) if counts.response_ms is None else counts.response_ms[:, node].tolist()
-    if own_ms + peers_ms >= 0.0 and (own_ms > limit_ms or share <= np.max(counts.worse_by)):
+    if own_ms >= 0.0 and peers_ms >= 0.0 and (own_ms > limit_ms or share <= np.max(counts.worse_by)):
         return f"response time {own_ms:.0f} ms, peers {peers_ms:.0f} ms"
-    return f"slower than {limit_ms:.0f} ms for {percent(share)} of the time, peers {percent(peers_share)}"
+    # Beside slow peers, `peers_share` is about a higher limit.
+    peers = f"take {peers_ms:.0f} ms" if peers_ms > limit_ms else percent(peers_share)
+    return f"slower than {limit_ms:.0f} ms for {percent(share)} of the time, peers {peers}"
 
 
 def _number(value: float) -> str:

@@ -75,6 +75,8 @@ class CountedServers:
         refusing: int | None = None,
         hanging: int | None = None,
         open_sockets: float = 0.0,
+        rejects: Mapping[int, float] | None = None,
+        long_requests: Mapping[int, float] | None = None,
     ) -> Iterator[Activity]:
         """What is counted in each of the next seconds.
 
@@ -85,6 +87,8 @@ class CountedServers:
             refusing: a server that refuses all connections.
             hanging: a server that answers nothing.
             open_sockets: the share of requests that stay open after their answer, such as WebSockets.
+            rejects: the share of requests that some servers answer with 404, within 2 ms.
+            long_requests: the share of requests that take 6 to 12 s at some servers.
         """
         count = len(self.names)
         for _ in range(seconds):
@@ -93,6 +97,10 @@ class CountedServers:
             server = self._chance.permutation(requests) % count
             late_ms = np.array([(slower_ms or {}).get(number, 0.0) for number in range(count)])
             took_ms = np.rint(self._draw(self._chance, requests) + late_ms[server])
+            is_rejected, is_long = (self._among(server, shares) for shares in (rejects, long_requests))
+            took_ms[is_rejected] = 2.0
+            if long_requests:
+                took_ms[is_long] = np.rint(self._chance.uniform(6000.0, 12_000.0, is_long.sum()))
             started = np.bincount(server, minlength=count).astype(float)
             answers = (server != hanging) & (server != refusing)
             answered_before, average_before = self._answered.copy(), self._average
@@ -109,16 +117,23 @@ class CountedServers:
             counts[Count.STARTED] = started
             counts[Count.ENDED] = counts[Count.ANSWERED] = answered
             counts[Count.ERRORS] = self._chance.binomial(answered.astype(int), shares)
-            counts[[Count.ENDED, Count.ERRORS]] += refused
+            counts[[Count.ENDED, Count.ERRORS, Count.NOT_CONNECTED]] += refused
+            counts[Count.REJECTED] = np.bincount(server[answers & is_rejected], minlength=count)
             counts[Count.WAITING] = self._waiting
             counts[Count.TOOK_MS] = total_duration_ms(
                 answered_before, self._answered, average_before, self._average, answered
             )
             yield Activity(self.now_s, 1.0, self.names, counts)
 
+    def _among(self, server: np.ndarray, shares: Mapping[int, float] | None) -> np.ndarray:
+        """Choose this share of the requests of some servers."""
+        if not shares:
+            return np.zeros(len(server), np.bool_)
+        return self._chance.random(len(server)) < [shares.get(number, 0.0) for number in server.tolist()]
+
 
 PART = 0.1  # of its weight, which a server gets that has returned
-Serve = Callable[[str, str, float], tuple[float, bool]]
+Serve = Callable[[str, str, float], tuple[float, bool | int]]
 
 
 @dataclass(slots=True)
@@ -141,7 +156,7 @@ class CountedFleet(Actuator, ServerCounters):
     Args:
         size: how many there are.
         serve: returns for a server, a client and a second how long the answer takes in ms, infinite for none, and
-            whether it is an error.
+            whether it is an error; or its status in place of that.
         rate: requests a second of all clients.
         clients: draws the client of a request.
         by_client: whether the balancer chooses the server by the client, as with `balance source`.
@@ -151,6 +166,8 @@ class CountedFleet(Actuator, ServerCounters):
 
     name = "a balancer"
     watched_only: Mapping[str, str] = {}
+    with_own_clients: frozenset[str] = frozenset()
+    counts_statuses = True  # of each server; False as for Envoy without zones
 
     def __init__(
         self,
@@ -240,7 +257,9 @@ class CountedFleet(Actuator, ServerCounters):
             if self._kept is not None:
                 kept = self.servers[self._kept.get(client, name)]
                 name = self._kept[client] = name if kept.drained or kept.by_operator else kept.name
-            number, (took_ms, is_error) = names.index(name), self._serve(name, client, second)
+            number, (took_ms, outcome) = names.index(name), self._serve(name, client, second)
+            status = outcome if outcome >= 100 else 500 if outcome else 200
+            is_error = status >= 500
             counts[Count.STARTED, number] += 1
             if is_error or took_ms > 100.0:
                 self.bad.append((second, name))
@@ -249,6 +268,9 @@ class CountedFleet(Actuator, ServerCounters):
                 continue
             counts[[Count.ENDED, Count.ANSWERED], number] += 1
             counts[Count.ERRORS, number] += is_error
+            if 300 <= status < 500:
+                row = Count.REDIRECTED if status < 400 else Count.REJECTED
+                counts[row if self.counts_statuses else Count.SERVICE_REJECTED, number] += 1
             server = self.servers[name]
             server.answered += 1
             faded = np.ceil(server.sum_ms / SAMPLES) if server.answered > SAMPLES else 0.0

@@ -50,6 +50,7 @@ class Watch:
         ({"errors": {3: 1.0}}, 2, "errors"),
         ({"errors": {3: 0.3}}, 6, "errors"),
         ({"errors": {3: 0.05}}, 30, "errors"),
+        ({"refusing": 3}, 6, "errors"),
         ({"hanging": 3}, 3, "unanswered"),
         ({"slower_ms": {3: 150.0}}, 4, "slow"),
         ({"slower_ms": {3: 40.0}}, 60, "slow"),
@@ -76,7 +77,7 @@ def test_no_healthy_server_is_accused(draw, rate):
     assert Watch(servers).take(servers.seconds(240)).found == {}
 
 
-@pytest.mark.parametrize(("rate", "down_s"), [(20.0, 3), (100.0, 1), (100.0, 2), (1000.0, 2)])
+@pytest.mark.parametrize(("rate", "down_s"), [(20.0, 3), (100.0, 1), (100.0, 2), (100.0, 3), (1000.0, 3)])
 def test_a_rolling_restart_accuses_no_server(rate, down_s):
     """Each server in turn refuses all connections for a moment, before a health check notices it."""
     servers = CountedServers(seed=4, rate=rate)
@@ -333,3 +334,39 @@ def test_requests_that_the_balancer_refuses_are_failures():
     assert reading.service_shares()["error_ratio"].tolist() == [0.19]
     assert fleet_shares(signals, topology)["error_ratio"] == 0.19
     assert reading.service_requests().queued.tolist() == [7]
+
+
+def test_a_server_that_refused_all_connections_has_been_restarted():
+    """So it may be slow for a while, also where no health check has seen the restart."""
+    servers = CountedServers(seed=1)
+    watch = Watch(servers).take(servers.seconds(10)).take(servers.seconds(3, refusing=3)).take(servers.seconds(4))
+    assert watch.evidence.up_s.tolist() == [np.inf] * 3 + [4.0] + [np.inf] * 6
+
+
+@pytest.mark.parametrize("share", [0.03, 0.07])
+def test_exports_of_one_user_are_never_taken_for_a_slow_server(share):
+    """One of them ends every second or every other one, and takes as long as four hundred pages."""
+    servers = CountedServers(seed=2, count=6, rate=90.0)
+    watch = Watch(servers).take(servers.seconds(75))
+    for activity in servers.seconds(90, long_requests={3: share}):
+        if watch.take([activity]).reading.gravity[3] > GRAVITY_CRITICAL:
+            assert watch.evidence.bad_for_few(watch.reading.signals.counts, servers.names) == ["s3"]
+    assert list(watch.found) == [3]
+
+
+def test_response_times_in_texts_are_never_negative():
+    """HAProxy's rounding makes the sum of a few quick requests negative at times."""
+    servers = CountedServers(seed=3, count=4, rate=16.0, draw=lambda _, requests: np.full(requests, 3.0))
+    watch = Watch(servers).take(servers.seconds(70))
+    for activity in servers.seconds(6):
+        activity.counts[Count.TOOK_MS, 0] = -10.0
+        watch.take([activity])
+    assert not re.search(r"-\d", " ".join(figure.text for node in range(4) for figure in watch.reading.figures(node)))
+
+
+def test_slow_peers_are_not_described_as_quick():
+    """All servers are slow, and one is far slower still."""
+    servers = CountedServers(seed=4, count=4)
+    watch = Watch(servers).take(servers.seconds(75))
+    watch.take(servers.seconds(10, slower_ms={0: 630.0, 1: 630.0, 2: 630.0, 3: 3000.0}))
+    assert int(re.search(r"peers (\d+) ms", watch.reading.reason(3))[1]) == pytest.approx(650, abs=30)
