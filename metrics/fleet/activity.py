@@ -383,9 +383,8 @@ class ActivityEvidence:
         rates = self._totals(self._counts, [window_s])[0] / window_s
         rates[:, self.evidence_s < 1.0] = np.nan
         is_open = np.maximum(rates[Count.TOOK_MS] / 1000.0, self._backlog - 1.0)  # a single one is there by chance
-        return Traffic(
-            window_s, rates[Count.STARTED], rates[Count.ENDED], rates[Count.ERRORS], np.maximum(is_open, 0.0)
-        )
+        started, ended, errors = rates[[Count.STARTED, Count.ENDED, Count.ERRORS]]
+        return Traffic(window_s, started, ended, errors, np.maximum(is_open, 0.0), self._backlog)
 
     def service_requests(self, services: int, *, sees_clients_leave: bool) -> ServiceRequests:
         """What the clients of so many services got; by the counts of its servers where a service has none itself.

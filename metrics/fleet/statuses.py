@@ -39,6 +39,7 @@ class Statuses:
 
     def __init__(self) -> None:
         self._past = np.zeros((4, 0))  # fading sums of `_by_status`
+        self._past_s = np.zeros(0)  # the time that they cover
         self._usual = np.zeros((3, 0))  # the service's usual share of 3xx, 4xx and 5xx; NaN while it is unknown
         self._is_newcomer = np.zeros(0, np.bool_)  # it has joined a running service, and should be like its peers
         self.is_other_kind = self.looks_quicker = self.is_rejecting = np.zeros(0, np.bool_)
@@ -47,6 +48,7 @@ class Statuses:
         """Reorder the servers by their previous positions; -1 is a new server. `add` must follow."""
         self._is_newcomer = np.append(self._is_newcomer, self._past.size > 0)[positions]
         self._past = np.pad(self._past, ((0, 0), (0, 1)))[:, positions]
+        self._past_s = np.append(self._past_s, 0.0)[positions]
 
     def add(self, length_s: float, latest: Floats, windows: Sequence[Floats], service_of: NDArray[np.int32]) -> None:
         """Take in the `latest` counts. `windows` has their sums over a few seconds; all are float64[len(Count), N]."""
@@ -58,10 +60,10 @@ class Statuses:
         rejects = [self._surplus(answers) > MOST * answers[-1] for answers in by_window]
         self.is_rejecting = self.is_other_kind & np.all(rejects, axis=0)
         has_past = self._is_newcomer | (self._past[-1] >= PAST_MIN)
-        stands_still = self.is_other_kind & self.looks_quicker & has_past
-        self._past = np.where(
-            stands_still, self._past, self._past * math.exp(-length_s / MEMORY_S) + _by_status(latest)
-        )
+        learns = ~(self.is_other_kind & self.looks_quicker & has_past) & (by_window[-1][-1] > 0.0)
+        fading = math.exp(-length_s / MEMORY_S)
+        self._past = np.where(learns, self._past * fading + _by_status(latest), self._past)
+        self._past_s = np.where(learns, self._past_s * fading + length_s, self._past_s)
 
     def note_unassigned(self, window: Floats, usual_ms: Floats, service_of: NDArray[np.int32]) -> None:
         """Where many rejections are counted only for the whole service, distrust servers that have become far quicker.
@@ -83,8 +85,13 @@ class Statuses:
         """
         answers, surplus = _by_status(window), self.unusual(window)
         good, is_peer = answers[-1] - surplus, (answers[-1] > 0.0) & ~self.is_rejecting
-        peers = np.maximum(sum_of_others(is_peer.astype(np.float64), service_of), 1.0)
-        missing = sum_of_others(good * is_peer, service_of) / peers - good - DEVIATIONS * np.sqrt(good.clip(min=0.0))
+        # Servers get different parts of the requests. One without a past is taken to get as many as its peers.
+        has_past = self._past[-1] >= PAST_MIN
+        rate = np.where(has_past, self._past[-1] / np.maximum(self._past_s, 1.0), np.nan)
+        rate = np.where(has_past, rate, np.nan_to_num(group_quantile(rate, service_of, 0.5)[service_of]))
+        peers_good, peers_rate = (sum_of_others(values * is_peer, service_of) for values in (good, rate))
+        expected = peers_good * rate / np.where(peers_rate > 0.0, peers_rate, np.inf)
+        missing = expected - good - DEVIATIONS * np.sqrt(good.clip(min=0.0))
         return np.asarray(np.clip(missing, 0.0, surplus))
 
     def has_always_rejected(self) -> Bools:
