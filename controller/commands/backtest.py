@@ -42,6 +42,7 @@ from controller.system.clock import VirtualClock
 from controller.system.data_dir import JOURNAL, TELEMETRY, has_journal
 from controller.system.documents import DocumentError, load_toml
 from controller.system.files import json_bytes, jsonable, write_atomically
+from controller.system.terminal import wrapped
 from controller.system.text import NotTextError, toml_text
 from metrics.errors import BadDataError, ConfigInvalidError, unwritable
 from metrics.number_text import UNIX_FROM_S, moment
@@ -98,7 +99,7 @@ def run(options: argparse.Namespace) -> int:
         if options.report is None:
             raise
         raise unwritable(options.report, error, "--report") from error
-    sys.stdout.write(json_bytes(plain).decode() if options.format == "json" else as_text)
+    sys.stdout.write(json_bytes(plain).decode() if options.format == "json" else wrapped(as_text))
     if backtest.no_verdict(document) is not None:
         return int(ExitCode.INCONCLUSIVE)
     statuses = {check.status for check in checks if options.fail_on_isolation}
