@@ -4,6 +4,7 @@ import argparse
 import doctest
 import importlib
 import importlib.util
+import json
 import os
 import re
 import shlex
@@ -136,9 +137,9 @@ def test_documented_commands_are_understood(arguments):
 
 
 def test_the_readme_begins_with_targets_of_make():
-    """Each `make` command of the README exists, and the first screen has those to try IACE and to test it."""
-    lines = SHELL.findall(text("README.md"))[0].splitlines()
-    assert [line.split()[:2] for line in lines] == [["make", "demo-fleet"], ["make", "test"]]
+    """Each `make` command of the README exists, and those that need only Python come first."""
+    lines = [line for block in SHELL.findall(text("README.md"))[:2] for line in block.splitlines()]
+    assert [line.split()[:2] for line in lines] == [["make", name] for name in ("run", "test", "demo-fleet", "stack")]
     for line in lines:
         result = subprocess.run(
             ["make", "--dry-run", line.split()[1]], cwd=ROOT, capture_output=True, text=True, timeout=60, check=False
@@ -153,15 +154,24 @@ def test_the_demonstration_needs_no_test_tools():
     subprocess.run([sys.executable, "-c", code], env=environment, check=True, timeout=120)
 
 
+def test_the_commands_of_the_features_exist():
+    """Each `iace` command in the README's table of features is understood, and names a shipped scenario."""
+    table = text("README.md").partition("| feature | command |")[2].partition("\n\n")[0]
+    parsed = [PARSER.parse_args(shlex.split(command)) for command in re.findall(r"`iace ([^`]+)`", table)]
+    scenarios = {options.scenario for options in parsed if getattr(options, "scenario", None)}
+    assert scenarios
+    assert scenarios <= SCENARIOS
+
+
 @pytest.mark.proof
 @pytest.mark.process
 def test_the_readme_works_without_a_cluster(tmp_path):
-    """Its scenarios end in the documented exit codes, and the history of the latest run exists."""
-    runs, history = _iace_lines("byzantine-node")[:-1], _iace_lines("byzantine-node")[-1]
-    for line in runs:
-        result = _bash(line, tmp_path)
-        assert result.stdout.splitlines()[-1] == re.search(r"# (\d+):", line)[1], result.stderr
-    assert "coherence" in _bash(history, tmp_path).stdout
+    """Its scenarios end in the documented exit code, list anomalies, and write proposals."""
+    command, code = re.search(r"`(iace run [^`]+)` fails phase II with (\d+)", text("README.md")).groups()
+    assert _bash(command, tmp_path).returncode == int(code)
+    command = re.search(r"`(iace run [^`]+)` lists them under `anomalies`", text("README.md"))[1]
+    assert json.loads(_bash(command, tmp_path).stdout)["anomalies"]
+    assert list((tmp_path / "reports" / "proposals").glob("*.json"))
 
 
 @pytest.mark.process
@@ -175,7 +185,7 @@ def test_the_readme_leads_to_a_governed_fleet(need_programs, tmp_path):
         until(lambda: len(stack.query(answered)) == 6)
         (tmp_path / "haproxy" / "state").write_text(stack.ask_haproxy("show servers state"), encoding="utf-8")
         counters_alone = _iace_lines("--dry-run --haproxy")[-2]
-        trial, governing = _iace_lines("&& iace backtest")[-1], _iace_lines("tee iace.toml")
+        trial, governing = _iace_lines("&& iace backtest")[0], _iace_lines("tee iace.toml", "docs/fleet.md")
         block = "\n".join([counters_alone.replace("iace run", "iace run --ticks 60"), trial, *governing]).replace(
             "--ticks 60", "--ticks 20"
         )
@@ -208,9 +218,9 @@ def test_examples_in_docstrings_work():
         assert doctest.testmod(module).failed == 0, path
 
 
-def _iace_lines(word):
-    """The lines of the README's shell example that has a word."""
-    (block,) = (block for block in SHELL.findall(text("README.md")) if word in block)
+def _iace_lines(word, page="README.md"):
+    """The lines of the page's shell example that has a word."""
+    (block,) = (block for block in SHELL.findall(text(page)) if word in block)
     return block.splitlines()
 
 
