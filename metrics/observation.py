@@ -265,12 +265,14 @@ class ServiceRequests:
         requests: float64[W, S], requests that ended in any way; a retried one counts once.
         failed: float64[W, S], those that got an error, timed out, were given up, or were refused by the balancer.
         queued: float64[S], requests that wait in the balancer now; NaN if that is unknown.
+        of_servers: float64[W, S], the failures that are counted for single servers, also those that a retry hides.
     """
 
     windows_s: tuple[float, ...]
     requests: Floats
     failed: Floats
     queued: Floats
+    of_servers: Floats
 
     @property
     def middle(self) -> int:

@@ -28,7 +28,7 @@ from metrics.fleet.peers import DEVIATIONS
 from metrics.gravity.node_comparison import SharedFault
 from metrics.kpi import ERROR_RATIO, KpiStatus, critical_errors
 from metrics.number_text import counted, percent
-from metrics.observation import Floats, ServiceId
+from metrics.observation import Floats, NodeId, RequestCounts, ServiceId
 from metrics.shell_text import iace_command
 from metrics.store.rollups import Aggregate, Reader
 from metrics.store.writer import NS_PER_S
@@ -120,6 +120,10 @@ _OUTAGE, _WAITING = "IaceOutage", "IaceApprovalWaiting"
 _REPAIR_ONLY_SERVER = "Repair it, or let a backup or a new server take over"
 _STOP_RELEASE = "Stop the deployment and roll back"
 _STOP_DEPLOYMENT = f"{_STOP_RELEASE}. To let IACE isolate new servers that are bad: "
+_CHECK_BALANCER = (
+    "The balancer refused them, they timed out, or their clients gave up. "
+    "Check its queue, its limits of connections, and whether the servers can take the load"
+)
 _FIND_SHARED_CAUSE = "Look for a cause that they share: the last release, a database, the network, the load"
 
 
@@ -266,7 +270,8 @@ def _shared_problems(
             end = iace_command("deploy-ended", sample.service)
             problems[name] = alert, f"{text}, during a deployment", _STOP_DEPLOYMENT + end
         elif not (sample.bad or sample.waiting or sample.reduced or sample.service in suspects):
-            problems[name] = alert, f"{text}, and no single server is the cause", to_do
+            is_shared = all(advice == _FIND_SHARED_CAUSE for *_, advice in by_kpi.values())
+            problems[name] = alert, f"{text}, and no single server is the cause" if is_shared else text, to_do
     for name, group in _bad_groups(status, view).items():
         problems[name] = _group(status, view, group, by_name[name], over_limit.get(name, {}).get(ERROR_RATIO))
     problems |= {fault.service: _release(fault) for fault in reading.releases()}
@@ -318,10 +323,42 @@ def _over_limit(
             text = f"{percent(share)} of requests {counts.meaning_in(name)}"
             text = text if counts.above_ms is None else f"responses are {counts.meaning} {percent(share)} of the time"
             text += f", above the limit of {percent(limit.healthy)}"
+            to_do = _FIND_SHARED_CAUSE
+            if (node := _main_source(view, counts, index, limit.healthy)) is not None:
+                text, to_do = f"{text}, mostly at {node}", f"Look at {node}: {iace_command('explain', node)}"
             by_kpi = problems.setdefault(name, {})
             if is_critical or kpi.name not in by_kpi:
-                by_kpi[kpi.name] = alert, text, _FIND_SHARED_CAUSE
+                by_kpi[kpi.name] = alert, text, to_do
+    for name, problem in _failed_at_balancer(status, view):
+        problems.setdefault(name, {}).setdefault(ERROR_RATIO, problem)
     return problems
+
+
+def _main_source(view: NodeView, counts: RequestCounts, service: int, share_max: float) -> NodeId | None:
+    """The server that has most bad requests of a service, if the others together stay within the limit."""
+    is_member = view.topology.service_of == service
+    bad, total = (requests * is_member for requests in served(view.reading.signals, counts, -1))
+    worst = int(bad.argmax())
+    others_bad, others = bad.sum() - bad[worst], total.sum() - total[worst]
+    are_others_fine = others > 0.0 and _excess(others_bad, others, share_max) <= DEVIATIONS
+    is_main = are_others_fine and bad[worst] > others_bad and bad[worst] * others > 2.0 * others_bad * total[worst]
+    return view.topology.nodes[worst] if is_main else None
+
+
+def _failed_at_balancer(status: DaemonStatus, view: NodeView) -> Iterator[tuple[ServiceId, _Problem]]:
+    """The services whose clients see too many failures, by the balancer's count of whole services."""
+    clients, kpi = view.reading.signals.service_requests, status.record.catalogue.get(ERROR_RATIO)
+    if clients is None or kpi is None or (limit := kpi.alert_limit) is None:
+        return
+    failed, requests = clients.failed[clients.middle], clients.requests[clients.middle]
+    is_above = _excess(clients.failed[-1], clients.requests[-1], limit.healthy) > DEVIATIONS
+    # The errors of servers have their own texts, and stay in the windows when these servers are out.
+    is_above &= failed - clients.of_servers[clients.middle] > limit.healthy * requests
+    for index in np.flatnonzero(is_above).tolist():
+        share = float(failed[index] / requests[index])
+        alert = kpi_alert(ERROR_RATIO, "Critical" if limit.status(share) is KpiStatus.CRITICAL else "Unhealthy")
+        text = f"{percent(share)} of requests fail at the balancer, above the limit of {percent(limit.healthy)}"
+        yield view.topology.services[index], (alert, text, _CHECK_BALANCER)
 
 
 def _excess(bad: Floats, total: Floats, share: float) -> Floats:

@@ -401,7 +401,9 @@ class ActivityEvidence:
         requests = np.where(is_counted, requests, ended + given_up)
         failed = np.where(is_counted, failed, errors + given_up) + (0.0 if sees_clients_leave else late)
         queued = np.bincount(self._service_of, self._counts.at(self._at_s)[Count.SERVICE_QUEUED], services)
-        return ServiceRequests(WINDOWS_S, requests, np.minimum(failed, requests), queued.astype(np.float64))
+        return ServiceRequests(
+            WINDOWS_S, requests, np.minimum(failed, requests), queued.astype(np.float64), errors + given_up
+        )
 
     def different(self, signals: Sequence[RequestCounts]) -> list[str]:
         """The servers that have been slower than the others since the first minute, and do not fail by `signals`."""
@@ -433,7 +435,7 @@ class ActivityEvidence:
         fails = self._fails([counts for counts in signals if counts.name not in {UNANSWERED, REJECTED}])
         for rejected in (counts for counts in signals if counts.name == REJECTED):
             fails |= rejected.bad[0] > NEARLY_ALL * rejected.of[0]
-        suspects = np.flatnonzero(self._is_suspect(signals) & ~hangs & ~fails)
+        suspects = np.flatnonzero(self._is_suspect(signals) & ~hangs & ~fails & ~self._on_trial)
         (_, answered), (_, took_ms) = (
             self._durations.since(self._at_s - WINDOWS_S[-1], row, suspects) for row in (0, 1)
         )

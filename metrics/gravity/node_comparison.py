@@ -295,7 +295,7 @@ class FieldReading:
             np.array([np.bincount(service_of, window, services) for window in values], np.float64)
             for values in (total, np.clip(np.nan_to_num(counts.bad), 0.0, total))
         )
-        return ServiceRequests(counts.windows_s, requests, failed, np.full(services, np.nan))
+        return ServiceRequests(counts.windows_s, requests, failed, np.full(services, np.nan), failed)
 
     def totals(self, service: int = 0) -> dict[str, FleetFigure]:
         """The requests of the serving nodes of a service together in the middle window, by signal."""

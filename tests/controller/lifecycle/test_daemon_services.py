@@ -4,15 +4,17 @@ import io
 import re
 from dataclasses import replace
 
+import numpy as np
 import pytest
 from governed_fleet import SIGNALS, GoverningFleet
 from rich.console import Console
+from virtual_fleet import WINDOWS_S, VirtualFleet
 
 from controller.api.telemetry import AmbiguousNameError
 from controller.commands import answers, tables
 from metrics.errors import PlantRefusedError
 from metrics.fleet.reading import PeerReading
-from metrics.observation import Capability
+from metrics.observation import Capability, ServiceRequests
 from state.action import Approve, Isolate, Pause, Restore, Resume, StartDeployment
 
 BAD = (60, 5000, "errors", ["shop/web-3", "api/web-2", "search/web-1"], 0.3)
@@ -105,6 +107,35 @@ def test_services_that_are_slow_as_a_whole_all_have_a_problem(governing, monkeyp
     status = text(answers.status(fleet.daemon.state()))
     assert status.count("Look for a cause that the services api, shop share") == 1
     assert fleet.daemon.state()["service_counts"]["healthy"] == 1
+
+
+def change_signals(monkeypatch, changes):
+    """Let the fleet show what `changes` returns for its signals."""
+    observe = VirtualFleet.observe
+
+    def changed(fleet, *arguments):
+        return [replace(own, fleet=replace(own.fleet, **changes(own.fleet))) for own in observe(fleet, *arguments)]
+
+    monkeypatch.setattr(VirtualFleet, "observe", changed)
+
+
+@pytest.mark.parametrize(("failing", "share", "is_named"), [([2], 0.6, True), (range(1, 9), 0.06, False)])
+def test_a_server_that_has_most_errors_is_named_before_it_is_judged(governing, monkeypatch, failing, share, is_named):
+    """In a crash loop it never runs for long enough to be compared. Errors of all servers have no single cause."""
+    change_signals(monkeypatch, lambda own: {"evidence_s": np.where(np.arange(16) == 1, 2.0, own.evidence_s)})
+    faults = [(1, 5000, "errors", [f"shop/web-{number}" for number in failing], share)]
+    problem = governing("shop", "api", faults=faults).daemon.services()[0]["problem"]
+    assert ("mostly at shop/web-2" in problem, "no single server" in problem) == (is_named, not is_named)
+
+
+def test_requests_that_fail_at_the_balancer_are_a_problem(governing, monkeypatch):
+    """No server has an error, as behind a circuit breaker."""
+    requests = np.outer(WINDOWS_S, [100.0, 100.0])
+    clients = ServiceRequests(WINDOWS_S, requests, requests * [0.19, 0.0], np.zeros(2), np.zeros((3, 2)))
+    change_signals(monkeypatch, lambda _: {"service_requests": clients})
+    shop, api = governing("shop", "api").daemon.services()
+    assert (shop["error_ratio"], shop["alert"]) == (pytest.approx(0.19), "IaceErrorRatioCritical")
+    assert api["problem"] is None
 
 
 def test_services_without_measurements_are_not_called_bad(governing):
