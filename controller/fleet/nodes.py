@@ -448,7 +448,7 @@ class _History:
     has_stopped: bool = False  # a check of that failure has found no process
     has_restarted: bool = False  # it has stopped since it was isolated, and its check passes again
 
-    def check(self, *, passes: bool | None, still_runs: bool, is_isolated: bool, now_s: float) -> float:
+    def check(self, member: Member, *, is_isolated: bool, now_s: float) -> float:
         """Take the latest health check in, and return from which time on there is evidence of the server.
 
         A load balancer takes a node out after several failed checks in a row. Meanwhile a node that is being restarted
@@ -457,8 +457,11 @@ class _History:
         failure. A check that fails repeatedly has no influence, because the balancer may never take that node out.
 
         A node that `still_runs` is not being restarted: it hangs or is overloaded, and its check passes again as soon
-        as it gets no requests.
+        as it gets no requests. If its check hangs like its requests, and it has not stopped before, that is no reason
+        to wait at all.
         """
+        passes, still_runs = member.passes_check, member.still_runs
+        passes = None if member.check_hangs and not self.has_stopped else passes
         if self.failed_s is not None and self.passed_s is not None and now_s - self.failed_s >= MEMORY_S:
             self.failed_s, self.passed_s, self.fails_again, self.has_stopped = None, None, False, False
         if passes is False and not still_runs and not self.has_stopped:  # a restart, whatever failed before
@@ -501,9 +504,7 @@ class Admissions:
             server.served = member.serving
             server.is_readmitted |= name in self._ours and not is_isolated and not server.has_restarted
             server.is_readmitted &= name not in replaced and (member.serving or is_isolated)
-            measured_from_s = server.check(
-                passes=member.passes_check, still_runs=member.still_runs, is_isolated=is_isolated, now_s=now_s
-            )
+            measured_from_s = server.check(member, is_isolated=is_isolated, now_s=now_s)
             in_service_s = max(server.since_s, now_s - member.unchanged_s)
             since_s[number] = max(in_service_s, measured_from_s)
             let_in_s[number] = -math.inf if server.is_readmitted else in_service_s

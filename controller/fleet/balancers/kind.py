@@ -75,6 +75,7 @@ class Member:
     passes_check: bool | None = None
     # Its health check fails, but nothing shows that its process has ended: the check times out, or gets a wrong answer.
     still_runs: bool = False
+    check_hangs: bool = False  # it has accepted the connection of its latest health check, and has not answered in time
     drain_moves_clients: bool = False  # those of other servers too, as a hash is rebuilt without it
     drain_problem: str = ""  # why IACE must not drain it, although it may be bad; "" if it may
     has_backup: bool = False  # it serves alone, and a healthy backup would get its requests

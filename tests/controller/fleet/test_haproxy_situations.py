@@ -118,7 +118,7 @@ def test_only_a_refused_check_shows_that_a_server_has_stopped(tmp_path, webs):
         with governed(tmp_path, {"shop": servers}, "timeout check 100") as (_, actuator):
             for name, still_runs in (("shop/s1", True), ("shop/hangs", True), ("shop/stopped", False)):
                 failing = until(lambda name=name: (own := members(actuator)[name]).passes_check is False and own)
-                assert failing.still_runs is still_runs
+                assert (failing.still_runs, failing.check_hangs) == (still_runs, name == "shop/hangs")
 
 
 def weights(haproxy):

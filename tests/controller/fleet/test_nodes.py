@@ -169,6 +169,14 @@ def test_a_restart_of_an_isolated_node_is_noticed():
     assert not has_restarted(frozenset())
 
 
+def test_a_check_that_hangs_does_not_end_the_evidence():
+    """The node hangs, unless it has stopped before and is starting."""
+    admissions, hanging = Admissions(), member("a", passes_check=False, still_runs=True, check_hangs=True)
+    members = [hanging, member("a", passes_check=False), hanging]
+    since_s = [admissions.look([own], frozenset(), at_s).since_s.item() for at_s, own in enumerate(members)]
+    assert since_s == [-math.inf, 1.0, 2.0]
+
+
 def test_a_node_that_still_runs_has_not_restarted():
     """A check that times out for a moment is no restart, and does not hide one that follows."""
     admissions, out = Admissions(), {"admitted": False, "serving": False, "drained": True}

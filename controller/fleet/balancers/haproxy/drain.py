@@ -144,6 +144,7 @@ class Balancer:
                 service=self._backends.service(server.backend),
                 passes_check=server.passes_check,
                 still_runs=server.passes_check is False and server.check_status != CheckStatus.REFUSED,
+                check_hangs=server.passes_check is False and server.check_status == CheckStatus.NO_ANSWER,
                 drain_moves_clients=server.backend in self.routing.remapping,
                 drain_problem=self._drain_problems.get(paths[name], by_rules),
                 has_backup=server.serving and server.backend in with_backup and sizes[server.backend] == 1,
@@ -594,6 +595,7 @@ def _merged(members: Sequence[Member]) -> Member:
         note=next((member.note for member in members if member.note), None),
         passes_check=False if False in checks else None if None in checks else True,
         still_runs=False in checks and all(own.still_runs for own in members if own.passes_check is False),
+        check_hangs=False in checks and all(own.check_hangs for own in members if own.passes_check is False),
         drain_moves_clients=any(member.drain_moves_clients for member in members),
         drain_problem=next((member.drain_problem for member in members if member.drain_problem), ""),
     )
