@@ -16,6 +16,8 @@ The first third of the time, up to `WARM_UP_S`, does not count, as new processes
 time, a problem counts if it lasts until the end, also if it began late. A good version may need another quarter of that
 time to warm up. Failed requests are an exception, as users notice them in a new process too: a waiting command sees
 them at its first looks, and in a recording they count from the start.
+
+A good version must also have done the same work as the old one, which `canary_work.py` checks.
 """
 
 import math
@@ -29,6 +31,8 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from controller.backtest.canary_work import Answers, differences
+from metrics.fleet.evidence import ROUTE_WORSE_BY
 from metrics.number_text import percent, quantity
 from metrics.observation import Floats
 from metrics.time_text import duration
@@ -128,6 +132,7 @@ class Versions:
     is_new: Bools  # bool[N]; the others have the old version
     measures: Sequence[Measure]
     notes: tuple[str, ...] = ()  # how a file was read, for the user
+    answers: Sequence[Answers] = ()
 
     def names(self, *, new: bool) -> list[str]:
         """The servers of one version."""
@@ -156,6 +161,7 @@ class Verdict:
     result: Result
     causes: tuple[str, ...]  # sentences without full stop, the most important first
     comparisons: tuple[Comparison, ...] = ()
+    notes: tuple[str, ...] = ()  # those of the versions
 
 
 def judge(versions: Versions, look: int | None = None) -> Verdict:
@@ -166,20 +172,21 @@ def judge(versions: Versions, look: int | None = None) -> Verdict:
     if not new or not old:
         problem = f"no server of the {'old' if new else 'new'} version has sent data"
         remedy = f"check that it runs, and that {'--new leaves some out' if new else 'the pattern of --new matches it'}"
-        return Verdict(Result.UNCLEAR, (f"{problem}: {remedy}",))
+        return Verdict(Result.UNCLEAR, (f"{problem}: {remedy}",), notes=versions.notes)
     measures = [measure for measure in versions.measures if _is_common(versions, measure)]
     measures.sort(key=lambda measure: list(Kind).index(measure.kind))
     compared = tuple(
         (_compare_restarts if item.kind is Kind.RESTARTS else _compare)(versions, item, looks) for item in measures
     )
+    compared = (*_other_work(versions, compared), *compared)
     reasons = {result: tuple(item.reason for item in compared if item.result is result) for result in Result}
     if reasons[Result.WORSE]:
-        return Verdict(Result.WORSE, reasons[Result.WORSE], compared)
+        return Verdict(Result.WORSE, reasons[Result.WORSE], compared, versions.notes)
     of_requests = [measure for measure in measures if measure.kind is not Kind.RESTARTS]
     causes = (*dict.fromkeys(_missing_data(versions, of_requests)), *reasons[Result.UNCLEAR])
     if not of_requests:
         causes = ("neither errors nor durations of requests were recorded of both versions", *causes)
-    return Verdict(Result.UNCLEAR if causes else Result.GOOD, causes or reasons[Result.GOOD], compared)
+    return Verdict(Result.UNCLEAR if causes else Result.GOOD, causes or reasons[Result.GOOD], compared, versions.notes)
 
 
 def is_final(verdict: Verdict, elapsed_s: float, within_s: float) -> bool:
@@ -188,6 +195,24 @@ def is_final(verdict: Verdict, elapsed_s: float, within_s: float) -> bool:
         return verdict.result is not Result.UNCLEAR
     slowness = (Kind.DURATION.unit, Kind.SLOW.unit)
     return any(item.result is Result.WORSE and item.unit not in slowness for item in verdict.comparisons)
+
+
+def _other_work(versions: Versions, compared: Sequence[Comparison]) -> Iterator[Comparison]:
+    """The differences in routes and answers, except those that repeat a result of the shares of all requests."""
+    has_result = any(item.result is Result.WORSE for item in compared)
+    by_reason = {
+        difference.reason: difference  # several metrics may count the same requests
+        for answers in versions.answers
+        if len(answers.routes) > 1 or not has_result
+        for difference in differences(answers, versions.is_new)
+    }
+    for item in by_reason.values():
+        # As for all measures, the first seconds are not enough to condemn a version.
+        result = Result.WORSE if item.is_worse and len(versions.times_s) >= ROWS_MIN // 2 else Result.UNCLEAR
+        unit = "" if item.new is None else Kind.ERRORS.unit
+        yield Comparison(
+            item.name, result, item.reason, unit, item.old, item.new, None, item.requests_old, item.requests_new
+        )
 
 
 def _missing_data(versions: Versions, measures: Sequence[Measure]) -> Iterator[str]:
@@ -213,12 +238,17 @@ def _silence(times_s: Floats, has_data: Bools, *, may_end: bool) -> str:
     rows = np.flatnonzero(has_data)
     if not len(rows):
         return "lacks a metric of errors: record 0 for servers without any"
-    gaps = np.diff(rows, append=len(has_data))
-    is_silence = gaps > SILENT_STEPS * np.median(gaps[:-1] if len(gaps) > 1 else 1)
+    gaps, is_silence = _gaps(has_data)
     if is_silence[-1] and not may_end:
         return f"has had no requests or sent no data for the last {duration(float(times_s[-1] - times_s[rows[-1]]))}"
     share = float(gaps[is_silence].sum() / gaps.sum())
     return f"had no requests or sent no data for {percent(share)} of the time" if share > SILENT_SHARE_MAX else ""
+
+
+def _gaps(has_data: Bools | np.bool_) -> tuple[NDArray[np.intp], Bools]:
+    """The rows from each one with data to the next or to the end, and which of these gaps are unusually long."""
+    gaps = np.diff(np.flatnonzero(has_data), append=np.size(has_data))
+    return gaps, np.asarray(gaps > SILENT_STEPS * np.median(gaps[:-1] if len(gaps) > 1 else 1))
 
 
 def _is_common(versions: Versions, measure: Measure) -> bool:
@@ -247,6 +277,9 @@ def _compare(versions: Versions, measure: Measure, looks: int) -> Comparison:
     has_data, is_new = measure.has_data, versions.is_new
     common = np.flatnonzero(has_data[:, is_new].any(axis=1) & has_data[:, ~is_new].any(axis=1))
     rows_min = ROWS_MIN // 2 if measure.counts_requests else ROWS_MIN  # as requests are evidence themselves
+    alarm = math.log(looks * len(WORSE_FROM) * len(versions.measures) / FALSE_ALARMS)
+    if failure := _failure_before_end(versions, measure, common, alarm):
+        return failure
     if len(common) < rows_min:
         number = f"both versions were measured at the same time in only {len(common)} of {rows_min} required intervals"
         reason = f"{measure.name}: {number if has_data[:, is_new].any() else 'no data of the new version'}"
@@ -254,7 +287,6 @@ def _compare(versions: Versions, measure: Measure, looks: int) -> Comparison:
     times_s = versions.times_s[common]
     settled_s = times_s[0] + min(WARM_UP_S, (times_s[-1] - times_s[0]) / 3.0)
     rows = common[times_s >= settled_s]
-    alarm = math.log(looks * len(WORSE_FROM) * len(versions.measures) / FALSE_ALARMS)
     is_old = ~is_new & ~_bad_servers(measure, ~is_new, rows, alarm)
     parts = {
         share: _part(measure, is_new, is_old, rows[int(share * len(rows)) :]) for share in {*WORSE_FROM, *GOOD_FROM}
@@ -266,10 +298,9 @@ def _compare(versions: Versions, measure: Measure, looks: int) -> Comparison:
     suspect = list(takewhile(lambda part: evidence(part) > 0.0, (parts[share] for share in reversed(WORSE_FROM))))
     if from_start and evidence(overall) > 0.0:
         suspect.append(_part(measure, is_new, is_old, common[times_s < settled_s]))
-    if any(evidence(part) >= alarm for part in suspect):
-        return described(max([*suspect, overall], key=evidence), Result.WORSE)
-    if measure.kind is Kind.ERRORS and _nats_of_bursts(measure, is_new, is_old, rows) >= alarm:
-        return described(parts[0.0], Result.WORSE)
+    is_clear = any(evidence(part) >= alarm for part in suspect)
+    if is_clear or (measure.kind is Kind.ERRORS and _nats_of_bursts(measure, is_new, is_old, rows) >= alarm):
+        return described(max([*suspect, overall], key=evidence) if is_clear else parts[0.0], Result.WORSE)
     if measure.kind is Kind.ERRORS and parts[0.0].new >= FAILING_SHARE:
         return described(parts[0.0], Result.UNCLEAR, "and so many failures hide any difference")
     enough = math.log(looks * len(GOOD_FROM) / FALSE_PASSES)
@@ -283,6 +314,22 @@ def _compare(versions: Versions, measure: Measure, looks: int) -> Comparison:
     if measure.kind is Kind.ERROR_COUNT:
         doubt = "which says little, as the number of requests was not recorded"
     return described(overall, Result.UNCLEAR, doubt)
+
+
+def _failure_before_end(
+    versions: Versions, measure: Measure, rows: NDArray[np.intp], alarm: float
+) -> Comparison | None:
+    """The result for a new version whose data ends after many failures: it will neither warm up nor send more."""
+    if measure.kind not in {Kind.ERRORS, Kind.CLIENT_ERRORS} or len(rows) < (1 if measure.is_by_chance else 2):
+        return None
+    with_data = measure.has_data.any(axis=1)
+    of_new = measure.has_data[with_data][:, versions.is_new].any(axis=1)
+    if not _gaps(of_new)[1][-1]:
+        return None
+    part = _part(measure, versions.is_new, ~versions.is_new, rows)
+    if part.new < part.old + ROUTE_WORSE_BY or _nats(measure, part, measure.kind.worse) < alarm:
+        return None
+    return _described(versions.times_s, measure, part, Result.WORSE, "after which its data ends")
 
 
 def _nats_of_bursts(measure: Measure, is_new: Bools, is_old: Bools, rows: NDArray[np.intp]) -> float:

@@ -15,10 +15,29 @@ import numpy as np
 from controller.backtest import recorded_fleet
 from controller.backtest.backtest import base_name
 from controller.backtest.canary import Bools, Kind, Measure, Versions, duration_text
+from controller.backtest.canary_routes import (
+    answers_in,
+    columns_by_answer,
+    route_in,
+    with_same_mix,
+    without_probes,
+    without_routes,
+)
+from controller.backtest.canary_work import Answers
 from controller.backtest.recorded_fleet import Meaning, RecordedSignal, as_share, counts_in, meaning_of, summed
 from controller.fleet.balancers.kind import Actuator, Member, ServerCounters
-from controller.fleet.discovery import Counted, discover, find_status
+from controller.fleet.discovery import USUAL, Counted, discover
 from controller.fleet.prometheus_client import NODE_LABELS, Prometheus, Span
+from controller.fleet.promql import Selector, label_sets, one_of
+from controller.fleet.request_labels import (
+    ISTIO_GRPC_LABEL,
+    METHOD_LABELS,
+    ROUTES_MAX,
+    Answer,
+    is_grpc_status,
+    is_probe,
+    route_labels,
+)
 from controller.plants.recorded.notation import Hints
 from controller.plants.recorded.plant import load
 from controller.plants.recorded.recording import Recording, increase
@@ -30,6 +49,8 @@ from metrics.observation import Activity, Count, Floats, columns_of
 
 SERVICE_LABELS = ("job", "proxy", "namespace", "app", "app_kubernetes_io_name")  # equal for servers with the same work
 RESTART_FALL = 0.1  # of what is left of all counters of a server; one series that expires takes less away
+ROUTE_VALUES_MAX = 2_000_000  # servers times routes times scrapes, up to which each route is read by itself
+SEARCH_STEPS = 20  # times at which new servers are looked for
 QUERY_S = 30.0
 BALANCER_S = 5.0
 
@@ -66,6 +87,7 @@ class Selection:
 
     new: Pattern
     old: Pattern | None
+    ignored_routes: Sequence[str] = ()  # patterns of the routes that are not compared
 
     def split(self, names: Sequence[Sequence[str]], services: Sequence[str]) -> tuple[list[int], Bools]:
         """The positions of the servers of both versions, and which of these are new.
@@ -114,17 +136,49 @@ def of_file(path: Path, hints: Hints, selection: Selection) -> Versions:
         ", ".join(dict.fromkeys(map(base_name, recording.counters))) or "none, each row is a separate measurement"
     )
     period = " to ".join(moment(float(recording.times_s[row])) for row in (0, -1))
-    notes = (f"recorded: {period}", f"read as cumulative counters: {counters}")
-    return replace(_of_recording(recording, selection, hints.worse), notes=notes)
+    versions = _of_recording(recording, selection, hints.worse)
+    return replace(versions, notes=(f"recorded: {period}", f"read as cumulative counters: {counters}", *versions.notes))
 
 
 def _of_recording(recording: Recording, selection: Selection, worse: str | None = None) -> Versions:
     """The versions in a recording; of the metric `worse`, higher is worse."""
     used, is_new = selection.split(*_names(recording))
     restarts = None if recording.restarts is None else recording.restarts[:, used]
-    selected = replace(recording, values=recording.values[:, used], restarts=restarts)
-    servers = tuple(recording.nodes[index] for index in used)
-    return Versions(recording.times_s, servers, is_new, list(measures_in(selected, is_new, worse)))
+    nodes = tuple(recording.nodes[index] for index in used)
+    selected = replace(recording, nodes=nodes, values=recording.values[:, used], restarts=restarts)
+    return versions_in(without_routes(selected, selection.ignored_routes), is_new, worse)
+
+
+def versions_in(recording: Recording, is_new: Bools, worse: str | None = None) -> Versions:
+    """What is compared of a recording that has only the servers of both versions."""
+    of_users, answers = without_probes(recording, is_new), list(answers_in(recording))
+    measures = list(measures_in(of_users, is_new, worse))
+    if (same_mix := with_same_mix(of_users, is_new)) is not None:
+        slowness = {Kind.DURATION, Kind.SLOW}
+        measures = [measure for measure in measures if measure.kind not in slowness]
+        measures += [measure for measure in measures_in(same_mix, is_new, worse) if measure.kind in slowness]
+    measures += [measure for own in answers for measure in _of_answers(own)]
+    return Versions(recording.times_s, recording.nodes, is_new, measures, _limits(answers), answers)
+
+
+def _of_answers(answers: Answers) -> Iterator[Measure]:
+    """The shares of rejections and of redirects that users get, if there are any."""
+    counts = answers.counts[:, :, ~answers.is_probe].sum(axis=2)
+    for text, answer in (("status 4xx", Answer.REJECTION), ("status 3xx", Answer.REDIRECT)):
+        if (amounts := counts[:, :, answer]).any():
+            yield Measure(
+                f"{text} ({answers.name})", Kind.CLIENT_ERRORS, amounts, counts.sum(axis=2), counts_requests=True
+            )
+
+
+def _limits(answers: Sequence[Answers]) -> tuple[str, ...]:
+    """A note on what the data cannot show."""
+    is_known = {
+        "routes": any(any(own.routes) for own in answers),
+        "3xx and 4xx": any(own.has_statuses for own in answers),
+    }
+    unknown = [name for name in is_known if not is_known[name]]
+    return (f"not compared, as the data does not show them: {', '.join(unknown)}",) if unknown else ()
 
 
 def _names(recording: Recording) -> tuple[list[tuple[str, ...]], Sequence[str]]:
@@ -154,9 +208,16 @@ class PrometheusSource:
         self._prometheus, self._selection, self._job = prometheus, selection, job
         self._start_s = prometheus.now_s(time.monotonic() + QUERY_S)
         self._metrics: list[Counted] = []  # empty until a new server has one
+        self._discovered: dict[tuple[object, ...], Counted] = {}  # also of targets that have gone since
 
     def collect(self) -> None:
-        """Do nothing, since Prometheus keeps all values."""
+        """Note at the start which metrics there are, as a version may crash early; Prometheus keeps all values."""
+        if not self._discovered:
+            self._discover()
+
+    def _discover(self) -> list[Counted]:
+        self._discovered |= {(own.metric, own.job, own.backend): own for own in discover(self._prometheus, self._job)}
+        return sorted(self._discovered.values(), key=lambda item: USUAL.index(item.metric))
 
     def versions(self) -> Versions:
         """The requests since the start."""
@@ -168,11 +229,12 @@ class PrometheusSource:
 
     def _find_metrics(self, now_s: float) -> list[Counted]:
         """Of errors and of durations the first metric that the new version has, in the jobs of both versions."""
-        items = discover(self._prometheus, self._job)
+        items, step_s = self._discover(), max((now_s - self._start_s) / SEARCH_STEPS, self.interval_s)
+        steps = int((now_s - self._start_s) / step_s)
         candidates: list[list[Counted]] = []
         for metric in dict.fromkeys(item.metric for item in items):
             own = [item for item in items if item.metric == metric]
-            names, services = _names(self._read(own, Span(now_s, self.interval_s)))
+            names, services = _names(self._read(own, Span(now_s - steps * step_s, step_s, steps + 1), is_brief=True))
             used, is_new = self._selection.split(names, services)
             jobs = {name for index in used for name in names[index]} if is_new.any() else set()
             candidates.append([item for item in own if f"job={item.job}" in jobs])
@@ -180,19 +242,49 @@ class PrometheusSource:
         durations = next((own for own in candidates if any(item.histogram for item in own)), [])
         return errors if errors is durations else [*errors, *durations]
 
-    def _read(self, items: Sequence[Counted], span: Span) -> Recording:
-        """The increase a second of these metrics, by server, status and bucket."""
+    def _selectors(self, item: Counted, span: Span) -> list[tuple[Selector, list[str]]]:
+        """What to read of a metric, each with the labels by which a server's series stay apart."""
+        statuses = sorted(item.bad.labels - item.of.labels) if item.bad else []
+        statuses = [*dict.fromkeys([*statuses, *filter(is_grpc_status, (*item.labels, ISTIO_GRPC_LABEL))])]
+        paths = [name for name in route_labels(item.labels) if name != item.metric.backend]
+        routes = [*paths, *(name for name in METHOD_LABELS if name in item.labels)] if paths else []
+        others: list[str] = []  # the values of the first label that show no work of users
+        if routes:
+            query = label_sets(item.of, span.end_s - span.start_s + item.interval_s, routes)
+            (table,) = self._prometheus.ask([query], Span(span.end_s, span.step_s), time.monotonic() + QUERY_S)
+            is_other = [
+                is_probe(route.path) or route.fits(self._selection.ignored_routes)
+                for route in map(route_in, table.labels)
+            ]
+            values = [labels.get(paths[0], "") for labels in table.labels]
+            of_users = {value for value, is_left_out in zip(values, is_other, strict=True) if not is_left_out}
+            others = sorted({*values} - of_users) if of_users else []
+            if len(values) > ROUTES_MAX or len(values) * len(item.requests) * span.count > ROUTE_VALUES_MAX:
+                routes = []
+
+        def part(selector: Selector, labels: Sequence[str], *, by_route: bool = True) -> tuple[Selector, list[str]]:
+            if routes and by_route:
+                return selector, [*labels, *routes]
+            return selector.where(paths[0], "!~", one_of(others[:ROUTES_MAX])) if others else selector, [*labels]
+
+        selectors = [part(item.of, statuses)]
+        if item.bad is not None and item.bad.name != item.of.name:  # errors have a counter of their own
+            selectors = [part(item.of, []), part(item.bad, [])]
+        if item.histogram is not None:
+            selectors.append(part(item.histogram.suffixed("_sum"), []))
+            selectors.append(part(item.histogram.suffixed("_bucket"), ["le"], by_route=False))
+        return selectors
+
+    def _read(self, items: Sequence[Counted], span: Span, *, is_brief: bool = False) -> Recording:
+        """The increase a second of these metrics, by server, route, status and bucket; only by server if `is_brief`."""
         label = self._selection.new.label
         series: dict[tuple[str, ...], dict[str, Floats]] = {}  # by the service and the names of a server
         for item in items:
             nodes = [name for name in dict.fromkeys((item.node, *NODE_LABELS)) if name in item.labels]
-            selectors = [(item.of, sorted(item.bad.labels - item.of.labels) if item.bad else [])]
+            selectors = [(item.of, list[str]())] if is_brief else self._selectors(item, span)
             usual_names: dict[str, str] = {}
-            if item.bad is not None and item.bad.name != item.of.name:  # errors have a counter of their own
-                selectors = [(item.of, []), (item.bad, [])]
+            if item.bad is not None and item.bad.name != item.of.name:
                 usual_names = {item.of.name: "requests_total", item.bad.name: "errors_total"}
-            if item.histogram is not None and span.count > 1:
-                selectors += [(item.histogram.suffixed("_sum"), []), (item.histogram.suffixed("_bucket"), ["le"])]
             selecting = ["job", label] if label.isidentifier() else ["job"]
             by_server = dict.fromkeys((*nodes, *SERVICE_LABELS, *selecting))
             queries = [f"sum by ({','.join([*by_server, *parts])}) ({selector})" for selector, parts in selectors]
@@ -205,7 +297,8 @@ class PrometheusSource:
                         *(f"{name}={own.get(name, '')}" for name in selecting),
                     )
                     metric = usual_names.get(selector.name, selector.name)
-                    metric += "".join(f"{{{name}={own.get(name, '')}}}" for name in parts)
+                    pairs = [f"{name}={own[name]}" for name in parts if name in own]
+                    metric += f"{{{','.join(pairs)}}}" if pairs else ""
                     series.setdefault((service, *names), {})[metric] = values
         return _recording(series, span)
 
@@ -236,34 +329,43 @@ class BalancerSource:
 
     def __init__(self, actuator: Actuator, counters: ServerCounters, selection: Selection) -> None:
         self._actuator, self._counters, self._selection = actuator, counters, selection
-        self._members: Sequence[Member] = ()
+        self._members: dict[str, Member] = {}  # also those that have left since
         self._activities: list[Activity] = []
 
     def collect(self) -> None:
         """Read the counters; the first time gives no counts yet."""
-        self._members = self._actuator.nodes(frozenset(), BALANCER_S)
-        names = tuple(member.name for member in self._members)
+        members = {member.name: member for member in self._actuator.nodes(frozenset(), BALANCER_S)}
+        self._members |= members
+        names = tuple(members)
         self._activities.append(self._counters.read(names, time.time(), time.monotonic() + BALANCER_S))
 
     def versions(self) -> Versions:
         """The requests since the first reading."""
-        members = self._members
+        members = [*self._members.values()]
         used, is_new = self._selection.split([(item.name,) for item in members], [item.service for item in members])
         servers = tuple(members[index].name for index in used)
         counts = [columns_of(item.counts, item.servers, servers) for item in self._activities]
         rows = np.array(counts, np.float64).swapaxes(0, 1)  # float64[len(Count), T, N]
         ended, given_up = rows[Count.ENDED], rows[Count.GIVEN_UP]
+        by_answer = np.nan_to_num([ended, rows[Count.REDIRECTED], rows[Count.REJECTED], rows[Count.ERRORS]])
+        by_answer[Answer.SUCCESS] = np.maximum(by_answer[Answer.SUCCESS] - by_answer[1:].sum(axis=0), 0.0)
+        services = {members[index].service for index in used}
+        peers = tuple(member.name for member in members if member.service in services)
+        unassigned = [columns_of(item.counts, item.servers, peers)[Count.SERVICE_REJECTED] for item in self._activities]
+        counts_by_answer = np.moveaxis(by_answer, 0, 2)[:, :, np.newaxis]
+        answers = Answers("balancer", ("",), np.zeros(1, np.bool_), counts_by_answer, float(np.nansum(unassigned)))
         measures = [
             Measure("errors", Kind.ERRORS, rows[Count.ERRORS], ended, counts_requests=True),
             Measure("given up by clients", Kind.CLIENT_ERRORS, given_up, ended + given_up, counts_requests=True),
             Measure("duration", Kind.DURATION, rows[Count.TOOK_MS] / 1000, rows[Count.ANSWERED], counts_requests=True),
+            *_of_answers(answers),
         ]
-        return Versions(np.array([item.at_s for item in self._activities]), servers, is_new, measures)
+        times_s = np.array([item.at_s for item in self._activities])
+        return Versions(times_s, servers, is_new, measures, _limits([answers]), [answers])
 
 
 # Finds what `canary.py` compares in the metrics of a recording: errors, durations, slow requests and restarts.
 
-_STATUS_LABEL = re.compile("code|status|class|outcome|result", re.IGNORECASE)
 _SUCCESS = re.compile("success.*(rat|percent|pct|%)|availability", re.IGNORECASE)
 _MILLISECONDS = re.compile(r"(^|_|\b)(ms|milli\w*)(_|\b|$)", re.IGNORECASE)
 _SECONDS = re.compile(r"seconds|(_|\b)s(_|\b|$)", re.IGNORECASE)
@@ -330,24 +432,12 @@ def _of_gauge(name: str, kind: Kind, values: Floats, requests: Floats | None) ->
 
 def _by_status(recording: Recording, name: str, columns: Sequence[int]) -> Iterator[Measure]:
     """The failed requests of a metric that counts all of them by their status; nothing for another metric."""
-    meaning = meaning_of(name)
-    is_count = meaning is Meaning.REQUESTS or (name.endswith(("_total", "_count")) and meaning is not Meaning.ERRORS)
-    labels = {column: recorded_fleet.labels_of(recording.metrics[column]) for column in columns}
-    names = sorted({label for own in labels.values() for label in own if _STATUS_LABEL.search(label)})
-    status = find_status({label: [own.get(label, "") for own in labels.values()] for label in names})
+    by_answer = columns_by_answer(recording, name, columns)
+    if not by_answer.keys() - {Answer.ERROR}:
+        return
     requests = counts_in(recording, columns)
-    if status is None and is_count and name in recording.by_status and not names:
-        yield Measure(f"errors ({name})", Kind.ERRORS, np.zeros_like(requests), requests, counts_requests=True)
-    elif status is not None and (is_count or meaning is Meaning.UNNAMED):
-        failed, refused = (
-            [column for column, own in labels.items() if re.fullmatch(pattern, own.get(status.label, ""))]
-            for pattern in (status.text, "4..")
-        )
-        if len(failed) < len(columns):
-            yield Measure(f"errors ({name})", Kind.ERRORS, counts_in(recording, failed), requests, counts_requests=True)
-        if refused:
-            amounts = counts_in(recording, refused)
-            yield Measure(f"status 4xx ({name})", Kind.CLIENT_ERRORS, amounts, requests, counts_requests=True)
+    failed = counts_in(recording, by_answer[Answer.ERROR]) if Answer.ERROR in by_answer else np.zeros_like(requests)
+    yield Measure(f"errors ({name})", Kind.ERRORS, failed, requests, counts_requests=True)
 
 
 def _of_buckets(recording: Recording, columns: Sequence[int], is_new: Bools, *, has_mean: bool) -> Iterator[Measure]:

@@ -22,9 +22,11 @@ from controller.backtest.rules import TrafficLog
 from controller.config import loader as configuration
 from controller.config.settings import SMALL, Config, for_size
 from controller.fleet.promql import windows_s
+from controller.fleet.request_labels import Answer, answer_of, is_grpc_status
 from controller.fleet.roles import ALIKE_TIMES, Levels, find_roles, name_pattern, usual_levels
 from controller.plants.recorded.notation import WORDS, Hints
 from controller.plants.recorded.recording import Recording
+from controller.plants.recorded.tables import HAPROXY_STATUSES
 from controller.report.event_text import named
 from metrics.fleet.evidence import LONGER_MAX, NATS_MIN
 from metrics.kpi import ERROR_RATIO
@@ -35,7 +37,7 @@ from metrics.time_text import duration
 SHARE_MAX = 2.0  # a higher share is in percent; those of rates may exceed 1 a little
 _PER_SECOND = re.compile(r"(\b|_)i?rate|per_?s(ec|_|\b)|/ ?s|[rq]ps", re.IGNORECASE)
 _PERCENT = re.compile("percent|pct|%", re.IGNORECASE)
-_LABEL = re.compile("([^{,=]+)=([^,}]*)")
+_LABEL = re.compile(r"([^,=]+)=(.*?)(?:,(?=[^,=]+=)|$)")  # a route may contain braces and commas
 _WORDS = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+|\d+(?:xx|XX)?")
 
 
@@ -168,16 +170,18 @@ def _mean_durations(split: dict[str, list[int]]) -> tuple[list[RecordedSignal], 
 
 
 def _failed(metric: str) -> bool:
-    """Whether a metric counts requests that failed, by a label such as status=503."""
+    """Whether a metric counts requests that failed, by a label such as status=503 or grpc_response_status=14."""
     return any(
-        (_STATUS.fullmatch(label) and _BAD_STATUS.fullmatch(value)) or (label, value.lower()) == ("success", "false")
+        (_STATUS.fullmatch(label) and _BAD_STATUS.fullmatch(value))
+        or (label, value.lower()) == ("success", "false")
+        or (is_grpc_status(label) and answer_of({label: value}) is Answer.ERROR)
         for label, value in labels_of(metric).items()
     )
 
 
 def labels_of(metric: str) -> dict[str, str]:
     """The labels in a metric's name, which distinguish its series."""
-    return dict(_LABEL.findall(metric.partition("{")[2]))
+    return dict(_LABEL.findall(metric.partition("{")[2].removesuffix("}")))
 
 
 LASTING_ROWS = 5  # a mean counts only if most of these latest rows are as high
@@ -472,6 +476,8 @@ def judge(
     """
     given_services = recording.services
     recording = with_roles(recording, worse)
+    if traffic:
+        traffic.only_service = recording.only_service
     fleet = RecordedFleet(recording, worse)
     sizes = [_usual_size(recording.values[:, servers]) for servers in fleet.members if len(servers) > 1]
     smallest = min(sizes, default=len(recording.nodes))
@@ -539,7 +545,7 @@ def _compared_metrics(metrics: Sequence[str], worse: str | None) -> set[str]:
 def _not_compared(metrics: Sequence[str], worse: str | None) -> list[str]:
     """A note of the metrics by which no server is judged."""
     used = set(map(base_name, _compared_metrics(metrics, worse)))
-    names = [name for name in dict.fromkeys(map(base_name, metrics)) if name not in used]
+    names = [name for name in dict.fromkeys(map(base_name, metrics)) if name not in {*used, *HAPROXY_STATUSES}]
     if not names:
         return []
     problem = "not compared:" if used else "no server can be judged by"

@@ -57,7 +57,6 @@ def run(options: argparse.Namespace) -> int:
         selection, hints = _selection(options), parsed(options.reading)
     except ValueError as error:
         return cli.usage_error("canary", error)
-    notes: Sequence[str] = ()
     if options.source is None:
         with ExitStack() as stack:
             verdict, servers = wait(_source(options, selection, stack), options.within)
@@ -65,10 +64,9 @@ def run(options: argparse.Namespace) -> int:
         try:
             versions = of_file(Path(options.source), hints, selection)
             verdict, servers = judge(versions), [versions.names(new=is_new) for is_new in (True, False)]
-            notes = versions.notes
         except EmptyRecordingError as error:
             verdict, servers = Verdict(Result.UNCLEAR, (str(error),)), [[], []]
-    document = _document(verdict, notes, *servers)
+    document = _document(verdict, *servers)
     contents = (json_bytes(document), _page(document).encode(), junit_of_checks("iace.canary", _checks(verdict)))
     if options.report is not None:
         write_files(options.report, dict(zip(FILES, contents, strict=True)))
@@ -87,7 +85,7 @@ def _selection(options: argparse.Namespace) -> Selection:
     new, old = Pattern.parse(options.new), Pattern.parse(options.old) if options.old else None
     if old is not None and old.label != new.label:
         raise ValueError("--new and --old must both select servers by name, or by the same label")
-    return Selection(new, old)
+    return Selection(new, old, options.ignored_routes)
 
 
 def _source(options: argparse.Namespace, selection: Selection, stack: ExitStack) -> Source:
@@ -135,7 +133,7 @@ def _collect_until(source: Source, end_s: float) -> None:
     source.collect()
 
 
-def _document(verdict: Verdict, notes: Sequence[str], new: Sequence[str], old: Sequence[str]) -> Json:
+def _document(verdict: Verdict, new: Sequence[str], old: Sequence[str]) -> Json:
     """The result as JSON values; docs/canary.schema.json describes them."""
     return {
         "schema_version": SCHEMA_VERSION,
@@ -146,7 +144,7 @@ def _document(verdict: Verdict, notes: Sequence[str], new: Sequence[str], old: S
         "causes": list(verdict.causes),
         "new": list(new),
         "old": list(old),
-        "notes": list(notes),
+        "notes": list(verdict.notes),
         "comparisons": [jsonable(asdict(item)) for item in verdict.comparisons],
     }
 

@@ -51,6 +51,8 @@ def add_commands(commands: cli.Commands) -> None:
     recording = "one recording that holds both versions, in any format that `iace backtest` reads"
     cli.add_argument(canary, "--from FILE", recording, action=cli.Once)
     cli.add_argument(canary, "--within DURATION", "wait this long at most (default %(default)s)", default="15m")
+    route = "do not compare this route, such as '/admin/*' or 'POST /v1/login'; may be repeated"
+    cli.add_argument(canary, "--ignore-route PATTERN", route, dest="ignored_routes", action="append", default=[])
     cli.add_argument(canary, "--as")
     _add_prometheus_access(canary)
     cli.add_argument(canary, "--format")
@@ -185,8 +187,8 @@ def _notify(options: argparse.Namespace) -> int:
 def _canary(options: argparse.Namespace) -> int:
     """Say whether a new version is as good as the old one, for pipelines.
 
-    Compare the errors, durations and restarts of a new version with those of the old one at the same time. Ends as soon
-    as the result is clear. Only differences that users notice count. Nothing is changed. See docs/ci.md.
+    Compare the routes, answers, durations and restarts of a new version with those of the old one at the same time.
+    Ends as soon as the result is clear. Only differences that users notice count. Nothing is changed. See docs/ci.md.
 
     Examples:
       iace canary --prometheus http://127.0.0.1:9090 --new version=2.4.1 --within 15m

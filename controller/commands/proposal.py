@@ -20,6 +20,7 @@ from controller.fleet.balancers.kind import Backend
 from controller.fleet.balancers.settings import KINDS
 from controller.fleet.discovery import Choice, Counted
 from controller.fleet.prometheus_client import Moment, Prometheus, TokenRefusedError
+from controller.fleet.request_labels import ISTIO_GRPC_LABEL, failed_calls
 from controller.report.event_text import printable
 from controller.system.doctor_findings import listed
 from controller.system.text import toml_string, toml_value
@@ -311,6 +312,8 @@ def _facts(counter: Counted, service_term: str) -> Iterator[str]:
     if counter.statuses and counter.bad is not None and not counter.metric.bad:
         label = next(iter(counter.bad.labels - counter.of.labels))
         yield _comment(f"label {label} holds the status; seen: {listed(counter.statuses)}")
+    if counter.bad is not None and failed_calls(counter.bad):
+        yield _comment(f"failed calls of gRPC count as errors too, by the label {ISTIO_GRPC_LABEL}")
 
 
 def _actuator(proposal: Proposal) -> Iterator[str]:

@@ -23,6 +23,16 @@ from controller.fleet.balancers.kubernetes import NAMESPACE_OF
 from controller.fleet.nodes import NodeIndex
 from controller.fleet.prometheus_client import NATIVE_HISTOGRAM, NODE_LABELS, Moment, Prometheus, scrape_interval_s
 from controller.fleet.promql import Selector, of_targets, parse_selector
+from controller.fleet.request_labels import (
+    FAILED_WORD,
+    GRPC_ERROR_NUMBERS,
+    GRPC_ERRORS,
+    GRPC_OTHERS,
+    GRPC_PYTHON,
+    ISTIO_GRPC_LABEL,
+    STATUS_LABEL,
+    is_grpc_status,
+)
 from controller.fleet.settings import SignalKind
 from controller.fleet.survey import EXAMPLES
 from metrics.number_text import counted
@@ -83,16 +93,7 @@ class RequestMetric:
 _TABLE = tomllib.loads(Path(__file__).with_name("usual_metrics.toml").read_text(encoding="utf-8"))
 USUAL = tuple(RequestMetric(name, **fields) for name, fields in _TABLE.items())
 
-_STATUS_LABEL = re.compile(r"code|status|outcome|result", re.IGNORECASE)
-_GRPC_ERRORS = "unknown|deadline_?exceeded|unimplemented|internal|unavailable|data_?loss"
-_GRPC_OTHERS = (
-    "ok|cancell?ed|invalid_?argument|not_?found|already_?exists|permission_?denied|resource_?exhausted|"
-    "failed_?precondition|aborted|out_?of_?range|unauthenticated"
-)
-_GRPC_PYTHON = r"(StatusCode\.)?"  # as Python's interceptors write them
-_GRPC_WORDS = re.compile(f"{_GRPC_PYTHON}({_GRPC_OTHERS}|{_GRPC_ERRORS})", re.IGNORECASE)
-_GRPC_NUMBERS = "2|4|12|13|14|15"  # the same errors as above
-_FAILED = re.compile(r"(server_?)?error|fail(ed|ure)?", re.IGNORECASE)
+_GRPC_WORDS = re.compile(f"{GRPC_PYTHON}({GRPC_OTHERS}|{GRPC_ERRORS})", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,11 +125,11 @@ def find_status(values: Mapping[str, Iterable[str]]) -> Status | None:
             return Status(label, "=", f"5{text[1:]}")
     for label, recent in distinct.items():
         if recent and all(map(_GRPC_WORDS.fullmatch, recent)):
-            prefix = _GRPC_PYTHON if any("." in text for text in recent) else ""
-            return Status(label, "=~", f"(?i:{prefix}({_GRPC_ERRORS}))" if prefix else f"(?i:{_GRPC_ERRORS})")
+            prefix = GRPC_PYTHON if any("." in text for text in recent) else ""
+            return Status(label, "=~", f"(?i:{prefix}({GRPC_ERRORS}))" if prefix else f"(?i:{GRPC_ERRORS})")
         if "grpc" in label and recent and all(map(str.isdecimal, recent)):
-            return Status(label, "=~", _GRPC_NUMBERS)
-    return next((Status(label, "=", text) for label, text in texts if _FAILED.fullmatch(text)), None)
+            return Status(label, "=~", GRPC_ERROR_NUMBERS)
+    return next((Status(label, "=", text) for label, text in texts if FAILED_WORD.fullmatch(text)), None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -244,12 +245,20 @@ def _counted(
     if node is None:
         return  # its series cannot be assigned to nodes
     interval_s = scrape_interval_s(of_targets(requests, examples.labels), moment)
-    values = {label: _values(moment, requests, label) for label in labels if _STATUS_LABEL.search(label)}
+    values = {label: _values(moment, requests, label) for label in labels if STATUS_LABEL.search(label)}
     status = find_status(values)
     has_buckets, signals = f"{metric.name}_bucket" in exported, dict[str, Mapping[str, Any]]()
     for signal in metric.signals:
         if _needed(signal) <= exported:
             signals.setdefault(signal["name"], signal)
+    # A failed call of gRPC has HTTP's status 200. The signal for errors adds those of Istio by itself.
+    grpc = find_status(
+        {label: own for label, own in values.items() if is_grpc_status(label) and label != ISTIO_GRPC_LABEL}
+    )
+    if grpc is not None and grpc != status:
+        failed = Selector(metric.counter, ()).where(grpc.label, grpc.operator, grpc.text)
+        why = "Calls of gRPC that failed, which have a good status of HTTP."
+        signals["grpc_errors"] = {"name": "grpc_errors", "why": why, "bad": str(failed), "of": metric.counter}
     for backend in _values(moment, requests, metric.backend) if metric.backend else (None,):
         selector = requests if backend is None else requests.where(metric.backend, "=", backend)
         bad = None if status is None else selector.where(status.label, status.operator, status.text)

@@ -125,14 +125,14 @@ def windows_s(scrape_interval_s: float) -> tuple[float, ...]:
     return tuple(max(least_s, math.ceil(scrapes * scrape_interval_s - 1e-9)) for least_s, scrapes in _WINDOWS)
 
 
-def increase(selector: Selector, window_s: float, labels: Sequence[str]) -> str:
-    """The increase of counters in the window that ends at the time of the query."""
-    return _sum(labels, f"increase({selector}[{_duration(window_s)}])")
+def increase(selector: Selector, window_s: float, labels: Sequence[str], also: Sequence[Selector] = ()) -> str:
+    """The increase of counters in the window that ends at the time of the query; of those in `also` too, each once."""
+    return _sum(labels, " or ".join(f"increase({own}[{_duration(window_s)}])" for own in (selector, *also)))
 
 
-def increase_if_any(selector: Selector, window_s: float, labels: Sequence[str]) -> str:
+def increase_if_any(selector: Selector, window_s: float, labels: Sequence[str], also: Sequence[Selector] = ()) -> str:
     """The same as `increase`, but without a value in place of 0, which is cheaper for counters of rare events."""
-    return _sum(labels, f"increase({selector}[{_duration(window_s)}]) > 0")
+    return _sum(labels, " or ".join(f"increase({own}[{_duration(window_s)}]) > 0" for own in (selector, *also)))
 
 
 def increase_up_to(buckets: Selector, bounds: Iterable[str], window_s: float, node: Sequence[str]) -> str:

@@ -18,6 +18,7 @@ import numpy as np
 from controller.fleet import promql
 from controller.fleet.nodes import NodesOfSeries, Services
 from controller.fleet.prometheus_client import Prometheus, Span, Table
+from controller.fleet.request_labels import failed_calls
 from controller.fleet.signal_kinds import Errors, Queried, Signal, Slow
 from controller.fleet.survey import Restarts
 from metrics.fleet.evidence import route_surplus_min, sum_of_others
@@ -106,7 +107,7 @@ class QuietServices:
         queried, window_s = query.queried, self._window_s(query, block.step_s)
         text = queried.queries([window_s, *self._windows_s[1:]], self._services.labels)[query.number]
         if isinstance(queried, Errors) and query.counts_errors:
-            text = promql.increase_if_any(queried.bad, window_s, queried.node)
+            text = promql.increase_if_any(queried.bad, window_s, queried.node, failed_calls(queried.bad))
         key, is_urgent = (text, block), block == self._blocks[0]
         if key not in self._sent or (is_urgent and self._sent[key].cancel()):
             step_s = query.ticks * block.step_s

@@ -21,6 +21,7 @@ from numpy.typing import NDArray
 from controller.fleet import promql
 from controller.fleet.prometheus_client import NATIVE_HISTOGRAM, Moment, Prometheus, Span
 from controller.fleet.promql import Selector, parse_selector
+from controller.fleet.request_labels import failed_calls
 from controller.fleet.settings import FleetSettings, SignalKind, SignalSettings
 from metrics.fleet.histograms import median_duration, slow_requests
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
@@ -169,7 +170,7 @@ class Errors(Signal):
 
     def queries(self, windows_s: Sequence[float], group: Sequence[str]) -> list[str]:
         """Return a query for all requests and one for the bad ones of each window."""
-        bad = [promql.increase(self.bad, window_s, self.node) for window_s in windows_s]
+        bad = [promql.increase(self.bad, window_s, self.node, failed_calls(self.bad)) for window_s in windows_s]
         return [*Signal.queries(self, windows_s, group), *bad]
 
     def read(self, windows_s: Sequence[float], rows: Floats, topology: Topology) -> RequestCounts:
@@ -183,8 +184,9 @@ class Errors(Signal):
 
     def route_queries(self, windows_s: Sequence[float]) -> list[str]:
         """Return a query for all requests and one for the bad ones of each window, by node and route."""
-        labels, counters = (*self.node, *self.route), (self.measure, self.bad) if self.route else ()
-        return [promql.increase(counter, window_s, labels) for counter in counters for window_s in windows_s]
+        labels = (*self.node, *self.route)
+        counters = ((self.measure, ()), (self.bad, failed_calls(self.bad))) if self.route else ()
+        return [promql.increase(own, window_s, labels, also) for own, also in counters for window_s in windows_s]
 
     def read_routes(self, cube: RouteCube, nodes: NDArray[np.intp], fleet: FleetSettings) -> RouteCounts:
         """Convert the answers to `route_queries` for one tick and service."""

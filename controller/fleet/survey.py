@@ -21,6 +21,7 @@ from controller.fleet.balancers.kubernetes import of_namespace
 from controller.fleet.nodes import NO_NODE, Labels, NodeIndex, Placed, group_name, node_text, with_unique_nodes
 from controller.fleet.prometheus_client import NODE_LABELS, Moment, scrape_interval_s
 from controller.fleet.promql import TARGET, Selector, of_targets, parse_selector
+from controller.fleet.request_labels import METHOD_LABELS, ROUTES_MAX, route_labels
 from controller.fleet.settings import FleetSettings, SignalKind
 from controller.fleet.signal_kinds import LOOK_S, Gauge, Queried, Signal, make_signal
 from controller.system.doctor_findings import listed
@@ -329,25 +330,7 @@ def _restarts(signal_series: Sequence[Placed], index: NodeIndex, moment: Moment)
     return Restarts(starts if len(with_start_time) else None, None if is_complete else counter, node=signal.node)
 
 
-# The names that common clients, frameworks and proxies use; the first match counts.
-_LABELS = (
-    ("uri",),
-    ("http_route",),
-    ("route",),
-    ("handler",),
-    ("path",),
-    ("view",),
-    ("controller", "action"),
-    ("endpoint",),
-    ("grpc_service", "grpc_method"),
-    ("rpc_service", "rpc_method"),
-    ("rpc_method",),
-    ("model_name",),  # of inference servers
-    ("model",),
-)
-_METHODS = ("method", "http_request_method", "http_method")
 _DURATION = re.compile(r"seconds|latency|duration|response_time|_ms$")  # in the name of a metric
-ROUTES_MAX = 200  # more are probably paths with identifiers, not routes
 
 
 def with_routes(signals: Sequence[Signal], moment: Moment) -> list[Signal]:
@@ -357,23 +340,23 @@ def with_routes(signals: Sequence[Signal], moment: Moment) -> list[Signal]:
         PlantError: Prometheus does not answer as expected.
     """
     examples = moment.ask(*(f"topk(1, {signal.measure})" for signal in signals))
-    route_labels: dict[str, tuple[str, ...]] = {}
+    by_signal: dict[str, tuple[str, ...]] = {}
     for signal, table in zip(signals, examples, strict=True):
         available = {label for labels in table.labels for label, value in labels.items() if value} - {*signal.node}
-        labels = next((names for names in _LABELS if available.issuperset(names)), ())
-        methods = tuple(label for label in _METHODS if label in available)
+        labels = route_labels(available)
+        methods = tuple(label for label in METHOD_LABELS if label in available)
         # A gauge may have methods alone, each with a different usual value.
-        route_labels[signal.name] = (*methods, *labels) if labels or not signal.counts_requests else ()
+        by_signal[signal.name] = (*methods, *labels) if labels or not signal.counts_requests else ()
         if signal.kind is SignalKind.GAUGE and ("quantile" in available or _DURATION.search(signal.measure.name)):
             # Durations cannot be added up, so every label that tells the series of one node apart is part of a route.
             (own,) = moment.ask(str(signal.among(table.labels).measure))
             varying = [name for name in sorted(available) if len({labels.get(name) for labels in own.labels}) > 1]
-            route_labels[signal.name] = tuple(dict.fromkeys((*route_labels[signal.name], *varying)))
-    with_labels = [signal for signal in signals if route_labels[signal.name]]
+            by_signal[signal.name] = tuple(dict.fromkeys((*by_signal[signal.name], *varying)))
+    with_labels = [signal for signal in signals if by_signal[signal.name]]
     route_counts = moment.ask(
-        *(f"count(count by ({','.join(route_labels[signal.name])}) ({signal.measure}))" for signal in with_labels)
+        *(f"count(count by ({','.join(by_signal[signal.name])}) ({signal.measure}))" for signal in with_labels)
     )
     for signal, table in zip(with_labels, route_counts, strict=True):
         if not table.values.size or not table.values[0, 0] <= ROUTES_MAX:
-            route_labels[signal.name] = ()
-    return [replace(signal, route=route_labels.get(signal.name, ())) for signal in signals]
+            by_signal[signal.name] = ()
+    return [replace(signal, route=by_signal.get(signal.name, ())) for signal in signals]

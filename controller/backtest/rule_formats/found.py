@@ -7,15 +7,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from controller.backtest.rules import Rule, Target
+from controller.fleet.request_labels import is_health_path
 
 DURATION_MIN_S, NUMBER_MAX = 0.1, 10**9
 GROUPS_MAX, REPEATS_MAX = 8, 3  # in a regular expression, and in each of its alternatives
 NAME_MAX = 100  # characters of a name that a regular expression is tried on
 _UNITS_S = {"us": 1e-6, "ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.0, "w": 604_800.0}
 _PART = re.compile(r"((?:\d+\.?\d*|\.\d+)(?:e-?\d+)?)(us|ms|s|m|h|d|w)")
-_HEALTH_WORD = re.compile(r"(is|lb)?(health(y|z|checks?)?|readiness|liveness|heartbeat|actuator)")
-_STATE_WORD = re.compile(r"(is|lb|keep)?(ready|a?live|ping|status|check|probe|version|up|hc|ok|startup|metrics)z?")
-_FILLER_WORD = re.compile(r"is|lb|app|api|server|service|haproxy|nginx|stub|fpm|php|html?|txt|json|aspx|jsp|cgi")
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,11 +112,5 @@ def short_text(value: object, length: int = 40) -> str:
 
 
 def target_of(path: str) -> Target:
-    """What a check of this path tests, by its whole words: /checkout and /shipping are ordinary pages."""
-    segments = [
-        re.findall(r"[a-z]+", re.sub(r"(?<=[a-z])(?=[A-Z])", "-", segment).lower())
-        for segment in path.partition("?")[0].rstrip("/").split("/")
-    ]
-    last = [word for word in segments[-1] if not _FILLER_WORD.fullmatch(word)]
-    is_health = any(_HEALTH_WORD.fullmatch(word) for words in segments for word in words)
-    return Target.ENDPOINT if is_health or (last and all(map(_STATE_WORD.fullmatch, last))) else Target.PAGE
+    """What a check of this path tests."""
+    return Target.ENDPOINT if is_health_path(path) else Target.PAGE

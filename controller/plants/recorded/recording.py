@@ -26,6 +26,7 @@ from controller.plants.recorded.series_names import (
     has_status,
     is_count_of,
     named,
+    only_service,
     totals_note,
 )
 from metrics.errors import BadDataError
@@ -70,6 +71,7 @@ class Recording:
     restarts: Floats | None = None  # float64[T, N], 1 where a node's counters began again; None without counters
     # By node and metric, the start of the first period in which values are in the file, but could not be used.
     unread_s: Mapping[tuple[str, str], float] = field(default_factory=dict)
+    only_service: str = ""  # the name of the service if the file has just one
 
     @property
     def share(self) -> float:
@@ -178,6 +180,7 @@ def recording_of(intake: Intake, source: str, hints: Hints, *, last_s: float | N
         notes=tuple(intake.notes),
         by_status=frozenset(item.metric.partition("{")[0] for item in names if has_status(item)),
         aliases=dict(aliases),
+        only_service=only_service(names),
         restarts=np.delete(restarts, sums, axis=1) if counters else None,
         unread_s=_unread_periods(names, times_s),
     )

@@ -16,6 +16,7 @@ from operator import itemgetter
 
 import numpy as np
 
+from controller.fleet.request_labels import Answer, answer_of, is_grpc_status, route_labels
 from controller.plants.recorded.notation import WORDS, Hints, plain_name
 from controller.plants.recorded.samples import GRAVITY, Intake, Samples, Series
 from metrics.errors import BadDataError
@@ -39,7 +40,7 @@ VALUE = "value"  # the name of a metric without one
 TITLE, TABLE = "title above", "table number"  # the labels for a table's title, and for its place among several
 LABELS_SHOWN, NAMES_SHOWN, ALIKE_SHOWN = 8, 5, 3  # in a message
 STATUS = re.compile("[1-5]xx|200|201|204|206|30[1-8]|4[0-3]\\d|499|50[0-4]|p\\d\\d+")
-_FAILED = re.compile(rf"(?:{OTHER_LABELS.pattern})=[45](?:\d\d|xx)|grpc_\w*code=(?!ok$).*", re.IGNORECASE)
+_FAILED = re.compile(rf"(?:{OTHER_LABELS.pattern})=[45](?:\d\d|xx)", re.IGNORECASE)
 _AGGREGATE = re.compile(r"mean|average|avg|sum|max|min|median|last|first", re.IGNORECASE)
 _MEASURED = frozenset({"name", "_measurement", "measurement"})
 _DOMAIN_END = re.compile(r"com|net|org|int\w*|local\w*|lan|corp|cloud|\w\w|\d.*")
@@ -322,7 +323,8 @@ def _remove_ports(items: Sequence[Names]) -> None:
 
 def has_status(item: Names) -> bool:
     """Whether a label has the status of the requests that a series counts."""
-    return any(STATUS.fullmatch(value) and not value.startswith("p") for value in item.labels.values())
+    is_of_http = any(STATUS.fullmatch(value) and not value.startswith("p") for value in item.labels.values())
+    return is_of_http or any(map(is_grpc_status, item.labels))
 
 
 def _unused_statuses(items: Sequence[Names]) -> list[str]:
@@ -348,10 +350,14 @@ def _number_tables(items: Sequence[Names], samples: Samples) -> list[str]:
 def _add_labels(items: Sequence[Names], samples: Samples) -> None:
     """Add to each metric's name the labels that distinguish values of the same node and time, or only count errors."""
     labels = {(item.metric, *pair) for item in items for pair in item.labels.items()}
-    failed = {label for label in labels if _FAILED.fullmatch("=".join(label[1:]))}
+    failed = {label for label in labels if _is_failure(*label[1:])}
     # One server may count only errors, and the others none.
     needed = {label[:2] for label in failed if label[0].endswith(("_total", "_count"))}
     needed |= {label[:2] for label in failed} - {label[:2] for label in labels - failed}
+    # One server may also count only redirects, or only another route than the others.
+    varying = {label for label, values in Counter(label[:2] for label in labels).items() if values > 1}
+    of_work = {label[:2] for label in labels if route_labels([label[1]]) or answer_of({label[1]: label[2]})}
+    needed |= {label for label in varying & of_work if label[0].endswith(("_total", "_count"))}
     ambiguous = _coinciding(samples, [(item.node, item.metric) for item in items], ("series",))
     firsts: dict[tuple[str, str], Names] = {}
     for item in (item for item in items if (item.node, item.metric) in ambiguous):
@@ -360,6 +366,11 @@ def _add_labels(items: Sequence[Names], samples: Samples) -> None:
     for item in items:
         parts = [f"{name}={value}" for name, value in item.labels.items() if (item.metric, name) in needed]
         item.metric += f"{{{','.join(parts)}}}" if parts else ""
+
+
+def _is_failure(label: str, value: str) -> bool:
+    is_of_grpc = is_grpc_status(label) and answer_of({label: value}) not in {None, Answer.SUCCESS}
+    return is_of_grpc or _FAILED.fullmatch(f"{label}={value}") is not None
 
 
 def _coinciding(samples: Samples, keys: Sequence[Hashable], different: Sequence[str]) -> set[Hashable]:
@@ -401,6 +412,15 @@ def _services_of(items: Sequence[Names], samples: Samples, hint: str | None) -> 
             only = {node: service for node, service in pairs if of_node[node] == 1}
             return [service or only.get(node, "") for node, service in zip(nodes, services, strict=True)]
     return [""] * len(nodes)
+
+
+def only_service(items: Sequence[Names]) -> str:
+    """The name of the service that all series have in common; "" without one."""
+    for label in (*WORDS["labels"]["balancer"], *WORDS["labels"]["service"]):
+        values = {value for item in items for name, value in item.labels.items() if name.lower() == label}
+        if values:
+            return values.pop() if len(values) == 1 else ""
+    return ""
 
 
 def _has_namesakes(items: Sequence[Names], services: Sequence[str], samples: Samples) -> bool:

@@ -111,7 +111,7 @@ def _plain_tables(header: Row, lines: Sequence[Line]) -> Iterator[tuple[Row, Seq
     begins = [index for index, name in enumerate(header) if name in repeated[:1]]
     parts = list(pairwise([*begins, len(header)]))
     if {"pxname", "svname"} <= set(map(str.lower, header)):
-        yield list(_HAPROXY), _haproxy_rows([name.lower() for name in header], lines)
+        yield [*_HAPROXY, *HAPROXY_STATUSES], _haproxy_rows([name.lower() for name in header], lines)
     elif has_times_as_columns(header) and not any(map(is_time_name, header)):
         is_name = [not is_moment(name) for name in header]
         times = [index for index, name in enumerate(header) if is_moment(name)]
@@ -127,6 +127,7 @@ def _plain_tables(header: Row, lines: Sequence[Line]) -> Iterator[tuple[Row, Seq
 
 
 _HAPROXY = ("time", "pxname", "svname", "requests_total", "errors_total", "unanswered_errors_total", "response_seconds")
+HAPROXY_STATUSES = ("status_3xx_total", "status_4xx_total")  # for `iace canary`
 _SERVER = "2"  # HAProxy's type of a row about a server
 
 
@@ -141,7 +142,7 @@ def _haproxy_rows(header: Row, lines: Sequence[Line]) -> list[Line]:
             response_s = str(int(fields["rtime"]) / 1000) if fields["rtime"].isdecimal() else ""
             names = [time_within(" ".join(compress(row, is_time)).strip()), fields["pxname"], fields["svname"]]
             values = [fields["req_tot"] or fields["stot"], fields["hrsp_5xx"], str(unanswered), response_s]
-            rows.append((number, names + values))
+            rows.append((number, [*names, *values, fields["hrsp_3xx"], fields["hrsp_4xx"]]))
     return rows
 
 

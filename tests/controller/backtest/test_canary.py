@@ -1,5 +1,6 @@
 """`iace canary` says whether a new version is as good as the old one, and never so without evidence."""
 
+import itertools
 import json
 import random
 import re
@@ -8,18 +9,21 @@ import time
 from contextlib import closing
 from functools import partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from types import SimpleNamespace
 from xml.etree import ElementTree as ET
 
 import jsonschema
+import numpy as np
 import pytest
 import real_servers
 from repository import ROOT
 from waiting import until
 
 from controller.backtest.canary import judge
-from controller.backtest.canary_data import Pattern, PrometheusSource, Selection
+from controller.backtest.canary_data import BalancerSource, Pattern, PrometheusSource, Selection
 from controller.cli import main
 from controller.fleet.prometheus_client import Prometheus
+from metrics.observation import Count
 
 START_S, STEP_S, ROWS = 1_766_566_800, 15, 120
 GOOD, WORSE, UNCLEAR = 0, 1, 61
@@ -117,7 +121,98 @@ def both(name, of_old, of_new):
     return old() + new() + old(of_old, name) + new(of_new, name)
 
 
+USUAL = {("/", "200"): 300, ("/checkout", "200"): 2, ("/users/{id}", "200"): 30, ("/healthz", "200"): 45}
+
+
+def counters(of_new, of_old=USUAL, labels=("handler", "code"), name="http_requests_total", rows=range(ROWS)):
+    """Counters of three old servers and a new one, from the requests in each row for each combination of labels."""
+    return [
+        series(
+            lambda row, a_row=a_row: round(row * a_row, 3),
+            name,
+            pod=pod,
+            rows=rows if pod == "web-canary" else range(ROWS),
+            **{label: value for label, value in zip(labels, values, strict=True) if value},
+        )
+        for pod, own in {"web-1": of_old, "web-2": of_old, "web-3": of_old, "web-canary": of_new}.items()
+        for values, a_row in own.items()
+    ]
+
+
+def answering(route, code):
+    """The usual requests, of which all on a route get this status."""
+    return {(own, code if route in (own, "*") else usual): a_row for (own, usual), a_row in USUAL.items()}
+
+
+def istio(of_new):
+    """Counters of Istio's proxies by the statuses of HTTP and gRPC; all calls of the old version succeed."""
+    return counters(of_new, {("200", "0"): 300}, ("response_code", "grpc_response_status"), "istio_requests_total")
+
+
+def timed(of_new, of_old):
+    """The sums and counts of a histogram, from the requests in each row and their duration, by route."""
+    parts = {"count": lambda requests, _s: requests, "sum": lambda requests, took_s: requests * took_s}
+    return [
+        item
+        for part, value in parts.items()
+        for item in counters(
+            *({(route,): value(*own) for route, own in version.items()} for version in (of_new, of_old)),
+            labels=("handler",),
+            name=f"http_request_duration_seconds_{part}",
+        )
+    ]
+
+
+WITHOUT_CHECKOUT = {key: a_row for key, a_row in USUAL.items() if key[0] != "/checkout"}
+FAST_AND_SLOW = {"/": (200, 0.02), "/report": (100, 1.0)}
 SITUATIONS = {
+    "the same routes": (counters(USUAL), GOOD),
+    "a tenth of the requests": (counters({key: a_row / 10 for key, a_row in USUAL.items()}), GOOD),
+    "a further route": (counters({**USUAL, ("/new", "200"): 50}), GOOD),
+    "a scanner at the new server": (counters({**USUAL, ("/users/{id}", "404"): 15}), GOOD),
+    "pages from the cache": (counters(answering("/", "304")), GOOD),
+    "a route of one old server": ([*counters(USUAL), counters({}, {("/cron", "200"): 5})[0]], GOOD),
+    "only probes": (counters({("/healthz", "200"): 300}), UNCLEAR),
+    "only probes of another name": (counters({("/knock", "200"): 300}, {("/", "200"): 300}), UNCLEAR),
+    "only health checks of gRPC": (
+        counters(
+            {("grpc.health.v1.Health", "Check", "OK"): 300},
+            {("grpc.health.v1.Health", "Check", "OK"): 300, ("shop.Cart", "Add", "OK"): 300},
+            ("grpc_service", "grpc_method", "grpc_code"),
+            "grpc_server_handled_total",
+        ),
+        UNCLEAR,
+    ),
+    "probes dilute its errors": (
+        counters(
+            {("/", "200"): 19, ("/", "500"): 1, ("/readyz", "200"): 300}, {("/", "200"): 300, ("/readyz", "200"): 300}
+        ),
+        WORSE,
+    ),
+    "a small route gets no request": (counters(WITHOUT_CHECKOUT), UNCLEAR),
+    "a small route fails": (counters(answering("/checkout", "500")), WORSE),
+    "a small route is not found": (counters(answering("/checkout", "404")), WORSE),
+    "a small route redirects": (counters(answering("/checkout", "302")), WORSE),
+    "a small route fails, by a counter of errors": (
+        counters(*[{("/",): 300, ("/pay",): 1}] * 2, ("path",), "requests_total")
+        + counters({("/",): 0, ("/pay",): 1}, {("/",): 0, ("/pay",): 0}, ("path",), "errors_total"),
+        WORSE,
+    ),
+    "everything redirects": (counters(answering("*", "307")), WORSE),
+    "redirects only": (only_status("http_requests_total", code=("200", "307")), WORSE),
+    "pages in place of redirects": (only_status("http_requests_total", code=("302", "200")), UNCLEAR),
+    "all routes are lost": (counters({("none", "404"): 330, ("/healthz", "200"): 45}), WORSE),
+    "gRPC behind Istio": (istio({("200", "0"): 300}), GOOD),
+    "gRPC fails behind Istio": (istio({("200", "14"): 300}), WORSE),
+    "gRPC is refused behind Istio": (istio({("200", "7"): 300}), WORSE),
+    "clients give up behind Istio": (istio({("0", ""): 300}), WORSE),
+    "more of a slow route": (timed({"/": (100, 0.02), "/report": (200, 1.0)}, FAST_AND_SLOW), GOOD),
+    "less of a route that became slower": (timed({"/": (270, 0.02), "/report": (30, 2.0)}, FAST_AND_SLOW), WORSE),
+    "half of the requests fail, then it crashes": (old() + new(0.5, rows=range(8)), WORSE),
+    "the same with three counts": (
+        counters({("/", "200"): 150, ("/", "500"): 150}, {("/", "200"): 300}, rows=range(3)),
+        WORSE,
+    ),
     "only the tail is slower": (histogram(0.8, 0.97, 0.97), WORSE),
     "a small shift across a bucket": (histogram(0.4, 0.9, 1), GOOD),
     "buckets alone": (histogram(0.6, 0.99, 1, mean_s=None), GOOD),
@@ -211,6 +306,61 @@ def test_errors_that_stand_still_are_a_counter(servers, rows, tmp_path, capsys):
     assert "| restarts | 0 | 0 | 2 |" in (tmp_path / "canary.md").read_text()
 
 
+def test_the_result_names_the_route_and_routes_can_be_ignored(canary):
+    """A route that was renamed on purpose need not stop every release."""
+    failing, missing = counters(answering("/checkout", "500")), counters(WITHOUT_CHECKOUT)
+    result = canary(failing)[1]
+    assert result["causes"][0].startswith("errors on /checkout: 100 % with the new version, 0 % with")
+    jsonschema.validate(result, json.loads((ROOT / "docs" / "canary.schema.json").read_text()))
+    assert "0 requests on /checkout" in canary(missing)[1]["causes"][0]
+    assert [canary(own, "--ignore-route", "/check*")[0] for own in (failing, missing)] == [GOOD, GOOD]
+    assert canary(old() + new())[1]["notes"][-1].endswith("routes, 3xx and 4xx")
+
+
+@pytest.mark.parametrize(
+    ("header", "line"),
+    [
+        ("time,node,requests,errors,4xx", "{time},{pod},{all},0,{lost}"),
+        ("time,node,status_200,status_301", "{time},{pod},{good},{lost}"),
+        ("time,pxname,svname,stot,econ,eresp,hrsp_3xx,hrsp_4xx,hrsp_5xx", "{time},shop,{pod},{all},0,0,0,{lost},0"),
+    ],
+    ids=["a column of 4xx", "a column for each status", "show stat"],
+)
+def test_statuses_in_the_columns_of_a_table_are_compared(header, line, tmp_path):
+    """A version that answers nothing but these is worse, although it has no errors."""
+    lines = [header]
+    for row, pod in itertools.product(range(1, 30), ("web-1", "web-2", "web-canary")):
+        every, lost = 300 * row, 300 * row if pod == "web-canary" else row
+        lines.append(line.format(time=START_S + STEP_S * row, pod=pod, all=every, good=every - lost, lost=lost))
+    (tmp_path / "table.csv").write_text("\n".join(lines))
+    assert main(["canary", "--from", str(tmp_path / "table.csv"), "--new", "web-canary"]) == WORSE
+
+
+@pytest.mark.parametrize(
+    ("server", "count", "number", "result"),
+    [
+        (2, Count.REJECTED, 1, "good"),
+        (2, Count.REJECTED, 100, "worse"),
+        (2, Count.REDIRECTED, 100, "worse"),
+        (0, Count.SERVICE_REJECTED, 10, "good"),
+        (0, Count.SERVICE_REJECTED, 100, "unclear"),
+    ],
+)
+def test_a_balancer_shows_the_kinds_of_answers(server, count, number, result):
+    """Where it counts them only for the whole service, as Envoy may, they must be too few to be the new version's."""
+    names, seconds = ("web-1", "web-2", "web-canary"), itertools.count()
+    counts = np.zeros((len(Count), len(names)))
+    counts[[Count.ENDED, Count.ANSWERED, Count.TOOK_MS]], counts[count, server] = 100, number
+    members = [SimpleNamespace(name=name, service="shop") for name in names]
+    balancer = SimpleNamespace(
+        nodes=lambda *_: members, read=lambda *_: SimpleNamespace(at_s=next(seconds), servers=names, counts=counts)
+    )
+    source = BalancerSource(balancer, balancer, Selection(Pattern.parse("web-canary"), None))
+    for _ in range(60):
+        source.collect()
+    assert judge(source.versions()).result == result
+
+
 def test_versions_are_selected_by_a_label(canary):
     """`version=v2` works for one row of each version, and for servers that were upgraded in place."""
     rows = [series(0.002, version="v1"), series(0.25, version="v2")]
@@ -272,6 +422,14 @@ VERSIONS = {
     "restarting": ("shop", 0.002, 0, 4),
     "unrelated": ("db", 0.3, 0, 10**6),
 }
+# Further versions: the status and the share of each route, and in another job the status of all calls of gRPC.
+ROUTES = {"/": (200, 1), "/pay/{id}": (200, 0.004), "/healthz": (200, 1)}
+WORK = {
+    "before": (ROUTES, 0),
+    "alike": (ROUTES, 0),
+    "broken": ({**ROUTES, "/pay/{id}": (500, 0.004)}, 14),
+    "idle": ({"/healthz": (200, 1)}, 0),
+}
 
 
 class Exporter(BaseHTTPRequestHandler):
@@ -290,6 +448,18 @@ class Exporter(BaseHTTPRequestHandler):
             parts[f"http_request_duration_seconds_count{{{labels}}}"] = 1
             parts[f"http_request_duration_seconds_sum{{{labels}}}"] = 0.05
             lines += [f"{name} {count * share}\n" for name, share in parts.items()]
+        count = 1000 * self.server.scrapes
+        for version, (routes, status) in WORK.items():
+            labels = f'version="{version}",instance="{version}:80"'
+            for route, (code, share) in routes.items():
+                own = f'job="routed",{labels},method="GET",handler="{route}",code="{code}"'
+                parts = {f"count{{{own}}}": 1, f"sum{{{own}}}": 0.05}
+                parts |= {f'bucket{{{own},le="{le}"}}': 1 for le in ("0.1", "+Inf")}
+                lines += [
+                    f"http_request_duration_seconds_{name} {count * share * part}\n" for name, part in parts.items()
+                ]
+            own = f'job="mesh",{labels},reporter="destination",response_code="200",grpc_response_status="{status}"'
+            lines.append(f"istio_requests_total{{{own}}} {count}\n")
         self.send_response(200)
         self.send_header("Content-Type", "text/plain; version=0.0.4")
         self.end_headers()
@@ -343,6 +513,32 @@ def test_prometheus_shows_what_to_compare(prometheus):
             assert set(versions.names(new=False)) == {"old:80", "failing:80", "stalling:80", "restarting:80"}
 
 
+def test_prometheus_shows_whether_both_versions_do_the_same_work(prometheus):
+    """Routes and the statuses of gRPC are read without configuration."""
+    expected = {
+        ("routed", "alike"): ("good", "errors"),
+        ("routed", "broken"): ("worse", "errors on GET /pay/{id}: 100 %"),
+        ("routed", "idle"): ("unclear", "only probes (GET /healthz)"),
+        ("mesh", "alike"): ("good", "errors"),
+        ("mesh", "broken"): ("worse", "errors (istio_requests_total): 100 %"),
+    }
+
+    def has_verdict(key):
+        time.sleep(0.5)  # spares the processor
+        verdict = judge(sources[key].versions())
+        return verdict.result == expected[key][0] and expected[key][1] in " ".join(verdict.causes)
+
+    with closing(Prometheus(prometheus)) as client:
+        sources = {
+            (job, name): PrometheusSource(
+                client, Selection(Pattern("version", name), Pattern("version", "before")), job
+            )
+            for job, name in expected
+        }
+        for key in expected:
+            until(partial(has_verdict, key), lambda key=key: judge(sources[key].versions()), 120)
+
+
 def test_a_second_recording_is_refused(capsys):
     """It would replace the first one, which may be the bad one."""
     with pytest.raises(SystemExit, match="2"):
@@ -372,8 +568,9 @@ def test_options_that_do_not_fit_are_refused(options, tmp_path, capsys):
             "shop-wf6d8c7b9-w2k4p",
         ),
         (old() + new(rows=[119]), 61, "web-canary"),
+        (istio({("200", "14"): 300}), 1, "web-canary"),
     ],
-    ids=["good", "fails every request", "versions", "new pods", "a single value"],
+    ids=["good", "fails every request", "versions", "new pods", "a single value", "gRPC behind Istio"],
 )
 def test_a_backtest_fails_on_isolations(recording, code, reason, tmp_path, capsys):
     """`iace backtest --fail-on-isolation` also fails if there is no verdict on a server, and names it."""
