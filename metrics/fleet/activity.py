@@ -194,16 +194,22 @@ class _Rows:
     def __init__(self, span_s: float) -> None:
         self._span_s = span_s
         self._rows: deque[tuple[float, NDArray[np.float32]]] = deque()
+        self._sums: dict[tuple[float, float], NDArray[np.float32]] = {}  # of all servers, until the rows change
 
     def add(self, at_s: float, row: NDArray[np.float32]) -> None:
+        self._sums.clear()
         self._rows.append((at_s, row))
         while self._rows[0][0] <= at_s - self._span_s:
             self._rows.popleft()
 
     def total(self, from_s: float, to_s: float, servers: NDArray[np.intp] | slice = _ALL) -> NDArray[np.float32]:
         """The sum of the rows after `from_s` until `to_s`, 0 without any; of the servers with these indices."""
-        rows = [row[:, servers] for at_s, row in self._rows if from_s < at_s <= to_s]
-        return np.sum(rows, axis=0, dtype=np.float32) if rows else np.zeros_like(self._rows[-1][1][:, servers])
+        if (from_s, to_s) not in self._sums:
+            total = self._sums[from_s, to_s] = np.zeros_like(self._rows[-1][1])
+            for at_s, row in self._rows:
+                if from_s < at_s <= to_s:
+                    total += row
+        return self._sums[from_s, to_s][:, servers].copy()
 
     def since(self, from_s: float, row: int, nodes: NDArray[np.intp]) -> tuple[Floats, Floats]:
         """float64[T], the times after `from_s`, and float64[T, n], what a row has of these servers then."""
@@ -222,6 +228,7 @@ class _Rows:
             (at_s, np.where(positions < 0, 0.0, row[..., positions]).astype(row.dtype)) for at_s, row in self._rows
         ]
         self._rows = deque(rearranged)
+        self._sums.clear()
 
 
 class ActivityEvidence:
