@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_left
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import numpy as np
@@ -250,6 +250,7 @@ class Cluster:
         if (latest := self.ledger.latest_tick) is not None and latest.inputs is not None:
             self._emission.record(latest.inputs, latest.emission)
         self._plan = FaultPlan(membership, noise)
+        self._before_misconfiguration: dict[str, Parameters] = {}  # by the id of the fault
         self._standing: Participation | None = None
         self._fields: OrderParameters | None = None
 
@@ -313,9 +314,16 @@ class Cluster:
         except InvalidRequestError:
             self._plan.clear(fault.id)
             raise
+        if fault.parameters:
+            self._before_misconfiguration[fault.id] = self.parameters
+            self.apply(replace(self.parameters, **fault.parameters))
 
     def clear(self, fault_id: str) -> bool:
         """Ends a fault from the next tick on; returns whether it was active. A damaged ledger stays damaged."""
+        if (before := self._before_misconfiguration.pop(fault_id, None)) is not None:
+            misconfigured = next(fault.parameters for fault in self.faults if fault.id == fault_id)
+            unchanged = [name for name, value in misconfigured.items() if getattr(self.parameters, name) == value]
+            self.apply(replace(self.parameters, **{name: getattr(before, name) for name in unchanged}))
         return self._plan.clear(fault_id)
 
     def step(self) -> Snapshot:

@@ -19,6 +19,7 @@ from numpy.typing import NDArray
 
 from qecs.dynamics import OFFERED_LOAD, Environment, Noise, Stream
 from qecs.errors import InvalidRequestError
+from qecs.parameters import BOUNDS
 
 if TYPE_CHECKING:
     from qecs.cluster import Membership
@@ -56,6 +57,8 @@ class FaultKind(StrEnum):
     """The environment moves to the values given in `channels`."""
     SURGE = "surge"
     """Demand rises to the magnitude (1 is normal)."""
+    MISCONFIGURED = "misconfigured"
+    """The cluster's `parameters` are set once; clearing the fault restores those that still have these values."""
     TAMPERING = "tampering"
     """A recorded block body is altered."""
     FORK = "fork"
@@ -84,7 +87,7 @@ class KindRules:
     low: float = 0.0  # smallest magnitude allowed
     high: float = 0.0  # largest magnitude allowed
     ramps: bool = False  # whether its strength can rise gradually
-    lasting: bool = False  # whether it changes the ledger immediately and permanently, so that it has no duration
+    lasting: bool = False  # whether it changes the ledger or the parameters once, so that it has no duration
     whole: bool = False  # whether the magnitude is a count, and so an integer
     fraction: float | None = None  # default share of the nodes that it hits, or None
 
@@ -102,6 +105,7 @@ RULES: Mapping[str, KindRules] = {
     FaultKind.SENSOR_BIAS: KindRules(Targets.ALL_NODES, 0.8, -math.pi, math.pi, ramps=True),
     FaultKind.DRIFT: KindRules(Targets.NONE, ramps=True),
     FaultKind.SURGE: KindRules(Targets.NONE, 1.6, 0.25, 10.0, ramps=True),
+    FaultKind.MISCONFIGURED: KindRules(Targets.NONE, lasting=True),
     FaultKind.TAMPERING: KindRules(Targets.NONE, lasting=True),
     FaultKind.FORK: KindRules(Targets.NODES, 3.0, 1.0, 1e6, lasting=True, whole=True),
     FaultKind.INFLATION: KindRules(Targets.NODES, 1000.0, 1.0, 1e12, lasting=True, whole=True),
@@ -124,6 +128,7 @@ TICKS_MAX = 10**9
 _FLAPPING_SILENT_TICKS = 10
 _ID = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _TARGET_KEYS = ("nodes", "count", "fraction", "cluster")
+_RANGES = {"channels": CHANNELS, "parameters": BOUNDS}  # of the keys whose value is an object of numbers
 _ALLOWED_TARGET_KEYS: Mapping[Targets, tuple[str, ...]] = {
     Targets.NODES: _TARGET_KEYS,
     Targets.ALL_NODES: _TARGET_KEYS,
@@ -153,6 +158,7 @@ class Fault:
     channels: Mapping[str, float] = field(default_factory=dict, hash=False)  # for a drift, where each channel moves to
     duration_ticks: int = 0  # how long it lasts; 0 means until it is cleared
     ramp_ticks: int = 0  # how long it takes to reach its full strength
+    parameters: Mapping[str, float] = field(default_factory=dict, hash=False)  # those that a misconfiguration sets
 
     def __post_init__(self) -> None:
         problems = fault_problems(self._stated())
@@ -194,9 +200,10 @@ class Fault:
 
     def _stated(self) -> dict[str, Any]:
         """The fields that differ from their defaults."""
-        defaults: dict[str, object] = {spec.name: spec.default for spec in fields(self)} | {"channels": {}}
+        defaults: dict[str, object] = {spec.name: spec.default for spec in fields(self)}
+        defaults |= {name: {} for name in _RANGES}
         return {
-            name: dict(value) if name == "channels" else value
+            name: dict(value) if name in _RANGES else value
             for name, default in defaults.items()
             if (value := getattr(self, name)) != default
         }
@@ -218,11 +225,14 @@ def fault_problems(data: Mapping[str, Any]) -> list[str]:
         problems.append(f"only one of {', '.join(targets)} can be given")
     if kind == FaultKind.DRIFT and not data.get("channels"):
         problems.append(f"channels ({', '.join(CHANNELS)}) are required for a drift")
+    if kind == FaultKind.MISCONFIGURED and not data.get("parameters"):
+        problems.append(f"parameters ({', '.join(BOUNDS)}) are required for a misconfiguration")
     allowed = {
         **dict.fromkeys(_TARGET_KEYS, False),
         **dict.fromkeys(_ALLOWED_TARGET_KEYS[rules.targets], True),
         "magnitude": rules.magnitude is not None,
         "channels": kind == FaultKind.DRIFT,
+        "parameters": kind == FaultKind.MISCONFIGURED,
         "duration_ticks": not rules.lasting,
         "ramp_ticks": rules.ramps,
     }
@@ -249,12 +259,13 @@ def _violated_rule(key: str, value: Any, rules: KindRules) -> str | None:  # noq
         case "magnitude":
             fits = _is_number(value) and rules.low <= value <= rules.high and not (rules.whole and value != int(value))
             expected = f"{'an integer ' if rules.whole else ''}between {rules.low:g} and {rules.high:g}"
-        case "channels":
+        case "channels" | "parameters":
+            bounds = _RANGES[key]
             fits = isinstance(value, Mapping) and all(
-                name in CHANNELS and _is_number(number) and CHANNELS[name][0] <= number <= CHANNELS[name][1]
+                name in bounds and _is_number(number) and bounds[name][0] <= number <= bounds[name][1]
                 for name, number in value.items()
             )
-            ranges = ", ".join(f"{name} from {low:g} to {high:g}" for name, (low, high) in CHANNELS.items())
+            ranges = ", ".join(f"{name} from {low:g} to {high:g}" for name, (low, high) in bounds.items())
             expected = f"an object with {ranges}"
         case _:
             fits, expected = _is_whole(value) and 0 <= value <= TICKS_MAX, f"an integer from 0 to {TICKS_MAX}"
@@ -356,7 +367,7 @@ def combined(faults: Iterable[tuple[Placed, float]], nodes: int, noise: Noise) -
                 )
             case FaultKind.DRIFT | FaultKind.SURGE:
                 effects.environment = _drifted(effects.environment, fault, level)
-            case _:  # What damages the ledger has acted when it was injected.
+            case _:  # What changes the ledger or the parameters has acted when it was injected.
                 pass
     return effects
 

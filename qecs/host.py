@@ -420,10 +420,11 @@ class ClusterHost:
 
     def _end_abandoned_tests(self) -> None:
         """End the faults and the parameter trial of controllers whose lease has ended."""
-        for fault in [fault for fault, epoch in self._fault_epochs.items() if self.gate.is_abandoned(epoch)]:
-            del self._fault_epochs[fault]
-            self.cluster.clear(fault)
         if self._trial is not None and self.gate.is_abandoned(self._trial[1]):
             _log.warning("a controller has gone during a trial: the parameters are those before it again")
             self.cluster.apply(self._trial[0])
             self._trial = None
+        # After the trial, whose rollback may bring back a misconfiguration.
+        for fault in [fault for fault, epoch in self._fault_epochs.items() if self.gate.is_abandoned(epoch)]:
+            del self._fault_epochs[fault]
+            self.cluster.clear(fault)

@@ -40,7 +40,7 @@ SAMPLES_MIN = 2.0
 ABORT_TICKS = 5
 ABORT_RISE = 0.03  # rise of the violation that ends a trial early
 BLIND_FACTOR = 2  # a window may span this many times its length, if KPIs are unknown in between
-FIGURES = ("objective", "violation", "coherence", "gas", "action_cost")
+FIGURES = ("objective", "violation", "coherence", "gas", "action_cost", "delta_entropy")
 
 
 class Window:
@@ -60,11 +60,16 @@ class Window:
         shortfall = max(0.0, tuner.COHERENCE_MIN - coherence) + max(0.0, tuner.GAS_MIN - gas)
         objective = action_cost + 5 * abs(delta_entropy) + shortfall
         violation = shortfall + max(0.0, action_cost - tuner.ACTION_COST_MAX)
-        self._samples.append((self._tick, objective, violation, coherence, gas, action_cost))
+        self._samples.append((self._tick, objective, violation, coherence, gas, action_cost, abs(delta_entropy)))
 
     def clear(self) -> None:
         """Drop all ticks, because they belong to another regime."""
         self._samples.clear()
+
+    def keep_latest(self, ticks: int) -> None:
+        """Drop all but so many of the latest ticks."""
+        while len(self._samples) > ticks:
+            self._samples.popleft()
 
     def __len__(self) -> int:
         return len(self._samples)
@@ -123,6 +128,18 @@ def compare(
     else:
         effect = Effect.IMPROVED if fall > beyond and not saving else Effect.INCONCLUSIVE
     return Comparison(effect, fall, beyond)
+
+
+def compare_supply(before: Mapping[str, float], after: Mapping[str, float], policy: tuner.HealingPolicy) -> Comparison:
+    """Judge a trial of α that should bring ΔH back within its limit; it must not harm the other KPIs."""
+    others = compare(before, after, policy)
+    if others.effect is Effect.WORSE:
+        return others
+    fall = before[tuner.SUPPLY_KPI] - after[tuner.SUPPLY_KPI]
+    beyond = noise(before, after, tuner.SUPPLY_KPI, policy.level)
+    if after[tuner.SUPPLY_KPI] <= tuner.DELTA_ENTROPY_MAX:
+        return Comparison(Effect.HEALED, fall, beyond)
+    return Comparison(Effect.IMPROVED if fall > beyond else Effect.INCONCLUSIVE, fall, beyond)
 
 
 def noise(before: Mapping[str, float], after: Mapping[str, float], figure: str, level: float) -> float:
@@ -230,6 +247,8 @@ class TrialGovernance:
         need = self._gate.need(tick)
         if need is None:
             self._idle_ticks = 0
+            if self._stabilise_supply(draft, tick, forbidden_by):
+                return
             if self._policy.preventive and draft.state.phase is Phase.GOVERNING:
                 self._optimise(draft, tick, forbidden_by)
             return
@@ -315,6 +334,20 @@ class TrialGovernance:
             return self._supply.relieve(tick.parameters, change, tick.assessment)
         return change
 
+    def _stabilise_supply(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> bool:
+        """Try a step of α if the supply has driven ΔH out of its limit; returns whether one is needed."""
+        is_breached = tuner.SUPPLY_KPI in tick.assessment.unhealthy()
+        change = None if tick.parameters is None else self._supply.stabilise(tick.parameters)
+        if change is None or not (is_breached or self._policy.preventive):
+            return False
+        need = tuner.Need(breached=(tuner.SUPPLY_KPI,)) if is_breached else tuner.Need(heading=(tuner.SUPPLY_KPI,))
+        refusal = self._gate.forbid(draft.state, tick, forbidden_by, need)
+        if refusal is None:
+            self._try(draft, tick, change, need)
+        else:
+            draft.refuse(refusal)
+        return True
+
     def _optimise(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> None:
         """Try a change that restores margins, saves cost or keeps the supply level, while no KPI needs a trial."""
         state, policy, assessment, parameters = draft.state, self._policy, tick.assessment, tick.parameters
@@ -356,7 +389,7 @@ class TrialGovernance:
             to=change.parameters.as_dict(),
             direction=change.direction,
             reason=change.reason,
-            diagnosis=tuner.diagnose(tick.assessment, need),
+            diagnosis=tuner.diagnose(tick.assessment, need, parameters),
             baseline=baseline,
             tokens=policy.tokens(state.trial_tokens, draft.now_s - state.trial_tokens_at_s) - 1.0,
             **known(proposal=need.proposal),
@@ -440,14 +473,23 @@ class TrialGovernance:
         return tuner.next_change(self._policy, draft.state, tick.assessment, parameters, need) is not None
 
     def _judge(self, draft: Draft, trial: Trial, tick: Assessed, *, last: bool) -> None:
-        measured, policy = self._measured(), self._policy
+        policy = self._policy
+        latest = self._window.measure(policy.measure_ticks)
+        was_violated = trial.baseline["violation"] > policy.min_effect
+        if last and was_violated and latest is not None and latest["violation"] <= policy.min_effect:
+            self._window.keep_latest(policy.measure_ticks)  # the backlog from before the trial took the first window
+        measured = self._measured()
         if measured is None:
             return
         saving = trial.direction == IMPROVEMENT
-        comparison = compare(trial.baseline, measured, policy, saving=saving)
+        for_supply = trial.direction == ALPHA and trial.baseline.get(tuner.SUPPLY_KPI, 0.0) > tuner.DELTA_ENTROPY_MAX
+        if for_supply and not was_violated:
+            comparison = compare_supply(trial.baseline, measured, policy)
+        else:
+            comparison = compare(trial.baseline, measured, policy, saving=saving)
         if comparison.effect in (Effect.HEALED, Effect.IMPROVED):
             reason = "less cost, and the limits hold" if saving else "the limits still hold"
-            if trial.baseline["violation"] > policy.min_effect:
+            if for_supply or was_violated:
                 reason = str(comparison.effect)
             self._keep(draft, tick, reason, comparison)
         elif trial.direction == ALPHA and comparison.effect is Effect.INCONCLUSIVE:
@@ -456,6 +498,8 @@ class TrialGovernance:
         elif comparison.effect is Effect.WORSE or last:
             worse = comparison.effect is Effect.WORSE
             reason = "the trial made things worse" if worse else "no improvement beyond the noise"
+            if worse and measured["violation"] <= policy.min_effect and _is_rollback_worse(trial, tick.assessment):
+                reason = "the limits hold at a higher cost than before"  # that comes from the environment
             self._end(draft, trial, tick, reason, RollbackFault.VALUES, comparison)
 
     def _end(

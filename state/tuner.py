@@ -2,7 +2,8 @@
 
 If HARU has identified the environment, its model chooses the couplings; if it cannot (a plant that shows no phases),
 the fixed-step rule does. α follows the supply by feed-forward, slowly and only while everything else is well, because
-it moves balances, not phases. `trials.py` runs the trial.
+it moves balances, not phases; it follows at once if the supply changes so fast that ΔH leaves its limit. `trials.py`
+runs the trial.
 
 Source: docs/model.md sections 2, 5 and 6.
 """
@@ -28,6 +29,7 @@ from state.nodes.bad_nodes import DRIFT_SPREAD
 COHERENCE_MIN = 0.90  # the constraints of J, fixed weights: docs/model.md section 2
 GAS_MIN = 0.95
 ACTION_COST_MAX = 0.05
+DELTA_ENTROPY_MAX = 0.002
 SMOOTHING_TICKS = 15  # length of the KPIs' averages
 HOUR_S = 3600.0
 DIGITS = 6  # significant digits of a proposed coupling, for readability
@@ -145,22 +147,26 @@ TUNABLE_KPIS: Mapping[str, tuple[str, ...]] = {
     "gas": _COUPLINGS,
     "action_cost": (*_COUPLINGS, "action_cost_limit", "alpha"),
 }
+SUPPLY_KPI = "delta_entropy"  # it includes the change of the supply, which α alone controls
 MOVED_FACTOR = 1.5  # a part of the environment is reported if it differs from the healthy one by this factor
 MOVED_MIN = 0.01  # and by this amount
 
 
-def diagnose(assessment: Assessment, need: Need) -> dict[str, object]:
+def diagnose(assessment: Assessment, need: Need, parameters: Parameters | None = None) -> dict[str, object]:
     """The diagnosis as JSON values for the journal: the cause, the parameters that can help, and the evidence."""
     by_nodes = _is_fault_of_nodes(assessment, need)
-    helping = set[str]().union(*(TUNABLE_KPIS[name] for name in need.kpis)) if not by_nodes else ()
+    parameters_of = {**TUNABLE_KPIS, SUPPLY_KPI: ("alpha",)}
+    if assessment.environment is not None and parameters and tuning.is_throttled(assessment.environment, parameters):
+        parameters_of |= {name: (*names, "action_cost_limit") for name, names in TUNABLE_KPIS.items()}
+    helping = set[str]().union(*(parameters_of[name] for name in need.kpis)) if not by_nodes else ()
     return {
         "cause": "nodes" if by_nodes else "environment" if need.kpis else "unknown",
         "breached": list(need.breached),
         "heading": list(need.heading),
         "parameters": sorted(helping),
         "costliest": _costliest(assessment, need),
-        "evidence": {name: value for name, value in _evidence(assessment, need.kpis) if math.isfinite(value)},
-        "moved": list(_moved(assessment.environment)),
+        "evidence": {name: value for name, value in _evidence(assessment, need, parameters) if math.isfinite(value)},
+        "moved": list(moved(assessment.environment)),
     }
 
 
@@ -170,7 +176,7 @@ def _summary(assessment: Assessment, need: Need) -> str:
     parts = [f"{', '.join(need.breached)} outside limits"] if need.breached else []
     parts += [f"{', '.join(need.heading)} about to leave the limits"] if need.heading else []
     parts += [f"{costliest} costs most"] if costliest else []
-    return "; ".join([*parts, *_moved(assessment.environment)])
+    return "; ".join([*parts, *moved(assessment.environment)])
 
 
 def _is_fault_of_nodes(assessment: Assessment, need: Need) -> bool:
@@ -185,9 +191,11 @@ def _costliest(assessment: Assessment, need: Need) -> str:
     return max(assessment.costs.as_dict().items(), key=lambda item: item[1])[0]
 
 
-def _evidence(assessment: Assessment, kpis: tuple[str, ...]) -> Iterator[tuple[str, float]]:
-    for name in kpis:
+def _evidence(assessment: Assessment, need: Need, parameters: Parameters | None) -> Iterator[tuple[str, float]]:
+    for name in need.kpis:
         yield name, assessment.kpis[name].value
+        if name in TUNABLE_KPIS and assessment.environment is not None and parameters is not None:
+            yield f"{name}_untuned", getattr(tuning.outlook(assessment.environment, parameters), name)
         if name in assessment.forecasts:
             yield f"{name}_forecast", assessment.forecasts[name].mean
     if assessment.reading is not None:
@@ -212,7 +220,7 @@ def _figures(environment: Environment) -> dict[str, float]:
     }
 
 
-def _moved(environment: Environment | None) -> Iterator[str]:
+def moved(environment: Environment | None) -> Iterator[str]:
     """What in the environment differs from a healthy one, in words."""
     usual = _figures(Environment())
     for name, value in (_figures(environment) if environment is not None else {}).items():
@@ -263,7 +271,8 @@ def next_change(
     gained = proposal.present.objective - proposal.expected.objective
     if not need.breached and gained <= policy.early_gain / state.trust:
         return None
-    return Change(GRAY_BOX, proposal.parameters, f"{_summary(assessment, need)}; {proposal.reason}")
+    throttled = "; effort is at I_lim" if tuning.is_throttled(environment, parameters) else ""
+    return Change(GRAY_BOX, proposal.parameters, f"{_summary(assessment, need)}{throttled}; {proposal.reason}")
 
 
 def propose(
@@ -345,6 +354,8 @@ SUPPLY_TICKS = 30.0
 REWARD_MIN = 0.005  # excess of C over its target below which α mints next to nothing
 ALPHA_STEP_MIN = 0.05
 RELIEF_PULL = 15.0  # of the balances of nodes that shed: back within some five minutes, where the supply may take 35
+ENTROPY_TICKS = 10  # over which ΔH is taken
+SUPPLY_SHARE = 0.5  # of the limit of ΔH, from which the change of the supply is a cause of its breach
 
 
 class SupplyBalance:
@@ -354,6 +365,8 @@ class SupplyBalance:
         self._policy = policy
         self._burn, self._coherence = Ewma(SUPPLY_TICKS), Ewma(SUPPLY_TICKS)
         self._target = self._supply = self._genesis = math.nan
+        self._growth = Ewma(SMOOTHING_TICKS)  # of the supply in a tick, as a share of it
+        self.is_running_away = False  # the supply has driven ΔH out of its limit, and still changes fast
 
     def count(self, assessment: Assessment) -> None:
         """Add one tick."""
@@ -363,6 +376,19 @@ class SupplyBalance:
         self._target, self._supply = (kpis.get(name, math.nan) for name in ("gas_target", "supply"))
         if assessment.topology is not None:
             self._genesis = float(len(assessment.topology.nodes) * plant_model.GENESIS_BALANCE)
+        if self._supply > 0.0:
+            self._growth.update((kpis.get("emission", math.nan) - kpis.get("burned", math.nan)) / self._supply)
+        is_fast = abs(self._growth.value) * ENTROPY_TICKS > SUPPLY_SHARE * DELTA_ENTROPY_MAX
+        self.is_running_away = is_fast and (self.is_running_away or SUPPLY_KPI in assessment.unhealthy())
+
+    def stabilise(self, parameters: Parameters) -> Change | None:
+        """A step of α against a supply that runs away; None if it does not, or if α cannot change that."""
+        if not (self.is_running_away and self._coherence.value - self._target > REWARD_MIN):
+            return None
+        growth = self._growth.value
+        trend = f"the supply {'grows' if growth > 0.0 else 'shrinks'} by {60.0 * abs(growth):.1%} in 60 ticks"
+        change = self._step(parameters, self._supply, tuning.SUPPLY_PULL, f"{trend}; α {{:.2f}} would balance it")
+        return None if change is None or (change.parameters.alpha - parameters.alpha) * growth > 0.0 else change
 
     def next_alpha(self, parameters: Parameters) -> Change | None:
         """A step of α that brings the supply back, or None if it is close enough or α cannot change it."""

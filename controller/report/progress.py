@@ -284,8 +284,8 @@ def _fleet_status(status: RunStatus) -> str:
 
 def summary(record: RunRecord, paths: Sequence[Path], *, is_fleet: bool = False) -> RenderableType:
     """The summary at the end of a run: what happened, the verdict, what to do, and the path of the report."""
-    tables = () if is_fleet else (run_summary.phases, run_summary.kpis, run_summary.isolations, run_summary.blocked)
-    parts: list[RenderableType] = [_table(table) for make in tables if (table := make(record)).rows]
+    tables = (run_summary.phases, run_summary.kpis, run_summary.isolations, run_summary.blocked, run_summary.healing)
+    parts: list[RenderableType] = [] if is_fleet else [_table(table) for make in tables if (table := make(record)).rows]
     if outcome := record.outcome:
         verdict = f"{outcome.verdict}  {outcome.code.name}, exit code {int(outcome.code)}"
         verdict, *causes = run_summary.fleet_result(record, outcome) if is_fleet else (verdict, *outcome.causes)
@@ -303,9 +303,10 @@ def _table(summary_: run_summary.Table) -> RenderableType:
     table = FittedTable(summary_.title, optional=_OPTIONAL)
     for name in header:
         table.add_column(name, no_wrap=name in _UNWRAPPED)
-    for row in rows[:ROWS_MAX]:
+    rows_max = ROWS_MAX * summary_.rows_per_entry
+    for row in rows[:rows_max]:
         table.add_row(*(Text(printable(cell), _STYLES.get(cell, "")) for cell in row))
-    more = [Text(f"and {len(rows) - ROWS_MAX} more, all in the report", "dim")] if len(rows) > ROWS_MAX else []
+    more = [Text(f"and {len(rows) - rows_max} more, all in the report", "dim")] if len(rows) > rows_max else []
     return Group(table, *more)
 
 

@@ -24,6 +24,7 @@ from controller.report.event_text import (
     why_refused,
 )
 from controller.report.run_record import Refused, RunRecord
+from controller.report.terms import PARAMETER_SYMBOLS
 from controller.report.timeline import SUPERSEDED, Isolation, TrialSummary
 from metrics.assessment import Anomaly
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, KpiStatus, Side
@@ -31,8 +32,9 @@ from metrics.number_text import counted, percent, quantity
 from state.action import Guard
 from state.exit_codes import CheckStatus, ExitCode, Outcome, PhaseResult
 from state.governor import Refusal
-from state.journal.records import POLICY
+from state.journal.records import ALPHA, POLICY
 from state.machine.event import EventKind
+from state.tuner import SUPPLY_KPI, HealingPolicy
 
 COUNTED = ("gravity_wells", "unseen_nodes")  # KPIs without a limit that count bad nodes
 FLEET_COUNTS = dict(zip(COUNTED, ("bad_servers", "servers_without_data"), strict=True))  # their names for operators
@@ -47,6 +49,7 @@ class Table:
     title: str
     header: Sequence[str]
     rows: Sequence[Sequence[str]]
+    rows_per_entry: int = 1  # about so many; a terminal shows a limited number of entries
 
     def lines(self) -> Iterator[list[str]]:
         """The header, then the rows."""
@@ -142,6 +145,45 @@ def blocked(record: RunRecord) -> Table:
     ]
     title = f"{terms.wells.capitalize()} that a limit kept in service"
     return Table(title, ("subject", terms.gravity, "why", "at"), rows)
+
+
+def healing(record: RunRecord) -> Table:
+    """The trials: the parameters that each has changed, and the KPIs that needed it, before and after."""
+    rows = []
+    for trial in record.timeline().trials:
+        changed = [name for name in PARAMETER_SYMBOLS if trial.before.get(name) != trial.after.get(name)]
+        figures = [
+            (PARAMETER_SYMBOLS[name], quantity(trial.before[name]), "", quantity(trial.after[name])) for name in changed
+        ]
+        figures += _kpis_of_trial(trial)
+        first = (str(trial.trial), trial.outcome.replace("_", " "))
+        rows += [(*(("", "") if position else first), *cells) for position, cells in enumerate(figures)]
+    untuned = "expected without it" if any(row[4] for row in rows) else ""
+    return Table("Healing", ("trial", "outcome", "parameter or KPI", "before", untuned, "after"), rows, 4)
+
+
+def _kpis_of_trial(trial: TrialSummary) -> list[tuple[str, str, str, str]]:
+    """Name, mean before, the model's prediction without the trial, and mean after, of the KPIs that needed a trial."""
+    diagnosis = trial.diagnosis or {}
+    names = [*diagnosis.get("breached", ()), *diagnosis.get("heading", ())]
+    names = names or [SUPPLY_KPI if trial.direction == ALPHA else "action_cost"]
+    # KPIs are averages, so the mean before a trial that has prevented a breach does not show what was coming.
+    evidence = diagnosis.get("evidence", {})
+    untuned = {name: evidence.get(f"{name}_untuned") if _was_preventive(trial) else None for name in names}
+    return [
+        (
+            name,
+            quantity(trial.baseline[name]),
+            "" if untuned[name] is None else quantity(untuned[name]),
+            quantity(trial.measured[name]) if trial.measured else "not measured",
+        )
+        for name in names
+        if name in trial.baseline
+    ]
+
+
+def _was_preventive(trial: TrialSummary) -> bool:
+    return trial.baseline.get("violation", 0.0) <= HealingPolicy().min_effect
 
 
 def would_isolate(record: RunRecord) -> tuple[Mapping[str, str], list[str]]:
@@ -374,11 +416,12 @@ def _refusals(record: RunRecord) -> Iterator[str]:
 def _healing(trials: Sequence[TrialSummary]) -> Iterator[str]:
     if not trials:
         return
-    rows = [("trial", "change", "why", "objective", "violation", "outcome")]
+    rows = [("trial", "change", "KPIs before → after", "why", "objective", "violation", "outcome")]
     for trial in trials:
         outcome = trial.outcome.replace("_", " ") + (f": {trial.rollback_reason}" if trial.rollback_reason else "")
         figures = _before_after(trial, "objective"), _before_after(trial, "violation")
-        rows.append((str(trial.trial), changes(trial.before, trial.after), trial.reason, *figures, outcome))
+        needed = ", ".join(f"{name} {before} → {after}" for name, before, _, after in _kpis_of_trial(trial))
+        rows.append((str(trial.trial), changes(trial.before, trial.after), needed, trial.reason, *figures, outcome))
     yield from ("## Healing", "")
     yield from markdown_table(rows)
 

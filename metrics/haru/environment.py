@@ -3,8 +3,8 @@
 The phase movement that the known coupling does not explain, a node's *surplus* in rad/s, is split into the system's
 mean, the clusters' means within it, and the rest. The steady part of each level is frequency, its fluctuation from tick
 to tick noise, so a step of the frequencies affects a single tick only. The flows of transactions give the load, its
-imbalance and the cost κ of synchronisation: what remains of I_eff after all other terms. While the plant's own limiter
-is active, κ is underestimated by the amount that the limiter withholds.
+imbalance and the cost κ of synchronisation: what remains of I_eff after all other terms. While effort is at I_lim, the
+plant's λ_opt shows how much coupling its limiter withholds; without that KPI, κ is underestimated by this amount.
 
 Assumptions: reported phases are true, and the plant's coupling law and costs are those of docs/model.md. A tick after a
 gap, nodes without a finite phase and isolated nodes are not learned from. After a restart of the plant, and with other
@@ -29,6 +29,10 @@ EVIDENCE_TICKS = 15  # pairs of ticks before the environment is reported
 BACK_TICKS = 30  # forgotten before a doubt: twice the time constant of the averages in which it shows
 SETTLED_TICKS = 45  # by then an average over 15 ticks holds less than 5 % of what was before
 FLOW_TICKS = 15.0  # the plant smooths its I_eff likewise, so κ is exact and not only correct on average
+LAMBDA_OPT_TICKS = 30.0  # time constant of the plant's λ_opt
+AT_LIMIT_SHARE = 0.8  # of I_lim, from which the limiter may have been active in the average effort
+SPENT_ERROR = 0.04  # of all costs: effort is what remains of them, and the flows are averaged over 60 ticks only
+UNLIMITED_SHARE = 0.95  # of the couplings; a smaller shortage may be the noise of the reported phases
 DEMAND_TICKS = 30.0  # time constant of a node's average arrivals: those of one tick are mostly noise
 NOISE_TICKS = 20.0
 TAU_MIN_TICKS, TAU_MAX_TICKS = 8.0, 30.0  # time constants of frequencies
@@ -75,6 +79,9 @@ class _Tick(NamedTuple):
     arrivals: Floats  # float64[N]
     flows: Floats  # arrivals, commits, retries, shed and invalid transactions of all; active nodes, and their effort
     known: plant_model.Environment  # the latest price, balance and errors of the model
+    lambda_opt: float  # as the plant has published it
+    strength: float  # share of the couplings that the plant's limiter has left; 1 where unknown
+    budget: float  # effort that I_lim allows for all nodes
 
 
 class EnvironmentIdentifier:
@@ -124,7 +131,7 @@ class EnvironmentIdentifier:
             last = self._ticks[-1] if self._ticks else None
             self._ticks = [
                 *self._ticks[1 - WINDOW_TICKS :],
-                _learned(observation.tick, topology, signals, parameters, last),
+                _learned(observation, topology, signals, parameters, last),
             ]
             self._learn_costs(observation.kpis.get("action_cost", math.nan))
             if self._environment is None or observation.tick % EVERY_TICKS == 0:
@@ -137,8 +144,10 @@ class EnvironmentIdentifier:
         _, commits, retries, shed, invalid, _, effort = _flows(self._ticks)
         spent = action_cost * commits - (plant_model.RETRY_COST * retries + shed + invalid)
         self._settling_ticks = max(0, self._settling_ticks - 1)
-        if 0.0 < spent < math.inf and not self._settling_ticks:
-            self._know(price=spent / effort)
+        if math.isfinite(spent) and not self._settling_ticks:
+            price = _price(self._ticks, spent, effort, error=SPENT_ERROR * action_cost * commits)
+            if price > 0.0:
+                self._know(price=price)
         if math.isfinite(spent):
             parts = (max(spent, 0.0), plant_model.RETRY_COST * retries, shed, invalid)
             self._costs = CostShares(*(part / commits for part in parts))
@@ -161,9 +170,10 @@ class EnvironmentIdentifier:
 
 
 def _learned(
-    number: int, topology: Topology, signals: NodeSignals, parameters: Parameters, last: _Tick | None
+    observation: Observation, topology: Topology, signals: NodeSignals, parameters: Parameters, last: _Tick | None
 ) -> _Tick:
     """What a tick shows, and of the movement since the last one what the coupling does not explain."""
+    number, lambda_opt = observation.tick, observation.kpis.get("lambda_opt", math.nan)
     cluster_of, size, weight = topology.cluster_of, len(topology.clusters), signals.participation
     usable = signals.active & (np.abs(signals.phase) <= PHASE_MAX) & (weight >= 0.0) & (weight <= 1.0)
     phase = np.where(usable, signals.phase, math.nan)
@@ -188,13 +198,19 @@ def _learned(
 
     gains, smear = plant_model.limited_gains(latest, parameters), 0.0
     k1, k2 = float(gains.k1), float(gains.k2)
-    surplus = np.full(len(phase), math.nan)
+    surplus, strength = np.full(len(phase), math.nan), 1.0
     if last is not None and number == last.tick + 1:
         surplus = phase - last.phase - k1 * last.pull[0] - k2 * last.pull[1]
         surplus -= 2.0 * math.pi * np.rint(surplus / (2.0 * math.pi))
         coherence, gas = last.order
         remaining = 1.0 - k1 * gas - k2 * 0.5 * (coherence + 1.0)  # of a deviation after a tick
         smear = 0.5 * plant_model.REPORT_NOISE**2 * (1.0 + (1.0 + remaining) ** 2 + remaining**2)
+        # This tick's contraction, from the step of its average, and what it would be with the full couplings.
+        realised = last.lambda_opt + LAMBDA_OPT_TICKS * (lambda_opt - last.lambda_opt)
+        of_clusters = parameters.lambda1 * float((np.abs(fields) ** 2 / counts).sum()) / total
+        full = (of_clusters + plant_model.GLOBAL_COUPLING * parameters.lambda2 * abs(system) ** 2) * _UNSMEARED**2
+        if 0.0 < realised < UNLIMITED_SHARE * full:
+            strength = realised / full
     moved = np.isfinite(surplus)
     with np.errstate(invalid="ignore"):
         of_cluster = np.bincount(cluster_of, np.where(moved, surplus, 0.0), size) / np.bincount(cluster_of, moved, size)
@@ -210,6 +226,9 @@ def _learned(
         arrivals=np.where(valid[0], signals.arrivals, math.nan),
         flows=np.append(np.where(valid, figures, 0.0).sum(axis=1), [active, effort]),
         known=latest,
+        lambda_opt=lambda_opt,
+        strength=strength,
+        budget=parameters.action_cost_limit * float(np.where(valid[0], signals.arrivals, 0.0).sum()),
     )
 
 
@@ -281,6 +300,18 @@ def _flows(ticks: Sequence[_Tick]) -> list[float]:
     """The average flows, which the plant's own I_eff averages likewise; never 0."""
     flows: Floats = _weights(len(ticks), FLOW_TICKS) @ np.array([tick.flows for tick in ticks])
     return [max(flow, 1e-9) for flow in flows.tolist()]
+
+
+def _price(ticks: Sequence[_Tick], spent: float, effort: float, *, error: float) -> float:
+    """κ, from the average effort `spent`, known to within `error`, and the `effort` of the full couplings at κ = 1."""
+    weights = _weights(len(ticks), FLOW_TICKS)
+    budget, strength, full = np.array([(tick.budget, tick.strength, tick.flows[-1]) for tick in ticks]).T
+    if not 0.0 < AT_LIMIT_SHARE * min(float(weights @ budget), float(budget[-1])) <= spent + error:
+        return spent / effort
+    if strength[-1] < 1.0:  # then the whole budget is spent, so that ticks before a change of κ need not count
+        weights = weights * (strength < 1.0)
+        spent = float(weights @ budget)
+    return spent / max(float(weights @ (strength * full)), 1e-9)
 
 
 def _average(rows: Floats, tau_ticks: float) -> tuple[Floats, float]:

@@ -1,8 +1,12 @@
-"""Proposes couplings that suit the identified environment better, and the α that keeps the supply constant.
+"""Proposes couplings and an I_lim that suit the identified environment, and the α that keeps the supply constant.
 
 Candidates are a logarithmic grid around the current couplings, within a trust region that grows while the limits are
 broken and shrinks after a failed trial. The plant model predicts for each the cost, and how far it misses limits that
 are a margin stricter than the real ones. The expected gain must justify a trial.
+
+I_lim caps the effort of synchronisation: above it the plant scales both couplings down. It is tuned alone where that is
+enough and effort is the problem: the cap withholds coupling that is needed, or synchronisation has become expensive.
+Unlike weaker couplings, a cap follows the price, and gives the full coupling back when the price falls.
 
 Pure functions of frozen values: they keep no state and apply nothing; every proposal needs a trial.
 Source: docs/model.md section 6, steps 3, 5 and 6.
@@ -14,12 +18,15 @@ from functools import lru_cache
 
 import numpy as np
 
-from metrics.haru.plant_model import Environment, Prediction, predict
+from metrics.haru.plant_model import Environment, Prediction, limited_gains, predict
 from metrics.observation import PARAMETER_BOUNDS, Floats, Parameters
 
 GOLDEN_RATIO = (1.0 + math.sqrt(5.0)) / 2.0
 EMISSION_RATE = 0.0103  # share of the initial supply that a CAF of 1 mints in a second
 SUPPLY_PULL = 2.0  # see `balancing_alpha`: a deviation of the supply is corrected within some 35 minutes
+PRICE_HIGH = 1.5  # κ from which synchronisation counts as expensive
+LIMIT_HEADROOM = 1.5  # a raised I_lim is at most so many times the effort of the full couplings
+_TINY = 1e-9
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +44,7 @@ class TuningPolicy:
     gain_min: float = 0.015  # smallest relative improvement that justifies a trial
     gain_floor: float = 0.002  # smallest absolute one; a trial could not distinguish less from noise
     trust_min: float = 0.125  # lower bound of the trust region after failed trials, as a share of the reach
-    # the only I_lim proposed besides the current one: the healthy limit of I_eff, all spent on effort
+    # the highest I_lim that is proposed: the healthy limit of I_eff, all spent on effort
     effort_budget: float = 0.05
 
 
@@ -54,9 +61,9 @@ class Outlook:
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """Couplings worth a trial."""
+    """Parameters worth a trial."""
 
-    parameters: Parameters  # the current ones, with the new couplings
+    parameters: Parameters  # the current ones, with new couplings or a new I_lim
     present: Outlook  # prediction for the current couplings
     expected: Outlook  # prediction for the new ones
     reason: str  # explanation in words
@@ -79,9 +86,10 @@ def propose(
     trust: float = 1.0,
     policy: TuningPolicy = DEFAULT_POLICY,
 ) -> Proposal | None:
-    """Return the best couplings within reach, or None if no improvement justifies a trial.
+    """Return the best parameters within reach, or None if no improvement justifies a trial.
 
-    I_lim stays as it is, or is set to `policy.effort_budget` where that is better.
+    Where effort is at its limit or expensive, I_lim alone changes if that holds the margins, or does about as well as
+    other couplings. With other couplings it stays as it is, or is set to `policy.effort_budget` where that is better.
 
     Args:
         environment: the identified environment.
@@ -100,8 +108,14 @@ def propose(
         budgeted = replace(parameters, action_cost_limit=policy.effort_budget)
         other = _best(environment, budgeted, lambda1, lambda2, policy)
         best = other if other[1].objective < best[1].objective else best
+    gain_min = max(policy.gain_floor, policy.gain_min * present.objective)
+    if is_throttled(environment, parameters) or environment.price > PRICE_HIGH:
+        limited, alone = _best_limit(environment, parameters, reach, trust, policy)
+        is_enough = alone.shortfall == 0.0 or alone.objective <= best[1].objective + policy.gain_floor
+        if is_enough and present.objective - alone.objective > gain_min:
+            best = limited, alone
     changed, expected = best
-    if present.objective - expected.objective <= max(policy.gain_floor, policy.gain_min * present.objective):
+    if present.objective - expected.objective <= gain_min:
         return None
     changes = ", ".join(
         f"{kpi} {getattr(present, kpi):.{digits}f} → {getattr(expected, kpi):.{digits}f}"
@@ -132,6 +146,11 @@ def regretted(
     gain = outlook(environment, previous, policy).objective - outlook(environment, present, policy).objective
     bias = environment.bias
     return gain > abs(bias.coherence) + abs(bias.gas) + abs(bias.action_cost) + policy.gain_min * policy.action_cost_max
+
+
+def is_throttled(environment: Environment, parameters: Parameters) -> bool:
+    """Whether effort is at I_lim, so that the plant couples its nodes more weakly than λ1 and λ2 ask for."""
+    return bool(limited_gains(environment, parameters).k1 < parameters.lambda1)
 
 
 def trust_after(trust: float, *, kept: bool, policy: TuningPolicy = DEFAULT_POLICY) -> float:
@@ -168,6 +187,31 @@ def _best(
     at = np.unravel_index(int(np.argmin(objective)), objective.shape)
     chosen = replace(parameters, lambda1=float(lambda1[at[0], 0]), lambda2=float(lambda2[0, at[1]]))
     return chosen, _outlook(predicted, policy, at)
+
+
+def _best_limit(
+    environment: Environment, parameters: Parameters, reach: float, trust: float, policy: TuningPolicy
+) -> tuple[Parameters, Outlook]:
+    """Return the best I_lim for the current couplings: up to `reach` below the present effort, or above it.
+
+    A higher limit gives back at most the couplings that are set, so it may rise until it leaves them some headroom. Of
+    limits that do about equally well the highest is taken, which a further rise of the price reaches last.
+    """
+    unlimited = replace(parameters, action_cost_limit=PARAMETER_BOUNDS["action_cost_limit"][1])
+    spent, wanted = (
+        max(float(limited_gains(environment, each).effort), _TINY) / max(environment.load, _TINY)
+        for each in (parameters, unlimited)
+    )
+    highest = spent * (LIMIT_HEADROOM * wanted / spent) ** trust
+    limits = np.minimum(np.geomspace(spent * math.exp(-reach), highest, policy.points), policy.effort_budget)
+    limits = _within("action_cost_limit", limits)
+    scale = np.minimum(limits / wanted, 1.0)  # a limit acts as a common factor of both couplings
+    predicted = predict(environment, unlimited, scale * parameters.lambda1, scale * parameters.lambda2)
+    objective = predicted.action_cost + policy.weight * _shortfall(predicted, policy)
+    at = np.argmin(objective)
+    if limits[at] > spent:
+        at = np.flatnonzero(objective <= objective[at] + policy.gain_floor).max(initial=at)
+    return replace(parameters, action_cost_limit=float(limits[at])), _outlook(predicted, policy, (at,))
 
 
 def _shortfall(predicted: Prediction, policy: TuningPolicy) -> Floats:

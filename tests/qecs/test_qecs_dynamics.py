@@ -249,7 +249,7 @@ def test_when_shipped_faults_begin(name):
     on_ledger = name in {"ledger-tampering", "ledger-fork", "supply-inflation", "entropy-spike"}
     expected = ("PHASE_II", 0) if on_ledger else ("GOVERNING", 60)
     assert {(planned.phase, planned.after_ticks) for planned in load_scenario(name).faults} <= {expected}
-    assert len(load_scenario(name).faults) == (0 if name == "healthy" else 1)
+    assert len(load_scenario(name).faults) == {"healthy": 0, "heal-alpha": 2, "heal-i-eff": 2}.get(name, 1)
 
 
 def test_a_shipped_scenario_in_full():

@@ -1,4 +1,5 @@
 import math
+from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -332,3 +333,22 @@ def test_refused_by_the_cluster():
     with pytest.raises(InvalidRequestError, match="'a' is already active: clear it first"):
         cluster.inject(Fault(id="a", kind="slow"))
     assert len(cluster.faults) == 1
+
+
+def test_a_misconfiguration_ends_without_undoing_later_changes():
+    """It sets parameters at once; when it is cleared, only those that still have its values go back."""
+    cluster = Cluster(5)
+    fault = Fault.from_dict({"id": "m", "kind": "misconfigured", "parameters": {"alpha": 0.0, "lambda1": 0.1}})
+    assert Fault.from_dict(fault.to_dict()) == fault
+    cluster.inject(fault)
+    assert (cluster.parameters.alpha, cluster.parameters.lambda1) == (0.0, 0.1)
+    cluster.apply(replace(cluster.parameters, alpha=0.5))
+    assert cluster.clear("m")
+    assert (cluster.parameters.alpha, cluster.parameters.lambda1) == (0.5, 0.3)
+
+
+@pytest.mark.parametrize("parameters", [{}, {"alpha": 3}, {"beta": 1}, {"alpha": "1"}, [1]])
+def test_a_misconfiguration_needs_possible_parameters(parameters):
+    """Missing, unknown and impossible parameters are refused with the names of the valid ones."""
+    with pytest.raises(InvalidRequestError, match="action_cost_limit"):
+        Fault.from_dict({"id": "m", "kind": "misconfigured", "parameters": parameters})

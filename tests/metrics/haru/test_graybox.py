@@ -285,3 +285,21 @@ def test_heals_a_detuned_plant():
     assert healed["coherence"] > 0.92
     assert healed["gas"] > 0.955
     assert healed["action_cost"] < 0.045
+
+
+def test_identifies_the_price_while_effort_is_at_its_limit():
+    """The coupling that the plant's limiter withholds is taken neither for a low price nor for spread frequencies."""
+    plant = Plant(50, 3, action_cost_limit=0.012)
+    plant.drift(kappa=2.0)
+    environment = identified(plant, 100).environment()
+    assert environment.price == pytest.approx(2.0, abs=0.1)
+    assert environment.frequency_spread < 0.005
+
+
+@pytest.mark.parametrize(("price", "limit", "low", "high"), [(1.0, 0.005, 0.012, 0.018), (3.5, 0.05, 0.02, 0.035)])
+def test_the_limit_of_effort_is_tuned_alone(price, limit, low, high):
+    """I_lim rises if it withholds coupling that is needed, and falls if synchronisation has become expensive."""
+    proposal = propose(Environment(price=price), Parameters(action_cost_limit=limit), violating=True)
+    assert low < proposal.parameters.action_cost_limit < high
+    assert replace(proposal.parameters, action_cost_limit=0.05) == Parameters()
+    assert proposal.expected.action_cost < 0.045
