@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import math
 import re
+import sys
 import tomllib
 from statistics import NormalDist
 
@@ -338,6 +339,27 @@ def test_prefill_and_decode_servers_are_compared_with_their_own_kind(tmp_path, c
         assert list(out) == [name.format(role="decode", number=0)]
 
 
+def test_llama_cpp_that_stops_answering_its_metrics_is_reported(tmp_path, capsys):
+    """Older builds do so when they are stuck. IACE names the server as without data, and the configuration says so."""
+    fleet = RecordedFleet(tmp_path, span_s=1800, late_s=-300)
+    for name in GPUS:
+        labels, is_up = {"instance": name, "job": "llm"}, (name != STOPPED) | (fleet.ago_s > 900)
+        tokens = np.cumsum(fleet.rng.poisson(5000, len(fleet.ago_s)))
+        amounts = {"tokens": tokens, "tokens_s": 0.008 * tokens, "running": np.full(len(tokens), 5.0)}
+        for metric, amount in map(str.split, ENGINES["llama.cpp"][1].split(", ")):
+            fleet.series(metric, labels, np.where(is_up, amounts[amount], None))
+        fleet.series("up", labels, 1.0 * is_up)
+    with fleet.serve() as prometheus:
+        config = proposed(prometheus.url, tmp_path, capsys)
+        assert "September 2026" in config.read_text().replace("\n# ", " ")
+        listing = "".join(f"{name} in\n" for name in GPUS)
+        balancer = {"kind": "command", "command": [sys.executable, "-c", f"print({listing!r})"]}
+        with contextlib.closing(make_plant(load(config, {"fleet": {"actuator": balancer}}, {}), None)) as plant:
+            plant.connect(60.0)
+            (missing,) = plant.observe(60.0)[-1].fleet.missing_data
+    assert (missing.nodes, "may hang" in missing.to_do) == ({STOPPED}, True)
+
+
 def latest_notes(config):
     """What `iace explain` adds about each server."""
     with contextlib.closing(make_plant(load(config, environ={}), None)) as plant:
@@ -367,6 +389,24 @@ USUAL_METRICS = {
         ("apisix_http_status", "code"),
         ("apisix_http_latency", 1000),
     ),
+    "apisix on one host": (
+        lambda host: (
+            {"instance": "gateway:9091", "node": "10.0.1.1", "upstream_addr": host, "route": "shop"}
+            | {"type": "upstream"}
+        ),
+        ("apisix_http_status", "code"),
+        ("apisix_http_latency", 1000),
+    ),
+    "opentelemetry for node.js": (
+        lambda host: {"instance": host, "http_route": "/cart"},
+        (None, "http_response_status_code"),
+        ("http_server_request_duration", 1),
+    ),
+    "older opentelemetry for node.js": (
+        lambda host: {"instance": host, "http_route": "/cart"},
+        (None, "http_status_code"),
+        ("http_server_duration", 1000),
+    ),
     "gunicorn": (
         lambda host: {"instance": host},
         ("gunicorn_requests_total", "status"),
@@ -391,18 +431,24 @@ def usual_fleet(directory, kind):
         labels, requests = {"job": "shop", **labels_of(host)}, fleet.rng.poisson(200, len(fleet.ago_s))
         # It is back before the slow one is found, as only one of six may be out.
         failed = np.where((number == 0) & (fleet.ago_s > 900) & (fleet.ago_s < 1200), requests // 3, 0)
-        fleet.series(counter, {**labels, status: "200"}, np.cumsum(requests - failed))
-        fleet.series(counter, {**labels, status: "503"}, np.cumsum(failed))
         median = unit * np.where((number == 1) & (fleet.ago_s < 300), 0.25, 0.02)
-        add_histogram(fleet, histogram, labels, requests, median, [unit * bound for bound in BUCKETS])
+        buckets = [unit * bound for bound in BUCKETS]
+        for code, answered in (("200", requests - failed), ("503", failed)):
+            if counter is None:  # the histogram has the status
+                add_histogram(fleet, histogram, {**labels, status: code}, answered, median, buckets)
+            else:
+                fleet.series(counter, {**labels, status: code}, np.cumsum(answered))
+        if counter is not None:
+            add_histogram(fleet, histogram, labels, requests, median, buckets)
     return fleet
 
 
 @pytest.mark.parametrize("kind", USUAL_METRICS)
 def test_usual_metrics_need_no_configuration(tmp_path, capsys, kind):
     """The proposed configuration finds a failing server and a slow one."""
-    with backtested(usual_fleet(tmp_path, kind), capsys) as (_, out):
+    with backtested(usual_fleet(tmp_path, kind), capsys) as (config, out):
         assert list(out) == list(ADDRESSES[:2])
+        assert ("extra_labels" in config.read_text()) == (kind == "apisix")  # whose label merges servers on one host
 
 
 def test_envoy_metrics_of_each_server_are_preferred(tmp_path, capsys):
