@@ -23,6 +23,7 @@ from controller.report.event_text import named, visible
 from controller.report.report_files import junit_of_checks, remove_old, write_files
 from controller.report.run_summary import inline, markdown_table
 from controller.system.files import json_bytes, jsonable
+from controller.system.terminal import wrapped
 from metrics.errors import PlantError
 from metrics.time_text import duration
 from state.exit_codes import CheckResult, CheckStatus, ExitCode
@@ -70,7 +71,7 @@ def run(options: argparse.Namespace) -> int:
     contents = (json_bytes(document), _page(document).encode(), junit_of_checks("iace.canary", _checks(verdict)))
     if options.report is not None:
         write_files(options.report, dict(zip(FILES, contents, strict=True)))
-    sys.stdout.write(contents[0].decode() if options.format == "json" else _text(document))
+    sys.stdout.write(contents[0].decode() if options.format == "json" else wrapped(_text(document)))
     if os.environ.get("GITHUB_ACTIONS") == "true":
         level = "notice" if verdict.result is Result.GOOD else "error"
         lines = (visible(line).replace("%", "%25") for line in (document["headline"], *verdict.causes))
