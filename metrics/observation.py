@@ -266,6 +266,7 @@ class ServiceRequests:
         failed: float64[W, S], those that got an error, timed out, were given up, or were refused by the balancer.
         queued: float64[S], requests that wait in the balancer now; NaN if that is unknown.
         of_servers: float64[W, S], the failures that are counted for single servers, also those that a retry hides.
+        of_nodes: float64[W, N], the same for each node, with answers that came too late; None if that is unknown.
     """
 
     windows_s: tuple[float, ...]
@@ -273,6 +274,15 @@ class ServiceRequests:
     failed: Floats
     queued: Floats
     of_servers: Floats
+    of_nodes: Floats | None = None
+
+    def present(self, serving: NDArray[np.bool_], service_of: NDArray[np.int32]) -> tuple[Floats, Floats]:
+        """float64[S] each: failed and all requests in the middle window, less the failures of nodes that are out."""
+        failed, requests = self.failed[self.middle], self.requests[self.middle]
+        if self.of_nodes is None:
+            return failed, requests
+        over = np.minimum(np.bincount(service_of, self.of_nodes[self.middle] * ~serving, len(failed)), failed)
+        return failed - over, requests - over
 
     @property
     def middle(self) -> int:

@@ -408,9 +408,9 @@ class ActivityEvidence:
         requests = np.where(is_counted, requests, ended + given_up)
         failed = np.where(is_counted, failed, errors + given_up) + (0.0 if sees_clients_leave else late)
         queued = np.bincount(self._service_of, self._counts.at(self._at_s)[Count.SERVICE_QUEUED], services)
-        return ServiceRequests(
-            WINDOWS_S, requests, np.minimum(failed, requests), queued.astype(np.float64), errors + given_up
-        )
+        of_nodes = windows[:, Count.ERRORS] + windows[:, Count.GIVEN_UP] + windows[:, -1]
+        failed = np.minimum(failed, requests)
+        return ServiceRequests(WINDOWS_S, requests, failed, queued.astype(np.float64), errors + given_up, of_nodes)
 
     def different(self, signals: Sequence[RequestCounts]) -> list[str]:
         """The servers that have been slower than the others since the first minute, and do not fail by `signals`."""

@@ -132,7 +132,7 @@ def fleet_shares(signals: FleetSignals, topology: Topology) -> dict[str, float]:
     requests, _ = requests_by_service(signals, topology)
     by_signal = [(counts.kpi, *requests[:, :, signal]) for signal, counts in enumerate(signals.counts)]
     if (of_clients := signals.service_requests) is not None:
-        by_signal.append((ERROR_RATIO, of_clients.failed[of_clients.middle], of_clients.requests[of_clients.middle]))
+        by_signal.append((ERROR_RATIO, *of_clients.present(signals.serving, topology.service_of)))
     shares: dict[str, float] = {}
     for kpi, bad, total in by_signal:
         share = math.nan

@@ -276,7 +276,7 @@ class FieldReading:
         for counts, share in zip(self.signals.counts, by_signal, strict=True):
             shares[counts.kpi] = np.fmax(shares.get(counts.kpi, share), share)
         if (of_clients := self.signals.service_requests) is not None:
-            failed, requests = of_clients.failed[of_clients.middle], of_clients.requests[of_clients.middle]
+            failed, requests = of_clients.present(self.signals.serving, self.topology.service_of)
             share = failed / np.where(requests > 0.0, requests, np.nan)
             shares[ERROR_RATIO] = np.fmax(shares.get(ERROR_RATIO, share), share)
         return shares
