@@ -128,7 +128,7 @@ CATALOGUE: Mapping[str, Kpi] = {kpi.name: kpi for kpi in _KPIS}
 
 
 ERROR_RATIO, SLOW_RATIO = "error_ratio", "slow_ratio"
-_ERRORS = "Share of all requests to the fleet that were answered with an error."
+_ERRORS = "Share of all requests to the fleet that failed."
 _SLOW = "Share of all requests to the fleet that took longer than is usual in it, plus what is tolerated."
 _WELLS = "Bad servers that get their full share of requests: neither isolated, nor with a lower weight."
 _UNSEEN = "Servers in service without enough measurements to be judged."
