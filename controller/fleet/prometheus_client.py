@@ -72,11 +72,14 @@ class Table:
     values: NDArray[np.float64]  # float64[times, series], NaN for a missing sample
 
 
+FORMAT_ERRORS = (LookupError, TypeError, ValueError, AttributeError, OverflowError)  # of data that has another form
+
+
 def read_data(answer: Answer, request: str, url: str) -> Any:  # noqa: ANN401 - as free as JSON
     """Return `data` from a complete answer, or raise the `PlantError` of the module's table."""
     try:  # the readers check its values: a strict parser takes much longer
         document = _parse(answer.body)
-    except (LookupError, TypeError, ValueError):
+    except FORMAT_ERRORS:
         document = None
     document = document if isinstance(document, dict) else {}
     if answer.status == HTTPStatus.OK and document.get("status") == "success" and "data" in document:
@@ -136,8 +139,12 @@ def read_table(data: Any, span: Span) -> Table:  # noqa: ANN401 - as free as JSO
         values[0] = [float(series["value"][1]) for series in result]
     else:
         lengths, (times_s, samples) = _samples_in(data)
-        rows = np.rint((times_s - span.start_s) / span.step_s).astype(np.intp)
-        values[rows, np.repeat(np.arange(len(result)), np.array(lengths, np.intp))] = samples
+        rows = np.rint((times_s - span.start_s) / span.step_s)
+        if not (rows < span.count).all():
+            raise ValueError("a sample is later than the query")
+        columns = np.repeat(np.arange(len(result)), np.array(lengths, np.intp))
+        is_asked = rows >= 0  # a server that aligns queries with their step may begin earlier
+        values[rows[is_asked].astype(np.intp), columns[is_asked]] = samples[is_asked]
     values[~np.isfinite(values)] = np.nan
     return Table([series["metric"] for series in result], values)
 
@@ -270,7 +277,7 @@ class Prometheus:
         data = read_data(answer, request, self.url)
         try:
             return read(data)
-        except (LookupError, TypeError, ValueError, AttributeError) as error:
+        except FORMAT_ERRORS as error:
             problem = f"expected the form of Prometheus' API, but {error!r}; see what answers there"
             if b'"histogram' in answer.body:  # in place of "value" or "values"
                 problem = f"it selects {NATIVE_HISTOGRAM}"

@@ -63,7 +63,7 @@ _STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # as signed bytes, a lev
 
 
 def load_json(data: bytes | str, **hooks: Any) -> Any:  # noqa: ANN401 - any document
-    """Parse JSON; `hooks` are those of `json.loads`. Raises `DocumentError`, or the `ValueError` of a hook."""
+    """Parse JSON; `hooks` are those of `json.loads`. Raises `DocumentError`, also for a hook's ValueError."""
     check_json(data)
     try:
         return json.loads(data, **hooks)
@@ -73,6 +73,8 @@ def load_json(data: bytes | str, **hooks: Any) -> Any:  # noqa: ANN401 - any doc
         raise DocumentError(f"line {error.lineno} is not valid JSON ({error.msg}, column {error.colno})") from error
     except UnicodeError as error:
         raise DocumentError("it is not valid UTF-8 text") from error
+    except ValueError as error:  # Python's own limit for integers, or a hook
+        raise DocumentError(str(error).partition(";")[0]) from error
 
 
 def check_json(data: bytes | str) -> None:

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
 
 
 _MARK = "iace"
+_UNTIL_MAX_S = 253_402_300_799.0  # the end of the year 9999, after which a mark cannot be written
 _NO_TIME = "-"
 
 
@@ -115,7 +116,8 @@ class Mark:
             return None
         try:
             until_s = None if parts[1] == _NO_TIME else datetime.fromisoformat(parts[1]).timestamp()
-            return cls(unquote(parts[3]), int(parts[2]), until_s)
+            is_a_time = until_s is None or 0.0 <= until_s < _UNTIL_MAX_S
+            return cls(unquote(parts[3]), int(parts[2]), until_s) if is_a_time else None
         except ValueError:
             return None
 

@@ -17,7 +17,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, fields, replace
-from datetime import UTC, date, datetime, timedelta, tzinfo
+from datetime import UTC, date, datetime, timedelta, timezone, tzinfo
 from functools import cache, lru_cache
 from itertools import chain
 from pathlib import Path
@@ -337,6 +337,8 @@ class Times:
     def time(self, cell: str) -> float:
         """One time, as for `column`."""
         text = cell.strip(" \t\n[]")
+        if len(text) > 2 * MOMENT_MAX:  # with a remark, such as the full name of the zone
+            return NAN
         for pattern, replacement in () if _PLAIN.fullmatch(text) else _REPLACEMENTS:
             text = pattern.sub(replacement, text)
         with suppress(ValueError):
@@ -432,10 +434,17 @@ _NAMES = _Names()
 
 def _moment_in(text: str) -> datetime | None:
     """A time as dateutil reads it; in the year 1 without one."""
-    with suppress(ValueError, OverflowError):
-        moment: datetime = dateutil.parser.parse(text, _NAMES, default=_NO_YEAR)
+    with suppress(ValueError, ArithmeticError):
+        moment: datetime = dateutil.parser.parse(text, _NAMES, default=_NO_YEAR, tzinfos=_zone_of)
         return moment
     return None
+
+
+def _zone_of(name: str | None, offset_s: int | None) -> tzinfo | None:
+    """The zone that a time names, None without one; ValueError if it is unknown, or its offset is a day or more."""
+    if offset_s is None and name is None:
+        return None
+    return timezone(timedelta(hours=_ZONE_HOURS.get(name or "", 24) if offset_s is None else offset_s / 3600))
 
 
 def _shortest(dates: Collection[NumericDate]) -> dict[str, list[date]]:
@@ -478,7 +487,7 @@ def is_clock(text: str) -> bool:
 
 def why_no_time(text: str) -> str:
     """The reason why a cell is no time, with the correction; "" if it is unknown."""
-    problems = FORMATS["times"]["problems"].items()
+    problems = FORMATS["times"]["problems"].items() if len(text) <= MOMENT_MAX else ()
     return next((match.expand(problem) for pattern, problem in problems if (match := re.fullmatch(pattern, text))), "")
 
 

@@ -129,6 +129,7 @@ def _plain_tables(header: Row, lines: Sequence[Line]) -> Iterator[tuple[Row, Seq
 _HAPROXY = ("time", "pxname", "svname", "requests_total", "errors_total", "unanswered_errors_total", "response_seconds")
 HAPROXY_STATUSES = ("status_3xx_total", "status_4xx_total")  # for `iace canary`
 _SERVER = "2"  # HAProxy's type of a row about a server
+_COUNT = re.compile(r"\d{1,20}")
 
 
 def _haproxy_rows(header: Row, lines: Sequence[Line]) -> list[Line]:
@@ -138,8 +139,8 @@ def _haproxy_rows(header: Row, lines: Sequence[Line]) -> list[Line]:
     for number, row in lines:
         fields = defaultdict(str, zip(header, map(str.strip, row), strict=True))
         if fields["svname"].lower() not in {"", "frontend", "backend"} and fields["type"] in {_SERVER, ""}:
-            unanswered = sum(int(fields[name]) for name in ("econ", "eresp") if fields[name].isdecimal())
-            response_s = str(int(fields["rtime"]) / 1000) if fields["rtime"].isdecimal() else ""
+            unanswered = sum(int(fields[name]) for name in ("econ", "eresp") if _COUNT.fullmatch(fields[name]))
+            response_s = str(int(fields["rtime"]) / 1000) if _COUNT.fullmatch(fields["rtime"]) else ""
             names = [time_within(" ".join(compress(row, is_time)).strip()), fields["pxname"], fields["svname"]]
             values = [fields["req_tot"] or fields["stot"], fields["hrsp_5xx"], str(unanswered), response_s]
             rows.append((number, [*names, *values, fields["hrsp_3xx"], fields["hrsp_4xx"]]))
