@@ -62,9 +62,9 @@ _NO_STRUCTURE = bytes(set(range(256)) - set(b'[]{}",'))
 _STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # as signed bytes, a level down or up
 
 
-def load_json(data: bytes | str, **hooks: Any) -> Any:  # noqa: ANN401 - any document
+def load_json(data: bytes | str, *, values_max: int = JSON_VALUES_MAX, **hooks: Any) -> Any:  # noqa: ANN401 - any document
     """Parse JSON; `hooks` are those of `json.loads`. Raises `DocumentError`, also for a hook's ValueError."""
-    check_json(data)
+    check_json(data, values_max)
     try:
         return json.loads(data, **hooks)
     except RecursionError:  # in UTF-16, which the check does not measure exactly
@@ -77,22 +77,22 @@ def load_json(data: bytes | str, **hooks: Any) -> Any:  # noqa: ANN401 - any doc
         raise DocumentError(str(error).partition(";")[0]) from error
 
 
-def check_json(data: bytes | str) -> None:
+def check_json(data: bytes | str, values_max: int = JSON_VALUES_MAX) -> None:
     """Raise `LimitError` if JSON is too deep or has too many values; takes a fraction of the time of parsing it."""
     raw = data.encode(errors="replace") if isinstance(data, str) else data
     if b"\\" in raw:
         raw = raw.replace(b"\\\\", b"").replace(b'\\"', b"")
     marks = raw.translate(None, _NO_STRUCTURE).replace(b'""', b"")  # most strings have no marks in them
-    if marks.count(b'"') > 2 * JSON_VALUES_MAX:
-        raise LimitError(f"it has more than {JSON_VALUES_MAX:,} values, which is the most that is read")
+    if marks.count(b'"') > 2 * values_max:
+        raise LimitError(f"it has more than {values_max:,} values, which is the most that is read")
     marks = b"".join(marks.split(b'"')[::2])
     steps = marks.translate(_STEPS, b",")
     if max(accumulate(memoryview(steps[: 2 * JSON_CONTAINERS_MAX]).cast("b")), default=0) > DEPTH_MAX:
         raise LimitError(_TOO_DEEP)
     if len(steps) > 2 * JSON_CONTAINERS_MAX:
         raise LimitError(f"it has more than {JSON_CONTAINERS_MAX:,} lists and objects, which is the most that is read")
-    if len(marks) - len(steps) >= JSON_VALUES_MAX:
-        raise LimitError(f"it has more than {JSON_VALUES_MAX:,} values, which is the most that is read")
+    if len(marks) - len(steps) >= values_max:
+        raise LimitError(f"it has more than {values_max:,} values, which is the most that is read")
 
 
 # Comments and the four kinds of strings. One that is not closed ends with its line or the text, so none is read twice.

@@ -156,7 +156,8 @@ SHOW_STAT = (
 )
 SERVERS_STATE = (
     "1\n# be_id be_name srv_name srv_addr srv_op_state srv_admin_state srv_uweight srv_iweight "
-    "srv_time_since_last_change srv_check_result srv_agent_state srv_fqdn srv_port\n3 shop web1 ::1 2 0 1 1 9 3 0 - 80\n"
+    "srv_time_since_last_change srv_check_result srv_agent_state srv_fqdn srv_port\n"
+    "3 shop web1 ::1 2 0 1 1 9 3 0 - 80\n"
 )
 HOST = {"rq_total": 9, "cx_connect_fail": 0, "rq_success": 8, "rq_error": 1, "rq_active": 0, "priority": 0}
 HOST |= {"health_flags": "healthy", "hostname": "", "zone": "a", "region": ""}

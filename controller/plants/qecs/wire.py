@@ -126,7 +126,10 @@ def parse_fields(body: bytes, source: str) -> Fields:
     """
     try:
         # NaN and the infinities are not valid JSON, but servers that write them mean "unknown".
-        value = load_json(body.decode("utf-8"), parse_constant=lambda _: None, object_pairs_hook=unique_keys)
+        # A large cluster has many values: the length of its answers is limited by the number of its nodes.
+        value = load_json(
+            body.decode("utf-8"), values_max=len(body) + 1, parse_constant=lambda _: None, object_pairs_hook=unique_keys
+        )
     except ValueError as error:
         raise PlantUnavailableError(
             f"{source}: expected JSON, but {excerpt(body[:1000].decode('utf-8', 'replace'))!r} came "

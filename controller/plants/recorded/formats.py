@@ -140,7 +140,7 @@ MARKS = ("\t", ";", "|", "│", ",")  # if several fit, the first is the separat
 
 _WORD_WITH_SPACES = rf"{FORMATS['times']['within_line']}|(?i:date +time)\b|[\d.,]+ (?:[mµun]?s(?:ecs?)?|%)(?!\S)"
 _SPACED = {  # the cells between any spaces, and between several
-    "spaces": re.compile(rf'"[^"]*"(?!\S)|(?:# *|\[)?(?:{_WORD_WITH_SPACES})\]?|(?:# *)?\S+?(?=:?(?!\S))(?<!:)'),
+    "spaces": re.compile(rf'"[^"]*"(?!\S)|(?:# *|\[)?(?:{_WORD_WITH_SPACES})\]?|(?:# *)?\S*(?:[^\s:]|::)'),
     "gaps": re.compile(r"\S+(?: \S+)*"),
 }
 

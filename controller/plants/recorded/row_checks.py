@@ -14,7 +14,14 @@ from numpy.typing import NDArray
 
 from controller.plants.recorded.notation import WORDS
 from controller.plants.recorded.samples import Floats, Samples
-from controller.plants.recorded.series_names import ERROR_STEMS, KNOWN, REQUEST_STEMS, Names, is_count_of
+from controller.plants.recorded.series_names import (
+    ERROR_STEMS,
+    KNOWN,
+    NAME_CHARACTERS,
+    REQUEST_STEMS,
+    Names,
+    is_count_of,
+)
 from metrics.errors import BadDataError
 
 HOUR_S = 3600.0
@@ -67,7 +74,9 @@ def _sign_of_requests(names: Sequence[Names], samples: Samples, columns: set[str
         unused = {item.labels.get(name, "") for item in names if f"{name}=" not in item.metric}
         if len({_is_failure(name, value) for value in unused - {""}}) > 1:
             return f"each has its own {name}"
-    if not outcomes and not any(map(_OF_A_REQUEST.search, metrics)):
+    if not outcomes and not any(
+        _OF_A_REQUEST.search(metric.partition("{")[0], 0, NAME_CHARACTERS) for metric in metrics
+    ):
         return ""
     has_flags = bool(np.count_nonzero(np.diff(counted)) >= FLAG_CHANGES_MIN)
     return _sign_in_times(names, samples, has_outcomes=bool(outcomes), has_flags=has_flags)

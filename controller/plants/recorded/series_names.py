@@ -39,6 +39,7 @@ ONE_NODE = "node"  # the name of the only node, in a table without names
 VALUE = "value"  # the name of a metric without one
 TITLE, TABLE = "title above", "table number"  # the labels for a table's title, and for its place among several
 LABELS_SHOWN, NAMES_SHOWN, ALIKE_SHOWN = 8, 5, 3  # in a message
+NAME_CHARACTERS = 200  # of a metric's name that are searched for words
 STATUS = re.compile("[1-5]xx|200|201|204|206|30[1-8]|4[0-3]\\d|499|50[0-4]|p\\d\\d+")
 _FAILED = re.compile(rf"(?:{OTHER_LABELS.pattern})=[45](?:\d\d|xx)", re.IGNORECASE)
 _AGGREGATE = re.compile(r"mean|average|avg|sum|max|min|median|last|first", re.IGNORECASE)
@@ -175,7 +176,7 @@ def names_metric(text: str) -> bool:
 
 def is_count_of(events: Sequence[str], metric: str) -> bool:
     """Whether a metric's name says that it is a number of these events, and no rate, share, size or duration."""
-    name = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", metric.partition("{")[0]).lower()
+    name = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", metric.partition("{")[0][:NAME_CHARACTERS]).lower()
     is_event, is_other = (re.search(rf"(?<![a-z])(?:{'|'.join(stems)})", name) for stems in (events, _NO_COUNT))
     return is_event is not None and is_other is None
 
