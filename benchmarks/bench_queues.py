@@ -44,7 +44,7 @@ from state.machine.event import EventKind
 
 LOADS = (0.1, 0.3, 0.5, 0.7, 0.85, 0.95)
 TOLERATED, DEVIATIONS, RERUNS = 0.02, 3.0, 8
-RATE_MAX = 120.0  # requests a second of a service
+RATE_MAX = 60.0  # requests a second of a service, unless its servers would have too few to be judged
 WORK_MAX_S = 1.2  # of the mean request
 FROM_S = 1_767_600_000.0  # Prometheus' time of day at the start of the first fleet
 SHOWN = {
@@ -60,11 +60,11 @@ def draw_fleet(seed: int) -> tuple[Service, float]:
     """The service of a seed, and its scrape interval; 0 if IACE reads the balancer's counters."""
     draw = random.Random(seed)  # noqa: S311 - a simulation
     servers, load = draw.choice((2, 3, 4, 4, 6, 10, 16, 30)), draw.choice(LOADS)
-    rate = min(draw.choice((4.0, 8.0, 20.0)), RATE_MAX / servers)
+    rate = min(draw.choice((4.0, 8.0, 20.0)), max(4.0, RATE_MAX / servers))
     workers = draw.choice([count for count in (1, 2, 4, 8, 16, 32) if load * count / rate <= WORK_MAX_S])
     fault = draw.choice(sorted(FAULTS)) if draw.random() < 0.65 else ""
     scrape_s = draw.choice((0.0, 0.0, 0.0, 0.0, 5.0, 15.0))
-    stretch = 2.5 if scrape_s else 1.0  # a Prometheus needs more time to learn, and to judge
+    stretch = 2.0 if scrape_s else 1.0  # a Prometheus needs more time to learn, and to judge
     service = Service(
         seed=seed,
         servers=servers,

@@ -178,6 +178,7 @@ class Guard(StrEnum):
     NO_HELP = "no_help"
     LOAD = "load"
     LOAD_UNKNOWN = "load_unknown"
+    CAPACITY = "capacity"
     RATE = "rate_limit"
     IN_FLIGHT = "action_in_flight"
     OBSERVE_ONLY = "observe_only"
@@ -189,7 +190,7 @@ class Guard(StrEnum):
 
 BUDGET_GUARDS = frozenset({Guard.BUDGET_CLUSTER, Guard.BUDGET_FRACTION, Guard.BUDGET_ABSOLUTE, Guard.QUORUM})
 # These are not temporary: a bad node that one of them keeps in service is reported as blocked.
-SAFETY_GUARDS = BUDGET_GUARDS | {Guard.EVIDENCE_NODES, Guard.NO_HELP, Guard.LOAD, Guard.LOAD_UNKNOWN}
+SAFETY_GUARDS = BUDGET_GUARDS | {Guard.EVIDENCE_NODES, Guard.NO_HELP, Guard.LOAD, Guard.LOAD_UNKNOWN, Guard.CAPACITY}
 # Without these the node would be isolated: the controller only watches it.
 WATCHING_GUARDS = frozenset({Guard.DRY_RUN, Guard.CAPABILITY, Guard.OBSERVE_ONLY})
 

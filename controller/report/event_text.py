@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 Json = Mapping[str, Any]
 _ROUNDING = 1.0015  # an answer has a third as 0.333
+_UNCHANGED = 0.75  # ratio of two shares of bad requests from which they show that nothing has improved
 NAMED_MAX = 10  # maximum number of names in a sentence
 _SLOW = {"requests": "{} of requests were slow", "the time": "responses were slow {} of the time"}
 _FORBIDDEN = re.compile(
@@ -50,6 +51,8 @@ def texts() -> Mapping[str, Mapping[str, Any]]:
 def because(guard: str, observed: float, limit: float, servers: int = 0) -> str:
     """Why `guard` refused an action, as the end of "not isolated: ..."; `servers` is as in a `Refusal`."""
     guard = "whole_group" if guard == "budget_cluster" and observed >= 1 else guard
+    if guard == "no_help" and observed < _UNCHANGED * limit:  # the share has fallen since, for another reason
+        return plain_reason(guard)
     text = texts()["reasons"].get(guard, f"guard {guard} forbids it")
     figures = {"observed": _Figure(observed), "limit": _Figure(limit), "remaining": _Figure(max(0.0, limit - observed))}
     counts = {"count": f"{percent(observed)} of the servers", "allowed": f"only {percent(limit)}"}
@@ -140,8 +143,16 @@ def benefit(data: Mapping[str, Any]) -> str:
     """Whether an isolation has helped, with the figures of the whole fleet, from the data of ISOLATION_JUDGED."""
     share_before, share_after = percent(data["before"]), percent(data["after"])
     figures = f"{data['signal']}: {share_before} of its service's requests before, {share_after} after"
+    if not data["helped"] and data["after"] < _UNCHANGED * data["before"]:
+        figures = f"{data['signal']}: servers that were healthy have become worse"
     moved = f": {errors_moved(data['node'], data['moved_to'])}" if "moved_to" in data else ""
     return f"{'helped' if data['helped'] else 'did not help'} ({figures}){moved}"
+
+
+def harm(data: Mapping[str, Any]) -> str:
+    """What an isolation did to the users of the other servers, from the data of the restoration that undid it."""
+    before, after = (f"{1000.0 * data[name]:,.0f} ms" for name in ("harm_before_s", "harm_after_s"))
+    return f"requests at the other servers took {after} instead of {before}, counting a failed one as 10 s"
 
 
 def errors_moved(source: str, target: str) -> str:
@@ -261,6 +272,7 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "command_text": _command_text,
     "fault_name": _fault_name,
     "guard_reason": lambda data: because(data["guard"], data["observed"], data["limit"], data.get("servers", 0)),
+    "harm_text": harm,
     "kept_share": lambda data: percent(float(data["weight_share"])),
     "measured_text": _measured_text,
     "reduced_node": lambda data: data["kept_share"] and data["node"],  # missing unless only its weight is lower

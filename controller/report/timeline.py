@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Self
 
-from controller.report.event_text import benefit, printable, sentence, why_refused
+from controller.report.event_text import benefit, harm, printable, sentence, why_refused
 from controller.system.clock import utc_ns
 from controller.system.data_dir import TELEMETRY
 from metrics.errors import IaceError
@@ -212,7 +212,10 @@ _CHANGES: _Changes = {
     EventKind.ACTION_APPLIED: lambda _, at_s: {"applied_at_s": at_s},
     EventKind.ISOLATION_VERIFIED: lambda _, at_s: {"verified_at_s": at_s},
     EventKind.ISOLATION_FAILED: lambda data, _: {"failure": data["reason"]},
-    EventKind.RESTORATION_INTENDED: lambda data, _: {"return_reason": data["reason"]},
+    EventKind.RESTORATION_INTENDED: lambda data, _: {
+        "return_reason": data["reason"],
+        **({"helped": False, "benefit": f"was undone, as users fared worse ({harm(data)})"} if "harm_after_s" in data else {}),
+    },
     EventKind.ISOLATION_JUDGED: lambda data, _: {"helped": data["helped"], "benefit": benefit(data)},
     EventKind.RESTORATION_VERIFIED: lambda _, at_s: {"restored_at_s": at_s},
     EventKind.ISOLATION_EXPIRED: lambda data, at_s: {"return_reason": data["reason"], "restored_at_s": at_s},

@@ -162,7 +162,7 @@ PATIENCE_MS = 10_000.0  # after which clients are taken to have left, where the 
 PATIENCE_TIMES = 5.0  # the usual duration of a service, for which they wait in any case
 TOOK_ERROR_MS = 512.0  # by which a sum of durations may be too high, as HAProxy rounds its averages
 
-BACKLOG_MEMORY_S = 60.0  # time constant with which requests are forgotten that no counter has seen end
+BACKLOG_RISE_S, BACKLOG_FALL_S = 5.0, 120.0  # time constants with which a backlog follows the durations
 LONG_PART = 0.2  # of the readings, which single long requests may rule
 
 # A test of errors counts requests, and only those that the server has answered itself: refused connections may be a
@@ -300,9 +300,7 @@ class ActivityEvidence:
         self._busy_s[is_busy | is_new] = activity.at_s
         counts = np.where(is_new, np.float32(0.0), activity.counts)
         self._counts.add(activity.at_s, counts)
-        unanswered = counts[Count.STARTED] - counts[Count.ENDED]
-        backlog = self._backlog * np.exp(-activity.length_s / BACKLOG_MEMORY_S) + unanswered
-        self._backlog = np.clip(backlog, 0.0, counts[Count.WAITING])
+        self._follow_backlog(counts, activity.length_s)
         self._durations.add(activity.at_s, counts[[Count.ANSWERED, Count.TOOK_MS]])
         self._note_statuses(activity.length_s, counts.astype(np.float64))
         is_measure = ~self._on_trial & ~self._statuses.is_other_kind  # or a bad one of two servers would become usual
@@ -333,6 +331,17 @@ class ActivityEvidence:
         self._refusing_s[(refused > 0.0) & (self._at_s - self._refused_s > WINDOWS_S[-1])] = self._at_s
         self._refused_s[refused > 0.0] = self._at_s
         self._down_s[(refused >= REQUESTS_MIN) & (counts[Count.ENDED] <= counts[Count.ERRORS])] = self._at_s
+
+    def _follow_backlog(self, counts: NDArray[np.float32], length_s: float) -> None:
+        """Add the requests that began, and subtract those that ended.
+
+        Some were open before the first reading, and some end without being counted. So the sum is drawn towards the
+        number that the durations imply, and it never exceeds the requests in flight.
+        """
+        error = counts[Count.TOOK_MS] / (1000.0 * max(length_s, 1e-3)) - self._backlog
+        memory_s = np.where((error > 0.0) & (self.evidence_s < WINDOWS_S[1]), BACKLOG_RISE_S, BACKLOG_FALL_S)
+        change = counts[Count.STARTED] - counts[Count.ENDED] + error * np.minimum(length_s / memory_s, 1.0)
+        self._backlog = np.clip(self._backlog + change, 0.0, counts[Count.WAITING])
 
     def _late_answers(self, counts: NDArray[np.float32]) -> NDArray[np.float32]:
         """float32[N], the latest good answers of servers that have taken longer on average than clients wait."""

@@ -89,6 +89,7 @@ class NodeRecord:
         fault_signal, fault_share: the signal for which it was reduced, and its share of bad requests at the time.
         zone: the zone with which it was reduced; None if the fault is its own.
         to_backup: True if it served alone, and was drained in favour of a backup; else None.
+        is_needed: True if it has returned because the others were overloaded, and so gets all of its requests at once.
     """
 
     status: NodeStatus
@@ -111,6 +112,7 @@ class NodeRecord:
     fault_share: float | None = None
     zone: str | None = None
     to_backup: bool | None = None
+    is_needed: bool | None = None
 
     @property
     def is_reduced(self) -> bool:

@@ -107,9 +107,14 @@ def _action_intended(state: DurableState, event: Event) -> None:
     state.actions += 1
     if "share" in data:
         state.left_in[node].after = data["share"]
+    if data.get("is_withdrawn"):  # the isolation was a mistake, and does not count
+        state.nodes[node].offences = max(0, state.nodes[node].offences - 1)
+    if "harm_after_s" in data:
+        state.nodes[node].is_needed = True
     if kind is not IntentKind.ISOLATE:
         return
-    offences = (state.nodes[node].offences if node in state.nodes else 0) + (data["by"] == POLICY)
+    is_offence = data["by"] == POLICY and not data.get("is_next_step")
+    offences = (state.nodes[node].offences if node in state.nodes else 0) + is_offence
     times = {"since_s": event.at_s, "isolated_s": event.at_s}
     state.nodes[node] = _record(NodeRecord, event, status=NodeStatus.ISOLATING, offences=offences, **times)
     state.requests.pop(node, None)

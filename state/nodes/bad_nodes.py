@@ -258,6 +258,7 @@ class BadNodeDetector:
         self.assessed_nodes = np.zeros(0, dtype=np.bool_)
         self.drifting = np.zeros(0, dtype=np.bool_)
         self._drift_ticks = 0
+        self._may_be_queued: Bools | np.bool_ = np.False_
         self._usual = UsualGravity(policy, 0)
 
     def count(
@@ -278,7 +279,7 @@ class BadNodeDetector:
             extra_ticks: extra ticks before a node is confirmed that began to look bad in a suspect tick.
             drifting: bool[N], nodes that are at most out of phase in a drift of all; None without a drift.
         """
-        self.storm, self.assessed_nodes = None, np.zeros(0, dtype=np.bool_)
+        self.storm, self.assessed_nodes, self._may_be_queued = None, np.zeros(0, dtype=np.bool_), np.False_
         if view is None:
             return
         if not self._topology.same_as(view.topology):
@@ -318,6 +319,10 @@ class BadNodeDetector:
             suspect=np.ones(len(view.topology.clusters), dtype=np.bool_) if doubted else None,
         )
 
+    def await_queues(self, ticks: Floats) -> None:
+        """In this tick, confirm no node that has looked bad for fewer ticks than a busy period lasts; float64[N]."""
+        self._may_be_queued = self.nodes.bad < ticks
+
     @property
     def assessed(self) -> int:
         """How many nodes give trusted evidence in this tick."""
@@ -325,7 +330,7 @@ class BadNodeDetector:
 
     def confirmed(self) -> NDArray[np.bool_]:
         """bool[N], nodes that have looked bad for long enough, isolated ones among them."""
-        return self.nodes.confirmed(self._policy.confirm_ticks) & ~self.awaiting_healing()
+        return self.nodes.confirmed(self._policy.confirm_ticks) & ~self._may_be_queued & ~self.awaiting_healing()
 
     def awaiting_healing(self) -> NDArray[np.bool_]:
         """bool[N], drifting nodes that are not confirmed yet, since a trial of the couplings may bring them back."""

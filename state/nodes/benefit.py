@@ -28,6 +28,7 @@ from state.journal.records import POLICY, IneffectiveIsolation, IntentKind, Node
 from state.machine.event import EventKind
 from state.nodes.bad_nodes import BadNodeDetector, Bools
 from state.nodes.isolation import IsolationPolicy
+from state.nodes.workload import Workload
 
 ENOUGH = 0.5  # part of the expected improvement that counts as help
 PART_MIN = 1 / 3  # part of the share that the isolated nodes must have had; the others vary by less within minutes
@@ -198,6 +199,7 @@ class Evidence:
     Attributes:
         detector: which nodes look bad, and for how long.
         changes: since when the same nodes serve.
+        workload: how much work the nodes of a fleet have.
         renewals_due: isolated nodes whose remaining time is unknown.
         unhealthy_kpis: how many KPIs were persistently outside their limits in the latest tick whose KPIs are known.
         tick_s: length of a tick in plant time.
@@ -205,6 +207,7 @@ class Evidence:
 
     detector: BadNodeDetector
     changes: ServingChanges = field(default_factory=ServingChanges)
+    workload: Workload = field(default_factory=Workload)
     renewals_due: set[NodeId] = field(default_factory=set)
     unhealthy_kpis: int = 0
     tick_s: float = 1.0
@@ -337,12 +340,17 @@ class BenefitWatch:
         self._service = service
         self._evidence, self._changes = evidence, evidence.changes
         self._wait_s = 0.0  # for how long the same nodes must have served
+        self._has_price = False
         self._recovered_since_s: dict[str, float] = {}  # of nodes that are kept in service
         self._before: dict[str, _Before] = {}  # of each isolation that is not judged yet
         self._moved_rates: dict[str, float] = {}  # bad requests a second that have moved away, by the node they left
 
-    def advance(self, draft: Draft, part: ServicePart) -> None:
-        """Judge the isolations that can be judged, and end the protection of nodes that need none any more."""
+    def advance(self, draft: Draft, part: ServicePart, *, has_price: bool = False) -> None:
+        """Judge the isolations that can be judged, and end the protection of nodes that need none any more.
+
+        `has_price` says that the other nodes' users pay more for an isolation than it saves; none has helped then.
+        """
+        self._has_price = has_price
         waiting = [node for node, record in part.nodes(draft.state).items() if record.signals]
         self._before = {node: before for node, before in self._before.items() if node in waiting}
         if not waiting and not part.left_in(draft.state):
@@ -403,7 +411,8 @@ class BenefitWatch:
             signal, members = record.signals[0], part.of(view.active)
             bad, requests = (float(rates[members].sum()) for rates in view.reading.latest_rates(signal))
             after = bad / requests if requests else 0.0
-            self._record_verdict(draft, view, _ineffective(node, record), view.topology.index[node], signal, after)
+            if after >= ENOUGH * (record.share_before or 0.0):
+                self._record_verdict(draft, view, _ineffective(node, record), view.topology.index[node], signal, after)
 
     def min_isolation_s(self, record: NodeRecord, isolated_for_s: float) -> float:
         """Shortest isolation: the back-off, or slightly longer if the benefit is about to be judged."""
@@ -484,7 +493,8 @@ class BenefitWatch:
         healthy = healthy_share(part, signal, self.policy.readmit_gravity, before)
         since = _total_share(part, signal, total)
         for verdict in judge(effects, since, healthy, None if before is None else before.share):
-            self._record_verdict(draft, view, verdict, view.topology.index[verdict.node], signal, since.share)
+            if not (verdict.helped and self._has_price):
+                self._record_verdict(draft, view, verdict, view.topology.index[verdict.node], signal, since.share)
 
     def _record_verdict(
         self, draft: Draft, view: NodeView, verdict: Verdict, index: int, signal: str, after: float, **moved: str

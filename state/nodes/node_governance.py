@@ -248,10 +248,19 @@ class NodeGovernance:
             extra_ticks=self.doubts.extra_ticks(self.evidence.tick_s),
             drifting=assessment.drifting,
         )
+        if self._view is not None and (self._policy.blind_when_out or self._policy.judges_benefit):
+            self._count_work(self._view)
         storm, sensors = self.storm is not None, assessment.sensors_doubted
         self.doubts.count(self.evidence.tick_s, storm=storm, sensors=sensors, has_evidence=self.has_evidence)
         if self._view is not None and self._policy.judges_benefit:
             self.evidence.changes.update(self._view, assessment.plant_time_s)
+
+    def _count_work(self, view: NodeView) -> None:
+        """Note the work of a fleet's nodes, and which of them may only look bad because requests queue by chance."""
+        workload, suspects, tick_s = self.evidence.workload, self._detector.looking_bad, self.evidence.tick_s
+        workload.update(view, tick_s)
+        if suspects.any():
+            self._detector.await_queues(workload.chance_s(view, suspects, self._policy.gravity_critical) / tick_s)
 
     def restart(self) -> None:
         """Reset the counters, so that every node must be confirmed again."""
@@ -347,18 +356,20 @@ class NodeGovernance:
         return part, service
 
     def end_outages(self, draft: Draft) -> None:
-        """Restore isolated nodes of services that have no node in service, and reduced nodes that are needed."""
+        """Restore isolated nodes of services that have no node in service, and others that their service needs."""
         view = self._view
         if view is None or not draft.state.nodes:
             return
         for part in parts(view, draft.state.nodes):
             service = draft.state.services.get(part.name)
-            if service is not None and service.pause is not None:
+            if service is not None and service.pause is not None and service.pause.by != POLICY:
                 continue
             if not np.count_nonzero(part.of(view.active)):
                 end_outage(draft, part)
-            elif any(record.is_reduced for record in part.nodes(draft.state).values()):
-                self._governance(part)[1].end_useless_reductions(draft, part)
+                continue
+            _, governance = self._governance(part)
+            governance.return_capacity(draft, part)
+            governance.end_useless_reductions(draft, part)
 
     @property
     def shortest_s(self) -> float:

@@ -272,6 +272,7 @@ def nodes_with_partial_load(
         tick_s: length of a tick in plant time.
     """
     coming = {intent.node for intent in state.intents.values() if intent.kind is IntentKind.RESTORE}
+    coming -= {node for node, record in state.nodes.items() if record.is_needed}
     back = {node: record.since_s for node, record in state.nodes.items() if _is_on_trial(record)}
     if not back or view is None or state.phase in (Phase.PAUSED, Phase.SAFE_MODE):  # in which nothing is changed
         return frozenset(coming | back.keys())
@@ -295,8 +296,8 @@ def nodes_with_partial_load(
 
 
 def _is_on_trial(record: NodeRecord) -> bool:
-    """Whether a node is on probation after a drain; a reduced node has shown its health already."""
-    return record.status is NodeStatus.PROBATION and record.weight_share is None
+    """Whether a node is on probation after a drain, and can be spared; a reduced node has shown its health."""
+    return record.status is NodeStatus.PROBATION and record.weight_share is None and not record.is_needed
 
 
 def _latest_return_s(draft: Draft, part: ServicePart) -> float | None:

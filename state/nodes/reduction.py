@@ -129,6 +129,14 @@ def find_fault(view: NodeView, nodes: Bools, peers: Bools) -> Fault | None:
     return max(faults, key=lambda fault: fault.share, default=None)
 
 
+def worst_fault(view: NodeView, index: int) -> Fault | None:
+    """The signal by which the node at this index looks worst, of those that count requests; None without one."""
+    parts = view.reading.parts(index)
+    figures = [figure for figure in view.reading.figures(index) if figure.share and figure.own > 0.0]
+    worst = max(figures, key=lambda figure: parts[figure.signal], default=None)
+    return None if worst is None else Fault(worst.signal, worst.own)
+
+
 def plan_reduction(
     policy: IsolationPolicy, budget: BudgetState, view: NodeView, index: int, fault: Fault
 ) -> Reduction | None:

@@ -3,6 +3,7 @@
 Each cluster has one isolation at a time, and its other nodes are then confirmed again unless they exceed twice the
 critical value, because one bad node raises the gravity of its healthy peers. Services have separate budgets and rate
 limits, and are judged separately. Where a limit forbids a drain, the node gets a lower weight: see `reduction.py`.
+Where the others may lack the capacity, its weight is lowered in steps: see `capacity.py`.
 
 Source: docs/model.md sections 3 and 5, docs/isolation.md.
 """
@@ -21,6 +22,7 @@ from state.machine.event import EventKind
 from state.nodes import isolation, reduction, zones
 from state.nodes.bad_nodes import PULLED_MAX
 from state.nodes.benefit import BenefitWatch, Evidence
+from state.nodes.capacity import CapacityWatch
 from state.nodes.isolation import AllowedActions, BudgetState, IsolationPolicy, Mode
 from state.nodes.readmission import Readmission, restore
 from state.nodes.reduction import Reduction, ReductionWatch
@@ -30,6 +32,7 @@ TRIAL_S = 60.0  # for which a readmitted node keeps its place among the isolated
 MINUTE_S = 60.0
 MINUTE_MIN = 10  # isolations in all services together that are always allowed within a minute
 BACKUP_BAD = "its backup is bad too"
+CAUGHT_UP = "it is as quick as its peers again: its requests had only queued by chance"
 LIMITS = BUDGET_GUARDS | {Guard.LOAD}  # where one of these forbids a drain, the node may get a lower weight
 
 
@@ -42,12 +45,14 @@ class IsolationOrder:
         reason: "" to take the reason from the evidence.
         for_s: duration; None for the policy's own.
         approver: the operator who approved an isolation by the policy.
+        is_next_step: whether it continues an isolation that began with a lower weight, see `capacity.py`.
     """
 
     actor: Actor = POLICY
     reason: str = ""
     for_s: float | None = None
     approver: Actor | None = None
+    is_next_step: bool = False
 
 
 class ServiceGovernance:
@@ -67,11 +72,13 @@ class ServiceGovernance:
         self._simulated: dict[NodeId, tuple[float, bool]] = {}
         self._reductions = ReductionWatch(policy, evidence)
         self._benefit = BenefitWatch(policy, service, evidence)
+        self._capacity = CapacityWatch(policy, evidence)
         self.readmission = Readmission(policy, evidence, self._benefit)
 
     def change_policy(self, policy: IsolationPolicy) -> None:
         """Apply another policy, since the size of the service has changed."""
         self.policy = self._benefit.policy = self._reductions.policy = self.readmission.policy = policy
+        self._capacity.policy = policy
 
     @property
     def has_dry_run_isolations(self) -> bool:
@@ -82,7 +89,7 @@ class ServiceGovernance:
         """Check whether earlier isolations helped, and isolate nodes that are confirmed to be bad."""
         allowed = self._allowed_in_service(draft, part, allowed)
         if allowed.forbidden_by is None and not np.count_nonzero(part.of(self._detector.suspect)):
-            self._benefit.advance(draft, part)
+            self._benefit.advance(draft, part, has_price=self._capacity.is_in_debt)
         # Only confirmed bad nodes are isolated. A dry run must also update its simulated isolations at every tick.
         if draft.state.wells or self._is_simulated(allowed):
             budget = self.current_budget(draft, part)
@@ -97,6 +104,21 @@ class ServiceGovernance:
     def zone_shifts(self, draft: Draft, part: ServicePart) -> zones.ZoneShifts:
         """What decides on the zones of the service."""
         return zones.ZoneShifts(self.policy, draft, part, self._evidence, self.current_budget(draft, part))
+
+    def return_capacity(self, draft: Draft, part: ServicePart) -> None:
+        """End the isolations and probations that cost users more than they save, and those of unlucky nodes."""
+        for overload in self._capacity.overloads(draft, part) if self.policy.judges_benefit else ():
+            record = draft.state.nodes[overload.node]
+            if record.status is NodeStatus.PROBATION:
+                draft.record(EventKind.NODE_READMITTED, node=overload.node, reason=reduction.OTHERS_BUSY)
+                continue
+            if record.zone in draft.state.zones:
+                zones.end(draft, record.zone, reduction.OTHERS_BUSY, left_alone_by=POLICY)
+            harms = {"harm_before_s": overload.before_s, "harm_after_s": overload.now_s}
+            restore(draft, overload.node, reduction.OTHERS_BUSY, POLICY, outage=True, is_withdrawn=True, **harms)
+        for node in self._capacity.caught_up(draft, part):
+            if node not in draft.state.in_flight():
+                restore(draft, node, CAUGHT_UP, POLICY, outage=True, is_withdrawn=True)
 
     def end_useless_reductions(self, draft: Draft, part: ServicePart) -> None:
         """Give reduced nodes their full weight now if the others cannot take their requests, or do not get them."""
@@ -197,8 +219,8 @@ class ServiceGovernance:
             if refusal is not None and refusal.guard is Guard.DRY_RUN and self._mode(view, index) is Mode.OBSERVE:
                 refusal = replace(refusal, guard=Guard.OBSERVE_ONLY)  # a daemon would not act either
             if refusal is None:
-                self._intend_isolation(draft, budget, part, index, IsolationOrder(), planned)
-            else:
+                refusal = self._isolate_within_capacity(draft, budget, part, index, planned)
+            if refusal is not None:
                 self._refuse(draft, refusal, value)
                 if view.reading.watched_because(index):
                     continue  # it stays in service in any mode, and must not keep others from being isolated
@@ -210,6 +232,23 @@ class ServiceGovernance:
                 elif not gives_way:
                     continue
             busy.add(cluster)
+
+    def _isolate_within_capacity(
+        self, draft: Draft, budget: BudgetState, part: ServicePart, index: int, planned: Reduction | None
+    ) -> Refusal | None:
+        """Drain a node, or reduce it as `planned`; or take a step towards that. Returns a refusal if none is safe."""
+        view, target = part.view, 0.0 if planned is None else planned.weight_share
+        record = draft.state.nodes.get(view.topology.nodes[index])
+        is_reduced = record is not None and record.is_reduced
+        share = self._capacity.share_to_keep(draft, view, index, target)
+        if share != target:
+            fault = reduction.fault_of(record) if record and is_reduced else reduction.worst_fault(view, index)
+            if share is None or fault is None:
+                return self._refusal(view, index, Guard.CAPACITY, draft.now_s)
+            planned = Reduction(share, *fault, instead_of=planned and planned.instead_of)
+        order = IsolationOrder(is_next_step=is_reduced and self._capacity.is_in_steps(view.topology.nodes[index]))
+        self._intend_isolation(draft, budget, part, index, order, planned, None if share == target else target)
+        return None
 
     def _reduction_instead(
         self,
@@ -229,18 +268,39 @@ class ServiceGovernance:
         return None if planned is None else planned._replace(instead_of=refusal.guard)
 
     def _drain_reduced(self, draft: Draft, part: ServicePart, allowed: AllowedActions) -> None:
-        """Drain a reduced node that is still bad, once the limits allow it and no other node may need its place."""
+        """Take the next step for a reduced node that is still bad, or drain it once the limits allow that."""
         view, records = part.view, part.nodes(draft.state)
         for node in _reduced(draft, part):
-            if part.intents(draft.state) or any(record.status is NodeStatus.PROBATION for record in records.values()):
+            if part.intents(draft.state):
                 return
             index, budget = view.topology.index[node], self.current_budget(draft, part)
+            if self._capacity.is_in_steps(node):
+                self._take_next_step(draft, budget, part, index, allowed)
+                continue
+            if any(record.status is NodeStatus.PROBATION for record in records.values()):  # it may need the place
+                continue
             is_bad = view.assessed()[index] and view.reading.gravity[index] > self.policy.gravity_critical
             if not is_bad or records[node].zone is not None or node in draft.state.left_in:
                 continue
-            refusal = self._forbid_by_exemption(draft, view, index) or self._forbid(budget, view, index, allowed)
+            refusal = self._forbid_by_operators(draft, part, index) or self._forbid(budget, view, index, allowed)
             if not (refusal or self._forbid_by_mode(draft, view, index)):
-                self._intend_isolation(draft, budget, part, index, IsolationOrder())
+                self._isolate_within_capacity(draft, budget, part, index, None)
+
+    def _take_next_step(
+        self, draft: Draft, budget: BudgetState, part: ServicePart, index: int, allowed: AllowedActions
+    ) -> None:
+        """Lower a node's weight further, or drain it, if its latest step has helped."""
+        view, record = part.view, draft.state.nodes[part.view.topology.nodes[index]]
+        target = self._capacity.next_target(draft, view, index)
+        if target is None or view.topology.nodes[index] in draft.state.left_in:
+            return
+        if self._forbid_by_operators(draft, part, index) or self._forbid_by_mode(draft, view, index):
+            return
+        if target == 0.0 and self._forbid(budget, view, index, allowed):
+            target = self.policy.reduced_share
+        if target < (record.weight_share or 0.0):
+            planned = Reduction(target, *reduction.fault_of(record)) if target else None
+            self._isolate_within_capacity(draft, budget, part, index, planned)
 
     def _shift_zones(self, draft: Draft, part: ServicePart) -> None:
         """Start, continue and end the shifts of bad zones."""
@@ -424,14 +484,18 @@ class ServiceGovernance:
         index: int,
         order: IsolationOrder,
         planned: Reduction | None = None,
+        target: float | None = None,
     ) -> None:
+        """Start a drain, or the `planned` reduction; `target` is the share that further steps are to reach."""
         view, topology, policy, state = part.view, part.view.topology, self.policy, draft.state
         node, gravity = topology.nodes[index], float(view.reading.gravity[index])
         gravity = gravity if np.isfinite(gravity) else 0.0  # the journal holds finite numbers only
         budget.add_isolated(index, is_reduced=planned is not None)
+        budget.tokens += order.is_next_step  # all steps together are one isolation
         self._evidence.renewals_due.discard(node)
+        self._capacity.begin(draft, view, index, target)
         record = state.nodes.get(node)
-        offence = (record.offences if record else 0) + (order.actor == POLICY)
+        offence = (record.offences if record else 0) + (order.actor == POLICY and not order.is_next_step)
         parts = view.reading.parts(index)
         worst = reduction.Fault(max(parts, key=parts.__getitem__, default=""), 0.0)
         window_s = max(reduction.window_s(view, worst), isolation.WINDOW_TICKS * self._evidence.tick_s)
@@ -439,8 +503,15 @@ class ServiceGovernance:
         ttl_s = order.for_s if order.for_s is not None else self.readmission.ttl_s(backoff_s)
         key = f"isolate-{state.actions + 1}"
         limits = {} if order.for_s is None else draft.on_clock(until=order.for_s)
-        figures = self._benefit.figures(draft, part, index) if order.actor == POLICY else {}
-        own_harm = isolation.harm(view.reading, index) if order.actor == POLICY else None
+        figures: dict[str, object] = {}
+        own_harm = None
+        if order.is_next_step and record is not None:
+            figures = known(
+                signals=record.signals, share_before=record.share_before, share_without=record.share_without
+            )
+            figures, own_harm = {**figures, "is_next_step": True}, record.harm
+        elif order.actor == POLICY:
+            figures, own_harm = self._benefit.figures(draft, part, index), isolation.harm(view.reading, index)
         reason = (
             order.reason
             or _fault_text(view, index)

@@ -48,7 +48,8 @@ class GovernedQueues:
         self.refusals: list[Refusal] = []
         self.servers.advance_to(from_s)
         evidence, config = source(self.servers)
-        self.governor = Governor(governor_settings(config, dry_run=False, daemon=True))
+        self.settings = governor_settings(config, dry_run=False, daemon=True)
+        self.governor = Governor(self.settings)
         self._assessor, self._latest = assessor(config), None
         self._plant = FleetPlant(
             evidence,
@@ -59,7 +60,7 @@ class GovernedQueues:
             monotonic_s=lambda: self.servers.now_s,
         )
         info = self._plant.connect(DEADLINE_S)
-        self._tick_s, self._now_s = info.interval_s, 0.0
+        self.capabilities, self._tick_s, self._now_s = info.capabilities, info.interval_s, 0.0
         self.submit(Started(1, info.capabilities, {}))
         for phase in (Phase.PHASE_I, Phase.PHASE_II, Phase.PHASE_III):
             self.submit(PhaseEnded(PhaseResult(phase, (CheckResult("a.check", CheckStatus.PASSED, ""),))))

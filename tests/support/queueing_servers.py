@@ -245,6 +245,8 @@ class QueueingServers(Actuator, ServerCounters):
                 self._sent.append((request, server, self.now_s + TIMEOUT_S))
                 server.queue.append(request)
                 self._work(server)
+            else:
+                self._count_for_service(is_failed=True)
             self._queue.popleft()
 
     def _choose(self, request: _Request) -> _Server | None:
@@ -280,7 +282,7 @@ class QueueingServers(Actuator, ServerCounters):
             self._retry(request, server)
         else:
             counts[Count.ANSWERED] += 1
-            counts[Count.GIVEN_UP] += self.now_s - request.at_s > PATIENCE_S
+            self._count_for_service(is_failed=is_error)  # HAProxy does not notice that a user has left
             server.answered += 1
             faded = -(-server.sum_ms // int(SAMPLES)) if server.answered > SAMPLES else 0
             server.sum_ms += round(1000.0 * took_s) - faded
@@ -299,7 +301,12 @@ class QueueingServers(Actuator, ServerCounters):
             server.open -= 1
             server.counts[Count.ENDED] += 1
             server.counts[Count.ERRORS] += 1
+            self._count_for_service(is_failed=True)
             self._send_queued()
+
+    def _count_for_service(self, *, is_failed: bool) -> None:
+        self.servers[0].counts[Count.SERVICE_REQUESTS] += 1
+        self.servers[0].counts[Count.SERVICE_FAILED] += is_failed
 
     # Servers
 
@@ -338,6 +345,7 @@ class QueueingServers(Actuator, ServerCounters):
         answered, sum_ms = np.array([(server.answered, server.sum_ms) for server in self.servers], float).T
         average_ms = np.ceil(sum_ms / np.clip(answered, 1, SAMPLES))
         counts[Count.TOOK_MS] = total_duration_ms(self._read[0], answered, self._read[1], average_ms)
+        counts[Count.SERVICE_QUEUED, 0] = len(self._queue)
         counts[Count.WAITING] = [server.open for server in self.servers]
         for server in self.servers:
             server.counts = [0.0] * len(Count)

@@ -1,0 +1,350 @@
+"""Keeps isolations from overloading the remaining nodes of a service.
+
+Before an action: the others must be able to take the work. That is certain if they have hardly any requests open. In
+doubt the node's weight is lowered in steps, each of which gives the others about a tenth more. A node that does almost
+no useful work needs no steps. One that was only unlucky catches up after the first step, and gets its weight back.
+
+After an action: it is undone as soon as it costs the users of the other nodes more than it saves those of the isolated
+one. No back-off and no doubt about the evidence delays that. The service then stays below the load that was too much.
+
+Both compare `Work.harm_s`, what a request costs its user. Without a measurement of durations neither rule applies.
+
+Source: docs/capacity.md.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.fleet.evidence import Bools
+from metrics.kpi import ERROR_RATIO
+from metrics.observation import Floats, NodeId
+from state.governor_inputs import Draft, NodeView, ServicePart
+from state.journal.records import POLICY, NodeRecord, NodeStatus
+from state.nodes.benefit import Evidence
+from state.nodes.isolation import ROUNDING, IsolationPolicy
+from state.nodes.reduction import fault_of, forbid_return
+from state.nodes.workload import HANGING, MAY_QUEUE, PATIENCE_S, Work, busy_period_s, hanging
+
+IDLE_MAX = 0.8  # open requests up to which even a node with a single worker keeps up
+STEP = 1.12  # the factor by which one step may raise the requests of the others
+FIRST_SHARE = 0.5  # of its requests, which a node keeps at first if a queue may explain its fault
+SHARE_MIN = 0.1  # below which the next step is the drain
+STEP_MIN = 0.05  # of its requests; a smaller step is not worth taking
+USELESS_ERRORS = 0.5  # share of errors from which a node does almost no useful work
+SHARES_TRIED = 21
+PERIODS_MAX = 30
+GAIN_MAX_S = 1.0  # a longer queue at the others is the start of a collapse, whatever the isolation saves
+SETTLING_DURATIONS = 5.0  # response times after which a step shows its effect, besides the window
+WORSE = 1.15  # ratio of two response times that counts as a difference
+NOISE = 0.1  # share by which the others' harm varies without a cause
+NOISE_MIN_S = 0.02
+# An action is undone once its net cost, summed over time, exceeds the first plus the usual harm for so many seconds.
+DEBT_MIN, DEBT_USUAL_S = 0.6, 1.5
+FAR_SLOWER = 3.0  # times the response time of its peers; a quicker node still adds capacity that they may need
+LARGE_FLEET = 1.05  # the factor by which a drain raises the requests of the others there at most
+CAUTION = 1.5  # factor on the sensitivity, which a short history understates
+CEILING_S = 300.0  # for which a service stays below a load that was too much
+SENSITIVITY_S = 60.0  # for which an estimate is kept
+CAUGHT_UP_S = 120.0  # a node that looks bad again so soon after it has caught up was not only unlucky
+
+
+class _Ceiling(NamedTuple):
+    """What a group keeps to after an overload."""
+
+    rate: float  # requests a second that a node may get
+    harm_s: float  # of a request before the overload, to which it must have returned
+    until_s: float
+
+
+class _Estimate(NamedTuple):
+    value: float
+    until_s: float
+
+
+class _Fault(NamedTuple):
+    """What a bad node does to its users."""
+
+    harm_s: float  # of one of its requests
+    is_errors: bool  # which no queue explains
+    is_total: bool  # it does almost no useful work
+
+
+@dataclass(slots=True)
+class _Isolation:
+    """What an isolation is judged by.
+
+    Attributes:
+        before_s: the harm of a request at the other nodes before it.
+        gain_s: the harm that a drain saves, spread over all requests of the group.
+        fault: that of the node; None if the beginning was not observed.
+        target: the share of its requests that the node is to keep in the end, if steps lead there; else None.
+        debt: the seconds by which the cost has exceeded the gain, summed over time.
+        periods: the work of the node and of its peers in the latest ticks that show the effect of the latest step.
+    """
+
+    before_s: float
+    gain_s: float
+    fault: _Fault | None = None
+    target: float | None = None
+    debt: float = 0.0
+    periods: deque[tuple[Work, Work]] = field(default_factory=lambda: deque(maxlen=PERIODS_MAX))
+
+
+@dataclass(frozen=True, slots=True)
+class Overload:
+    """An isolation that costs more than it saves: the harm of a request at the other nodes before it and now, s."""
+
+    node: NodeId
+    before_s: float
+    now_s: float
+
+
+class CapacityWatch:
+    """The spare capacity of one service; its attributes are volatile."""
+
+    def __init__(self, policy: IsolationPolicy, evidence: Evidence) -> None:
+        self.policy = policy
+        self._evidence, self._workload = evidence, evidence.workload
+        self._isolations: dict[NodeId, _Isolation] = {}
+        self._ceilings: dict[str, _Ceiling] = {}  # by group
+        self._sensitivities: dict[str, _Estimate] = {}  # by group
+        self._caught_up_s: dict[NodeId, float] = {}
+
+    @property
+    def is_in_debt(self) -> bool:
+        """Whether some isolation has lately cost more than it saves."""
+        return any(isolation.debt > 0.0 for isolation in self._isolations.values())
+
+    def share_to_keep(self, draft: Draft, view: NodeView, index: int, target: float) -> float | None:
+        """The share of its requests that a node keeps for now, if it is to keep `target`; None if no step is safe."""
+        if not self.policy.judges_benefit:
+            return target
+        node, signals = view.topology.nodes[index], view.reading.signals
+        usual, present = self._workload.usual(_peers(view, index)), _share(draft, view, index)
+        fault = None if usual is None else self._fault(view, index, usual)
+        if usual is None or fault is None or node in signals.has_backup:
+            return target
+        load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
+        is_adjustable = node in signals.adjustable and self.policy.reduced_share <= FIRST_SHARE
+        limits = [target]
+        if is_adjustable and present == 1.0 and usual.open >= MAY_QUEUE and not fault.is_errors:
+            limits.append(SHARE_MIN if fault.is_total else FIRST_SHARE)
+        if usual.open * load.at(target) > IDLE_MAX * load.at(present):
+            shares = np.linspace(target, present, SHARES_TRIED if is_adjustable else 2)
+            limits += self._limits_in_doubt(draft, view, index, load, fault, usual, shares)
+        share = max(limits)
+        if share < target + STEP_MIN:
+            return target
+        return math.ceil(100.0 * share - ROUNDING) / 100.0 if is_adjustable and share < present - STEP_MIN else None
+
+    def _limits_in_doubt(
+        self, draft: Draft, view: NodeView, index: int, load: _GroupLoad, fault: _Fault, peers: Work, shares: Floats
+    ) -> Iterator[float]:
+        """The shares that a node must keep if its peers may lack capacity; the last of `shares` is its present one."""
+        ceiling = self._ceilings.get(_group(view, index))
+        was_overloaded = ceiling is not None and draft.now_s < ceiling.until_s
+        if ceiling is not None and was_overloaded:
+            has_recovered = peers.harm_s <= WORSE * ceiling.harm_s + NOISE_MIN_S
+            yield load.share_for(ceiling.rate) if has_recovered else 1.0
+        if self.policy.load_max is not None:  # a gauge says more
+            return
+        sensitivity, has_steps = self._sensitivity(draft, view, index), len(shares) == SHARES_TRIED
+        best = load.best_share(shares, fault.harm_s, peers, sensitivity if fault.is_total else CAUTION * sensitivity)
+        if has_steps and (was_overloaded or not fault.is_total or best > shares[0] + STEP_MIN):
+            yield load.share_for(STEP * load.at(float(shares[-1])))
+        if not fault.is_total or not has_steps:  # else only the effect of a step is reason enough to stop
+            yield best
+        is_mild = not fault.is_errors and fault.harm_s < FAR_SLOWER * peers.harm_s
+        if has_steps and is_mild and load.at(0.0) > LARGE_FLEET * load.at(1.0):
+            yield FIRST_SHARE
+
+    def _sensitivity(self, draft: Draft, view: NodeView, index: int) -> float:
+        """That of a node's healthy peers. It is kept for a while, or a low estimate would come sooner or later."""
+        known = self._sensitivities.get(group := _group(view, index))
+        if known is None or draft.now_s >= known.until_s or view.reduced[index]:
+            value = self._workload.sensitivity(_peers(view, index) & ~self._evidence.detector.looking_bad)
+            if known is None or draft.now_s >= known.until_s or value > known.value:
+                known = self._sensitivities[group] = _Estimate(value, draft.now_s + SENSITIVITY_S)
+        return known.value
+
+    def begin(self, draft: Draft, view: NodeView, index: int, target: float | None) -> None:
+        """Note how the service is before an isolation, or a further step of it; `target` as in `_Isolation`."""
+        if not self.policy.judges_benefit:
+            return
+        node, peers = view.topology.nodes[index], _peers(view, index)
+        usual = self._workload.usual(peers)
+        fault = None if usual is None else self._fault(view, index, usual)
+        if node in draft.state.reduced() and node in self._isolations:
+            self._isolations[node].target = target
+            self._isolations[node].periods.clear()
+        elif usual is None or fault is None:
+            self._isolations.pop(node, None)
+        else:
+            gain_s = max(0.0, fault.harm_s - usual.harm_s) / (int(np.count_nonzero(peers)) + 1)
+            if not fault.is_total and (work := self._workload.of(index)) and work.started < usual.started:
+                gain_s *= work.started / usual.started  # the balancer spares it already
+            self._isolations[node] = _Isolation(usual.harm_s, min(gain_s, max(GAIN_MAX_S, usual.harm_s)), fault, target)
+
+    def overloads(self, draft: Draft, part: ServicePart) -> list[Overload]:
+        """Count a tick, and return the isolations and probations that must end now."""
+        view, in_flight = part.view, draft.state.in_flight()
+        records = {
+            node: record
+            for node, record in part.nodes(draft.state).items()
+            if part.has(node) and record.by == POLICY and record.status is not NodeStatus.HEALTHY
+        }
+        self._isolations = {node: own for node, own in self._isolations.items() if node in records}
+        overloads = []
+        for node, record in sorted(records.items()):
+            index = view.topology.index[node]
+            peers = self._workload.typical(_peers(view, index))
+            is_withheld = not view.active[index] or view.reading.gets_part(index) or view.is_reduced(node)
+            if peers is None or not is_withheld or node in in_flight or view.is_drained(node) or record.to_backup:
+                continue
+            isolation = self._isolations.setdefault(node, _after_restart(record, peers, view, index))
+            if self._count(draft, view, index, isolation, peers):
+                overloads.append(Overload(node, isolation.before_s, peers.harm_s))
+                load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
+                ceiling = load.at(_share(draft, view, index)) / STEP
+                self._ceilings[_group(view, index)] = _Ceiling(ceiling, isolation.before_s, draft.now_s + CEILING_S)
+                del self._isolations[node]
+        return overloads
+
+    def is_in_steps(self, node: NodeId) -> bool:
+        """Whether the weight of a node is being lowered in steps."""
+        return node in self._isolations and self._isolations[node].target is not None
+
+    def next_target(self, draft: Draft, view: NodeView, index: int) -> float | None:
+        """The share that a node is to keep in the end, if it is still bad after its latest step; else None."""
+        node = view.topology.nodes[index]
+        isolation, record = self._isolations[node], draft.state.nodes[node]
+        if not isolation.periods or isolation.debt > 0.0 or isolation.fault is None:
+            return None
+        if isolation.fault.is_errors:  # they may be rare, and need the longest window
+            still_bad = forbid_return(draft, view, node, view.among([node]), view.group_of(index), fault_of(record))
+            return None if still_bad is None else isolation.target
+        own, peers = (Work(*means) for means in np.mean(isolation.periods, axis=0).tolist())
+        (first, _), (latest, _) = isolation.periods[0], isolation.periods[-1]
+        is_catching_up = latest.open < first.open / WORSE - 1.0
+        has_lasted = len(isolation.periods) * self._evidence.tick_s >= min(busy_period_s(peers.duration_s), PERIODS_MAX)
+        is_slower = min(own.duration_s, latest.duration_s) > WORSE**2 * peers.duration_s and own.ended < peers.ended
+        return isolation.target if has_lasted and is_slower and not is_catching_up else None
+
+    def caught_up(self, draft: Draft, part: ServicePart) -> Iterator[NodeId]:
+        """The nodes that are as quick as their peers since a step, so that a queue by chance explains their fault."""
+        for node, isolation in sorted(self._isolations.items()):
+            is_waiting = isolation.fault is not None and not isolation.fault.is_errors
+            if isolation.target is None or not is_waiting or not isolation.periods or not part.view.is_reduced(node):
+                continue
+            own, peers = isolation.periods[-1]
+            was_unlucky = draft.now_s - self._caught_up_s.get(node, -math.inf) > CAUGHT_UP_S
+            if own.ended and own.harm_s < (peers.harm_s if was_unlucky else peers.harm_s / WORSE**2):
+                self._caught_up_s[node] = draft.now_s
+                yield node
+
+    def _count(self, draft: Draft, view: NodeView, index: int, isolation: _Isolation, peers: Work) -> bool:
+        """Add a tick to an isolation; returns whether it has cost more than it saves, beyond chance."""
+        tick_s, traffic, own = self._evidence.tick_s, view.reading.signals.traffic, self._workload.of(index)
+        gain_s = isolation.gain_s * (1.0 - _share(draft, view, index))
+        tolerated_s = (1.0 + NOISE) * isolation.before_s + NOISE_MIN_S + gain_s
+        if view.reduced[index] and np.count_nonzero(_peers(view, index)) == 1:
+            peers = peers._replace(errors=0.0)  # they may be its own fault: `reduction.py` decides on these
+        excess_s = (peers.harm_s if peers.open > IDLE_MAX else 0.0) - tolerated_s
+        isolation.debt = max(0.0, isolation.debt + tick_s * excess_s)
+        settling_s = (traffic.window_s if traffic else 0.0) + SETTLING_DURATIONS * min(peers.duration_s, PATIENCE_S)
+        if own is not None and draft.now_s - draft.state.nodes[view.topology.nodes[index]].since_s >= settling_s:
+            isolation.periods.append((own, peers))
+        return isolation.debt > DEBT_MIN + DEBT_USUAL_S * isolation.before_s
+
+    def _fault(self, view: NodeView, index: int, peers: Work) -> _Fault | None:
+        """What the node at this index does to its users now; None if its work is unknown."""
+        work, isolation = self._workload.of(index), self._isolations.get(view.topology.nodes[index])
+        if work is None:
+            return None
+        if isolation is not None and isolation.fault is not None and view.reduced[index]:
+            if not isolation.periods:
+                return isolation.fault
+            own = Work(*np.mean(isolation.periods, axis=0)[0].tolist())  # without the queue that it had at first
+            if isolation.fault.is_errors:  # a new fault was diluted by the good requests before it
+                is_total = isolation.fault.is_total or own.error_share >= USELESS_ERRORS
+                return _Fault(max(isolation.fault.harm_s, own.harm_s), is_errors=True, is_total=is_total)
+            is_total = isolation.fault.is_total and own.ended < (1.0 - HANGING) * own.started
+            return isolation.fault if is_total else _Fault(own.harm_s, is_errors=False, is_total=False)
+        # The shares by which it was judged, since a new fault fills only a part of the latest window.
+        shares = {figure.signal: figure.own for figure in view.reading.figures(index)}
+        errors = [
+            counts for counts in view.reading.signals.counts if counts.kpi == ERROR_RATIO and counts.name in shares
+        ]
+        failed = max([work.error_share, *(shares[counts.name] for counts in errors if not counts.is_waiting)])
+        can_cope = peers.harm_s < PATIENCE_S / 2.0  # else all of them may be overloaded
+        if self._workload.fails(view, self.policy.gravity_critical)[index]:
+            harm_s = max(work.duration_s, peers.duration_s) + PATIENCE_S * failed
+            return _Fault(harm_s, is_errors=True, is_total=failed >= USELESS_ERRORS and can_cope)
+        is_hanging = bool(hanging(view)[index])
+        harm_s = 2.0 * PATIENCE_S if is_hanging else work.harm_s
+        return _Fault(harm_s, is_errors=False, is_total=is_hanging and can_cope)
+
+
+class _GroupLoad:
+    """How the requests a second of a node's peers depend on the share of its requests that it keeps."""
+
+    def __init__(self, draft: Draft, view: NodeView, index: int, demand: float) -> None:
+        serving, peers = view.active & view.group_of(index), _peers(view, index)
+        serving[index] = False
+        reduced = sum(_share(draft, view, other) for other in np.flatnonzero(serving & ~peers).tolist())
+        count = np.count_nonzero(serving) + 1
+        self._of_peers = float(count - reduced)  # usual shares that they get if the node keeps none
+        self._of_share = max(demand, 1e-9) / count / max(1, int(np.count_nonzero(peers)))
+
+    def at(self, share: float) -> float:
+        """The requests a second of each peer."""
+        return float(self._of_share * (self._of_peers - share))
+
+    def share_for(self, rate: float) -> float:
+        """The share at which each peer gets so many requests a second."""
+        return float(self._of_peers - rate / self._of_share)
+
+    def best_share(self, shares: Floats, harm_s: float, peers: Work, sensitivity: float) -> float:
+        """The one of these shares, of which the last is the present one, with which users are expected to fare best.
+
+        `harm_s` is that of a request at the node. Its peers are taken for a queue that is busy for a share u of the
+        time. The response time of that is proportional to 1 / (1 - u), and so has a sensitivity of u / (1 - u).
+        """
+        busy = min(sensitivity / (1.0 + sensitivity), peers.open)
+        more = (self._of_peers - shares) / (self._of_peers - shares[-1])
+        peers_s = peers.duration_s * (1.0 - busy) / np.maximum(1.0 - busy * more, 1e-3)
+        total_s = shares * harm_s + (self._of_peers - shares) * (peers_s + PATIENCE_S * peers.error_share)
+        return float(shares[np.argmin(total_s)])
+
+
+def _after_restart(record: NodeRecord, peers: Work, view: NodeView, index: int) -> _Isolation:
+    """An isolation whose beginning was not observed: it is judged from now on, by the harm in its record."""
+    gain_s = PATIENCE_S * (record.harm or 0.0) / (int(np.count_nonzero(_peers(view, index))) + 1)
+    return _Isolation(peers.harm_s, min(gain_s, GAIN_MAX_S))
+
+
+def _peers(view: NodeView, index: int) -> Bools:
+    """bool[N], the other nodes of a node's group that get their full share of requests."""
+    partly = view.reading.signals.partly
+    peers = view.active & view.group_of(index) & ~view.reduced & (True if partly is None else ~partly)
+    peers[index] = False
+    return np.asarray(peers)
+
+
+def _share(draft: Draft, view: NodeView, index: int) -> float:
+    """The share of its usual requests that the node at this index gets now."""
+    record = draft.state.nodes.get(view.topology.nodes[index])
+    if record is not None and record.is_reduced:
+        return record.weight_share or 0.0
+    return 0.0 if not view.active[index] else SHARE_MIN if view.reading.gets_part(index) else 1.0
+
+
+def _group(view: NodeView, index: int) -> str:
+    return view.topology.clusters[int(view.topology.cluster_of[index])]

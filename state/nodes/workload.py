@@ -1,0 +1,205 @@
+"""Describes the work of a fleet's nodes: how much they get, how long users wait, and whether requests may queue.
+
+There is no load gauge here. A node cannot be busier than it has requests open, so one with hardly any has capacity to
+spare, however few workers it has. With more of them, queues give themselves away: see `Workload.sensitivity`.
+
+Requests in one queue are not independent. Under load each node has busy periods by chance, which last for many
+response times. So waiting is evidence of a fault only once it has lasted for longer than that.
+
+Source: docs/capacity.md.
+"""
+
+import math
+from collections import deque
+from typing import NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from metrics.fleet.evidence import Bools
+from metrics.fleet.reading import PeerReading
+from metrics.kpi import ERROR_RATIO
+from metrics.observation import Floats, NodeId, PerNode, columns_of
+from state.governor_inputs import NodeView
+
+PATIENCE_S = 10.0  # a failed request does as much harm as waiting for so long
+USUAL_S = 60.0  # time constant of the usual work
+MAY_QUEUE = 0.5  # open requests of a typical node from which requests may wait for each other
+BUSY_PERIOD = 15.0  # response times for which a busy period may last by chance
+BUSY_PERIOD_MAX_S = 45.0
+HANGING = 0.9  # share of requests without an answer
+HISTORY_TICKS, HISTORY_MIN = 120, 8  # from which the sensitivity is estimated
+BURST_BY_CHANCE = 1.5  # the mean size of bursts that is estimated at most for independent requests
+MISSED_MAX = 3
+NORMAL_RANGE = 2.563  # standard deviations between the 10 % and the 90 % quantile of a normal distribution
+_STARTED, _ENDED, _ERRORS, _OPEN = range(4)
+
+
+class Work(NamedTuple):
+    """The work of one node: requests a second that it gets, ends and fails, and those that are open."""
+
+    started: float
+    ended: float
+    errors: float
+    open: float
+
+    @property
+    def duration_s(self) -> float:
+        """For how long a request waits, by Little's law; 0 without any."""
+        return float(_duration_s(np.array(self)))
+
+    @property
+    def error_share(self) -> float:
+        """The share of its requests that fail."""
+        return min(1.0, self.errors / self.ended) if self.ended else 0.0
+
+    @property
+    def harm_s(self) -> float:
+        """What a request costs its user: the wait, and `PATIENCE_S` more if it fails."""
+        return self.duration_s + PATIENCE_S * self.error_share
+
+
+class Workload:
+    """The latest and the usual work of all nodes; volatile."""
+
+    def __init__(self) -> None:
+        self._nodes: tuple[NodeId, ...] = ()
+        self._latest = self._usual = np.zeros((len(Work._fields), 0))  # NaN where unknown
+        self._history: deque[NDArray[np.float32]] = deque(maxlen=HISTORY_TICKS)  # [2, N]: started and open requests
+        self._has_instants = False  # whether those open requests are of single instants, and no means
+        self._missed = 0  # ticks in a row without a measurement
+        self._window_s = 1.0  # of the started ones
+
+    def update(self, view: NodeView, tick_s: float) -> None:
+        """Take in a tick. A few without any measurement leave the latest one in force."""
+        self._missed = self._missed + 1 if view.reading.signals.traffic is None else 0
+        if 0 < self._missed <= MISSED_MAX and view.topology.nodes == self._nodes:
+            return
+        if view.topology.nodes != self._nodes:
+            before, self._nodes = self._nodes, view.topology.nodes
+            self._usual = columns_of(self._usual, before, self._nodes)
+            self._history = deque((columns_of(row, before, self._nodes) for row in self._history), HISTORY_TICKS)
+        self._latest, waiting = _latest_work(view)
+        latest, self._has_instants = self._latest, waiting is not None
+        if view.reading.signals.traffic is not None:
+            self._window_s = view.reading.signals.traffic.window_s
+        self._history.append(np.array([latest[_STARTED], latest[_OPEN] if waiting is None else waiting], np.float32))
+        learned = self._usual + min(1.0, tick_s / USUAL_S) * (latest - self._usual)
+        self._usual = np.where(np.isnan(learned), np.fmax(latest, self._usual), learned)
+
+    def of(self, index: int) -> Work | None:
+        """The latest work of the node at this index; None if it is unknown."""
+        return _typical(self._latest[:, [index]])
+
+    def typical(self, nodes: Bools) -> Work | None:
+        """The latest work of a typical one of these nodes; None if it is unknown."""
+        return _typical(self._latest[:, nodes])
+
+    def usual(self, nodes: Bools) -> Work | None:
+        """The same in the last minute. It follows a rise by half at once, since a rise is what matters."""
+        return _typical(self._recent()[:, nodes])
+
+    def demand(self, nodes: Bools) -> float:
+        """The requests a second of these nodes together, in the last minute."""
+        return float(np.nansum(self._usual[_STARTED, nodes]))
+
+    def sensitivity(self, nodes: Bools) -> float:
+        """By how many per cent these nodes' response time rises with one per cent more requests; 0 if unknown.
+
+        Without queues, the number of open requests has a Poisson distribution, whatever their durations are: its
+        variance equals its mean. With queues, that ratio is one more than the sensitivity. Where only means are known,
+        the response time is regressed on the rate instead.
+        """
+        history = np.array([row[:, nodes] for row in self._history], np.float64)
+        is_known = np.isfinite(history).all(axis=1) & (history[:, 0] > 0.0)
+        ticks = is_known.sum(axis=1) > np.count_nonzero(nodes) / 2
+        if np.count_nonzero(ticks) < HISTORY_MIN:
+            return 0.0
+        rate, open_requests = np.sum(history[ticks], axis=2, where=is_known[ticks, None]).T
+        if not open_requests.any():
+            return 0.0
+        if self._has_instants:  # quantiles, since a short pause of all nodes is no queue
+            low, high = np.quantile(open_requests - open_requests.sum() / rate.sum() * rate, [0.1, 0.9])
+            ratio = ((high - low) / NORMAL_RANGE) ** 2 / open_requests.mean()
+            # Requests that arrive in bursts, as for the parts of a page, raise that ratio without any queue.
+            lag = min(round(self._window_s), len(rate) - 1)
+            burst = np.mean((rate[lag:] - rate[:-lag]) ** 2) / 2.0 * self._window_s / rate.mean()
+            return max(0.0, float(ratio / max(1.0, burst / BURST_BY_CHANCE)) - 1.0)
+        more_requests, slower = np.log(rate), np.log(np.maximum(open_requests, 1e-9) / rate)
+        more_requests -= more_requests.mean()
+        return max(0.0, float(more_requests @ slower / max(more_requests @ more_requests, 1e-9)))
+
+    def chance_s(self, view: NodeView, suspects: Bools, critical: float) -> Floats:
+        """float64[N], for how long the `suspects` may look bad by chance; 0 where no queue would explain a fault."""
+        chance_s, partly = np.zeros(len(suspects)), view.reading.signals.partly
+        suspects = suspects & ~self.fails(view, critical)
+        if partly is not None:  # with a part of its requests a node has no queue by chance
+            suspects &= ~partly
+        for group in np.unique(view.topology.cluster_of[suspects]).tolist():
+            nodes = view.active & (view.topology.cluster_of == group)
+            usual = self.usual(nodes)
+            if usual is not None and usual.open >= MAY_QUEUE:
+                # The busier a queue is, the longer are its busy periods. In them it still answers, unlike a hang.
+                longer = np.where(hanging(view), 1.0, 1.0 + self.sensitivity(nodes & ~suspects))
+                chance_s = np.where(nodes & suspects, busy_period_s(usual.duration_s * longer), chance_s)
+        return chance_s
+
+    def fails(self, view: NodeView, critical: float) -> Bools:
+        """bool[N], the nodes that are bad by their errors, unless these are timeouts in their queue."""
+        signals = view.reading.signals.counts
+        errors = [number for number, own in enumerate(signals) if own.kpi == ERROR_RATIO and not own.is_waiting]
+        is_failing = (view.reading.components[:, errors] > critical).any(axis=1)
+        return np.asarray(is_failing & ~(_duration_s(self._latest) >= PATIENCE_S / 2.0))
+
+    def _recent(self) -> Floats:
+        return np.asarray(np.maximum(self._usual, (self._usual + self._latest) / 2.0))
+
+
+def hanging(view: NodeView) -> Bools:
+    """bool[N], the nodes that answer hardly any request."""
+    reading = view.reading
+    waiting = [number for number, counts in enumerate(reading.signals.counts) if counts.is_waiting]
+    if not isinstance(reading, PeerReading) or not waiting:
+        return np.zeros_like(view.active)
+    return np.asarray((reading.own[:, waiting] >= HANGING).any(axis=1))
+
+
+def busy_period_s(duration_s: PerNode) -> PerNode:
+    """For how long a queue may last by chance where requests take so long."""
+    return np.minimum(BUSY_PERIOD * duration_s, BUSY_PERIOD_MAX_S)
+
+
+def _latest_work(view: NodeView) -> tuple[Floats, Floats | None]:
+    """float64[4, N], the fields of `Work`, and `Traffic.waiting`.
+
+    The requests that wait in the balancer, or that it refuses, are shared out among the nodes.
+    """
+    traffic, service = view.reading.signals.traffic, view.reading.signals.service_requests
+    if traffic is None:
+        return np.full((len(Work._fields), len(view.active)), np.nan), None
+    work = np.array([traffic.started, traffic.ended, traffic.errors, traffic.open])
+    if service is None:
+        return work, traffic.waiting
+    service_of, known = view.topology.service_of, np.nan_to_num(work)
+
+    def total(values: Floats) -> Floats:
+        return np.asarray(np.bincount(service_of, values, len(service.queued)), np.float64)
+
+    part = known[_STARTED] / np.maximum(total(known[_STARTED]), 1e-9)[service_of]
+    refused = np.maximum(service.failed[0] / service.windows_s[0] - total(known[_ERRORS]), 0.0)
+    refused[total(known[_OPEN] * ~view.active) > 0.0] = 0.0  # users give up the last requests of a drained node
+    work[[_STARTED, _ENDED, _ERRORS]] += part * refused[service_of]
+    queued = part * np.nan_to_num(service.queued)[service_of]
+    work[_OPEN] += queued
+    return work, None if traffic.waiting is None else traffic.waiting + queued
+
+
+def _duration_s(work: Floats) -> Floats:
+    rate = np.maximum((work[_STARTED] + work[_ENDED]) / 2.0, 1e-9)
+    return np.asarray(np.minimum(work[_OPEN] / rate, 3.0 * PATIENCE_S))
+
+
+def _typical(work: Floats) -> Work | None:
+    """The lower median of each field, so that one further bad node does not count as an overload of all."""
+    work = np.sort(work[:, np.isfinite(work).all(axis=0)], axis=1)
+    return Work(*work[:, math.ceil(work.shape[1] / 2) - 1].tolist()) if work.size else None

@@ -1,0 +1,105 @@
+"""Isolations must not overload the remaining servers; simulated servers with workers and queues show the price."""
+
+from dataclasses import replace
+
+import pytest
+from governed_queues import GovernedQueues
+from queueing_servers import QueueingServers, Service
+
+from controller.report.event_text import sentence
+from controller.report.timeline import timeline
+from state.action import Guard
+from state.governor import Governor
+from state.governor_inputs import Restarted
+from state.journal.journal import restored
+from state.machine.event import EventKind
+
+pytestmark = pytest.mark.proof
+
+SHORT = {"fault_s": (90.0, 220.0), "length_s": 200.0}
+
+
+def shares(governed):
+    """The share of its requests that web1 kept after each decision against it."""
+    events = governed.of(EventKind.ISOLATION_INTENDED)
+    return [event.data.get("weight_share", 0.0) for event in events if event.data["node"] == "web1"]
+
+
+def undone(governed):
+    return [event for event in governed.of(EventKind.RESTORATION_INTENDED) if "harm_after_s" in event.data]
+
+
+@pytest.mark.parametrize("balance", ["roundrobin", "tuned"])
+@pytest.mark.parametrize("load", [0.7, 0.85])
+def test_a_busy_healthy_service_loses_no_server(load, balance):
+    """When long reports fill the workers of all servers, none is drained, and hardly more requests fail."""
+    service = Service(seed=3, load=load, balance=balance, quiet_s=100.0, length_s=260.0)
+    governed = GovernedQueues(service).run()
+    assert not governed.drains()
+    without = QueueingServers(service).result()
+    assert governed.servers.result().failed <= 1.2 * without.failed + 10
+
+
+@pytest.mark.parametrize("fault", ["30 % errors", "only errors", "0.5 s late", "hangs"])
+def test_idle_peers_take_all_requests_at_once(fault):
+    """Servers with hardly any open request have capacity, so the bad one is drained within seconds, without steps."""
+    governed = GovernedQueues(Service(load=0.05, rate=10.0, work="steady", fault=fault, **SHORT)).run(110.0)
+    assert shares(governed) == [0.0]
+    assert governed.drains()[0].at_s < 100.0
+
+
+def test_in_doubt_the_weight_is_lowered_in_steps():
+    """Busy servers with spare workers get the requests of a bad one in steps, which count as one isolation."""
+    service = Service(workers=32, rate=20.0, load=0.1, work="steady", fault="30 % errors", **SHORT)
+    governed = GovernedQueues(service).run(135.0)
+    steps = shares(governed)
+    assert steps == sorted(steps, reverse=True)
+    assert (steps[0] > 0.5, steps[-1]) == (True, 0.0)
+    assert governed.governor.state.nodes["web1"].offences == 1
+
+
+def test_servers_that_queue_already_get_no_more_requests():
+    """A few errors are not worth overloading the others, whose queues show that they have no capacity left."""
+    service = Service(workers=2, rate=20.0, load=0.92, work="wide", fault="5 % errors", **SHORT)
+    governed = GovernedQueues(service).run()
+    assert not governed.drains()
+    assert Guard.CAPACITY in {refusal.guard for refusal in governed.refusals if refusal.subject == "web1"}
+
+
+def test_a_drain_that_overloads_the_others_is_undone():
+    """The server returns within its back-off, with all of its requests, and the report names the harm."""
+    # With many workers nothing shows a queue before the others are overloaded. Without weights there are no steps.
+    service = Service(servers=3, workers=64, rate=60.0, load=0.76, work="steady", fault="only errors", **SHORT)
+    governed = GovernedQueues(replace(service, has_weights=False)).run(130.0)
+    (drain,), (undoing,) = governed.drains(), undone(governed)
+    assert undoing.at_s - drain.at_s <= 20.0
+    assert undoing.data["harm_after_s"] > 2.0 * undoing.data["harm_before_s"]
+    assert not any(server.drained or server.on_probation for server in governed.servers.servers)
+    assert "users fare worse" in sentence(undoing)
+    assert timeline(governed.events).isolations[0].helped is False
+    governed.run(160.0)
+    assert len(governed.drains()) == 1
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_surge_brings_an_isolated_server_back(restarts):
+    """Once the service needs its capacity, a slow server returns before its back-off ends, also after a restart."""
+    service = Service(workers=8, rate=20.0, load=0.5, work="steady", fault="0.5 s late", surge=1.8, length_s=200.0)
+    governed = GovernedQueues(replace(service, fault_s=(90.0, 190.0))).run(130.0)
+    assert governed.drains()
+    if restarts:
+        settings, state = governed.settings, governed.governor.state
+        governed.governor = Governor(settings, restored(state.as_plain(), daemon=True))
+        governed.submit(Restarted(2, governed.capabilities, governed.servers.now_s, {}))
+    governed.run(160.0)
+    assert [140.0 < event.at_s < 155.0 for event in undone(governed)] == [True]
+
+
+def test_an_unlucky_server_gets_its_weight_back():
+    """A healthy server with a long queue gets a lower weight at most, and that does not count against it."""
+    service = Service(seed=44, servers=16, workers=4, rate=4.0, work="wide", quiet_s=110.0)
+    governed = GovernedQueues(service).run(260.0)
+    withdrawn = [event for event in governed.of(EventKind.RESTORATION_INTENDED) if event.data.get("is_withdrawn")]
+    assert withdrawn
+    assert not governed.drains()
+    assert not any(record.offences for record in governed.governor.state.nodes.values() if not record.is_reduced)
