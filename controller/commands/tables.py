@@ -241,6 +241,8 @@ def _report_lines(document: Json) -> Iterator[str]:
 def _action_line(item: Json) -> str:
     share = f" got {percent(item['weight_share'])} of its requests" if item.get("weight_share") else ""
     helped = {True: "; that helped", False: "; that did not help", None: ""}[item.get("helped")]
+    if "harm" in item:
+        helped = f"; users fared worse, so IACE undid it at {when(item, 'undone_at')}: {item['harm']}"
     name = item.get("node") or item["zone"]
     return f"  {name}{share} from {when(item, 'at')}{by_hand(item['by'])}: {item['reason']}{helped}"
 
@@ -251,6 +253,10 @@ def _benefit_lines(document: Json) -> Iterator[str]:
         servers = ", ".join(f"{item['requests']:.0f} at {item['node']}" for item in avoided)
         total = counted(round(document["avoided_requests"]), "bad request")
         yield f"This spared clients about {total} ({servers}), if these servers would have stayed bad"
+    elif document.get("isolated"):
+        yield "The service as a whole has shown no benefit of that so far"
+    if harmful := [item for item in document.get("isolated", ()) if "harm" in item]:
+        yield f"Users fared worse after {len(harmful)} of {counted(len(document['isolated']), 'isolation')}"
     if (undone := document.get("undone")) and undone["of"]:
         share = f"{undone['times']} of {counted(undone['of'], 'isolation')}"
         yield f"Operators undid {share} within {duration(undone['within_s'])}" + (

@@ -18,7 +18,7 @@ from controller.lifecycle.node_status import (
     start_advice,
     weight_share,
 )
-from controller.report.event_text import named, reduced_node, slow_share_of, vocabulary
+from controller.report.event_text import harm, named, reduced_node, slow_share_of, vocabulary
 from controller.report.timeline import kept_in_service, undone_isolations
 from controller.telemetry.counters import AVOIDED_END, SERIES_END
 from controller.telemetry.prometheus_snapshot import service_samples
@@ -501,26 +501,30 @@ def service_report(
         if status.service_of(node) != service or node in groups:
             continue
         own_events.append(event)
+        latest = [isolation for isolation in isolated if isolation["node"] == node][-1:]
         if event.kind is EventKind.GRAVITY_WELL_CONFIRMED:
             reasons[node] = str(data["reason"])
             found_s.setdefault(node, event.at_s)
+        elif event.kind is EventKind.ISOLATION_INTENDED and data.get("is_next_step") and latest:
+            latest[0]["weight_share"] = data.get("weight_share")
         elif event.kind is EventKind.ISOLATION_INTENDED:
             author = data.get("approved_by") or data.get("by", POLICY)
             isolation = {"node": node, "at": iso(event.at_s), "by": author, "reason": data.get("reason")}
             isolated.append({**isolation, "helped": None, "weight_share": data.get("weight_share")})
-        elif event.kind is EventKind.ISOLATION_JUDGED:
-            for latest in [isolation for isolation in isolated if isolation["node"] == node][-1:]:
-                latest["helped"] = data["helped"]
+        elif event.kind is EventKind.ISOLATION_JUDGED and latest:
+            latest[0]["helped"] = data["helped"]
+        elif event.kind is EventKind.RESTORATION_INTENDED and "harm_after_s" in data and latest:
+            latest[0] |= {"helped": False, "harm": harm(data), "undone_at": iso(event.at_s)}
     would_isolate, avoided = list[dict[str, Any]](), dict[str, float]()
-    # What was counted until IACE saw that isolating a server did not help, was not avoided.
-    in_vain = {own["node"] for own in isolated} - {own["node"] for own in isolated if own["helped"] is not False}
+    # Only the service as a whole shows a benefit, and none is claimed for a server whose isolation has done harm.
+    helped = {own["node"] for own in isolated if own["helped"]} - {own["node"] for own in isolated if "harm" in own}
     for series in store.series():
         node, dot, kind = series.removeprefix(_PREFIX).rpartition(".")
         if dot + kind not in (SERIES_END, AVOIDED_END) or status.service_of(node) != service:
             continue
         samples = _requests(store, series, from_s, status.now_s)
         requests = round(sum(requests for _, requests in samples), 1)
-        if dot + kind == AVOIDED_END and node not in in_vain:
+        if dot + kind == AVOIDED_END and node in helped:
             avoided[node] = requests
         elif dot + kind == SERIES_END and samples:
             begin_s = found_s[node] if 0.0 < found_s.get(node, 0.0) - samples[0][0] < STEP_S else samples[0][0]

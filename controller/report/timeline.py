@@ -212,10 +212,7 @@ _CHANGES: _Changes = {
     EventKind.ACTION_APPLIED: lambda _, at_s: {"applied_at_s": at_s},
     EventKind.ISOLATION_VERIFIED: lambda _, at_s: {"verified_at_s": at_s},
     EventKind.ISOLATION_FAILED: lambda data, _: {"failure": data["reason"]},
-    EventKind.RESTORATION_INTENDED: lambda data, _: {
-        "return_reason": data["reason"],
-        **({"helped": False, "benefit": f"was undone, as users fared worse ({harm(data)})"} if "harm_after_s" in data else {}),
-    },
+    EventKind.RESTORATION_INTENDED: lambda data, _: {"return_reason": data["reason"], **_harm_done(data)},
     EventKind.ISOLATION_JUDGED: lambda data, _: {"helped": data["helped"], "benefit": benefit(data)},
     EventKind.RESTORATION_VERIFIED: lambda _, at_s: {"restored_at_s": at_s},
     EventKind.ISOLATION_EXPIRED: lambda data, at_s: {"return_reason": data["reason"], "restored_at_s": at_s},
@@ -231,6 +228,11 @@ _TRIAL_CHANGES: _Changes = {
     EventKind.TRIAL_ROLLED_BACK: lambda _, at_s: {"outcome": "rolled_back", "ended_at_s": at_s},
     EventKind.ROLLBACK_FAILED: lambda _, at_s: {"outcome": "rollback_failed", "ended_at_s": at_s},
 }
+
+
+def _harm_done(data: Mapping[str, Any]) -> dict[str, Any]:
+    """The fields of an isolation that this restoration undoes because users fared worse; none for another one."""
+    return {"helped": False, "benefit": f"made users fare worse ({harm(data)})"} if "harm_after_s" in data else {}
 
 
 def _intended(data: Mapping[str, Any], at_s: float, probe: str | None) -> Isolation:

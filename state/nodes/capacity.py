@@ -51,7 +51,7 @@ FAR_SLOWER = 3.0  # times the response time of its peers; a quicker node still a
 LARGE_FLEET = 1.05  # the factor by which a drain raises the requests of the others there at most
 CAUTION = 1.5  # factor on the sensitivity, which a short history understates
 CEILING_S = 300.0  # for which a service stays below a load that was too much
-SENSITIVITY_S = 60.0  # for which an estimate is kept
+SENSITIVITY_TICKS = 60  # for which an estimate is kept
 CAUGHT_UP_S = 120.0  # a node that looks bad again so soon after it has caught up was not only unlucky
 
 
@@ -171,7 +171,8 @@ class CapacityWatch:
         if known is None or draft.now_s >= known.until_s or view.reduced[index]:
             value = self._workload.sensitivity(_peers(view, index) & ~self._evidence.detector.looking_bad)
             if known is None or draft.now_s >= known.until_s or value > known.value:
-                known = self._sensitivities[group] = _Estimate(value, draft.now_s + SENSITIVITY_S)
+                until_s = draft.now_s + min(SENSITIVITY_TICKS * self._evidence.tick_s, CEILING_S)
+                known = self._sensitivities[group] = _Estimate(value, until_s)
         return known.value
 
     def begin(self, draft: Draft, view: NodeView, index: int, target: float | None) -> None:

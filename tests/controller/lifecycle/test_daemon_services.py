@@ -425,7 +425,7 @@ def test_the_report_has_avoidable_requests(governing):
 @pytest.mark.proof
 def test_the_report_has_avoided_requests_objections_and_limits(governing):
     """An isolated server counts with its last rate until an operator restores it; a limit keeps a second one in."""
-    faults = [(60, 5000, "errors", ["shop/web-3"], 0.3), (75, 5000, "errors", ["shop/web-4"], 0.3)]
+    faults = [(60, 5000, "errors", ["shop/web-3"], 0.3), (85, 5000, "errors", ["shop/web-4"], 0.3)]
     fleet = governing("shop", "api", settings={"isolation": {"quorum": 7}}, faults=faults, ticks=20)
     fleet.until(lambda: fleet.node("shop/web-3")["status"] == "isolated")
     fleet.ticks(30)
@@ -437,6 +437,16 @@ def test_the_report_has_avoided_requests_objections_and_limits(governing):
     assert report["undone"]["reasons"] == [{"reason": "a load test", "times": 1}]
     assert ("shop/web-4", "quorum") in [(item["node"], item["guard"]) for item in report["kept_in_service"]]
     assert fleet.daemon.service_report("api", 3600.0)["avoided"] == []
+
+
+def test_the_report_claims_no_benefit_before_the_service_shows_one(governing):
+    """Right after an isolation, only the server's own errors are known."""
+    fleet = governing("shop", "api", faults=[(60, 5000, "errors", ["shop/web-3"], 0.3)], ticks=20)
+    fleet.until(lambda: fleet.node("shop/web-3")["status"] == "isolated")
+    fleet.ticks(3)
+    fleet.daemon.flush()
+    report = fleet.daemon.service_report("shop", 3600.0)
+    assert (report["avoided_requests"], [item["helped"] for item in report["isolated"]]) == (0.0, [None])
 
 
 def test_a_server_that_is_still_bad_is_not_called_healthy(governing):

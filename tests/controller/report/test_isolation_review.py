@@ -6,6 +6,7 @@ import pytest
 from rich.console import Console
 
 from controller.commands import tables
+from controller.report.event_text import harm
 from controller.report.timeline import AT_BALANCER, kept_in_service, undone_isolations
 from state.machine.event import Event, EventKind as E
 
@@ -67,6 +68,20 @@ def test_the_report_names_gains_objections_and_limits():
     assert "about 300 bad requests" in text
     assert "undid 1 of 1 isolation within 15 min:\n  once: a load test" in text
     assert text.count("2 servers of its group must stay in service") == 1
+
+
+def test_the_report_names_harm_and_claims_no_benefit_then():
+    """An isolation that was undone is listed with what it did to the users of the other servers."""
+    at = "2026-01-31T12:00:00+00:00"
+    figures = harm({"harm_before_s": 0.2, "harm_after_s": 3.1})
+    isolation = {"node": "web1", "at": at, "by": "policy", "reason": "slow", "harm": figures, "undone_at": at}
+    document = {"service": "shop", "mode": "act", "since": None, "isolated": [isolation], "would_isolate": []}
+    console = Console(file=io.StringIO(), width=300)
+    console.print(tables.reports([document], 1))
+    text = console.file.getvalue()
+    assert "3,100 ms instead of 200 ms" in text
+    assert "Users fared worse after 1 of 1 isolation" in text
+    assert "spared" not in text
 
 
 def test_a_lower_weight_in_place_of_a_drain_counts_as_kept_in_service():
