@@ -669,7 +669,8 @@ class ActivityEvidence:
         surplus_ms = (took_ms - np.where(is_known, limit_ms, 0.0) * answered) * is_recent
         surplus_ms = np.sort(surplus_ms, axis=0)[::-1]
         rank = np.arange(len(times_s))[:, None]
-        is_long = (rank == 0) | ((rank < LONG_PART * is_recent.sum(axis=0)) & (surplus_ms > 2.0 * TOOK_ERROR_MS))
+        readings = (is_recent & (answered > 0.0)).sum(axis=0)  # a server on trial has no answer in most seconds
+        is_long = (rank == 0) | ((rank < LONG_PART * readings) & (surplus_ms > 2.0 * TOOK_ERROR_MS))
         return np.asarray(is_known & (surplus_ms.sum(axis=0, where=~is_long) > TOOK_ERROR_MS))
 
 

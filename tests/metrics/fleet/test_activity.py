@@ -371,3 +371,18 @@ def test_slow_peers_are_not_described_as_quick():
     watch = Watch(servers).take(servers.seconds(75))
     watch.take(servers.seconds(10, slower_ms={0: 630.0, 1: 630.0, 2: 630.0, 3: 3000.0}))
     assert int(re.search(r"peers (\d+) ms", watch.reading.reason(3))[1]) == pytest.approx(650, abs=30)
+
+
+def test_a_trial_with_few_very_slow_answers_fails():
+    """Its answers come in one second of six, and are not taken for single long requests."""
+    servers = CountedServers(seed=1)
+    watch, third = Watch(servers).take(servers.seconds(120)), np.arange(10) == 3
+    watch.evidence.note_trials(drained=third, partly=third)
+    watch.evidence.note_trials(drained=np.zeros(10, np.bool_), partly=third)
+    for second, activity in enumerate(servers.seconds(25)):
+        answers = 3 * (second % 6 == 5)
+        activity.counts[:, 3] = 0.0
+        activity.counts[[Count.STARTED, Count.ENDED, Count.ANSWERED], 3] = answers
+        activity.counts[Count.TOOK_MS, 3] = 6000.0 * answers
+        watch.take([activity])
+    assert list(watch.found) == [3]
