@@ -257,6 +257,7 @@ class ExplanationFields(OpenModel):
     kpi: dict[str, Any] | None = about("A KPI: value, limits, and whether its status persists.")
     alert: dict[str, Any] | None = about("An alert: whether it is active, does, does_not, to_do.")
     proposal: dict[str, Any] | None = about("As in /api/proposals, with to_do.")
+    term: dict[str, Any] | None = about("A term of QECS, such as HARU: name, meaning, parameters, kpis, facts, acts.")
     problems: list[ProblemFields] = about("Problems of the subject.")
     not_done: list[dict[str, Any]] = about("Refused actions, each with because.")
     events: list[ChangeFields] = about("Events of the subject.")

@@ -33,6 +33,7 @@ from controller.report.event_text import (
 )
 from controller.report.fitted_text import ShortLine, text_grid
 from controller.report.progress import rich_console
+from controller.report.terms import find as find_term
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.number_text import counted, percent, quantity
 from metrics.shell_text import iace_command
@@ -402,7 +403,9 @@ def _governed(state: Json) -> str:
 
 
 def explanation(data: Json) -> RenderableType:
-    """Explain a node, a cluster, a KPI, an alert, a proposal or an event."""
+    """Explain a node, a cluster, a KPI, an alert, a proposal, a term or an event."""
+    if data.get("term"):
+        return Group(*_term(data))
     parts = list(_problem(data))
     node, cluster, proposal, service = (data.get(name) or {} for name in ("node", "cluster", "proposal", "service"))
     gravity = vocabulary(str(data.get("system", ""))).gravity
@@ -425,6 +428,25 @@ def explanation(data: Json) -> RenderableType:
     parts += _events(data)
     parts += [_advice(item) for item in (_server_advice(data), cluster, proposal) if "to_do" in item]
     return Group(*parts, *(line(cluster_text(item, gravity)) for item in data.get("clusters") or ()))
+
+
+def _term(data: Json) -> Iterator[RenderableType]:
+    """A term of QECS: its meaning, its values and limits, and IACE's latest actions."""
+    term = data["term"]
+    yield styled(term["name"], "bold")
+    yield line(term["meaning"])
+    values = [
+        f"{item['symbol']} ({item['name']}): {'unknown' if item['value'] is None else quantity(item['value'])}; "
+        f"allowed from {quantity(item['min'])} to {quantity(item['max'])}"
+        for item in term["parameters"]
+    ]
+    for kpi in term["kpis"]:
+        outside = f" ({kpi['status']} now)" if kpi["status"] in ("warning", "critical") else ""
+        values.append(f"{kpi['name']}: {_limits(kpi)}{outside}")
+    yield from section("now", [*values, *term["facts"]])
+    if term["acts"]:
+        yield styled("what IACE last did", "bold")
+        yield from _events(data) if data["events"] else [line("nothing in the events that the daemon remembers")]
 
 
 def _problem(data: Json) -> Iterator[RenderableType]:
@@ -603,10 +625,11 @@ def tick_line(tick: Json) -> str:
 
 
 def in_general(alert: str) -> list[str]:
-    """The meaning of an alert and what to do about it; empty if there is no such alert."""
+    """The meaning of an alert and what to do about it, or that of a term of QECS; empty if it is neither."""
     rule = by_name().get(alert)
     if rule is None:
-        return []
+        term = find_term(alert)
+        return [] if term is None else [f"{term.name}: {term.meaning}"]
     return [f"{alert}: {rule.summary}", *(f"{label}: {text}" for label, text in lines(advice(rule)))]
 
 

@@ -136,9 +136,11 @@ def _add_questions(commands: cli.Commands) -> None:
 
     explain = cli.add_command(commands, "explain", _explain)
     names = (
-        "name of a server, service, group, metric (error_ratio), alert (IaceStorm) or proposal, or an event's number"
+        "name of a server, service, group, metric (error_ratio), alert (IaceStorm) or proposal, an event's number, or "
+        "a term of QECS (HARU, CAF, I_eff, gravity well)"
     )
     cli.suggest(cli.add_argument(explain, "subject SUBJECT", names, type=cli.name), tuple(EVERY_KPI))
+    cli.add_argument(explain, "words WORD", "further words of a term", nargs="*")
     cli.add_options(explain, *cli.API_OPTIONS, "--data-dir")
 
 
@@ -277,14 +279,17 @@ def _explain(options: argparse.Namespace) -> int:
     """Explain why a server is in service or not; also a service, an alert or an event.
 
     Explain why a server is in service or isolated; the state of a service, a group or a metric; what an alert means and
-    what to do now; what a proposal waits for; or why an event happened.
+    what to do now; what a proposal waits for; or why an event happened. For a term of QECS: what it is, its values and
+    limits now, and what IACE last did about it.
 
     Examples:
       iace explain shop/web3
       iace explain shop
+      iace explain HARU
     """
     from controller.api.client import ApiRefusedError
 
+    options.subject = " ".join([options.subject, *options.words])
     if options.subject == RUN_FAILED and _print_run(options):
         return 0
     client = client_of(options)

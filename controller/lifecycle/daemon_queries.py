@@ -22,11 +22,12 @@ from controller.alerting.notifications import Notifier
 from controller.api.telemetry import Json
 from controller.config.loader import annotation_problem
 from controller.config.settings import Config, unused
-from controller.lifecycle import daemon_status, node_status, overview, problems, shared_causes
+from controller.lifecycle import daemon_status, node_status, overview, problems, shared_causes, term_status
 from controller.lifecycle.daemon_status import DaemonStatus
 from controller.phases.improvement import unseen_nodes
 from controller.proposals.builder import DECIDED
 from controller.proposals.findings import MANUAL, RELOAD, TRIAL
+from controller.report import terms
 from controller.report.run_record import RunRecord
 from controller.report.timeline import PlantCalendar
 from controller.system.data_dir import PROPOSALS, TELEMETRY
@@ -176,7 +177,8 @@ class DaemonQueries:
         topology = None if self._status.view is None else self._status.view.topology
         node_names = () if topology is None else (*topology.services, *topology.clusters, *topology.nodes)
         proposals = [record["id"] for record in self._status.durable["proposals"]]
-        return [*node_names, *self.catalogue, *by_name(), *proposals]
+        qecs_terms = () if self.system == "fleet" else terms.terms()
+        return [*node_names, *self.catalogue, *by_name(), *proposals, *qecs_terms]
 
     def _detect_problems(self) -> None:
         """Update the current problems."""
@@ -207,7 +209,7 @@ class DaemonQueries:
         return {*returned, *unseen, *blind}
 
     def explain(self, subject: str) -> Json | None:
-        """Explain the status of a node, cluster, KPI, proposal or service, an alert, or an event."""
+        """Explain the status of a node, cluster, KPI, proposal or service, an alert, a term of QECS, or an event."""
         status, service = self._status, self.service(subject)
         if service is None:
             subject = status.node(subject)
@@ -227,6 +229,8 @@ class DaemonQueries:
         if service is not None:
             related = [item for item in list(self._record.events) if _is_about(item.event, subject, status)]
             answer |= {"service": service, "events": node_status.latest_events(status, related)}
+        if not answer and (term := terms.find(subject)):  # a server may have the name of a term
+            answer = term_status.explained_term(status, term, self.catalogue)
         if answer:
             return {**common, "not_done": [], "events": [], **answer}
         # No other subject is a number, so that is the number of an event.

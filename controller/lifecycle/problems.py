@@ -192,22 +192,27 @@ def summary(status: DaemonStatus, problems: Sequence[Problem]) -> dict[str, Any]
 
 def explained_kpi(status: DaemonStatus, kpi: Kpi, problems: Sequence[Problem]) -> dict[str, Any]:
     """A KPI: its meaning, value, limits and problems."""
-    verdict, limit = None if status.assessment is None else status.assessment.kpis.get(kpi.name), kpi.alert_limit
-    limited = verdict if kpi.limit is not None else None
     matches = [problem for problem in problems if problem.subject == kpi.name]
+    alert = None if kpi.alert_limit is None else advice(by_name()[kpi_alert(kpi.name, "Unhealthy")])
     return {
-        "kpi": {
-            "name": kpi.name,
-            "help": kpi.help,
-            "unit": kpi.unit,
-            "value": verdict.value if verdict is not None and math.isfinite(verdict.value) else None,
-            "status": None if limited is None else limited.status.value,
-            "lasting": None if limited is None else limited.persistent.value,
-            "limits": limit and asdict(limit),
-            "advice": None if limit is None else advice(by_name()[kpi_alert(kpi.name, "Unhealthy")]),
-        },
+        "kpi": {**kpi_fields(status, kpi), "advice": alert},
         "problems": [_problem(problem, status) for problem in matches],
         "clusters": [cluster for cluster in clusters(status)[:3] if cluster["stands_out"]] if matches else [],
+    }
+
+
+def kpi_fields(status: DaemonStatus, kpi: Kpi) -> dict[str, Any]:
+    """A KPI's meaning, value, status and limits."""
+    verdict, limit = None if status.assessment is None else status.assessment.kpis.get(kpi.name), kpi.alert_limit
+    limited = verdict if kpi.limit is not None else None
+    return {
+        "name": kpi.name,
+        "help": kpi.help,
+        "unit": kpi.unit,
+        "value": verdict.value if verdict is not None and math.isfinite(verdict.value) else None,
+        "status": None if limited is None else limited.status.value,
+        "lasting": None if limited is None else limited.persistent.value,
+        "limits": limit and asdict(limit),
     }
 
 
