@@ -48,6 +48,11 @@ def _route_of(metric: str) -> Route:
     return route_in(labels_of(metric))
 
 
+@lru_cache(1 << 14)
+def _answer_of(metric: str) -> Answer | None:
+    return answer_of(labels_of(metric))
+
+
 def without_routes(recording: Recording, patterns: Sequence[str]) -> Recording:
     """The recording without the series of these routes."""
     return _without(recording, [at for at, metric in enumerate(recording.metrics) if _route_of(metric).fits(patterns)])
@@ -104,8 +109,7 @@ def columns_by_answer(recording: Recording, name: str, columns: Sequence[int]) -
     """The columns of each kind of answer, of a metric that counts all requests by their status; else empty."""
     meaning = meaning_of(name)
     is_count = meaning is Meaning.REQUESTS or (name.endswith(("_total", "_count")) and meaning is not Meaning.ERRORS)
-    labels = [labels_of(recording.metrics[column]) for column in columns]
-    answers = [answer_of(own) for own in labels]
+    answers = [_answer_of(recording.metrics[column]) for column in columns]
     if all(answer is None for answer in answers):  # a recording omits a status that is always the same
         return {Answer.SUCCESS: [*columns]} if is_count and name in recording.by_status else {}
     by_answer = defaultdict(list)

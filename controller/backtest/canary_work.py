@@ -122,6 +122,9 @@ def _by_route(answers: Answers, sums: Floats, shift: _Shift) -> RouteCounts:
 def _excess(counts: RouteCounts, shift: _Shift) -> float:
     """By how much the new version is worse, overall or on a route; 1 would make the daemon isolate a server."""
     bad, total = counts.bad.sum(axis=2), counts.of.sum(axis=2)
+    old, new = np.column_stack([counts.bad[0], bad[0]]) / np.maximum(np.column_stack([counts.of[0], total[0]]), 1e-9)
+    if (new - old).max() < DOUBT * shift.worse_by:  # as usual, and much faster
+        return 0.0
     by_route = (counts,) if len(counts.routes) > 1 else ()
     signal = RequestCounts(shift.text, shift.text, ERROR_RATIO, (1.0,), bad, total, shift.worse_by, by_route)
     group: NDArray[np.intp] = np.zeros(2, np.intp)

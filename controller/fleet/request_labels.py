@@ -4,6 +4,7 @@ import re
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from enum import IntEnum
+from functools import lru_cache
 
 from controller.fleet.promql import Selector
 
@@ -117,6 +118,7 @@ def is_health_path(path: str) -> bool:
     return _has_health_word(segments) or _are_state_words(segments[-1])
 
 
+@lru_cache(1 << 12)
 def is_probe(route: str) -> bool:
     """Whether only probes and scrapes ask for a route. Users may well ask for /orders/status."""
     segments = _words(route)

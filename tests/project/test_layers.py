@@ -21,6 +21,7 @@ HOMES = {
     "influxdb_client": ("metrics/store/influx.py",),
     "mcp": ("controller/agents/",),
     "PIL": ("controller/report/plots.py",),
+    "promql_parser": ("controller/backtest/rule_formats/alerts.py",),
     "qecs": ("qecs/", "controller/commands/admin.py", "controller/plants/qecs/embedded"),
     "requests": ("controller/alerting/apprise_process.py",),
     "rich": (
@@ -44,7 +45,6 @@ HOMES = {
         "controller/system/documents.py",
         "controller/fleet/balancers/",
         "controller/fleet/watched_file.py",
-        "controller/backtest/rule_files.py",
     ),
 }
 IMPURE = {"time", "datetime", "random", "threading", "socket", "subprocess", "os", "fcntl"}

@@ -451,6 +451,31 @@ def test_usual_metrics_need_no_configuration(tmp_path, capsys, kind):
         assert ("extra_labels" in config.read_text()) == (kind == "apisix")  # whose label merges servers on one host
 
 
+@pytest.mark.parametrize(
+    ("counter", "http", "grpc"),
+    [("istio_requests_total", "response_code", "grpc_response_status"), ("http_requests_total", "code", "grpc_status")],
+)
+def test_failed_calls_of_grpc_count_beside_a_good_status_of_http(tmp_path, capsys, counter, http, grpc):
+    """The proposed configuration finds a server that fails in either way."""
+    fleet = RecordedFleet(tmp_path, span_s=1800)
+    for number, host in enumerate(ADDRESSES):
+        labels, requests = (
+            {"job": "shop", "instance": host, "reporter": "destination"},
+            fleet.rng.poisson(200, len(fleet.ago_s)),
+        )
+        errors = np.where((number == 0) & (fleet.ago_s > 900) & (fleet.ago_s < 1200), requests // 3, 0)
+        failed = np.where((number == 1) & (fleet.ago_s < 300), requests, 0)
+        for code, status, counts in (
+            ("200", "0", requests - errors - failed),
+            ("200", "14", failed),
+            ("503", "1", errors),
+        ):
+            fleet.series(counter, {**labels, http: code, grpc: status}, np.cumsum(counts))
+    with backtested(fleet, capsys) as (config, out):
+        assert "gRPC" in config.read_text()
+        assert list(out) == list(ADDRESSES[:2])
+
+
 def test_envoy_metrics_of_each_server_are_preferred(tmp_path, capsys):
     """They name a server that refuses all connections, which Envoy does not count as requests, and its ejection."""
     fleet = RecordedFleet(tmp_path, span_s=1800, late_s=-300)
