@@ -64,6 +64,9 @@ def draw_fleet(seed: int) -> tuple[Service, float]:
     workers = draw.choice([count for count in (1, 2, 4, 8, 16, 32) if load * count / rate <= WORK_MAX_S])
     fault = draw.choice(sorted(FAULTS)) if draw.random() < 0.65 else ""
     scrape_s = draw.choice((0.0, 0.0, 0.0, 0.0, 5.0, 15.0))
+    balance = draw.choice(("roundrobin", "roundrobin", "leastconn", "tuned"))
+    if balance == "tuned":  # only HAProxy's own counters show its queue, and IACE reads them by default
+        scrape_s = 0.0
     stretch = 2.0 if scrape_s else 1.0  # a Prometheus needs more time to learn, and to judge
     service = Service(
         seed=seed,
@@ -72,7 +75,7 @@ def draw_fleet(seed: int) -> tuple[Service, float]:
         load=load,
         rate=rate,
         work=draw.choice(("steady", "wide", "reports")),
-        balance=draw.choice(("roundrobin", "roundrobin", "leastconn", "tuned")),
+        balance=balance,
         has_weights=not scrape_s or draw.random() < 0.5,
         quiet_s=draw.choice((0.0, 110.0 * stretch)),
         fault=fault,

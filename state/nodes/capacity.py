@@ -2,7 +2,7 @@
 
 Before an action: the others must be able to take the work. That is certain if they have hardly any requests open. In
 doubt the node's weight is lowered in steps, each of which gives the others about a tenth more. A node that does almost
-no useful work needs no steps. One that was only unlucky catches up after the first step, and gets its weight back.
+no useful work takes larger ones. One that was only unlucky catches up after the first step, and gets its weight back.
 
 After an action: it is undone as soon as it costs the users of the other nodes more than it saves those of the isolated
 one. No back-off and no doubt about the evidence delays that. The service then stays below the load that was too much.
@@ -34,6 +34,7 @@ from state.nodes.workload import HANGING, MAY_QUEUE, PATIENCE_S, Work, busy_peri
 
 IDLE_MAX = 0.8  # open requests up to which even a node with a single worker keeps up
 STEP = 1.12  # the factor by which one step may raise the requests of the others
+URGENT_STEP = 4 / 3  # the same if the node does almost no useful work: the drain of one node of four
 FIRST_SHARE = 0.5  # of its requests, which a node keeps at first if a queue may explain its fault
 SHARE_MIN = 0.1  # below which the next step is the drain
 STEP_MIN = 0.05  # of its requests; a smaller step is not worth taking
@@ -157,8 +158,9 @@ class CapacityWatch:
             return
         sensitivity, has_steps = self._sensitivity(draft, view, index), len(shares) == SHARES_TRIED
         best = load.best_share(shares, fault.harm_s, peers, sensitivity if fault.is_total else CAUTION * sensitivity)
-        if has_steps and (was_overloaded or not fault.is_total or best > shares[0] + STEP_MIN):
-            yield load.share_for(STEP * load.at(float(shares[-1])))
+        if has_steps:
+            is_urgent = fault.is_total and not was_overloaded and best < shares[0] + STEP_MIN
+            yield load.share_for((URGENT_STEP if is_urgent else STEP) * load.at(float(shares[-1])))
         if not fault.is_total or not has_steps:  # else only the effect of a step is reason enough to stop
             yield best
         is_mild = not fault.is_errors and fault.harm_s < FAR_SLOWER * peers.harm_s

@@ -16,6 +16,7 @@ from metrics.errors import PlantRefusedError
 from metrics.fleet.reading import PeerReading
 from metrics.observation import Capability, ServiceRequests
 from state.action import Approve, Isolate, Pause, Restore, Resume, StartDeployment
+from state.nodes.benefit import ServingChanges
 
 BAD = (60, 5000, "errors", ["shop/web-3", "api/web-2", "search/web-1"], 0.3)
 MODES = {"api": {"mode": "approve"}, "search": {"mode": "observe"}}
@@ -423,8 +424,9 @@ def test_the_report_has_avoidable_requests(governing):
 
 
 @pytest.mark.proof
-def test_the_report_has_avoided_requests_objections_and_limits(governing):
+def test_the_report_has_avoided_requests_objections_and_limits(governing, monkeypatch):
     """An isolated server counts with its last rate until an operator restores it; a limit keeps a second one in."""
+    monkeypatch.setattr(ServingChanges, "quiet_s", lambda *_: 60.0)  # which real time would take too long to reach
     faults = [(60, 5000, "errors", ["shop/web-3"], 0.3), (85, 5000, "errors", ["shop/web-4"], 0.3)]
     fleet = governing("shop", "api", settings={"isolation": {"quorum": 7}}, faults=faults, ticks=20)
     fleet.until(lambda: fleet.node("shop/web-3")["status"] == "isolated")
