@@ -57,7 +57,7 @@ def test_server_with_more_requests_to_slow_routes_is_not_isolated(tmp_path, caps
 
 
 def test_quick_refusals_are_no_measure_of_speed(tmp_path, capsys):
-    """Half of the servers answer 404 at once, which makes no working one slow. One that is slow beside those is."""
+    """Most servers answer 404 at once, which makes no working one slow. One that is slow beside those is."""
     fleet = RecordedFleet(tmp_path)
     for number, name in enumerate(SERVERS):
         is_broken = (fleet.ago_s < 3600) & (number < 5)
@@ -65,7 +65,7 @@ def test_quick_refusals_are_no_measure_of_speed(tmp_path, capsys):
         work = Work(np.where(is_broken, 0, 200), median_s), Work(np.where(is_broken, 200, 4), 0.002, code="404")
         fleet.server(name, *work)
     with backtested(fleet, capsys) as (_, out):
-        assert set(out) <= {SERVERS[7]}
+        assert list(out) == [SERVERS[7]]
 
 
 @pytest.mark.parametrize("cold_s", [120, 420])
