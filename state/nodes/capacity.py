@@ -30,7 +30,7 @@ from state.journal.records import POLICY, NodeRecord, NodeStatus
 from state.nodes.benefit import Evidence
 from state.nodes.isolation import ROUNDING, IsolationPolicy
 from state.nodes.reduction import fault_of, forbid_return
-from state.nodes.workload import HANGING, MAY_QUEUE, PATIENCE_S, Work, busy_period_s, hanging
+from state.nodes.workload import HANGING, MAY_QUEUE, PATIENCE_S, Work, busy_period_s, hanging, noticed_share
 
 IDLE_MAX = 0.8  # open requests up to which even a node with a single worker keeps up
 STEP = 1.12  # the factor by which one step may raise the requests of the others
@@ -48,6 +48,7 @@ NOISE = 0.1  # share by which the others' harm varies without a cause
 NOISE_MIN_S = 0.02
 # An action is undone once its net cost, summed over time, exceeds the first plus the usual harm for so many seconds.
 DEBT_MIN, DEBT_USUAL_S = 0.6, 1.5
+NOTICED_MIN = 0.5  # share of the errors that reach users; with fewer, retries hide the fault
 FAR_SLOWER = 3.0  # times the response time of its peers; a quicker node still adds capacity that they may need
 LARGE_FLEET = 1.05  # the factor by which a drain raises the requests of the others there at most
 CAUTION = 1.5  # factor on the sensitivity, which a short history understates
@@ -163,7 +164,10 @@ class CapacityWatch:
             yield load.share_for((URGENT_STEP if is_urgent else STEP) * load.at(float(shares[-1])))
         if not fault.is_total or not has_steps:  # else only the effect of a step is reason enough to stop
             yield best
-        is_mild = not fault.is_errors and fault.harm_s < FAR_SLOWER * peers.harm_s
+        if peers.duration_s > PATIENCE_S / 4.0 and sensitivity >= 1.0:  # a little more, and their users give up
+            yield 1.0
+        are_errors_noticed = fault.is_errors and noticed_share(view, index) >= NOTICED_MIN
+        is_mild = not are_errors_noticed and fault.harm_s < FAR_SLOWER * peers.harm_s
         if has_steps and is_mild and load.at(0.0) > LARGE_FLEET * load.at(1.0):
             yield FIRST_SHARE
 
@@ -276,6 +280,7 @@ class CapacityWatch:
                 return isolation.fault
             own = Work(*np.mean(isolation.periods, axis=0)[0].tolist())  # without the queue that it had at first
             if isolation.fault.is_errors:  # a new fault was diluted by the good requests before it
+                own = own._replace(errors=own.errors * noticed_share(view, index))
                 is_total = isolation.fault.is_total or own.error_share >= USELESS_ERRORS
                 return _Fault(max(isolation.fault.harm_s, own.harm_s), is_errors=True, is_total=is_total)
             is_total = isolation.fault.is_total and own.ended < (1.0 - HANGING) * own.started
@@ -286,6 +291,7 @@ class CapacityWatch:
             counts for counts in view.reading.signals.counts if counts.kpi == ERROR_RATIO and counts.name in shares
         ]
         failed = max([work.error_share, *(shares[counts.name] for counts in errors if not counts.is_waiting)])
+        failed *= noticed_share(view, index)
         can_cope = peers.harm_s < PATIENCE_S / 2.0  # else all of them may be overloaded
         if self._workload.fails(view, self.policy.gravity_critical)[index]:
             harm_s = max(work.duration_s, peers.duration_s) + PATIENCE_S * failed

@@ -90,7 +90,7 @@ class ReductionWatch:
         if reason := self._others_problem(draft, part, node):
             # Until the windows have filled again, the node may seem to be the only bad one.
             self._not_before_s[node] = draft.now_s + settling_s(view, self._evidence.tick_s)
-        elif self.has_settled(draft, view, node) and view.is_reduced(node):
+        elif self.has_settled(draft, view, node) and view.is_reduced(node) and _is_large(draft.state.nodes[node]):
             before = self._parts_before.pop(node, math.nan)
             if _part_of_requests(view, view.topology.index[node]) >= UNCHANGED * before:
                 reason, self._not_before_s[node] = NO_EFFECT, draft.now_s + self.policy.backoff_max_s
@@ -217,6 +217,11 @@ def settling_s(view: NodeView, tick_s: float) -> float:
 def fault_of(record: NodeRecord | ZoneShift) -> Fault:
     """The fault for which a node was reduced, or a zone was left."""
     return Fault(record.fault_signal or "", record.fault_share or 0.0)
+
+
+def _is_large(record: NodeRecord) -> bool:
+    """Whether a reduction must show in the node's requests; chance hides a small step."""
+    return (record.weight_share or 0.0) <= SHARE_MAX
 
 
 def _part_of_requests(view: NodeView, index: int) -> float:

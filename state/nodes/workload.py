@@ -24,6 +24,8 @@ from state.governor_inputs import NodeView
 
 PATIENCE_S = 10.0  # a failed request does as much harm as waiting for so long
 USUAL_S = 60.0  # time constant of the usual work
+QUIET_S = 600.0  # time constant with which a longer response time becomes the quiet level
+QUIET_BY_CHANCE = 1.4  # ratio to that level which needs no queue
 MAY_QUEUE = 0.5  # open requests of a typical node from which requests may wait for each other
 BUSY_PERIOD = 15.0  # response times for which a busy period may last by chance
 BUSY_PERIOD_MAX_S = 45.0
@@ -65,6 +67,8 @@ class Workload:
     def __init__(self) -> None:
         self._nodes: tuple[NodeId, ...] = ()
         self._latest = self._usual = np.zeros((len(Work._fields), 0))  # NaN where unknown
+        # [2, N]: for how long each node has been measured, and its shortest usual duration lately.
+        self._quiet = np.zeros((2, 0))
         self._history: deque[NDArray[np.float32]] = deque(maxlen=HISTORY_TICKS)  # [2, N]: started and open requests
         self._has_instants = False  # whether those open requests are of single instants, and no means
         self._missed = 0  # ticks in a row without a measurement
@@ -78,14 +82,18 @@ class Workload:
         if view.topology.nodes != self._nodes:
             before, self._nodes = self._nodes, view.topology.nodes
             self._usual = columns_of(self._usual, before, self._nodes)
+            self._quiet = columns_of(self._quiet, before, self._nodes)
             self._history = deque((columns_of(row, before, self._nodes) for row in self._history), HISTORY_TICKS)
         self._latest, waiting = _latest_work(view)
         latest, self._has_instants = self._latest, waiting is not None
         if view.reading.signals.traffic is not None:
             self._window_s = view.reading.signals.traffic.window_s
         self._history.append(np.array([latest[_STARTED], latest[_OPEN] if waiting is None else waiting], np.float32))
-        learned = self._usual + min(1.0, tick_s / USUAL_S) * (latest - self._usual)
+        age_s, quiet_s = np.nan_to_num(self._quiet[0]) + tick_s * np.isfinite(latest[_OPEN]), self._quiet[1]
+        learned = self._usual + tick_s / np.clip(age_s, tick_s, max(USUAL_S, tick_s)) * (latest - self._usual)
         self._usual = np.where(np.isnan(learned), np.fmax(latest, self._usual), learned)
+        usual_s = np.where((age_s >= USUAL_S) & (self._usual[_ENDED] > 0.0), _duration_s(self._usual), np.nan)
+        self._quiet = np.array([age_s, np.fmin(usual_s, quiet_s + (usual_s - quiet_s) * min(1.0, tick_s / QUIET_S))])
 
     def of(self, index: int) -> Work | None:
         """The latest work of the node at this index; None if it is unknown."""
@@ -108,26 +116,12 @@ class Workload:
 
         Without queues, the number of open requests has a Poisson distribution, whatever their durations are: its
         variance equals its mean. With queues, that ratio is one more than the sensitivity. Where only means are known,
-        the response time is regressed on the rate instead.
+        the response time is regressed on the rate instead. It is at least what a rise above the quiet level implies.
         """
-        history = np.array([row[:, nodes] for row in self._history], np.float64)
-        is_known = np.isfinite(history).all(axis=1) & (history[:, 0] > 0.0)
-        ticks = is_known.sum(axis=1) > np.count_nonzero(nodes) / 2
-        if np.count_nonzero(ticks) < HISTORY_MIN:
-            return 0.0
-        rate, open_requests = np.sum(history[ticks], axis=2, where=is_known[ticks, None]).T
-        if not open_requests.any():
-            return 0.0
-        if self._has_instants:  # quantiles, since a short pause of all nodes is no queue
-            low, high = np.quantile(open_requests - open_requests.sum() / rate.sum() * rate, [0.1, 0.9])
-            ratio = ((high - low) / NORMAL_RANGE) ** 2 / open_requests.mean()
-            # Requests that arrive in bursts, as for the parts of a page, raise that ratio without any queue.
-            lag = min(round(self._window_s), len(rate) - 1)
-            burst = np.mean((rate[lag:] - rate[:-lag]) ** 2) / 2.0 * self._window_s / rate.mean()
-            return max(0.0, float(ratio / max(1.0, burst / BURST_BY_CHANCE)) - 1.0)
-        more_requests, slower = np.log(rate), np.log(np.maximum(open_requests, 1e-9) / rate)
-        more_requests -= more_requests.mean()
-        return max(0.0, float(more_requests @ slower / max(more_requests @ more_requests, 1e-9)))
+        rises = _duration_s(self._recent()[:, nodes]) / np.maximum(self._quiet[1, nodes], 1e-9)
+        rises = rises[np.isfinite(rises)]
+        rise = float(np.median(rises)) / QUIET_BY_CHANCE if rises.size else 1.0
+        return max(self._sensitivity_by_history(nodes), rise - 1.0)
 
     def chance_s(self, view: NodeView, suspects: Bools, critical: float) -> Floats:
         """float64[N], for how long the `suspects` may look bad by chance; 0 where no queue would explain a fault."""
@@ -151,8 +145,39 @@ class Workload:
         is_failing = (view.reading.components[:, errors] > critical).any(axis=1)
         return np.asarray(is_failing & ~(_duration_s(self._latest) >= PATIENCE_S / 2.0))
 
+    def _sensitivity_by_history(self, nodes: Bools) -> float:
+        history = np.array([row[:, nodes] for row in self._history], np.float64)
+        is_known = np.isfinite(history).all(axis=1) & (history[:, 0] > 0.0)
+        ticks = is_known.sum(axis=1) > np.count_nonzero(nodes) / 2
+        if np.count_nonzero(ticks) < HISTORY_MIN:
+            return 0.0
+        rate, open_requests = np.sum(history[ticks], axis=2, where=is_known[ticks, None]).T
+        if not open_requests.any():
+            return 0.0
+        if self._has_instants:  # quantiles, since a short pause of all nodes is no queue
+            low, high = np.quantile(open_requests - open_requests.sum() / rate.sum() * rate, [0.1, 0.9])
+            ratio = ((high - low) / NORMAL_RANGE) ** 2 / open_requests.mean()
+            # Requests that arrive in bursts, as for the parts of a page, raise that ratio without any queue.
+            lag = min(round(self._window_s), len(rate) - 1)
+            burst = np.mean((rate[lag:] - rate[:-lag]) ** 2) / 2.0 * self._window_s / rate.mean()
+            return max(0.0, float(ratio / max(1.0, burst / BURST_BY_CHANCE)) - 1.0)
+        more_requests, slower = np.log(rate), np.log(np.maximum(open_requests, 1e-9) / rate)
+        more_requests -= more_requests.mean()
+        return max(0.0, float(more_requests @ slower / max(more_requests @ more_requests, 1e-9)))
+
     def _recent(self) -> Floats:
         return np.asarray(np.maximum(self._usual, (self._usual + self._latest) / 2.0))
+
+
+def noticed_share(view: NodeView, index: int) -> float:
+    """The share of the errors in the service of this node that reach its users; the balancer retries the others."""
+    signals, service_of = view.reading.signals, view.topology.service_of
+    if signals.service_requests is None:
+        return 1.0
+    longest_s, members = signals.service_requests.windows_s[-1], service_of == service_of[index]
+    counted = (own for own in signals.counts if own.kpi == ERROR_RATIO and not own.is_waiting)
+    errors = max((np.nansum(own.bad[-1, members]) for own in counted if own.windows_s[-1] == longest_s), default=0.0)
+    return min(1.0, float(signals.service_requests.failed[-1, service_of[index]] + 1.0) / float(errors + 1.0))
 
 
 def hanging(view: NodeView) -> Bools:
