@@ -350,7 +350,7 @@ def test_tables_keep_names_whole_in_a_narrow_terminal(daemon, monkeypatch, capsy
     assert "why" not in text
     lines = out(capsys, "nodes").splitlines()
     assert max(map(len, lines)) <= 60
-    assert "until 2026-01-01 00:15:00Z" in " ".join(line[40:].strip() for line in lines)
+    assert "until 2026-01-01 00:15:00Z" in " ".join(line[lines[1].index("why") :].strip() for line in lines)
 
 
 @pytest.mark.parametrize(
