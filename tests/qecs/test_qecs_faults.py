@@ -253,6 +253,8 @@ def test_round_trip(kind):
     """Every kind survives the way through JSON with all it may say."""
     rules = RULES[kind]
     more = {"channels": {"w0": 0.03}} if kind == FaultKind.DRIFT else {}
+    if kind == FaultKind.MISCONFIGURED:
+        more["parameters"] = {"alpha": 0.5}
     if rules.ramps:
         more["ramp_ticks"] = 5
     if not rules.lasting:

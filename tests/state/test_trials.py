@@ -108,13 +108,13 @@ def test_a_trial_ends_when_it_is_decided(cost, ticks, reason):
 
 
 def test_an_extended_trial_may_still_be_kept():
-    """An effect that shows only in the second window counts as well."""
+    """An effect that shows only in the second window counts as well; if the limits hold in it, it alone is judged."""
     stage = on_trial()
     stage.tick(51)
     assert with_cost(stage, 0.02, E.TRIAL_KEPT) == 39
     data = stage.of(E.TRIAL_KEPT)[0].data
-    assert (data["improved"], data["healed"]) == (True, False)
-    assert data["comparison"]["fall"] == pytest.approx(0.03 - 41 / 80 * 0.03)
+    assert (data["healed"], data["measured"]["ticks"]) == (True, 40)
+    assert data["comparison"]["fall"] == pytest.approx(0.03 - 1 / 40 * 0.03)
 
 
 def test_the_next_trial_depends_on_the_last_result():
