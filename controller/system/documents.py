@@ -188,7 +188,7 @@ def check_yaml(text: str | bytes) -> None:
     with _yaml_errors():
         for event in yaml.parse(text, _yaml_loader()):
             size: _Size | None
-            line = event.start_mark.line + 1
+            line = event.start_mark.line + 1 if event.start_mark else 1
             if isinstance(event, yaml.CollectionStartEvent):
                 anchors[event.anchor] = None
                 opened.append((event.anchor, _Size(total.values, total.characters)))
