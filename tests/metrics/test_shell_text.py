@@ -4,6 +4,7 @@ import subprocess
 import sys
 
 import pytest
+from real_servers import binary
 from repository import ROOT
 
 from controller.report.event_text import printable
@@ -21,7 +22,7 @@ NAMES = [
 def test_a_shell_reads_every_name_as_one_word(shell, tmp_path):
     """A suggested command passes on each name unchanged, also after a view has made it printable."""
     line = printable(shell_command(sys.executable, "-c", "import json, sys; print(json.dumps(sys.argv[1:]))", *NAMES))
-    ended = subprocess.run([*shell, "-c", line], cwd=tmp_path, capture_output=True, check=True)
+    ended = subprocess.run([binary(shell[0]), *shell[1:], "-c", line], cwd=tmp_path, capture_output=True, check=True)
     assert json.loads(ended.stdout) == NAMES
 
 

@@ -8,6 +8,7 @@ from email import message_from_bytes, policy
 from http.server import BaseHTTPRequestHandler
 from types import SimpleNamespace
 
+from real_servers import binary
 from served import Served, ServedHttp
 
 HOSTS = (
@@ -20,7 +21,7 @@ def make_certificate(directory):
     """A self-signed certificate for `HOSTS`; returns its file and that of its key."""
     certificate, key = directory / "certificate.pem", directory / "key.pem"
     names = ",".join(f"DNS:{host}" for host in HOSTS)
-    request = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"]
+    request = [binary("openssl"), "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"]
     subject = ["-subj", "/CN=services", "-addext", f"subjectAltName={names}"]
     subprocess.run([*request, *subject, "-keyout", key, "-out", certificate], check=True, capture_output=True)
     return certificate, key

@@ -169,9 +169,8 @@ def test_the_manual_page_has_every_command():
     assert [line for line in page.splitlines() if line.startswith(".SS")] == [
         f".SS {leaf.replace('-', chr(92) + '-')}" for leaf in leaves
     ]
-    real_servers.need("groff")
     rendered = subprocess.run(
-        ["groff", "-man", "-Tutf8", "-ww", "-P-cbou"],
+        [real_servers.binary("groff"), "-man", "-Tutf8", "-ww", "-P-cbou"],
         input=page,
         capture_output=True,
         text=True,

@@ -223,11 +223,10 @@ def test_slow_plugin_continues_after_the_deadline(tmp_path):
 @pytest.fixture(scope="module")
 def certificates(tmp_path_factory):
     """A self-signed certificate for this machine, and its key."""
-    real_servers.need("openssl")
     directory = tmp_path_factory.mktemp("certificates")
     options = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=iace"
     files = ["-addext", "subjectAltName=IP:127.0.0.1", "-keyout", directory / "key", "-out", directory / "crt"]
-    subprocess.run(["openssl", *options.split(), *files], check=True, capture_output=True)
+    subprocess.run([real_servers.binary("openssl"), *options.split(), *files], check=True, capture_output=True)
     return directory / "crt", directory / "key"
 
 

@@ -6,6 +6,7 @@ from contextlib import closing, suppress
 from http.server import BaseHTTPRequestHandler
 
 import pytest
+from real_servers import binary
 from served import ServedHttp
 
 from controller.system.endpoint import parse_endpoint, proxy_for
@@ -78,7 +79,7 @@ def authority(tmp_path):
     )
     command = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 9 -config openssl.cnf"
     files = "-extensions server -keyout server.pem -out server.crt"
-    subprocess.run(["openssl", *command.split(), *files.split()], cwd=tmp_path, check=True, capture_output=True)
+    subprocess.run([binary("openssl"), *command.split(), *files.split()], cwd=tmp_path, check=True, capture_output=True)
     return tmp_path
 
 
