@@ -135,6 +135,15 @@ def test_each_backend_gets_its_own_rule(backtest, tmp_path):
     assert parse_rules(advice["settings"], "advice").rules[0].product == "HAProxy"
 
 
+def test_the_only_service_of_a_recording_keeps_its_name(backtest, tmp_path):
+    """It gets the rule of its own backend, and the rule of another one is named but not replayed."""
+    rows = [f"{START_S + step * STEP_S},shop,h{server},300,0" for step, server in np.ndindex(8, 5)]
+    (tmp_path / "past.csv").write_text("\n".join(["time,service,node,requests,errors", *rows]), encoding="utf-8")
+    for text, expected in ((HAPROXY, "5 errors in a row"), (HAPROXY.replace("shop", "login"), "is for login, api")):
+        (tmp_path / "haproxy.cfg").write_text(text, encoding="utf-8")
+        assert expected in backtest("--against", "haproxy.cfg")[1]
+
+
 def test_nginx_gets_advice_that_it_accepts(backtest, tmp_path):
     """By default nginx does not count an answer with status 500, and the proposed settings do."""
     (tmp_path / "nginx.conf").write_text("upstream shop { server a:1; server b:1; }", encoding="utf-8")
