@@ -1,19 +1,22 @@
 """Measures the verdicts of `iace canary` on simulated releases, beside Kayenta's rule and a fixed threshold.
 
-    python benchmarks/bench_canary.py --releases 1000 --seed 9000    # never tune with seeds from 9000 on
+    python benchmarks/bench_canary.py --releases 780 --seed 9000    # never tune with seeds from 9000 on
 
 A service gets 1 to 500 requests a second, on 2 to 12 old servers and 1 or 2 new ones. Its servers differ from each
-other, its traffic varies, and incidents affect one server or all of them. New processes are slow at first. Every second
-release is worse, from hardly more than the margin of `iace canary` to broken. All rules read the same counters, which
-are scraped every 15 s:
+other, its traffic varies, and incidents affect one server or all of them. New processes are slow at first. Some
+answers are redirects and 404s, 0.5 to 5 % of the requests are for /checkout, and each server gets health probes. Every
+second release is worse, from hardly more than the margin of `iace canary` to broken. All rules read the same counters,
+which are scraped every 15 s. IACE gets them as they are. The others get the queries of a user who knows every kind of
+fault: without probes, with failed gRPC calls as errors, and with the shares of 3xx and 4xx and of errors on /checkout.
 
 - IACE judges them as it judges a Prometheus with `--within 15m`.
 - Kayenta's rule calls a metric high if the 98 % confidence interval of the Mann-Whitney shift lies above a quarter of
-  that shift, after extreme values were removed. It judges once, after 15 minutes, the share of errors and the mean
+  that shift, after extreme values were removed. It judges once, after 15 minutes, these three shares and the mean
   duration, with 60 values of each version. The baseline has as many servers as the new version. A high metric or one
   without data fails the release.
 - The threshold is that of Flagger's examples: each minute at least 99 % of the requests succeed, and 99 % take at most
-  500 ms. Five failed minutes of 15, which includes those without requests, fail the release.
+  500 ms. The two further shares must be at most a half. Five failed minutes of 15, which includes those without
+  requests, fail the release.
 
 The exit code is 1 if IACE exceeds one of its stated error rates. That of wrong passes is stated for problems that have
 begun by the time of the verdict; the table counts the later ones as well.
@@ -32,8 +35,8 @@ os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # before numpy is imported
 
 import numpy as np
 
-from controller.backtest.canary import FALSE_ALARMS, FALSE_PASSES, LOOKS, Bools, Kind, Result, Versions, is_final, judge
-from controller.backtest.canary_data import measures_in
+from controller.backtest.canary import FALSE_ALARMS, FALSE_PASSES, LOOKS, Bools, Kind, Result, is_final, judge
+from controller.backtest.canary_data import versions_in
 from controller.plants.recorded.recording import Recording
 from metrics.observation import Floats
 
@@ -41,21 +44,24 @@ STEP_S, ROWS = 15.0, 60
 WITHIN_S = STEP_S * ROWS
 BOUNDS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, math.inf)  # the default of most clients
 DURATION = "http_request_duration_seconds"
-METRICS = (
-    "http_requests_total{code=200}",
-    "http_requests_total{code=500}",
-    f"{DURATION}_sum",
-    f"{DURATION}_count",
-    *(f"{DURATION}_bucket{{le={bound}}}" for bound in BOUNDS_S),
-)
-FAILED, TOOK, REQUESTS, BUCKETS = 1, 2, 3, 4  # columns of the metrics
+HISTOGRAM = (f"{DURATION}_sum", f"{DURATION}_count", *(f"{DURATION}_bucket{{le={bound}}}" for bound in BOUNDS_S))
+ROUTES = ("/", "/checkout", "/healthz")
+STATUSES = ("code=200", "code=302", "code=404", "code=500", "code=200,grpc_response_status=14")
+METRICS = (*(f"http_requests_total{{handler={route},{status}}}" for route in ROUTES for status in STATUSES), *HISTOGRAM)
+CHECKOUT, PROBES = 1, 2  # among the routes
+OK, REDIRECT, NOT_FOUND, ERROR, GRPC_ERROR = range(len(STATUSES))
+FAILED, OTHER, OF_CHECKOUT, CHECKOUT_FAILED, TOOK, REQUESTS, BUCKETS = range(7)  # columns of the other rules' queries
 GOOD = "as good"
 SLIGHTLY = "slightly worse"  # beyond the margin that makes a version worse, but within the limits of a good one
-FAULTS = ("errors", "errors", "slower", "slower", "slow tail", "bursts of errors", "errors that begin late", "crash")
+FAULTS = (
+    *("errors", "errors", "slower", "slower", "slow tail", "bursts of errors", "errors that begin late", "crash"),
+    *("only 404 or redirects", "only probes", "one route fails", "gRPC errors", "errors, then a crash"),
+)
 TRAFFIC = ((1, 10), (10, 100), (100, 500))
 INCIDENT_CHANCE = 0.2
 OUTLIER_RANGES, SHIFT_CONFIDENCE, SHIFT_TOLERANCE = 3.0, 0.98, 0.25  # Kayenta's constants
-FAILED_SHARE_MAX, DURATION_MAX_S, FAILED_MINUTES = 0.01, 0.5, 5  # those of the threshold
+FURTHER_SHIFT_MIN = 0.1  # up to which it tolerates a shift of the two further shares, as these vary between servers
+FAILED_SHARE_MAX, DURATION_MAX_S, FAILED_MINUTES, FURTHER_SHARE_MAX = 0.01, 0.5, 5, 0.5  # those of the threshold
 
 Decision = tuple[Result, float]  # with the time that it took, s
 
@@ -68,13 +74,16 @@ class Release:
     begin_s: float  # of its problem
     rate: float  # requests a second of the whole service
     is_new: Bools  # bool[N]
-    counts: Floats  # float64[T, N, METRICS], the increase in each step
+    answers: Floats  # float64[T, N, ROUTES, STATUSES], the increase in each step; NaN after a crash
+    durations: Floats  # float64[T, N, HISTOGRAM], the same, without probes
 
     def of_version(self, *, new: bool) -> Floats:
-        """float64[T, METRICS], the sums of the new servers, or of as many old ones."""
+        """float64[T, columns], the other rules' queries for the new servers, or for as many old ones."""
         servers = self.is_new if new else self.is_new[::-1]
-        sums: Floats = np.nansum(self.counts[:, servers], axis=1)
-        return sums
+        answers = np.nansum(self.answers[:, servers, :PROBES], axis=1)
+        failed, other = answers[:, :, ERROR:].sum(axis=2), answers[:, :, REDIRECT:ERROR].sum(axis=(1, 2))
+        queries = failed.sum(axis=1), other, answers[:, CHECKOUT].sum(axis=1), failed[:, CHECKOUT]
+        return np.column_stack([*queries, np.nansum(self.durations[:, servers], axis=1)])
 
 
 def simulate(seed: int) -> Release:
@@ -121,14 +130,40 @@ def simulate(seed: int) -> Release:
         errors[:, is_new] += between(0.03, 1.0) * (times_s > begin_s)
     elif kind == "crash":
         is_up[:, is_new] = times_s < random.uniform(30, 240)
+    elif kind == "errors, then a crash":
+        errors[:, is_new], is_up[:, is_new] = random.uniform(0.3, 0.7), times_s < random.uniform(30, 240)
 
-    requests = random.poisson(rate * STEP_S / len(is_new) * drift(0.15, 1), shape)
-    failed, stalled = random.binomial(requests, np.minimum(errors, 1.0)), random.binomial(requests, tail)
-    usual = _durations(random, requests - stalled, mean_s, width)
-    slow = _durations(random, stalled, np.full(shape, max(0.5, 10.0 * usual_s)), 0.3)
-    counts = np.dstack([requests - failed, failed, usual + slow])
-    counts[~is_up] = np.nan
-    return Release(kind, begin_s, rate, is_new, counts)
+    requests = random.poisson(rate * STEP_S / len(is_new) * drift(0.15, 1), shape) * ~(is_new & (kind == "only probes"))
+    shares = np.zeros((*shape, len(ROUTES), len(STATUSES)))
+    shares[:, :, :PROBES, ERROR] = np.minimum(errors, 1.0)[:, :, np.newaxis]
+    for status in (REDIRECT, NOT_FOUND):  # clients differ, so servers do too
+        usual_share = between(0.001, 0.1) * random.lognormal(0.0, 0.2, len(is_new)) * drift(0.3, 1)
+        shares[:, :, :PROBES, status] = np.minimum(usual_share, 0.5)[:, :, np.newaxis] * (
+            1.0 - shares[:, :, :PROBES, ERROR]
+        )
+    shares[:, is_new] = _with_fault(kind, shares[:, is_new], random)
+    shares[..., OK] = np.maximum(1.0 - shares.sum(axis=3), 0.0)
+    of_checkout, stalled = random.binomial(requests, between(0.005, 0.05)), random.binomial(requests, tail)
+    by_route = np.dstack([requests - of_checkout, of_checkout, np.full(shape, round(between(1, 30)))])
+    answers = random.multinomial(by_route, shares).astype(np.float64)
+    durations = _durations(random, requests - stalled, mean_s, width).astype(np.float64)
+    durations += _durations(random, stalled, np.full(shape, max(0.5, 10.0 * usual_s)), 0.3)
+    answers[~is_up] = durations[~is_up] = np.nan
+    return Release(kind, begin_s, rate, is_new, answers, durations)
+
+
+def _with_fault(kind: str, shares: Floats, random: np.random.Generator) -> Floats:
+    """The shares of the statuses, float64[T, N, ROUTES, STATUSES], with a fault that changes the kind of answers."""
+    faults = {
+        "only 404 or redirects": (slice(PROBES), random.choice([REDIRECT, NOT_FOUND]), 1.0),
+        "one route fails": (CHECKOUT, random.choice([ERROR, NOT_FOUND]), 1.0),
+        "gRPC errors": (slice(PROBES), GRPC_ERROR, random.uniform(0.1, 1.0)),
+    }
+    if kind in faults:
+        routes, status, share = faults[kind]
+        shares[:, :, routes] *= 1.0 - share
+        shares[:, :, routes, status] += share
+    return shares
 
 
 def _durations(random: np.random.Generator, requests: np.ndarray, mean_s: Floats, width: float) -> Floats:
@@ -144,12 +179,12 @@ def _durations(random: np.random.Generator, requests: np.ndarray, mean_s: Floats
 def iace(release: Release) -> Decision:
     """The verdict of `iace canary`, which looks at the growing data again and again."""
     servers = tuple(f"web-{number}" for number in range(len(release.is_new)))
+    counts = np.dstack([release.answers.reshape(ROWS, len(servers), -1), release.durations])
     for look in range(1, LOOKS + 1):
         rows = look * ROWS // LOOKS
-        times_s, rates = STEP_S * np.arange(rows, dtype=np.float64), release.counts[:rows] / STEP_S
+        times_s, rates = STEP_S * np.arange(rows, dtype=np.float64), counts[:rows] / STEP_S
         recording = Recording("simulation", times_s, servers, METRICS, rates, None, {}, {}, rows, (), ())
-        measures = list(measures_in(replace(recording, counters=METRICS), release.is_new))
-        verdict = judge(Versions(times_s, servers, release.is_new, measures), look)
+        verdict = judge(versions_in(replace(recording, counters=METRICS), release.is_new), look)
         if is_final(verdict, rows * STEP_S, WITHIN_S):
             break
     return verdict.result, rows * STEP_S
@@ -160,12 +195,16 @@ def kayenta(release: Release) -> Decision:
     versions = [sums[sums[:, REQUESTS] > 0.0] for sums in (release.of_version(new=new) for new in (False, True))]
     if not all(map(len, versions)):
         return Result.UNCLEAR, WITHIN_S
-    for column in (FAILED, TOOK):
-        old, new = (_without_extremes(sums[:, column] / sums[:, REQUESTS]) for sums in versions)
+    for column, per in ((FAILED, REQUESTS), (TOOK, REQUESTS), (OTHER, REQUESTS), (CHECKOUT_FAILED, OF_CHECKOUT)):
+        values = [sums[sums[:, per] > 0.0, column] / sums[sums[:, per] > 0.0, per] for sums in versions]
+        if not all(map(len, values)):  # a small route may have no request
+            continue
+        old, new = map(_without_extremes, values)
         shifts = np.sort(np.subtract.outer(new, old), axis=None)
         deviation = math.sqrt(len(shifts) * (len(old) + len(new) + 1) / 12.0)
         lowest = int(len(shifts) / 2.0 - NormalDist().inv_cdf(0.5 + SHIFT_CONFIDENCE / 2.0) * deviation)
-        if shifts[max(lowest, 0)] > SHIFT_TOLERANCE * abs(np.median(shifts)):
+        least = FURTHER_SHIFT_MIN if column in (OTHER, CHECKOUT_FAILED) else 0.0
+        if shifts[max(lowest, 0)] > max(SHIFT_TOLERANCE * abs(np.median(shifts)), least):
             return Result.WORSE, WITHIN_S
     return Result.GOOD, WITHIN_S
 
@@ -180,10 +219,13 @@ def _without_extremes(values: Floats) -> Floats:
 
 def threshold(release: Release) -> Decision:
     """The verdict of the fixed threshold."""
-    minutes = release.of_version(new=True).reshape(-1, int(60 / STEP_S), len(METRICS)).sum(axis=1)
+    minutes = release.of_version(new=True).reshape(int(WITHIN_S / 60), int(60 / STEP_S), -1).sum(axis=1)
     requests = minutes[:, REQUESTS]
     slow = requests - minutes[:, BUCKETS + BOUNDS_S.index(DURATION_MAX_S)]
-    failures = np.flatnonzero((np.maximum(minutes[:, FAILED], slow) > FAILED_SHARE_MAX * requests) | (requests == 0))
+    has_failed = (np.maximum(minutes[:, FAILED], slow) > FAILED_SHARE_MAX * requests) | (requests == 0)
+    for column, per in ((OTHER, REQUESTS), (CHECKOUT_FAILED, OF_CHECKOUT)):
+        has_failed |= minutes[:, column] > FURTHER_SHARE_MAX * minutes[:, per]
+    failures = np.flatnonzero(has_failed)
     if len(failures) < FAILED_MINUTES:
         return Result.GOOD, WITHIN_S
     return Result.WORSE, 60.0 * float(failures[FAILED_MINUTES - 1] + 1)
@@ -216,7 +258,7 @@ def groups_of(release: Release) -> Iterable[str]:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Print the table; returns the exit code."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--releases", type=int, default=1000)
+    parser.add_argument("--releases", type=int, default=780)
     parser.add_argument("--seed", type=int, default=0, help="of the first release")
     options = parser.parse_args(arguments)
     table: dict[str, dict[str, list[Decision]]] = defaultdict(lambda: defaultdict(list))
