@@ -206,9 +206,10 @@ def _other_work(versions: Versions, compared: Sequence[Comparison]) -> Iterator[
         if len(answers.routes) > 1 or not has_result
         for difference in differences(answers, versions.is_new)
     }
+    # As for all measures, the first seconds are not enough to condemn a version.
+    rows = max((np.count_nonzero(own.counts.any(axis=(1, 2, 3))) for own in versions.answers), default=0)
     for item in by_reason.values():
-        # As for all measures, the first seconds are not enough to condemn a version.
-        result = Result.WORSE if item.is_worse and len(versions.times_s) >= ROWS_MIN // 2 else Result.UNCLEAR
+        result = Result.WORSE if item.is_worse and rows >= ROWS_MIN // 2 else Result.UNCLEAR
         unit = "" if item.new is None else Kind.ERRORS.unit
         yield Comparison(
             item.name, result, item.reason, unit, item.old, item.new, None, item.requests_old, item.requests_new
