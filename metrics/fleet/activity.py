@@ -361,6 +361,8 @@ class ActivityEvidence:
 
         started = counts[Count.STARTED]
         is_stuck = (counts[Count.ENDED] <= counts[Count.ERRORS]) & (counts[Count.WAITING] >= started)
+        # With few requests, the only one is often open at a reading. Its answer shows that this was no hang.
+        self._hanging.begin_again((counts[Count.ENDED] > counts[Count.ERRORS]) & (self._backlog < started + 0.5))
         self._hanging.add(at_s, length_s, started * is_stuck, started, group_of)
 
         # A second is slow if its requests exceeded the tolerated time by more than a rounding error.

@@ -88,6 +88,10 @@ class SequentialTest:
         state = _State(*self._values)
         state.usual_bad[servers] = state.usual_total[servers] = 0.0
 
+    def begin_again(self, servers: NDArray[np.bool_]) -> None:
+        """Drop the evidence against these servers, since it has another explanation; bool[N]."""
+        _State(*self._values).score[servers] = 0.0
+
     def add(self, at_s: float, length_s: float, bad: Floats, total: Floats, group: NDArray[np.int32]) -> None:
         """Take in a reading that ends at `at_s`: bad and all requests, float64[N] each. Equal groups are peers."""
         hypothesis, state = self._hypothesis, _State(*self._values)
