@@ -21,6 +21,7 @@ import statistics
 import sys
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
@@ -198,6 +199,17 @@ def compare(seed: int, number: int, prometheus: WritablePrometheus, *, shows_eve
     return Comparison(service, scrape_s, without, with_iace, bound_s, len(found), sum(is_drain), is_drain.count(False))
 
 
+def compare_all(options: argparse.Namespace, seeds: Sequence[int]) -> list[Comparison]:
+    """Run these fleets with one Prometheus, and print those of interest."""
+    comparisons = []
+    with tempfile.TemporaryDirectory(prefix="iace-queues-") as folder, WritablePrometheus(Path(folder)) as prometheus:
+        for number, seed in enumerate(seeds):
+            comparisons.append(own := compare(seed, number, prometheus, shows_events=bool(options.only)))
+            if options.verbose or options.only or own.is_worse or own.healthy_drained:
+                print(f"{'WORSE OFF ' * own.is_worse}{own}", flush=True)
+    return comparisons
+
+
 def table(comparisons: Sequence[Comparison]) -> Iterator[str]:
     """The figures by load, fault, balancer and source, as lines; means are over fleets."""
     parts: dict[str, Callable[[Comparison], bool]] = {
@@ -235,13 +247,12 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=0, help="that of the first fleet (default 0)")
     parser.add_argument("--only", type=int, nargs="+", metavar="SEED", help="run these, and list what IACE did")
     parser.add_argument("--verbose", action="store_true", help="list every fleet")
+    parser.add_argument("--jobs", type=int, default=1, help="processes that share the fleets (default 1)")
     options = parser.parse_args()
-    comparisons = []
-    with tempfile.TemporaryDirectory(prefix="iace-queues-") as folder, WritablePrometheus(Path(folder)) as prometheus:
-        for number, seed in enumerate(options.only or range(options.seed, options.seed + options.fleets)):
-            comparisons.append(own := compare(seed, number, prometheus, shows_events=bool(options.only)))
-            if options.verbose or options.only or own.is_worse or own.healthy_drained:
-                print(f"{'WORSE OFF ' * own.is_worse}{own}", flush=True)
+    seeds = options.only or range(options.seed, options.seed + options.fleets)
+    with ProcessPoolExecutor(options.jobs) as pool:
+        parts = pool.map(partial(compare_all, options), [seeds[job :: options.jobs] for job in range(options.jobs)])
+        comparisons = [comparison for part in parts for comparison in part]
     if not options.only:
         print(*table(comparisons), sep="\n")
     return int(any(own.is_worse for own in comparisons))

@@ -41,6 +41,7 @@ STEP_MIN = 0.05  # of its requests; a smaller step is not worth taking
 USELESS_ERRORS = 0.5  # share of errors from which a node does almost no useful work
 SHARES_TRIED = 21
 PERIODS_MAX = 30
+LONG_WAIT_S = 1.5  # peers that take so long, partly in a queue, get no more requests: their users would give up
 GAIN_MAX_S = 1.0  # a longer queue at the others is the start of a collapse, whatever the isolation saves
 SETTLING_DURATIONS = 5.0  # response times after which a step shows its effect, besides the window
 WORSE = 1.15  # ratio of two response times that counts as a difference
@@ -164,7 +165,8 @@ class CapacityWatch:
             yield load.share_for((URGENT_STEP if is_urgent else STEP) * load.at(float(shares[-1])))
         if not fault.is_total or not has_steps:  # else only the effect of a step is reason enough to stop
             yield best
-        if peers.duration_s > PATIENCE_S / 4.0 and sensitivity >= 1.0:  # a little more, and their users give up
+        has_queues = sensitivity >= 1.0 or self._workload.rise(_peers(view, index)) > 1.0
+        if has_queues and peers.duration_s > LONG_WAIT_S:
             yield 1.0
         are_errors_noticed = fault.is_errors and noticed_share(view, index) >= NOTICED_MIN
         is_mild = not are_errors_noticed and fault.harm_s < FAR_SLOWER * peers.harm_s

@@ -118,10 +118,13 @@ class Workload:
         variance equals its mean. With queues, that ratio is one more than the sensitivity. Where only means are known,
         the response time is regressed on the rate instead. It is at least what a rise above the quiet level implies.
         """
+        return max(self._sensitivity_by_history(nodes), self.rise(nodes) - 1.0)
+
+    def rise(self, nodes: Bools) -> float:
+        """The factor by which these nodes' response time exceeds their quiet level and chance; 1 if unknown."""
         rises = _duration_s(self._recent()[:, nodes]) / np.maximum(self._quiet[1, nodes], 1e-9)
         rises = rises[np.isfinite(rises)]
-        rise = float(np.median(rises)) / QUIET_BY_CHANCE if rises.size else 1.0
-        return max(self._sensitivity_by_history(nodes), rise - 1.0)
+        return float(np.median(rises)) / QUIET_BY_CHANCE if rises.size else 1.0
 
     def chance_s(self, view: NodeView, suspects: Bools, critical: float) -> Floats:
         """float64[N], for how long the `suspects` may look bad by chance; 0 where no queue would explain a fault."""
