@@ -580,12 +580,14 @@ class TrialGate:
         return Need(tuple(sorted(breached)), tuple(sorted(heading)), modelled) if persistent or modelled else None
 
     def wells_matter(self, state: DurableState, assessment: Assessment) -> bool:
-        """Whether a confirmed well is not explained by a drift; a missing node never is."""
+        """Whether a confirmed well is not explained by a drift; a missing node never is, nor one that skips work."""
         if not self._drifted or assessment.reading is None or assessment.topology is None:
             return bool(state.wells)
         gravity, index = assessment.reading.gravity, assessment.topology.index
-        limit = TAIL * self._gravity_critical
-        return any(well not in index or not gravity[index[well]] <= limit for well in state.wells)
+        at_tail = gravity <= TAIL * self._gravity_critical
+        if assessment.drifting is not None:
+            at_tail &= assessment.drifting
+        return any(well not in index or not at_tail[index[well]] for well in state.wells)
 
     def calm(self, state: DurableState, assessment: Assessment) -> bool:
         """Whether all KPIs are healthy without a recent trial, so that a trial may aim at saving cost."""
