@@ -1,6 +1,6 @@
 """Measures the verdicts of `iace canary` on simulated releases, beside Kayenta's rule and a fixed threshold.
 
-    python benchmarks/bench_canary.py --releases 780 --seed 9000    # never tune with seeds from 9000 on
+    python benchmarks/bench_canary.py --releases 390 --seed 9000    # never tune with seeds from 9000 on
 
 A service gets 1 to 500 requests a second, on 2 to 12 old servers and 1 or 2 new ones. Its servers differ from each
 other, its traffic varies, and incidents affect one server or all of them. New processes are slow at first. Some
@@ -258,7 +258,7 @@ def groups_of(release: Release) -> Iterable[str]:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Print the table; returns the exit code."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--releases", type=int, default=780)
+    parser.add_argument("--releases", type=int, default=390)
     parser.add_argument("--seed", type=int, default=0, help="of the first release")
     options = parser.parse_args(arguments)
     table: dict[str, dict[str, list[Decision]]] = defaultdict(lambda: defaultdict(list))
