@@ -158,6 +158,8 @@ class CapacityWatch:
             yield load.share_for(ceiling.rate) if has_recovered else 1.0
         if self.policy.load_max is not None:  # a gauge says more
             return
+        if not fault.is_total and self.is_settling(draft, view, index):
+            yield 1.0
         sensitivity, has_steps = self._sensitivity(draft, view, index), len(shares) == SHARES_TRIED
         best = load.best_share(shares, fault.harm_s, peers, sensitivity if fault.is_total else CAUTION * sensitivity)
         if has_steps:
@@ -165,7 +167,7 @@ class CapacityWatch:
             yield load.share_for((URGENT_STEP if is_urgent else STEP) * load.at(float(shares[-1])))
         if not fault.is_total or not has_steps:  # else only the effect of a step is reason enough to stop
             yield best
-        has_queues = sensitivity >= 1.0 or self._workload.rise(_peers(view, index)) > 1.0
+        has_queues = sensitivity >= 1.0 or self._workload.rise(self._healthy_peers(view, index)) > 1.0
         if has_queues and peers.duration_s > LONG_WAIT_S:
             yield 1.0
         are_errors_noticed = fault.is_errors and noticed_share(view, index) >= NOTICED_MIN
@@ -177,7 +179,7 @@ class CapacityWatch:
         """That of a node's healthy peers. It is kept for a while, or a low estimate would come sooner or later."""
         known = self._sensitivities.get(group := _group(view, index))
         if known is None or draft.now_s >= known.until_s or view.reduced[index]:
-            value = self._workload.sensitivity(_peers(view, index) & ~self._evidence.detector.looking_bad)
+            value = self._workload.sensitivity(self._healthy_peers(view, index))
             if known is None or draft.now_s >= known.until_s or value > known.value:
                 until_s = draft.now_s + min(SENSITIVITY_TICKS * self._evidence.tick_s, CEILING_S)
                 known = self._sensitivities[group] = _Estimate(value, until_s)
@@ -226,6 +228,15 @@ class CapacityWatch:
                 del self._isolations[node]
         return overloads
 
+    def is_settling(self, draft: Draft, view: NodeView, index: int) -> bool:
+        """Whether the latest action against another node of this one's group has not shown its effect yet."""
+        traffic, group, own = view.reading.signals.traffic, view.group_of(index), view.topology.nodes[index]
+        settling_s = (traffic.window_s if traffic else 0.0) + self._evidence.tick_s
+        return any(
+            group[view.topology.index[node]] and draft.now_s - draft.state.nodes[node].isolated_s < settling_s
+            for node in (draft.state.out_of_service() & view.topology.index.keys()) - {own}
+        )
+
     def is_in_steps(self, node: NodeId) -> bool:
         """Whether the weight of a node is being lowered in steps."""
         return node in self._isolations and self._isolations[node].target is not None
@@ -257,6 +268,9 @@ class CapacityWatch:
             if own.ended and own.harm_s < (peers.harm_s if was_unlucky else peers.harm_s / WORSE**2):
                 self._caught_up_s[node] = draft.now_s
                 yield node
+
+    def _healthy_peers(self, view: NodeView, index: int) -> Bools:
+        return _peers(view, index) & ~self._evidence.detector.looking_bad
 
     def _count(self, draft: Draft, view: NodeView, index: int, isolation: _Isolation, peers: Work) -> bool:
         """Add a tick to an isolation; returns whether it has cost more than it saves, beyond chance."""

@@ -244,7 +244,8 @@ class ServiceGovernance:
         if share != target:
             fault = reduction.fault_of(record) if record and is_reduced else reduction.worst_fault(view, index)
             if share is None or fault is None:
-                return self._refusal(view, index, Guard.CAPACITY, draft.now_s)
+                is_settling = self._capacity.is_settling(draft, view, index)
+                return self._refusal(view, index, Guard.LOOK_AGAIN if is_settling else Guard.CAPACITY, draft.now_s)
             planned = Reduction(share, *fault, instead_of=planned and planned.instead_of)
         order = IsolationOrder(is_next_step=is_reduced and self._capacity.is_in_steps(view.topology.nodes[index]))
         self._intend_isolation(draft, budget, part, index, order, planned, None if share == target else target)

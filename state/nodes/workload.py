@@ -121,10 +121,15 @@ class Workload:
         return max(self._sensitivity_by_history(nodes), self.rise(nodes) - 1.0)
 
     def rise(self, nodes: Bools) -> float:
-        """The factor by which these nodes' response time exceeds their quiet level and chance; 1 if unknown."""
-        rises = _duration_s(self._recent()[:, nodes]) / np.maximum(self._quiet[1, nodes], 1e-9)
-        rises = rises[np.isfinite(rises)]
-        return float(np.median(rises)) / QUIET_BY_CHANCE if rises.size else 1.0
+        """The factor by which these nodes' response time exceeds their quiet level and chance; else at most 1.
+
+        Equal nodes only differ by their queues, so the ratio of the slow to the quick quarter of them counts as well.
+        """
+        durations_s = _duration_s(self._recent()[:, nodes])
+        rises = durations_s / np.maximum(self._quiet[1, nodes], 1e-9)
+        rises, known_s = rises[np.isfinite(rises)], durations_s[durations_s > 0.0]
+        spread = np.quantile(known_s, 0.75) / np.quantile(known_s, 0.25) if known_s.size else 1.0
+        return float(max(np.median(rises) if rises.size else 1.0, spread)) / QUIET_BY_CHANCE
 
     def chance_s(self, view: NodeView, suspects: Bools, critical: float) -> Floats:
         """float64[N], for how long the `suspects` may look bad by chance; 0 where no queue would explain a fault."""
@@ -138,7 +143,10 @@ class Workload:
             if usual is not None and usual.open >= MAY_QUEUE:
                 # The busier a queue is, the longer are its busy periods. In them it still answers, unlike a hang.
                 longer = np.where(hanging(view), 1.0, 1.0 + self.sensitivity(nodes & ~suspects))
-                chance_s = np.where(nodes & suspects, busy_period_s(usual.duration_s * longer), chance_s)
+                lasts_s = busy_period_s(usual.duration_s * longer)
+                if len(self._history) < HISTORY_MIN:  # nothing is known of its queues yet
+                    lasts_s = np.where(hanging(view), lasts_s, np.inf)
+                chance_s = np.where(nodes & suspects, lasts_s, chance_s)
         return chance_s
 
     def fails(self, view: NodeView, critical: float) -> Bools:
