@@ -174,7 +174,7 @@ def _kpis_of_trial(trial: TrialSummary) -> list[tuple[str, str, str, str]]:
         (
             name,
             quantity(trial.baseline[name]),
-            "" if untuned[name] is None else quantity(untuned[name]),
+            "" if (expected := untuned[name]) is None else quantity(expected),
             quantity(trial.measured[name]) if trial.measured else "not measured",
         )
         for name in names

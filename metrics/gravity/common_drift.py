@@ -61,7 +61,7 @@ def _distances(topology: Topology, phase: Floats, counted: Bools) -> Floats:
     sizes = np.bincount(cluster_of)[cluster_of]
     # The mean includes the node itself, and so is closer to it in a small cluster.
     distances = np.abs(np.sin(phase - direction[cluster_of])) * np.sqrt(sizes / np.maximum(sizes - 1, 1))
-    return np.minimum(distances, DISTANCE_MAX)
+    return np.asarray(np.minimum(distances, DISTANCE_MAX))
 
 
 def _attempts_its_work(signals: NodeSignals) -> Bools:

@@ -208,7 +208,8 @@ def _learned(
         # This tick's contraction, from the step of its average, and what it would be with the full couplings.
         realised = last.lambda_opt + LAMBDA_OPT_TICKS * (lambda_opt - last.lambda_opt)
         of_clusters = parameters.lambda1 * float((np.abs(fields) ** 2 / counts).sum()) / total
-        full = (of_clusters + plant_model.GLOBAL_COUPLING * parameters.lambda2 * abs(system) ** 2) * _UNSMEARED**2
+        of_system = plant_model.GLOBAL_COUPLING * parameters.lambda2 * float(abs(system)) ** 2
+        full = float((of_clusters + of_system) * _UNSMEARED**2)
         if 0.0 < realised < UNLIMITED_SHARE * full:
             strength = realised / full
     moved = np.isfinite(surplus)

@@ -334,7 +334,7 @@ class BadNodeDetector:
 
     def awaiting_healing(self) -> NDArray[np.bool_]:
         """bool[N], drifting nodes that are not confirmed yet, since a trial of the couplings may bring them back."""
-        return self.drifting & (self.nodes.bad < DRIFTING_CONFIRM_TICKS)
+        return np.asarray(self.drifting & (self.nodes.bad < DRIFTING_CONFIRM_TICKS))
 
     def clean_below(self, index: int) -> float:
         """The |g| below which the node at this index counts as clean."""

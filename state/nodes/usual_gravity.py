@@ -44,7 +44,7 @@ class UsualGravity:
     def clean_below(self) -> Floats:
         """float64[N]: the common limit, raised by as much as each node's own level is above the typical one."""
         common, critical = self._policy.readmit_gravity, self._policy.gravity_critical
-        return common + np.clip(self._levels[-1] - TYPICAL_GRAVITY, 0.0, RAISE_MAX * (critical - common))
+        return np.asarray(common + np.clip(self._levels[-1] - TYPICAL_GRAVITY, 0.0, RAISE_MAX * (critical - common)))
 
     def moved_to(self, before: Sequence[str], now: Sequence[str]) -> UsualGravity:
         """Levels for the nodes `now` instead of `before`: remaining ones keep theirs, new ones have none."""

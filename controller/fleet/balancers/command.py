@@ -35,14 +35,13 @@ from controller.fleet.balancers.kind import (
 )
 from controller.system.doctor_findings import remedy, require
 from metrics.errors import ConfigInvalidError, PlantError, PlantUnavailableError
-from metrics.observation import BalancerNote
 from metrics.shell_text import shell_command
 
 _STATES = ("in", "down", "isolated", "held")
-_UNMARKED = BalancerNote(
-    "IACE had isolated it, but its mark at the load balancer is gone",
+_UNMARKED = "IACE had isolated it, but its mark at the load balancer is gone"
+_UNMARKED_TO_DO = (
     "Nothing, if an operator has taken it over. Otherwise readmit it at the load balancer, and keep tools from "
-    "deleting the marks, Terraform by ignore_tags: see docs/balancers/command.md",
+    "deleting the marks, Terraform by ignore_tags: see docs/balancers/command.md"
 )
 _REFUSED = 77
 _LINE = "NAME STATE [ADDRESS] [MARK], with a state of " + ", ".join(_STATES)
@@ -101,12 +100,13 @@ class Command(Actuator):
 
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """The nodes in the program's order."""
+        from metrics.observation import BalancerNote  # it loads numpy
+
         earlier, self._ours = self._ours | self._unmarked, ours
         listed = self._listed(time.monotonic() + deadline_s)
         self._unmarked = frozenset(name for name in earlier | ours if name in listed and listed[name].member.held)
-        members = [
-            replace(own, note=_UNMARKED) if name in self._unmarked else own for name, (own, *_) in listed.items()
-        ]
+        note = BalancerNote(_UNMARKED, _UNMARKED_TO_DO)
+        members = [replace(own, note=note) if name in self._unmarked else own for name, (own, *_) in listed.items()]
         return [replace(own, held=True) if own.drained and own.name not in ours else own for own in members]
 
     def isolate(self, node: str, mark: Mark, deadline_s: float) -> None:

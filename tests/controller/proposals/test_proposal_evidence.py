@@ -146,8 +146,8 @@ def test_the_model_separates_the_effects_of_kept_parameters(eventful_run):
 
 
 def test_no_change_is_proposed_without_an_expected_benefit(healthy_run):
-    """If the current couplings are the best within reach, no change is proposed."""
-    optimal = Parameters(lambda1=0.01, lambda2=0.01, action_cost_limit=0.05)
+    """If the current parameters are the best within reach, no change is proposed."""
+    optimal = Parameters(lambda1=0.01, lambda2=0.01, action_cost_limit=0.001)
     expensive = Environment(price=50.0, load=1.0)
     proposal = the(
         propose(healthy_run, situation(parameters=optimal, unhealthy=("gas",), environment=expensive)), "kpi"
