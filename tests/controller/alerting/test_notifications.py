@@ -262,6 +262,7 @@ def test_a_name_says_nothing_about_the_service_and_stays_one_word(night, webhook
     (body,) = webhook.bodies
     assert (sample.service, body["service"], body["servers"]) == ("api", "api", [name])
     assert sample.command == iace_command("explain", name)
+    fleet.until(lambda: fleet.daemon.state()["problems"])  # they are refreshed by real time
     explained, problems = fleet.daemon.explain(name)["node"], fleet.daemon.state()["problems"]
     for text in (body["text"], sample.to_do, explained["to_do"], problems[0]["to_do"]):
         assert iace_command("restore", name, "--reason", "TEXT") in text
