@@ -208,7 +208,7 @@ class ServiceReportFields(OpenModel):
     avoidable_requests: float = about("Bad requests that more isolations would have avoided.", 1240.0)
     would_isolate: list[dict[str, Any]] = about("What mode `act` would have isolated: node, from, until, requests.")
     healthy: list[str] = about("Servers in `would_isolate` whose isolation would have avoided hardly any bad requests.")
-    isolated: list[dict[str, Any]] = about("Each isolation: node, at, by, reason, helped, weight_share.")
+    isolated: list[dict[str, Any]] = about("Each isolation: node, at, by, reason, helped, weight_share, and any harm.")
     zones: list[dict[str, Any]] = about("Each zone that requests were moved away from: zone, at, by, reason.")
     avoided_requests: float = about("Bad requests that these isolations avoided, at each server's last rate.", 860.0)
     avoided: list[dict[str, Any]] = about("The same for each server: node, requests.")
