@@ -23,6 +23,7 @@ from controller.report.timeline import kept_in_service, undone_isolations
 from controller.telemetry.counters import AVOIDED_END, SERIES_END
 from controller.telemetry.prometheus_snapshot import service_samples
 from metrics.export.snapshot import ServiceSample
+from metrics.fleet.activity import REJECTED
 from metrics.fleet.evidence import served
 from metrics.fleet.peers import DEVIATIONS
 from metrics.gravity.node_comparison import SharedFault
@@ -35,6 +36,7 @@ from metrics.store.writer import NS_PER_S
 from state.governor_inputs import NodeView
 from state.journal.records import OUT, POLICY, NodeStatus
 from state.machine.event import BEFORE_GOVERNING, Event, EventKind
+from state.nodes.bad_nodes import suspect_nodes
 from state.nodes.isolation import Mode
 
 NODES_NAMED = 5
@@ -276,6 +278,13 @@ def _shared_problems(
         problems[name] = _group(status, view, group, by_name[name], over_limit.get(name, {}).get(ERROR_RATIO))
     problems |= {fault.service: _release(fault) for fault in reading.releases()}
     problems |= {fault.service: _outage(fault) for fault in reading.outages(critical_errors(status.record.catalogue))}
+    for name, servers in _bad_in_storm(status, view).items():
+        sample = by_name[name]
+        is_described = name in problems or sample.bad
+        # Servers that reject pass their health checks and log no errors, so operators need their names in any case.
+        is_rejecting = reading.names[int(np.nanargmax(reading.components[servers[0]]))] == REJECTED
+        if (is_rejecting or not is_described) and not (sample.deploying or sample.release_failing or sample.waiting):
+            problems[name] = _storm(view, servers, sample)
     problems |= {service: problem for _, service, problem in _zones(status, view)}
     for node, request in status.durable["requests"].items():
         if request.get("to_backup") and request["service"] in by_name:
@@ -415,6 +424,35 @@ def _group(
     records = (record for node, record in status.durable["nodes"].items() if status.service_of(node) == sample.service)
     which = "no further server" if any(record["status"] in OUT for record in records) else "none"
     return _OUTAGE, f"most servers{of_group} are {state}, so IACE isolates {which} ({reason}){also}", _FIND_SHARED_CAUSE
+
+
+def _bad_in_storm(status: DaemonStatus, view: NodeView) -> dict[ServiceId, list[int]]:
+    """The servers of each service that look bad but are not confirmed, as too many do; the worst first."""
+    if status.phase in BEFORE_GOVERNING:
+        return {}
+    topology, gravity, policy = view.topology, view.reading.gravity, status.policies.common
+    assessed = view.assessed()
+    is_bad = assessed & (gravity > policy.gravity_critical)
+    servers = np.flatnonzero(is_bad & suspect_nodes(policy, topology, is_bad, assessed)).tolist()
+    by_service: dict[ServiceId, list[int]] = {}
+    for server in sorted(servers, key=lambda server: -gravity[server]):
+        if not view.reading.watched_because(server):  # it may differ by design
+            by_service.setdefault(topology.services[topology.service_of[server]], []).append(server)
+    return by_service
+
+
+def _storm(view: NodeView, servers: Sequence[int], sample: ServiceSample) -> _Problem:
+    """The problem of a service that has too many bad servers to isolate one; `servers` begins with the worst."""
+    nodes = [view.topology.nodes[server] for server in servers]
+    names = [node.rpartition(SEPARATOR)[2] for node in nodes]
+    text = (
+        f"{named(sorted(names))} {'look' if len(names) > 1 else 'looks'} bad "
+        f"({names[0]}: {view.reading.reason(servers[0])}). IACE isolates none of them, because too many of the "
+        f"{sample.servers} servers look bad at once, and the others might not take the load"
+    )
+    to_do = "Look for what the bad servers share, such as a release or a setting, and roll it back. "
+    to_do += f"To take one out now: {iace_command('isolate', nodes[0])} --reason TEXT"
+    return _OUTAGE, text, to_do
 
 
 def _outage(fault: SharedFault) -> _Problem:

@@ -527,6 +527,33 @@ def test_a_status_says_what_is_wrong_and_what_to_do(governing, monkeypatch, flee
     assert [word for word in ("plant", "well", "field", "|g|") if word in status] == []
 
 
+@pytest.mark.parametrize(("signal", "size", "bad"), [("rejected", 3, 2), ("rejected", 4, 3), ("errors", 3, 2)])
+def test_a_status_names_the_servers_that_a_storm_keeps_in_service(governing, monkeypatch, signal, size, bad):
+    """It says why they stay and what to do, also if too few of them fail for an outage."""
+    observe = VirtualFleet.observe
+
+    def with_signal(fleet, *_):
+        (observation,) = observe(fleet)
+        errors, slow = observation.fleet.counts
+        return [replace(observation, fleet=replace(observation.fleet, counts=(replace(errors, name=signal), slow)))]
+
+    monkeypatch.setattr(VirtualFleet, "observe", with_signal)
+    servers = [f"web-{number + 2}" for number in range(bad)]
+    stage = governing("shop", settings=ONLY_SHOP, size=size, faults=[(31, 5000, "errors", servers, 1.0)], ticks=60)
+    (service,) = stage.daemon.services()
+    assert (service["out"], service["alert"]) == (0, "IaceOutage")
+    assert set(re.findall(r"web-\d", service["problem"])) == set(servers)
+    status = " ".join(text(answers.status(stage.daemon.state())).split())
+    expected = [
+        f"{signal}: ",
+        f"too many of the {size} servers look bad",
+        "roll it back",
+        "iace isolate web-2 --reason",
+    ]
+    assert [phrase for phrase in expected if phrase not in status] == []
+    assert "no server looks bad" not in status
+
+
 @pytest.mark.parametrize("slow_share", [0.3, 0.98])
 def test_a_service_that_is_slow_and_fails_has_both_problems(governing, monkeypatch, slow_share):
     """Slowness of all servers does not hide their errors."""
