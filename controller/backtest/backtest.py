@@ -79,6 +79,8 @@ class ShadowGovernor:
         self._withheld: Counter[Refusal] = Counter()  # the ticks of each refusal, whose values are those of the first
         self._anomalies: list[Anomaly] = []
         self._bad: AbstractSet[NodeId] = frozenset()  # at the latest tick
+        self._last_bad: set[NodeId] = set()  # at their latest evidence, which may be long ago
+        self._gone_bad: set[NodeId] = set()  # those of them that are no nodes any more
         self._incidents, self._last_evidence = Incidents(config.gravity.critical, new_suspects), LastEvidence()
         # For each tick its time, and the number of bad nodes in service and of others that are out.
         self._times_s, self._bad_in_service, self._healthy_out = array("d"), array("L"), array("L")
@@ -95,7 +97,10 @@ class ShadowGovernor:
         `moment` is the evidence without the effect of isolations, from which incidents follow.
         """
         out = self.isolated.keys() & moment.topology.index.keys()
-        self._bad = bad
+        self._bad, index = bad, moment.topology.index
+        self._gone_bad = {node for node in self._last_bad if node not in index}
+        self._last_bad = {node for node in self._last_bad if node not in index or not moment.trusted[index[node]]}
+        self._last_bad.update(bad)
         self._times_s.append(moment.at_s)
         self._bad_in_service.append(len(bad - out))
         self._healthy_out.append(len(out - bad))
@@ -133,12 +138,15 @@ class ShadowGovernor:
             node: float(np.diff(np.interp([period[:2] for period in periods], self._times_s, passed_s)).sum())
             for node, periods in isolations_in(self._decisions).items()
         }
+        unjudged = {str(node["node"]): "no data" if node["last_s"] is None else NO_DATA for node in unseen}
+        # Without a balancer, a server that fails and then crashes leaves the fleet like one that was removed.
+        unjudged |= dict.fromkeys(sorted(self._gone_bad - out_s.keys()), "it looked bad when its data ended")
         return {
             "fingerprint": configuration.fingerprint(self._config),
             "unseen": unseen,
             "bad_at_end": sorted(self._bad),
             "out_s": out_s,
-            "no_verdict": {str(node["node"]): "no data" if node["last_s"] is None else NO_DATA for node in unseen},
+            "no_verdict": unjudged,
             "incidents": self._incidents.results(),
             "decisions": self._decisions,
             "withheld": withheld,
