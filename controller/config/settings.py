@@ -74,6 +74,9 @@ class IsolationSettings(Section):
     reduced_share: float = _number(0.1, "1", gt=0, le=1)
     """Share of its usual requests that a slow server keeps, by a lower weight, if a limit forbids its drain; one that
     fails keeps fewer. Above 0.5 IACE lowers no weight."""
+    checks_capacity: bool = True
+    """Whether IACE judges from open requests how much the other servers can take. It then waits out queues, lowers
+    weights in steps, and undoes an isolation that overloads them. Turn it off only where servers never queue."""
     zone_mode: Literal["observe", "approve", "act"] = "approve"
     """What IACE does about a group of `fleet.group` that is bad as a whole: nothing, or it moves the requests to the
     other groups of the service, after `iace approve` or automatically."""
@@ -106,7 +109,7 @@ def for_size(nodes: int, quorum: int | None = None) -> dict[str, float]:
 # Evidence is counted once for the nodes of all services, so these apply to all of them.
 _COMMON = frozenset(
     {"minute_share_max", "confirm_ticks", "verify_s", "readmit_gravity", "storm_fraction", "storm_cooldown_s"}
-    | {"doubt_ticks", "safe_mode_auto_clear"}
+    | {"doubt_ticks", "safe_mode_auto_clear", "checks_capacity"}
 )
 
 _OF_SERVICES = frozenset({"bad_min", "warm_up_s"})  # settings of a fleet that a service may override

@@ -121,13 +121,17 @@ class CapacityWatch:
         self._caught_up_s: dict[NodeId, float] = {}
 
     @property
+    def _applies(self) -> bool:
+        return self.policy.judges_benefit and self.policy.checks_capacity
+
+    @property
     def is_in_debt(self) -> bool:
         """Whether some isolation has lately cost more than it saves."""
         return any(isolation.debt > 0.0 for isolation in self._isolations.values())
 
     def share_to_keep(self, draft: Draft, view: NodeView, index: int, target: float) -> float | None:
         """The share of its requests that a node keeps for now, if it is to keep `target`; None if no step is safe."""
-        if not self.policy.judges_benefit:
+        if not self._applies:
             return target
         node, signals = view.topology.nodes[index], view.reading.signals
         usual, present = self._workload.usual(_peers(view, index)), _share(draft, view, index)
@@ -187,7 +191,7 @@ class CapacityWatch:
 
     def begin(self, draft: Draft, view: NodeView, index: int, target: float | None) -> None:
         """Note how the service is before an isolation, or a further step of it; `target` as in `_Isolation`."""
-        if not self.policy.judges_benefit:
+        if not self._applies:
             return
         node, peers = view.topology.nodes[index], _peers(view, index)
         usual = self._workload.usual(peers)
@@ -205,6 +209,8 @@ class CapacityWatch:
 
     def overloads(self, draft: Draft, part: ServicePart) -> list[Overload]:
         """Count a tick, and return the isolations and probations that must end now."""
+        if not self._applies:
+            return []
         view, in_flight = part.view, draft.state.in_flight()
         records = {
             node: record

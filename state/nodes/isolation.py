@@ -85,6 +85,7 @@ class IsolationPolicy:
             several services; it limits the damage of an error in the controller.
         reduced_share: share of its requests that a slow node keeps if it may not be drained; over a half for all.
         mode, zone_mode, backup_mode: what is done about a bad node, a bad zone, and a bad node that has a backup.
+        checks_capacity: whether the rules of `capacity.py` apply, which need `judges_benefit` too.
     """
 
     gravity_critical: float = 1.5
@@ -119,6 +120,7 @@ class IsolationPolicy:
     mode: Mode = Mode.ACT
     zone_mode: str = Mode.APPROVE
     backup_mode: str = Mode.APPROVE
+    checks_capacity: bool = True
 
     def rate(self, nodes: int) -> tuple[float, float]:
         """Tokens a second, and the size of the bucket, for a plant of `nodes`."""

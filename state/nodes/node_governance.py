@@ -257,9 +257,10 @@ class NodeGovernance:
 
     def _count_work(self, view: NodeView) -> None:
         """Note the work of a fleet's nodes, and which of them may only look bad because requests queue by chance."""
-        workload, suspects, tick_s = self.evidence.workload, self._detector.looking_bad, self.evidence.tick_s
+        workload, suspects = self.evidence.workload, self._detector.looking_bad
+        tick_s = self.evidence.tick_s if self.evidence.tick_s > 0.0 else 1.0  # the plant's clock may stand still
         workload.update(view, tick_s)
-        if suspects.any():
+        if self._policy.checks_capacity and suspects.any():
             self._detector.await_queues(workload.chance_s(view, suspects, self._policy.gravity_critical) / tick_s)
 
     def restart(self) -> None:

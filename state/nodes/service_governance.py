@@ -107,7 +107,7 @@ class ServiceGovernance:
 
     def return_capacity(self, draft: Draft, part: ServicePart) -> None:
         """End the isolations and probations that cost users more than they save, and those of unlucky nodes."""
-        for overload in self._capacity.overloads(draft, part) if self.policy.judges_benefit else ():
+        for overload in self._capacity.overloads(draft, part):
             record = draft.state.nodes[overload.node]
             if record.status is NodeStatus.PROBATION:
                 draft.record(EventKind.NODE_READMITTED, node=overload.node, reason=reduction.OTHERS_BUSY)

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from governed_queues import GovernedQueues
+from governed_queues import GovernedQueues, by_counters
 from queueing_servers import QueueingServers, Service
 
 from controller.report.event_text import sentence
@@ -56,6 +56,18 @@ def test_in_doubt_the_weight_is_lowered_in_steps():
     assert steps == sorted(steps, reverse=True)
     assert (steps[0] > 0.5, steps[-1]) == (True, 0.0)
     assert governed.governor.state.nodes["web1"].offences == 1
+
+
+def test_the_check_can_be_turned_off():
+    """With `isolation.checks_capacity = false` the same server is drained without steps."""
+
+    def unchecked(servers):
+        evidence, config = by_counters(servers)
+        isolation = config.isolation.model_copy(update={"checks_capacity": False})
+        return evidence, config.model_copy(update={"isolation": isolation})
+
+    service = Service(workers=32, rate=20.0, load=0.1, work="steady", fault="30 % errors", **SHORT)
+    assert shares(GovernedQueues(service, unchecked).run(105.0)) == [0.0]
 
 
 def test_servers_that_queue_already_get_no_more_requests():
