@@ -35,6 +35,7 @@ class UsualGravity:
     def learn(self, gravity: Floats, healthy: NDArray[np.bool_]) -> None:
         """Add one tick of the nodes that are in service and healthy; both have shape (N,)."""
         ticks, mean, latest, settled = self._levels
+        healthy = healthy & np.isfinite(gravity)
         ticks += healthy
         mean += np.where(healthy, gravity - mean, 0.0) / np.clip(ticks, 1.0, LEVEL_TICKS)
         span_ended = healthy & (ticks % LAG_TICKS == 0)
