@@ -51,7 +51,6 @@ NOISE_MIN_S = 0.02
 DEBT_MIN, DEBT_USUAL_S = 0.6, 1.5
 NOTICED_MIN = 0.5  # share of the errors that reach users; with fewer, retries hide the fault
 FAR_SLOWER = 3.0  # times the response time of its peers; a quicker node still adds capacity that they may need
-SLIGHTLY_SLOWER = 2.0
 LARGE_FLEET = 1.05  # the factor by which a drain raises the requests of the others there at most
 CAUTION = 1.5  # factor on the sensitivity, which a short history understates
 CEILING_S = 300.0  # for which a service stays below a load that was too much
@@ -177,10 +176,6 @@ class CapacityWatch:
             yield 1.0
         are_errors_noticed = fault.is_errors and noticed_share(view, index) >= NOTICED_MIN
         is_mild = not are_errors_noticed and fault.harm_s < FAR_SLOWER * peers.harm_s
-        own = self._workload.of(index)
-        is_spared = own is not None and shares[-1] == 1.0 and own.started < peers.started / WORSE**2
-        if is_mild and is_spared and fault.harm_s < SLIGHTLY_SLOWER * peers.harm_s:
-            yield 1.0  # the balancer gives it fewer requests already, and a lower weight would gain nothing
         if has_steps and is_mild and load.at(0.0) > LARGE_FLEET * load.at(1.0):
             yield FIRST_SHARE
 
