@@ -24,6 +24,8 @@ PINNED, OLDEST = "pinned", "oldest"
 ENVIRONMENTS = (("3.11", OLDEST), ("3.12", PINNED), ("3.13", PINNED), ("3.14", PINNED))
 TOOLS = ("pytest", "pytest-timeout", "pytest-xdist", "hypothesis", "jsonschema", "schemathesis")
 TESTS = (
+    "tests/controller/alerting/test_delivery.py::test_a_mail_goes_by_smtp",
+    "tests/controller/alerting/test_delivery.py::test_an_incident_is_resolved_when_its_last_server_is_back",
     "tests/controller/api/test_api.py",
     "tests/controller/api/test_api_server.py",
     "tests/controller/backtest/test_rule_files.py",

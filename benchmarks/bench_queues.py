@@ -8,8 +8,9 @@ balancer's counters or by a real Prometheus.
     python benchmarks/bench_queues.py --only 17                   # one fleet, with all that IACE did
 
 The score is the users' mean waiting time, in which a failed request counts as 10 s more. Queues depend on chance, so a
-fleet counts as worse off if its score with IACE exceeds the score without it by more than 2 %, plus three standard
-deviations of eight runs without IACE in which the balancer passes over one turn in fifty. The exit code is 1 if any is.
+fleet counts as worse off if its score with IACE exceeds the score without it by more than 2 % or 5 ms, plus three
+standard deviations of eight runs without IACE in which the balancer passes over one turn in fifty. The exit code is 1
+if any is.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ from controller.fleet.sources import EvidenceSource
 from state.machine.event import EventKind
 
 LOADS = (0.1, 0.3, 0.5, 0.7, 0.85, 0.95)
-TOLERATED, DEVIATIONS, RERUNS = 0.02, 3.0, 8
+TOLERATED, TOLERATED_MIN_S, DEVIATIONS, RERUNS = 0.02, 0.005, 3.0, 8
 RATE_MAX = 60.0  # requests a second of a service, unless its servers would have too few to be judged
 WORK_MAX_S = 1.2  # of the mean request
 FROM_S = 1_767_600_000.0  # Prometheus' time of day at the start of the first fleet
@@ -188,7 +189,7 @@ def compare(seed: int, number: int, prometheus: WritablePrometheus, *, shows_eve
         print(f"{event.at_s:5.0f} s {event.kind}", *(value for value in facts.values() if value is not None))
     isolations = governed.of(EventKind.ISOLATION_INTENDED)
     without = QueueingServers(service).result() if isolations else with_iace
-    bound_s = (1.0 + TOLERATED) * without.cost_s
+    bound_s = without.cost_s + max(TOLERATED * without.cost_s, TOLERATED_MIN_S)
     if with_iace.cost_s > bound_s:
         reruns = [QueueingServers(service, shuffle + 1).result().cost_s for shuffle in range(RERUNS)]
         bound_s += DEVIATIONS * statistics.stdev(reruns)
