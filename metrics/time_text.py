@@ -14,7 +14,7 @@ COARSE_FROM = 10  # an age of so many units is displayed without the smaller one
 
 _UNITS = ((DAY_S, "d"), (HOUR_S, "h"), (MINUTE_S, "min"), (1.0, "s"))
 _UNIT_S = {"ms": 0.001, "s": 1.0, "m": MINUTE_S, "min": MINUTE_S, "h": HOUR_S, "d": DAY_S, "w": 7 * DAY_S}
-_PART = r"(\d{1,15}(?:\.\d+)?) ?(ms|s|min|m|h|d|w)"
+_PART = r"(\d{1,50}(?:\.\d+)?) ?(ms|s|min|m|h|d|w)"
 _DURATION = re.compile(rf"{_PART}(?: ?{_PART})*")
 _AGE = re.compile(r"\s*\((?:now|in [^()]+|[^()]+ ago)\)$")
 _SECONDS = re.compile(r"-?\d{1,12}(?:\.\d{1,12})?")
