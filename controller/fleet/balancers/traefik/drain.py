@@ -526,7 +526,7 @@ def _server_lists(text: str) -> dict[str, tuple[int, yaml.Node]]:
     except LimitError:
         raise
     except (DocumentError, yaml.YAMLError) as error:
-        raise ValueError(f"expected plain YAML, without templates: {error}") from error
+        raise ValueError(f"expected plain YAML, without templates or an unfinished edit: {error}") from error
     lists = {}
     for name, service in services.value if isinstance(services, yaml.MappingNode) else ():
         balancer = below(service, "loadBalancer")
