@@ -181,7 +181,7 @@ def _learned(
     vectors = np.where(usable, weight, 0.0) * direction
     counts = np.maximum(np.bincount(cluster_of, usable, size), 1.0)
     fields = np.bincount(cluster_of, vectors.real, size) + 1j * np.bincount(cluster_of, vectors.imag, size)
-    total = max(np.count_nonzero(usable), 1)
+    total = max(int(np.count_nonzero(usable)), 1)
     system = fields.sum() / total
     pull = np.array([(fields / counts)[cluster_of], np.full(len(phase), 0.5 * (system + 1.0))]) * direction.conj()
 
@@ -208,8 +208,8 @@ def _learned(
         # This tick's contraction, from the step of its average, and what it would be with the full couplings.
         realised = last.lambda_opt + LAMBDA_OPT_TICKS * (lambda_opt - last.lambda_opt)
         of_clusters = parameters.lambda1 * float((np.abs(fields) ** 2 / counts).sum()) / total
-        of_system = plant_model.GLOBAL_COUPLING * parameters.lambda2 * float(abs(system)) ** 2
-        full = float((of_clusters + of_system) * _UNSMEARED**2)
+        global_part = plant_model.GLOBAL_COUPLING * parameters.lambda2 * float(abs(system)) ** 2
+        full = float((of_clusters + global_part) * _UNSMEARED**2)
         if 0.0 < realised < UNLIMITED_SHARE * full:
             strength = realised / full
     moved = np.isfinite(surplus)
