@@ -15,6 +15,7 @@ from state.nodes.isolation import Mode
 pytestmark = pytest.mark.proof
 
 BROKEN = (0.0, 0.8)
+IN_ONE_STEP = {"checks_capacity": False}  # test_capacity.py has the steps for busy servers
 ZONE = {"web1": BROKEN, "web4": BROKEN}  # of six servers in the zones a, b and c
 
 
@@ -50,7 +51,7 @@ def test_weights_are_multiplied_only_if_necessary(weights, share, expected):
 @pytest.mark.parametrize(("fault", "before"), [(SLOW, 0.5), (FAILING, 0.2)])
 def test_one_bad_server_of_two(fault, before):
     """Nine tenths of the bad requests are gone until it has recovered, and the weights are as before afterwards."""
-    stage = WeightedStage(2, healthy_s=LEARNED_S)
+    stage = WeightedStage(2, IN_ONE_STEP, healthy_s=LEARNED_S)
     stage.suffer(15, web2=fault)
     assert stage.suffer(80, web2=fault) < 0.115 * before  # a tenth, and what chance adds
     assert [event.data["helped"] for event in stage.of(E.ISOLATION_JUDGED)] == [True]
@@ -63,7 +64,7 @@ def test_one_bad_server_of_two(fault, before):
 @pytest.mark.parametrize(("fault", "other"), [(FAILING, FAILING), (SLOW, SLOW), (SLOW, FAILING)])
 def test_both_bad_share_equally_at_once(fault, other):
     """The weights are equal within seconds, and stay so; only a failing server may then yield to a slow one."""
-    stage = WeightedStage(2, healthy_s=LEARNED_S if fault is SLOW else 15)
+    stage = WeightedStage(2, IN_ONE_STEP, healthy_s=LEARNED_S if fault is SLOW else 15)
     stage.suffer(30, web2=fault)
     stage.suffer(8, web1=other, web2=fault)
     assert (stage.plant.values(), return_reasons(stage)) == ([1, 1], [reduction.OTHERS_BAD])
