@@ -229,7 +229,7 @@ def test_the_pause_of_an_unnamed_service_keeps_the_weights_and_can_be_ended():
 
 def test_a_server_beyond_the_limit_is_reduced_and_drained_later():
     """Of three servers one is drained. The second bad one takes its place once it is back and has passed probation."""
-    stage = WeightedStage(3, {"backoff_base_s": 20.0, "probation_ticks": 10})
+    stage = WeightedStage(3, {"backoff_base_s": 20.0, "probation_ticks": 10, **IN_ONE_STEP})
     stage.suffer(10, web2=FAILING)
     stage.suffer(10, web3=FAILING)
     assert (stage.plant.isolated(), stage.state.reduced()) == ({"web2"}, {"web3"})
@@ -241,7 +241,7 @@ def test_a_server_beyond_the_limit_is_reduced_and_drained_later():
 
 def test_a_reduced_server_that_a_deployment_has_restarted_is_not_drained():
     """The promise to leave a deployment's servers in service also holds for one that has a lower weight."""
-    stage = WeightedStage(3, {"backoff_base_s": 20.0, "probation_ticks": 10})
+    stage = WeightedStage(3, {"backoff_base_s": 20.0, "probation_ticks": 10, **IN_ONE_STEP})
     stage.suffer(10, web2=FAILING)
     stage.suffer(10, web3=FAILING)
     assert stage.command(StartDeployment("", 600.0)).accepted
