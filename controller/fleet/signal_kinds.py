@@ -364,8 +364,8 @@ class SlowBounds:
         if minute_s != self._young_s and (not self._usual or self.busy - self._usual.keys()):
             recent = _read_buckets(signal, services, span.end_s, prometheus, ends_s)
             self._young = self._find([recent], signal, services)
-            if self._usual or self._young:  # else there may be enough requests at the next tick
-                self._young_s = minute_s
+            # Without any bound there may be enough requests at the next tick, whichever minute was read before.
+            self._young_s = minute_s if self._usual or self._young else -math.inf
         return {**self._young, **self._usual} if self._young_s <= minute_s else self._usual
 
     def _find(self, readings: Sequence[Reading], signal: Slow, services: Services) -> Bounds:
