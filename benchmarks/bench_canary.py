@@ -37,7 +37,7 @@ import numpy as np
 
 from controller.backtest.canary import FALSE_ALARMS, FALSE_PASSES, LOOKS, Bools, Kind, Result, is_final, judge
 from controller.backtest.canary_data import versions_in
-from controller.plants.recorded.recording import Recording
+from controller.recordings.recording import Recording
 from metrics.observation import Floats
 
 STEP_S, ROWS = 15.0, 60

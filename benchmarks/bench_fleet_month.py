@@ -32,11 +32,11 @@ import numpy as np
 
 from controller.config import loader as configuration
 from controller.config.settings import Config
-from controller.leadership.journal_access import DirectoryLease
-from controller.lifecycle import daemon as daemon_module, plant_connection as connection
-from controller.lifecycle.daemon import Daemon, GovernJob
-from controller.plants.plant import Plant, PlantInfo
-from controller.report.progress import RunConsole
+from controller.loop.leadership.journal_access import DirectoryLease
+from controller.loop.lifecycle import daemon as daemon_module, plant_connection as connection
+from controller.loop.lifecycle.daemon import Daemon, GovernJob
+from controller.loop.plants.plant import Plant, PlantInfo
+from controller.views.report.progress import RunConsole
 from metrics.observation import Capability, FleetSignals, NodeId, Observation, RequestCounts, Topology
 from state.exit_codes import ExitCode
 from state.journal.journal import Journal

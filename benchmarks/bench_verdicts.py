@@ -40,7 +40,7 @@ from controller.commands import preparation
 from controller.commands.proposal import configuration, find_proposal
 from controller.config import loader
 from controller.config.settings import Config
-from controller.plants.fleet_plant import FleetPlant
+from controller.loop.plants.fleet_plant import FleetPlant
 from state.machine.event import EventKind
 
 FROM_S = 1_767_600_000.0  # start time of each fleet's data

@@ -18,14 +18,14 @@ from pathlib import Path
 from rich.console import Console
 from rich.text import Text
 
+from controller.cluster.plants.embedded import load_scenario
 from controller.config import loader as configuration
 from controller.config.settings import Config
-from controller.lifecycle.run import Job, execute
-from controller.plants.qecs.embedded import load_scenario
-from controller.report import progress
-from controller.report.progress import RunConsole
-from controller.report.run_record import KpiHistory, RunRecord
-from controller.report.timeline import PlantCalendar
+from controller.loop.lifecycle.run import Job, execute
+from controller.views.report import progress
+from controller.views.report.progress import RunConsole
+from controller.views.report.run_record import KpiHistory, RunRecord
+from controller.views.report.timeline import PlantCalendar
 from state.machine.event import Event, EventKind, Phase
 
 SCENARIO = "byzantine-node"

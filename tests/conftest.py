@@ -28,8 +28,8 @@ from proofs import (  # noqa: F401 - hooks that pytest finds here
 from served import served_qecs
 from waiting import until
 
-from controller.phases.transaction_security import ChainAudit
-from controller.report.run_record import Recorded, RunRecord
+from controller.loop.phases.transaction_security import ChainAudit
+from controller.views.report.run_record import Recorded, RunRecord
 from metrics.assessment import Anomaly
 from metrics.kpi import CATALOGUE
 from state.action import Refusal

@@ -22,10 +22,10 @@ from controller.backtest.evidence import WARM_UP_ROWS, Evidence, Incidents, Last
 from controller.config import loader as configuration
 from controller.config.policies import assessor, governor_settings
 from controller.config.settings import Config
-from controller.plants.recorded.recording import Recording
-from controller.plants.recorded.samples import Loss
-from controller.report.event_text import Json, compared, named, reduced, texts, times, visible, with_times
-from controller.report.run_summary import grouped
+from controller.recordings.recording import Recording
+from controller.recordings.samples import Loss
+from controller.views.report.event_text import Json, compared, named, reduced, texts, times, visible, with_times
+from controller.views.report.run_summary import grouped
 from metrics.assessment import Anomaly, Assessment
 from metrics.gravity.node_comparison import FieldReading
 from metrics.number_text import UNIX_FROM_S, counted, moment as as_text

@@ -38,11 +38,11 @@ from controller.fleet.request_labels import (
     is_probe,
     route_labels,
 )
-from controller.plants.recorded.notation import Hints
-from controller.plants.recorded.plant import load
-from controller.plants.recorded.recording import Recording, increase
-from controller.plants.recorded.series_names import TOTALS
-from controller.report.event_text import named
+from controller.recordings.notation import Hints
+from controller.recordings.plant import load
+from controller.recordings.recording import Recording, increase
+from controller.recordings.series_names import TOTALS
+from controller.views.report.event_text import named
 from metrics.errors import BadDataError
 from metrics.number_text import moment
 from metrics.observation import Activity, Count, Floats, columns_of

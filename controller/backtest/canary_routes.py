@@ -14,7 +14,7 @@ from controller.backtest.backtest import base_name
 from controller.backtest.canary_work import Answers
 from controller.backtest.recorded_fleet import Meaning, columns_by_name, counts_in, labels_of, meaning_of, signals_in
 from controller.fleet.request_labels import METHOD_LABELS, ROUTES_MAX, Answer, answer_of, is_probe, route_labels
-from controller.plants.recorded.recording import Recording
+from controller.recordings.recording import Recording
 from metrics.fleet.evidence import RARE, Bools
 from metrics.observation import Floats
 

@@ -12,7 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from controller.fleet.request_labels import Answer
-from controller.report.event_text import named
+from controller.views.report.event_text import named
 from metrics.fleet.evidence import ROUTE_WORSE_BY, Bools, compare_counts, worst_route
 from metrics.kpi import ERROR_RATIO
 from metrics.number_text import percent

@@ -29,8 +29,8 @@ from zipfile import BadZipFile
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.plants.recorded.recording import Recording
-from controller.plants.recorded.samples import GRAVITY, Floats
+from controller.recordings.recording import Recording
+from controller.recordings.samples import GRAVITY, Floats
 from controller.system.files import write_atomically
 from metrics.anomaly.detector import (
     VALUE_MAX,

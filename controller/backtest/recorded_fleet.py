@@ -24,10 +24,10 @@ from controller.config.settings import SMALL, Config, for_size
 from controller.fleet.promql import windows_s
 from controller.fleet.request_labels import Answer, answer_of, is_grpc_status
 from controller.fleet.roles import ALIKE_TIMES, Levels, find_roles, name_pattern, usual_levels
-from controller.plants.recorded.notation import WORDS, Hints
-from controller.plants.recorded.recording import Recording
-from controller.plants.recorded.tables import HAPROXY_STATUSES
-from controller.report.event_text import named
+from controller.recordings.notation import WORDS, Hints
+from controller.recordings.recording import Recording
+from controller.recordings.tables import HAPROXY_STATUSES
+from controller.views.report.event_text import named
 from metrics.fleet.evidence import LONGER_MAX, NATS_MIN
 from metrics.kpi import ERROR_RATIO
 from metrics.number_text import moment

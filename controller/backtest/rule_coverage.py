@@ -11,7 +11,7 @@ from controller.backtest.rule_files import RuleFile
 from controller.backtest.rule_formats.alert_series import SERVICE_LABEL
 from controller.backtest.rule_formats.found import FoundRule, LabelMatcher, LeftOut
 from controller.backtest.rules import OutlierDetection, Rule, Traffic
-from controller.report.event_text import named
+from controller.views.report.event_text import named
 from metrics.observation import ONE_SERVICE
 
 UNNAMED = (FLEET, "all", *ONE_SERVICE)  # what a past calls its only service

@@ -15,12 +15,12 @@ from rich.live import Live
 from rich.padding import Padding
 from rich.table import Table
 
-from controller.alerting.alerts import ALSO, advice, by_name, dated, lines, refusal
-from controller.api.client import ApiClient, ApiUnreachableError
 from controller.commands import tables
 from controller.commands.daemon import SERVER_STATUSES
 from controller.commands.tables import actor, line, number, plain, section, styled, when
-from controller.report.event_text import (
+from controller.views.alerting.alerts import ALSO, advice, by_name, dated, lines, refusal
+from controller.views.api.client import ApiClient, ApiUnreachableError
+from controller.views.report.event_text import (
     bad_shares,
     changes,
     headline,
@@ -31,9 +31,9 @@ from controller.report.event_text import (
     status_text,
     vocabulary,
 )
-from controller.report.fitted_text import ShortLine, text_grid
-from controller.report.progress import rich_console
-from controller.report.terms import find as find_term
+from controller.views.report.fitted_text import ShortLine, text_grid
+from controller.views.report.progress import rich_console
+from controller.views.report.terms import find as find_term
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.number_text import counted, percent, quantity
 from metrics.shell_text import iace_command

@@ -26,24 +26,24 @@ from controller.commands.run import balancer_overrides
 from controller.commands.tables import progress_bar
 from controller.config import loader as configuration
 from controller.config.settings import Config
-from controller.leadership.journal_access import open_stored
-from controller.plants.factory import make_plant
-from controller.plants.fleet_plant import FleetPlant
-from controller.plants.recorded.notation import Hints, Times, parsed
-from controller.plants.recorded.plant import open_source, resolve_source, source_exists
-from controller.plants.recorded.recording import Recording
-from controller.plants.recorded.samples import Intake
-from controller.report.event_text import named, visible
-from controller.report.report_files import junit_of_checks, remove_old, write_files, writing
-from controller.report.rules_page import rules_html, rules_text
-from controller.report.run_summary import markdown_table
-from controller.report.timeline import PlantCalendar, calendar_of
+from controller.loop.leadership.journal_access import open_stored
+from controller.loop.plants.factory import make_plant
+from controller.loop.plants.fleet_plant import FleetPlant
+from controller.recordings.notation import Hints, Times, parsed
+from controller.recordings.plant import open_source, resolve_source, source_exists
+from controller.recordings.recording import Recording
+from controller.recordings.samples import Intake
 from controller.system.clock import VirtualClock
 from controller.system.data_dir import JOURNAL, TELEMETRY, has_journal
 from controller.system.documents import DocumentError, load_toml
 from controller.system.files import json_bytes, jsonable, write_atomically
 from controller.system.terminal import wrapped
 from controller.system.text import NotTextError, toml_text
+from controller.views.report.event_text import named, visible
+from controller.views.report.report_files import junit_of_checks, remove_old, write_files, writing
+from controller.views.report.rules_page import rules_html, rules_text
+from controller.views.report.run_summary import markdown_table
+from controller.views.report.timeline import PlantCalendar, calendar_of
 from metrics.errors import BadDataError, ConfigInvalidError, unwritable
 from metrics.number_text import UNIX_FROM_S, moment
 from metrics.observation import Observation

@@ -17,13 +17,13 @@ from controller.commands import parser as cli
 from controller.commands.proposal import named_prometheus
 from controller.commands.run import balancer_overrides
 from controller.config import loader as configuration
-from controller.plants.recorded.notation import parsed
-from controller.plants.recorded.recording import EmptyRecordingError
-from controller.report.event_text import named, visible
-from controller.report.report_files import junit_of_checks, remove_old, write_files
-from controller.report.run_summary import inline, markdown_table
+from controller.recordings.notation import parsed
+from controller.recordings.recording import EmptyRecordingError
 from controller.system.files import json_bytes, jsonable
 from controller.system.terminal import wrapped
+from controller.views.report.event_text import named, visible
+from controller.views.report.report_files import junit_of_checks, remove_old, write_files
+from controller.views.report.run_summary import inline, markdown_table
 from metrics.errors import PlantError
 from metrics.time_text import duration
 from state.exit_codes import CheckResult, CheckStatus, ExitCode

@@ -23,8 +23,8 @@ from metrics.kpi import EVERY_KPI
 from metrics.shell_text import harmless
 
 if TYPE_CHECKING:
-    from controller.api.client import ApiClient
     from controller.system.endpoint import Token
+    from controller.views.api.client import ApiClient
 
 FINDING, USAGE = 1, 2
 NODES_SHOWN = 30
@@ -171,15 +171,15 @@ def _add_control(
 
 def client_of(options: argparse.Namespace) -> ApiClient:
     """Create the API client from the options; `ConfigInvalidError` for a wrong address or token file."""
-    from controller.api.client import ApiClient
+    from controller.views.api.client import ApiClient
 
     return ApiClient(options.api or os.environ.get("IACE_API", "").strip() or _configured_url(), token_of(options))
 
 
 def _configured_url() -> str:
     """The API address in the configuration of this directory, or the default address."""
-    from controller.api.client import DEFAULT_URL
     from controller.config.loader import load
+    from controller.views.api.client import DEFAULT_URL
 
     try:
         api = load().api
@@ -207,7 +207,7 @@ def show(options: argparse.Namespace, document: object, view: str, *values: obje
     """
     if options.format == "json":
         return cli.output(json.dumps(document, ensure_ascii=False) + "\n")
-    from controller.report import progress
+    from controller.views.report import progress
 
     module, _, function = view.partition(".")
     text = getattr(import_module(f"controller.commands.{module}"), function)(*(values or (document,)))
@@ -217,7 +217,7 @@ def show(options: argparse.Namespace, document: object, view: str, *values: obje
 
 def refused(options: argparse.Namespace, refusal: Any) -> int:  # noqa: ANN401 - its module is imported only when needed
     """Print the refusal of a daemon, an `ApiRefusedError`, without the name of a guard; returns the exit code."""
-    from controller.report.event_text import refused_command
+    from controller.views.report.event_text import refused_command
 
     if getattr(options, "format", "text") == "json":
         sys.stdout.write(json.dumps(refusal.answer, ensure_ascii=False) + "\n")
@@ -246,8 +246,8 @@ def _status(options: argparse.Namespace) -> int:
 
 def _print_end(options: argparse.Namespace, client: ApiClient) -> None:
     """Print how the daemon ended, from its files, if it should run on this machine."""
-    from controller.api.auth import is_loopback
     from controller.commands.release import daemon_end, still_drained
+    from controller.views.api.auth import is_loopback
 
     if is_loopback(urlsplit(client.url).hostname or ""):
         lines = [*daemon_end(options.data_dir), *still_drained(options.data_dir)]
@@ -287,7 +287,7 @@ def _explain(options: argparse.Namespace) -> int:
       iace explain shop
       iace explain HARU
     """
-    from controller.api.client import ApiRefusedError
+    from controller.views.api.client import ApiRefusedError
 
     options.subject = " ".join([options.subject, *options.words])
     if options.subject == RUN_FAILED and _print_run(options):
@@ -415,8 +415,8 @@ def _verify(options: argparse.Namespace) -> int:
     Compare a proposal's id and SHA-256 with the journal's events and check the journal's chain. Exit code 65 if they
     differ. Needs no running daemon.
     """
-    from controller.leadership.journal_access import open_stored
-    from controller.proposals.builder import load, prove
+    from controller.cluster.proposals.builder import load, prove
+    from controller.loop.leadership.journal_access import open_stored
     from controller.system.data_dir import journal_path
 
     documents = [load(file) for file in options.files]

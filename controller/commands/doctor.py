@@ -23,9 +23,6 @@ from urllib.parse import urlencode
 
 import numpy as np
 
-from controller.alerting.delivery import obstacle
-from controller.api.auth import FILE, Role, TokenFile, TokenStatus, rights_of_others
-from controller.api.client import ApiClient, ApiRefusedError, ApiUnreachableError
 from controller.backtest.fleet import isolation_summary, judge_past
 from controller.commands.backtest import connected
 from controller.commands.daemon import client_of, show
@@ -40,13 +37,12 @@ from controller.fleet.nodes import NO_NODE, NodeIndex, Services, node_text
 from controller.fleet.prometheus_client import Moment, Prometheus
 from controller.fleet.prometheus_source import PrometheusEvidence
 from controller.fleet.survey import Survey, falling_counters, survey
-from controller.leadership.election import INSTALL, Database, SharedLease, require_driver
-from controller.leadership.journal_access import Access, access_to, controllers_of, open_stored
-from controller.leadership.plant_lease import Identity
-from controller.lifecycle.daemon import NOTIFY_NOTE
-from controller.plants.factory import make_actuator, make_plant
-from controller.plants.fleet_plant import FleetPlant
-from controller.report.event_text import named
+from controller.loop.leadership.election import INSTALL, Database, SharedLease, require_driver
+from controller.loop.leadership.journal_access import Access, access_to, controllers_of, open_stored
+from controller.loop.leadership.plant_lease import Identity
+from controller.loop.lifecycle.daemon import NOTIFY_NOTE
+from controller.loop.plants.factory import make_actuator, make_plant
+from controller.loop.plants.fleet_plant import FleetPlant
 from controller.system.clock import VirtualClock
 from controller.system.data_dir import DAEMON, JOURNAL, TELEMETRY, has_journal, journal_path, run_directory, run_numbers
 from controller.system.doctor_findings import CheckFailedError, NotApplicableError, remedy, require, require_none
@@ -54,7 +50,11 @@ from controller.system.documents import load_json
 from controller.system.endpoint import parse_endpoint
 from controller.system.files import network_file_system
 from controller.system.http_client import NoAnswerError, Transport
-from controller.telemetry.sinks import DIRECTORY, target
+from controller.views.alerting.delivery import obstacle
+from controller.views.api.auth import FILE, Role, TokenFile, TokenStatus, rights_of_others
+from controller.views.api.client import ApiClient, ApiRefusedError, ApiUnreachableError
+from controller.views.report.event_text import named
+from controller.views.telemetry.sinks import DIRECTORY, target
 from metrics.errors import BadDataError, ConfigInvalidError, IaceError, JournalAwayError, PlantError, StoreFailedError
 from metrics.fleet.common_causes import Attribute
 from metrics.number_text import counted

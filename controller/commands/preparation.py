@@ -167,9 +167,9 @@ def _notify(options: argparse.Namespace) -> int:
       iace notify --test https://hooks.slack.com/services/...
       iace notify --test 'mailto://localhost?from=iace@example.com&to=ops@example.com'
     """
-    from controller.alerting.delivery import caveat, check_url, deliver
-    from controller.alerting.notifications import TEST
     from controller.config.loader import load
+    from controller.views.alerting.delivery import caveat, check_url, deliver
+    from controller.views.alerting.notifications import TEST
     from metrics.errors import ConfigInvalidError
 
     config = load(options.config, {"notify": {"url": options.url}})

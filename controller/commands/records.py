@@ -27,7 +27,7 @@ from controller.system.terminal import wrapped
 from metrics.errors import BadDataError, IaceError
 
 if TYPE_CHECKING:
-    from controller.report.timeline import PlantCalendar
+    from controller.views.report.timeline import PlantCalendar
     from metrics.store.rollups import Reader
     from state.journal.journal import Entry, Journal
 
@@ -83,8 +83,8 @@ def _history(options: argparse.Namespace) -> int:
       iace history error_ratio --from influxdb --last 24h --step 10m
       iace history coherence    # of a QECS cluster
     """
-    from controller.report.report_files import writing
-    from controller.telemetry import history
+    from controller.views.report.report_files import writing
+    from controller.views.telemetry import history
     from metrics.store.rollups import Aggregate
 
     if options.source is not None and options.source.partition(":")[0] != "influxdb":
@@ -116,8 +116,8 @@ def _history(options: argparse.Namespace) -> int:
 
 def _of_run(options: argparse.Namespace, stack: ExitStack) -> tuple[Reader, PlantCalendar | None]:
     """The telemetry of a run, open until `stack` is closed, and the times of day if its journal has them."""
-    from controller.leadership.journal_access import open_stored
-    from controller.report.timeline import calendar_of
+    from controller.loop.leadership.journal_access import open_stored
+    from controller.views.report.timeline import calendar_of
     from metrics.store.sqlite import SqliteStore
 
     _choose_latest(options)
@@ -148,7 +148,7 @@ def _last_written_s(directory: Path) -> float:
 
 def _latest_events(options: argparse.Namespace) -> str:
     """The latest events that IACE prints while it governs, below a title; "" if there are none."""
-    from controller.report.event_text import texts
+    from controller.views.report.event_text import texts
 
     lines = deque[str](maxlen=_EVENTS_SHOWN)
     with suppress(IaceError), _opened(options) as journal:
@@ -162,8 +162,8 @@ def _latest_events(options: argparse.Namespace) -> str:
 
 def _of_influx(options: argparse.Namespace, stack: ExitStack) -> tuple[Reader, None]:
     from controller.config.loader import load
-    from controller.plants.recorded.plant import plant_of
-    from controller.telemetry.sinks import influx_history
+    from controller.recordings.plant import plant_of
+    from controller.views.telemetry.sinks import influx_history
 
     config = load(options.config)
     return stack.enter_context(influx_history(config, plant_of(options.source, config))), None
@@ -178,7 +178,7 @@ def chosen_journal(options: argparse.Namespace) -> Path:
 
 
 def _opened(options: argparse.Namespace) -> closing[Journal]:
-    from controller.leadership.journal_access import open_stored
+    from controller.loop.leadership.journal_access import open_stored
 
     return closing(open_stored(chosen_journal(options)))
 
@@ -220,7 +220,7 @@ def _copy(options: argparse.Namespace) -> int:
     The target must not contain any events yet.
     """
     from controller.config.loader import load
-    from controller.lifecycle.daemon_process import copy_to_database, copy_to_file
+    from controller.loop.lifecycle.daemon_process import copy_to_database, copy_to_file
 
     copy = copy_to_database if options.direction == "to-database" else copy_to_file
     source, target, count = copy(load(options.config), options.data_dir)
@@ -229,7 +229,7 @@ def _copy(options: argparse.Namespace) -> int:
 
 def _dated(journal: Journal) -> Iterator[tuple[Entry, PlantCalendar]]:
     """The events, each with the calendar as of that event."""
-    from controller.report.timeline import PlantCalendar
+    from controller.views.report.timeline import PlantCalendar
 
     calendar = PlantCalendar()
     for entry in journal.entries():
@@ -265,8 +265,8 @@ def _resend(options: argparse.Namespace) -> int:
       iace influxdb resend
     """
     from controller.config.loader import load
-    from controller.report.event_text import printable
-    from controller.telemetry.sinks import DIRECTORY, target
+    from controller.views.report.event_text import printable
+    from controller.views.telemetry.sinks import DIRECTORY, target
     from metrics.store.influx import InfluxClient
     from metrics.store.spool import refused_lines, resend
 

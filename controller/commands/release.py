@@ -11,21 +11,21 @@ from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 
-from controller.alerting.alerts import by_name
 from controller.config import loader as configuration
 from controller.fleet.balancer_flags import BALANCER_FLAGS
 from controller.fleet.balancers.kind import BalancerKind, Mark
 from controller.fleet.balancers.settings import KINDS
 from controller.fleet.readmission_process import FILE, FILE_VERSION, RELEASED, is_governed, overwrite
 from controller.fleet.release import Outcome, Release, leased, release_at_each
-from controller.leadership.journal_access import open_stored
-from controller.leadership.plant_lease import LEASE_S, RENEW_S, Claim, PlantHeldError, describe_process
-from controller.lifecycle.cleanup import describe_returns
-from controller.report.event_text import printable
-from controller.report.run_summary import next_step
-from controller.report.timeline import PlantCalendar
+from controller.loop.leadership.journal_access import open_stored
+from controller.loop.leadership.plant_lease import LEASE_S, RENEW_S, Claim, PlantHeldError, describe_process
+from controller.loop.lifecycle.cleanup import describe_returns
 from controller.system.data_dir import DAEMON, DATA_DIR, JOURNAL, has_journal, journal_path, run_directory, run_numbers
 from controller.system.format_version import NewerFormatError, read_document
+from controller.views.alerting.alerts import by_name
+from controller.views.report.event_text import printable
+from controller.views.report.run_summary import next_step
+from controller.views.report.timeline import PlantCalendar
 from metrics.errors import ConfigInvalidError, IaceError, PlantError
 from metrics.shell_text import harmless
 from metrics.time_text import date_time_and_age

@@ -94,7 +94,7 @@ def add_commands(commands: cli.Commands) -> None:
 
 def _scenarios(prefix: str, **_context: object) -> list[str]:
     """The completions of --scenario."""
-    from controller.plants.qecs.embedded import scenario  # type: ignore[attr-defined] # only it may import qecs
+    from controller.cluster.plants.embedded import scenario  # type: ignore[attr-defined] # only it may import qecs
 
     paths = glob.glob(f"{glob.escape(prefix)}*")  # noqa: PTH207 - Path would drop a "./" that was typed
     return [*scenario.shipped(), *(f"{path}/" if Path(path).is_dir() else path for path in paths)]
@@ -109,7 +109,7 @@ def remove_report_if_refused(parser: argparse.ArgumentParser, names: Sequence[st
             return parse(arguments, namespace)
         except SystemExit as end:
             if end.code and "_ARGCOMPLETE" not in os.environ:  # neither --help, nor a half-typed line
-                from controller.report.report_files import FILES, remove_old
+                from controller.views.report.report_files import FILES, remove_old
 
                 lenient = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
                 lenient.add_argument("--report", nargs="?", type=Path, default=parser.get_default("report"))
@@ -204,7 +204,7 @@ def _recording(options: argparse.Namespace) -> str | None:
     source: str | None = options.source
     if source is None or not source.isdecimal():
         return source
-    from controller.plants.recorded.plant import resolve_source
+    from controller.recordings.plant import resolve_source
 
     return resolve_source(source, getattr(options, "data_dir", DATA_DIR))
 
@@ -227,18 +227,18 @@ def _run(options: argparse.Namespace) -> int:
     end_at_sigterm()  # before the imports, and until the run takes its signals itself
     gc.set_threshold(cli.GARBAGE_OBJECTS)
     atexit.register(gc.freeze)  # or else Python searches all that the run leaves for garbage before the process ends
-    from controller.lifecycle.plant_connection import Job
-    from controller.lifecycle.run import execute
-    from controller.report.progress import RunConsole
-    from controller.report.report_files import remove_old
-    from controller.telemetry.counters import FinalMetrics
+    from controller.loop.lifecycle.plant_connection import Job
+    from controller.loop.lifecycle.run import execute
+    from controller.views.report.progress import RunConsole
+    from controller.views.report.report_files import remove_old
+    from controller.views.telemetry.counters import FinalMetrics
 
     remove_old(options.report)  # a pipeline would take it for this run's if the configuration is wrong
     config = configured(options).load()
     set_up_log(config.log.level, config.log.format)
     scenario = None
     if options.scenario is not None:
-        from controller.plants.qecs.embedded import load_scenario
+        from controller.cluster.plants.embedded import load_scenario
 
         scenario = load_scenario(options.scenario)
     kind = config.plant.kind
@@ -331,7 +331,7 @@ def _again(options: argparse.Namespace, config: Config) -> str:
 
 def _check_config(options: argparse.Namespace) -> int:
     """Validate the configuration and list every problem."""
-    from controller.alerting.delivery import check_url
+    from controller.views.alerting.delivery import check_url
 
     check_url(configured(options).load().notify)
     return cli.output("the configuration is valid\n")
@@ -359,10 +359,10 @@ def _govern(options: argparse.Namespace) -> int:
     """
     end_at_sigterm()  # before the imports, which take more than a second
     hangups = ReloadSignals()
-    from controller.alerting.delivery import check_url
-    from controller.lifecycle.daemon import GovernJob
-    from controller.lifecycle.daemon_process import govern
-    from controller.report.progress import RunConsole
+    from controller.loop.lifecycle.daemon import GovernJob
+    from controller.loop.lifecycle.daemon_process import govern
+    from controller.views.alerting.delivery import check_url
+    from controller.views.report.progress import RunConsole
 
     source = configured(options)
     config = source.load()

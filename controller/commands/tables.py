@@ -17,7 +17,7 @@ from rich.table import Table
 from rich.text import Text
 
 from controller.commands.daemon import SERVER_STATUSES
-from controller.report.event_text import (
+from controller.views.report.event_text import (
     by_hand,
     lines as proposal_lines,
     printable,
@@ -26,8 +26,8 @@ from controller.report.event_text import (
     visible,
     vocabulary,
 )
-from controller.report.fitted_text import FittedTable, text_grid
-from controller.report.progress import rich_console
+from controller.views.report.fitted_text import FittedTable, text_grid
+from controller.views.report.progress import rich_console
 from metrics.number_text import counted, moment, percent, quantity
 from metrics.shell_text import iace_command
 from metrics.time_text import date_time, date_time_and_age, duration, unix_time

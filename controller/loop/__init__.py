@@ -1,1 +1,1 @@
-"""Runs one tick: observe, assess, decide, record, act."""
+"""The control loop: one tick, the phases before it, the run or daemon around it, and who of several may act."""

@@ -14,13 +14,13 @@ from dataclasses import KW_ONLY, dataclass, field, replace
 from statistics import median_low
 
 from controller.fleet.balancers.kind import HeldByOthersError
-from controller.leadership.plant_lease import PlantHeldError, PlantLease
-from controller.plants.plant import Plant
-from controller.report.progress import RunConsole
-from controller.report.run_record import Recorded, RunRecord
+from controller.loop.leadership.plant_lease import PlantHeldError, PlantLease
+from controller.loop.plants.plant import Plant
 from controller.system.clock import Clock
-from controller.telemetry.counters import Meter
-from controller.telemetry.sinks import Sinks
+from controller.views.report.progress import RunConsole
+from controller.views.report.run_record import Recorded, RunRecord
+from controller.views.telemetry.counters import Meter
+from controller.views.telemetry.sinks import Sinks
 from metrics.assessment import Assessment, Assessor
 from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError, UnsupportedError
 from metrics.former_names import former_method

@@ -1,4 +1,4 @@
-# Each alert has an entry in controller/alerting with its texts for `iace status`; docs/alerting.md says how to add one.
+# Each alert has an entry in controller/views/alerting with its texts for `iace status`; docs/alerting.md says how to add one.
 #
 # An alert reports a state that needs action, not an event. To avoid flapping, each has a minimum time before it fires and
 # one for which it keeps firing, and fluctuating values are averaged first. The numbers are durations, not limits of the

@@ -23,8 +23,8 @@ from dashboards import (
 )
 from repository import ROOT
 
-from controller.alerting.alerts import by_name
 from controller.config.settings import GravitySettings, IsolationSettings
+from controller.views.alerting.alerts import by_name
 from metrics.export.exporter import EXPORTED, KPI_METRICS
 from metrics.kpi import CATALOGUE, EVERY_KPI, Side
 from metrics.observation import PARAMETER_BOUNDS, SIGNAL_NAMES

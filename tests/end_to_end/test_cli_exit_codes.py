@@ -15,7 +15,7 @@ from repository import DOCS
 from waiting import until
 
 from controller.cli import main
-from controller.plants.qecs.embedded import load_scenario
+from controller.cluster.plants.embedded import load_scenario
 from state.exit_codes import ExitCode
 
 pytestmark = pytest.mark.process

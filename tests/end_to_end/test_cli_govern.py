@@ -17,7 +17,7 @@ from failover_campaign import NODES, SIZE, BusyPlant
 from real_servers import fill, small_disk
 from waiting import PATIENCE_S, until
 
-from controller.leadership.election import Database, SharedJournal
+from controller.loop.leadership.election import Database, SharedJournal
 from state.journal.journal import Journal
 from state.machine.event import EventKind
 
@@ -152,7 +152,7 @@ from controller.cli import main
 class Early:
     @staticmethod
     def find_spec(name, *_):
-        if name == "controller.lifecycle.daemon_process":
+        if name == "controller.loop.lifecycle.daemon_process":
             os.kill(os.getpid(), int(sys.argv[1]))
 
 sys.meta_path.insert(0, Early)

@@ -19,8 +19,8 @@ from operations_campaign import PROTECTED_S, run as run_campaign
 from repository import DOCS
 from waiting import until
 
-from controller.report.event_text import printable, sentence
-from controller.report.timeline import PlantCalendar
+from controller.views.report.event_text import printable, sentence
+from controller.views.report.timeline import PlantCalendar
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind
 

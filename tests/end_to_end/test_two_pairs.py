@@ -13,7 +13,7 @@ from real_servers import free_port
 from repository import DOCS
 from waiting import until
 
-from controller.leadership.election import Database, SharedJournal
+from controller.loop.leadership.election import Database, SharedJournal
 from state.machine.event import EventKind
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual-2")]

@@ -7,7 +7,7 @@ import pytest
 from real_servers import binary
 from repository import ROOT
 
-from controller.report.event_text import printable
+from controller.views.report.event_text import printable
 from metrics.shell_text import harmless, iace_command, shell_command, with_name
 
 NAMES = [

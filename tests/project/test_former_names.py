@@ -15,7 +15,7 @@ from metrics.former_names import former_method
 
 RELEASED = SHARED / "released"
 RELEASES = sorted(path.parent.name for path in RELEASED.glob("*/names.json"))
-for package in ("controller.loop", "controller.plants", "state.nodes"):
+for package in ("controller.loop", "controller.loop.plants", "state.nodes"):
     importlib.import_module(package)  # which registers the former names of its modules
 MOVED = {old: new for old, new in former_names.moved().items() if new}
 

@@ -13,24 +13,24 @@ MODULES = sorted(path.relative_to(ROOT).as_posix() for package in PACKAGES for p
 
 # Each library is used only in a few modules, so that it can be replaced.
 HOMES = {
-    "anyio": ("controller/agents/",),
-    "apprise": ("controller/alerting/apprise_process.py",),
+    "anyio": ("controller/views/agents/",),
+    "apprise": ("controller/views/alerting/apprise_process.py",),
     "argcomplete": ("controller/commands/parser.py",),
     "apscheduler": ("controller/system/scheduler.py",),
-    "flask": ("qecs/host.py", "qecs/routes.py", "controller/api/"),
+    "flask": ("qecs/host.py", "qecs/routes.py", "controller/views/api/"),
     "influxdb_client": ("metrics/store/influx.py",),
-    "mcp": ("controller/agents/",),
-    "PIL": ("controller/report/plots.py",),
+    "mcp": ("controller/views/agents/",),
+    "PIL": ("controller/views/report/plots.py",),
     "promql_parser": ("controller/backtest/rule_formats/alerts.py",),
-    "qecs": ("qecs/", "controller/commands/admin.py", "controller/plants/qecs/embedded"),
-    "requests": ("controller/alerting/apprise_process.py",),
+    "qecs": ("qecs/", "controller/commands/admin.py", "controller/cluster/plants/embedded"),
+    "requests": ("controller/views/alerting/apprise_process.py",),
     "rich": (
-        "controller/report/fitted_text.py",
-        "controller/report/progress.py",
+        "controller/views/report/fitted_text.py",
+        "controller/views/report/progress.py",
         "controller/commands/tables.py",
         "controller/commands/answers.py",
     ),
-    "spectree": ("controller/api/routing.py",),
+    "spectree": ("controller/views/api/routing.py",),
     "sqlite3": (
         "metrics/store/",
         "metrics/write_ahead_log.py",
@@ -40,7 +40,7 @@ HOMES = {
     ),
     "transitions": ("state/machine/event.py",),
     "urllib3": ("metrics/store/influx.py",),
-    "waitress": ("controller/system/http_server.py", "controller/api/server.py"),
+    "waitress": ("controller/system/http_server.py", "controller/views/api/server.py"),
     "yaml": (
         "controller/system/documents.py",
         "controller/fleet/balancers/",

@@ -74,7 +74,7 @@ def test_the_wheel_holds_every_module_and_every_shipped_file(wheel_names):
     assert expected <= wheel_names
     assert {PurePosixPath(package, "py.typed") for package in PACKAGES} <= wheel_names
     assert PurePosixPath("qecs/scenarios/byzantine-node.toml") in wheel_names
-    assert PurePosixPath("controller/alerting/rules/alerts.yml") in wheel_names
+    assert PurePosixPath("controller/views/alerting/rules/alerts.yml") in wheel_names
 
 
 def test_the_wheel_holds_nothing_else(wheel_names):

@@ -10,12 +10,12 @@ import pytest
 from hypothesis import given, settings, strategies as st
 from parsers import ALL, PARSERS
 
+from controller.cluster.plants.embedded import load_scenario
 from controller.fleet.balancers.haproxy import stats
 from controller.fleet.balancers.kind import Mark, WeightNote
 from controller.fleet.promql import Selector, parse_selector
-from controller.plants.qecs.embedded import load_scenario
-from controller.plants.recorded.notation import Hints, Numbers, Times
-from controller.plants.recorded.plant import load
+from controller.recordings.notation import Hints, Numbers, Times
+from controller.recordings.plant import load
 from controller.system.text import toml_string
 from metrics import time_text
 

@@ -19,12 +19,12 @@ from haproxy_server import HAProxyServer
 from repository import ROOT, SHARED
 from waiting import until
 
-from controller.api.auth import FILE, Role, TokenFile, TokenStatus
 from controller.cli import main
 from controller.config.loader import load
 from controller.fleet.balancers.settings import KINDS
 from controller.fleet.readmission_process import FILE_VERSION
 from controller.system.format_version import read_document
+from controller.views.api.auth import FILE, Role, TokenFile, TokenStatus
 from metrics.store.activity_store import ActivityStore
 from metrics.store.spool import Outbox
 from metrics.store.sqlite import SqliteStore

@@ -19,8 +19,8 @@ import pytest
 import yaml
 from repository import ROOT
 
-from controller.api.auth import Role, TokenFile, TokenStatus
 from controller.config import loader as configuration
+from controller.views.api.auth import Role, TokenFile, TokenStatus
 from metrics.time_text import duration_s
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind

@@ -8,15 +8,15 @@ import numpy as np
 import pytest
 from repository import ROOT
 
-from controller.api.auth import OWNER_FILE, Role, TokenFile, owner_token
+from controller.cluster.proposals import builder
 from controller.commands import release
 from controller.config.loader import load
 from controller.fleet.balancers.haproxy.variables import SavedNotes
 from controller.fleet.readmission_process import RELEASED, overwrite
-from controller.leadership.journal_access import note_place, shared_place
-from controller.lifecycle.cleanup import ReadmissionProcess
-from controller.proposals import builder
+from controller.loop.leadership.journal_access import note_place, shared_place
+from controller.loop.lifecycle.cleanup import ReadmissionProcess
 from controller.system.format_version import NewerFormatError
+from controller.views.api.auth import OWNER_FILE, Role, TokenFile, owner_token
 from metrics.errors import IaceError
 from metrics.observation import Activity, Count
 from metrics.store.activity_store import ActivityStore

@@ -6,8 +6,8 @@ import pytest
 from governed_queues import GovernedQueues, by_counters
 from queueing_servers import QueueingServers, Service
 
-from controller.report.event_text import sentence
-from controller.report.timeline import timeline
+from controller.views.report.event_text import sentence
+from controller.views.report.timeline import timeline
 from state.action import Guard
 from state.governor import Governor
 from state.governor_inputs import Restarted

@@ -21,7 +21,7 @@ from controller.fleet.balancers.kind import Actuator, Member, ServerCounters
 from controller.fleet.nodes import Services
 from controller.fleet.settings import FleetSettings
 from controller.fleet.sources import BalancerEvidence
-from controller.plants.fleet_plant import FleetPlant
+from controller.loop.plants.fleet_plant import FleetPlant
 from controller.system.clock import VirtualClock
 from metrics.observation import Activity, Count, Observation
 

@@ -23,12 +23,12 @@ from dashboards import Servers, annotations
 from repository import ROOT
 from virtual_fleet import VirtualFleet
 
+from controller.cluster.plants.embedded import PlannedFault, Scenario, load_scenario
 from controller.config.loader import load
-from controller.lifecycle import plant_connection, run
-from controller.lifecycle.run import Job, execute
-from controller.plants.qecs.embedded import PlannedFault, Scenario, load_scenario
-from controller.report.progress import RunConsole
-from controller.telemetry.counters import FinalMetrics
+from controller.loop.lifecycle import plant_connection, run
+from controller.loop.lifecycle.run import Job, execute
+from controller.views.report.progress import RunConsole
+from controller.views.telemetry.counters import FinalMetrics
 from metrics.export.exporter import Exporter
 from metrics.export.snapshot import ProblemSample
 from metrics.store.sqlite import BYTES_A_MIB, DiskSpace

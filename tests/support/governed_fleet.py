@@ -28,7 +28,7 @@ from relays import SocketRelay
 from virtual_fleet import VirtualFleet
 
 from controller.config import loader as configuration
-from controller.lifecycle import plant_connection
+from controller.loop.lifecycle import plant_connection
 from controller.system.clock import SystemClock, VirtualClock
 from controller.system.data_dir import journal_path
 from metrics.fleet.peers import FleetAssessor

@@ -11,7 +11,7 @@ from controller.config.policies import assessor, governor_settings
 from controller.config.settings import Config
 from controller.fleet.nodes import Services
 from controller.fleet.sources import BalancerEvidence, EvidenceSource
-from controller.plants.fleet_plant import FleetPlant
+from controller.loop.plants.fleet_plant import FleetPlant
 from state import invariants
 from state.action import IsolateNode, Refusal, Reply
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult

@@ -25,7 +25,7 @@ from unittest import mock
 from child_process import Governing
 from served import served_qecs
 
-from controller.leadership.plant_lease import identify
+from controller.loop.leadership.plant_lease import identify
 from controller.system.clock import SystemClock
 from controller.system.http_client import NoAnswerError, Transport
 from metrics.errors import ConfigInvalidError
@@ -181,7 +181,7 @@ class Campaign:
             mock.patch.object(SystemClock, "monotonic_s", monotonic_s),
             mock.patch("controller.system.clock._since_boot_s", since_boot_s),
             mock.patch("controller.system.clock.time", wall),
-            mock.patch("controller.lifecycle.daemon.time", wall),
+            mock.patch("controller.loop.lifecycle.daemon.time", wall),
             mock.patch("metrics.store.sqlite.os", disk),
             mock.patch.object(Transport, "request", answered),
         ):

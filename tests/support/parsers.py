@@ -13,6 +13,8 @@ from types import SimpleNamespace
 
 import numpy as np
 
+from controller.cluster.plants import wire
+from controller.cluster.plants.embedded import load_scenario
 from controller.config import loader
 from controller.fleet.balancers import command
 from controller.fleet.balancers.envoy.admin import Admin
@@ -22,10 +24,8 @@ from controller.fleet.balancers.kind import Mark, WeightNote
 from controller.fleet.balancers.traefik.drain import ServiceFile
 from controller.fleet.prometheus_client import FORMAT_ERRORS, Span, read_data, read_table
 from controller.fleet.promql import parse_selector
-from controller.plants.qecs import wire
-from controller.plants.qecs.embedded import load_scenario
-from controller.plants.recorded import notation
-from controller.plants.recorded.plant import load
+from controller.recordings import notation
+from controller.recordings.plant import load
 from controller.system import documents
 from controller.system.endpoint import parse_endpoint, parse_webhook
 from controller.system.http_client import Answer

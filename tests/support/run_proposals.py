@@ -5,9 +5,9 @@ import json
 from jsonschema import Draft202012Validator
 from repository import DOCS
 
+from controller.cluster.proposals.builder import Situation, encode, propose
 from controller.config.loader import load
-from controller.proposals.builder import Situation, encode, propose
-from controller.report.run_record import Recorded
+from controller.views.report.run_record import Recorded
 from state.machine.event import Event
 
 SCHEMA = json.loads((DOCS / "proposal.schema.json").read_text(encoding="utf-8"))

@@ -16,7 +16,7 @@ import numpy as np
 from real_servers import Prometheus
 
 from controller.cli import main
-from controller.plants.plant import Plant, PlantInfo
+from controller.loop.plants.plant import Plant, PlantInfo
 from metrics.observation import BalancerNote, Capability, FleetSignals, Observation, RequestCounts, Topology
 
 RATE = 10.0

@@ -11,7 +11,7 @@ from controller.fleet.balancers.kind import Weight, WeightTable
 from controller.fleet.nodes import Services
 from controller.fleet.settings import FleetSettings
 from controller.fleet.sources import BalancerEvidence
-from controller.plants.fleet_plant import FleetPlant
+from controller.loop.plants.fleet_plant import FleetPlant
 
 LEARNED_S = 75
 HEALTHY, SLOW, FAILING = (0.0, 0.0), (300.0, 0.0), (0.0, 0.4)  # added milliseconds, and the share of errors

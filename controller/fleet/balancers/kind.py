@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from controller.fleet.nodes import Labels, Placed
     from controller.fleet.signal_kinds import Signal
-    from controller.leadership.plant_lease import LeaseKeeper
+    from controller.loop.leadership.plant_lease import LeaseKeeper
     from metrics.observation import Activity, BalancerNote, ServiceId
 
 

@@ -16,8 +16,8 @@ from prometheus_client import make_wsgi_app
 from repository import ROOT
 from waiting import until
 
-from controller.alerting.__main__ import with_table
-from controller.alerting.alerts import Severity, by_name, kpi_alert
+from controller.views.alerting.__main__ import with_table
+from controller.views.alerting.alerts import Severity, by_name, kpi_alert
 from metrics.export.exporter import EXPORTED, KPI_METRICS, Exporter
 from metrics.export.snapshot import Durations, ExportSnapshot, ProblemSample
 from metrics.kpi import EVERY_KPI
@@ -69,7 +69,7 @@ def test_each_alert_has_its_rule():
 def test_the_rules_can_be_copied_with_another_address(tmp_path):
     """Both files are written to the directory, with a custom address of the runbooks; no checkout is needed."""
     address = "https://wiki.example/iace/"
-    run(sys.executable, "-m", "controller.alerting", ".", "--runbooks", address, directory=tmp_path)
+    run(sys.executable, "-m", "controller.views.alerting", ".", "--runbooks", address, directory=tmp_path)
     assert {path.name for path in tmp_path.iterdir()} == {"alerts.yml", "recording.yml"}
     document = yaml.safe_load((tmp_path / "alerts.yml").read_text())
     urls = {
@@ -230,7 +230,7 @@ def test_every_alert_has_a_runbook():
     """Pages and alerts refer to each other, and the index has them all, by severity."""
     assert {path.stem for path in RUNBOOKS.iterdir()} - {"README"} == set(ALERTS)
     index = (RUNBOOKS / "README.md").read_text(encoding="utf-8")
-    assert with_table(index, ALERTS.values()) == index, "run: python -m controller.alerting"
+    assert with_table(index, ALERTS.values()) == index, "run: python -m controller.views.alerting"
     rows = re.findall(r"^\| \[(\w+)\]\((\w+)\.md\) \| (\w+) \| (.+?) \| \S.+? \| \S.+? \|$", index, re.MULTILINE)
     alerts = sorted(ALERTS.values(), key=lambda alert: list(Severity).index(alert.severity))
     assert rows == [(alert.name, alert.name, alert.severity.value, alert.summary) for alert in alerts]

@@ -15,11 +15,11 @@ import pytest
 from message_servers import MailServer, Services, make_certificate
 
 from controller import cli
-from controller.alerting import mail_program
-from controller.alerting.delivery import deliver
-from controller.alerting.messages import Message, retry_after_s
-from controller.alerting.notifications import TEST, Notifier
 from controller.config import loader
+from controller.views.alerting import mail_program
+from controller.views.alerting.delivery import deliver
+from controller.views.alerting.messages import Message, retry_after_s
+from controller.views.alerting.notifications import TEST, Notifier
 
 pytestmark = pytest.mark.process
 
@@ -163,7 +163,7 @@ def test_a_long_message_keeps_its_command(services):
 
 def test_the_daemon_does_not_load_apprise():
     """It takes memory and time."""
-    script = "import sys, controller.lifecycle.daemon; sys.exit('apprise' in sys.modules)"
+    script = "import sys, controller.loop.lifecycle.daemon; sys.exit('apprise' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", script], check=False).returncode == 0
 
 

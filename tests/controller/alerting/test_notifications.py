@@ -14,12 +14,12 @@ from governed_fleet import SIGNALS, GoverningFleet
 from served import ServedHttp
 
 from controller import cli
-from controller.alerting.delivery import deliver
-from controller.alerting.messages import Message
-from controller.alerting.notifications import TEST, Notifier
-from controller.api.auth import FILE, TokenFile
-from controller.api.server import create_app
 from controller.config import loader as configuration
+from controller.views.alerting.delivery import deliver
+from controller.views.alerting.messages import Message
+from controller.views.alerting.notifications import TEST, Notifier
+from controller.views.api.auth import FILE, TokenFile
+from controller.views.api.server import create_app
 from metrics.shell_text import iace_command
 from state.action import Isolate, Restore, StartDeployment
 
@@ -201,7 +201,9 @@ def test_a_server_that_waits_for_a_person_says_so_and_outlasts_a_restart(night):
 
 def test_a_lower_weight_is_a_state_of_its_own(night, webhook, tmp_path, monkeypatch):
     """The alert, the metrics and the API say which share the server gets, and none calls it out of service."""
-    monkeypatch.setattr("controller.lifecycle.daemon.METRICS_EVERY_S", 0.0)  # or a scrape may lack the latest ticks
+    monkeypatch.setattr(
+        "controller.loop.lifecycle.daemon.METRICS_EVERY_S", 0.0
+    )  # or a scrape may lack the latest ticks
     fleet = night({"quorum": 8}, faults=[(40, 900, "errors", ["api/web-2"], 0.9)])
     with_weights(fleet.fleet, BOTH)
     (sample,) = reports(fleet, 30)

@@ -11,10 +11,10 @@ import fake_port
 import schemathesis
 from hypothesis import HealthCheck, Phase, settings
 
-from controller.api.auth import Role, TokenFile
-from controller.api.routing import JOURNAL_STREAM
-from controller.api.server import STREAM, create_app
 from controller.config.settings import ApiSettings
+from controller.views.api.auth import Role, TokenFile
+from controller.views.api.routing import JOURNAL_STREAM
+from controller.views.api.server import STREAM, create_app
 
 DIRECTORY = Path(os.environ["IACE_TEST_DIR"])
 EXAMPLES = 6

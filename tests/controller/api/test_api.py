@@ -20,14 +20,14 @@ import pytest
 from relays import SocketClient
 from repository import ROOT
 
-from controller.api.auth import FILE, OWNER_FILE, PROXY_HEADERS, Role, TokenFile
-from controller.api.client import ApiClient, ApiRefusedError
-from controller.api.models import OUT, NodeStanding, ProposalStanding
-from controller.api.routing import PATH_EXAMPLES, answer_example, body_example, curl
-from controller.api.server import COST_S, ApiServer, create_app
-from controller.api.telemetry import FailedError
 from controller.config.settings import ApiSettings
-from controller.lifecycle.node_status import OUT_ELSEWHERE, REDUCED
+from controller.loop.lifecycle.node_status import OUT_ELSEWHERE, REDUCED
+from controller.views.api.auth import FILE, OWNER_FILE, PROXY_HEADERS, Role, TokenFile
+from controller.views.api.client import ApiClient, ApiRefusedError
+from controller.views.api.models import OUT, NodeStanding, ProposalStanding
+from controller.views.api.routing import PATH_EXAMPLES, answer_example, body_example, curl
+from controller.views.api.server import COST_S, ApiServer, create_app
+from controller.views.api.telemetry import FailedError
 from metrics.errors import NotPermittedError, StoreFailedError
 from metrics.store.rollups import Point, Retention
 from metrics.store.sqlite import SqliteStore
@@ -65,7 +65,7 @@ def api(tmp_path, monkeypatch):
         client = SocketClient(server)
         return SimpleNamespace(app=server._app, client=client, port=port, tokens=tokens, remake=remake)
 
-    monkeypatch.setattr("controller.api.server.REST_RATIO", 0.0)  # readers need not wait for one another
+    monkeypatch.setattr("controller.views.api.server.REST_RATIO", 0.0)  # readers need not wait for one another
     port, tokens, apps = fake_port.FakePort(tmp_path), TokenFile(tmp_path / FILE), []
     port.fill(100)
     yield remake()
@@ -175,8 +175,8 @@ def test_a_history_has_the_requested_window_and_step(api, query, values):
 
 def test_a_long_history_is_aggregated(api, monkeypatch):
     """More samples than a screen can show are returned as means of longer steps, whose length is in the answer."""
-    monkeypatch.setattr("controller.api.telemetry.SCREEN_SAMPLES", 10)
-    monkeypatch.setattr("controller.api.telemetry.SAMPLES_MAX", 20)
+    monkeypatch.setattr("controller.views.api.telemetry.SCREEN_SAMPLES", 10)
+    monkeypatch.setattr("controller.views.api.telemetry.SAMPLES_MAX", 20)
     answer = api.client.get("/api/telemetry/history/coherence?start=1767225600").get_json()
     assert (len(answer["data"]), answer["step_s"], answer["aggregate"]) == (10, 10.0, "mean")
     finer = api.client.get("/api/telemetry/history/coherence?start=1767225600&step=1").get_json()
@@ -595,7 +595,7 @@ def test_cors_allows_only_configured_origins(api):
 
 def test_a_client_with_too_many_requests_is_limited(api, monkeypatch):
     """Above its burst a client gets 429 for a while; health checks and other clients are not affected."""
-    monkeypatch.setattr("controller.api.server.COST_S", math.inf)  # a slow machine does not change the cost
+    monkeypatch.setattr("controller.views.api.server.COST_S", math.inf)  # a slow machine does not change the cost
     client = api.remake(rate_per_s=0.001, burst=3).client
     assert [client.get("/api/nodes").status_code for _ in range(4)] == [200, 200, 200, 429]
     answer = client.get("/nowhere")
@@ -613,7 +613,7 @@ def test_an_expensive_request_counts_as_several(api, monkeypatch):
     client = api.remake(rate_per_s=0.001, burst=50).client
 
     clock = SimpleNamespace(now_s=0.0)
-    monkeypatch.setattr("controller.api.server.time.thread_time", lambda: clock.now_s)
+    monkeypatch.setattr("controller.views.api.server.time.thread_time", lambda: clock.now_s)
 
     def nodes():
         clock.now_s += 60 * COST_S
@@ -627,7 +627,7 @@ def test_an_expensive_request_counts_as_several(api, monkeypatch):
 def test_equal_requests_within_a_second_share_an_answer(api, monkeypatch):
     """Dashboards on several screens send them; afterwards the answer is computed again."""
     clock, history = SimpleNamespace(monotonic=lambda: clock.now_s), Mock(wraps=api.port.history)
-    monkeypatch.setattr("controller.api.routes.time", clock)
+    monkeypatch.setattr("controller.views.api.routes.time", clock)
     monkeypatch.setattr(api.port, "history", history)
     for clock.now_s, count in ((0.0, 1), (0.9, 1), (1.0, 2)):
         assert api.client.get("/api/telemetry/history/coherence").status_code == 200

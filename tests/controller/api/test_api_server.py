@@ -18,12 +18,12 @@ import fake_port
 import pytest
 from waiting import PATIENCE_S, until
 
-from controller.api import server as api_server, server as connections, telemetry as stream
-from controller.api.auth import FILE, Role, TokenFile, TokenStatus
-from controller.api.server import CONNECTIONS_APART, STREAM, THREADS, ApiServer, RateLimit
-from controller.api.telemetry import FullError, StreamHub
 from controller.config.settings import ApiSettings
-from controller.lifecycle import daemon_process as late_api
+from controller.loop.lifecycle import daemon_process as late_api
+from controller.views.api import server as api_server, server as connections, telemetry as stream
+from controller.views.api.auth import FILE, Role, TokenFile, TokenStatus
+from controller.views.api.server import CONNECTIONS_APART, STREAM, THREADS, ApiServer, RateLimit
+from controller.views.api.telemetry import FullError, StreamHub
 from metrics.errors import BadDataError, ConfigInvalidError, NotPermittedError
 from metrics.store.frame_stream import Telemetry
 

@@ -12,8 +12,8 @@ from controller.backtest.backtest import ShadowGovernor, capabilities_of
 from controller.backtest.evidence import Evidence
 from controller.cli import main
 from controller.config import loader
-from controller.plants.recorded.plant import load
-from controller.plants.recorded.recording import Recording
+from controller.recordings.plant import load
+from controller.recordings.recording import Recording
 from metrics.errors import BadDataError
 from metrics.observation import Capability, Parameters
 from metrics.store.rollups import Point

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from controller.cli import main
-from controller.report.progress import rich_console
+from controller.views.report.progress import rich_console
 
 pytestmark = pytest.mark.process
 

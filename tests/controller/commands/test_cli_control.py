@@ -10,10 +10,6 @@ import fake_port
 import pytest
 from served import AnswersServer
 
-from controller.api.auth import FILE, OWNER_FILE, Role, TokenFile
-from controller.api.client import ApiClient
-from controller.api.server import ApiServer
-from controller.api.telemetry import AmbiguousNameError
 from controller.cli import main
 from controller.commands import answers as watch
 from controller.commands.daemon import client_of
@@ -21,6 +17,10 @@ from controller.commands.doctor import governed_plant
 from controller.commands.preparation import CHECKS
 from controller.config import loader as configuration
 from controller.config.settings import ApiSettings
+from controller.views.api.auth import FILE, OWNER_FILE, Role, TokenFile
+from controller.views.api.client import ApiClient
+from controller.views.api.server import ApiServer
+from controller.views.api.telemetry import AmbiguousNameError
 from metrics.errors import NotPermittedError
 from state.action import Guard
 from state.governor_inputs import Answer

@@ -12,11 +12,11 @@ import pytest
 import real_servers
 from waiting import PATIENCE_S
 
-from controller.api.models import NodesQuery, ProposalsQuery
 from controller.cli import _parser, main
 from controller.commands.daemon import NODE_STATUSES, PROPOSAL_STATUSES
 from controller.commands.parser import commands_of, manual_page
 from controller.system.text import nearest
+from controller.views.api.models import NodesQuery, ProposalsQuery
 
 START = {"bash": ["bash", "--norc", "--noprofile", "-i"], "zsh": ["zsh", "-f", "-i"]}
 TYPED = {

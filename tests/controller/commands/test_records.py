@@ -19,9 +19,9 @@ from served import ServedHttp
 from waiting import sent
 
 from controller.cli import main
-from controller.report import plots as chart
 from controller.system.data_dir import TELEMETRY, run_directory
-from controller.telemetry import history
+from controller.views.report import plots as chart
+from controller.views.telemetry import history
 from metrics.store.influx import InfluxClient, InfluxStore, InfluxTarget
 from metrics.store.rollups import Point, Sample
 from metrics.store.sqlite import SqliteStore

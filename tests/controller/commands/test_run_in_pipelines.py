@@ -9,7 +9,7 @@ import jsonschema
 import pytest
 from repository import ROOT
 
-from controller.report import report_files
+from controller.views.report import report_files
 
 pytestmark = [pytest.mark.process, pytest.mark.proof]
 

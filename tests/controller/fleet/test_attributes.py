@@ -7,7 +7,7 @@ import pytest
 from virtual_fleet import RecordedFleet, Work
 
 from controller.config.loader import load
-from controller.plants.factory import make_plant
+from controller.loop.plants.factory import make_plant
 
 ERRORS = {"bad": 'http_requests_total{code="500"}', "of": "http_requests_total"}
 

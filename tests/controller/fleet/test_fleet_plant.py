@@ -14,7 +14,7 @@ from controller.fleet.balancers.haproxy.drain import HAProxy
 from controller.fleet.balancers.kind import HeldByOthersError
 from controller.fleet.prometheus_client import Prometheus
 from controller.fleet.settings import FleetSettings
-from controller.plants.fleet_plant import FleetPlant
+from controller.loop.plants.fleet_plant import FleetPlant
 from metrics.errors import PlantError, PlantUnavailableError, UnsupportedError
 from metrics.observation import Capability
 

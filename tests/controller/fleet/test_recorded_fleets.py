@@ -19,7 +19,7 @@ from virtual_fleet import BUCKETS, RecordedFleet, Work, isolated, proposed
 from controller.cli import main
 from controller.config.loader import load
 from controller.fleet.balancers.kind import Mark
-from controller.plants.factory import make_actuator, make_plant
+from controller.loop.plants.factory import make_actuator, make_plant
 
 pytestmark = [pytest.mark.process, pytest.mark.proof]
 

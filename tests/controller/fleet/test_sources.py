@@ -14,8 +14,8 @@ from controller.fleet.nodes import WARM_UP_S, Admissions, Services, all_admitted
 from controller.fleet.prometheus_client import Span
 from controller.fleet.settings import FleetSettings
 from controller.fleet.sources import READINGS_REQUIRED, RETRY_S, BalancerEvidence, CombinedEvidence, EvidenceSource
-from controller.plants.fleet_plant import FleetPlant
-from controller.plants.plant import PlantInfo
+from controller.loop.plants.fleet_plant import FleetPlant
+from controller.loop.plants.plant import PlantInfo
 from metrics.errors import PlantUnavailableError
 from metrics.fleet.peers import PeerField, look_bad
 from metrics.gravity.node_comparison import GRAVITY_CRITICAL

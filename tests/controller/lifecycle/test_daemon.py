@@ -12,18 +12,18 @@ import jsonschema
 import pytest
 from child_process import BYZANTINE, Governing
 
-from controller.api.telemetry import BusyError, FailedError
+from controller.cluster.plants.embedded import EmbeddedLeaseKeeper, EmbeddedPlant
 from controller.config import loader as configuration
-from controller.leadership import plant_lease
-from controller.leadership.plant_lease import Identity, PlantLease
-from controller.lifecycle import daemon as daemon_module
-from controller.lifecycle.cleanup import leftovers
-from controller.lifecycle.plant_connection import PhaseRunner
-from controller.phases import improvement
-from controller.plants.qecs.embedded import EmbeddedLeaseKeeper, EmbeddedPlant
+from controller.loop.leadership import plant_lease
+from controller.loop.leadership.plant_lease import Identity, PlantLease
+from controller.loop.lifecycle import daemon as daemon_module
+from controller.loop.lifecycle.cleanup import leftovers
+from controller.loop.lifecycle.plant_connection import PhaseRunner
+from controller.loop.phases import improvement
 from controller.system import clock as system_clock
 from controller.system.clock import SystemClock
 from controller.system.data_dir import new_run
+from controller.views.api.telemetry import BusyError, FailedError
 from metrics import errors
 from metrics.observation import Parameters
 from state import action as cmd
@@ -411,7 +411,7 @@ def test_after_the_start_settings_are_not_needed_again(governed, without_plant, 
     governed.restart()  # from now on its messages are captured
     governed.ticks(1)
     gone = errors.ConfigInvalidError("influxdb.token", ["influxdb.token_file: cannot be read"])
-    monkeypatch.setattr("controller.lifecycle.plant_connection.prepare", raising(gone))
+    monkeypatch.setattr("controller.loop.lifecycle.plant_connection.prepare", raising(gone))
     with without_plant(errors.NotPermittedError("the plant refused GET /capabilities: token (HTTP 401)")):
         assert "token (HTTP 401); retrying until it answers" in capsys.readouterr().err
     governed.ticks(3)

@@ -10,8 +10,8 @@ from governed_fleet import SIGNALS, GoverningFleet
 from rich.console import Console
 from virtual_fleet import WINDOWS_S, VirtualFleet
 
-from controller.api.telemetry import AmbiguousNameError
 from controller.commands import answers, tables
+from controller.views.api.telemetry import AmbiguousNameError
 from metrics.errors import PlantRefusedError
 from metrics.fleet.reading import PeerReading
 from metrics.observation import Capability, ServiceRequests
@@ -520,7 +520,7 @@ def test_the_only_service_is_called_by_its_backend(governing):
 )
 def test_a_status_says_what_is_wrong_and_what_to_do(governing, monkeypatch, fleet, expected):
     """The text uses terms of load balancing."""
-    monkeypatch.setattr("controller.lifecycle.daemon.METRICS_EVERY_S", 0.0)
+    monkeypatch.setattr("controller.loop.lifecycle.daemon.METRICS_EVERY_S", 0.0)
     stage = governing("shop", settings=ONLY_SHOP, ticks=60, **fleet)
     status = " ".join(text(answers.status(stage.daemon.state())).split())
     assert [phrase for phrase in expected if phrase not in status] == []

@@ -8,11 +8,11 @@ from unittest.mock import Mock
 import pytest
 from child_process import Governing
 
-from controller.alerting.alerts import by_name
-from controller.lifecycle.problems import ProblemDetector
-from controller.plants.qecs.embedded import EmbeddedPlant
-from controller.report.event_text import because
-from controller.report.timeline import PlantCalendar
+from controller.cluster.plants.embedded import EmbeddedPlant
+from controller.loop.lifecycle.problems import ProblemDetector
+from controller.views.alerting.alerts import by_name
+from controller.views.report.event_text import because
+from controller.views.report.timeline import PlantCalendar
 from metrics.errors import PlantUnavailableError
 from metrics.export.snapshot import Durations, ExportSnapshot
 from metrics.gravity.node_comparison import SharedFault
@@ -284,7 +284,7 @@ def test_every_guard_has_its_reason_in_words(guard):
 
 @pytest.fixture
 def governed(tmp_path, request, monkeypatch):
-    monkeypatch.setattr("controller.lifecycle.daemon.METRICS_EVERY_S", 0.0)
+    monkeypatch.setattr("controller.loop.lifecycle.daemon.METRICS_EVERY_S", 0.0)
     made = getattr(request, "param", Governing)(tmp_path)
     yield made.governing()
     made.daemon.stop(ExitCode.TERMINATED, "the test is over")

@@ -14,7 +14,7 @@ from waiting import until
 
 from controller.config import loader as configuration
 from controller.fleet.readmission_process import RELEASED, return_times
-from controller.lifecycle.cleanup import ReadmissionProcess
+from controller.loop.lifecycle.cleanup import ReadmissionProcess
 from state.journal.records import DurableState, NodeRecord, NodeStatus
 from state.machine.event import PhaseMachine
 

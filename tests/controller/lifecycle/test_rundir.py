@@ -7,7 +7,7 @@ from unittest.mock import Mock, call
 
 import pytest
 
-from controller.lifecycle.cleanup import Cleanup, leftovers
+from controller.loop.lifecycle.cleanup import Cleanup, leftovers
 from controller.system.data_dir import (
     JOURNAL,
     OPEN,

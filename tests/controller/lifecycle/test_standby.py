@@ -9,14 +9,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from controller.api.auth import FILE, Role, TokenFile
-from controller.api.client import ApiClient, ApiRefusedError
-from controller.api.server import ApiServer
 from controller.config import loader as configuration
-from controller.leadership.election import LeaseRow
-from controller.lifecycle import daemon_process as late_api
-from controller.lifecycle.daemon_process import StandbyPort, stand_by
+from controller.loop.leadership.election import LeaseRow
+from controller.loop.lifecycle import daemon_process as late_api
+from controller.loop.lifecycle.daemon_process import StandbyPort, stand_by
 from controller.system.processes import ThreadFailures
+from controller.views.api.auth import FILE, Role, TokenFile
+from controller.views.api.client import ApiClient, ApiRefusedError
+from controller.views.api.server import ApiServer
 from metrics.errors import NotPermittedError
 from state.exit_codes import ExitCode
 

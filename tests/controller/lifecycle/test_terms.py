@@ -9,8 +9,8 @@ from governed_fleet import GoverningFleet
 from rich.console import Console
 
 from controller.commands import answers
-from controller.leadership import plant_lease
-from controller.report.terms import find, terms
+from controller.loop.leadership import plant_lease
+from controller.views.report.terms import find, terms
 from metrics.kpi import CATALOGUE
 from qecs.scenario import load_scenario
 from state.exit_codes import ExitCode

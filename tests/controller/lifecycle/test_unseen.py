@@ -12,11 +12,16 @@ from rich.console import Console
 
 from controller.commands.answers import status
 from controller.config.loader import load
-from controller.lifecycle import daemon_status, node_status
-from controller.lifecycle.plant_connection import new_record
-from controller.phases.improvement import explain_missing_evidence as explained, final_facts, unjudged, unseen_nodes
-from controller.report.run_record import KpiHistory
-from controller.telemetry.prometheus_snapshot import STATUSES, statuses
+from controller.loop.lifecycle import daemon_status, node_status
+from controller.loop.lifecycle.plant_connection import new_record
+from controller.loop.phases.improvement import (
+    explain_missing_evidence as explained,
+    final_facts,
+    unjudged,
+    unseen_nodes,
+)
+from controller.views.report.run_record import KpiHistory
+from controller.views.telemetry.prometheus_snapshot import STATUSES, statuses
 from metrics.kpi import CATALOGUE
 from state.action import Guard
 from state.exit_codes import CheckResult, CheckStatus, ExitCode, PhaseResult, decide

@@ -12,9 +12,9 @@ from observed_plant import Plant
 
 from controller.cli import main
 from controller.loop.loop import ActionExecutor, Loop, PlantTime, Publisher
-from controller.phases.field_security import PROBE
+from controller.loop.phases.field_security import PROBE
 from controller.system.clock import SystemClock
-from controller.telemetry.counters import AvoidableRequests
+from controller.views.telemetry.counters import AvoidableRequests
 from metrics.anomaly.watch import Anomaly
 from metrics.assessment import Assessment, Assessor
 from metrics.errors import PlantRefusedError, PlantUnavailableError, StoreFailedError, UnsupportedError

@@ -11,9 +11,9 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import given, settings, strategies as st
 
-from controller.phases.transaction_security import COLUMNS, PROBES, ChainAudit, Claim, LedgerProbe
-from controller.plants.plant import CommitAnswer
-from controller.plants.qecs.embedded import EmbeddedPlant
+from controller.cluster.plants.embedded import EmbeddedPlant
+from controller.loop.phases.transaction_security import COLUMNS, PROBES, ChainAudit, Claim, LedgerProbe
+from controller.loop.plants.plant import CommitAnswer
 from controller.system.clock import VirtualClock
 from metrics.errors import PlantUnavailableError
 from metrics.observation import Capability

@@ -13,18 +13,18 @@ from fleet_nodes import errors, seen as seen_fleet
 from governed_fleet import SIZE, GoverningFleet, NamedFleet
 from virtual_fleet import VirtualFleet
 
+from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.config.settings import Config
-from controller.phases import (
+from controller.loop.phases import (
     field_security as field,
     fleet,
     improvement,
     session as initialization,
     transaction_security as transactions,
 )
-from controller.phases.session import Session, caught_up, settle, until
-from controller.phases.transaction_security import ChainAudit, Claim
-from controller.plants.plant import LedgerState, LedgerTip, PlantInfo
-from controller.plants.qecs.embedded import EmbeddedPlant
+from controller.loop.phases.session import Session, caught_up, settle, until
+from controller.loop.phases.transaction_security import ChainAudit, Claim
+from controller.loop.plants.plant import LedgerState, LedgerTip, PlantInfo
 from controller.system.clock import VirtualClock
 from metrics.errors import ConfigInvalidError, PlantUnavailableError, StoreFailedError
 from metrics.fleet.peers import FleetAssessor

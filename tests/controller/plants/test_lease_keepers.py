@@ -8,15 +8,15 @@ from balancer_stages import STAGES
 from haproxy_server import HAProxyServer
 from kubernetes_stage import KubernetesStage
 
+from controller.cluster.plants.embedded import EmbeddedLeaseKeeper
+from controller.cluster.plants.http import HttpLeaseKeeper
 from controller.fleet.balancers.haproxy import GovernedBackends
 from controller.fleet.balancers.haproxy.stats import StatsSocket
 from controller.fleet.balancers.haproxy.variables import HAProxyLeaseKeeper
 from controller.fleet.balancers.kind import BalancerKind
 from controller.fleet.balancers.kubernetes.lease import OPTED_IN, KubernetesLeaseKeeper
 from controller.fleet.balancers.settings import KINDS
-from controller.leadership.plant_lease import Claim, PlantHeldError
-from controller.plants.qecs.embedded import EmbeddedLeaseKeeper
-from controller.plants.qecs.http import HttpLeaseKeeper
+from controller.loop.leadership.plant_lease import Claim, PlantHeldError
 from metrics.errors import PlantUnavailableError
 from qecs import routes
 

@@ -7,10 +7,10 @@ from typing import Any
 import numpy as np
 import pytest
 
+from controller.cluster.plants.embedded import EmbeddedPlant
+from controller.cluster.plants.http import HttpPlant
 from controller.loop.loop import ActionExecutor
-from controller.phases.transaction_security import ChainAudit
-from controller.plants.qecs.embedded import EmbeddedPlant
-from controller.plants.qecs.http import HttpPlant
+from controller.loop.phases.transaction_security import ChainAudit
 from controller.system.clock import SystemClock, VirtualClock
 from metrics.errors import PlantRefusedError
 from metrics.observation import PARAMETER_BOUNDS, SIGNAL_NAMES, Capability, Parameters

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from controller.plants.plant import CHANGING, READING, Plant, ReadOnlyPlant
+from controller.loop.plants.plant import CHANGING, READING, Plant, ReadOnlyPlant
 from metrics.errors import UnsupportedError
 
 PASSED_ON = {"info", "remember", "service_settings", "close"}

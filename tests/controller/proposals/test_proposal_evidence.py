@@ -11,10 +11,8 @@ from jsonschema import Draft202012Validator
 from run_proposals import SCHEMA
 
 from controller.cli import main
-from controller.config.loader import load
-from controller.plants.recorded.recording import Recording
-from controller.proposals import expected_effects
-from controller.proposals.builder import (
+from controller.cluster.proposals import expected_effects
+from controller.cluster.proposals.builder import (
     NotProvenError,
     Situation,
     digest,
@@ -25,8 +23,10 @@ from controller.proposals.builder import (
     prove,
     write,
 )
-from controller.proposals.expected_effects import NotReplayedError, SettingsReplay, predicted
-from controller.report.event_text import expected, lines, status_text
+from controller.cluster.proposals.expected_effects import NotReplayedError, SettingsReplay, predicted
+from controller.config.loader import load
+from controller.recordings.recording import Recording
+from controller.views.report.event_text import expected, lines, status_text
 from metrics.assessment import Anomaly
 from metrics.errors import BadDataError, StoreFailedError
 from metrics.haru.plant_model import Bias, Contradiction, Environment

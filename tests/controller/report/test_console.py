@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from controller.report.progress import (
+from controller.views.report.progress import (
     LINES,
     PLAIN_WIDTH,
     REDRAW_S,
@@ -18,7 +18,7 @@ from controller.report.progress import (
     rich_console,
     summary,
 )
-from controller.report.run_record import KpiHistory
+from controller.views.report.run_record import KpiHistory
 from metrics.kpi import CATALOGUE
 from state.exit_codes import CheckResult, CheckStatus, ExitCode, Outcome, PhaseResult
 from state.machine.event import Event, EventKind, Phase

@@ -9,21 +9,21 @@ import pytest
 from rich.console import Console
 from virtual_fleet import VirtualFleet
 
+from controller.cluster.proposals.expected_effects import NotReplayedError, SettingsReplay
 from controller.commands import answers, tables
 from controller.config.loader import load
 from controller.config.settings import PrometheusSettings
-from controller.lifecycle import node_status, plant_connection
-from controller.lifecycle.cleanup import describe_returns
-from controller.lifecycle.daemon_status import DaemonStatus
-from controller.lifecycle.overview import explained_cluster, services
-from controller.lifecycle.run import Job, execute
-from controller.proposals.expected_effects import NotReplayedError, SettingsReplay
-from controller.report.event_text import plain_reason, vocabulary
-from controller.report.progress import RunConsole
-from controller.report.run_record import Recorded, RunRecord
+from controller.loop.lifecycle import node_status, plant_connection
+from controller.loop.lifecycle.cleanup import describe_returns
+from controller.loop.lifecycle.daemon_status import DaemonStatus
+from controller.loop.lifecycle.overview import explained_cluster, services
+from controller.loop.lifecycle.run import Job, execute
 from controller.system.clock import VirtualClock
-from controller.telemetry.counters import Meter
-from controller.telemetry.prometheus_snapshot import snapshot
+from controller.views.report.event_text import plain_reason, vocabulary
+from controller.views.report.progress import RunConsole
+from controller.views.report.run_record import Recorded, RunRecord
+from controller.views.telemetry.counters import Meter
+from controller.views.telemetry.prometheus_snapshot import snapshot
 from metrics.export.exporter import Exporter
 from metrics.fleet.peers import FleetAssessor
 from metrics.kpi import FLEET_CATALOGUE

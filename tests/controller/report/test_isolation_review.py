@@ -6,8 +6,8 @@ import pytest
 from rich.console import Console
 
 from controller.commands import tables
-from controller.report.event_text import harm
-from controller.report.timeline import AT_BALANCER, kept_in_service, undone_isolations
+from controller.views.report.event_text import harm
+from controller.views.report.timeline import AT_BALANCER, kept_in_service, undone_isolations
 from state.machine.event import Event, EventKind as E
 
 

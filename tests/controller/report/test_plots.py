@@ -8,10 +8,10 @@ import pytest
 from PIL import Image
 
 from controller.config.settings import Config, PlantSettings
-from controller.report import plots
-from controller.report.plots import MARKS, PLOTTED, Axis, kpis_png, spans
-from controller.report.run_record import KpiHistory
-from controller.report.run_summary import limit_text
+from controller.views.report import plots
+from controller.views.report.plots import MARKS, PLOTTED, Axis, kpis_png, spans
+from controller.views.report.run_record import KpiHistory
+from controller.views.report.run_summary import limit_text
 from metrics.kpi import CATALOGUE
 from state.machine.event import Phase
 

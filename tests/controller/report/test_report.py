@@ -18,18 +18,18 @@ from markdown_it import MarkdownIt
 from repository import DOCS
 
 from controller.cli import _parser, main
+from controller.cluster.proposals.builder import Situation, propose
 from controller.config.loader import load
-from controller.lifecycle import run
-from controller.proposals.builder import Situation, propose
-from controller.report import report_files
-from controller.report.event_text import printable, sentence, texts
-from controller.report.progress import RunConsole
-from controller.report.report_files import junit_xml
-from controller.report.run_record import KpiHistory
-from controller.report.run_summary import ROWS_MAX, next_step, sparkline
-from controller.report.timeline import PlantCalendar, timeline
+from controller.loop.lifecycle import run
 from controller.system import files as atomic_files
 from controller.system.files import write_atomically
+from controller.views.report import report_files
+from controller.views.report.event_text import printable, sentence, texts
+from controller.views.report.progress import RunConsole
+from controller.views.report.report_files import junit_xml
+from controller.views.report.run_record import KpiHistory
+from controller.views.report.run_summary import ROWS_MAX, next_step, sparkline
+from controller.views.report.timeline import PlantCalendar, timeline
 from metrics.errors import NotPermittedError, StoreFailedError
 from metrics.number_text import quantity
 from metrics.time_text import iso_time

@@ -11,9 +11,9 @@ from random import Random
 
 import pytest
 
-from controller.leadership import election
-from controller.leadership.election import Database, SharedJournal, SharedLease
-from controller.leadership.plant_lease import Identity
+from controller.loop.leadership import election
+from controller.loop.leadership.election import Database, SharedJournal, SharedLease
+from controller.loop.leadership.plant_lease import Identity
 from metrics.errors import JournalAwayError, NotLeaderError
 from state.journal.journal import GENESIS
 from state.machine.event import Event, EventKind

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from controller.simulation.checks import ParameterChecks
-from controller.simulation.evidence import EvidenceRecord, TickView, ViolatedError
+from controller.cluster.simulation.checks import ParameterChecks
+from controller.cluster.simulation.evidence import EvidenceRecord, TickView, ViolatedError
 from metrics.observation import ClusterId, NodeId, Parameters, Topology
 from state.machine.event import Event, EventKind as E
 from state.nodes.isolation import IsolationPolicy

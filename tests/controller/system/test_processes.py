@@ -9,13 +9,13 @@ from types import SimpleNamespace
 import pytest
 from served import ServedHttp
 
-from controller.api.client import ApiClient
 from controller.config.loader import load, renewed_secret
-from controller.plants.factory import make_plant
+from controller.loop.plants.factory import make_plant
 from controller.system import clock as steady_clock
 from controller.system.clock import SteadyClock, VirtualClock
 from controller.system.processes import ThreadFailures
-from controller.telemetry.sinks import target
+from controller.views.api.client import ApiClient
+from controller.views.telemetry.sinks import target
 from metrics.errors import ConfigInvalidError, IaceError
 from metrics.store.influx import InfluxClient
 

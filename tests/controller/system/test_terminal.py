@@ -5,7 +5,7 @@ import sys
 import pytest
 
 from controller.system.terminal import wrapped
-from controller.telemetry import history
+from controller.views.telemetry import history
 from metrics.store.rollups import Sample
 
 LONG = "  " + "web-1 has 4.37e-08 errors; " * 6 + "to see them: iace explain " + "x" * 80 + "\nshort\n"

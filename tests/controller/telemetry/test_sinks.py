@@ -7,11 +7,11 @@ from contextlib import closing
 
 import pytest
 
+from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.config.loader import load
-from controller.plants.qecs.embedded import EmbeddedPlant
-from controller.report.run_record import Recorded
 from controller.system.clock import VirtualClock, utc_ns
-from controller.telemetry.sinks import LATE_MAX_NS, Anchor, Sinks, prepare, target
+from controller.views.report.run_record import Recorded
+from controller.views.telemetry.sinks import LATE_MAX_NS, Anchor, Sinks, prepare, target
 from metrics.assessment import Assessor
 from metrics.errors import ConfigInvalidError, StoreFailedError
 from metrics.store.influx import InfluxStore
@@ -175,7 +175,7 @@ def test_the_token_is_read_from_its_file(tmp_path):
 
 def test_a_run_without_influxdb_does_not_import_its_client():
     """Only users of InfluxDB pay for the import of its client."""
-    code = "import sys, controller.lifecycle.run; sys.exit('influxdb_client' in sys.modules)"
+    code = "import sys, controller.loop.lifecycle.run; sys.exit('influxdb_client' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False, timeout=120).returncode == 0
 
 

@@ -12,11 +12,11 @@ from fleet_nodes import errors, seen
 from prometheus_client.parser import text_string_to_metric_families as parse
 
 from controller.config.loader import load
-from controller.lifecycle.run import Job, execute
-from controller.report.progress import RunConsole
-from controller.report.run_record import RunRecord
-from controller.telemetry.counters import BOUNDS_S, FinalMetrics, Meter
-from controller.telemetry.prometheus_snapshot import service_samples, snapshot
+from controller.loop.lifecycle.run import Job, execute
+from controller.views.report.progress import RunConsole
+from controller.views.report.run_record import RunRecord
+from controller.views.telemetry.counters import BOUNDS_S, FinalMetrics, Meter
+from controller.views.telemetry.prometheus_snapshot import service_samples, snapshot
 from metrics.assessment import Assessor
 from metrics.errors import ConfigInvalidError, PlantRefusedError, PlantUnavailableError, StoreFailedError
 from metrics.fleet.peers import FleetAssessor

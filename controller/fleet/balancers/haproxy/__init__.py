@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from controller.fleet.balancers.haproxy.stats import StatsSocket
     from controller.fleet.nodes import Labels, Placed
     from controller.fleet.signal_kinds import Signal
-    from controller.leadership.plant_lease import LeaseKeeper
+    from controller.loop.leadership.plant_lease import LeaseKeeper
     from metrics.observation import ServiceId
 
 # A list of texts in the settings, or a single one.

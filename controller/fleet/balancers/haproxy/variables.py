@@ -11,7 +11,7 @@ from pathlib import Path
 
 from controller.fleet.balancers.haproxy import GovernedBackends, in_batches
 from controller.fleet.balancers.haproxy.stats import StatsSocket, ask_each
-from controller.leadership.plant_lease import Claim, Holder, LeaseKeeper, PlantHeldError
+from controller.loop.leadership.plant_lease import Claim, Holder, LeaseKeeper, PlantHeldError
 from controller.system.doctor_findings import listed
 from controller.system.files import json_bytes, write_atomically
 from controller.system.format_version import VERSION_KEY, read_document

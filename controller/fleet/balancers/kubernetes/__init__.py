@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from controller.fleet.nodes import Labels, Placed
     from controller.fleet.promql import Selector
     from controller.fleet.signal_kinds import Signal
-    from controller.leadership.plant_lease import LeaseKeeper
+    from controller.loop.leadership.plant_lease import LeaseKeeper
 
 _LABEL = re.compile(r"([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?")
 

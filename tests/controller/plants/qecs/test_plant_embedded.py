@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from controller.plants.qecs.embedded import EmbeddedPlant, load_scenario
+from controller.cluster.plants.embedded import EmbeddedPlant, load_scenario
 from controller.system.clock import VirtualClock
 from metrics.errors import BadDataError, ConfigInvalidError, PlantUnavailableError
 from qecs.errors import QecsError

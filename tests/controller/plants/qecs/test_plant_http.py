@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import numpy as np
 import pytest
 
-from controller.plants.qecs.http import HttpPlant
+from controller.cluster.plants.http import HttpPlant
 from controller.system import endpoint
 from metrics.errors import (
     ConfigInvalidError,

@@ -2,8 +2,8 @@
 
 import pytest
 
-from controller.plants.recorded.notation import parsed
-from controller.plants.recorded.plant import load
+from controller.recordings.notation import parsed
+from controller.recordings.plant import load
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 from saved_recordings import ERRORS, NODES, START_S, lines
 
-from controller.plants.recorded.plant import load
+from controller.recordings.plant import load
 from metrics.errors import BadDataError
 
 

@@ -11,12 +11,12 @@ import pytest
 from controller.backtest import backtest
 from controller.backtest.evidence import Evidence
 from controller.cli import main
+from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.commands.backtest import is_prometheus
 from controller.config.loader import load
 from controller.config.settings import Config
-from controller.plants.factory import make_plant
-from controller.plants.qecs.embedded import EmbeddedPlant
-from controller.plants.recorded.plant import (
+from controller.loop.plants.factory import make_plant
+from controller.recordings.plant import (
     RecordedPlant,
     is_influx,
     load as load_recording,

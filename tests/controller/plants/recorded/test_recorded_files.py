@@ -11,8 +11,8 @@ import numpy as np
 import pytest
 from saved_recordings import ERRORS, FORMATS, NODES, START_S, TIMES_S, assert_same, columns, lines, series
 
-from controller.plants.recorded.notation import Hints, parsed
-from controller.plants.recorded.plant import load
+from controller.recordings.notation import Hints, parsed
+from controller.recordings.plant import load
 from metrics.errors import BadDataError
 
 OWN = lines("{s},{node},{errors}", "time,node,errors")
@@ -135,7 +135,7 @@ def test_a_pipe_is_read_completely(tmp_path):
 
 def test_a_column_of_unique_names_is_refused_as_node(read, monkeypatch):
     """A column that names requests instead of nodes is refused before it fills the memory."""
-    monkeypatch.setattr("controller.plants.recorded.samples.SERIES_MAX", 50)
+    monkeypatch.setattr("controller.recordings.samples.SERIES_MAX", 50)
     with pytest.raises(BadDataError, match="more than 50 series: does"):
         read(table(*(f"{row},request-{row},1" for row in range(60))))
 

@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 from saved_recordings import ERRORS, FORMATS, NODES, TIMES_S, assert_same, columns, lines, series
 
-from controller.plants.recorded.plant import load
+from controller.recordings.plant import load
 from metrics.store.influx import InfluxClient, InfluxTarget
 
 INFLUX_2 = lines(

@@ -1,0 +1,348 @@
+"""Sends requests to a QECS server, and reads its answers strictly, since the server is not trusted.
+
+A value of the wrong type is never converted: "0.97" and true are not numbers. In evidence, anything but a finite number
+becomes NaN, "unknown"; if the answer is unusable without the value, the plant counts as unavailable.
+"""
+
+import json
+import math
+import reprlib
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from http import HTTPStatus
+from typing import Any, TypeVar
+
+import numpy as np
+from numpy.typing import NDArray
+
+from controller.loop.leadership.plant_lease import Claim, Holder, PlantHeldError
+from controller.loop.plants.plant import CommitAnswer, LedgerState, LedgerTip
+from controller.system.documents import load_json
+from controller.system.endpoint import Headers, Token, parse_endpoint
+from controller.system.http_client import Answer, Transport
+from controller.system.text import unique_keys
+from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError, UnsupportedError
+from metrics.observation import Floats, NodeId
+
+T = TypeVar("T")
+
+WHOLE_MAX = 2**63 - 1
+NODES_MAX = 1_000_000
+_SILENT_MAX_S = 1e9
+
+
+@dataclass(frozen=True, slots=True)
+class Fields:
+    """A JSON object with its source, which is part of every error message.
+
+    Each reader raises `PlantUnavailableError` if the field is missing or has another type.
+    """
+
+    source: str
+    values: Mapping[str, Any]
+
+    def text(self, name: str) -> str:
+        """A string."""
+        return self._typed(name, str, "a string")
+
+    def whole(self, name: str, low: int = 0, high: int = WHOLE_MAX) -> int:
+        """A whole number within `low` and `high`."""
+        expected = f"a whole number from {low} to {high}"
+        return self._typed(name, int, expected, lambda value: low <= value <= high)
+
+    def finite(self, name: str, low: float, high: float) -> float:
+        """A number within `low` and `high`."""
+        number = as_number(self.values.get(name))
+        if not low <= number <= high:
+            raise self.unintelligible(name, f"a number from {low:g} to {high:g}")
+        return number
+
+    def flag(self, name: str) -> bool:
+        """True or false."""
+        return self._typed(name, bool, "true or false")
+
+    def fields(self, name: str) -> "Fields":
+        """A nested object."""
+        return as_fields(self.values.get(name), f"{self.source}, {name}")
+
+    def array(self, name: str, count_max: int) -> list[Any]:
+        """A list of at most `count_max` entries."""
+        expected = f"a list of at most {count_max} entries"
+        return self._typed(name, list, expected, lambda value: len(value) <= count_max)
+
+    def texts(self, name: str, count_max: int) -> tuple[str, ...]:
+        """A list of distinct strings."""
+        items = self.array(name, count_max)
+        if not set(map(type, items)) <= {str} or len(set(items)) < len(items):
+            raise self.unintelligible(name, "a list of different strings")
+        return tuple(items)
+
+    def floats(self, name: str, count: int) -> Floats:
+        """float64[count]: NaN for each entry that is not a finite number."""
+        return np.array([as_number(value) for value in self._exactly(name, count)], dtype=np.float64)
+
+    def flags(self, name: str, count: int) -> NDArray[np.bool_]:
+        """bool[count]."""
+        items = self._exactly(name, count)
+        if not set(map(type, items)) <= {bool}:
+            raise self.unintelligible(name, f"a list of {count} times true or false")
+        return np.array(items, dtype=np.bool_)
+
+    def indices(self, name: str, count: int, limit: int) -> NDArray[np.int32]:
+        """int32[count], each at least 0 and less than `limit`."""
+        items = self._exactly(name, count)
+        if not set(map(type, items)) <= {int} or (items and not 0 <= min(items) <= max(items) < limit):
+            raise self.unintelligible(name, f"{count} whole numbers from 0 to below {limit}")
+        return np.array(items, dtype=np.int32)
+
+    def unintelligible(self, name: str, expected: str) -> PlantUnavailableError:
+        """The error for a field that cannot be used."""
+        received = excerpt(reprlib.repr(self.values[name])) if name in self.values else "nothing"
+        return PlantUnavailableError(
+            f"{self.source}: expected {name} to be {expected}, got {received}; "
+            "check whether that server is a QECS plant of a supported version"
+        )
+
+    def _typed(self, name: str, kind: type[T], expected: str, fits: Callable[[T], bool] = lambda _: True) -> T:
+        value = self.values.get(name)
+        if not isinstance(value, kind) or type(value) is not kind or not fits(value):  # True is an int as well
+            raise self.unintelligible(name, expected)
+        return value
+
+    def _exactly(self, name: str, count: int) -> list[Any]:
+        items = self.array(name, count)
+        if len(items) != count:
+            raise self.unintelligible(name, f"a list of {count} entries")
+        return items
+
+
+def parse_fields(body: bytes, source: str) -> Fields:
+    """The JSON object in an answer's body.
+
+    Raises:
+        PlantUnavailableError: it is not UTF-8, not JSON, has a duplicate key, is nested too deeply, or is not an
+        object.
+    """
+    try:
+        # NaN and the infinities are not valid JSON, but servers that write them mean "unknown".
+        # A large cluster has many values: the length of its answers is limited by the number of its nodes.
+        value = load_json(
+            body.decode("utf-8"), values_max=len(body) + 1, parse_constant=lambda _: None, object_pairs_hook=unique_keys
+        )
+    except ValueError as error:
+        raise PlantUnavailableError(
+            f"{source}: expected JSON, but {excerpt(body[:1000].decode('utf-8', 'replace'))!r} came "
+            f"({excerpt(str(error))}); see what listens there"
+        ) from error
+    return as_fields(value, source)
+
+
+def as_fields(value: object, source: str) -> Fields:
+    """`value` as an object.
+
+    Raises:
+        PlantUnavailableError: it has another type.
+    """
+    if not isinstance(value, dict):
+        raise PlantUnavailableError(
+            f"{source}: expected a JSON object, but {excerpt(reprlib.repr(value))} came; see what listens there"
+        )
+    return Fields(source, value)
+
+
+def as_number(value: object) -> float:
+    """A finite number as a float; NaN for anything else."""
+    if isinstance(value, bool) or not isinstance(value, int | float):
+        return math.nan
+    try:
+        number = float(value)
+    except OverflowError:
+        return math.nan
+    return number if math.isfinite(number) else math.nan
+
+
+def excerpt(text: str, characters: int = 200) -> str:
+    """The start of external text, safe to print on a terminal: control characters become blanks."""
+    printable = "".join(letter if letter.isprintable() else " " for letter in text[:characters])
+    return printable + "…" if len(text) > characters else printable
+
+
+# Interprets the answers of the plant's server: HTTP statuses become values or kinds of `PlantError`.
+#
+# | answer | meaning |
+# |---|---|
+# | 2xx with a JSON object | the value |
+# | 404, 405 or 501 if only the route itself can be missing | `UnsupportedError` |
+# | 408, 429, 1xx, 3xx, other 5xx, anything but a JSON object | `PlantUnavailableError`: the effect is unknown |
+# | any other 4xx | `PlantRefusedError` with the server's message |
+#
+# The routes are defined in `http.py`.
+
+
+_PERMISSION = frozenset({HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN})
+_MISSING = frozenset({HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED, HTTPStatus.NOT_IMPLEMENTED})
+_REFUSALS = frozenset(range(400, 500)) - {HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS}
+_SUCCESSES = range(200, 300)
+_MESSAGE_CHARACTERS = 1000  # a server may list every problem of a refused request
+
+
+class PermissionRefusedError(PlantRefusedError):
+    """The server requires a token, or another one."""
+
+
+class Client:
+    """Sends requests to one server; raises only `PlantError`.
+
+    Every request has the monotonic time `ends_s` by which its call must end, whatever its number of requests.
+
+    Args:
+        url: the server's URL.
+        token, headers: see `Transport`.
+
+    Attributes:
+        url, name: the server's address in its plain form, and with one spelling for this machine.
+        transport: sends the requests.
+    """
+
+    def __init__(self, url: str, token: Token | None, headers: Headers) -> None:
+        endpoint = parse_endpoint(url)
+        self.url, self.name = endpoint.url, endpoint.name
+        self.transport = Transport(endpoint, token=token, headers=headers)
+
+    def ask(
+        self,
+        method: str,
+        route: str,
+        ends_s: float,
+        body: Mapping[str, object] | None = None,
+        *,
+        offers: str | None = None,
+    ) -> Fields:
+        """Send a request that may be repeated, and return the JSON object of the answer.
+
+        Args:
+            method: of HTTP.
+            route: path and query, percent-encoded.
+            ends_s: the call's deadline.
+            body: JSON values; a write has an idempotency key.
+            offers: the capability that the route provides; None if 404 may also mean that the requested object is
+            missing.
+
+        Raises:
+            PlantUnavailableError: no intelligible answer in time.
+            PlantRefusedError: the server refused the request.
+            UnsupportedError: the route is missing.
+        """
+        answer = self._send(method, route, ends_s, body, repeatable=True)
+        return self._value(answer, f"{method} {route}", offers)
+
+    def find(self, route: str, ends_s: float) -> Fields | None:
+        """Read an optional route: None if it is missing."""
+        answer = self._send("GET", route, ends_s, None, repeatable=True)
+        return None if answer.status in _MISSING else self._value(answer, f"GET {route}", None)
+
+    def epoch_seen(self, ends_s: float) -> int:
+        """The highest epoch that the server has seen, 0 if it does not report it."""
+        capabilities = self.find("/capabilities", ends_s)
+        return capabilities.whole("epoch") if capabilities is not None and "epoch" in capabilities.values else 0
+
+    def commit(self, route: str, transaction: Mapping[str, object], ends_s: float) -> CommitAnswer:
+        """Submit a transaction once only: probes test whether a server executes a repetition.
+
+        A refusal of the transaction is an answer; a refusal to process it is an error.
+
+        Raises:
+            PlantUnavailableError: no intelligible answer in time; whether it was executed is unknown.
+            PlantRefusedError: the server does not allow us to submit transactions.
+            UnsupportedError: the route is missing.
+        """
+        answer = self._send("POST", route, ends_s, transaction, repeatable=False)
+        if answer.status in _REFUSALS - _PERMISSION - _MISSING:
+            values = self._error_values(answer) or {"status": "REJECTED", "reason": excerpt(_text(answer))}
+        else:
+            values = self._value(answer, f"POST {route}", "commit").values
+        status = values.get("status")
+        return CommitAnswer(answer.status, status if isinstance(status, str) else "", values)
+
+    def _send(
+        self, method: str, route: str, ends_s: float, body: Mapping[str, object] | None, *, repeatable: bool
+    ) -> Answer:
+        try:
+            content = None if body is None else json.dumps(body, allow_nan=False).encode()
+        except (TypeError, ValueError, RecursionError) as error:
+            raise PlantRefusedError(route, f"the request cannot be written as JSON ({error})") from error
+        left_s = max(0.0, ends_s - time.monotonic())
+        return self.transport.request(method, route, deadline_s=left_s, body=content, repeatable=repeatable)
+
+    def _value(self, answer: Answer, request: str, offers: str | None) -> Fields:
+        if answer.status in _SUCCESSES:
+            return parse_fields(answer.body, f"{request} at {self.url}")
+        raise self._error(answer, request, offers)
+
+    def _error(self, answer: Answer, request: str, offers: str | None) -> PlantError:
+        status = answer.status
+        if status in _MISSING and offers is not None:
+            return UnsupportedError(f"{offers} ({self.url} has no route {request})")
+        values = self._error_values(answer)
+        texts = [values.get(name) for name in ("message", "reason", "error")]
+        reason = next((text for text in texts if isinstance(text, str) and text), _text(answer))
+        message = excerpt(reason, _MESSAGE_CHARACTERS) or "nothing more"
+        if status in _REFUSALS:
+            kind = PermissionRefusedError if status in _PERMISSION else PlantRefusedError
+            return kind(request, f"{message} (HTTP {status})")
+        if "location" in answer.headers:
+            target = excerpt(answer.headers["location"])
+            message = f"a redirect to {target}, which is not followed; configure that URL if you trust it"
+        return PlantUnavailableError(
+            f"{request} at {self.url}: expected an answer, got HTTP {status} with the message: {message}"
+        )
+
+    def _error_values(self, answer: Answer) -> Mapping[str, Any]:
+        """The JSON object in an error's body; empty without one."""
+        try:
+            return parse_fields(answer.body, self.url).values
+        except PlantUnavailableError:
+            return {}
+
+
+def _text(answer: Answer) -> str:
+    return answer.body[:1000].decode("utf-8", "replace")
+
+
+# Values that the HTTP server and the embedded cluster write in the same form.
+
+
+def require_ours(answer: Fields, claim: Claim) -> None:
+    """Check that no other controller holds the plant, or was the last to hold it under our epoch.
+
+    Raises:
+        PlantHeldError: another controller does.
+    """
+    epoch = answer.whole("epoch")
+    if answer.text("holder") != claim.holder and (answer.flag("holds") or epoch >= claim.epoch):
+        raise PlantHeldError(Holder(answer.text("name"), epoch, answer.finite("silent_s", 0.0, _SILENT_MAX_S)))
+
+
+def read_ledger(tips: Fields) -> LedgerState:
+    """The state of the ledger in the answer of `GET /ledger/tips`."""
+    # A summary from another moment would make every node seem to differ from the ledger.
+    summary = tips.fields("ledger")
+    nodes = tips.texts("nodes", NODES_MAX)
+    distinct = [_tip(as_fields(raw, tips.source)) for raw in tips.array("tips", NODES_MAX)]
+    # A negative amount is a finding, not an unreadable answer.
+    supply, supply_genesis, of_nodes, of_guests = (
+        summary.whole(name, -WHOLE_MAX) for name in ("supply", "supply_genesis", "supply_nodes", "supply_guests")
+    )
+    tip_of = tips.indices("tip_of", len(nodes), len(distinct)).tolist()
+    return LedgerState(
+        tip=_tip(summary.fields("tip")),
+        supply=supply,
+        supply_genesis=supply_genesis,
+        balances_total=of_nodes + of_guests,
+        node_tips={NodeId(node): distinct[index] for node, index in zip(nodes, tip_of, strict=True)},
+    )
+
+
+def _tip(fields: Fields) -> LedgerTip:
+    return LedgerTip(fields.whole("height"), fields.text("hash"))

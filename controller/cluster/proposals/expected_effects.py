@@ -1,0 +1,285 @@
+"""Estimates the effect of a change on each KPI, with its interval, confidence and method.
+
+There are three methods, never mixed: the gray box, which predicts the KPIs under other couplings (docs/model.md section
+6); trials of this run in the same direction; and backtests of this run's own telemetry, for settings
+(docs/backtest.md). A KPI that the method does not cover is marked as not estimated.
+
+The intervals assume that errors are normal, and that KPIs, which are smoothed over 15 ticks, count as one sample in
+that time. The model's recent error may vanish with the change, persist, or anything between: for a plant out of lock
+the model's error is large, for the same plant back in lock it is small.
+"""
+
+import math
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import asdict, dataclass, field, replace
+from typing import Any, cast
+
+import numpy as np
+
+from controller.config.settings import Config
+from controller.recordings.recording import Recording
+from controller.views.report.run_record import RunRecord
+from metrics.averages import median
+from metrics.errors import IaceError
+from metrics.haru.environment import BIAS_LIMIT
+from metrics.haru.plant_model import Environment
+from metrics.haru.tuning import outlook, regretted
+from metrics.number_text import counted
+from metrics.observation import Parameters
+from state.tuner import SMOOTHING_TICKS
+
+Z_90 = 1.645  # quantile of a normal distribution, for an interval that contains 90 %
+LATE_TICKS = 30  # a KPI outside its limits for as long is considered persistently outside
+MODEL_ERROR = 0.003  # error of a prediction in lock: docs/model.md section 6
+PREDICTED = ("coherence", "gas", "action_cost")
+MEASURED = ("objective", "violation", "coherence", "gas", "action_cost")
+REPLAYED = ("isolations", "blocked", "storms", "exposure_node_s", "collateral_node_s")
+LEVELS = ("low", "medium", "high")
+
+
+@dataclass(frozen=True, slots=True)
+class Effect:
+    """An expected change with its 90 % interval; without interval if the error is unknown."""
+
+    change: float
+    low: float | None = None
+    high: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Confidence:
+    """A level, "low", "medium" or "high", with its reason."""
+
+    level: str
+    because: str
+
+
+@dataclass(frozen=True, slots=True)
+class Estimate:
+    """The expected effect of a change."""
+
+    method: str  # "gray_box", "trials", "backtest" or "none"
+    basis: str  # data and assumptions, for the reader; for "none" the reason why there is no estimate
+    effects: Mapping[str, Effect] = field(default_factory=dict)  # by KPI, or figure of a backtest
+    confidence: Confidence = Confidence("low", "no estimate")  # confidence in the estimate
+    # the model's recent error by KPI; empty for other methods
+    bias: Mapping[str, float] = field(default_factory=dict)
+
+    @property
+    def worse(self) -> bool:
+        """Whether the violation is expected to rise, by more than the noise if that is known."""
+        violation = self.effects.get("violation")
+        return violation is not None and (violation.change if violation.low is None else violation.low) > 0.0
+
+    def document(self, kpis: Iterable[str]) -> dict[str, object]:
+        """As JSON values; each of `kpis` without an estimate is null."""
+        effects = {name: asdict(effect) for name, effect in self.effects.items()}
+        return {
+            "estimated": self.method != "none",
+            "method": self.method,
+            "basis": self.basis,
+            "effects": {**{name: effects.get(name) for name in kpis}, **effects},
+            "bias": dict(self.bias),
+            "confidence": asdict(self.confidence),
+        }
+
+
+def not_estimated(because: str = "this run has no data on its effect") -> Estimate:
+    """An estimate without effects, with the reason."""
+    return Estimate("none", f"not estimated: {because}")
+
+
+def predicted(
+    environment: Environment,
+    old: Parameters,
+    new: Parameters,
+    record: RunRecord,
+    trust: float,
+    *,
+    in_force: bool = False,
+) -> Estimate:
+    """The gray box's prediction of the change from `old` to `new` in an environment.
+
+    `in_force` says that `new` applies already, so that its effect is measured and that of `old` is predicted.
+    """
+    present, expected = outlook(environment, old), outlook(environment, new)
+    current, alternative, sign = (expected, present, -1.0) if in_force else (present, expected, 1.0)
+    current_kpis, alternative_kpis, bias = asdict(current), asdict(alternative), asdict(environment.bias)
+    effects = {}
+    for name in PREDICTED:
+        recent, error = _of_late(record, name) or (current_kpis[name], 0.0)
+        unbiased = alternative_kpis[name] - bias[name]
+        model_error = recent - (current_kpis[name] - bias[name])
+        if abs(model_error) > BIAS_LIMIT:  # the model corrects itself by at most that
+            bias[name] = model_error
+        half = abs(bias[name]) / 2.0 + MODEL_ERROR + Z_90 * math.sqrt(2.0) * error
+        effects[name] = _within(sign * (unbiased + bias[name] / 2.0 - recent), half)
+    gain, errors = present.objective - expected.objective, sum(map(abs, bias.values()))
+    effects["objective"] = _within(-gain, errors)
+    significant = regretted(environment, old, new) and gain > errors
+    comparison = (
+        f"the gain of {gain:.4f} in the objective is {'larger' if significant else 'no larger'} than the "
+        "model's recent errors"
+    )
+    level = LEVELS[int(significant) + int(significant and trust >= 1.0)]
+    return Estimate(
+        "gray_box",
+        f"the model's prediction for the identified environment, minus the mean of the last {LATE_TICKS} ticks"
+        f"{', with reversed sign as the change already applies' if in_force else ''}; the "
+        f"interval covers the prediction with and without the model's recent error, plus {MODEL_ERROR:g} and {Z_90} "
+        "standard errors of a difference on each side",
+        # If the model expects no commits at all, I_eff is infinite, and a change from it is not a number.
+        {name: item for name, item in effects.items() if math.isfinite(item.change)},
+        Confidence(
+            level, f"{comparison} ({errors:.4f} in all); trust in the model after earlier trials is {trust:g} of 1"
+        ),
+        bias,
+    )
+
+
+def measured(pairs: Sequence[tuple[Mapping[str, float], Mapping[str, float]]], basis: str) -> Estimate:
+    """Mean change between pairs of windows, before and after a trial; at least one pair."""
+    count = len(pairs)
+    effects = {}
+    for name in MEASURED:
+        if any(name not in window for pair in pairs for window in pair):
+            continue  # a window recorded by an earlier version
+        change = sum(after[name] - before[name] for before, after in pairs) / count
+        errors = [window.get(f"{name}_se", math.nan) for pair in pairs for window in pair]
+        spread = Z_90 * math.sqrt(sum(error**2 for error in errors)) / count
+        effects[name] = _within(change, spread) if math.isfinite(spread) else Effect(change)
+    estimate = Estimate("trials", basis, effects)
+    high = effects["violation"].high
+    if estimate.worse:
+        level, change_text = "low", "rose by more than"
+    elif high is not None and high < 0.0:
+        level, change_text = "high", "fell by more than"
+    else:
+        level, change_text = "medium", "changed by no more than"
+    return replace(
+        estimate, confidence=Confidence(level, f"the violation {change_text} the noise of {counted(count, 'trial')}")
+    )
+
+
+def replayed(current: Mapping[str, Any], changed: Mapping[str, Any], basis: str) -> Estimate:
+    """The difference between two outcomes of `backtest.judge`, with the current and with other settings."""
+    before, after = (cast("Mapping[str, float]", outcome["totals"]) for outcome in (current, changed))
+    return Estimate(
+        "backtest",
+        basis,
+        {name: Effect(float(after[name] - before[name])) for name in REPLAYED},
+        Confidence("medium", "exact for the recorded data, but a recording does not react to other actions"),
+    )
+
+
+def _within(change: float, half: float) -> Effect:
+    return Effect(change, change - half, change + half)
+
+
+def _of_late(record: RunRecord, name: str) -> tuple[float, float] | None:
+    """Mean of a KPI over its last known ticks, with its standard error; None if there are fewer than two."""
+    values = [value for value in record.history.values.get(name, ()) if math.isfinite(value)][-LATE_TICKS:]
+    if len(values) < 2:  # noqa: PLR2004 - a single value has no spread
+        return None
+    return float(np.mean(values)), float(np.std(values, ddof=1)) / math.sqrt(max(2.0, len(values) / SMOOTHING_TICKS))
+
+
+# Backtests other settings on this run's own telemetry, within a limited time.
+#
+# The last ticks of |g|, KPIs and parameters are replayed from the run's own store through the real policy, with the
+# current settings and with each change. The amount depends only on the size of the plant, not on a clock, so that equal
+# runs give equal proposals. If too few ticks would fit, there is no replay, and the proposal says so.
+#
+# Source: docs/backtest.md; docs/proposals.md section 3 has the bounds.
+
+TICKS_MAX = 600
+CELLS_MAX = 180_000  # ticks times nodes
+TICKS_MIN = 120
+CHANGES_MAX = 4  # maximum number of replayed changes for one set of proposals
+PER_CLUSTER = "isolation.cluster_fraction_max"
+
+Outcome = Mapping[str, Any]
+
+
+class NotReplayedError(IaceError):
+    """A change was not replayed; the message has the reason. Nothing else fails."""
+
+
+class SettingsReplay:
+    """The backtests of one run.
+
+    Args:
+        open_recording: returns the recording of the last seconds of the run, given their number.
+        config: the current settings.
+        nodes: number of nodes of the plant.
+        tick_s: plant time between two ticks.
+    """
+
+    def __init__(
+        self, open_recording: Callable[[float], Recording], config: Config, *, nodes: int, tick_s: float
+    ) -> None:
+        self._open = open_recording
+        self._config = config
+        self._nodes = nodes
+        self._tick_s = tick_s
+        self._left = CHANGES_MAX
+        self._ready: tuple[Callable[[Config], Outcome], Outcome, str] | None = None
+
+    def compare(self, settings: Mapping[str, object]) -> tuple[Outcome, Outcome, str]:
+        """The outcomes with the current settings and with `settings` (by path), and a description of the replayed data.
+
+        Raises:
+            NotReplayedError: it was not replayed, with the reason.
+        """
+        if PER_CLUSTER in settings:
+            raise NotReplayedError("a replay treats all nodes as one cluster")
+        if self._config.plant.kind == "fleet":
+            # The recording has only |g| of the nodes, but a fleet is judged by its requests.
+            raise NotReplayedError("a run does not record a fleet's requests; use iace backtest --from prometheus")
+        if self._left == 0:
+            raise NotReplayedError(f"{CHANGES_MAX} other changes were replayed, and more would take too long")
+        judge, now, basis = self._ready = self._ready or self._prepare()
+        self._left -= 1
+        return now, judge(with_settings(self._config, settings)), basis
+
+    def _prepare(self) -> tuple[Callable[[Config], Outcome], Outcome, str]:
+        from controller.backtest import backtest  # noqa: PLC0415 - most runs replay nothing
+        from controller.backtest.evidence import Evidence  # noqa: PLC0415 - as above
+
+        ticks = min(TICKS_MAX, CELLS_MAX // max(1, self._nodes))
+        if ticks < TICKS_MIN:
+            raise NotReplayedError(
+                f"a replay of {TICKS_MIN} ticks of {self._nodes} nodes would take too long: iace backtest does it apart"
+            )
+        try:
+            recording = self._open(ticks * self._tick_s)
+        except IaceError as error:
+            raise NotReplayedError(f"its telemetry cannot be read: {error}") from error
+        if recording.gravity is None or len(recording.times_s) < TICKS_MIN:
+            raise NotReplayedError(f"fewer than {TICKS_MIN} ticks of |g| were recorded")
+        evidence = Evidence(recording)
+        evidence.run()
+        reference_g = self._config.gravity.critical
+
+        def judge(config: Config) -> Outcome:
+            return backtest.judge(recording, evidence, config, reference_g=reference_g)
+
+        basis = (
+            f"backtest of the last {len(recording.times_s)} ticks of this run's own telemetry, "
+            f"{len(recording.nodes)} nodes, with the old and the new setting"
+        )
+        return judge, judge(self._config), basis
+
+
+def with_settings(config: Config, settings: Mapping[str, object]) -> Config:
+    """`config` with other values at some paths, such as "isolation.quorum"."""
+    values = config.model_dump()
+    for path, value in settings.items():
+        section, _, name = path.partition(".")
+        values[section][name] = value
+    return Config.model_validate(values)
+
+
+def tick_s(times_s: Sequence[float]) -> float:
+    """The usual plant time between two ticks; 1 for fewer than two ticks."""
+    return median(np.diff(times_s[-TICKS_MIN:])) if len(times_s) > 1 else 1.0

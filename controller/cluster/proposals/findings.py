@@ -1,0 +1,358 @@
+"""Finds observations of a run that call for a change, with one function for each kind of evidence.
+
+Each function returns findings, or none. This module covers unreliable sensors and limits without information; nodes,
+guards and parameters are in `repairs.py`.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import numpy as np
+
+from controller.cluster.proposals.expected_effects import Confidence, Estimate, SettingsReplay, not_estimated, predicted
+from controller.config.loader import DEFAULT_FILE
+from controller.config.settings import Config
+from controller.views.report.event_text import sentence, times
+from controller.views.report.run_record import RunRecord
+from metrics.haru.plant_model import Contradiction, Environment
+from metrics.kpi import Kpi, KpiStatus, Limit, Side
+from metrics.number_text import counted, quantity
+from metrics.observation import Floats, Parameters
+from metrics.shell_text import iace_command
+from state.journal.replay import DOUBTS
+from state.machine.event import Phase
+
+NAMED_MAX = 5
+_NO_RISK = Confidence("low", "it changes nothing")
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """An observation that calls for a change."""
+
+    kind: str  # "none", "parameters", "kpi", "node", "budget", "threshold" or "sensors"
+    # title, summary: for the reader; the summary has the observation and the proposal
+    title: str
+    summary: str
+    # what the finding is about, without values: with the kind, this identifies repeated proposals
+    subjects: tuple[str, ...]
+    # settings, parameters: the changes, each as old and new value; both empty for manual work
+    settings: Mapping[str, tuple[object, object]] = field(default_factory=dict)
+    parameters: Mapping[str, tuple[float, float]] = field(default_factory=dict)
+    # the effect of the change; for settings a replay adds it later
+    estimate: Estimate = field(default_factory=not_estimated)
+    each: Mapping[str, Estimate] = field(default_factory=dict)  # the effect of each parameter alone, if known
+    risk: Confidence = _NO_RISK  # the risk of the change
+    evidence: Mapping[str, object] = field(default_factory=dict)  # the data behind it, JSON-able
+    # the parameters at the time of the finding; None if they do not matter
+    conditions: Parameters | None = None
+    direction: str = ""  # the rule that found the parameters, see `state.journal.records.Trial`
+    in_force: bool = False  # the parameters apply already, so no trial is needed
+    # other settings, whose effect is replayed for comparison
+    what_if: Mapping[str, object] = field(default_factory=dict)
+    nodes: tuple[str, ...] = ()  # the nodes to repair
+    passing: bool = False  # only reports something in progress, and can be omitted while the run continues
+    # replaces the finding if a replay shows that its settings make no difference
+    instead: Finding | None = None
+
+    @property
+    def tried(self) -> bool:
+        """Whether the change is made by a trial."""
+        return bool(self.parameters) and not self.in_force
+
+
+@dataclass(frozen=True, slots=True)
+class Situation:
+    """The facts on which proposals are based, besides the record."""
+
+    now_s: float  # plant time
+    journal_tip: tuple[int, str]  # sequence and hash of the journal's last event
+    config: Config  # the current settings
+    command: str  # the command line that started a run, `iace govern` for the daemon
+    config_file: str = str(DEFAULT_FILE)  # the file in which to change settings
+    parameters: Parameters | None = None  # the current ones; None for a plant that does not show them
+    settable: bool = True  # whether the plant's parameters can be changed
+    unhealthy: Sequence[str] = ()  # KPIs that are persistently outside their limits
+    under_way: str = ""  # an action that may still change the KPIs
+    doubted: bool = False  # whether SAFE_MODE holds because of doubts about the evidence
+    wells: Sequence[str] = ()  # bad nodes in service
+    environment: Environment | None = None  # as identified; None if it is unknown
+    # the difference between the model and the present, None if there is none or no model
+    contradiction: Contradiction | None = None
+    trust: float = 1.0  # in the gray box
+    # replays this run under other settings; None if there is nothing to replay
+    rehearsal: SettingsReplay | None = None
+    # kind and subject of earlier proposals that need no repetition
+    already_proposed: frozenset[tuple[str, str]] = frozenset()
+    # kind and subject of settings that were proposed and applied, with the plant time of the change: earlier
+    # observations are no evidence about them
+    since_s: Mapping[tuple[str, str], float] = field(default_factory=dict)
+
+    def since(self, kind: str, subject: str) -> float:
+        """The plant time from which observations are evidence about the setting that was proposed for this subject."""
+        return self.since_s.get((kind, subject), -math.inf)
+
+    def predicted(self, record: RunRecord, old: Parameters, new: Parameters, *, in_force: bool = False) -> Estimate:
+        """The gray box's prediction of a change; `in_force` says that `new` applies already."""
+        if self.environment is None:
+            return not_estimated()
+        return predicted(self.environment, old, new, record, self.trust, in_force=in_force)
+
+
+def sensor_findings(record: RunRecord) -> Iterator[Finding]:
+    """Report times at which the evidence was contradictory."""
+    moments = [item for item in record.events if item.event.kind in DOUBTS]
+    if moments:
+        first = record.calendar.text_to_hash(moments[0].event.at_s)
+        yield Finding(
+            kind="sensors",
+            title="Check the sensors",
+            summary=f"The evidence was contradictory {times(len(moments))}, first at "
+            f"{first} ({sentence(moments[0].event)}). Nothing was isolated on it; check "
+            "how the plant reports phases before trusting a verdict on its nodes.",
+            subjects=("sensors",),
+            evidence={"moments": [{"seq": item.seq, "at_s": item.event.at_s, **item.event.data} for item in moments]},
+        )
+
+
+def span(values: Sequence[float]) -> str:
+    """Format the range of some values."""
+    low, high = min(values), max(values)
+    return quantity(low) if low == high else f"{quantity(low)} to {quantity(high)}"
+
+
+# Describes how to apply, verify and roll back a proposal: by a trial, by a reload, or manually.
+#
+# The commands differ between a daemon, which keeps running, and a run, which has ended and must be repeated.
+
+TRIAL, RELOAD, MANUAL = "trial", "reload", "people"
+ID = "{id}"  # placeholder for the proposal's id, which depends on the rest of its content
+GOVERN = "iace govern"
+APPROVE = f'iace proposals approve {ID} --reason "as proposed"'
+
+
+@dataclass(frozen=True, slots=True)
+class Instructions:
+    """How to apply a finding."""
+
+    by: str  # `TRIAL`, `RELOAD` or `MANUAL`
+    # verification, rollback: text for the reader
+    verification: str
+    rollback: str
+    commands: tuple[tuple[str, str], ...] = ()  # each command with its effect
+
+
+def instructions_for(finding: Finding, config: Config, command: str, config_file: str) -> Instructions:
+    """How to apply `finding` if `command` started the controller, and `config_file` holds the settings."""
+    if finding.tried:
+        return _trial(finding, config, command)
+    if finding.settings:
+        return _reload(finding, command, config_file)
+    commands: tuple[tuple[str, str], ...] = ()
+    if command == GOVERN:
+        effect = "records that the work has started, so that it is not proposed again"
+        commands = ((APPROVE, effect), *_nodes(finding.nodes))
+    elif finding.kind != "none":
+        effect = "run this after the repair, and compare its report with this one to see whether it has helped"
+        commands = ((command, effect),)
+    verification = "the next report shows whether the problem persists"
+    return Instructions(MANUAL, verification, "manually, to the old state", commands)
+
+
+def _trial(finding: Finding, config: Config, command: str) -> Instructions:
+    healing = config.healing
+    old = ", ".join(f"{name} {quantity(value)}" for name, (value, _) in finding.parameters.items())
+    verification = (
+        f"a trial: read back, {healing.settle_ticks} ticks to settle, then {healing.measure_ticks} ticks against the "
+        f"{healing.baseline_ticks} before it; kept where the limits hold at no greater objective, or the violation has "
+        f"fallen beyond the noise (one-sided t-test at {quantity(healing.level)}, at least "
+        f"{quantity(healing.min_effect)}); measured once more where that is open"
+    )
+    rollback = f"automatically back to {old} unless the trial is kept; if the rollback fails, IACE enters SAFE_MODE"
+    if command == GOVERN:
+        commands: tuple[tuple[str, str], ...] = (
+            (APPROVE, "starts the trial as soon as it is allowed"),
+            (f"iace proposals show {ID}", "shows the status: applied, then verified or rolled_back"),
+        )
+    else:
+        enabled = "" if healing.enabled else "IACE_HEALING__ENABLED=true "
+        effect = (
+            "runs again with healing enabled and twice the duration: healing tries the best values that it finds then, "
+            "perhaps others than these, and keeps them or rolls them back"
+        )
+        commands = ((f"{enabled}IACE_HEALING__AUTO_APPLY=true {command} --ticks {2 * config.schedule.ticks}", effect),)
+    return Instructions(TRIAL, verification, rollback, commands)
+
+
+def _reload(finding: Finding, command: str, config_file: str) -> Instructions:
+    old, new = ({path: values[which] for path, values in finding.settings.items()} for which in (0, 1))
+    old_lines, new_lines = ("; ".join(_lines(settings)) for settings in (old, new))
+    if command != GOVERN:
+        variables = " ".join(_variable(path, value) for path, value in new.items())
+        verification = "compare the report of a run with the new setting with this one"
+        commands = ((f"{variables} {command}", "runs again with the new setting"),)
+        return Instructions(RELOAD, verification, f"run again with {old_lines}", commands)
+    effect = f"applies the setting after you have changed {config_file} to {new_lines}"
+    return Instructions(
+        RELOAD,
+        "a reload with exactly these settings marks the proposal as applied; a backtest of the telemetry since then "
+        "(iace backtest --against) compares the result with the time before",
+        f"another reload with {old_lines}",
+        ((APPROVE, "records the decision"), (f'iace reload --reason "proposal {ID}"', effect)),
+    )
+
+
+def _nodes(nodes: Sequence[str]) -> Iterator[tuple[str, str]]:
+    """Commands that help during a repair, for the first of the nodes."""
+    if not nodes:
+        return
+    name, more = nodes[0], len(nodes) - 1
+    more_names = f"; the same with each of the {counted(more, 'other name')}" if more else ""
+    yield (
+        iace_command("exempt", name, "--kind", "maintenance", "--for", "2h", "--reason", "under repair"),
+        f"keeps IACE from acting on the node during the repair, for two hours or the time in --for{more_names}",
+    )
+    yield (
+        iace_command("restore", name, "--reason", "repaired"),
+        f"readmits the node on probation, without waiting until it has been healthy for long enough{more_names}",
+    )
+
+
+def _lines(settings: Mapping[str, object]) -> Iterator[str]:
+    for path, value in settings.items():
+        section, _, name = path.partition(".")
+        yield f"[{section}] {name} = {json.dumps(value)}" if value is not None else f"no {name} in [{section}]"
+
+
+def _variable(path: str, value: object) -> str:
+    text = str(value).removesuffix(".0")  # the shortest digits that give the same float
+    return f"IACE_{path.upper().replace('.', '__')}={text}"
+
+
+# Finds limits without information: always exceeded, or never exceeded although something is wrong.
+#
+# They are reported with numbers for an operator to decide: moving a limit until it stops firing, or starts firing, is
+# no improvement. The effect of another limit is replayed from the run's own telemetry.
+
+TICKS_MIN = 120  # ticks of governing before "always" and "never" are meaningful
+ALWAYS = 0.9  # share of the ticks
+OFTEN = 0.5  # likewise for gravity wells, which isolation should end
+LOWER, HIGHER = 2 / 3, 4 / 3  # factors on the critical gravity, for comparison
+WELLS = "gravity_wells"
+CRITICAL = "gravity.critical"
+
+
+def threshold_findings(record: RunRecord, situation: Situation) -> Iterator[Finding]:
+    """KPI limits that are always broken, and a critical gravity that always or never fires."""
+    for kpi in record.catalogue.values():
+        values = _governed(record, kpi.name, without_wells=True)
+        if kpi.limit is not None and len(values) >= TICKS_MIN:
+            outside = sum(kpi.limit.status(value) is not KpiStatus.HEALTHY for value in values)
+            if outside >= ALWAYS * len(values):
+                yield _always(kpi, kpi.limit, values, outside)
+    wells = _governed(record, WELLS)
+    if len(wells) >= TICKS_MIN:
+        fired = sum(value > 0 for value in wells)
+        unusual = sorted({item.node for item in record.anomalies if item.node is not None})[:NAMED_MAX]
+        if fired >= OFTEN * len(wells):
+            yield _gravity(situation.config, wells, fired, HIGHER, "fires most of the time")
+        elif fired == 0 and situation.unhealthy and unusual:
+            kpis = f"{', '.join(situation.unhealthy)} ended outside limits"
+            observation = f"never fires, though {', '.join(unusual)} had anomalies and {kpis}"
+            yield _gravity(situation.config, wells, fired, LOWER, observation)
+
+
+def _governed(record: RunRecord, name: str, *, without_wells: bool = False) -> list[float]:
+    """The finite values of a KPI while governing; before that, the phases' probes make nodes fail on purpose.
+
+    `without_wells` excludes ticks with a gravity well, which breaks all limits.
+    """
+    history = record.history
+    wells = history.values.get(WELLS) or [0.0] * len(history.phases)
+    return [
+        value
+        for phase, well_count, value in zip(history.phases, wells, history.values.get(name, ()), strict=False)
+        if phase == Phase.GOVERNING and math.isfinite(value) and not (without_wells and well_count > 0)
+    ]
+
+
+def _always(kpi: Kpi, limit: Limit, values: Sequence[float], outside: int) -> Finding:
+    ranked = sorted(values)
+    low, middle, high = (ranked[round(share * (len(ranked) - 1))] for share in (0.05, 0.5, 0.95))
+    relation = "at least" if limit.side is Side.AT_LEAST else "at most"
+    return Finding(
+        kind="threshold",
+        title=f"Review the limit kpi.{kpi.name}.healthy",
+        summary=f"{kpi.name} should be {relation} {quantity(limit.healthy)} but was not in {outside} of {len(values)} "
+        f"ticks of governing (5 % below {quantity(low)}, median {quantity(middle)}, 5 % above {quantity(high)}). A "
+        "limit that is always broken has no information: solve the cause, or set a limit that suits this plant.",
+        subjects=(f"kpi.{kpi.name}.healthy",),
+        evidence={
+            "threshold": {
+                "setting": f"kpi.{kpi.name}.healthy",
+                "value": limit.healthy,
+                "fired_ticks": outside,
+                "ticks": len(values),
+                "quantiles": {"0.05": low, "0.5": middle, "0.95": high},
+            }
+        },
+    )
+
+
+def _gravity(config: Config, wells: Sequence[float], fired: int, factor: float, observation: str) -> Finding:
+    critical = config.gravity.critical
+    other = round(critical * factor, 3)
+    return Finding(
+        kind="threshold",
+        title=f"Review {CRITICAL}, which {'fires most of the time' if fired else 'never fires'}",
+        summary=f"{CRITICAL} ({quantity(critical)}) {observation}: a node exceeded it in {fired} of {len(wells)} "
+        f"ticks of governing. The evidence has a replay with {quantity(other)}. Do not change the limit "
+        "before you know whether the nodes or the limit are the problem.",
+        subjects=(CRITICAL,),
+        evidence={"threshold": {"setting": CRITICAL, "value": critical, "fired_ticks": fired, "ticks": len(wells)}},
+        what_if={CRITICAL: other},
+    )
+
+
+# Computes each KPI's trend: its first and last value, and its slope.
+
+TREND_TICKS = 60  # long enough for a significant slope, short enough for the end of a run alone
+
+
+def trends(record: RunRecord) -> dict[str, dict[str, Any]]:
+    """The trend of every KPI with data, as JSON values.
+
+    `mean` and `per_minute`, a least-squares slope, are those of the last 60 finite values; `healthy`, `critical` and
+    `side` are the limits, `margin` the distance of the mean from the healthy limit, positive on the healthy side, and
+    `status` that of the last value. These are null if the KPI has no limits.
+    """
+    by_kpi = {}
+    for name, kpi in record.catalogue.items():
+        values = zip(record.history.plant_time_s, record.history.values.get(name, ()), strict=False)
+        if points := [(at_s, value) for at_s, value in values if math.isfinite(value)]:
+            by_kpi[name] = _trend(kpi, np.array(points))
+    return by_kpi
+
+
+def margins(by_kpi: Mapping[str, Mapping[str, Any]]) -> dict[str, float]:
+    """The margins of the KPIs that have a limit."""
+    return {name: trend["margin"] for name, trend in by_kpi.items() if trend["margin"] is not None}
+
+
+def _trend(kpi: Kpi, points: Floats) -> dict[str, Any]:
+    times_s, values = points[-TREND_TICKS:].T
+    mean, last, limit = float(values.mean()), float(points[-1, 1]), kpi.limit
+    centred = times_s - times_s.mean()
+    spread = float(centred @ centred)
+    trend = {"unit": kpi.unit, "first": float(points[0, 1]), "last": last, "mean": mean}
+    trend |= {"per_minute": 60.0 * (float(centred @ values) / spread) if spread > 0 else 0.0}
+    if limit is None:
+        return trend | dict.fromkeys(("healthy", "critical", "side", "margin", "status"))
+    margin = mean - limit.healthy if limit.side is Side.AT_LEAST else limit.healthy - mean
+    limits = {"healthy": limit.healthy, "critical": limit.critical, "side": limit.side}
+    return trend | limits | {"margin": margin, "status": limit.status(last)}

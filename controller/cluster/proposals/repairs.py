@@ -1,0 +1,470 @@
+"""Finds what needs repair or another value: nodes, the budgets that keep them in service, and parameters.
+
+The nodes that need repair are repeated gravity wells, and those still isolated at the end. Nodes with the same cause
+share a finding: thirty nodes of a failed rack are one repair.
+"""
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import asdict, replace
+from typing import Any
+
+from controller.cluster.proposals.expected_effects import Confidence, Estimate, measured, not_estimated
+from controller.cluster.proposals.findings import Finding, Situation, span
+from controller.config.settings import Config
+from controller.system.doctor_findings import listed
+from controller.views.report.event_text import Vocabulary, changes, vocabulary
+from controller.views.report.run_record import Refused, RunRecord
+from controller.views.report.timeline import Blocked, Isolation, PlantCalendar, TrialSummary
+from controller.views.telemetry.counters import heaviest
+from metrics.haru import tuning
+from metrics.number_text import counted, quantity
+from metrics.observation import Parameters
+from state.action import Guard
+from state.journal.records import GRAY_BOX, POLICY
+from state.machine.event import EventKind
+from state.tuner import DIGITS, TUNABLE_KPIS, Change, HealingPolicy, propose
+
+# Finds the budgets that kept confirmed gravity wells in service, and estimates whether raising them would help.
+#
+# A limit is raised only as far as the refused isolations need, and to at most half of the nodes. If no value solves the
+# problem, or a replay of the run shows no difference, the proposal is to repair the nodes.
+
+SHARE_MAX = 0.5  # with half of the nodes isolated, the others no longer outvote them
+RATE_FACTOR = 2.0
+RATE_SHARE, RATE_PER_MINUTE = "isolation.rate_share", "isolation.rate_per_minute"
+RATE_WAIT_TICKS = 10  # a shorter wait for a token is what a rate limit is for
+
+_BUDGETS: Mapping[Guard, str] = {
+    Guard.BUDGET_CLUSTER: "isolation.cluster_fraction_max",
+    Guard.BUDGET_FRACTION: "isolation.fraction_max",
+    Guard.BUDGET_ABSOLUTE: "isolation.absolute_max",
+    Guard.QUORUM: "isolation.quorum",
+    Guard.EVIDENCE_NODES: "isolation.evidence_nodes_min",
+}
+
+
+def budget_findings(record: RunRecord, blocked: Sequence[Blocked], situation: Situation) -> Iterator[Finding]:
+    """Budgets that kept confirmed wells in service, with the lowest value that would have allowed their isolation.
+
+    Isolations that were blocked under another limit are no evidence about this one, nor are those before a proposed
+    change of the guard's limit was applied.
+    """
+    config, nodes = situation.config, record.nodes
+    blocked = [item for item in blocked if item.at_s >= situation.since("budget", item.guard)]
+    refusals = [
+        item for item in record.under_present_limits() if item.first_s >= situation.since("budget", item.latest.guard)
+    ]
+    for guard, path in _BUDGETS.items():
+        limit = getattr(config.isolation, path.partition(".")[2])
+        if limit is None:
+            continue  # the limit was set once, and is not any more
+        refusals_here = [item for item in _refused(refusals, guard) if math.isclose(item.latest.limit, limit)]
+        blocked_here = [item for item in blocked if item.guard == guard and math.isclose(item.limit, limit)]
+        if blocked_here or refusals_here:
+            yield _budget(guard, (path, limit), blocked_here, refusals_here, nodes)
+    delayed = [item for item in _refused(refusals, Guard.RATE) if item.longest >= RATE_WAIT_TICKS]
+    if delayed:
+        yield _rate(delayed, config, nodes)
+
+
+def _refused(refusals: Sequence[Refused], guard: Guard) -> list[Refused]:
+    return [item for item in refusals if item.latest.rule == "isolate" and item.latest.guard == guard]
+
+
+def _budget(
+    guard: Guard, setting: tuple[str, float], blocked: Sequence[Blocked], refusals: Sequence[Refused], nodes: int
+) -> Finding:
+    path, limit = setting
+    observed = [item.observed for item in blocked] + [item.worst for item in refusals]
+    subjects = sorted({item.subject for item in blocked} | {item.latest.subject for item in refusals})
+    names = listed(subjects)
+    reason = f"{path} ({quantity(limit)}) kept {names} from being isolated; the guard saw {span(observed)}."
+    repair = Finding(
+        kind="budget",
+        title=f"Repair {names}, which {path} keeps in service",
+        summary=f"{reason} Do not raise the limit that far: repair these nodes, or add healthy ones, so that the same "
+        "limit allows more isolations.",
+        subjects=(guard.value,),
+        evidence={"blocked": [item.as_dict() for item in blocked], "refusals": [item.as_dict() for item in refusals]},
+    )
+    simultaneous = max((item.together for item in refusals), default=1)
+    raised = _raised(guard, max(observed), simultaneous, nodes)
+    if raised is None:
+        return repair
+    allowed = "one more node of a cluster" if guard is Guard.BUDGET_CLUSTER and len(subjects) > 1 else "these nodes"
+    effect = f"{quantity(raised)} would allow IACE to isolate {allowed}; other guards may still refuse."
+    return _raise(repair, path, (limit, raised), reason, effect)
+
+
+def _rate(refused: Sequence[Refused], config: Config, nodes: int) -> Finding:
+    """The rate limit; the larger of its two settings applies."""
+    policy = config.isolation
+    names = listed(sorted({item.latest.subject for item in refused}))
+    by_share = policy.rate_share * nodes >= policy.rate_per_minute
+    path, limit = (RATE_SHARE, policy.rate_share) if by_share else (RATE_PER_MINUTE, policy.rate_per_minute)
+    per_minute = max(policy.rate_share * nodes, policy.rate_per_minute)
+    reason = (
+        f"{path} ({quantity(limit)}, at {nodes} nodes {quantity(per_minute)} isolations a minute) delayed the "
+        f"isolation of {names} by {span([float(item.longest) for item in refused])} ticks."
+    )
+    repair = Finding(
+        kind="budget",
+        title=f"Repair {names}, delayed by {path}",
+        summary=f"{reason} Repair these nodes: until they are isolated they serve, and affect others.",
+        subjects=(Guard.RATE.value,),
+        evidence={"refusals": [item.as_dict() for item in refused]},
+    )
+    raised = limit * RATE_FACTOR
+    if by_share and raised >= 1.0:
+        return repair
+    effect = f"At {quantity(raised)} nodes are isolated {RATE_FACTOR:g} times as fast."
+    return _raise(repair, path, (limit, raised), reason, effect)
+
+
+def _raise(repair: Finding, path: str, values: tuple[float, float], reason: str, effect: str) -> Finding:
+    """The proposal to raise a limit, or `repair` if a replay shows no difference."""
+    raised = quantity(values[1])
+    return replace(
+        repair,
+        title=f"Raise {path} to {raised}, or add nodes",
+        summary=f"{reason} {effect} Raise it only if the remaining nodes can carry the load; adding healthy nodes has "
+        "the same effect.",
+        settings={path: values},
+        risk=Confidence(
+            "medium", "more nodes may be isolated at the same time, or faster; the others must carry the load"
+        ),
+        instead=replace(
+            repair,
+            summary=f"{reason} A replay of this run with {raised} gave the same result, so there is no evidence that "
+            "raising it would help: repair these nodes, or add healthy ones.",
+        ),
+    )
+
+
+def _raised(guard: Guard, observed: float, simultaneous: int, nodes: int) -> float | None:
+    """The lowest limit at which the guard allows the isolations, None if the limit should not be raised.
+
+    The observed value includes the next node to isolate. If the guard refused several nodes at the same time, their
+    number is added; for a cluster's budget only the next one, because their clusters are unknown here.
+    """
+    if guard is Guard.BUDGET_ABSOLUTE:
+        return int(observed) + simultaneous - 1
+    if guard not in (Guard.BUDGET_CLUSTER, Guard.BUDGET_FRACTION):
+        return None  # too few active or trusted nodes for the quorum or the evidence: no limit solves that
+    more = (simultaneous - 1) / nodes if guard is Guard.BUDGET_FRACTION and nodes else 0.0
+    needed = math.ceil(round((observed + more) * 1e4, 6)) / 1e4
+    return needed if needed <= SHARE_MAX else None
+
+
+def node_findings(record: RunRecord, isolations: Sequence[Isolation], situation: Situation) -> Iterator[Finding]:
+    """Nodes that repeatedly became wells, and nodes still isolated at the end, unless they are already proposed.
+
+    Only isolations by the policy are evidence, since operators have their own reasons. A node whose isolation did not
+    help is not the one to repair. Isolations before a longer back-off was proposed and applied for a node do not count,
+    so the back-off is not raised again before a node has returned under the new one.
+    """
+    by_node: dict[str, list[Isolation]] = {}
+    for isolation in isolations:
+        is_evidence = isolation.by == POLICY and isolation.probe is None and isolation.helped is not False
+        is_recent = isolation.intended_at_s >= situation.since("node", _again(isolation.node))
+        if is_evidence and isolation.verified and is_recent:
+            by_node.setdefault(isolation.node, []).append(isolation)
+    already_proposed = {name for kind, name in situation.already_proposed if kind == "node"}
+    returning: list[list[Isolation]] = []
+    still_isolated: dict[str, list[Isolation]] = {}
+    for node, isolations_of_node in by_node.items():
+        if _again(node) in already_proposed or (len(isolations_of_node) == 1 and node in already_proposed):
+            continue
+        if len(isolations_of_node) > 1:
+            returning.append(isolations_of_node)
+        elif isolations_of_node[-1].out:
+            still_isolated.setdefault(heaviest(isolations_of_node[-1].components), []).append(isolations_of_node[-1])
+    if returning:
+        in_force_s = max((at_s for (kind, _), at_s in situation.since_s.items() if kind == "node"), default=-math.inf)
+        yield _returning(returning, situation.config, in_force_s)
+    yield from (_still_out(cause, group, record.calendar) for cause, group in still_isolated.items())
+
+
+def _again(node: str) -> str:
+    return f"{node} again"
+
+
+def _returning(by_node: Sequence[Sequence[Isolation]], config: Config, in_force_s: float) -> Finding:
+    """Nodes of which each was isolated more than once; a longer back-off helps against all of them.
+
+    `in_force_s` is the time since which the present back-off applies, if it was proposed.
+    """
+    nodes = [isolations[-1].node for isolations in by_node]
+    if len(by_node) == 1:
+        (isolations,) = by_node
+        state = "still isolated at the end" if isolations[-1].out else "back in service at the end"
+        description = f"{nodes[0]} of {isolations[-1].cluster} was isolated {len(isolations)} times and {state}"
+    else:
+        times = [float(len(isolations)) for isolations in by_node]
+        still_isolated = sum(isolations[-1].out for isolations in by_node)
+        description = (
+            f"{listed(nodes)} were isolated {span(times)} times each, and {still_isolated} of {len(nodes)} "
+            "are still isolated at the end"
+        )
+    pronoun, is_repaired = ("it", "it is repaired") if len(nodes) == 1 else ("them", "they are repaired")
+    base = config.isolation.backoff_base_s
+    longer = min(config.isolation.backoff_max_s, 2 * base)
+    repair = Finding(
+        kind="node",
+        title=f"Repair or replace {listed(nodes)}",
+        summary=f"{description}; isolation does not repair {pronoun}.",
+        subjects=tuple(map(_again, nodes)),
+        evidence={"isolations": [isolation.as_dict() for isolations in by_node for isolation in isolations]},
+        nodes=tuple(nodes),
+    )
+    tried = any(sum(isolation.intended_at_s >= in_force_s for isolation in isolations) > 1 for isolations in by_node)
+    if longer <= base or not tried:
+        return repair
+    return replace(
+        repair,
+        summary=f"{repair.summary} Until {is_repaired}, a longer back-off keeps the service free of their returns.",
+        settings={"isolation.backoff_base_s": (base, longer)},
+        risk=Confidence("low", "isolated nodes stay out longer; the number of isolated nodes is still limited"),
+        instead=repair,
+    )
+
+
+def _still_out(cause: str, isolations: Sequence[Isolation], calendar: PlantCalendar) -> Finding:
+    """Nodes that were isolated once, for the same cause, and have not returned."""
+    nodes = [isolation.node for isolation in isolations]
+    ends_s = [isolation.until_s for isolation in isolations]
+    end = f"{span(ends_s)} s" if calendar.unix_s(max(ends_s)) is None else calendar.text_to_hash(max(ends_s))
+    if len(isolations) == 1:
+        description = f"{nodes[0]} of {isolations[0].cluster} was isolated ({isolations[0].reason}) and was"
+        outlook = "It is restored automatically once it has recovered."
+    else:
+        gravities = span([isolation.gravity for isolation in isolations])
+        description = (
+            f"{len(nodes)} nodes were isolated, mainly for their {cause} (|g| {gravities}: {listed(nodes)}), and were"
+        )
+        outlook = "Each is restored automatically once it has recovered."
+    return Finding(
+        kind="node",
+        title=f"Repair {listed(nodes)}",
+        summary=f"{description} still isolated at the end, until {end} unless renewed. {outlook}",
+        subjects=tuple(nodes),
+        evidence={"isolations": [isolation.as_dict() for isolation in isolations]},
+        nodes=tuple(nodes),
+    )
+
+
+# Proposes parameters: those that trials have improved, and those worth a trial for KPIs outside their limits.
+#
+# With an identified environment, a trial has the parameters for which the gray box predicts the best result within
+# reach; without one, the next step of the fixed-step rule, with an estimate only if a trial of this run measured one.
+# If the KPIs are no evidence about the parameters, the finding gives the reason instead.
+
+_SMALL_FACTOR = math.exp(tuning.DEFAULT_POLICY.reach)  # of the largest change while the limits hold
+
+
+def kept_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: Situation) -> Iterator[Finding]:
+    """The parameters that trials have improved, from the first to the current value, unless they were changed back."""
+    parameters = situation.parameters
+    if parameters is None:
+        return
+    helped = {
+        item.event.data["trial"]
+        for item in record.events
+        if item.event.kind is EventKind.TRIAL_KEPT
+        and (item.event.data.get("healed") or item.event.data.get("improved"))
+    }
+    kept_trials: list[TrialSummary] = []
+    values: Mapping[str, float] = parameters.as_dict()
+    for trial in reversed(trials):
+        if trial.outcome == "kept" and trial.trial in helped and trial.after == values:
+            kept_trials.insert(0, trial)
+            values = trial.before
+    if not kept_trials:
+        return
+    old, new = kept_trials[0].before, kept_trials[-1].after
+    numbers = ", ".join(str(trial.trial) for trial in kept_trials)
+    trials_kept = f"trial{'' if len(kept_trials) == 1 else 's'} {numbers}"
+    estimate = measured(
+        [(kept_trials[0].baseline, kept_trials[-1].measured or {})],
+        f"measured before and after {trials_kept} of this run, including the effect of all other changes in that time",
+    )
+    if estimate.worse:
+        return
+    changed, change_text = _changed(old, new), changes(old, new)
+    effects = {
+        name: situation.predicted(record, replace(parameters, **{name: before}), parameters, in_force=True)
+        for name, (before, _) in changed.items()
+        if situation.environment is not None
+    }
+    yield Finding(
+        kind="parameters",
+        title=f"Keep {change_text}",
+        summary=f"{trials_kept.capitalize()} improved the KPIs with {change_text}. "
+        "Make this the plant's default, or a restart of the plant undoes it.",
+        subjects=tuple(f"{name} {value!r} kept" for name, (_, value) in changed.items()),
+        parameters=changed,
+        estimate=estimate,
+        each=effects,
+        evidence={"trials": [asdict(trial) for trial in kept_trials]},
+        conditions=parameters,
+        in_force=True,
+    )
+
+
+def step_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: Situation) -> Iterator[Finding]:
+    """The parameters worth a trial for KPIs that ended outside their limits, or the reason why there are none.
+
+    If healing has given up, its reason is reported.
+    """
+    given_up = list(_exhausted(record, situation))
+    yield from given_up
+    if not situation.unhealthy:
+        return
+    terms = vocabulary(record.system)
+    obstacle = _obstacle(situation, terms) or (_untunable(situation) if terms.tunable else None)
+    change = None
+    if obstacle is None and situation.parameters is not None:
+        change = _next_step(trials, situation, situation.parameters)
+    if change is not None and situation.parameters is not None:
+        yield _try(record, change, situation.parameters, trials, situation)
+    elif not given_up:
+        names = ", ".join(situation.unhealthy)
+        yield Finding(
+            kind="kpi",
+            title=f"{names} outside limits",
+            summary=_untreatable_kpis(names, obstacle, terms),
+            subjects=("limits",),
+            evidence={"unhealthy": list(situation.unhealthy)},
+            passing=bool(situation.under_way),
+        )
+
+
+def _untunable(situation: Situation) -> str | None:
+    """Why no parameter can be changed for these KPIs, None if one can."""
+    if situation.parameters is None:
+        return "the plant does not show its parameters"
+    if not situation.settable:
+        return "the plant's parameters cannot be changed"
+    if not TUNABLE_KPIS.keys() & set(situation.unhealthy):
+        return "no coupling affects these KPIs"
+    return None if situation.contradiction is None else str(situation.contradiction)
+
+
+def _untreatable_kpis(names: str, obstacle: str | None, terms: Vocabulary) -> str:
+    """Advice about KPIs outside their limits if no parameter can help."""
+    if terms.tunable:
+        reason = obstacle or "nothing within reach is expected to help"
+        return (
+            f"{names} ended outside limits, but IACE proposes no change of the couplings, because {reason}. Solve "
+            "that, or find what changed in the plant's environment."
+        )
+    shared = "look at what all nodes share: a database, a release, the network, the load."
+    if obstacle:
+        return f"{names} ended outside limits, and {obstacle}. Solve that, or {shared}"
+    return f"{names} ended outside limits, and no node was confirmed as far worse than its peers: {shared}"
+
+
+def _exhausted(record: RunRecord, situation: Situation) -> Iterator[Finding]:
+    """Report that healing has no more parameters to try, with its reason, unless the KPIs have recovered."""
+    last = None
+    for item in record.events:
+        if item.event.kind is EventKind.HEALING_EXHAUSTED:
+            last = item
+        elif item.event.kind is EventKind.TRIAL_KEPT and item.event.data.get("healed"):
+            last = None
+    if last is None:
+        return
+    data: Mapping[str, Any] = last.event.data
+    until_s = float(data["until_s"])
+    is_over = situation.now_s >= until_s
+    if not situation.unhealthy and is_over:
+        return
+    format_time = record.calendar.text_to_hash
+    next_attempt = "It may try again" if is_over else f"It tries nothing before {format_time(until_s)}"
+    moments = [{"seq": last.seq, "at_s": last.event.at_s, **data}]
+    yield Finding(
+        kind="kpi",
+        title="Solve what healing could not",
+        summary=f"Healing gave up at {format_time(last.event.at_s)}: {data['reason']}. {next_attempt}. "
+        "Change what the reason names.",
+        subjects=("healing",),
+        evidence={"unhealthy": list(situation.unhealthy), "moments": moments},
+    )
+
+
+def _try(
+    record: RunRecord, change: Change, parameters: Parameters, trials: Sequence[TrialSummary], situation: Situation
+) -> Finding:
+    old_values, new_values = parameters.as_dict(), change.parameters.as_dict()
+    changed = _changed(old_values, new_values)
+    alike = [trial for trial in trials if trial.direction == change.direction]
+    windows = [(trial.baseline, trial.measured) for trial in alike if trial.measured is not None]
+    each: dict[str, Estimate] = {}
+    if situation.environment is not None:
+        estimate = situation.predicted(record, parameters, change.parameters)
+        each = {
+            name: situation.predicted(record, parameters, replace(parameters, **{name: new}))
+            for name, (_, new) in changed.items()
+        }
+        rule = "the gray box's best prediction within reach"
+    else:
+        estimate = not_estimated("no trial of this run changed the parameters in this direction")
+        if windows:
+            estimate = measured(windows, f"mean of {counted(len(windows), 'trial')} of this run in the same direction")
+        rule = f"the next step of the fixed-step rule, {change.direction.replace('_', ' ')}"
+    factor = max(math.exp(abs(math.log(new / old))) if old > 0 < new else math.inf for old, new in changed.values())
+    return Finding(
+        kind="parameters",
+        title=f"Try {changes(old_values, new_values)}",
+        summary=f"{', '.join(situation.unhealthy)} ended outside limits. Proposed is {rule}: "
+        f"{changes(old_values, new_values)}. IACE tries it, compares the KPIs with the time before, and rolls it back "
+        "unless it helps.",
+        parameters=changed,
+        subjects=tuple(f"{name} {'up' if new > old else 'down'}" for name, (old, new) in changed.items()),
+        estimate=estimate,
+        each=each,
+        risk=Confidence(
+            "low" if factor <= _SMALL_FACTOR else "medium",
+            f"the largest change is by a factor of {factor:.3g}; a trial is aborted outside the hard limits and rolled "
+            "back unless it helps, and one trial is open at a time",
+        ),
+        evidence={"unhealthy": list(situation.unhealthy), "trials": list(map(asdict, alike))},
+        conditions=parameters,
+        direction=change.direction,
+    )
+
+
+def _next_step(trials: Sequence[TrialSummary], situation: Situation, parameters: Parameters) -> Change | None:
+    """The parameters that the gray box or, without an environment, the fixed-step rule would try next."""
+    if situation.environment is None:
+        closed = [trial for trial in trials if trial.outcome != "open"]
+        return propose(
+            HealingPolicy(step=situation.config.healing.step),
+            parameters,
+            tuple(situation.unhealthy),
+            last_direction=closed[-1].direction if closed else "",
+            last_kept=bool(closed) and closed[-1].outcome == "kept",
+        )
+    proposal = tuning.propose(situation.environment, parameters, violating=True, trust=situation.trust)
+    if proposal is None:
+        return None
+    current = parameters.as_dict()
+    values = {
+        name: old if math.isclose(value, old, rel_tol=10.0**-DIGITS) else round(value, DIGITS)
+        for (name, value), old in zip(proposal.parameters.as_dict().items(), current.values(), strict=True)
+    }
+    return Change(GRAY_BOX, Parameters.parse(values), proposal.reason)
+
+
+def _obstacle(situation: Situation, terms: Vocabulary) -> str | None:
+    """Why the KPIs are no evidence about the couplings now, None if they are."""
+    if situation.under_way:
+        return f"{situation.under_way} is under way"
+    if situation.doubted:
+        return terms.doubted
+    return f"{listed(situation.wells)} {terms.still_bad}" if situation.wells else None
+
+
+def _changed(old: Mapping[str, float], new: Mapping[str, float]) -> dict[str, tuple[float, float]]:
+    return {name: (old[name], value) for name, value in new.items() if old.get(name) != value}

@@ -1,0 +1,616 @@
+"""Checks all invariants of the simulation, independently of the controller's own reports.
+
+The simulated world reports what became durable, what was sent, and what the plant did and showed; the process reports
+its start and end. The oracle raises `ViolatedError` if an invariant does not hold, which ends the simulation.
+"""
+
+import json
+import math
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from controller.cluster.simulation.evidence import EvidenceRecord, Intended, ObservedFacts, TickView, ViolatedError
+from controller.cluster.simulation.faults import SimClock
+from controller.cluster.simulation.network import Effect, Message
+from metrics.gravity.node_comparison import DISAGREEMENT_MAX
+from metrics.haru.plant_model import Bias, Environment, predict
+from metrics.observation import PARAMETER_BOUNDS, Observation, Parameters
+from state.action import Guard
+from state.governor import Governor
+from state.journal.journal import restored
+from state.journal.records import OUT, POLICY, DurableState
+from state.journal.replay import apply
+from state.machine.event import Event, EventKind, Phase, PhaseMachine
+from state.nodes.isolation import IsolationPolicy
+from state.tuner import HealingPolicy
+
+if TYPE_CHECKING:
+    from controller.cluster.simulation.network import Core
+
+LAG_MAX_S = 10.0
+SLACK_S = 1e-6
+ACTIONS = frozenset({EventKind.ISOLATION_INTENDED, EventKind.RESTORATION_INTENDED, EventKind.TRIAL_STARTED})
+UNDONE = frozenset({EventKind.ISOLATION_FAILED, EventKind.ACTION_ABANDONED})
+
+
+class JournalChecks:
+    """Watches the disk.
+
+    Args:
+        facts: what has been observed.
+        on_event: called with each event.
+        tick_s: between the plant's ticks.
+
+    Attributes:
+        shadow: the durable state, replayed from the synced events.
+        events: number of events so far.
+    """
+
+    def __init__(self, facts: ObservedFacts, on_event: Callable[[Event], None], *, tick_s: float) -> None:
+        self.shadow = DurableState(PhaseMachine(daemon=True))
+        self.events = 0
+        self._facts, self._on_event, self._tick_s = facts, on_event, tick_s
+        self._returns: tuple[object, int] = (None, 0)  # an observation, and the nodes readmitted by the policy in it
+        self._at_s = 0.0
+        self._lost_s = -math.inf  # by how much the governor's time is behind true time; this never shrinks
+        self._tokens: tuple[float, float] | None = None  # tokens left, and the time of that count
+        self._pause_until_s = 0.0
+        self._isolated: dict[str, tuple[float, float]] = {}  # start and minimum duration of each isolation
+        self._offences: dict[str, int] = {}
+        self._isolating: dict[str, tuple[str, str]] = {}  # node and author of each pending isolation, by key
+        self._overruled: dict[str, list[str]] = {}  # guards that operators have just overruled, by node
+
+    def synced(self, rows: Sequence[tuple[Any, ...]]) -> None:
+        """Check rows that have become durable."""
+        events = [(epoch, _event(body)) for _, epoch, body, *_ in rows]
+        self._overruled = _overruled([event for _, event in events])
+        for epoch, event in events:
+            self.events += 1
+            if epoch < self._facts.epoch:
+                raise ViolatedError("epochs_never_decrease", f"{event.kind} of epoch {epoch} after {self._facts.epoch}")
+            self._facts.epoch = epoch
+            self._time(event)
+            self._check(event)
+            if event.kind is EventKind.ISOLATION_FAILED:
+                self._failed(event)
+            self._facts.note(event)
+            self._on_event(event)
+            if event.kind is EventKind.SNAPSHOT:
+                snapshot = restored(event.data["state"], daemon=True)
+                if snapshot.snapshot() != self.shadow.snapshot():
+                    raise ViolatedError("replay_gives_the_state", "a snapshot is not what its events give")
+            else:
+                apply(self.shadow, event)
+
+    def _time(self, event: Event) -> None:
+        """The governor's time never goes back, nor runs faster than true time, despite clock steps and restarts."""
+        if event.at_s < self._at_s:
+            raise ViolatedError("time_is_monotonic", f"{event.kind} at {event.at_s} s after {self._at_s} s")
+        self._at_s = event.at_s
+        if self._facts.tick_s is None:
+            return  # the age of the data is unknown until the plant was observed
+        lost_s = self._facts.tick_s - event.at_s
+        if lost_s < self._lost_s - SLACK_S:
+            gained_s = self._lost_s - lost_s
+            raise ViolatedError("timers_ignore_clock_steps", f"{event.kind}: the governor's time gained {gained_s:g} s")
+        self._lost_s = max(self._lost_s, lost_s)
+
+    def _check(self, event: Event) -> None:
+        data: Any = event.data
+        if event.kind in ACTIONS:
+            self._may_act(event)
+        match event.kind:
+            case EventKind.ISOLATION_INTENDED:
+                self._isolation(event)
+            case EventKind.RESTORATION_INTENDED if data["by"] == POLICY and self._facts.evidence.any_node_serves:
+                self._backoff(event)
+                self._pace()
+            case EventKind.OFFENCE_FORGIVEN:
+                self._offences[data["node"]] -= 1
+            case EventKind.NODE_FORGOTTEN:
+                del self._offences[data["node"]]
+            case EventKind.ISOLATION_VERIFIED:
+                self._isolating.pop(data["key"], None)
+            case EventKind.PAUSE_REQUESTED:
+                self._pause_until_s = data["until_clock_s"]
+            case EventKind.RESUMED:
+                self._resumed()
+        if event.kind in UNDONE and data["key"] in self._isolating:
+            node, actor = self._isolating.pop(data["key"])
+            self._offences[node] -= actor == POLICY
+
+    def _resumed(self) -> None:
+        """A pause lasts as long as requested, by true time, despite plant restarts and changes of the plant's clock."""
+        now_s = self._facts.now_s
+        if now_s < self._pause_until_s - SLACK_S and "resume" not in self._facts.commands:
+            raise ViolatedError("pause_is_kept", f"it ended at {now_s} s, not at {self._pause_until_s} s")
+        self._facts.commands = [name for name in self._facts.commands if name != "resume"]
+
+    def _may_act(self, event: Event) -> None:
+        facts = self._facts
+        if facts.paused:
+            raise ViolatedError("pause_is_kept", f"{event.kind} in an acknowledged pause")
+        policy, by_hand = facts.policy, self._overruled.get(str(event.data.get("node")), ())
+        node: Any = event.data.get("node")
+        if self._facts.evidence.storm(policy, facts.now_s, node) and Guard.STORM not in by_hand:
+            raise ViolatedError("storms_are_no_evidence", f"{event.kind} while the field is suspect")
+        if self._facts.evidence.lag_s > LAG_MAX_S:
+            raise ViolatedError(
+                "evidence_is_fresh", f"{event.kind} on a tick that lags by {self._facts.evidence.lag_s:g} s"
+            )
+
+    def _isolation(self, event: Event) -> None:
+        data: Any = event.data
+        policy, node, actor = self._facts.policy, str(data["node"]), str(data["by"])
+        if actor == POLICY:
+            bad = self._facts.evidence.bad_ticks(node, policy.gravity_critical)
+            if bad < policy.confirm_ticks or not self._facts.evidence.shows_active(node):
+                raise ViolatedError("isolations_need_evidence", f"{node} was to be isolated after {bad} bad ticks")
+        self._counted(node)
+        offences = self._offences[node] = self._offences.get(node, 0) + (actor == POLICY)
+        if data["offence"] != offences:
+            raise ViolatedError("offences_are_kept", f"{node}: offence {data['offence']}, counted {offences}")
+        least_s = min(policy.backoff_max_s, policy.backoff_base_s * max(1, offences))
+        if data["backoff_s"] < least_s - SLACK_S:
+            raise ViolatedError("backoff_is_kept", f"{node}: back-off {data['backoff_s']} s, at least {least_s} s")
+        self._isolated[node] = (event.at_s, float(data["backoff_s"]))
+        self._isolating[str(data["key"])] = (node, actor)
+        self._spend_token(event)
+
+    def _failed(self, event: Event) -> None:
+        """With operators at work, only an action that the plant refused or did not answer counts as a failure."""
+        data, view = event.data, self._facts.evidence.latest
+        if view is not None and view.held is not None and data["key"] not in self._facts.failed:
+            raise ViolatedError("operator_actions_are_no_failures", f"{data['key']}: {data['reason']}")
+
+    def _counted(self, node: str) -> None:
+        """Budgets and quorum refer to the nodes that could serve now, including those that operators have drained."""
+        view, policy = self._facts.evidence.latest, self._facts.policy
+        if view is None or node not in view.topology.index:
+            return
+        topology, isolated = view.topology, np.zeros(len(view.topology.nodes), dtype=np.bool_)
+        names = topology.index.keys() & {node, *self.shadow.out_of_service()}
+        isolated[[topology.index[name] for name in names]] = True
+        available = isolated | view.active
+        in_cluster = topology.cluster_of == topology.cluster_of[topology.index[node]]
+        size, isolated_here = (int(np.count_nonzero(nodes & in_cluster)) for nodes in (available, isolated))
+        total, isolated_max = int(np.count_nonzero(isolated)), policy.fraction_max * int(np.count_nonzero(available))
+        allowed = min(policy.cluster_fraction_max * size, size - policy.quorum)
+        if total > min(isolated_max, policy.absolute_max or math.inf) + SLACK_S or isolated_here > allowed + SLACK_S:
+            raise ViolatedError("unavailable_nodes_count", f"{node}: {total} nodes out, {isolated_here} of {size} here")
+
+    def _backoff(self, event: Event) -> None:
+        node = str(event.data["node"])
+        since_s, backoff_s = self._isolated[node]
+        if event.at_s - since_s < backoff_s - SLACK_S:
+            raise ViolatedError("backoff_is_kept", f"{node} returned after {event.at_s - since_s} s of {backoff_s} s")
+
+    def _pace(self) -> None:
+        """Per tick no more nodes are readmitted than may be isolated in that time, but at least one."""
+        policy = self._facts.policy
+        per_minute = max(policy.rate_per_minute, policy.rate_share * self._facts.nodes)
+        # A controller that was halted may process two ticks in quick succession, or the same tick again later.
+        evidence = self._facts.evidence
+        latest_tick = (evidence.received_s, None if evidence.latest is None else evidence.latest.tick)
+        count = 1 + (self._returns[1] if self._returns[0] == latest_tick else 0)
+        self._returns = (latest_tick, count)
+        if count > max(1.0, per_minute / 60.0 * self._tick_s) + SLACK_S:
+            raise ViolatedError("readmissions_are_limited", f"{count} nodes were readmitted in one tick")
+
+    def _spend_token(self, event: Event) -> None:
+        policy = self._facts.policy
+        scaled = policy.rate_share * self._facts.nodes
+        burst, per_minute = max(policy.burst, scaled), max(policy.rate_per_minute, scaled)
+        tokens, at_s = self._tokens or (burst, event.at_s)
+        tokens = min(burst, tokens + per_minute / 60.0 * (event.at_s - at_s)) - 1.0
+        if tokens < -SLACK_S:
+            raise ViolatedError("rate_is_kept", f"{event.data['node']}: {tokens:.3f} tokens left")
+        self._tokens = (tokens, event.at_s)
+
+
+def _event(body: str) -> Event:
+    fields = json.loads(body)
+    return Event(EventKind(fields["kind"]), fields["at_s"], fields["data"])
+
+
+def _overruled(events: Sequence[Event]) -> dict[str, list[str]]:
+    """The guards that accepted commands have overruled, as recorded in these commands, by node."""
+    commands: list[Any] = [event.data for event in events if event.kind is EventKind.COMMANDED]
+    return {data["asked"]["node"]: data["overruled"] for data in commands if "overruled" in data}
+
+
+# Checks the invariants of parameters: the last good values are known and restored, and no step is too large.
+#
+# A controller that crashes during a trial must be able to roll it back: the values before the trial are the good ones.
+# At the end of a trial the plant must have the reported values, even after restarts.
+
+FACTOR_MAX = math.exp(0.70)  # by which a coupling may change in one trial: the widest range, above the fixed step
+ROUNDING = 1e-5
+COUPLINGS = ("lambda1", "lambda2")
+
+Values = Mapping[str, float]
+
+
+class ParameterChecks:
+    """Checks trials, in the journal and at the plant.
+
+    Args:
+        core: the plant.
+        policy: the healing policy.
+    """
+
+    def __init__(self, core: "Core", policy: HealingPolicy) -> None:
+        self._core, self._policy = core, policy
+        self._good: Values | None = core.parameters.as_dict()  # None: unknown until the next trial
+        self._restarts = core.restarts
+        self._from: Values = {}
+        self._to: Values = {}
+        self._intended: dict[str, Values] = {}
+        self._tokens: tuple[float, float] = (policy.burst, 0.0)  # trials left, and the time of that count
+
+    def durable(self, event: Event) -> None:
+        """Check an event that has become durable."""
+        data: Any = event.data
+        match event.kind:
+            case EventKind.TRIAL_STARTED:
+                self._start(event)
+            case EventKind.ROLLBACK_INTENDED:
+                if data["to"] != self._from:
+                    raise ViolatedError("last_good_is_restored", f"{data['key']}: {data['to']}, good is {self._from}")
+                self._intended[str(data["key"])] = data["to"]
+            case EventKind.TRIAL_KEPT:
+                self._end(self._to)
+            case EventKind.TRIAL_ROLLED_BACK:
+                self._end(self._from)
+            case EventKind.ROLLBACK_FAILED:
+                self._good = None
+
+    def sent(self, key: str, parameters: Parameters | None) -> None:
+        """Parameters, if any, are sent only as intended under this key."""
+        if parameters is not None and parameters.as_dict() != self._intended.get(key):
+            raise ViolatedError("intents_precede_requests", f"{key} has {parameters}, not {self._intended.get(key)}")
+
+    def at_rest(self) -> None:
+        """With no trial open the plant has the last good parameters."""
+        self._notice_restart()
+        if self._good is not None and self._core.parameters.as_dict() != self._good:
+            raise ViolatedError("last_good_is_restored", f"{self._core.parameters} at rest, good is {self._good}")
+
+    def _start(self, event: Event) -> None:
+        data: Any = event.data
+        self._notice_restart()
+        self._from, self._to = data["from"], data["to"]
+        if self._good is not None and self._from != self._good:
+            raise ViolatedError("last_good_is_known", f"{data['key']}: from {self._from}, good is {self._good}")
+        self._good = self._from
+        self._intended[str(data["key"])] = self._to
+        for name in COUPLINGS:
+            factor = self._to[name] / self._from[name]
+            if max(factor, 1.0 / factor) > FACTOR_MAX + ROUNDING:
+                raise ViolatedError("steps_are_small", f"{data['key']}: {name} times {factor:g}")
+        if abs(self._to["alpha"] - self._from["alpha"]) > self._policy.alpha_step + ROUNDING:
+            raise ViolatedError("steps_are_small", f"{data['key']}: alpha {self._from['alpha']} to {self._to['alpha']}")
+        tokens, at_s = self._tokens
+        tokens = self._policy.tokens(tokens, event.at_s - at_s) - 1.0
+        if tokens < -ROUNDING:
+            raise ViolatedError("rate_is_kept", f"{data['key']}: {tokens:.3f} trials left")
+        self._tokens = (tokens, event.at_s)
+
+    def _end(self, expected: Values) -> None:
+        self._notice_restart()
+        if self._good is None:
+            return
+        self._good = expected
+        if self._core.parameters.as_dict() != expected:
+            raise ViolatedError("last_good_is_known", f"{expected} in the journal, not {self._core.parameters}")
+
+    def _notice_restart(self) -> None:
+        """A restarted plant may have other parameters than before."""
+        if self._restarts != self._core.restarts:
+            self._restarts, self._good = self._core.restarts, None
+
+
+# Checks the invariants of all requests to the plant.
+
+EVIDENCE_MAX_S = 10.0
+IN_A_PAUSE = frozenset({"renew", "rollback"})
+# These keep or restore earlier values, or are verified immediately.
+WITHOUT_FRESH_EVIDENCE = frozenset({"renew", "apply", "rollback"})
+SLACK = 1e-9
+
+
+class PlantChecks:
+    """Checks the requests sent, and their effects on the plant.
+
+    Args:
+        facts: what has been observed.
+        core: the plant.
+        key_prefix: prefix of the controller's idempotency keys at the plant.
+
+    Attributes:
+        effects: number of requests that the plant has executed.
+        parameters: the checks of parameters.
+    """
+
+    def __init__(self, facts: ObservedFacts, core: "Core", key_prefix: str) -> None:
+        self._facts, self._core, self._prefix = facts, core, key_prefix
+        self.parameters = ParameterChecks(core, HealingPolicy())
+        self._done: Counter[tuple[int, str]] = Counter()
+        self._ours: set[str] = set()
+        self.effects = 0
+
+    def sent(self, message: Message) -> None:
+        """A request must respect pauses, and must be based on fresh evidence, at the moment it is sent."""
+        if self._claims(message):
+            if message.epoch != self._facts.epoch or message.parameters != self._core.parameters:
+                raise ViolatedError("intents_precede_requests", f"{message.key} concerns no isolation")
+            return
+        intent = self._intent(message)
+        self.parameters.sent(message.key.removeprefix(self._prefix), message.parameters)
+        if message.node and self._facts.evidence.shows_held(message.node):
+            raise ViolatedError("operator_drains_are_respected", f"{message.key}: {message.node} was drained by others")
+        if self._facts.paused and intent.action not in IN_A_PAUSE:
+            raise ViolatedError("pause_is_kept", f"{message.key} ({intent.action}) was sent in an acknowledged pause")
+        age_s = self._facts.now_s - self._facts.evidence.received_s
+        if intent.action not in WITHOUT_FRESH_EVIDENCE and age_s > EVIDENCE_MAX_S + SLACK:
+            raise ViolatedError("evidence_is_fresh", f"{message.key} was sent on evidence {age_s:.0f} s old")
+
+    def failed(self, message: Message) -> None:
+        """A request failed or was not answered."""
+        self._facts.failed.add(message.key.removeprefix(self._prefix))
+
+    def executed(self, effect: Effect) -> None:
+        """The plant has executed one of the controller's requests."""
+        self.effects += 1
+        message, key = effect.message, (effect.restarts, effect.message.key)
+        self._done[key] += 1
+        if self._done[key] > 1:
+            raise ViolatedError("one_effect_per_key", f"{message.key} had {self._done[key]} effects")
+        if message.epoch < effect.epoch_before:
+            raise ViolatedError(
+                "stale_epochs_are_fenced", f"{message.key}: {message.epoch} after {effect.epoch_before}"
+            )
+        if message.parameters is not None:
+            self._within_bounds(message.key, message.parameters.as_dict())
+        self.forget_returned()
+        if self._claims(message):
+            return
+        intent = self._intent(message)
+        if message.action == "isolate" and effect.changed:
+            self._ours.add(message.node)
+            if intent.action != "renew":  # which keeps an isolation, perhaps one of another policy
+                self._within_budgets(message, intent)
+
+    def forget_returned(self) -> None:
+        """Forget isolations of nodes that are active again."""
+        if self._ours:
+            self._ours &= self._core.out
+
+    def _claims(self, message: Message) -> bool:
+        """Whether the request only announces the epoch."""
+        return message.action == "apply" and message.key == f"{self._prefix}{message.epoch}/claim"
+
+    def _intent(self, message: Message) -> Intended:
+        intent = self._facts.intents.get(message.key.removeprefix(self._prefix))
+        if intent is None:
+            raise ViolatedError("intents_precede_requests", f"{message.key} reached the plant without a durable intent")
+        return intent
+
+    def _within_bounds(self, key: str, values: dict[str, float]) -> None:
+        for name, (low, high) in PARAMETER_BOUNDS.items():
+            if not low <= values[name] <= high:
+                raise ViolatedError("parameters_within_bounds", f"{key}: {name} = {values[name]}")
+
+    def _within_budgets(self, message: Message, intent: Intended) -> None:
+        members, policy = self._core.cluster_of, intent.policy
+        isolated = len(self._ours)
+        isolated_here = sum(members[node] == members[message.node] for node in self._ours)
+        for name, count, allowed in (
+            ("fraction_max", isolated, policy.fraction_max * intent.nodes),
+            ("absolute_max", isolated, policy.absolute_max or math.inf),
+            ("cluster_fraction_max", isolated_here, policy.cluster_fraction_max * intent.members),
+            ("quorum", isolated_here, intent.members - policy.quorum),
+        ):
+            if count > allowed + SLACK:
+                raise ViolatedError("budgets_hold", f"{message.key}: {count} isolated, {name} allows {allowed:g}")
+
+
+# Checks that the plant model learns nothing from false evidence, and that no trial is based on a wrong model.
+#
+# The checks use the ticks as produced, not the controller's view of them. A plant without phases has no model to check.
+
+ERROR_MAX = 0.10  # difference between predicted and measured coherence with which a trial may begin
+
+
+class ModelChecks:
+    """Checks the identified environment during one run of the process."""
+
+    def __init__(self) -> None:
+        self._latest: TickView | None = None
+        self._environment: Environment | None = None
+
+    def assessed(self, view: TickView, environment: Environment | None) -> None:
+        """Check the controller's model of the plant after a tick."""
+        doubted_before = self._latest is not None and self._latest.disagreement > DISAGREEMENT_MAX
+        changed = environment != self._environment
+        self._latest, self._environment = view, environment
+        # In the first such tick the model may still undo what it has learned shortly before.
+        if changed and doubted_before and view.disagreement > DISAGREEMENT_MAX:
+            raise ViolatedError("doubted_evidence_is_not_learned", f"the model changed at tick {view.tick}")
+
+    def durable(self, event: Event) -> None:
+        """Check an event that has become durable."""
+        view, environment = self._latest, self._environment
+        if event.kind is not EventKind.TRIAL_STARTED or view is None or environment is None:
+            return
+        data: Any = event.data
+        predicted = float(predict(replace(environment, bias=Bias()), Parameters.parse(data["from"])).coherence)
+        if abs(predicted - view.coherence) > ERROR_MAX:
+            raise ViolatedError("trials_use_a_current_model", f"coherence {view.coherence:.3f}, not {predicted:.3f}")
+
+
+# Runs all checks of one simulation.
+
+WAYS_BACK = (Phase.PHASE_I, Phase.PHASE_II, Phase.PHASE_III, Phase.GOVERNING)
+COMPARE_EVERY = 64  # turns between comparisons of the state without events
+INTENT_TICKS = 4  # ticks in addition to the time for verification
+TRIAL_TICKS = 300
+LATE_S = 60.0  # a turn may process a backlog of ticks, and wait for the plant
+
+
+class Oracle:
+    """Watches one simulation.
+
+    Args:
+        clock: true time.
+        core: the plant.
+        policy: the initial isolation policy.
+        key_prefix: prefix of the controller's idempotency keys at the plant.
+        tick_s: time between the plant's ticks.
+
+    Attributes:
+        facts: what has been observed.
+        journal, plant: the checks of durable events, and of requests to the plant; called by disk, network and plant.
+    """
+
+    def __init__(
+        self, clock: SimClock, core: "Core", policy: IsolationPolicy, *, key_prefix: str, tick_s: float
+    ) -> None:
+        self.facts = ObservedFacts(clock, policy)
+        self._clock, self._core, self._tick_s = clock, core, tick_s
+        self.plant = PlantChecks(self.facts, core, key_prefix)
+        self.journal = JournalChecks(self.facts, self._durable, tick_s=tick_s)
+        self._model = ModelChecks()
+        self._made_s: dict[int, float] = {}
+        self._newest_s, self._newest_tick = 0.0, 0
+        self._compared_at, self._idle_turns = -1, 0
+        self._open_ticks: dict[str, int] = {}
+        self._decided_s = 0.0
+        self._fresh = False
+
+    # Reported by the simulated world.
+
+    def received(self, observations: Sequence[Observation]) -> None:
+        """The controller has received these ticks."""
+        for observation in observations:
+            self._made_s[observation.tick] = observation.received_s
+        self._newest_s, self._newest_tick = observations[-1].received_s, observations[-1].tick
+
+    # Reported by the process.
+
+    def started(self, state: DurableState) -> None:
+        """A process has replayed the journal; its state must be that of the synced events."""
+        if state.snapshot() != self.journal.shadow.snapshot():
+            raise ViolatedError("replay_gives_the_state", "recovery found another state than the synced events give")
+        self._begin()
+
+    def connected(self) -> None:
+        """The process has connected to the plant, perhaps again."""
+        self._begin()
+
+    def reconfigured(self, policy: IsolationPolicy) -> None:
+        """The policy has changed."""
+        self.facts.policy = policy
+        self._begin()
+
+    def assessed(self, view: TickView) -> None:
+        """The controller is about to decide on the nodes of a tick."""
+        made_s = self._made_s[view.tick]
+        self._decided_s = self._clock.now_s  # the process may be halted before the turn is over
+        self.facts.tick_s = max(self.facts.tick_s or 0.0, made_s)
+        self.facts.topology = view.topology
+        # While a plant stalls its own clock stands still, which cannot be detected from here.
+        lag_s = min(self._newest_s - made_s, (self._newest_tick - view.tick) * self._tick_s)
+        self.facts.evidence.take(view, lag_s, self.facts.spared, self.facts.policy)
+        self._fresh = True
+
+    def modelled(self, environment: Environment | None) -> None:
+        """The controller is about to decide on parameters, with this model of the plant."""
+        if self.facts.evidence.latest is not None:
+            self._model.assessed(self.facts.evidence.latest, environment)
+
+    def after_turn(self, governor: Governor) -> None:
+        """The process has finished a turn."""
+        self.plant.forget_returned()
+        self._replayed(governor)
+        state = governor.state
+        if state.phase is Phase.SAFE_MODE:
+            way_back = state.machine.came_from in WAYS_BACK or not state.machine.daemon
+            if not state.safe_mode or not way_back:
+                raise ViolatedError("safe_mode_can_end", f"{state.safe_mode!r}, from {state.machine.came_from}")
+        if self._fresh:
+            self._fresh = False
+            self._bounded(state)
+            self._ended_in_time(state)
+            self._made_s = {tick: at_s for tick, at_s in self._made_s.items() if at_s >= self._newest_s}
+
+    def at_rest(self, state: DurableState) -> None:
+        """Check, long enough after the last fault, that everything has settled.
+
+        Nodes that the faults have permanently_bad stay bad; they may be isolated again and again.
+        """
+        permanently_bad = self._core.permanently_bad()
+        rests = (Phase.GOVERNING, Phase.ISOLATING) if permanently_bad else (Phase.GOVERNING,)
+        nodes = {node: record for node, record in state.nodes.items() if node not in permanently_bad}
+        isolated = {node: record.status for node, record in nodes.items() if record.status in OUT}
+        checks = {
+            "not governing": state.phase not in rests and state.phase,
+            "intents open": sorted(key for key, intent in state.intents.items() if intent.node not in permanently_bad),
+            "a trial open": state.trial is not None and state.trial.key,
+            "paused": state.pause is not None and state.pause.reason,
+            "nodes held out": isolated,
+            "nodes out at the plant": sorted(self._core.out - permanently_bad),
+            "wells left": sorted(state.wells - permanently_bad),
+        }
+        failures = [f"{name}: {value}" for name, value in checks.items() if value]
+        if not failures:
+            self.plant.parameters.at_rest()
+        else:
+            raise ViolatedError("everything_settles", "; ".join(failures))
+
+    def _begin(self) -> None:
+        """Discard the earlier evidence."""
+        self.facts.evidence, self._model = EvidenceRecord(), ModelChecks()
+        self._fresh = False
+        self._open_ticks.clear()
+
+    def _durable(self, event: Event) -> None:
+        self.plant.parameters.durable(event)
+        self._model.durable(event)
+
+    def _replayed(self, governor: Governor) -> None:
+        """The synced events, replayed from the start, give the live state, byte for byte."""
+        self._idle_turns += 1
+        if self._compared_at == self.journal.events and self._idle_turns < COMPARE_EVERY:
+            return
+        self._compared_at, self._idle_turns = self.journal.events, 0
+        if governor.snapshot() != self.journal.shadow.snapshot():
+            raise ViolatedError("replay_gives_the_state", "the live state is not what the synced events give")
+
+    def _bounded(self, state: DurableState) -> None:
+        """No intent and no trial stays open for longer than it takes to settle it."""
+        trial = None if state.trial is None else state.trial.key
+        keys = [*state.intents, *([trial] if trial is not None else [])]
+        if not keys and not self._open_ticks:
+            return
+        self._open_ticks = {key: self._open_ticks.get(key, 0) + 1 for key in keys}
+        verify_ticks = math.ceil(self.facts.policy.verify_s / self._tick_s)
+        for key, ticks in self._open_ticks.items():
+            if ticks > (TRIAL_TICKS if key == trial else verify_ticks + INTENT_TICKS):
+                raise ViolatedError("intents_are_settled", f"{key} is open after {ticks} ticks")
+
+    def _ended_in_time(self, state: DurableState) -> None:
+        """A pause or exemption with a time limit ends with the first tick after that, by true time."""
+        now_s = self._decided_s
+        left_s = {
+            f"exemption of {node}": exemption.left_s(math.nan, now_s) for node, exemption in state.exemptions.items()
+        }
+        if state.pause is not None and state.phase is Phase.PAUSED:
+            left_s["pause"] = state.pause.left_s(math.nan, now_s)
+        for name, seconds in left_s.items():
+            if not seconds > -LATE_S:
+                raise ViolatedError("durations_end_in_time", f"the {name} lasts {-seconds:g} s too long")

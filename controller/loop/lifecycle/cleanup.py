@@ -1,0 +1,309 @@
+"""Undoes changes that a run has left at the plant: at its end, or before the next run if it was killed.
+
+Injected faults are ended, a parameter trial is rolled back to the last good values, and nodes that a probe has isolated
+are restored. Nodes that the policy has isolated stay isolated until their time limit, as there is no newer evidence. A
+virtual plant ends with its run, so there is nothing to undo.
+
+A run that crashed, or whose plant did not answer at its end, may leave actions in flight, faults or a trial. It counts
+as open until all of that is undone.
+"""
+
+import fcntl
+import json
+import logging
+import os
+import select
+import subprocess
+import sys
+import threading
+import time
+import weakref
+from collections.abc import Callable, Collection, Mapping
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Self
+
+from controller.config.settings import Config
+from controller.fleet import readmission_process
+from controller.loop.plants.plant import Plant
+from controller.system.data_dir import JOURNAL, OPEN, run_directory, run_numbers, settle_run
+from controller.system.format_version import VERSION_KEY, read_document
+from metrics.errors import PlantError, PlantRefusedError
+from metrics.observation import NodeId, Parameters
+from metrics.time_text import date_time_and_age
+from state.journal.journal import Journal
+from state.journal.records import OUT, POLICY, DurableState, NodeStatus
+from state.journal.replay import replay
+from state.machine.event import PhaseMachine
+
+
+@dataclass(frozen=True, slots=True)
+class Leftover:
+    """A run that may have left changes at its plant, and its last durable state."""
+
+    number: int
+    state: DurableState
+    plant: str
+
+
+@dataclass(slots=True)
+class Cleanup:
+    """Undoes changes at a plant, and reports each step, including failed ones."""
+
+    plant: Plant
+    epoch: int
+    name: str  # makes the idempotency keys unique
+    messages: list[str] = field(default_factory=list)
+    complete: bool = True  # False if a later run must repeat it
+
+    def undo_run(self, state: DurableState) -> Self:
+        """Undo all changes of a run, and report the nodes that it has isolated or had an action in flight for."""
+        self.undo_tests(state)
+        isolated = {node for node, record in state.nodes.items() if record.status is NodeStatus.ISOLATED}
+        nodes = sorted(isolated | {intent.node for intent in state.intents.values()})
+        if nodes:
+            try:
+                out = self.plant.isolated()
+            except PlantError as error:
+                self.messages.append(f"failed: reading the state of {', '.join(nodes)} ({error})")
+                self.complete = False
+            else:
+                for node in nodes:
+                    self.messages.append(f"{node} is {'out until its time limit' if node in out else 'in service'}")
+        return self
+
+    def undo_tests(self, state: DurableState) -> Self:
+        """Undo open probes and an open trial."""
+        self.undo_probes(state)
+        if state.trial is not None:
+            last_good = Parameters.parse(state.trial.previous)
+            self._attempt("parameters back to the last good value", self.plant.apply, last_good, "parameters")
+        return self
+
+    def undo_probes(self, state: DurableState) -> Self:
+        """Undo open probes."""
+        for probe, data in state.probes.items():
+            undo = data.get("undo")
+            undo = undo if isinstance(undo, dict) else {}
+            if isinstance(fault := undo.get("clear"), str):
+                self._attempt(f"fault {fault} ended", self.plant.clear, fault, f"clear-{probe}")
+            if isinstance(node := undo.get("restore"), str):
+                self._attempt(f"{node} restored", self.plant.restore, node, f"restore-{probe}")
+            if "accounts" in undo:
+                self.messages.append(f"tokens may be left on the accounts of probe {probe}")
+        return self
+
+    def _attempt(self, text: str, action: Callable[..., None], value: object, key: str) -> None:
+        """Undo one change; a refusal counts as done, because the change no longer exists."""
+        try:
+            action(value, key=f"{self.name}/{key}", epoch=self.epoch)
+        except PlantRefusedError as refused:
+            text = f"not needed or refused: {text} ({refused.reason})"
+        except PlantError as error:
+            text, self.complete = f"failed: {text} ({error})", False
+        self.messages.append(text)
+
+
+def leftovers(data_dir: Path) -> list[Leftover]:
+    """The runs that may have left changes at their plants, the latest first; the others are marked as closed.
+
+    Raises `BadDataError`, which names the event, if a journal is damaged.
+    """
+    left = []
+    for number in reversed(run_numbers(data_dir)):
+        directory = run_directory(data_dir, number)
+        if not (directory / OPEN).exists():
+            continue
+        events = []
+        if (directory / JOURNAL).exists():
+            with closing(Journal(directory / JOURNAL)) as journal:
+                events = [entry.event for entry in journal.entries()]
+        state = replay(DurableState(PhaseMachine(daemon=False)), events)
+        started = events[0].data if events else {}
+        is_isolating = not state.phase.final and any(r.status is NodeStatus.ISOLATED for r in state.nodes.values())
+        is_open = state.probes or state.intents or state.trial or is_isolating
+        if not is_open or not started.get("real_time"):  # a virtual plant has ended with its run
+            settle_run(data_dir, number)
+        else:
+            left.append(Leftover(number, state, str(started.get("plant", ""))))
+    return left
+
+
+# Readmits the servers of a fleet after this process has ended, in whatever way.
+
+
+RELEASE_COMMAND = "iace release --all"
+PATIENCE_S = 300.0  # for which a bad server stays out after the controller's end, so that it can be restarted
+_LATE_S = 30.0  # after its time a server counts as forgotten, as after a restart of the machine
+_WRITE_S = 1.0  # after which the process counts as hanging
+
+_log = logging.getLogger(f"iace.{__name__}")
+
+
+class ReadmissionProcess:
+    """A small process that outlives this one, and then readmits the servers that are still drained.
+
+    Load balancers have no time limits, so a server would stay drained if its controller never returned. See
+    `controller.fleet.readmission_process` for the other side.
+
+    Args:
+        config: the configuration, with a balancer.
+        file: names the balancer for `iace status`, and is locked while this controller governs.
+        command: the command that readmits them immediately.
+        holder: this controller's name for its lease.
+        data_dir: has the copy of the notes on weights.
+
+    Raises:
+        NewerFormatError: a newer release has written `file`.
+    """
+
+    def __init__(self, config: Config, file: Path, *, command: str, holder: str, data_dir: Path | None = None) -> None:
+        balancer = config.fleet.actuator.balancer
+        if balancer is None:
+            raise ValueError("without a balancer no server is drained")
+        journal = config.journal
+        self._left: dict[str, Any] = {
+            "kind": balancer.kind,
+            "settings": balancer.model_dump_json(),
+            "import_path": [str(Path(__file__).resolve().parents[3]), *sys.path],
+            "file": str(file.absolute()),
+            "data_dir": "" if data_dir is None else str(data_dir.absolute()),
+            "holder": holder,
+            "epoch": 0,
+            "deadline_s": config.plant.connect_s,
+            "patience_s": min(PATIENCE_S, config.isolation.ttl_s),
+            "journal": [journal.url, config.journal_name(), journal.deadline_s] if journal.url else None,
+            "isolated": {},
+            "isolated_by_operators": {},
+            "on_probation": [],
+            "reduced": [],
+        }
+        self._sent = b"\n"
+        self._process: subprocess.Popen[bytes] | None = None
+        self._calls = threading.Lock()
+        self._lock: int | None = None
+        read_document(file, readmission_process.FILE_VERSION)  # that of a newer release is not overwritten
+        document = {name: self._left[name] for name in ("kind", "settings", "patience_s", "deadline_s")}
+        document |= {VERSION_KEY: readmission_process.FILE_VERSION, "command": command}
+        with suppress(OSError):  # the lease at the balancer excludes other controllers, too
+            self._lock = os.open(file, os.O_RDWR | os.O_CREAT, 0o600)
+            fcntl.flock(self._lock, fcntl.LOCK_EX)  # the process of an earlier controller ends now
+            readmission_process.overwrite(self._lock, json.dumps(document).encode())
+        self.ensure_running()
+
+    def update(self, state: DurableState, now_s: float) -> None:
+        """Send the drained servers to the process; called before each action at the plant.
+
+        `now_s` is the governor's time, in which `state` has the time limits.
+        """
+        ahead_s = time.time() - now_s
+        drained = {node: record for node, record in state.nodes.items() if record.status in OUT}
+        by_policy = {node: record for node, record in drained.items() if record.by == POLICY}
+        by_operators = {node: record for node, record in drained.items() if record.by != POLICY}
+        on_probation = [node for node, record in state.nodes.items() if record.status is NodeStatus.PROBATION]
+        with self._calls:
+            self._left |= {
+                "epoch": state.epoch,
+                "isolated": {node: round(record.until_s + ahead_s) for node, record in by_policy.items()},
+                "isolated_by_operators": {
+                    node: round(record.until_clock_s or record.until_s + ahead_s)
+                    for node, record in by_operators.items()
+                },
+                "on_probation": on_probation,
+                "reduced": sorted(state.reduced()),
+            }
+            self._send()
+
+    def ensure_running(self) -> None:
+        """Replace the process if it has died."""
+        with self._calls:
+            if self._process is None or self._process.poll() is not None:
+                self._abandon()
+                self._start()
+
+    def _start(self) -> None:
+        program = [sys.executable, "-S", "-B", "-P", readmission_process.__file__]
+        try:
+            self._process = subprocess.Popen(  # noqa: S603 - our own program
+                program,
+                bufsize=0,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                start_new_session=True,
+            )
+        except OSError as error:
+            _log.warning("drained servers would stay drained if IACE ended now: %s", error)  # the next call tries again
+            return
+        assert self._process.stdin is not None  # noqa: S101 - it was requested
+        os.set_blocking(self._process.stdin.fileno(), False)
+        self._let_go = weakref.finalize(self, _let_go, self._process)
+        self._sent = b"\n"
+        self._send()
+
+    def returns(self) -> Mapping[NodeId, float]:
+        """The drained servers, each with the time of day at which it returns if this controller ends now."""
+        times = readmission_process.return_times(self._left, time.time())
+        return {node: at_s for node, at_s in times.items() if node not in self._left["on_probation"]}
+
+    def reduced(self) -> Collection[NodeId]:
+        """Those of them that only have a lower weight."""
+        return frozenset(self._left["reduced"])
+
+    def close(self, *, all_requests: bool = False) -> None:
+        """Let the process start its work; `all_requests` if no server gets only a part of its requests any more."""
+        with self._calls:
+            if all_requests:
+                self._left["on_probation"] = []
+                self._send()
+            self._abandon()
+            if self._lock is not None:
+                os.close(self._lock)
+                self._lock = None
+
+    def _send(self) -> None:
+        """Write what is left to the process, if that has changed; an empty line for nothing."""
+        is_needed = any(self._left[name] for name in ("isolated", "isolated_by_operators", "on_probation"))
+        message = json.dumps(self._left).encode() + b"\n" if is_needed else b"\n"
+        if message == self._sent or self._process is None or self._process.stdin is None:
+            return
+        pipe, rest = self._process.stdin.fileno(), message
+        writable = select.poll()
+        writable.register(pipe, select.POLLOUT)
+        try:
+            while rest:
+                if not writable.poll(_WRITE_S * 1000):
+                    raise TimeoutError
+                rest = rest[os.write(pipe, rest) :]
+        except OSError:
+            self._process.kill()  # `ensure_running` replaces it
+        else:
+            self._sent = message
+
+    def _abandon(self) -> None:
+        """Close the pipe; the process continues without this one."""
+        if self._process is not None:
+            self._let_go()
+            self._process = None
+
+
+def _let_go(process: subprocess.Popen[bytes]) -> None:
+    if process.stdin is not None:
+        process.stdin.close()
+    process.returncode = process.returncode or 0  # prevents a warning that it still runs
+
+
+def describe_returns(returns: Mapping[NodeId, float], command: str, reduced: Collection[NodeId] = ()) -> list[str]:
+    """Say which servers are still drained or `reduced` after IACE's end, until when, and how to end that now."""
+    if not returns:
+        return []
+    now_s, lines = time.time(), []
+    for node, at_s in sorted(returns.items(), key=lambda item: item[1]):
+        state = "still has a lower weight" if node in reduced else "is still isolated"
+        end, at = "that ends" if node in reduced else "it returns", date_time_and_age(at_s, now_s)
+        if at_s > now_s - _LATE_S:
+            lines.append(f"{node} {state}; {end} at {at}, unless IACE is started before")
+        else:
+            lines.append(f"{node} {state}, although it was due at {at}")
+    return [*lines, f"to readmit {'it' if len(lines) == 1 else 'them'} now: {command}"]

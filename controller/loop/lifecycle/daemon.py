@@ -1,0 +1,674 @@
+"""The daemon: ticks the loop, runs operators' commands between ticks, and reconnects when the plant is lost.
+
+Only one thread decides at a time: ticks and commands hold the same lock. Queries are answered from the status that was
+published when the lock was last released, so that they never delay a tick.
+
+Failures are handled here. A plant that does not answer is retried, and after a while counts as lost, which is
+journaled. After a breach of an invariant the daemon enters SAFE_MODE, with its state rebuilt from the journal, which
+does not contain the breach. A journal that cannot be written, or a bug, ends the daemon with its exit code; the next
+start continues from the journal. The daemon also ends if another controller takes over its plant; if another one holds
+the plant at the start, it waits.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from controller.cluster.proposals.builder import ProposalFailedError, write, written
+from controller.cluster.proposals.findings import GOVERN
+from controller.config.loader import DEFAULT_FILE, changed, fingerprint, fixed
+from controller.config.policies import assessor, retention
+from controller.config.settings import Config
+from controller.loop.leadership.journal_access import DirectoryLease
+from controller.loop.leadership.plant_lease import RENEW_S, PlantHeldError
+from controller.loop.lifecycle.daemon_queries import DaemonQueries
+from controller.loop.lifecycle.daemon_status import DaemonStatus
+from controller.loop.lifecycle.plant_connection import LOST, Job, PhaseRunner, PlantConnection, new_record
+from controller.loop.loop import Loop, PlantTime
+from controller.loop.phases import improvement
+from controller.recordings.recording import Recording
+from controller.system.clock import PROCESS_STARTED_S, SteadyClock
+from controller.system.data_dir import DAEMON, PROPOSALS, TELEMETRY
+from controller.system.processes import set_up_log
+from controller.views.alerting.notifications import Notifier
+from controller.views.api.telemetry import COMMAND_WAIT_S, BusyError, Commanded, FailedError, RequestError
+from controller.views.report import report_files
+from controller.views.report.progress import RunConsole
+from controller.views.report.run_record import Recorded, RunRecord
+from controller.views.report.timeline import RESTART_S, PlantCalendar
+from controller.views.telemetry.counters import TICK
+from metrics import errors
+from metrics.export.snapshot import ExportSnapshot
+from metrics.observation import Capability
+from metrics.store.sqlite import BYTES_A_MIB, DiskSpace, SqliteStore
+from metrics.store.writer import NS_PER_S
+from metrics.time_text import unix_time
+from state import governor_inputs as inputs
+from state.action import Command, Isolate, Propose, Reply, Restore
+from state.exit_codes import ExitCode
+from state.governor_inputs import Answer, Decision
+from state.journal.journal import Journal, Recovered, recover
+from state.journal.records import NodeStatus
+from state.machine.event import Phase
+
+if TYPE_CHECKING:
+    from controller.loop.lifecycle.daemon_process import SharedLeadership
+
+TRIM_TICKS = 3600  # what reports look back on
+SNAPSHOT_EVENTS = 10_000
+METRICS_EVERY_S = 0.25
+VERIFIED_WAIT_S = 3.0  # with COMMAND_WAIT_S less than a client waits
+STOP_TIMEOUT_S = 0.5  # for calls to the plant during the shutdown
+UNDO_TIMEOUT_S = 1.5  # the same if changes of a test must be undone
+CLOCK_NOTE = "clock"
+NOTIFY_NOTE = "notifications"  # the problems that were notified
+WAITS_S = (1.0, 2.0, 5.0, 10.0, 30.0)  # after each failed attempt to connect; the plant's first tick resets them
+
+_log = logging.getLogger(f"iace.{__name__}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GovernJob(Job):
+    """The options of `iace govern`."""
+
+    load_config: Callable[[], Config]  # reads the configuration again
+    reload_asked: Callable[[], bool] = lambda: False  # whether a reload was requested since the last call
+    api: bool = True  # whether the HTTP API is served
+    config_file: Path = DEFAULT_FILE  # the file that `load_config` reads
+
+
+class Daemon(DaemonQueries):
+    """Governs one plant until it is stopped; implements `controller.views.api.telemetry.Port`.
+
+    Args:
+        job: the options of the command line.
+        lease: on the data directory, held by the caller.
+        journal: the decisions so far, from which it continues.
+        console: shows the progress.
+        leadership: the leadership of a plant whose controllers share the journal; None for a local journal.
+    """
+
+    def __init__(
+        self,
+        job: GovernJob,
+        lease: DirectoryLease,
+        journal: Journal,
+        console: RunConsole,
+        leadership: SharedLeadership | None = None,
+    ) -> None:
+        self.error: BaseException | None = None  # what ended it, if something did
+        self.stepping_down = ""  # who requested that another controller leads, and why; "" without a request
+        self.ended = threading.Event()  # set when it has ended
+        self.report_asked = threading.Event()  # set when a report is requested
+        self._job, self._config, self._lease = job, job.config, lease
+        self._console, self._leadership = console, leadership
+        self._config_refused = ""  # why the latest reload was refused
+        self._undecided = ""  # why nothing can be decided: the shared journal does not answer
+        self._lock = threading.Lock()
+        recovered = recover(journal, daemon=True)
+        self._snapshots = list(recovered.snapshots)
+        store = SqliteStore(job.data_dir / DAEMON / TELEMETRY, retention(job.config), keep_log=True)
+        super().__init__(_new_record(job, journal, store), journal, job.data_dir / DAEMON)
+        self._space = DiskSpace(self._directory, job.config.store.free_min_mib * BYTES_A_MIB)
+        self._steady = _steady_clock(journal)
+        self._time = PlantTime(_resumed_s(recovered, store, job.config.catalogue()), clock=self._steady.now_s)
+        self.connection = PlantConnection(
+            job,
+            self._directory,
+            journal,
+            store,
+            self._record,
+            console,
+            state=recovered.state,
+            time=self._time,
+            space=self._space,
+        )
+        if leadership is not None:
+            self.connection.next_epoch = leadership.lease.raise_epoch
+            if leadership.lease.succeeds:
+                self.connection.take_over = True
+                self.connection.interrupted = "another controller led before"
+        self._governor, self._clock = self.connection.governor, self.connection.clock
+        self._meter, self.telemetry = self.connection.meter, self.connection.telemetry
+        self._runner: PhaseRunner | None = None
+        self._started_s = self._clock.monotonic_s()
+        self._ticked_s = self._started_s  # when the plant last made a tick, or was reached
+        self._unreachable = ""  # the latest error that was shown, so that it is shown once
+        self._next_attempt_s, self._attempts = 0.0, 0  # to connect
+        self._stopping = False
+        self._refused_requests: dict[str, int] = {}
+        self._refused_lock = threading.Lock()
+        self._metrics: ExportSnapshot = self._snapshot()
+        self._metrics_s = 0.0
+        self._status = self._new_status(None)
+        self.notifier = Notifier(self, lambda: self._config.notify, journal.noted(NOTIFY_NOTE), self._store_notices)
+        if leadership is not None:
+            leadership.lease.keep(lambda: self._time.now_s, self._fail)
+
+    @property
+    def is_replaced(self) -> bool:
+        """Whether another controller leads after its end."""
+        return bool(self.stepping_down) or isinstance(self.error, errors.NotLeaderError)
+
+    @property
+    def _loop(self) -> Loop | None:
+        """The loop over the connected plant."""
+        return None if self._runner is None else self._runner.loop
+
+    # Commands of the port; the queries are in `DaemonQueries`.
+
+    def command(self, command: Command, *, by: str, reason: str, key: str | None) -> Commanded:
+        """Decide on an operator's command, journal the decision, and start its execution."""
+        if self._status.held_by:
+            raise BusyError(f"another controller governs the same system: send the command to {self._status.held_by}")
+        command = self._status.named(command)
+        if isinstance(command, Restore):
+            self._await_isolation(command.node)
+        with self._locked(COMMAND_WAIT_S):
+            commanded = inputs.Commanded(command, by, reason, key, self._objection(command))
+            loop = self._loop
+            decision, replies = (self._submit(commanded), ()) if loop is None else loop.decide_and_act(commanded)
+            answer = self._final_answer(commanded, decision, replies)
+            if isinstance(command, Propose):
+                self.report_asked.set()
+            return Commanded(answer, self._journal.tip.seq, self._journal.tip.hash)
+
+    def _await_isolation(self, node: str) -> None:
+        """Wait until a tick has verified the node's isolation, if one is under way; it cannot be undone before."""
+        end_time = time.monotonic() + VERIFIED_WAIT_S
+        while self._status.durable["nodes"].get(node, {}).get("status") == NodeStatus.ISOLATING:
+            if self.ended.wait(METRICS_EVERY_S) or time.monotonic() >= end_time:
+                return
+
+    def reload(self, *, by: str) -> Answer:
+        """Reload the configuration; an invalid one changes nothing and is reported."""
+        new = self._changed_config()
+        if new is None:
+            return Answer(accepted=False, text=f"nothing was changed: {self._config_refused}")
+        names = changed(self._config, new)
+        with self._locked(COMMAND_WAIT_S):
+            if not names:
+                self._settle_settings(by)  # a proposal may have been approved after its settings were loaded
+                return Answer(accepted=True, text="nothing has changed")
+            self._config = new
+            self._record.catalogue = new.catalogue()
+            self._record.new_limits()
+            if any(name.startswith("log.") for name in names):
+                set_up_log(new.log.level, new.log.format)
+            self._governor.configure(self.connection.settings(new))
+            now_s = self.connection.plant_clock.monotonic_s()
+            self._submit(inputs.ConfigReloaded(fingerprint(new), names, by, now_s))
+            if self._runner is not None:  # from the next tick on
+                self._runner.session = replace(self._runner.session, config=new)
+                self._runner.loop.reassess(assessor(new), self._governor.policy)
+            self._settle_settings(by)
+        notes = self._settings_problems(self.services())
+        return Answer(accepted=True, text="; ".join((f"changed: {', '.join(names)}", *notes)))
+
+    def _changed_config(self) -> Config | None:
+        """Read the configuration again; None if it cannot be reloaded, with the reason in `_config_refused`."""
+        try:
+            new = self._job.load_config()
+        except errors.ConfigInvalidError as invalid:
+            self._config_refused = str(invalid)
+            return None
+        need_restart = [name for name in changed(self._config, new) if fixed(name)]
+        self._config_refused = f"a restart is needed for {', '.join(need_restart)}" if need_restart else ""
+        return None if need_restart else new
+
+    def step_down(self, *, by: str, reason: str) -> Answer:
+        """Hand the lead over to another controller."""
+        if self._leadership is None:
+            text = "no other controller can lead, because the journal is not shared: see journal.url"
+            return Answer(accepted=False, text=text)
+        self.stepping_down = f"{by} requested that another controller leads: {reason}"
+        return Answer(accepted=True, text="another controller leads within seconds, or this one again if there is none")
+
+    def refuse_request(self, why: str) -> None:
+        """Count a refused request."""
+        with self._refused_lock:
+            self._refused_requests[why] = self._refused_requests.get(why, 0) + 1
+
+    def live(self) -> bool:
+        """Whether the daemon is ticking, even if the plant does not answer."""
+        plant = self._config.plant
+        timeout_s = 3 * self._config.schedule.interval_s + plant.deadline_s + plant.connect_s + plant.unavailable_s
+        return not self.ended.is_set() and self._clock.monotonic_s() - self._status.updated_s < timeout_s
+
+    # Jobs of the scheduler.
+
+    def tick(self) -> None:
+        """Observe the plant, decide and act; never raises."""
+        with suppress(RequestError), self._locked(deciding=False):
+            began_s = self._clock.monotonic_s()
+            try:
+                self._advance()
+            finally:
+                self._meter.ticks.add(self._clock.monotonic_s() - began_s)
+
+    def missed(self, job: str) -> None:
+        """Count a job that was due while it was still running; the meter counts missed ticks itself."""
+        if job != TICK:
+            self._meter.ticks_missed[job] = self._meter.ticks_missed.get(job, 0) + 1
+
+    def check_lease(self) -> None:
+        """Renew the lease on the plant; stop if another controller has it, or holds the data directory."""
+        if self.connection.readmission is not None and not self.ended.is_set():
+            self.connection.readmission.ensure_running()
+        lost: errors.NotLeaderError | None = None
+        if not self._lease.held():  # two of them would destroy the journal
+            text = f"the lock of {self._job.data_dir} is gone: another controller may be using it"
+            lost = errors.NotLeaderError(text)
+        elif self.live():  # a standby may take over from a hanging daemon
+            try:
+                self.connection.lease.renew()
+            except PlantHeldError as held:
+                lost = held
+        if lost is not None:
+            with suppress(RequestError), self._locked():
+                raise lost
+
+    def _store_notices(self, text: str) -> bool:
+        """Store the notified problems, so that another process does not repeat them; returns whether that worked."""
+        # A full disk must not stop governing because of this.
+        with suppress(RequestError), self._locked(COMMAND_WAIT_S), suppress(errors.StoreFailedError):
+            self._journal.note(NOTIFY_NOTE, text)
+            return True
+        return False
+
+    def exchange_files(self) -> None:
+        """Exchange tokens and proposals with the other controllers of the plant."""
+        if self._leadership is not None:
+            self._leadership.exchange_files()
+
+    def flush(self) -> None:
+        """Write buffered telemetry; no tick waits for it."""
+        if self.connection.sinks is not None:
+            self.connection.sinks.writer.flush()
+
+    def run_housekeeping(self) -> None:
+        """Journal the counts of refused requests, trim the data in memory, and take a snapshot when due."""
+        if self._config_refused:
+            self._changed_config()  # it may be valid again
+        with self._refused_lock:
+            counts, self._refused_requests = self._refused_requests, {}
+        with suppress(RequestError), self._locked():
+            if counts:
+                self._submit(inputs.RequestsRefused(counts))
+            self._record.trim(TRIM_TICKS)
+            self._snapshot_when_due()
+            if (note := self._steady.note) != self._journal.noted(CLOCK_NOTE):
+                self._journal.note(CLOCK_NOTE, note)
+            if self._space.problem is None:
+                self._journal.reserve()
+
+    def write_report(self, directory: Path) -> None:
+        """Write the report and new proposals now; a failed write is reported and retried.
+
+        A daemon that has ended makes no proposals, because it could not journal them.
+        """
+        with self._lock:
+            loop = self._loop
+            record = improvement.frozen(self._record, self._governor, self._config, loop)
+            record.wall_s = self._clock.monotonic_s() - self._started_s
+            tip = (self._journal.tip.seq, self._journal.tip.hash)
+            situation = improvement.current_situation(
+                record,
+                self._governor,
+                self._config,
+                loop,
+                self._replayed,
+                command=GOVERN,
+                now_s=self._time.now_s,
+                journal_tip=tip,
+                settable=self._runner is not None and self._runner.session.offers(Capability.PARAMETERS),
+                config_file=str(self._job.config_file),
+            )
+        self.flush()
+        proposals_dir = self._directory / PROPOSALS
+        try:
+            # Proposed settings are tested on recorded telemetry, which takes a while, so the lock is not held.
+            if not self.ended.is_set():
+                self._store_proposals(improvement.new_proposals(record, situation, self._each_proposal()))
+            each = self._each_proposal()
+            record.proposals = [dict(item) for item in each if item["status"] == "proposed" and item["intact"]]
+            report_files.write(
+                record,
+                directory,
+                journal_tip=tip,
+                proposals=record.proposals,
+                proposals_dir=proposals_dir,
+                run=DAEMON,
+                data_dir=self._job.data_dir,
+            )
+        except errors.IaceError as error:
+            self._console.say(f"the report was not written: {error}")
+        except Exception as bug:  # noqa: BLE001 - see the next line
+            # A report decides nothing, so governing continues without it.
+            _log.exception("the report was not written")
+            self._console.say(f"the report was not written, which is a bug: {type(bug).__name__}: {bug}")
+
+    def _replayed(self, last_s: float) -> Recording:
+        """The telemetry of the last seconds, to test settings on it."""
+        from controller.recordings.plant import recorded  # noqa: PLC0415 - most reports replay nothing
+
+        with closing(self.history()) as store:
+            return recorded(store, "this daemon's telemetry", last_s=last_s)
+
+    def _store_proposals(self, new: Sequence[Mapping[str, object]]) -> None:
+        failed: ProposalFailedError | None = None
+        # Files are written and journaled under one lock, so that a shutdown leaves no file without its event.
+        with suppress(RequestError), self._locked():
+            try:
+                write(new, self._directory / PROPOSALS)
+            except ProposalFailedError as error:
+                failed = error  # a bug in the report must not stop governing
+            else:
+                for proposal in new:
+                    self._submit(written(proposal))
+        if failed is not None:
+            raise failed
+
+    def _settle_settings(self, by: str) -> None:
+        for brought in improvement.brought(self._governor.state, self._config, by):
+            self._submit(brought)
+
+    def abort_plant_calls(self) -> None:
+        """Abort calls to the plant after a short time, since the daemon is stopping; safe from any thread."""
+        self._stopping = True
+        state = self._governor.state
+        patience_s = UNDO_TIMEOUT_S if state.probes or state.trial is not None else STOP_TIMEOUT_S
+        timer = threading.Timer(patience_s, self.connection.give_up)
+        timer.daemon = True
+        timer.start()
+
+    def stop(self, code: ExitCode, reason: str) -> None:
+        """Shut down: undo the changes of tests, leave nodes isolated, and journal the end."""
+        with self._lock:
+            if self._runner is not None and not isinstance(self.error, errors.NotLeaderError):
+                self._attempt(self._runner.undo_tests)
+            if self.error is None and not self._undecided:
+                self._attempt(lambda: self._submit(inputs.Stopped(int(code), reason)))
+            self.ended.set()
+            self._attempt(self.connection.close)
+            self._attempt(self.connection.store.close)
+            if self._leadership is not None:
+                self._leadership.release(self._time.now_s)
+
+    # Ticks, under the lock.
+
+    def _advance(self) -> None:
+        if self._undecided and not self._resume_decisions():
+            if self._runner is not None:
+                self._runner.loop.observe_only()
+            return
+        runner = self._runner if self._runner is not None else self._connect()
+        if runner is None:
+            return
+        if runner.loop.governor.state.probes and runner.checks is None:
+            runner.undo_probes()
+        for tick in runner.loop.tick():
+            self._ticked_s, self._attempts = self._clock.monotonic_s(), 0
+            runner.advance(tick)
+            self._ticked_s = self._clock.monotonic_s()  # this time does not count as silence of the plant
+        self._sync_calendar()
+        if self._is_silent(runner):
+            raise errors.PlantUnavailableError(f"there were no new measurements for {self._patience_s(runner):g} s")
+
+    def _sync_calendar(self) -> None:
+        """Adjust the conversion of plant time to wall-clock time, since plant seconds may be longer or shorter."""
+        now_s = time.time()
+        self._record.calendar.note(self._time.now_s - RESTART_S, now_s - RESTART_S)  # the latest sample is from now
+        self._record.calendar.ahead_s = self._steady.now_s() - now_s
+
+    def _connect(self) -> PhaseRunner | None:
+        """Try to connect to the plant, if the next attempt is due."""
+        if self._clock.monotonic_s() < self._next_attempt_s:
+            return None
+        self._runner = self.connection.connect(self._config)
+        self._ticked_s = self._clock.monotonic_s()
+        self._sync_calendar()
+        self._settle_settings("a restart")
+        return self._runner
+
+    def _suspend_decisions(self, away: errors.JournalAwayError) -> None:
+        """Make no decision until the shared journal answers, since the last events may be missing in it."""
+        if self._leadership is None:
+            self._fail(away)
+            return
+        if not self._undecided:
+            self._console.say(f"{away}; until it does, servers are observed, but none is isolated or restored")
+        self._undecided = str(away)
+        self._leadership.note_outage()
+        if self._runner is not None:
+            self._runner.checks = None
+
+    def _resume_decisions(self) -> bool:
+        """Continue from the end of the shared journal, once it answers again."""
+        if self._leadership is None or not self._leadership.answers():
+            return False
+        self._leadership.settle()
+        self._recover_state()
+        recorded_seq = self._record.events[-1].seq if self._record.events else 0
+        for entry in self._journal.entries(recorded_seq + 1):  # written, but never acknowledged
+            self._record.events.append(Recorded(entry.seq, entry.hash, entry.event))
+        self._console.say("the journal answers again: governing continues")
+        self._undecided, self._runner = "", None
+        self.connection.interrupted = "the journal did not answer"
+        return True
+
+    def _handle_silence(self, silence: errors.PlantError) -> None:
+        """Handle a missing answer: retry, and after a while treat the plant as lost."""
+        if self._stopping:
+            return
+        if self._runner is None:
+            if str(silence) != self._unreachable:
+                self._unreachable = str(silence)
+                self._console.say(f"{silence}; retrying until it answers")
+        elif self._is_silent(self._runner):
+            self._console.say(f"no measurements, so IACE judges no server: {silence}")
+            self._runner.checks = None
+            self._attempt(lambda: self._submit(inputs.PlantLost(str(silence))))
+            self._runner, self._unreachable = None, str(silence)
+            self.connection.interrupted = LOST
+        else:
+            return
+        self._next_attempt_s = self._clock.monotonic_s() + WAITS_S[min(self._attempts, len(WAITS_S) - 1)]
+        self._attempts += 1
+
+    def _is_silent(self, runner: PhaseRunner) -> bool:
+        return self._clock.monotonic_s() - self._ticked_s > self._patience_s(runner)
+
+    def _patience_s(self, runner: PhaseRunner) -> float:
+        return runner.session.info.patience_s(self._config.plant.unavailable_s)
+
+    def _handle_breach(self, breach: errors.InvariantBreachError) -> None:
+        """Handle a breached invariant: rebuild the state from the journal, then enter SAFE_MODE."""
+        _log.error("%s", breach)
+        self._console.say(f"{breach}: this is a bug, so no server is isolated or restored (SAFE_MODE)")
+        self._runner = None
+        self.connection.interrupted = "an invariant was breached"
+        self._recover_state()
+        if not self._governor.state.phase.final and self._governor.state.phase is not Phase.IDLE:
+            self._submit(inputs.InvariantBroken(breach.invariant, breach.detail))
+
+    def _recover_state(self) -> None:
+        """Continue from the end of the journal."""
+        self._governor.state.become(recover(self._journal, daemon=True).state)
+        self._governor.configure(self.connection.settings(self._config))
+
+    def _fail(self, error: BaseException) -> None:
+        self.error = error
+        self.ended.set()
+
+    def _submit(self, stimulus: inputs.Stimulus) -> Decision:
+        """Pass an input to the governor, with or without a connected plant."""
+        if self._loop is not None:
+            return self._loop.submit(stimulus)
+        decision = self._governor.step(stimulus, self._time.now_s, self._time.clock_s)
+        self.connection.keep(decision.events)
+        self._record.refuse(decision.refusals)
+        # Without a plant no action can be sent; after the reconnection its result is read back.
+        return decision
+
+    def _final_answer(
+        self, commanded: inputs.Commanded, decision: Decision, replies: Sequence[inputs.Replied]
+    ) -> Answer:
+        """The answer to a command, corrected if the plant has refused the action that follows from it."""
+        answer = decision.answer
+        if isinstance(commanded.command, Isolate | Restore):  # other commands do not depend on their actions
+            for replied in replies:
+                if replied.reply in (Reply.REFUSED, Reply.VOID):
+                    answer = self._submit(replace(commanded, failed=replied.reason)).answer
+                elif replied.reply is Reply.UNKNOWN and answer is not None:
+                    answer = replace(answer, text=f"{answer.text}; that is not confirmed yet")
+        if answer is None:
+            raise RuntimeError("a command without an answer")
+        return answer
+
+    def _attempt(self, action: Callable[[], object]) -> None:
+        """Run a step of the shutdown; a failure counts in the exit code."""
+        try:
+            action()
+        except Exception as error:  # noqa: BLE001 - as the docstring says
+            if self.error is None:
+                self._fail(error)
+
+    @contextmanager
+    def _locked(self, wait_s: float = -1.0, *, deciding: bool = True) -> Iterator[None]:
+        """Hold the lock, after waiting for at most `wait_s`, and handle the errors raised meanwhile.
+
+        Callers that are `deciding` are refused while the shared journal does not answer.
+
+        Raises:
+            BusyError: the lock was not free in time, or the daemon cannot decide now.
+            FailedError: the code under the lock has failed.
+        """
+        if not self._lock.acquire(timeout=wait_s):
+            raise BusyError(f"the daemon has been busy for {wait_s:g} s: try again")
+        try:
+            if self.ended.is_set():
+                raise BusyError("the daemon is stopping")
+            if deciding and self._undecided:
+                raise BusyError(f"nothing can be decided: {self._undecided}")
+            try:
+                yield
+            except Exception as error:
+                self._handle_error(error)
+                raise FailedError(str(error)) from error
+            finally:
+                self._publish_status(at_once=self.ended.is_set())
+        finally:
+            self._lock.release()
+
+    def _handle_error(self, error: Exception) -> None:
+        if isinstance(error, errors.PlantError):
+            self._handle_silence(error)
+        elif isinstance(error, errors.InvariantBreachError):
+            self._attempt(lambda: self._handle_breach(error))
+        elif isinstance(error, PlantHeldError) and self._runner is None:
+            if not self._status.held_by:
+                self._console.say(f"waiting: {error}")
+            self._next_attempt_s, self._attempts = self._clock.monotonic_s() + RENEW_S, 0
+        elif isinstance(error, errors.JournalAwayError):
+            self._suspend_decisions(error)
+        else:
+            self._fail(error)
+
+    # The status for queries.
+
+    def _publish_status(self, *, at_once: bool = False) -> None:
+        self._status = self._new_status(self._status)
+        now_s = self._clock.monotonic_s()
+        if at_once or now_s - self._metrics_s >= METRICS_EVERY_S:
+            self._metrics, self._metrics_s = self._snapshot(), now_s
+            self._detect_problems()
+
+    def _new_status(self, last: DaemonStatus | None) -> DaemonStatus:
+        loop = self._loop
+        # Without a connection, queries show the last known state of the nodes.
+        latest = last if loop is None or loop.assessment is None else loop
+        tip = (self._journal.tip.seq, self._journal.tip.hash)
+        return DaemonStatus(
+            record=self._record,
+            # The durable state changes by events only, and is as large as the cluster.
+            durable=last.durable if last is not None and last.tip == tip else self._durable(),
+            tip=tip,
+            now_s=self._time.now_s,
+            updated_s=self._clock.monotonic_s(),
+            connected=loop is not None,
+            unreachable=self._unreachable if loop is None else "",
+            assessment=None if latest is None else latest.assessment,
+            parameters=None if latest is None else latest.parameters,
+            held_by=self.connection.lease.refused_by,
+            undecided=self._undecided,
+            policies=self._governor.policies,
+            only_service=self._config.only_service,
+            annotations=self.connection.plant.service_settings(),
+            can_isolate=loop is None or self._governor.can_isolate,
+        )
+
+    def _durable(self) -> dict[str, Any]:
+        """The durable state as JSON values, with the fields that are omitted if they are empty."""
+        return {"left_in": {}, "services": {}, "requests": {}, **self._governor.state.as_plain()}
+
+    def _snapshot(self) -> ExportSnapshot:
+        was_deposed = isinstance(self.error, errors.NotLeaderError) or self.connection.lease.refused_by != ""
+        return replace(
+            self.connection.metrics(self._config, self._loop, leader=not (was_deposed or self._undecided)),
+            disk_free_bytes=self._space.free_bytes,
+            disk_free_min_bytes=float(self._space.free_min_bytes),
+            journal_shared=self._leadership is not None,
+            config_refused=self._config_refused,
+            started_s=PROCESS_STARTED_S,
+        )
+
+    def _snapshot_when_due(self) -> None:
+        last = self._snapshots[-1] if self._snapshots else 0
+        if self._journal.tip.seq - last < SNAPSHOT_EVENTS or self._governor.state.phase is Phase.IDLE:
+            return
+        self._submit(inputs.SnapshotDue())
+        self._snapshots.append(self._journal.tip.seq)
+        kept_max = self._config.journal.snapshots_kept
+        if len(self._snapshots) > kept_max:
+            self._journal.forget_before(self._snapshots[-kept_max])
+            del self._snapshots[:-kept_max]
+
+
+def _new_record(job: GovernJob, journal: Journal, store: SqliteStore) -> RunRecord:
+    latest = journal.entries(max(1, journal.tip.seq - TRIM_TICKS + 1))
+    events = [Recorded(entry.seq, entry.hash, entry.event, entry.wall_time) for entry in latest]
+    times = store.times_of_day()
+    dated = events if times else journal.entries()  # the telemetry of earlier versions is dated by the events alone
+    return new_record(
+        job.config,
+        journal.noted("run_name") or "govern",
+        dry_run=job.dry_run,
+        system="fleet" if job.config.plant.kind == "fleet" else "unknown",
+        events=events,
+        calendar=PlantCalendar(((item.event, item.wall_time) for item in dated), times),
+    )
+
+
+def _steady_clock(journal: Journal) -> SteadyClock:
+    """The wall clock, which never goes back, even across restarts; its last value is stored with the journal."""
+    least_s = 0.0
+    for last in journal.entries(max(1, journal.tip.seq)):
+        with suppress(ValueError):  # it is not hashed, so it may have been edited
+            least_s = unix_time(last.wall_time)
+    clock = SteadyClock(journal.noted(CLOCK_NOTE), least_s=least_s)
+    journal.note(CLOCK_NOTE, clock.note)
+    return clock
+
+
+def _resumed_s(recovered: Recovered, store: SqliteStore, kpis: Iterable[str]) -> float | None:
+    """The governor's time at which to continue: that of the last event or of the newest telemetry."""
+    newest = [sample.at_ns / NS_PER_S for name in kpis if (sample := store.latest(f"kpi.{name}")) is not None]
+    return max(newest if recovered.at_s is None else [recovered.at_s, *newest], default=None)

@@ -1,0 +1,332 @@
+"""Answers queries to the daemon from its latest published status, so that no query delays a tick.
+
+The daemon replaces that status as a whole and never changes it, so any thread may read it at any time. Commands are in
+`daemon.py`.
+"""
+
+import hashlib
+import json
+import logging
+import sys
+import time
+from bisect import bisect_left
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
+from dataclasses import replace
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+from controller.cluster.proposals.builder import DECIDED
+from controller.cluster.proposals.findings import MANUAL, RELOAD, TRIAL
+from controller.config.loader import annotation_problem
+from controller.config.settings import Config, unused
+from controller.loop.lifecycle import daemon_status, node_status, overview, problems, shared_causes, term_status
+from controller.loop.lifecycle.daemon_status import DaemonStatus
+from controller.loop.phases.improvement import unseen_nodes
+from controller.system.data_dir import PROPOSALS, TELEMETRY
+from controller.views.alerting.alerts import by_name
+from controller.views.alerting.notifications import Notifier
+from controller.views.api.telemetry import Json
+from controller.views.report import terms
+from controller.views.report.run_record import RunRecord
+from controller.views.report.timeline import PlantCalendar
+from metrics.export.snapshot import ExportSnapshot
+from metrics.kpi import Kpi
+from metrics.shell_text import iace_command
+from metrics.store.frame_stream import Telemetry
+from metrics.store.rollups import Store
+from metrics.store.sqlite import DiskSpace, SqliteStore
+from state.action import Command, DecideProposal
+from state.journal.journal import Journal
+from state.journal.records import NodeStatus, ProposalStatus
+from state.machine.event import Event
+
+_log = logging.getLogger(f"iace.{__name__}")
+
+SERVERS_LISTED = 20  # with a service; GET /api/nodes has them all
+FEW_SERVICES = 8  # the state has all of them, also those that are healthy
+SERVICES_LISTED = 100  # in the state; GET /api/services has them all
+HEALTHY_LISTED = 40  # a number of healthy services up to which the state names them
+
+
+class DaemonQueries:
+    """Implements the queries of `controller.views.api.telemetry.Port`.
+
+    Args:
+        record: the events and KPIs so far.
+        journal: the decisions.
+        directory: contains journal, telemetry and proposals.
+
+    The daemon sets `_status` and `_metrics` after every tick and command, `_space`, `telemetry` and `notifier` once,
+    and `_config` at every reload.
+    """
+
+    _status: DaemonStatus
+    _metrics: ExportSnapshot
+    _space: DiskSpace
+    telemetry: Telemetry  # the stream of frames, one per tick
+    _config: Config
+    notifier: Notifier
+    _current_problems: Sequence[problems.Problem] = ()
+    _causes: Sequence[Json] = ()  # of the latest query, such as the notifier's; finding them would delay a tick
+
+    def __init__(self, record: RunRecord, journal: Journal, directory: Path) -> None:
+        self._record = record
+        self._journal = journal
+        self._directory = directory
+        self._detector = problems.ProblemDetector()
+
+    @property
+    def catalogue(self) -> Mapping[str, Kpi]:
+        """The KPIs with their current limits."""
+        return self._record.catalogue
+
+    @property
+    def system(self) -> str:
+        """The governed system; "" until the plant was reached."""
+        return self._record.system
+
+    def history(self) -> Store:
+        """A store to read history from."""
+        return SqliteStore(self._directory / TELEMETRY)
+
+    def metrics(self) -> ExportSnapshot:
+        """The values for /metrics, all from the same moment."""
+        metrics, reported = self._metrics, self.notifier.reported
+        return replace(metrics, problems=reported, problems_open=len(reported)) if metrics.leader else metrics
+
+    @property
+    def calendar(self) -> PlantCalendar:
+        """Converts plant times to times of day."""
+        return self._record.calendar
+
+    def state(self) -> Json:
+        """The controller's state, with isolated nodes, problems and recent changes."""
+        status, all_services = self._status, self.services()
+        notable = [
+            service for service in all_services if service["problem"] or service["pause"] or service["deployment"]
+        ]
+        quiet = [service for service in all_services if not service["problem"]]
+        counts = {name: sum(bool(service[name]) for service in quiet) for name in ("unseen", "unjudged")}
+        healthy = [service["service"] for service in quiet if not service["unseen"] and not service["unjudged"]]
+        counts = {"total": len(all_services), "healthy": len(healthy), **counts}
+        return {
+            **daemon_status.state(status),
+            **problems.summary(status, self._current_problems),
+            "services": all_services if len(all_services) <= FEW_SERVICES else notable[:SERVICES_LISTED],
+            "service_counts": counts if all_services else None,
+            "healthy_services": healthy if len(healthy) <= HEALTHY_LISTED else [],
+            "not_judged": overview.not_judged(all_services),
+            "causes": list(shared_causes.causes(status)),
+            "approvals": self.approvals(),
+            "settings_problems": self._settings_problems(all_services),
+        }
+
+    def _settings_problems(self, all_services: Sequence[Json]) -> list[str]:
+        """The settings of services without an effect: tables that apply to none, and invalid annotations."""
+        names = [service["service"] for service in all_services]
+        texts = {name: own for name in names if (own := self._status.annotations.get(name))}
+        invalid = [problem for name, own in texts.items() if (problem := annotation_problem(name, own))]
+        failure = self.notifier.failure
+        undelivered = [f"Messages about problems cannot be delivered: {failure}. See `iace doctor`"] if failure else []
+        return undelivered + ([*unused(self._config.services, self._config.backends, names), *invalid] if names else [])
+
+    def clusters(self) -> Sequence[Json]:
+        """Each cluster or group, the worst first."""
+        return overview.clusters(self._status)
+
+    def services(self) -> Sequence[Json]:
+        """Each service of a fleet, those with a problem first."""
+        status = self._status
+        causes = self._causes = shared_causes.causes(status)
+        return [shared_causes.with_cause(service, causes) for service in overview.services(status)]
+
+    def service(self, name: str) -> Json | None:
+        """One service, with its servers that are not healthy."""
+        service = next((item for item in self.services() if item["service"] == name), None)
+        if service is None:
+            return None
+        servers = node_status.nodes(self._status, among=self._status.members(name))
+        listed = [server for server in servers if server["status"] != NodeStatus.HEALTHY]
+        return {**service, "servers": listed[:SERVERS_LISTED]}
+
+    def service_report(self, service: str, last_s: float) -> Json | None:
+        """The isolations in a service in the last `last_s` seconds, and what further ones would have gained."""
+        status = self._status
+        present = next((item for item in self.services() if item["service"] == service), None)
+        if present is None:
+            return None
+        with closing(self._journal.reader()) as journal, closing(self.history()) as store:
+            first_s = next((entry.event.at_s for entry in journal.entries(1)), 0.0)
+            from_s = max(status.now_s - last_s, first_s)
+            numbers = range(1, self._journal.tip.seq + 1)
+            first = bisect_left(numbers, from_s, key=lambda seq: next(iter(journal.entries(seq))).event.at_s)
+            events = (entry.event for entry in journal.entries(first + 1))
+            report = overview.service_report(status, service, store, events, from_s)
+        names = ("service", "mode", "inactive", "unseen", "unjudged")
+        since = max(status.calendar.iso(at_s) or "" for at_s in (from_s, first_s))  # a fleet's first event has no time
+        return {**{name: present[name] for name in names}, "since": since or None, **report}
+
+    def approvals(self) -> Sequence[Json]:
+        """The isolations that wait for approval."""
+        return overview.approvals(self._status)
+
+    def names(self) -> Sequence[str]:
+        """All names that `explain` accepts."""
+        topology = None if self._status.view is None else self._status.view.topology
+        node_names = () if topology is None else (*topology.services, *topology.clusters, *topology.nodes)
+        proposals = [record["id"] for record in self._status.durable["proposals"]]
+        qecs_terms = () if self.system == "fleet" else terms.terms()
+        return [*node_names, *self.catalogue, *by_name(), *proposals, *qecs_terms]
+
+    def _detect_problems(self) -> None:
+        """Update the current problems."""
+        try:
+            self._current_problems = self._detector.detect(self._status, self._metrics, time.time(), self._causes)
+        except Exception:  # noqa: BLE001 - a bug in this display must not stop governing
+            _log.exception("the current problems could not be determined")
+
+    def nodes(self) -> Sequence[Json]:
+        """Each node, the worst first."""
+        return node_status.nodes(self._status)
+
+    def out_nodes(self) -> Sequence[Json]:
+        """All servers that are out of service."""
+        return node_status.nodes(self._status, out_max=sys.maxsize)
+
+    def bad_now(self) -> list[str]:
+        """The servers in service that are bad at the latest tick, and the bad clusters of a QECS system."""
+        groups = () if self.system == "fleet" else self.clusters()  # in a fleet they are problems of their services
+        return node_status.bad_nodes(self._status) + [group["cluster"] for group in groups if group["at_fault"]]
+
+    def unproven(self) -> set[str]:
+        """The servers and services that may still be bad: on probation, or without measurements."""
+        status = self._status
+        records, unseen = status.durable["nodes"].items(), unseen_nodes(status.assessment)
+        returned = [name for name, record in records if record["status"] == NodeStatus.PROBATION]
+        blind = [sample.service for sample in self._metrics.services if 2 * sample.unmeasured > sample.servers]
+        return {*returned, *unseen, *blind}
+
+    def explain(self, subject: str) -> Json | None:
+        """Explain the status of a node, cluster, KPI, proposal or service, an alert, a term of QECS, or an event."""
+        status, service = self._status, self.service(subject)
+        if service is None:
+            subject = status.node(subject)
+        common: dict[str, Any] = {"subject": subject, "system": status.record.system}
+        answer = node_status.explained(status, subject) or {}
+        for cause in shared_causes.causes(status):
+            if subject in cause["servers"] and subject not in status.durable["requests"]:
+                answer["node"]["to_do"] = f"{cause['text']}. {cause['to_do']}"
+        if cluster := overview.explained_cluster(status, subject):
+            answer["cluster"] = cluster
+        if kpi := next((kpi for kpi in self.catalogue.values() if subject in (kpi.name, *kpi.aliases)), None):
+            answer |= problems.explained_kpi(status, kpi, self._current_problems)
+        if subject in by_name():
+            answer |= problems.explained_alert(status, subject, self._current_problems, self._detector.over)
+        for proposal in self._each_proposal(subject):
+            answer["proposal"] = {**proposal, "to_do": _proposal_to_do(proposal)}
+        if service is not None:
+            related = [item for item in list(self._record.events) if _is_about(item.event, subject, status)]
+            answer |= {"service": service, "events": node_status.latest_events(status, related)}
+        if not answer and (term := terms.find(subject)):  # a server may have the name of a term
+            answer = term_status.explained_term(status, term, self.catalogue)
+        if answer:
+            return {**common, "not_done": [], "events": [], **answer}
+        # No other subject is a number, so that is the number of an event.
+        seq = int(subject) if subject.isdecimal() else 0
+        event = next(iter(self.journal(seq - 1, 1)), None) if seq else None
+        return {**common, "subject": str(seq), "event": event} if event and event["seq"] == seq else None
+
+    def journal(self, after: int, limit: int) -> Sequence[Json]:
+        """Up to `limit` events with a sequence number above `after`, oldest first."""
+        calendar = self._record.calendar
+        with closing(self._journal.reader()) as journal:
+            return [daemon_status.entry(item, calendar) for item in islice(journal.entries(after + 1), limit)]
+
+    def journal_end(self) -> int:
+        """The sequence number of the latest event."""
+        return self._status.tip[0]
+
+    def service_of(self, subject: str) -> str:
+        """The service of a server or group; "" if it has no name."""
+        is_service = self._status.view is not None and subject in self._status.view.topology.services
+        return subject if is_service else self._status.service_of(subject)
+
+    def proposals(self) -> Sequence[Json]:
+        """The improvement proposals with their status, the newest first."""
+        return list(self._each_proposal())
+
+    def _each_proposal(self, *only: str) -> Iterator[Json]:
+        """The same, or `only` some; one at a time, since months of them together take tens of megabytes.
+
+        If a file was changed or deleted, the proposal has only the fields from the journal, and is not `intact`.
+        """
+        dated = self._status.calendar.dated
+        for record in reversed(self._status.durable["proposals"]):
+            if not only or record["id"] in only:
+                content, damage = _content(record, self._directory / PROPOSALS)
+                document = json.loads(content) if damage is None else _journaled(record, damage)
+                yield dated({**document, **{name: record[name] for name in DECIDED}, "intact": damage is None})
+
+    def _objection(self, command: Command) -> str | None:
+        """Why a proposal cannot be approved because of its file, which must not have changed since it was written."""
+        for record in self._status.durable["proposals"]:
+            if isinstance(command, DecideProposal) and record["id"] == command.proposal:
+                return _content(record, self._directory / PROPOSALS)[1]
+        return None
+
+    def not_ready(self) -> Sequence[str]:
+        """What prevents it from governing, or soon will; empty when ready."""
+        disk_problem = self._space.problem
+        return daemon_status.not_ready(self._status) + ([] if disk_problem is None else [disk_problem])
+
+
+def _is_about(event: Event, service: str, status: DaemonStatus) -> bool:
+    """Whether an event concerns a service or one of its servers."""
+    if "service" in event.data:
+        return (event.data["service"] or status.only_service) == service
+    node = event.data.get("node") or event.data.get("subject")
+    return node is not None and status.service_of(str(node)) == service
+
+
+# Builds the status of an improvement proposal, and checks that its file is unchanged.
+
+
+def _proposal_to_do(proposal: Mapping[str, Any]) -> str:
+    """The next step for an operator."""
+    name = proposal["id"]
+    if proposal["status"] == ProposalStatus.PROPOSED:
+        approve = iace_command("proposals approve", name, "--reason", "TEXT")
+        return f"Read it: {iace_command('proposals show', name)}. Then: {approve}, or reject"
+    if proposal["status"] == ProposalStatus.APPROVED and proposal.get("carried_out_by") == MANUAL:
+        return f"Carry it out: {iace_command('proposals show', name)}"
+    return "Nothing"
+
+
+def _content(record: Mapping[str, Any], directory: Path) -> tuple[bytes, str | None]:
+    """The bytes of a proposal's file, and how they differ from those that were journaled, if they do."""
+    try:
+        content = (directory / f"{record['id']}.json").read_bytes()
+    except OSError:
+        return b"", "its file is gone"
+    same = hashlib.sha256(content).hexdigest() == record["sha256"]
+    return content, None if same else "its file has been changed since it was written"
+
+
+def _journaled(record: Mapping[str, Any], damage: str) -> dict[str, Any]:
+    settings, parameters, previous = record["settings"] or {}, record["parameters"] or {}, record["previous"] or {}
+    title = damage[0].upper() + damage[1:]
+    return {
+        "id": record["id"],
+        "kind": "unknown",
+        "title": title,
+        "summary": f"{title}: these are the facts in the journal. It cannot be approved.",
+        "carried_out_by": TRIAL if parameters else RELOAD if settings else MANUAL,
+        "written_s": record["written_s"],
+        "expires_s": record["expires_s"],
+        "change": {
+            "settings": {path: {"from": None, "to": value} for path, value in settings.items()},
+            "parameters": {name: {"from": previous.get(name), "to": value} for name, value in parameters.items()},
+        },
+    }

@@ -1,0 +1,330 @@
+"""Builds the JSON for the daemon's status from the state after its last turn.
+
+A `DaemonStatus` is never changed once it is made, so any thread can read it while the next turn runs. Nodes are in
+`node_status.py`, services and clusters in `overview.py`, and problems in `problems.py`.
+"""
+
+import math
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from importlib.metadata import version
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from controller.loop.phases.improvement import unseen_nodes
+from controller.views.alerting.alerts import reduced_records, safe_mode_exit
+from controller.views.api.telemetry import AmbiguousNameError
+from controller.views.report.event_text import compared, vocabulary
+from controller.views.report.run_record import Recorded, Refused, RunRecord
+from controller.views.report.timeline import PlantCalendar
+from metrics.assessment import Assessment
+from metrics.observation import ONE_SERVICE, BalancerNote, NodeId, Parameters, ServiceId
+from state.action import WATCHING_GUARDS, Approve, Command, Guard
+from state.governor_inputs import NodeView, view_nodes
+from state.journal.journal import Entry
+from state.journal.records import ProposalStatus
+from state.machine.event import BEFORE_GOVERNING, Event, EventKind as E, Phase
+from state.nodes.isolation import IsolationPolicy, ServicePolicies
+
+SEPARATOR = "/"
+EVENTS_LISTED = 20
+UNSEEN_LISTED = 100  # names; GET /api/nodes?status=unseen has them all
+CHANGES_CONSIDERED = 200  # the latest ones
+TRIALS = frozenset({E.TRIAL_STARTED, E.TRIAL_KEPT, E.ROLLBACK_INTENDED, E.ROLLBACK_FAILED, E.HEALING_EXHAUSTED})
+ACTS = TRIALS | {E.ISOLATION_INTENDED, E.ISOLATION_FAILED, E.ISOLATION_JUDGED, E.RESTORATION_INTENDED}
+ACTS |= {E.STORM_DETECTED, E.SENSORS_DOUBTED, E.SAFE_MODE_LEFT, E.ZONE_SHIFT_STARTED, E.ZONE_SHIFT_ENDED}  # by IACE
+CHANGES = ACTS | {E.RUN_STARTED, E.RESTARTED, E.PLANT_LOST, E.ISOLATION_EXPIRED, E.NODE_TAKEN_OVER, E.COMMANDED}
+CHANGES |= {E.CONFIG_RELOADED}  # events that may have caused a problem
+_REDUCED = ("weight_share", "zone")
+_ABOUT = ("node", "subject", "cluster", "zone", "id", "proposal")  # fields of an event that name its subject
+
+
+@dataclass(frozen=True, eq=False, kw_only=True)
+class DaemonStatus:
+    """The daemon's status after a tick or command, for queries.
+
+    With several services, a server is called "service/server", or "server" if that is unique. A single service has no
+    name internally, and operators use its name at the balancer: with `backend = "shop"` its servers are "web-1" or
+    "shop/web-1", and the service is "shop".
+
+    Attributes:
+        record: the names of the plant, and the events and refusals so far, which continue after this status.
+        durable: the durable state as JSON values.
+        tip: sequence and hash of the journal's last event.
+        now_s: the governor's time.
+        updated_s: monotonic time at which this was made.
+        connected: whether a plant is being governed.
+        unreachable: why the latest attempt to connect has failed; "" if none has.
+        assessment, parameters: of the latest tick.
+        policies: the isolation policy of each service.
+        held_by: the other controller that acts at the plant, so that this one does not; "" for none.
+        undecided: why no decision is possible at the moment; "" if decisions are possible.
+        only_service: the display name of a single service, which has no name internally.
+        annotations: the settings of services that are stored at the balancer, as texts.
+        can_isolate: whether the plant supports isolations; not if no load balancer is configured.
+    """
+
+    record: RunRecord
+    durable: Mapping[str, Any]
+    assessment: Assessment | None
+    tip: tuple[int, str] = (0, "")
+    now_s: float = 0.0
+    updated_s: float = 0.0
+    connected: bool = True
+    unreachable: str = ""
+    parameters: Parameters | None = None
+    policies: ServicePolicies = field(default_factory=lambda: ServicePolicies(IsolationPolicy()))
+    held_by: str = ""
+    undecided: str = ""
+    only_service: str = ""
+    annotations: Mapping[ServiceId, Mapping[str, str]] = field(default_factory=dict)
+    can_isolate: bool = True
+
+    @cached_property
+    def view(self) -> NodeView | None:
+        """The nodes of the latest tick; None while none are known."""
+        return None if self.assessment is None else view_nodes(self.assessment)
+
+    @property
+    def calendar(self) -> PlantCalendar:
+        """Converts plant time to wall-clock time."""
+        return self.record.calendar
+
+    @property
+    def phase(self) -> Phase:
+        """The controller's state."""
+        return Phase(self.durable["phase"])
+
+    @property
+    def unused(self) -> Mapping[NodeId, BalancerNote]:
+        """Servers that the balancers know but do not use at present, each with the reason."""
+        return {} if self.view is None else self.view.reading.unused()
+
+    @cached_property
+    def isolations(self) -> Mapping[NodeId, Mapping[str, Any]]:
+        """The data of each node's latest isolation, with its reason, since isolated nodes have no evidence any more."""
+        events = (item.event for item in list(self.record.events))
+        return {str(event.data["node"]): event.data for event in events if event.kind is E.ISOLATION_INTENDED}
+
+    @cached_property
+    def at_fault(self) -> frozenset[str]:
+        """The nodes and groups that are confirmed to be bad, and still in service."""
+        return frozenset({*self.durable["wells"], *self.durable["blocked"]})
+
+    @cached_property
+    def changes(self) -> Sequence[tuple[float, Recorded]]:
+        """The latest events that may have caused a problem, oldest first, each with its Unix time."""
+        latest = [item for item in list(self.record.events) if item.event.kind in CHANGES][-CHANGES_CONSIDERED:]
+        times_s = [self.calendar.written_s(item.event, item.wall_time) for item in latest]
+        return [(-math.inf if at_s is None else at_s, item) for at_s, item in zip(times_s, latest, strict=True)]
+
+    def refused(self, since_s: float = -math.inf, subject: str | None = None) -> list[Refused]:
+        """The refused actions since a plant time, or about a subject, the latest first."""
+        refused = [
+            item
+            for item in self.record.under_present_limits()
+            if subject in (None, item.latest.subject) and lasts(item, since_s, self.durable["wells"])
+        ]
+        return sorted(refused, key=lambda item: -item.latest.at_s)
+
+    def refused_share(self, node: NodeId) -> float | None:
+        """The share of its requests that a server would keep if IACE were allowed to lower its weight.
+
+        This is `observed` of its latest "reduce" refusal, which must therefore be a share for every guard.
+        """
+        return next((item.latest.observed for item in self.refused(subject=node) if item.latest.rule == "reduce"), None)
+
+    def service(self, name: str) -> ServiceId:
+        """The service with this display name; `name` itself if there is none."""
+        is_only = self.view is None or self.view.topology.services == ONE_SERVICE
+        return ONE_SERVICE[0] if is_only and name == self.only_service else name
+
+    def members(self, service: str) -> NDArray[np.bool_] | None:
+        """bool[N], the servers of a service by its display name; None if it has all servers, or none is known."""
+        if self.view is None or self.view.topology.services == ONE_SERVICE:
+            return None
+        members: NDArray[np.bool_] = self.view.topology.service_of == self.view.topology.services.index(service)
+        return members
+
+    def peers(self, node: NodeId) -> dict[NodeId, bool]:
+        """All servers of a server's service, including itself, each with whether it is in service."""
+        if self.view is None or node not in self.view.topology.index:
+            return {}
+        topology = self.view.topology
+        indices = np.flatnonzero(topology.service_of == topology.service_of[topology.index[node]]).tolist()
+        return {topology.nodes[index]: bool(self.view.active[index]) for index in indices}
+
+    def service_of(self, node: NodeId) -> str:
+        """The display name of a server's service; for a missing server it is taken from the server's name."""
+        if self.view is None or self.view.topology.services == ONE_SERVICE:
+            return self.only_service
+        topology = self.view.topology
+        index = topology.index.get(node)
+        return node.rpartition(SEPARATOR)[0] if index is None else topology.services[topology.service_of[index]]
+
+    def node(self, name: str) -> NodeId:
+        """The server with this name; `name` itself if there is none.
+
+        Raises:
+            AmbiguousNameError: several services have a server of that name.
+        """
+        if self.view is None:
+            return name
+        nodes = {**self.view.topology.index, **self.unused}
+        short = name.removeprefix(f"{self.only_service}{SEPARATOR}") if self.only_service else name
+        if name in nodes or short in nodes:
+            return name if name in nodes else short
+        matches = [node for node in nodes if node.endswith(f"{SEPARATOR}{name}")]
+        matches = matches or [node for node in self.isolations if node.endswith(f"{SEPARATOR}{name}")]  # if gone
+        if len(matches) > 1:
+            raise AmbiguousNameError(name, matches)
+        return matches[0] if matches else name
+
+    def named(self, command: Command) -> Command:
+        """The same command with full names; errors as for `node`."""
+        names: dict[str, Any] = {}
+        if isinstance(node := getattr(command, "node", None), str):
+            waiting = [name for name in self.durable["requests"] if name.endswith(f"{SEPARATOR}{node}")]
+            names["node"] = waiting[0] if isinstance(command, Approve) and len(waiting) == 1 else self.node(node)
+        if isinstance(service := getattr(command, "service", None), str):
+            names["service"] = self.service(service)
+        return replace(command, **names)
+
+
+def lasts(item: Refused, at_s: float, bad: Collection[str]) -> bool:
+    """Whether a refusal still applies at plant time `at_s`.
+
+    Refusals are repeated at every tick, except if IACE only observes: then a node counts as isolated after the first.
+    """
+    refusal = item.latest
+    return refusal.at_s >= at_s or (
+        refusal.rule in ("isolate", "reduce") and refusal.guard in WATCHING_GUARDS and refusal.subject in bad
+    )
+
+
+def state(status: DaemonStatus) -> dict[str, Any]:
+    """The controller's state."""
+    plain, phase, dated, view = status.durable, status.phase, status.calendar.dated, status.view
+    unseen, policy, record = unseen_nodes(status.assessment), status.policies.common, status.record
+    blind = view is not None and np.count_nonzero(view.assessed()) < policy.evidence_nodes_min
+    total = 0 if view is None else len(view.topology.nodes)
+    refusals = Counter[tuple[str, str]]()
+    for item in status.refused():
+        refusals[item.latest.rule, item.latest.guard] += item.count
+    safe_mode = {
+        "reason": plain["safe_mode"],
+        "cause": plain["safe_mode_cause"],
+        "since_s": plain["safe_mode_since_s"],
+        "way_out": safe_mode_exit(plain["safe_mode_cause"]),
+    }
+    return {
+        "version": version("iace"),
+        "phase": phase.value,
+        "phase_number": phase.number,
+        "meaning": vocabulary(record.system).meaning(phase),
+        "came_from": plain["came_from"],
+        "held_by": status.held_by or None,
+        "undecided": status.undecided or None,
+        "connected": status.connected,
+        "unreachable": status.unreachable or None,
+        "plant": record.plant,
+        "system": record.system,
+        "dry_run": record.dry_run,
+        "epoch": plain["epoch"],
+        "tick": None if status.assessment is None else status.assessment.tick,
+        "plant_time_s": status.now_s,
+        "time": status.calendar.unix_s(status.now_s),
+        "safe_mode": None if plain["safe_mode"] is None else dated(safe_mode),
+        "pause": plain["pause"] and dated(plain["pause"]),
+        "trial": plain["trial"] and dated(plain["trial"]),
+        "in_flight": [dated(intent) for intent in plain["intents"].values()],
+        "wells": plain["wells"],
+        "blocked": [{"subject": subject, "guard": guard} for subject, guard in sorted(plain["blocked"].items())],
+        "reduced": [
+            {"node": node, "service": status.service_of(node), **{name: item.get(name) for name in _REDUCED}}
+            for node, item in sorted(reduced_records(plain).items())
+        ],
+        "zones": [
+            dated({"zone": zone, **shift, "service": shift["service"] or status.only_service})
+            for zone, shift in sorted(plain.get("zones", {}).items())
+        ],
+        "exemptions": [{"node": node, **dated(exemption)} for node, exemption in sorted(plain["exemptions"].items())],
+        "isolation_tokens": policy.tokens(plain["tokens"], status.now_s - plain["tokens_at_s"], total),
+        "nodes": total,
+        "out": 0 if view is None else int(np.count_nonzero(~view.active)),
+        "unseen": {
+            "count": len(unseen),
+            "nodes": list(unseen[:UNSEEN_LISTED]),
+            "forbids": Guard.EVIDENCE_NODES.value if unseen and blind else None,
+        },
+        "unhealthy": [] if status.assessment is None else list(status.assessment.unhealthy()),
+        "parameters": None if status.parameters is None else status.parameters.as_dict(),
+        "waiting": [
+            _waiting(status, proposal)
+            for proposal in plain["proposals"]
+            if proposal["status"] == ProposalStatus.APPROVED and (proposal["parameters"] or proposal["settings"])
+        ],
+        "trials": {"started": plain["trials"], "failed_in_a_row": plain["failed_trials"]},
+        "refusals": [
+            {"rule": rule, "guard": guard, "count": refusals[rule, guard]} for rule, guard in sorted(refusals)
+        ],
+        "journal": {"seq": status.tip[0], "hash": status.tip[1]},
+    }
+
+
+def dated_events(events: Iterable[Recorded | Entry], calendar: PlantCalendar) -> list[dict[str, Any]]:
+    """Events as JSON values, each with its time of day and its sentence."""
+    return [
+        {
+            "seq": item.seq,
+            "at_s": item.event.at_s,
+            "at": calendar.event_iso(item.event, item.wall_time),
+            "kind": item.event.kind.value,
+            "text": calendar.sentence(item.event),
+        }
+        for item in events
+    ]
+
+
+def entry(item: Entry, calendar: PlantCalendar) -> dict[str, Any]:
+    """A journal entry as JSON values, with its time of day and its sentence."""
+    (fields,) = dated_events([item], calendar)
+    return {**fields, "epoch": item.epoch, "hash": item.hash, "data": dict(item.event.data)}
+
+
+def subjects(item: Event) -> set[str]:
+    """The nodes, clusters and proposals that an event is about."""
+    return {str(item.data[name]) for name in _ABOUT if name in item.data}
+
+
+def _waiting(status: DaemonStatus, proposal: Mapping[str, Any]) -> dict[str, Any]:
+    """What an approved proposal waits for: a reload, or the guard that refused its trial at the latest tick."""
+    phase, guard, text = status.phase, None, "the trials before it"
+    if proposal["parameters"] is None:
+        text = "a reload with its settings"
+    elif refused := status.refused(status.now_s, proposal["id"]):
+        refusal = refused[0].latest
+        guard = str(refusal.guard)
+        observed, limit = compared(refusal.rule, guard, refusal.observed, refusal.limit, status.calendar.text)
+        text = f"guard {guard}: {observed}, limit {limit}"
+    elif phase is not Phase.GOVERNING:
+        guard = {Phase.PAUSED: Guard.PAUSED, Phase.HEALING: Guard.TRIAL_OPEN}.get(phase, Guard.STATE).value
+        text = f"guard {guard}: no trial begins in {phase}"
+    return {"proposal": proposal["id"], "waits_for": text, "guard": guard}
+
+
+def not_ready(status: DaemonStatus) -> list[str]:
+    """What prevents it from governing; empty when ready."""
+    if status.held_by:
+        return [f"another controller governs the same system: {status.held_by}"]
+    missing = [f"nothing can be decided: {status.undecided}"] if status.undecided else []
+    missing += [] if status.connected else ["there is no connection to the governed system"]
+    if status.phase in BEFORE_GOVERNING:
+        missing.append("the checks at the start are not finished")
+    if status.durable["safe_mode"] is not None:
+        missing.append(f"it is in SAFE_MODE: {status.durable['safe_mode']}")
+    return missing

@@ -1,0 +1,515 @@
+"""Connects a controller to its plant, and runs the daemon's phases over the connection.
+
+`PlantConnection` has what `iace run` and `iace govern` need around a plant: its adapter, the lease on it, the governor,
+the stores for telemetry, and the clean-up after earlier runs. `connect` is for the daemon, also after the plant was
+lost: each connection has a higher epoch than the previous one and continues where the journal ends, as after a crash.
+`PhaseRunner` runs the daemon's phases over one connection.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from pathlib import Path
+
+from controller.cluster.plants.embedded import EmbeddedPlant, Scenario
+from controller.config.loader import fingerprint
+from controller.config.policies import assessor, governor_settings
+from controller.config.settings import Config
+from controller.fleet import readmission_process
+from controller.loop.leadership.plant_lease import PlantLease, describe_process, identify
+from controller.loop.lifecycle import cleanup
+from controller.loop.loop import ActionExecutor, Loop, PlantTime, ProcessedTick, Publisher, write_events
+from controller.loop.phases.field_security import QECS, checks_of
+from controller.loop.phases.session import Session, Ticking
+from controller.loop.plants.factory import make_lease_keeper, make_plant
+from controller.loop.plants.plant import BoundedPlant, MeteredPlant, Plant, PlantInfo, ReadOnlyPlant
+from controller.system.clock import Clock, SystemClock, VirtualClock
+from controller.system.data_dir import settle_run
+from controller.views.report.progress import RunConsole
+from controller.views.report.run_record import Recorded, RunRecord
+from controller.views.telemetry.counters import FinalMetrics, Meter
+from controller.views.telemetry.prometheus_snapshot import snapshot
+from controller.views.telemetry.sinks import Sinks, prepare
+from metrics.errors import ConfigInvalidError, NotPermittedError, PlantError, PlantRefusedError, PlantUnavailableError
+from metrics.export.snapshot import ExportSnapshot
+from metrics.observation import Capability
+from metrics.store.frame_stream import Telemetry
+from metrics.store.sqlite import DiskSpace, SqliteStore
+from state.action import RESTART
+from state.exit_codes import CheckResult, CheckStatus, PhaseResult
+from state.governor import Governor, GovernorSettings
+from state.governor_inputs import PhaseEnded, ProbeEnded, Restarted, Started
+from state.journal.journal import Journal
+from state.journal.records import DurableState
+from state.machine.event import Event, Phase
+
+HISTORY_VALUES_MAX = 50_000  # nodes times ticks, which a daemon reads before it begins to observe
+BODIES_MAX = 3600  # an hour of an embedded plant's transactions
+PLANT_NOTE = "plant"
+LOST = "the plant was lost"
+CHECK_TURN_S = 0.5  # a longer check is interrupted for a tick and for commands
+
+_log = logging.getLogger(f"iace.{__name__}")
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    """The options of the command line."""
+
+    config: Config  # the configuration at the start
+    scenario: Scenario | None  # the faults to be injected, or None
+    data_dir: Path  # of all runs and the daemon
+    report_dir: Path  # directory of the report
+    dry_run: bool  # assess and report, act on nothing
+    last_scrape: FinalMetrics = field(default_factory=FinalMetrics)  # the outputs for a run's final metrics
+    command: str = "iace run"  # starts the daemon again, or a run that acts and has its own report directory
+    take_over: bool = False  # end another controller's lease on the plant; that one then stops
+    release_command: str = cleanup.RELEASE_COMMAND  # readmits all drained servers once this process has ended
+
+
+def new_record(config: Config, run_id: str, *, dry_run: bool, **fields: object) -> RunRecord:
+    """A record of a run or a daemon that has not reached its plant yet."""
+    usual = {"system": "unknown", "nodes": 0, "clusters": 0, "scenario": "none", "ticks": 0}
+    return RunRecord(
+        run_id=run_id,
+        plant=config.plant.kind,
+        seed=config.plant.seed,
+        dry_run=dry_run,
+        catalogue=config.catalogue(),
+        wall_started=SystemClock().wall(),
+        **usual | fields,  # type: ignore[arg-type]  # further fields of the record
+    )
+
+
+class PlantConnection:
+    """The plant of one controller, across reconnections.
+
+    Args:
+        job: the options of the command line.
+        directory: of this run or of the daemon.
+        journal, store, record, console: the outputs.
+        state: the durable state from the journal; None for a run.
+        time: the daemon's time; None for a run, whose time is that of its plant.
+        space: decides whether telemetry may grow; None for a run.
+
+    Attributes:
+        dry_run: assess and report, act on nothing.
+        telemetry, publisher: the outputs.
+        clock, plant_clock: the machine's clock, and that of the plant, which may be virtual.
+        interrupted: why governing was interrupted.
+        readmission: readmits drained servers after the end of this process; None if it drains none.
+        next_epoch: returns a fencing epoch above the given one.
+    """
+
+    def __init__(
+        self,
+        job: Job,
+        directory: Path,
+        journal: Journal,
+        store: SqliteStore,
+        record: RunRecord,
+        console: RunConsole,
+        *,
+        state: DurableState | None = None,
+        time: PlantTime | None = None,
+        space: DiskSpace | None = None,
+    ) -> None:
+        self.job, self.journal, self.store, self.record, self.console = job, journal, store, record, console
+        self.dry_run, self.take_over = job.dry_run, job.take_over
+        self.time = time or PlantTime()
+        self.clock = SystemClock()
+        self.virtual = VirtualClock()
+        self.plant_clock: Clock = self.clock
+        self.meter = Meter(job.config)
+        self.telemetry = Telemetry()
+        self.publisher = Publisher(None, console, record, self.meter)
+        self.readmission: cleanup.ReadmissionProcess | None = None
+        self.interrupted = RESTART
+        self.next_epoch: Callable[[int], int] = lambda latest_epoch: latest_epoch + 1
+        self._directory = directory
+        self._is_daemon = time is not None
+        self._space = space
+        self._bounded: BoundedPlant | None = None
+        self.governor = Governor(self.settings(job.config), state)
+
+    @cached_property
+    def _adapter(self) -> Plant:
+        config, bodies_max = self.job.config, BODIES_MAX if self._is_daemon else None
+        return make_plant(config, self.virtual, bodies_max=bodies_max, data_dir=self.job.data_dir)
+
+    @cached_property
+    def plant(self) -> Plant:
+        """The plant's adapter; `ConfigInvalidError` if the settings are invalid."""
+        plant = self._adapter
+        if self._is_daemon and self.job.config.plant.kind == "embedded":
+            self.plant_clock = self.virtual
+        elif self._is_daemon:
+            plant = self._bounded = BoundedPlant(plant, self.job.config.plant.deadline_s)
+        return MeteredPlant(plant, self.meter, self.clock)
+
+    @property
+    def host(self) -> object | None:
+        """The cluster behind the embedded plant of a daemon, which other controllers can reach; else None."""
+        return self._adapter.host if self._is_daemon and isinstance(self._adapter, EmbeddedPlant) else None
+
+    @cached_property
+    def lease(self) -> PlantLease:
+        """This controller's lease on the plant; `ConfigInvalidError` if the settings are invalid."""
+        config = self.job.config
+        return PlantLease(
+            None if self.dry_run else make_lease_keeper(config, self.host),
+            identity=identify(self.job.data_dir),
+            name=describe_process("iace govern" if self._is_daemon else "iace run"),
+            monotonic_s=self.clock.monotonic_s,
+            deadline_s=config.plant.deadline_s,
+            take_over=self.take_over,
+        )
+
+    def settings(self, config: Config) -> GovernorSettings:
+        """The governor's settings, also those of services at the balancer."""
+        return governor_settings(
+            config,
+            dry_run=self.dry_run,
+            daemon=self._is_daemon,
+            at_balancer=lambda: self.plant.service_settings(),  # noqa: PLW0108 - there may be no adapter yet
+        )
+
+    @property
+    def sinks(self) -> Sinks | None:
+        """The destinations of telemetry, once the plant's name is known."""
+        return self.publisher.sinks
+
+    def give_up(self) -> None:
+        """Abort all calls to the plant."""
+        if self._bounded is not None:
+            self._bounded.give_up()
+
+    def connect(self, config: Config) -> PhaseRunner:
+        """Connect the daemon to the plant and start governing.
+
+        Raises:
+            PlantError: it does not answer, or not intelligibly.
+            PlantHeldError: another controller acts there; nothing was done.
+            ConfigInvalidError: a file that the sinks need cannot be used, or the journal belongs to another plant.
+        """
+        again, state = self.sinks is not None, self.governor.state
+        if not again:  # the sinks are reused, and need no file any more
+            prepare(config)
+        # After a refusal, ask for the lease first: surveying the plant at every attempt would be expensive.
+        epoch = self._lead(config) if self.lease.refused_by else None
+        info = self._reach(config.plant.connect_s, again=again)
+        self._require_same(info)
+        epoch = epoch or self._lead(config)
+        self.time.rebase()
+        runner = PhaseRunner(self.session(config, info, epoch))
+        cause, self.interrupted = "start" if state.phase is Phase.IDLE else self.interrupted, RESTART
+        facts = {**start_facts(runner.session), "reason": "the plant is back" if cause == LOST else cause}
+        if not again:
+            self.clear_up(cleanup.leftovers(self.job.data_dir), epoch, "govern")
+        if state.phase is Phase.IDLE:
+            runner.loop.submit(Started(epoch, info.capabilities, facts))
+        else:
+            runner.loop.submit(Restarted(epoch, info.capabilities, self.plant_clock.monotonic_s(), facts, cause))
+        self._claim(info, epoch)
+        runner.undo_probes()
+        details = f"governing {info.name} ({info.system}), epoch {epoch}, {state.phase}"
+        self.console.say(f"connected to {info.name}" if info.system == "fleet" else details)
+        if state.phase not in QECS:  # the phases that consist of checks, whatever the plant
+            self.console.phase_started(state.phase)
+        return runner
+
+    def session(self, config: Config, info: PlantInfo, epoch: int, *, recovering: bool = False) -> Session:
+        """The session on the plant, which acts with this fencing epoch.
+
+        `recovering` says that changes of an earlier run were just undone at the plant.
+        """
+        job, record, is_daemon = self.job, self.record, self._is_daemon
+        record.plant, record.system = info.name, info.system
+        real_time = is_daemon or info.real_time
+        name = record.run_id if real_time else "run"
+        if self.publisher.sinks is None:
+            self.publisher.sinks = Sinks(
+                config,
+                self.store,
+                job.data_dir,
+                plant=info.name,
+                # Virtual runs that end at the present may overlap, so each needs its own name.
+                run=record.run_id if config.influxdb.base_time is None else name,
+                real_time=real_time,
+                state=self.governor.state,
+                calendar=record.calendar if is_daemon else None,
+                telemetry=self.telemetry,
+                space=self._space,
+                in_background=is_daemon,
+            )
+        drains = config.plant.kind == "fleet" and config.fleet.actuator.balancer is not None and not self.dry_run
+        if drains and self.readmission is None:
+            self.readmission = cleanup.ReadmissionProcess(
+                config,
+                self._directory / readmission_process.FILE,
+                command=job.release_command,
+                holder=identify(job.data_dir).name,
+                data_dir=job.data_dir,
+            )
+        plant = ReadOnlyPlant(self.plant) if self.dry_run else self.plant
+        loop = Loop(
+            plant=plant,
+            clock=self.plant_clock,
+            assessor=assessor(config),
+            governor=self.governor,
+            journal=self.journal,
+            effector=ActionExecutor(plant, self.plant_clock, run_id=name, epoch=epoch, lease=self.lease),
+            publisher=self.publisher,
+            policy=self.governor.policy,
+            deadline_s=info.observe_s(config.plant.deadline_s),
+            time=self.time if is_daemon else PlantTime(live=info.real_time),
+            decided=None if self.readmission is None else self.readmission.update,
+        )
+        # The plant's history initialises averages and persistent verdicts; most plants have none. A daemon can govern
+        # before they are complete, and reads no long history for them.
+        ticks = config.schedule.persistence_ticks
+        if not is_daemon or info.nodes * ticks <= HISTORY_VALUES_MAX:
+            try:
+                loop.load_history(plant.past(ticks * info.interval_s, config.plant.connect_s))
+            except PlantUnavailableError as error:
+                _log.warning("averages start empty, because the history could not be read: %s", error)
+        return Session(
+            config,
+            plant,
+            info,
+            loop,
+            record,
+            self.store,
+            self.publisher.sinks.writer,
+            self.console,
+            self.dry_run,
+            f"{name}/{epoch}" if is_daemon else name,  # each connection has its own prefix of idempotency keys
+            recovering=recovering,
+            daemon=is_daemon,
+            turn_s=CHECK_TURN_S if is_daemon else math.inf,
+        )
+
+    def clear_up(self, runs: Iterable[cleanup.Leftover], epoch: int, name: str) -> bool:
+        """Undo the changes that runs have left at this plant; returns whether there were any.
+
+        `name` makes the idempotency keys unique. A dry run undoes nothing, and returns False.
+        """
+        was_changed = False
+        for run in runs:
+            if self.dry_run or run.plant != self.record.plant:
+                why = "a dry run does not undo them" if self.dry_run else "govern that system to undo them"
+                self.console.say(f"run {run.number} may have left changes at {run.plant}; {why}")
+                continue
+            undone = cleanup.Cleanup(self.plant, epoch, f"{name}/after-{run.number}").undo_run(run.state)
+            for text in undone.messages:
+                self.console.say(f"left by run {run.number}: {text}")
+            if undone.complete:
+                settle_run(self.job.data_dir, run.number)
+            was_changed = True
+        return was_changed
+
+    def _lead(self, config: Config) -> int:
+        """Take the lease on the plant, and return its epoch; errors as for `connect`."""
+        epoch = self.next_epoch(max(self.plant.epoch_seen(config.plant.deadline_s), self.governor.state.epoch))
+        self.lease.take(epoch)
+        return epoch
+
+    def _reach(self, connect_s: float, *, again: bool) -> PlantInfo:
+        """Connect. After a lost connection, a rejected token is retried, because it may be accepted again."""
+        try:
+            return self.plant.connect(connect_s)
+        except NotPermittedError as error:
+            if not again:
+                raise
+            raise PlantUnavailableError(str(error)) from error
+
+    def _require_same(self, info: PlantInfo) -> None:
+        """Raise `ConfigInvalidError` unless this is the journal's plant."""
+        journal_plant = None if self.governor.state.phase is Phase.IDLE else self.journal.noted(PLANT_NOTE)
+        if journal_plant is not None and not _share_address(journal_plant, (info.name, *info.other_names)):
+            problem = (
+                f"{self.job.data_dir} has the history of {journal_plant}, not of {info.name}: choose another directory "
+                f"with --data-dir, or govern {journal_plant}. Do so too if only the address is new: IACE begins anew "
+                "there, and servers that it has isolated return at their time limit"
+            )
+            raise ConfigInvalidError("plant", [problem])
+        self.journal.note(PLANT_NOTE, info.name)
+
+    def _claim(self, info: PlantInfo, epoch: int) -> None:
+        """Send this controller's epoch to the plant, so that it refuses late requests of an earlier controller.
+
+        This sets the current parameters again, which changes nothing else. It is not done during a trial: its rollback
+        has already sent the epoch, and setting the parameters again could undo it.
+        """
+        if self.dry_run or Capability.PARAMETERS not in info.capabilities or self.governor.state.trial is not None:
+            return
+        with suppress(PlantRefusedError):  # another leader is detected at the first action
+            self.plant.apply(self.plant.parameters(), key=f"{self.record.run_id}/{epoch}/claim", epoch=epoch)
+
+    def keep(self, events: Sequence[Event]) -> None:
+        """Journal and publish events while no plant is connected.
+
+        Raises `StoreFailedError` if the journal cannot be written; `InvariantBreachError` is a bug, and nothing was
+        written.
+        """
+        for entry in write_events(
+            events, journal=self.journal, governor=self.governor, topology=None, wall_time=self.clock.wall()
+        ):
+            self.publisher.event(Recorded(entry.seq, entry.hash, entry.event, entry.wall_time))
+
+    def metrics(self, config: Config, loop: Loop | None, *, leader: bool = True) -> ExportSnapshot:
+        """The current metrics for Prometheus; `loop` is None while no plant is connected.
+
+        Their time of receipt is on the machine's clock in a daemon, which is scraped in real time whatever its plant,
+        and on `plant_clock` in a run.
+        """
+        governor = None if loop is None and not self._is_daemon else self.governor
+        values = snapshot(
+            self.meter,
+            self.record,
+            config,
+            state=None if governor is None else governor.state,
+            policies=None if governor is None else governor.policies,
+            assessment=None if loop is None else loop.assessment,
+            parameters=None if loop is None else loop.parameters,
+            stores={} if self.sinks is None else self.sinks.accounts(),
+            journal_events=self.journal.tip.seq,
+            journal_failures=self.journal.failures,
+            leader=leader,
+        )
+        if self._is_daemon and self.plant_clock is self.virtual and values.received_s is not None:
+            return replace(values, received_s=self.virtual.advanced_at)
+        return values
+
+    def close(self, *, all_requests: bool = False) -> None:
+        """Close the connection to the plant, and the stores; `StoreFailedError` if buffered data is lost.
+
+        `all_requests` says that no server gets only a part of its requests any more.
+        """
+        try:
+            if self.sinks is not None:
+                self.sinks.close()
+        finally:
+            if "plant" in vars(self):  # it was needed
+                self.plant.close()
+            if "lease" in vars(self):
+                self.lease.give_up()
+            if self.readmission is not None:
+                self.readmission.close(all_requests=all_requests)
+
+    def describe_drained(self) -> Sequence[str]:
+        """Say which servers are drained after this process, when they return, and how to readmit them now."""
+        if self.readmission is None:
+            return []
+        return cleanup.describe_returns(
+            self.readmission.returns(), self.job.release_command, self.readmission.reduced()
+        )
+
+
+def start_facts(session: Session) -> dict[str, object]:
+    """The data with which the journal records the start of governing."""
+    return {
+        "plant": session.info.name,
+        "system": session.info.system,
+        "real_time": session.info.real_time,
+        "config_sha256": fingerprint(session.config),
+        "dry_run": session.dry_run,
+    }
+
+
+def _share_address(former: str, names: Iterable[str]) -> bool:
+    """Whether one of the names has an address of the former one: balancers may be added to others, and removed."""
+    addresses = set(former.split(", "))
+    return any(not addresses.isdisjoint(name.split(", ")) for name in names)
+
+
+@dataclass(slots=True)
+class PhaseRunner:
+    """The phases and governing over one connection, until the plant is lost or the daemon stops.
+
+    The assessor, the loop and the checks in progress belong to the connection; the durable state and the stores do not.
+    """
+
+    session: Session  # shared by the phases
+    checks: Ticking[None] | None = None  # the checks in progress; None while none may run
+
+    @property
+    def loop(self) -> Loop:
+        """The loop of the connection."""
+        return self.session.loop
+
+    def advance(self, tick: ProcessedTick) -> None:
+        """Continue the checks after a tick; an operator's pause aborts them."""
+        if self.loop.governor.state.pause is not None:
+            self.abandon()
+            return
+        if self.checks is None:
+            self.checks = self._lifecycle()
+            next(self.checks)
+        phase = self.loop.governor.state.phase
+        try:
+            self.checks.send(tick)
+        except PlantError as error:
+            # The plant answers ticks but not this check, so only the phase has failed.
+            self.abandon()
+            if phase in QECS:
+                check = CheckResult("plant.answers", CheckStatus.ERROR, str(error))
+                self._ended(PhaseResult(phase, (check,), self.loop.now_s, self.loop.now_s))
+
+    def abandon(self) -> None:
+        """Abort the checks in progress, and undo their changes; they are repeated from the start later."""
+        if self.checks is not None:
+            self.checks.close()
+            self.checks = None
+        self.undo_probes()
+
+    def undo_tests(self) -> None:
+        """Undo the changes of tests before a shutdown; a dry run undoes nothing.
+
+        The end of a trial is not journaled here: the next start repeats the rollback, and verifies it.
+        """
+        self.abandon()
+        session, state = self.session, self.loop.governor.state
+        if state.trial is not None and not session.dry_run:
+            name = f"{session.run_id}/stop-{state.trial.number}"
+            for text in cleanup.Cleanup(session.plant, state.epoch, name).undo_tests(state).messages:
+                session.console.say(text)
+
+    def undo_probes(self) -> None:
+        """Undo open probes; a failed step is repeated at the next tick. A dry run undoes nothing."""
+        session, state = self.session, self.loop.governor.state
+        if session.dry_run or not state.probes:
+            return
+        undone = cleanup.Cleanup(session.plant, state.epoch, f"{session.run_id}/undo").undo_probes(state)
+        for text in undone.messages:
+            session.console.say(text)
+        if undone.complete:
+            for probe in list(state.probes):
+                self.loop.submit(ProbeEnded(probe, {"undone": list(undone.messages)}))
+
+    def _lifecycle(self) -> Ticking[None]:
+        """The checks of the current phase; there are none while governing."""
+        while True:
+            phase = self.loop.governor.state.phase
+            checks = checks_of(self.session.config).get(phase)
+            if checks is None:
+                yield
+                continue
+            self.session.console.phase_started(phase)
+            # Each attempt has its own keys, so that the plant does not mistake it for a repetition of the previous one.
+            attempt = replace(self.session, run_id=f"{self.session.run_id}/{self.loop.journal_tip[0]}")
+            self._ended((yield from checks(attempt)))
+
+    def _ended(self, result: PhaseResult) -> None:
+        self.session.record.phases.append(result)
+        self.session.console.phase_ended(result)
+        self.loop.submit(PhaseEnded(result))
+        phase = self.loop.governor.state.phase
+        if phase is Phase.GOVERNING:
+            self.session.console.phase_started(phase)
+        _log.info("%s has ended: %s", result.phase, result.verdict)

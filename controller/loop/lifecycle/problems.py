@@ -1,0 +1,304 @@
+"""Detects the current problems, and describes each: its start, what IACE did or refused to do, and what to do.
+
+A problem has the name of its alert, so that operators who were paged find it. It is reported immediately, while the
+alert waits for its `for` time. The checks and texts are in `controller/views/alerting`; the actions come from the
+journal and the refusals. Changes shortly before the problem are added, because they are likely causes.
+"""
+
+import math
+import time
+from collections import deque
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import asdict, dataclass, replace
+from typing import Any
+
+from controller.loop.lifecycle.daemon_status import ACTS, CHANGES, TRIALS, DaemonStatus, dated_events
+from controller.loop.lifecycle.node_status import bad_nodes, idle, node_advice, nodes
+from controller.loop.lifecycle.overview import clusters
+from controller.views.alerting.alerts import Json, LiveStatus, Severity, advice, by_name, kpi_alert
+from controller.views.alerting.notices import OUT_LONG_S
+from controller.views.report.event_text import vocabulary, why_refused
+from controller.views.report.run_record import Refused
+from metrics.export.snapshot import ExportSnapshot
+from metrics.kpi import Kpi, KpiStatus, critical_errors
+from metrics.shell_text import with_name
+from metrics.time_text import iso_time
+from state.action import SAFETY_GUARDS
+from state.journal.records import OUT, NodeStatus
+from state.machine.event import EventKind
+
+OVER_MAX = 50
+GATHERING_S = 120.0  # time after a start in which missing measurements are no problem
+CONFIRMED_S = 30.0  # time after which a server that was bad from the start has been confirmed
+_JUDGED = (NodeStatus.HEALTHY, NodeStatus.SUSPECT)
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """A problem that an alert describes; all times are Unix times."""
+
+    alert: str  # name of its alert
+    subject: str  # the KPI or store that it is about; "" if there is only one
+    text: str  # the problem in a sentence, without a full stop
+    since_s: float = 0.0  # when it was first seen
+    until_s: float | None = None  # when it ended; None while it lasts
+    at_least: bool = False  # whether it may have begun earlier, because it existed when this controller started
+    to_do: str = ""  # advice for this particular case; "" for the advice of the alert
+
+
+class ProblemDetector:
+    """Finds the problems; must be called after every tick, by one thread."""
+
+    def __init__(self) -> None:
+        # The latest ended problem of each kind, since an operator may look after its end.
+        self.over: tuple[Problem, ...] = ()
+        self._present: dict[tuple[str, str], Problem] = {}
+        self._counters: dict[str, _Counter] = {}
+        self._tick: tuple[int | None, float] = (None, 0.0)
+        self._started_s: float | None = None
+        self._judged_s: float | None = None  # when the first server could be judged
+        self._once_healthy: set[str] = set()  # KPIs
+
+    def detect(
+        self, status: DaemonStatus, metrics: ExportSnapshot, now_s: float, causes: Sequence[Json] = ()
+    ) -> tuple[Problem, ...]:
+        """All problems at Unix time `now_s`; `causes` has what bad servers share."""
+        is_first = self._started_s is None
+        live, previous, self._present = self._live(status, metrics, now_s, causes), self._present, {}
+        for alert in by_name().values():
+            for match in alert.check(live):
+                subject, text = match.get("subject", ""), alert.sentence.format_map(match)
+                since_s, to_do = match.get("since_s") or now_s, match.get("to_do", "")
+                problem = Problem(alert.name, subject, text, since_s, to_do=to_do)
+                if earlier := previous.get(_key(problem)):
+                    problem = replace(problem, since_s=earlier.since_s, at_least=earlier.at_least)
+                elif not match.get("since_s"):
+                    problem = replace(problem, at_least=self._may_be_older(problem, now_s, first=is_first))
+                self._present[_key(problem)] = problem
+        self._once_healthy |= {name for name, kpi in live.kpis.items() if kpi.persistent is KpiStatus.HEALTHY}
+        if self._judged_s is None and any(metrics.nodes.get(status.value) for status in _JUDGED):
+            self._judged_s = now_s
+        ended = {key: replace(item, until_s=now_s) for key, item in previous.items() if key not in self._present}
+        if ended:
+            self.over = (*ended.values(), *(item for item in self.over if _key(item) not in ended))[:OVER_MAX]
+        return tuple(self._present.values())
+
+    def _live(self, status: DaemonStatus, metrics: ExportSnapshot, now_s: float, causes: Sequence[Json]) -> LiveStatus:
+        self._started_s = now_s if self._started_s is None else self._started_s
+        assessment, running_s, catalogue = status.assessment, now_s - self._started_s, status.record.catalogue
+        tick = None if assessment is None else assessment.tick
+        if tick != self._tick[0]:
+            self._tick = (tick, now_s)
+        topology, reading = (None, None) if assessment is None else (assessment.topology, assessment.reading)
+
+        def increase(name: str, value: float, window_s: float) -> float:
+            return self._counters.setdefault(name, _Counter(now_s)).increase(value, window_s, now_s)
+
+        return LiveStatus(
+            metrics=metrics,
+            state=status.durable,
+            kpis={} if assessment is None else assessment.kpis,
+            catalogue=catalogue,
+            outages=() if reading is None else reading.outages(critical_errors(catalogue)),
+            releases=() if reading is None else reading.releases(),
+            missing_sources=() if reading is None else reading.missing_sources(),
+            missing_data=() if reading is None else reading.missing_data(),
+            causes=causes,
+            groups=() if topology is None else topology.clusters,
+            source=vocabulary(status.record.system).source,
+            connected=status.connected,
+            held_by=status.held_by,
+            tick_age_s=None if tick is None else now_s - self._tick[1],
+            running_s=running_s,
+            gathering=self._judged_s is None and running_s < GATHERING_S,
+            now_s=now_s,
+            unix_s=status.calendar.unix_s,
+            increase=increase,
+        )
+
+    def _may_be_older(self, problem: Problem, now_s: float, *, first: bool) -> bool:
+        """Whether a new problem may have existed before, because no healthy state was observed yet."""
+        if problem.alert in ("IaceGravityWell", "IaceIsolationBlocked"):
+            return self._judged_s is None or now_s - self._judged_s < CONFIRMED_S
+        return problem.subject not in self._once_healthy if by_name()[problem.alert].kpi else first
+
+
+class _Counter:
+    """A counter's values within a window: the last one before it, and each change since."""
+
+    def __init__(self, now_s: float) -> None:
+        self._values = deque([(now_s, 0.0)])  # all counters begin with the process
+
+    def increase(self, value: float, window_s: float, now_s: float) -> float:
+        values = self._values
+        if value != values[-1][1]:
+            values.append((now_s, value))
+        while len(values) > 1 and values[1][0] <= now_s - window_s:
+            values.popleft()
+        return value - values[0][1]
+
+
+def _key(problem: Problem) -> tuple[str, str]:
+    """Key of a problem; a KPI has one key for both limits, so that a critical one keeps its start time."""
+    return by_name()[problem.alert].kpi or problem.alert, problem.subject
+
+
+# Summarises the problems for operators: with the servers out of service, the worst group, and recent changes.
+
+
+EVENTS_MAX = 5  # of each kind beside a problem
+CHANGES_MAX = 10
+SUBJECTS_MAX = 10
+OUT_LISTED = 100  # nodes in the summary; GET /api/nodes has them all
+TICK_S = 2.0  # events of the tick that detected a problem are slightly older than it
+BEFORE_S = 900.0  # older changes do not count as a possible cause
+HELD_BACK_S = 3.0  # plant time after which a refusal that was not repeated no longer applies
+_BLIND = ("IacePlantDown", "IaceObservationStale")  # while these last, all measurements are old
+_NO_CAUSE = ("IaceNodeIsolated", "IaceAnomaly")  # these do not mean that something got worse
+_OUT_FIELDS = ("node", "cluster", "status", "since_s", "until_s", "by", "offences", "flapping", "why", "reason")
+_SEVERITIES = list(Severity)
+
+
+def summary(status: DaemonStatus, problems: Sequence[Problem]) -> dict[str, Any]:
+    """The summary as JSON fields."""
+    ranked, out = clusters(status), nodes(status, OUT_LISTED)
+    described = [_problem(problem, status, out) for problem in problems]
+    if any(fields["alert"] in _BLIND for fields in described):
+        for fields in described:
+            fields["what"] += ", as last seen" if by_name()[fields["alert"]].remedies else ""
+    # Problems about a KPI come last: they say that something is wrong, and the others what it is.
+    described.sort(
+        key=lambda fields: (
+            fields["alert"] not in _BLIND,
+            _SEVERITIES.index(fields["severity"]),
+            bool(fields["subject"]),
+            fields["since"],
+        )
+    )
+    worse_s = min((problem.since_s for problem in problems if problem.alert not in _NO_CAUSE), default=None)
+    latest = [item for at_s, item in status.changes[-CHANGES_MAX:] if worse_s is None or at_s >= worse_s]
+    earlier = [] if worse_s is None else _between(status, worse_s - BEFORE_S, worse_s)
+    verdicts = {} if status.assessment is None else status.assessment.kpis
+    return {
+        "out_nodes": _out_nodes(status, out),
+        "worst_cluster": ranked[0] if ranked and ranked[0]["stands_out"] else None,
+        "problems": described,
+        "held_back": _held_back(status, status.refused(status.now_s - HELD_BACK_S)),
+        "unknown": [name for name, verdict in verdicts.items() if verdict.persistent is KpiStatus.UNKNOWN],
+        "worse_since": None if worse_s is None else iso_time(worse_s),
+        "changes": earlier + dated_events(latest, status.calendar),
+    }
+
+
+def explained_kpi(status: DaemonStatus, kpi: Kpi, problems: Sequence[Problem]) -> dict[str, Any]:
+    """A KPI: its meaning, value, limits and problems."""
+    matches = [problem for problem in problems if problem.subject == kpi.name]
+    alert = None if kpi.alert_limit is None else advice(by_name()[kpi_alert(kpi.name, "Unhealthy")])
+    return {
+        "kpi": {**kpi_fields(status, kpi), "advice": alert},
+        "problems": [_problem(problem, status) for problem in matches],
+        "clusters": [cluster for cluster in clusters(status)[:3] if cluster["stands_out"]] if matches else [],
+    }
+
+
+def kpi_fields(status: DaemonStatus, kpi: Kpi) -> dict[str, Any]:
+    """A KPI's meaning, value, status and limits."""
+    verdict, limit = None if status.assessment is None else status.assessment.kpis.get(kpi.name), kpi.alert_limit
+    limited = verdict if kpi.limit is not None else None
+    return {
+        "name": kpi.name,
+        "help": kpi.help,
+        "unit": kpi.unit,
+        "value": verdict.value if verdict is not None and math.isfinite(verdict.value) else None,
+        "status": None if limited is None else limited.status.value,
+        "lasting": None if limited is None else limited.persistent.value,
+        "limits": limit and asdict(limit),
+    }
+
+
+def explained_alert(
+    status: DaemonStatus, name: str, problems: Sequence[Problem], over: Sequence[Problem]
+) -> dict[str, Any]:
+    """An alert: whether its problem is one of the present `problems`, or of those that are `over`, and what to do."""
+    alert, out, idleness = by_name()[name], nodes(status, OUT_LISTED), idle(status)
+    matches, ended = ([item for item in items if item.alert in (name, alert.implied_by)] for items in (problems, over))
+    long_ago = iso_time(time.time() - OUT_LONG_S)
+    # A node drained by others has no known start time, and counts as out for long.
+    concerned = {
+        "IaceNodeIsolated": out,
+        "IaceNodeOutLong": [node for node in out if node["flapping"] or (node["since"] or "") < long_ago],
+    }.get(name)
+    return {
+        "alert": {
+            **advice(alert, idleness.why if idleness else ""),
+            "summary": alert.summary,
+            "holds": bool(matches if concerned is None else concerned),
+        },
+        "problems": [_problem(problem, status, out) for problem in matches or ended[:1]],
+        "out_nodes": _out_nodes(status, concerned or ()),
+    }
+
+
+def _out_nodes(status: DaemonStatus, out: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    """The nodes out of service, with reason, begin and end."""
+    names = (*_OUT_FIELDS, "balancer_note", "disposable")
+    return [status.calendar.dated({name: node[name] for name in names}) for node in out]
+
+
+def _problem(problem: Problem, status: DaemonStatus, out: Sequence[Mapping[str, Any]] = ()) -> dict[str, Any]:
+    """A problem as JSON values; `out` has the nodes out of service, of which the advice names the first."""
+    since_s, until_s = problem.since_s, math.inf if problem.until_s is None else problem.until_s
+    alert, idleness = by_name()[problem.alert], idle(status)
+    kinds = ACTS if "heal" in alert.remedies or not alert.remedies else ACTS - TRIALS
+    refused = [item for item in status.refused(status.now_s - HELD_BACK_S) if item.latest.rule in alert.remedies]
+    fields = advice(alert, idleness.why if idleness else "")
+    to_do = problem.to_do or fields["to_do"]
+    if problem.alert == "IaceNodeIsolated" and out:  # preferably a server that IACE has isolated
+        node = next((node for node in out if node["status"] in OUT), out[0])
+        if node["status"] not in OUT:
+            fields |= node_advice(status, node)
+            to_do = fields["to_do"]
+        else:
+            to_do = with_name(to_do, str(node["node"]))
+    elif problem.alert == "IaceGravityWell" and (bad := bad_nodes(status)):
+        to_do = with_name(to_do, bad[0])
+    return {
+        **fields,
+        "to_do": to_do,
+        "subject": problem.subject,
+        "what": problem.text,
+        "since": iso_time(since_s),
+        "at_least": problem.at_least,
+        "until": None if problem.until_s is None else iso_time(problem.until_s),
+        "did": _between(status, since_s - TICK_S, until_s, kinds),
+        "held_back": [] if problem.until_s else _held_back(status, refused),
+        "before": _between(status, since_s - BEFORE_S, since_s),
+    }
+
+
+def _between(
+    status: DaemonStatus, from_s: float, to_s: float, kinds: Collection[EventKind] = CHANGES
+) -> list[dict[str, Any]]:
+    """The latest changes of some kinds between two Unix times, as JSON values, oldest first."""
+    items = [item for at_s, item in status.changes if item.event.kind in kinds and from_s <= at_s < to_s]
+    return dated_events(items[-EVENTS_MAX:], status.calendar)
+
+
+def _held_back(status: DaemonStatus, refused: Iterable[Refused]) -> list[dict[str, Any]]:
+    """The refusals as JSON values, one for each reason, those by safety guards first."""
+    reasons: dict[tuple[str, str], list[Refused]] = {}
+    for item in refused:
+        reasons.setdefault((item.latest.rule, item.latest.guard), []).append(item)
+    return [
+        status.calendar.dated(
+            {
+                "rule": rule,
+                "guard": guard,
+                "because": why_refused(items[0].latest),
+                "subjects": [item.latest.subject for item in items[:SUBJECTS_MAX]],
+                "count": sum(item.count for item in items),
+                "last_s": items[0].latest.at_s,
+            }
+        )
+        for (rule, guard), items in sorted(reasons.items(), key=lambda reason: reason[0][1] not in SAFETY_GUARDS)
+    ]

@@ -1,0 +1,549 @@
+"""Runs phases I to IV once against a plant, and derives the exit code.
+
+`execute` sets everything up, drives the lifecycle, and derives the outcome, a closed journal and a written report. An
+error is an outcome like any other.
+
+If another controller holds the plant, a run only observes and judges it, unless it takes over.
+"""
+
+import threading
+import time
+import uuid
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from controller.cluster.plants.embedded import PlannedFault, Scenario
+from controller.cluster.proposals.builder import clear
+from controller.config.policies import retention
+from controller.loop.leadership.journal_access import DirectoryLease
+from controller.loop.leadership.plant_lease import LEASE_S, RENEW_S, PlantHeldError
+from controller.loop.lifecycle.cleanup import Leftover, leftovers
+from controller.loop.lifecycle.plant_connection import Job, PlantConnection, new_record, start_facts
+from controller.loop.loop import Loop
+from controller.loop.phases.field_security import checks_of
+from controller.loop.phases.improvement import final_facts, improvement, still_isolated, unseen_nodes
+from controller.loop.phases.session import Session, Ticking
+from controller.loop.plants.plant import Plant, PlantInfo
+from controller.system import processes
+from controller.system.clock import Clock
+from controller.system.data_dir import JOURNAL, PROPOSALS, TELEMETRY, new_run, remove_old_runs, run_directory
+from controller.system.text import joined
+from controller.views.report import report_files
+from controller.views.report.progress import RunConsole
+from controller.views.report.run_summary import ROWS_MAX, would_isolate
+from controller.views.telemetry.counters import TICK
+from controller.views.telemetry.sinks import prepare
+from metrics import errors
+from metrics.export.snapshot import ExportSnapshot
+from metrics.observation import Capability
+from metrics.store.sqlite import BYTES_A_MIB, SqliteStore
+from state.exit_codes import ExitCode, Facts, Outcome, PhaseResult, PhaseVerdict, decide
+from state.governor_inputs import Ended, PhaseEnded, ProbeEnded, ProbeIntended, Started, WindowClosing, WindowEnded
+from state.journal.journal import Journal
+from state.machine.event import Phase
+
+SILENT_LOOKS = 3  # fewest observations without a tick before the run ends
+WINDOWS_MAX = 2.0  # deadline of a run on a slow plant, as a multiple of the governing window
+LEASE_ROUNDING_S = 1.5  # some balancers report the age of a lease in whole seconds
+WAKE_S = 0.2  # interval at which signals and the deadline are checked
+
+
+@dataclass(frozen=True, slots=True)
+class Finished:
+    """The result of a run: its outcome, and the report as a document."""
+
+    outcome: Outcome
+    document: Mapping[str, object]
+
+
+def execute(job: Job, console: RunConsole, *, fail_on_isolation: bool = False) -> Finished:
+    """Run the main job; the caller must handle an `IaceError` that is raised before there is a journal.
+
+    With `fail_on_isolation`, a run that would have isolated a node does not end with 0.
+    """
+    job.last_scrape.require_possible()
+    report_files.require_writable(job.report_dir)
+    with DirectoryLease(job.data_dir), report_files.reserved(job.report_dir):
+        left = leftovers(job.data_dir)
+        keep = job.config.store
+        remove_old_runs(job.data_dir, time.time() - keep.keep_runs_days * 86_400, keep.keep_runs_mib * BYTES_A_MIB)
+        number, directory = new_run(job.data_dir)
+        with (
+            closing(Journal(directory / JOURNAL)) as journal,
+            closing(SqliteStore(directory / TELEMETRY, retention(job.config))) as store,
+        ):
+            return _Run(job, console, number, journal, store, left).finish(fail_on_isolation=fail_on_isolation)
+
+
+class Driver:
+    """Passes the loop's ticks to a lifecycle until that returns, fails or is stopped.
+
+    It can be stopped by a signal, by its wall-clock deadline, or by a plant that no longer answers. It checks only
+    between ticks, when every call to the plant has been answered.
+
+    Args:
+        clock: the machine's clock, also in virtual runs.
+        ticked: called with the duration of each tick, s.
+
+    Attributes:
+        ended: set when the run has ended.
+        error: what ended it, or will at the next tick.
+        signal: likewise.
+        overdue: whether the deadline has ended it.
+    """
+
+    def __init__(self, clock: Clock, ticked: Callable[[float], None]) -> None:
+        self.ended = threading.Event()
+        self.error: BaseException | None = None
+        self.signal: ExitCode | None = None
+        self.overdue = False
+        self._clock, self._ticked = clock, ticked
+
+    def stop(self, signal: ExitCode) -> None:
+        """End the run at the next tick, or before the first one."""
+        self.signal = signal
+
+    def begin(
+        self,
+        loop: Loop,
+        lifecycle: Ticking[None],
+        *,
+        unavailable_s: float,
+        deadline_s: float,
+        before_tick: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Begin a lifecycle.
+
+        Args:
+            loop: makes the ticks.
+            lifecycle: the generator that receives them.
+            unavailable_s: how long the plant may go without a new tick.
+            deadline_s: wall time after which the run is stopped.
+            before_tick: called before the lifecycle receives a tick.
+        """
+        self._loop, self._lifecycle, self._before_tick = loop, lifecycle, before_tick
+        self._unavailable_s, self._silent_s = unavailable_s, 0.0  # `_silent_s` is the observed time without a tick
+        self._looked_s = self._clock.monotonic_s()
+        self._ends_s = self._looked_s + deadline_s
+        next(lifecycle)
+
+    @property
+    def stopping(self) -> bool:
+        """Whether the next tick ends the run, without a call to the plant."""
+        self.overdue = self._clock.monotonic_s() > self._ends_s
+        return self.overdue or self.signal is not None or self.error is not None
+
+    def run_to_end(self) -> None:
+        """Drive a virtual plant as fast as the processor allows."""
+        while not self.ended.is_set():
+            self.tick()
+
+    def tick(self) -> None:
+        """Run one tick; never raises, and does nothing after the end."""
+        if self.ended.is_set():
+            return
+        if self.stopping:
+            self.ended.set()
+            return
+        began_s = self._clock.monotonic_s()
+        try:
+            self._advance()
+            self._ticked(self._clock.monotonic_s() - began_s)
+        except StopIteration:
+            self.ended.set()
+        except BaseException as error:  # noqa: BLE001 - any error decides the exit code
+            self.error = error
+            self.ended.set()
+
+    def _advance(self) -> None:
+        silence = errors.PlantUnavailableError(f"there were no new measurements for {self._unavailable_s:g} s")
+        ticks = self._loop.tick()
+        while True:
+            # Only observing is retried: an error in the lifecycle ends the run.
+            try:
+                tick = next(ticks, None)
+            except errors.PlantUnavailableError as error:
+                silence, tick = error, None
+            except errors.RecordingEndedError as ended:
+                self._lifecycle.throw(ended)
+                return
+            if tick is None:
+                break
+            self._before_tick()
+            self._lifecycle.send(tick)
+            self._silent_s, self._looked_s = 0.0, self._clock.monotonic_s()  # this time does not count as silence
+        # End the run after several observations without a tick; a suspension of this machine counts only once.
+        now_s = self._clock.monotonic_s()
+        self._silent_s += min(now_s - self._looked_s, self._unavailable_s / SILENT_LOOKS)
+        self._looked_s = now_s
+        if self._silent_s > self._unavailable_s:
+            raise silence
+
+
+class ScenarioFaults:
+    """The faults of one scenario, injected at the planned ticks of each phase; without a scenario it does nothing.
+
+    They are injected into `plant` directly, also in a dry run: faults of a virtual plant are not actions of the
+    controller.
+    """
+
+    def __init__(self, session: Session, scenario: Scenario | None, plant: Plant) -> None:
+        self._session, self._plant = session, plant
+        self._planned = list(scenario.faults) if scenario is not None else []
+        self._injected: list[str] = []
+        self._phase, self._ticks = Phase.IDLE, 0
+
+    def begin(self, phase: Phase) -> None:
+        """Begin a phase."""
+        self._phase, self._ticks = phase, -1
+        self.tick()
+
+    def tick(self) -> None:
+        """Inject the faults that are planned for this tick."""
+        self._ticks += 1
+        for planned in [item for item in self._planned if item.phase == self._phase]:
+            if planned.after_ticks <= self._ticks:
+                self._planned.remove(planned)
+                self._inject(planned)
+
+    def end(self) -> None:
+        """End all active faults; if the plant refuses, the fault has ended already."""
+        for name in self._injected:
+            try:
+                self._plant.clear(name, key=self._key(name, "end"), epoch=self._epoch)
+                result = "ended"
+            except errors.PlantError as error:
+                result = f"not ended: {error}"
+            self._session.loop.submit(ProbeEnded(f"scenario/{name}", {"result": result}))
+        self._injected.clear()
+
+    def _inject(self, planned: PlannedFault) -> None:
+        name = str(planned.fault["id"])
+        self._session.loop.submit(ProbeIntended(f"scenario/{name}", {"clear": name}))
+        try:
+            try:
+                self._plant.inject(planned.fault, key=self._key(name, "begin"), epoch=self._epoch)
+            except errors.PlantRefusedError:  # a run that was killed may have left it
+                self._plant.clear(name, key=self._key(name, "clear"), epoch=self._epoch)
+                self._plant.inject(planned.fault, key=self._key(name, "again"), epoch=self._epoch)
+        except errors.PlantRefusedError as refused:
+            self._session.loop.submit(ProbeEnded(f"scenario/{name}", {"result": f"refused: {refused.reason}"}))
+            raise errors.BadDataError(
+                f"the scenario cannot be run on this plant: {name}: {refused.reason}"
+            ) from refused
+        self._injected.append(name)
+
+    def _key(self, name: str, step: str) -> str:
+        return f"{self._session.run_id}/scenario-{name}-{step}"
+
+    @property
+    def _epoch(self) -> int:
+        return self._session.loop.governor.state.epoch
+
+
+class _Run:
+    """One run, from an open journal to a written report."""
+
+    def __init__(
+        self, job: Job, console: RunConsole, number: int, journal: Journal, store: SqliteStore, left: Sequence[Leftover]
+    ) -> None:
+        scenario, ticks = job.scenario.name if job.scenario else "none", job.config.schedule.ticks
+        self._record = new_record(job.config, str(uuid.uuid4()), dry_run=job.dry_run, scenario=scenario, ticks=ticks)
+        self._connection = PlantConnection(
+            job, run_directory(job.data_dir, number), journal, store, self._record, console
+        )
+        self._job, self._config, self._console = job, job.config, console
+        self._number, self._left, self._journal = number, left, journal
+        self._started_s = self._connection.clock.monotonic_s()
+        self._deadline_s = job.config.schedule.deadline_s
+        self._loop: Loop | None = None
+        self._driver = Driver(self._connection.clock, self._connection.meter.ticks.add)
+        self._undecided: list[str] = []  # by the lifecycle so far; counts even if the run is stopped
+        self._final = Facts()  # what the end of the lifecycle contributes to the outcome
+        self._fail_on_isolation = False
+
+    def finish(self, *, fail_on_isolation: bool) -> Finished:
+        """Drive the run to its end and write the report."""
+        self._fail_on_isolation = fail_on_isolation
+        failures: list[BaseException] = []
+        connection = self._connection
+        with processes.stopping(self._driver.stop, hangup=True):
+            with _kept(failures):
+                self._drive()
+            self._conclude(failures)
+            if self._loop is not None and not connection.dry_run:
+                self._undo(self._loop, failures)
+                # No controller is left to end a probation.
+                connection.plant.share_work(frozenset(), self._config.plant.deadline_s)
+            with suppress(errors.IaceError):  # a failed store has been reported by now
+                connection.close(all_requests=True)
+            for line in connection.describe_drained():
+                self._console.say(line)
+            return self._write_down(failures)
+
+    def _undo(self, loop: Loop, failures: Sequence[BaseException]) -> None:
+        """Undo the faults and the trial of a stopped run, since there may be no later run."""
+        state, is_virtual = loop.governor.state, self._connection.plant_clock is self._connection.virtual
+        if is_virtual or any(isinstance(error, errors.NotLeaderError) for error in failures):
+            return
+        if state.probes or state.trial is not None:
+            own = Leftover(self._number, state, self._record.plant)
+            self._connection.clear_up([own], state.epoch, self._record.run_id)
+
+    def _drive(self) -> None:
+        """Drive the lifecycle to its end, and raise the error that ended it, if any."""
+        config, connection = self._config, self._connection
+        plant = connection.plant
+        prepare(config)
+        info = plant.connect(config.plant.connect_s)
+        if not info.real_time:
+            connection.plant_clock = connection.virtual
+        self._require_scenario_possible(info)
+        epoch = plant.epoch_seen(config.plant.deadline_s) + 1
+        self._lead(epoch)
+        session = self._session(info, epoch)
+        if "deadline_s" not in config.schedule.model_fields_set:  # a plant may tick slowly
+            window_s = config.schedule.ticks * info.interval_s
+            self._deadline_s = max(self._deadline_s, WINDOWS_MAX * window_s)
+        faults = ScenarioFaults(session, self._job.scenario, connection.plant)
+        driver = self._driver
+        driver.begin(
+            session.loop,
+            self._lifecycle(session, faults),
+            unavailable_s=info.patience_s(config.plant.unavailable_s),
+            deadline_s=self._deadline_s,
+            before_tick=faults.tick,
+        )
+        if info.real_time:
+            self._drive_in_real_time(driver)
+        else:
+            driver.run_to_end()
+        if driver.error is not None:
+            raise driver.error
+
+    def _drive_in_real_time(self, driver: Driver) -> None:
+        from controller.system import scheduler  # noqa: PLC0415 - a virtual run need not wait for it
+
+        def renew_lease() -> None:
+            try:
+                if self._connection.readmission is not None:
+                    self._connection.readmission.ensure_running()
+                self._connection.lease.renew()
+            except PlantHeldError as lost:
+                driver.error = lost
+
+        interval_s = self._config.schedule.interval_s
+        tick = self._connection.meter.scheduled(driver.tick, interval_s, self._connection.clock)
+        jobs = [scheduler.Job(TICK, tick, interval_s), scheduler.Job("lease", renew_lease, RENEW_S)]
+        with scheduler.JobScheduler(jobs):
+            while not driver.ended.wait(min(interval_s, WAKE_S)) and not driver.stopping:
+                pass
+        driver.tick()  # ends the run after a signal, since the next scheduled tick may be far away
+
+    def _lead(self, epoch: int) -> None:
+        """Take the lease on the plant, immediately or once that of a dead controller has expired.
+
+        A killed run is often restarted immediately, in another directory or on another machine, so that it cannot prove
+        that the holder is dead. If another controller is alive, continue as a dry run.
+
+        Raises:
+            PlantHeldError: another controller has it, and the scenario injects faults.
+            PlantError: the holder is unknown.
+        """
+        connection, waits = self._connection, False
+        first_s = connection.clock.monotonic_s()
+        while True:
+            try:
+                connection.lease.take(epoch)
+            except PlantHeldError as error:
+                waited_s = connection.clock.monotonic_s() - first_s
+                is_alive = error.silent_s is None or error.silent_s + LEASE_ROUNDING_S < waited_s
+                if not (is_alive or waited_s > LEASE_S + LEASE_ROUNDING_S or self._driver.signal is not None):
+                    if not waits:
+                        text = f"waiting up to {LEASE_S:g} s to see whether another controller still runs: {error.by}"
+                        self._console.say(text)
+                    waits = True
+                    time.sleep(WAKE_S)
+                    continue
+                if self._job.scenario is not None and self._job.scenario.faults:
+                    raise
+                self._console.say(f"only observing: {error}")
+                connection.dry_run = self._record.dry_run = True
+                self._record.held_by = error.by
+                connection.governor.configure(connection.settings(self._config))
+            return
+
+    def _session(self, info: PlantInfo, epoch: int) -> Session:
+        """Undo what earlier runs have left at this plant, and start the run."""
+        connection, record = self._connection, self._record
+        record.seed = self._config.plant.seed if info.seed is None else info.seed
+        self._journal.note("run_name", record.run_id if info.real_time else "run")
+        record.plant = info.name
+        recovering = connection.clear_up(self._left, epoch, record.run_id)
+        session = connection.session(self._config, info, epoch, recovering=recovering)
+        self._loop = session.loop
+        facts = {**start_facts(session), "seed": record.seed, "scenario": record.scenario, "ticks": record.ticks}
+        session.loop.submit(Started(epoch, info.capabilities, facts))
+        return session
+
+    def _require_scenario_possible(self, info: PlantInfo) -> None:
+        scenario = self._job.scenario
+        if scenario is None or not scenario.faults:
+            return
+        problem = f"{scenario.name} injects faults into {info.name}"
+        if Capability.FAULTS not in info.capabilities:
+            problem = f"{info.name} does not support fault injection, so {scenario.name} cannot be run"
+        elif self._job.dry_run and info.real_time:
+            problem += ", and a dry run may not act: leave out --scenario or --dry-run"
+        elif not self._config.plant.allow_fault_injection:
+            problem += ": allow it with --allow-fault-injection"
+        else:
+            return
+        raise errors.ConfigInvalidError("--scenario", [problem])
+
+    def _lifecycle(self, session: Session, faults: ScenarioFaults) -> Ticking[None]:
+        """Phases I to III, the governing window, Phase IV; ends early if a phase does not pass."""
+        for phase, checks in checks_of(self._config).items():
+            self._console.phase_started(phase)
+            faults.begin(phase)
+            try:
+                result = yield from checks(session)
+            except errors.RecordingEndedError as ended:
+                self._undecided.append(f"{ended}, before {phase} was over")
+                return
+            if session.loop.topology is not None:
+                topology = session.loop.topology
+                self._record.nodes, self._record.clusters = len(topology.nodes), len(topology.clusters)
+            self._ended(result)
+            session.loop.submit(PhaseEnded(result))
+            if result.verdict is not PhaseVerdict.PASSED:
+                faults.end()
+                return
+        if self._config.plant.kind == "replay":
+            # The recording is processed to its end nevertheless, but a verdict needs the ledger.
+            self._undecided.append("a recording shows no ledger: its required checks were skipped")
+        self._console.phase_started(Phase.GOVERNING, self._config.schedule.ticks)
+        processes.fail_if_asked()
+        faults.begin(Phase.GOVERNING)
+        yield from self._govern(session)
+        self._console.phase_started(Phase.PHASE_IV)
+        self._ended((yield from improvement(session, self._job.report_dir / PROPOSALS, self._job.command)))
+        self._final = final_facts(self._record, session.loop.governor, self._config, session.loop)
+        faults.end()
+
+    def _ended(self, result: PhaseResult) -> None:
+        self._record.phases.append(result)
+        self._console.phase_ended(result)
+
+    def _govern(self, session: Session) -> Ticking[None]:
+        """The governing window, and the time after it in which actions in flight are completed."""
+        try:
+            for _ in range(self._config.schedule.ticks):
+                yield
+        except errors.RecordingEndedError as ended:
+            self._console.say(f"{ended}, which ends the governing window")
+        session.loop.submit(WindowClosing())
+        state = session.loop.governor.state
+        for _ in range(self._config.schedule.settle_max):
+            if not state.intents and state.trial is None:
+                break
+            yield
+        self._undecided += [f"{intent.kind} of {intent.node} never verified" for intent in state.intents.values()]
+        session.loop.submit(WindowEnded())
+        while state.trial is not None:
+            yield  # the window ends once it is rolled back
+        if state.phase is Phase.GOVERNING:
+            session.loop.submit(WindowEnded())
+
+    def _conclude(self, failures: list[BaseException]) -> None:
+        """Close the telemetry and journal the outcome; a failure of this changes the outcome, too."""
+        record, loop = self._record, self._loop
+        record.wall_s = self._connection.clock.monotonic_s() - self._started_s
+        with _kept(failures):
+            if self._connection.sinks is not None:
+                self._connection.sinks.writer.flush(must_succeed=True)
+        if loop is not None:
+            record.unseen = unseen_nodes(loop.assessment)
+            with _kept(failures):
+                loop.submit(Ended(self._outcome(failures)))
+            record.still_isolated = still_isolated(loop.governor.state)
+        record.outcome = self._outcome(failures)
+
+    def _outcome(self, failures: Sequence[BaseException]) -> Outcome:
+        """The outcome with the failures so far."""
+        undecided, driver = list(self._undecided), self._driver
+        if driver.overdue:
+            undecided.append(f"the deadline of {self._deadline_s:g} s has passed (--deadline)")
+        final = Facts() if failures or driver.signal is not None or driver.overdue else self._final
+        outcome = decide(
+            replace(
+                final,
+                phases=tuple(self._record.phases),
+                errors=tuple(failures),
+                signal=driver.signal,
+                undecided=(*undecided, *final.undecided),
+            )
+        )
+        spared, reasons = would_isolate(self._record)
+        if not reasons:
+            return outcome
+        cause = f"{spared['heading']} {joined(reasons, ROWS_MAX, '; ')}"
+        if self._fail_on_isolation and outcome.coherent:
+            return Outcome(ExitCode.ISOLATION_BLOCKED, (cause,))
+        return replace(outcome, causes=(cause,) if outcome.coherent else (*outcome.causes, cause))
+
+    def _write_down(self, failures: list[BaseException]) -> Finished:
+        """Write the report, and a crash report for a bug; a failure of this changes the outcome, too."""
+        tip = (self._journal.tip.seq, self._journal.tip.hash)
+        record, proposals = self._record, self._record.proposals
+        paths: list[Path] = []
+        with _kept(failures):
+            self._write_textfile()  # before the report, which contains a failure of this
+        with _kept(failures):
+            clear(self._job.report_dir / PROPOSALS, but={str(proposal["id"]) for proposal in proposals})
+        reported = record.outcome = self._outcome(failures)
+        with _kept(failures):
+            paths = report_files.write(
+                record,
+                self._job.report_dir,
+                journal_tip=tip,
+                proposals=proposals,
+                run=self._number,
+                data_dir=self._job.data_dir,
+            )
+        outcome = record.outcome = self._outcome(failures)
+        if outcome.code is not reported.code:
+            with _kept(failures):
+                self._write_textfile()
+        if self._has_last_scrape and (failure := self._job.last_scrape.push(*self._metrics(), plant=record.plant)):
+            self._console.say(f"not pushed: {failure}")
+        document = report_files.document(record, journal_tip=tip, proposals=proposals)
+        self._console.finish(record, paths)
+        if bugs := processes.bugs(failures):
+            path = processes.write(self._job.report_dir, bugs)
+            self._console.say(f"internal error, this is a bug: please report it with {path}")
+        return Finished(outcome, document)
+
+    @property
+    def _has_last_scrape(self) -> bool:
+        """Whether the metrics are exported; a stopped run has no verdict, and must not end the previous run's alert."""
+        return self._job.last_scrape.wanted and self._driver.signal is None
+
+    def _write_textfile(self) -> None:
+        if self._has_last_scrape:
+            self._job.last_scrape.write(*self._metrics())
+
+    def _metrics(self) -> tuple[ExportSnapshot, Callable[[], float]]:
+        """The metrics, and the clock on which they were received."""
+        return self._connection.metrics(self._config, self._loop), self._connection.plant_clock.monotonic_s
+
+
+@contextmanager
+def _kept(failures: list[BaseException]) -> Iterator[None]:
+    """Collect failures, which decide the exit code, so that the following steps are still done."""
+    try:
+        yield
+    except Exception as error:  # noqa: BLE001 - as the docstring says
+        failures.append(error)

@@ -1,0 +1,160 @@
+"""Says what the bad servers of a fleet share, across its services, and which command deals with all of them.
+
+The test is in `metrics/fleet/common_causes.py`, and the attributes come from `controller/fleet/attributes.py`.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import lru_cache
+from typing import Any
+
+import numpy as np
+
+from controller.loop.lifecycle.daemon_status import DaemonStatus
+from controller.loop.lifecycle.node_status import described
+from controller.views.report.event_text import printable
+from metrics.fleet.common_causes import SERVERS_MIN, Attribute, Attributes, CommonCause, common_causes
+from metrics.observation import NodeId
+from metrics.shell_text import shell_command
+from metrics.time_text import date_time
+from state.governor_inputs import NodeView
+from state.journal.records import OUT, POLICY, NodeStatus
+
+CAUSES_MAX = 20
+START_GAPS_S = (20.0, 300.0, 3600.0)  # starts belong together if they are closer: a restart, a rollout, a slow rollout
+
+# For each attribute what servers with a value do, and what to do about it.
+_TEXTS: Mapping[str, tuple[str, str]] = {
+    Attribute.NODE: (
+        "run on {}",
+        "Move all pods off the node, also those of other workloads: {drain}",
+    ),
+    Attribute.HOST: ("run on the host {}", "Repair the host {}, or move its servers to other hosts"),
+    Attribute.ZONE: ("are in the zone {}", "Check the network and the provider's status of the zone {}"),
+    Attribute.RACK: ("are in the rack {}", "Check the switch, power and cooling of the rack {}"),
+    Attribute.REGION: ("are in the region {}", "Check the network and the provider's status of the region {}"),
+    Attribute.VERSION: ("run the version {}", "Stop deploying the version {}, and roll it back"),
+    Attribute.IMAGE: ("run the image {}", "Stop deploying the image {}, and roll it back"),
+    Attribute.REVISION: ("have the revision {}", "Stop deploying the revision {}, and roll it back"),
+    Attribute.KERNEL: ("run the kernel {}", "Start one of them with the kernel of the healthy servers"),
+    Attribute.CPU: ("have the CPU {}", "Give them less work, or move it to other machines"),
+    Attribute.MACHINE_TYPE: ("run on machines of type {}", "Give them less work, or move it to other machines"),
+    Attribute.STARTED: ("came into service {}", "Look at what was deployed or changed then, and roll it back"),
+}
+_OF_RELEASES = (Attribute.VERSION, Attribute.IMAGE, Attribute.REVISION, Attribute.STARTED)
+
+
+@lru_cache(maxsize=1)  # several queries ask about the same status
+def causes(status: DaemonStatus) -> Sequence[Mapping[str, Any]]:
+    """Each value that the bad servers share more often than chance explains, as JSON fields."""
+    view = status.view
+    if view is None or not view.reading.signals.attributes:
+        return ()
+    attributes, (bad, healthy) = view.reading.signals.attributes, _bad_and_healthy(status, view)
+    if len(bad) < SERVERS_MIN:
+        return ()
+    # A process that belongs to several services fails in all of them, which is no further evidence.
+    processes = {attributes.get(server, {}).get(Attribute.ADDRESS) or server: server for server in (*healthy, *bad)}
+    service_of = {server: status.service_of(server) for server in processes.values()}
+    values = _by_attribute(attributes, [*healthy, *bad], status)
+    return [
+        _described(cause, values[cause.attribute], bad, healthy, status, view)
+        for cause in common_causes(values, bad, service_of)[:CAUSES_MAX]
+    ]
+
+
+def with_cause(service: Mapping[str, Any], all_causes: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """A service with the `cause` that its bad servers share, and with the advice for that."""
+    # If a whole group is bad, no server is the worst. A cause of a single one of its servers does not explain that.
+    servers_min = 1 if service["worst_nodes"] else SERVERS_MIN
+    own = [cause for cause in all_causes if cause["services"].get(service["service"], 0) >= servers_min]
+    if not own or not service["problem"]:
+        return {**service, "cause": None}
+    explained = {server for cause in own for server in cause["servers"]}
+    has_own_step = service["approvals"] or service["pause"] or service["alert"] == "IaceTrafficReduced"
+    is_complete = explained.issuperset(service["worst_nodes"]) and not has_own_step
+    return {**service, "cause": own[0]["text"], "to_do": own[0]["to_do"] if is_complete else service["to_do"]}
+
+
+def _bad_and_healthy(status: DaemonStatus, view: NodeView) -> tuple[list[NodeId], list[NodeId]]:
+    """Servers without measurements are neither, and nor are those that are out of service for other reasons."""
+    topology, durable, gravity = view.topology, status.durable, view.reading.known_gravity()
+    critical = status.policies.common.gravity_critical
+    is_judged = view.active & ~np.isnan(gravity)
+    is_bad = is_judged & (np.nan_to_num(gravity) > critical)
+    for server, record in durable["nodes"].items():
+        if (index := topology.index.get(server)) is not None and not is_bad[index]:
+            is_bad[index] = record["status"] in OUT and record["by"] == POLICY
+            is_judged[index] &= record["status"] != NodeStatus.PROBATION
+    # Servers are only compared within their group, so all servers of a bad zone may look like their peers.
+    has_bad = np.bincount(topology.cluster_of, is_bad, len(topology.clusters)) > 0
+    is_bad |= is_judged & ((view.reading.cluster_gravity > critical) & ~has_bad)[topology.cluster_of]
+    bad, healthy = (np.flatnonzero(selected).tolist() for selected in (is_bad, is_judged & ~is_bad))
+    return [topology.nodes[index] for index in bad], [topology.nodes[index] for index in healthy]
+
+
+def _by_attribute(
+    attributes: Attributes, servers: Sequence[NodeId], status: DaemonStatus
+) -> dict[str, Mapping[NodeId, str]]:
+    """The values of each attribute, in the order of preference; start times once for each of `START_GAPS_S`."""
+    values: dict[str, dict[NodeId, str]] = {attribute: {} for attribute in Attribute}
+    for server in servers:
+        for attribute, value in attributes.get(server, {}).items():
+            values.setdefault(attribute, {})[server] = value
+    del values[Attribute.ADDRESS]
+    starts = defaultdict[str, list[tuple[float, NodeId]]](list)
+    for server, value in values.pop(Attribute.STARTED).items():
+        starts[status.service_of(server)].append((float(value), server))
+    for gap_s in START_GAPS_S:
+        bursts = (pair for own in starts.values() for pair in _bursts(sorted(own), gap_s))
+        values[f"{Attribute.STARTED}/{gap_s:g}"] = dict(bursts)
+    return dict(values)
+
+
+def _bursts(starts: Sequence[tuple[float, NodeId]], gap_s: float) -> Iterator[tuple[NodeId, str]]:
+    """Each server with the time at which a series of starts without a longer gap began."""
+    first_s = previous_s = -np.inf
+    for start_s, server in starts:
+        first_s, previous_s = start_s if start_s - previous_s > gap_s else first_s, start_s
+        yield server, f"from {date_time(first_s)} on"
+
+
+def _described(
+    cause: CommonCause,
+    values: Mapping[NodeId, str],
+    bad: Collection[NodeId],
+    healthy: Collection[NodeId],
+    status: DaemonStatus,
+    view: NodeView,
+) -> dict[str, Any]:
+    """A cause as JSON fields. Its figures count all services, but only healthy servers whose value is known."""
+    attribute, value = cause.attribute.partition("/")[0], printable(cause.value)
+    servers = sorted(server for server in bad if values.get(server) == cause.value)
+    peer_values = [values[server] for server in healthy if values.get(server)]
+    verb, to_do = _TEXTS.get(attribute, (f"have the {attribute} {{}}", "Look at what only these servers use"))
+    commands = {view.reading.signals.rollbacks.get(server, "") for server in servers}
+    if attribute in _OF_RELEASES and all(commands):
+        to_do = f"Undo the rollout: {'; '.join(sorted(commands))}"
+    else:
+        to_do = to_do.format(value, drain=shell_command("kubectl", "drain", cause.value, "--ignore-daemonsets"))
+    share = f"All {len(bad)}" if len(servers) == len(bad) else f"{len(servers)} of {len(bad)}"
+    alike, records = peer_values.count(cause.value), status.durable["nodes"]
+    if alike and attribute == Attribute.NODE:
+        to_do = f"Check {value}, which also runs healthy pods. If it is broken: {to_do.partition(': ')[2]}"
+    isolated = [server for server in servers if records.get(server, {}).get("status") in OUT]
+    example = described(status, view, view.topology.index[(isolated or servers)[0]])
+    counts = Counter("lowered the weight of" if records[own].get("weight_share") else "isolated" for own in isolated)
+    done = " and ".join(f"{action} {'all' if count == len(servers) else count}" for action, count in counts.items())
+    return {
+        "attribute": attribute,
+        "value": cause.value,
+        "text": f"{share} bad servers {verb.format(value)}, {alike or 'none'} of the {len(peer_values)} healthy ones",
+        "reason": f"{example['node']}: {example['reason']}",
+        "does": f"has {done} of them" if isolated else example["does"],
+        "to_do": to_do,
+        "servers": servers,
+        "isolated": len(isolated),
+        "services": Counter(map(status.service_of, servers)),
+        "healthy": alike,
+        "chance": cause.chance,
+    }

@@ -1,0 +1,140 @@
+"""Explains a term of QECS for `/api/explain`: its meaning, its values and limits now, and what IACE last did."""
+
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any
+
+import numpy as np
+
+from controller.loop.lifecycle.daemon_status import TRIALS, DaemonStatus, dated_events
+from controller.loop.lifecycle.problems import kpi_fields
+from controller.views.report.event_text import named, vocabulary
+from controller.views.report.run_record import Recorded
+from controller.views.report.terms import PARAMETER_SYMBOLS, Term
+from metrics.haru.autoregression import HORIZON_TICKS
+from metrics.kpi import Kpi
+from metrics.number_text import percent, quantity
+from metrics.observation import PARAMETER_BOUNDS
+from state.machine.event import EventKind as E
+from state.tuner import moved
+
+EVENTS_LISTED = 4
+EVENTS = {
+    "wells": {
+        E.GRAVITY_WELL_CONFIRMED,
+        E.ISOLATION_BLOCKED,
+        E.ISOLATION_VERIFIED,
+        E.ISOLATION_FAILED,
+        E.RESTORATION_VERIFIED,
+    },
+    "phases": {E.PHASE_PASSED, E.PHASE_FAILED, E.PHASE_UNDECIDED},
+    "safe_mode": {E.STORM_DETECTED, E.SENSORS_DOUBTED, E.INVARIANT_BREACHED, E.ROLLBACK_FAILED, E.SAFE_MODE_LEFT},
+}
+NOT_FOR_FLEETS = "It belongs to QECS clusters. This daemon governs servers behind a load balancer, which have none."
+
+
+def explained_term(status: DaemonStatus, term: Term, catalogue: Mapping[str, Kpi]) -> dict[str, Any]:
+    """The fields `term` and `events` of an explanation; `catalogue` has the KPIs with their current limits."""
+    fields: dict[str, Any] = {"name": term.name, "meaning": term.meaning, "parameters": [], "kpis": []}
+    if vocabulary(status.record.system).is_fleet and not term.for_fleets:
+        return {"term": {**fields, "facts": [NOT_FOR_FLEETS], "acts": False}, "events": []}
+    values = {} if status.parameters is None else status.parameters.as_dict()
+    for name in term.parameters:
+        low, high = PARAMETER_BOUNDS[name]
+        symbol = PARAMETER_SYMBOLS[name]
+        fields["parameters"].append(
+            {"name": name, "symbol": symbol, "value": values.get(name), "min": low, "max": high}
+        )
+    fields["kpis"] = [kpi_fields(status, catalogue[name]) for name in term.kpis if name in catalogue]
+    fields["facts"] = [line for name in term.facts for line in _FACTS[name](status)]
+    events = list(status.record.events)
+    if term.about == "trials":
+        events = _latest_trial(events, term)
+    else:
+        events = [item for item in events if item.event.kind in EVENTS.get(term.about, ())][-EVENTS_LISTED:]
+    return {"term": {**fields, "acts": bool(term.about)}, "events": dated_events(events, status.calendar)}
+
+
+def _latest_trial(events: Sequence[Recorded], term: Term) -> list[Recorded]:
+    """The events of the latest trial that concerns a term, and a later end of healing."""
+    started = [item for item in events if item.event.kind is E.TRIAL_STARTED and _concerns(item.event.data, term)]
+    since = started[-1].seq if started else 0
+    number = started[-1].event.data["trial"] if started else -1
+    later = [item for item in events if item.seq >= since]
+    exhausted = [item for item in later if item.event.kind is E.HEALING_EXHAUSTED]
+    kinds = TRIALS | {E.TRIAL_ROLLED_BACK}
+    return [item for item in later if item.event.kind in kinds and item.event.data.get("trial") == number] + exhausted[
+        -1:
+    ]
+
+
+def _concerns(trial: Mapping[str, Any], term: Term) -> bool:
+    """Whether a trial has changed a parameter of the term, or was needed by the KPI that the term stands for."""
+    if any(trial["from"].get(name) != trial["to"].get(name) for name in term.parameters):
+        return True
+    diagnosis = trial.get("diagnosis") or {}
+    return not {*diagnosis.get("breached", ()), *diagnosis.get("heading", ())}.isdisjoint(term.healed_kpis)
+
+
+def _forecasts(status: DaemonStatus) -> Iterator[str]:
+    forecasts = {} if status.assessment is None else status.assessment.forecasts
+    if not forecasts:
+        yield "no forecast now: HARU needs more ticks of undoubted evidence"
+    for name, forecast in forecasts.items():
+        interval = f"{quantity(forecast.low)} to {quantity(forecast.high)}"
+        yield f"forecast of {name} in {HORIZON_TICKS} ticks: {quantity(forecast.mean)} ({interval})"
+
+
+def _environment(status: DaemonStatus) -> Iterator[str]:
+    environment = None if status.assessment is None else status.assessment.environment
+    if environment is None:
+        yield "the environment is not identified: that needs the phases of the nodes for some ticks"
+    else:
+        yield f"identified environment: {', '.join(moved(environment)) or 'as in a healthy cluster'}"
+
+
+def _costs(status: DaemonStatus) -> Iterator[str]:
+    if status.assessment is not None and status.assessment.costs is not None:
+        parts = status.assessment.costs.as_dict().items()
+        yield "parts of I_eff: " + ", ".join(f"{name} {value:.4f}" for name, value in parts)
+
+
+def _gravity(status: DaemonStatus) -> Iterator[str]:
+    policy, view = status.policies.common, status.view
+    yield f"limit: |g| above {policy.gravity_critical:g} for {policy.confirm_ticks} ticks in a row"
+    gravity = np.zeros(0) if view is None else np.where(view.active, view.reading.known_gravity(), math.nan)
+    if view is None or np.isnan(gravity).all():
+        yield "no node in service has enough evidence for a |g| yet"
+    else:
+        worst = int(np.nanargmax(gravity))
+        yield f"highest |g| in service now: {gravity[worst]:.2f}, of {view.topology.nodes[worst]}"
+    isolated = [name for name, record in status.durable["nodes"].items() if record["status"] == "isolated"]
+    yield f"confirmed and in service: {named(sorted(status.at_fault)) if status.at_fault else 'none'}"
+    yield f"isolated now: {named(sorted(isolated)) if isolated else 'none'}"
+
+
+def _state(status: DaemonStatus) -> Iterator[str]:
+    yield f"state now: {status.phase}"
+
+
+def _storm(status: DaemonStatus) -> Iterator[str]:
+    yield f"limit: a storm begins when {percent(status.policies.common.storm_fraction)} of the nodes look bad"
+
+
+def _anomalies(status: DaemonStatus) -> Iterator[str]:
+    anomalies = list(status.record.anomalies)[-EVENTS_LISTED:]
+    if not anomalies:
+        yield "none since the daemon has started"
+    for anomaly in anomalies:
+        yield f"{status.calendar.text(anomaly.at_s)}  {anomaly.severity}: {anomaly.reason}"
+
+
+_FACTS: Mapping[str, Callable[[DaemonStatus], Iterator[str]]] = {
+    "forecasts": _forecasts,
+    "environment": _environment,
+    "costs": _costs,
+    "gravity": _gravity,
+    "state": _state,
+    "storm": _storm,
+    "anomalies": _anomalies,
+}

@@ -1,0 +1,188 @@
+"""Phases I to III for a fleet: checks its servers before any action is taken.
+
+If the fleet's past is known nothing has to warm up; a fleet has no ledger, so Phase II has nothing to audit. Phase III
+runs the policy that will govern over the last hour: if a large part of a service's nodes looks bad all over it, they do
+not do the same work, and none of them is isolated by comparing them.
+
+Only Phase I waits. With long scrape intervals two ticks are enough, since the first one already has the requests of the
+last minutes, and the policy needs several further ticks to confirm a bad node.
+"""
+
+import math
+from collections.abc import Mapping
+from dataclasses import replace
+
+import numpy as np
+
+from controller.backtest.fleet import DIFFERENT_SHARE_MAX, JudgedPast, isolation_summary, judge_past
+from controller.config.settings import PAIR, IsolationSettings
+from controller.loop.loop import ProcessedTick
+from controller.loop.phases.session import Session, Ticking, connection_checks, ticks, warm_up, within_limits
+from controller.system.doctor_findings import listed
+from metrics.assessment import Assessment
+from metrics.errors import PlantError
+from metrics.observation import Capability, NodeId, Topology
+from state.action import Pause, Resume
+from state.exit_codes import CheckResult, CheckStatus, PhaseResult
+from state.governor_inputs import Commanded
+from state.machine.event import Phase
+from state.operator_commands import PAUSE_MAX_S
+
+WATCHED_S = 10.0  # for which the fleet is watched, if that is more than `TICKS_MIN`
+TICKS_MIN = 2  # show that new measurements arrive
+TICKS_MAX = 10  # then it must have enough measurements
+PAST_DEADLINE_S = 60.0  # enough for an hour of a large fleet on a busy Prometheus
+CHECKER = "check of the past"  # who pauses services that cannot be governed
+
+
+def initialization(session: Session) -> Ticking[PhaseResult]:
+    """Phase I: the plant answers and sends new ticks, its signals match, and its KPIs are known."""
+    started_s = session.loop.now_s
+    limited = [name for name, kpi in session.record.catalogue.items() if kpi.limit is not None]
+    observed = yield from _watch(session)
+    if not session.daemon:  # isolations need no lasting KPI
+        observed += yield from warm_up(session, observed, limited)  # no tick, if enough of the past is known
+    checks = connection_checks(session, observed, limited)
+    checks += [_evidence(session, observed[-1].assessment), _size(session, observed[-1].assessment)]
+    checks += [_reported(within_limits(session, observed[-1], name), daemon=session.daemon) for name in limited]
+    return PhaseResult(Phase.PHASE_I, tuple(checks), started_s, session.loop.now_s)
+
+
+def transactions(session: Session) -> Ticking[PhaseResult]:
+    """Phase II: skipped, since a fleet has no ledger."""
+    yield from ()
+    now_s = session.loop.now_s
+    check = CheckResult("ledger", CheckStatus.SKIPPED, "a fleet has no ledger to audit", required=False)
+    return PhaseResult(Phase.PHASE_II, (check,), now_s, now_s)
+
+
+def field(session: Session) -> Ticking[PhaseResult]:
+    """Phase III: the nodes have measurements and are comparable."""
+    yield from ()
+    started_s = session.loop.now_s
+    checks = (_evidence(session, session.loop.assessment), check_past(session))
+    return PhaseResult(Phase.PHASE_III, checks, started_s, session.loop.now_s)
+
+
+def _watch(session: Session) -> Ticking[list[ProcessedTick]]:
+    """Wait for new ticks, and until enough nodes have measurements, but for `TICKS_MAX` ticks at most."""
+    interval_s = session.info.interval_s
+    count = TICKS_MAX if interval_s <= 0.0 else math.ceil(WATCHED_S / interval_s)
+    observed = yield from ticks(min(max(count, TICKS_MIN), TICKS_MAX))
+    while len(observed) < TICKS_MAX and _evidence(session, observed[-1].assessment).status is not CheckStatus.PASSED:
+        observed.append((yield))
+    return observed
+
+
+def _reported(check: CheckResult, *, daemon: bool = False) -> CheckResult:
+    """Report a KPI outside its limit without failing, since an isolation may solve it: it counts at the end of a run.
+
+    A daemon continues, so a KPI without enough data yet is not a failure either.
+    """
+    only_reported = check.status is CheckStatus.FAILED or (daemon and check.status is CheckStatus.INCONCLUSIVE)
+    return replace(check, dry_run=True) if only_reported else check
+
+
+def _evidence(session: Session, last: Assessment | None) -> CheckResult:
+    """Check that enough nodes have measurements to assess any node; name those without, with the reason."""
+    name = "fleet.evidence"
+    reading, topology, active = (None,) * 3 if last is None else (last.reading, last.topology, last.active)
+    if reading is None or topology is None or active is None or not topology.nodes:
+        return CheckResult(name, CheckStatus.INCONCLUSIVE, "there is no data on any server")
+    needed = min(settings.evidence_nodes_min for settings in _isolation_settings(session, topology))
+    is_assessed = active & ~reading.unseen()
+    assessed, assessed_services = int(np.count_nonzero(is_assessed)), set(topology.service_of[is_assessed].tolist())
+    unseen, services = dict[NodeId, str | None](), dict[str, str | None]()
+    for node in np.flatnonzero(active & reading.unseen()).tolist():
+        unseen[topology.nodes[node]] = reading.reason(node)
+        if (service := int(topology.service_of[node])) not in assessed_services:
+            services[topology.services[service]] = reading.reason(node)
+    text = f"{assessed} of {len(topology.nodes)} servers have measurements"
+    if len(services) > 1 or (services and assessed):
+        text += f"; services that cannot be judged, and stay as they are: {first_nodes(services)}"
+    elif unseen:
+        text += f"; none from {first_nodes(unseen)}"
+    # Several services may all be idle for the moment. Each has its own budgets once it has requests.
+    enough = assessed >= needed or len(topology.services) > 1
+    status = CheckStatus.PASSED if enough else CheckStatus.INCONCLUSIVE
+    if not enough:
+        text += f". IACE needs {needed} to compare them (isolation.evidence_nodes_min)"
+    check = CheckResult(name, status, text, assessed, needed, "nodes", {"unseen": unseen, "services": services})
+    # A fleet that is too small never gets enough nodes, and of a pair one may be down for long. Both are watched.
+    return replace(check, dry_run=session.daemon and len(topology.nodes) <= max(needed - 1, PAIR))
+
+
+def _size(session: Session, last: Assessment) -> CheckResult:
+    """Report the groups that are too small for a drain, and have no weights; they are still watched."""
+    name, topology = "fleet.groups", last.topology
+    if topology is None or not topology.clusters:
+        return CheckResult(name, CheckStatus.SKIPPED, "no group is known", required=False)
+    quorums = [settings.quorum for settings in _isolation_settings(session, topology)]
+    quorum_of = dict(zip(topology.cluster_of.tolist(), (quorums[at] for at in topology.service_of), strict=True))
+    adjustable = () if last.reading is None else last.reading.signals.adjustable
+    weighted = {int(topology.cluster_of[index]) for index, node in enumerate(topology.nodes) if node in adjustable}
+    small = [
+        group
+        for number, (group, size) in enumerate(zip(topology.clusters, topology.sizes, strict=True))
+        if size <= quorum_of.get(number, 0) and (size < PAIR or number not in weighted)
+    ]
+    if not small or not session.offers(Capability.ISOLATE):
+        return CheckResult(name, CheckStatus.PASSED, f"{len(topology.clusters)} groups", len(topology.clusters))
+    text = f"{listed(small)}: too small for a server to be isolated, as {max(quorums)} servers must stay in service "
+    text += "(isolation.quorum): they are only observed"
+    return CheckResult(name, CheckStatus.INCONCLUSIVE, text, len(small), 0, "groups", required=False, dry_run=True)
+
+
+def _isolation_settings(session: Session, topology: Topology) -> list[IsolationSettings]:
+    """The settings of each service."""
+    nodes = np.bincount(topology.service_of, minlength=len(topology.services)).tolist()
+    pairs = zip(topology.services, nodes, strict=True)
+    return [session.config.isolation_of(service, count) for service, count in pairs]
+
+
+def check_past(session: Session) -> CheckResult:
+    """Run the policy over the past before it may act."""
+    name, span_s = "fleet.quiet", session.config.fleet.quiet_check_s
+    if span_s <= 0.0:
+        return CheckResult(name, CheckStatus.SKIPPED, "switched off (fleet.quiet_check_s = 0)", required=False)
+    try:
+        past = session.plant.past(span_s, PAST_DEADLINE_S)
+    except PlantError as error:
+        return CheckResult(name, CheckStatus.ERROR, f"the past could not be read: {error}")
+    if not past:
+        return CheckResult(name, CheckStatus.INCONCLUSIVE, "there is no history of these servers yet")
+    assessed = judge_past(past, session.config)
+    share = len(assessed.different) / max(1, assessed.nodes)
+    text = isolation_summary(len(assessed.isolated), assessed.nodes, assessed.span_s)
+    if assessed.isolated:
+        text += f": {first_nodes(assessed.isolated)}"
+    evidence = {"isolated": assessed.isolated, "different": assessed.different, "ticks": assessed.ticks}
+    if assessed.is_comparable or session.daemon:
+        text += _pause_incomparable(session, assessed)
+        return CheckResult(name, CheckStatus.PASSED, text, share, DIFFERENT_SHARE_MAX, "1", evidence)
+    text += (
+        f". {len(assessed.different)} of them look bad all the time, so they do not do the same work: group them "
+        "by the label that distinguishes them (fleet.group)"
+    )
+    return CheckResult(name, CheckStatus.INCONCLUSIVE, text, share, DIFFERENT_SHARE_MAX, "1", evidence)
+
+
+def _pause_incomparable(session: Session, assessed: JudgedPast) -> str:
+    """Pause the services whose servers differ, and end such pauses of others; name those that are paused."""
+    for service, record in sorted(session.loop.governor.state.services.items()):
+        if record.pause is not None and record.pause.by == CHECKER and service not in assessed.incomparable:
+            session.loop.submit(Commanded(Resume(service), CHECKER, "its servers can be compared now"))
+    for service, nodes in sorted(assessed.incomparable.items()):
+        reason = (
+            f"{len(nodes)} of {assessed.services[service]} servers looked bad all the time, so they do other "
+            f"work or are faulty: {listed(nodes)}. Group them by the label that distinguishes them "
+            "(fleet.group), or repair them; then resume the service"
+        )
+        session.loop.submit(Commanded(Pause(PAUSE_MAX_S, service), CHECKER, reason))
+    paused = sorted(assessed.incomparable)
+    return f". Paused, as their servers differ: {listed(name or 'all' for name in paused)}" if paused else ""
+
+
+def first_nodes(nodes: Mapping[NodeId, str | None]) -> str:
+    """List the first nodes, each with its reason if there is one."""
+    return listed(f"{node} ({reason})" if reason else node for node, reason in nodes.items())

@@ -1,0 +1,285 @@
+"""Defines the common data of a run's phases, lets a check wait for the plant, and has the checks of Phase I.
+
+A phase is a generator: it yields whenever it needs the plant's next tick and receives the observation. So the phases do
+not depend on what drives the loop, the virtual clock or the scheduler.
+"""
+
+import math
+from collections.abc import Callable, Generator, Sequence
+from dataclasses import dataclass, replace
+from itertools import pairwise
+from typing import Any, TypeVar
+
+from controller.config.loader import CLUSTER_NODES_MIN
+from controller.config.settings import Config
+from controller.loop.loop import Loop, ProcessedTick
+from controller.loop.plants.plant import Plant, PlantInfo
+from controller.views.report.progress import RunConsole
+from controller.views.report.run_record import RunRecord
+from metrics.errors import ConfigInvalidError, IaceError, PlantError
+from metrics.kpi import KpiStatus
+from metrics.observation import Capability, NodeId
+from metrics.store.rollups import Store
+from metrics.store.writer import NS_PER_S, StoreWriter
+from state.exit_codes import CheckResult, CheckStatus, PhaseResult
+from state.machine.event import Phase
+
+Result = TypeVar("Result")
+Ticking = Generator[None, ProcessedTick, Result]
+CATCH_UP_TICKS = 1000
+
+
+@dataclass(frozen=True, slots=True)
+class Session:
+    """One run on one plant."""
+
+    config: Config  # the current configuration
+    # plant, info: the governed system with its description
+    plant: Plant
+    info: PlantInfo
+    loop: Loop  # observes, decides, acts
+    record: RunRecord  # the data for the report
+    # store, writer: the destination of telemetry
+    store: Store
+    writer: StoreWriter
+    console: RunConsole  # shows the progress
+    dry_run: bool  # assess and report, without actions
+    run_id: str  # identifies this run's transactions at the plant
+    recovering: bool = False  # whether remains of an earlier run were just removed from the plant
+    daemon: bool = False  # True under `iace govern`
+    # real time that a check may take before it must let a tick pass: a daemon has waiting commands
+    turn_s: float = math.inf
+
+    def offers(self, capability: Capability) -> bool:
+        """Whether the plant has a capability."""
+        return capability in self.info.capabilities
+
+    def serving(self) -> list[NodeId]:
+        """The nodes that neither the plant nor this run has isolated, in the plant's order; empty if it shows none."""
+        topology, assessment = self.loop.topology, self.loop.assessment
+        if topology is None or assessment is None or assessment.active is None:
+            return []
+        isolated = self.loop.governor.state.out_of_service()
+        return [
+            node
+            for node, active in zip(topology.nodes, assessment.active, strict=True)
+            if active and node not in isolated
+        ]
+
+    def may_recover(self, check: CheckResult) -> CheckResult:
+        """A problem that governing may solve: it fails a run, but a daemon only reports it and starts to govern."""
+        return replace(check, dry_run=True) if self.daemon and check.status is CheckStatus.FAILED else check
+
+
+def judged(name: str, failed: object, text: str, *values: Any, **fields: Any) -> CheckResult:  # noqa: ANN401 - its fields
+    """The result of a check that has either failed or passed."""
+    return CheckResult(name, CheckStatus.FAILED if failed else CheckStatus.PASSED, text, *values, **fields)
+
+
+def ticks(count: int) -> Ticking[list[ProcessedTick]]:
+    """Wait for `count` ticks and return them."""
+    observed = []
+    for _ in range(count):
+        observed.append((yield))  # noqa: PERF401 - a comprehension cannot wait
+    return observed
+
+
+def until(session: Session, reached: Callable[[], bool], ticks_max: int) -> Ticking[int | None]:
+    """Wait until `reached` returns True; returns the number of ticks, or None after `ticks_max`.
+
+    Ticks of a backlog do not count, unless the machine is so slow that it never catches up.
+    """
+    waited = fresh_ticks = 0
+    while not reached():
+        if fresh_ticks >= ticks_max or waited >= ticks_max + CATCH_UP_TICKS:
+            return None
+        yield
+        waited += 1
+        fresh_ticks += session.loop.backlog == 0
+    return waited
+
+
+def caught_up(session: Session) -> Ticking[None]:
+    """Wait until the loop has caught up with a real plant, which continues while the loop is delayed.
+
+    There is no backlog if two consecutive observations had one tick each. A virtual plant waits for the loop.
+    """
+    single_ticks = 0
+    for _ in range(CATCH_UP_TICKS if session.info.real_time else 0):
+        yield
+        single_ticks = single_ticks + 1 if session.loop.backlog == 0 else 0
+        if single_ticks == 2:  # noqa: PLR2004 - as the docstring says
+            break
+
+
+# Measures the tick rate of a real plant, from the times at which its ticks were received.
+#
+# A busy machine observes late and then receives several ticks together. So the latest tick of each observation counts,
+# with a tolerance of one tick: it may have been made just before the observation, or long before. A plant on the same
+# machine may tick late while that is busy, so a plant that seems to have a wrong rate is observed for longer; only the
+# latest observations count.
+
+FACTOR_MAX = 3.0  # with a larger deviation the announced rate is wrong
+LOOKS = 20  # number of latest observations that count, and of further ones
+
+
+def cadence(observed: Sequence[ProcessedTick], interval_s: float) -> tuple[float | None, bool]:
+    """Seconds between two ticks, and whether that may be `interval_s`; None if all ticks arrived together."""
+    arrivals = list({item.observation.received_s: item.observation.tick for item in observed}.items())[-LOOKS:]
+    elapsed_s, ticks = arrivals[-1][0] - arrivals[0][0], arrivals[-1][1] - arrivals[0][1]
+    if ticks < 1:
+        return None, True
+    longest_s = elapsed_s / (ticks - 1) if ticks > 1 else math.inf
+    shortest_s = elapsed_s / (ticks + 1)
+    return elapsed_s / ticks, shortest_s <= interval_s * FACTOR_MAX and longest_s >= interval_s / FACTOR_MAX
+
+
+def settle(session: Session, observed: Sequence[ProcessedTick]) -> Ticking[list[ProcessedTick]]:
+    """Wait until the plant ticks at the announced rate, for a limited time; returns the ticks observed."""
+    further: list[ProcessedTick] = []
+    arrivals: set[float] = set()
+    interval_s = session.info.interval_s
+    while session.info.real_time and interval_s > 0 and len(arrivals) < LOOKS:
+        measured_s, is_kept = cadence([*observed, *further], interval_s)
+        if measured_s is not None and is_kept:
+            break
+        further.append((yield))
+        arrivals.add(further[-1].observation.received_s)
+    return further
+
+
+# Phase I, core system initialisation: checks that the plant answers, streams and is coherent.
+
+
+STREAM_TICKS = 5
+CLOCK_SETS_MAX = 1  # a clock may be set back once during the check; a clock that stops or runs backwards fails it
+JUDGED_KPIS = ("coherence", "gas", "rsi")
+
+
+def initialization(session: Session) -> Ticking[PhaseResult]:
+    """Run the phase. Raises ConfigInvalidError if the plant is too small for any isolation."""
+    started_s = session.loop.now_s
+    observed = yield from ticks(STREAM_TICKS)
+    _require_size(session)
+    observed += yield from warm_up(session, observed, JUDGED_KPIS)
+    observed += yield from settle(session, observed)
+    checks = connection_checks(session, observed, JUDGED_KPIS)
+    checks += [session.may_recover(within_limits(session, observed[-1], name)) for name in JUDGED_KPIS]
+    return PhaseResult(Phase.PHASE_I, tuple(checks), started_s, session.loop.now_s)
+
+
+def _require_size(session: Session) -> None:
+    """Check the plant's size; only for an embedded plant is it known from the configuration."""
+    topology, needed = session.loop.topology, session.config.isolation.evidence_nodes_min
+    if topology is None or not session.offers(Capability.ISOLATE):
+        return
+    nodes, smallest = len(topology.nodes), int(topology.sizes[topology.sizes > 0].min())
+    if nodes < needed or smallest < CLUSTER_NODES_MIN:
+        least = f"it takes {needed}, and {CLUSTER_NODES_MIN} in each"
+        problem = f"{nodes} nodes, {smallest} in the smallest cluster: {least}"
+        raise ConfigInvalidError(session.info.name, [problem])
+
+
+def warm_up(session: Session, first: Sequence[ProcessedTick], limited: Sequence[str]) -> Ticking[list[ProcessedTick]]:
+    """Wait until the windows of the judged KPIs have filled, but no longer than configured.
+
+    If something was just removed from a plant, it gets all of that time to recover.
+    """
+    observed: list[ProcessedTick] = []
+    while len(first) + len(observed) < session.config.schedule.warmup_ticks:
+        if _known([*first, *observed][-1], limited) and not session.recovering:
+            break
+        observed.append((yield))
+    return observed
+
+
+def _known(observed: ProcessedTick, limited: Sequence[str]) -> bool:
+    """Whether every published KPI with a limit can be judged."""
+    verdicts = [observed.assessment.kpis[name].persistent for name in limited if name in observed.assessment.kpis]
+    values = [v for name, v in observed.assessment.kpis.items() if name in observed.observation.kpis]
+    return bool(verdicts) and KpiStatus.UNKNOWN not in verdicts and not any(math.isnan(v.value) for v in values)
+
+
+def connection_checks(session: Session, observed: Sequence[ProcessedTick], kpis: Sequence[str]) -> list[CheckResult]:
+    """Check that the plant and its modules answer, its ticks, and that the store has the values of the last one."""
+    text, evidence = f"{session.info.name} answers as {session.info.system}", sorted(session.info.capabilities)
+    answers = CheckResult("plant.answers", CheckStatus.PASSED, text, evidence={"capabilities": evidence})
+    return [answers, modules(session), stream(session, observed), round_trip(session, observed[-1], kpis)]
+
+
+def modules(session: Session) -> CheckResult:
+    """Query every module of the plant once."""
+    plant = session.plant
+    questions = {
+        Capability.ISOLATE: plant.isolated,
+        Capability.PARAMETERS: plant.parameters,
+        Capability.LEDGER: plant.ledger,
+    }
+    states: dict[str, str] = {}
+    for capability, ask in questions.items():
+        states[capability] = "not offered"
+        try:
+            if session.offers(capability):
+                ask()
+                states[capability] = "online"
+        except PlantError as error:
+            states[capability] = f"offline: {error}"
+    online = ["field", *(name for name, state in states.items() if state == "online")]
+    offline = [f"{name} {state}" for name, state in states.items() if state.startswith("offline")]
+    text = "; ".join(offline) or f"every module of the plant is online ({', '.join(online)})"
+    return judged("plant.modules", offline, text, evidence={"modules": states})
+
+
+def stream(session: Session, observed: Sequence[ProcessedTick]) -> CheckResult:
+    """Observations must be fresh, in order, without gaps, and at the announced rate."""
+    observations = [item.observation for item in observed]
+    steps = [b.tick - a.tick for a, b in pairwise(observations)]
+    backwards = sum(b.plant_time_s <= a.plant_time_s for a, b in pairwise(observations))
+    gaps = sum(step != 1 for step in steps)
+    evidence: dict[str, object] = {"observations": len(observations), "gaps": gaps, "not_monotone": backwards}
+    problems = []
+    if backwards > CLOCK_SETS_MAX:
+        problems.append(f"plant time did not advance {backwards} times")
+    if gaps and session.offers(Capability.NODES):
+        problems.append(f"{gaps} gaps in {len(steps)} steps")
+    interval_s = session.info.interval_s
+    if session.info.real_time and interval_s > 0:
+        measured_s, is_kept = cadence(observed, interval_s)
+        evidence |= {"cadence_s": measured_s, "expected_s": interval_s}
+        if not is_kept:
+            problems.append(f"a tick every {measured_s:.3f} s instead of the announced {interval_s:.3f} s")
+    text = "; ".join(problems) or f"{len(observations)} observations, fresh, monotone and without a gap"
+    return judged("stream.cadence", problems, text, gaps, 0, "ticks", evidence)
+
+
+def round_trip(session: Session, last: ProcessedTick, kpis: Sequence[str]) -> CheckResult:
+    """Check that the store holds every published value."""
+    name, at_ns, different = "telemetry.round_trip", round(last.observation.plant_time_s * NS_PER_S), []
+    try:
+        session.writer.flush(must_succeed=True)
+        accounts = session.writer.accounts()
+        for kpi in (kpi for kpi in kpis if kpi in last.assessment.kpis):
+            value = last.assessment.kpis[kpi].value
+            stored = [sample.value for sample in session.store.range(f"kpi.{kpi}", at_ns, at_ns + 1)]
+            if stored != ([] if math.isnan(value) else [value]):  # unknown values are not written
+                different.append(kpi)
+    except IaceError as error:
+        return CheckResult(name, CheckStatus.ERROR, str(error))
+    evidence: dict[str, object] = {"written": accounts.written, "buffered": accounts.buffered}
+    if different:
+        text = f"{', '.join(different)} read back with other values than written"
+        return CheckResult(name, CheckStatus.FAILED, text, len(different), 0, "series", evidence)
+    text = f"{accounts.written} points written, the last tick read back as written"
+    return CheckResult(name, CheckStatus.PASSED, text, accounts.written, None, "points", evidence)
+
+
+def within_limits(session: Session, last: ProcessedTick, name: str) -> CheckResult:
+    """A KPI must be persistently within its limit."""
+    verdict, limit = last.assessment.kpis.get(name), session.record.catalogue[name].limit
+    threshold = None if limit is None else limit.healthy
+    if verdict is None or verdict.persistent is KpiStatus.UNKNOWN:
+        text = f"{name} has too few measurements so far"
+        return CheckResult(f"kpi.{name}", CheckStatus.INCONCLUSIVE, text, threshold=threshold)
+    relation = "within" if verdict.persistent is KpiStatus.HEALTHY else "outside"
+    text = f"{name} is {verdict.value:.3f}, and has been {relation} its limit for a while"
+    return judged(f"kpi.{name}", verdict.persistent is not KpiStatus.HEALTHY, text, verdict.value, threshold, "1")

@@ -1,0 +1,337 @@
+"""Adapts servers behind a load balancer to the `Plant` protocol, with a source of evidence for their measurements.
+
+A tick is the time of day of the evidence, divided by the source's interval, so ticks continue over restarts of either
+side. The time is that of the source's own clock. The same code reads the past, for backtests.
+
+Without an actuator no node can be isolated, and all nodes count as in service.
+"""
+
+import math
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+
+from controller.fleet.attributes import ServerAttributes
+from controller.fleet.balancers.kind import Actuator, Mark, Member
+from controller.fleet.balancers.weights import Reductions
+from controller.fleet.nodes import Admission, Admissions, all_admitted, remaining_requests
+from controller.fleet.prometheus_client import Prometheus, Span
+from controller.fleet.prometheus_source import PrometheusEvidence
+from controller.fleet.release import LeftIsolations
+from controller.fleet.settings import FleetSettings
+from controller.fleet.sources import EvidenceSource, Pace
+from controller.loop.plants.plant import Plant, PlantInfo
+from metrics.errors import PlantUnavailableError, UnsupportedError
+from metrics.fleet.failing_nodes import failing_nodes
+from metrics.fleet.peers import fleet_of
+from metrics.number_text import percent
+from metrics.observation import BalancerNote, Capability, FleetSignals, NodeId, Observation, ServiceId, Topology
+
+CATCH_UP_TICKS = 60  # the longest window at a scrape a second; what lies further back decides nothing any more
+CATCH_UP_VALUES = 5000  # in each answer, as reading more would make a busy machine late again
+PAST_VALUES_MAX = 250_000  # in all answers to a query about the past; of a larger fleet some ticks are left out
+WORTH_MOVING = 0.1  # share of a server's requests that must fail before its drain may move the clients of others
+MOVES_CLIENTS = (
+    "a drain would move most clients of the healthy servers too, unless HAProxy has `hash-type consistent`, so IACE "
+    f"drains it only if over {percent(WORTH_MOVING)} of its requests fail"
+)
+
+
+class FleetPlant(Plant):
+    """Servers that do the same work.
+
+    Args:
+        source: provides their measurements, such as Prometheus with the configured signals.
+        fleet: its settings.
+        actuator: isolates nodes; None if none can be isolated.
+        deadline_s: default time limit of a call, s.
+        ours: returns the nodes that the journal records as isolated, verified or not. Without it, only isolations by
+            this object count as ours, and none after a restart of the controller.
+        monotonic_s: the clock by which the receipt of observations is timed, s.
+    """
+
+    def __init__(
+        self,
+        source: EvidenceSource | Prometheus,
+        fleet: FleetSettings,
+        actuator: Actuator | None = None,
+        *,
+        deadline_s: float = 2.0,
+        ours: Callable[[], frozenset[NodeId]] | None = None,
+        monotonic_s: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._source = PrometheusEvidence(source, fleet) if isinstance(source, Prometheus) else source
+        self._fleet = fleet
+        self._actuator = actuator
+        self._left = None if actuator is None else LeftIsolations(actuator)
+        self._reductions = None if actuator is None else Reductions(actuator)
+        # The fields of `FleetSignals` that the balancers report: for any tick, and for the present only.
+        self._reported: Mapping[str, Any] = {}
+        self._present: Mapping[str, Any] = {}
+        self._left_notes: Mapping[NodeId, BalancerNote] = {}
+        self._drain_problems: Mapping[NodeId, str] = {}
+        self._moving_clients: frozenset[NodeId] = frozenset()  # whose drain moves the clients of others
+        self._deadline_s = deadline_s
+        self._isolated: frozenset[NodeId] = frozenset()
+        self._ours = ours or (lambda: self._isolated)
+        self._monotonic_s = monotonic_s
+        self._admissions = Admissions()
+        self._attributes = ServerAttributes()
+        self._info: PlantInfo | None = None
+        self._last: int | None = None
+        self._delay_s = 0.0
+        self._nodes = 0
+        self._is_live = False
+        self._renumbered = 0
+        self._latest_tick = -1
+
+    @property
+    def info(self) -> PlantInfo:
+        """The fleet's name, and whether nodes can be isolated.
+
+        Raises:
+            PlantUnavailableError: it was never connected to.
+        """
+        if self._info is None:
+            raise PlantUnavailableError(f"{self._source.name}: the fleet is not known yet: connect first")
+        return self._info
+
+    def connect(self, deadline_s: float) -> PlantInfo:
+        """Find the nodes, and check that the source has evidence of them.
+
+        Raises:
+            NotPermittedError: the source wants a token, or another one.
+            PlantError: it does not answer, or what is configured does not fit what it has; every problem is listed.
+        """
+        ends_s = time.monotonic() + deadline_s
+        members = self._members(ends_s)
+        return self._follow(self._source.connect(members, ends_s), self._source.now_s(ends_s))
+
+    def _follow(self, pace: Pace, now_s: float) -> PlantInfo:
+        """Count ticks at the pace of the source."""
+        self._delay_s, self._nodes, self._is_live = pace.delay_s, pace.nodes, pace.is_live
+        offered = {Capability.NODES} if self._actuator is None else {Capability.NODES, Capability.ISOLATE}
+        self._info = PlantInfo(
+            name=self._source.name,
+            system="fleet",
+            capabilities=frozenset(offered),
+            seed=None,
+            real_time=True,
+            interval_s=pace.interval_s,
+            other_names=self._source.other_names,
+            nodes=pace.nodes,
+        )
+        self._last = None
+        # Ticks never go back, not even where the interval is another one than before, or a clock was set.
+        self._renumbered = max(0, self._latest_tick + 1 - self._latest(now_s))
+        return self._info
+
+    def epoch_seen(self, deadline_s: float) -> int:
+        """The highest epoch in the marks of isolations; 0 if there are none."""
+        marks = () if self._left is None else self._left.read(deadline_s)
+        return max((mark.epoch for mark in marks), default=0)
+
+    def observe(self, deadline_s: float) -> Sequence[Observation]:
+        """The ticks since the last call, oldest first; the first call begins with the latest one.
+
+        After a gap only the latest `CATCH_UP_TICKS` come, and fewer of a large fleet. Which nodes are in service is
+        only known for now, and used for all of them. Ticks without a recent scrape of any node are skipped.
+
+        Raises:
+            PlantError: the source or a balancer does not answer, or not as expected; or there is no other tick.
+        """
+        ends_s = time.monotonic() + deadline_s
+        now_s = self._source.now_s(ends_s)
+        if pace := self._source.new_pace(now_s, lambda: self._members(ends_s), ends_s):
+            self._follow(pace, now_s)
+        interval_s = self.info.interval_s
+        latest = self._latest(now_s)
+        count = min(CATCH_UP_TICKS, max(1, CATCH_UP_VALUES // max(1, self._nodes)))
+        first = latest if self._last is None else max(self._last + 1, latest + 1 - count)
+        if first > latest:
+            return ()
+        ours = self._ours()
+        if self._actuator is not None:
+            self._actuator.keep(ours, max(0.0, (ends_s - time.monotonic()) / 2))
+        members = self._members(ends_s)
+        if members is not None and not members:  # scaled to zero
+            self._last = latest
+            return (self._empty_observation(latest),)
+        standing = None if members is None else self._admissions.look(members, ours, now_s)
+        if self._left is not None and members is not None:
+            self._left_notes = self._left.look(members, ours)
+        span = Span(first * interval_s, interval_s, latest + 1 - first)
+        if self._last is not None and (self._is_live or first > self._last + 1):
+            # Ticks that have passed unread are none, or a busy machine would seem to lose some.
+            self._renumbered = self._latest_tick + 1 - (latest if self._is_live else first)
+        latest_observations = self._source.latest(span, standing, ends_s)
+        observations = [self._completed(observation, standing) for observation in latest_observations]
+        self._last = latest
+        self._latest_tick = observations[-1].tick
+        return observations
+
+    def remember(self, isolated: frozenset[NodeId]) -> None:
+        """Remember which isolations the caller's journal holds, as balancers do not record who drained a node."""
+        self._isolated = isolated
+
+    def share_work(self, on_probation: frozenset[NodeId], deadline_s: float) -> None:
+        """Give readmitted nodes all of their requests again, except those on probation.
+
+        If no signal counts requests, all of them get all, because gauges cannot judge a node with a part of the load.
+        """
+        if self._actuator is not None and self._left is not None and self._reductions is not None:
+            self._left.end_expired(deadline_s)
+            self._actuator.complete(on_probation if self._fleet.kpis else frozenset(), deadline_s)
+            self._reductions.keep(self._ours(), deadline_s)
+
+    def service_settings(self) -> Mapping[ServiceId, Mapping[str, str]]:
+        """The settings of services that are stored at the balancer."""
+        return {} if self._actuator is None else self._actuator.service_settings()
+
+    def past(self, span_s: float, deadline_s: float) -> Sequence[Observation]:
+        """The last `span_s` seconds of ticks before the next result of `observe`; only some ticks for a large fleet.
+
+        Raises:
+            PlantError: the source does not answer, not as it should, or not all of it within `deadline_s`.
+        """
+        ends_s = time.monotonic() + deadline_s
+        latest = self._latest(self._source.now_s(ends_s)) - 1 if self._last is None else self._last
+        interval_s, latest_s = self._source.past_interval_s, latest * self.info.interval_s
+        ticks = math.floor(span_s / interval_s + 1e-9)
+        step = max(1, math.ceil(ticks * self._nodes / PAST_VALUES_MAX))
+        first = math.floor(latest_s / interval_s) - ticks // step * step
+        return [*self._history(Span(first * interval_s, step * interval_s, ticks // step + 1), ends_s)]
+
+    def history(self, from_s: float, to_s: float, step: int = 1) -> Iterator[Observation]:
+        """The ticks between two times of day, s, as `observe` would have returned them; only every `step`th one.
+
+        It is unknown which nodes were in service, so all count as in service. Each part of the past has a separate
+        deadline.
+
+        Raises:
+            PlantError: the source does not answer, or not as expected.
+        """
+        interval_s = step * self._source.past_interval_s
+        first, last = math.ceil(from_s / interval_s), math.floor(to_s / interval_s)
+        return self._history(Span(first * interval_s, interval_s, max(0, last + 1 - first)))
+
+    def _history(self, span: Span, ends_s: float = math.inf) -> Iterator[Observation]:
+        members = self._members(time.monotonic() + self._deadline_s)
+        for observation in self._source.past(span, members, ends_s) if span.count else ():
+            yield self._completed(observation, None, is_past=True)
+
+    def isolated(self) -> frozenset[NodeId]:
+        """The nodes that are drained now, by IACE or by others."""
+        members = self._members(time.monotonic() + self._deadline_s)
+        if members is None:
+            raise UnsupportedError(Capability.ISOLATE)
+        return frozenset(member.name for member in members if member.drained)
+
+    def isolate(self, node: NodeId, *, key: str, epoch: int, ttl_s: float, reason: str = "") -> None:
+        """Send a node no new requests.
+
+        Raises:
+            HeldByOthersError: it was drained by others.
+        """
+        self._isolated |= {node}  # before the command, so that our isolation is recognised even if the answer is lost
+        self._balancer().isolate(node, Mark(key, epoch, time.time() + ttl_s, reason), self._deadline_s)
+        self._weighted().end(node, self._deadline_s)
+
+    def reduce(self, node: NodeId, share: float, *, key: str, epoch: int, ttl_s: float) -> None:
+        """Send a node `share` of its usual requests.
+
+        Raises:
+            HeldByOthersError: others have changed the weights since it was reduced.
+        """
+        self._isolated |= {node}
+        self._weighted().reduce(node, share, Mark(key, epoch, time.time() + ttl_s), self._deadline_s)
+
+    def restore(self, node: NodeId, *, key: str, epoch: int) -> None:
+        """End our isolation of a node.
+
+        Raises:
+            HeldByOthersError: others have drained it since; it is not restored.
+        """
+        self._weighted().end(node, self._deadline_s)
+        if node not in self._present.get("reduced", ()):  # a drain of such a node would be an operator's
+            self._balancer().restore(node, Mark(key, epoch), self._deadline_s)
+        self._isolated -= {node}
+
+    def close(self) -> None:
+        """Close the connections; the fleet is left as it is."""
+        self._source.close()
+        if self._actuator is not None:
+            self._actuator.close()
+
+    def _latest(self, now_s: float) -> int:
+        """The latest tick whose evidence is complete."""
+        return math.floor((now_s - self._delay_s) / self.info.interval_s)
+
+    def _balancer(self) -> Actuator:
+        if self._actuator is None:
+            raise UnsupportedError(Capability.ISOLATE)
+        return self._actuator
+
+    def _weighted(self) -> Reductions:
+        if self._reductions is None:
+            raise UnsupportedError(Capability.ISOLATE)
+        return self._reductions
+
+    def _members(self, ends_s: float) -> Sequence[Member] | None:
+        """The servers that are in use, of which the reduced ones get a part of their requests."""
+        if self._actuator is None:
+            return None
+        members = self._actuator.nodes(self._ours(), max(0.0, ends_s - time.monotonic()))
+        in_use = [member for member in members if not member.waiting]
+        reduced, reweighted = self._weighted().shown(max(0.0, ends_s - time.monotonic()))
+        reduced &= self._ours() & {member.name for member in members if member.admitted}
+        self._reported = {
+            "unused": {own.name: own.note for own in members if own.waiting and own.note},
+            "rollbacks": {own.name: own.rollback for own in members if own.rollback},
+            "disposable": frozenset(own.name for own in members if own.is_disposable),
+            "adjustable": frozenset(own.name for own in members if own.has_weight) - self._weighted().refused(),
+        }
+        has_backup = frozenset(own.name for own in in_use if own.has_backup and not own.drain_problem)
+        self._present = {"reduced": reduced, "reweighted": reweighted, "has_backup": has_backup}
+        self._drain_problems = {own.name: own.drain_problem for own in members if own.drain_problem}
+        self._moving_clients = frozenset(own.name for own in members if own.drain_moves_clients)
+        return [replace(member, partly=True) if member.name in reduced else member for member in in_use]
+
+    def _empty_observation(self, tick: int) -> Observation:
+        """The tick of a fleet that has no node at the moment."""
+        none = all_admitted(0)
+        self._latest_tick = tick + self._renumbered
+        return Observation(
+            tick=self._latest_tick,
+            plant_time_s=tick * self.info.interval_s,
+            received_s=self._monotonic_s(),
+            kpis={},
+            topology=Topology((), ("all",), np.zeros(0, np.int32)),
+            fleet=FleetSignals((), (), none.admitted, none.serving, none.held, none.since_s, **self._reported),
+        )
+
+    def _completed(self, observation: Observation, standing: Admission | None, *, is_past: bool = False) -> Observation:
+        """An observation of the source, with its tick and with what the balancers report."""
+        (signals, topology), at_s = fleet_of(observation), observation.plant_time_s
+        remaining = remaining_requests(signals.counts, topology, standing, at_s) if standing else {}
+        excess = self._weighted().notes(signals.counts, topology, at_s) if standing else {}
+        failing = failing_nodes(signals, WORTH_MOVING) if self._moving_clients else {}
+        not_worth_it = self._moving_clients.difference(topology.nodes[index] for index in failing)
+        watched_only = {**dict.fromkeys(not_worth_it, MOVES_CLIENTS), **signals.watched_only, **self._drain_problems}
+        return replace(
+            observation,
+            tick=round(at_s / self.info.interval_s) + self._renumbered,
+            received_s=self._monotonic_s(),
+            fleet=replace(
+                signals,
+                notes={**remaining, **excess, **signals.notes, **self._left_notes},
+                attributes={} if is_past else self._attributes.of(observation, standing.members if standing else ()),
+                watched_only=watched_only,
+                not_drainable=frozenset(self._drain_problems),
+                **self._reported,
+                **(self._present if standing else {}),
+            ),
+        )

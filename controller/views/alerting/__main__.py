@@ -1,0 +1,51 @@
+"""`python -m controller.views.alerting` updates the runbooks' index, or copies the rules for Prometheus."""
+
+import argparse
+import re
+from collections.abc import Iterable
+from pathlib import Path
+
+from controller.views.alerting.alerts import Alert, Severity, by_name
+
+RULES = Path(__file__).with_name("rules")  # in a checkout a link to prometheus/rules
+WRITTEN, INDEX = Path("prometheus/rules"), Path("docs/runbooks/README.md")
+_TABLE = re.compile(r"^\| alert \|.*?(?=^[^|]|\Z)", re.MULTILINE | re.DOTALL)
+_HEAD = "| alert | severity | what is wrong | what IACE does | what you do |\n|---|---|---|---|---|\n"
+
+
+def main() -> None:
+    """Write the files."""
+    parser = argparse.ArgumentParser(prog="python -m controller.views.alerting", description=__doc__)
+    parser.add_argument("directory", nargs="?", type=Path, help="write only the rules, into this directory")
+    parser.add_argument("--runbooks", metavar="ADDRESS", help="address of the runbooks (default: the controller's API)")
+    arguments = parser.parse_args()
+    if arguments.directory or arguments.runbooks:
+        address = (arguments.runbooks or "").rstrip("/")
+        for file in RULES.glob("*.yml"):
+            text = file.read_text(encoding="utf-8")
+            text = re.sub(r"(?<=runbook_url: ').*(?=/Iace)", lambda default: address or default[0], text)
+            ((arguments.directory or WRITTEN) / file.name).write_text(text, encoding="utf-8")
+    if not arguments.directory:
+        INDEX.write_text(with_table(INDEX.read_text(encoding="utf-8"), by_name().values()), encoding="utf-8")
+
+
+def with_table(page: str, alerts: Iterable[Alert]) -> str:
+    """A Markdown page with an updated table of alerts, the most severe first."""
+    order = list(Severity)
+    rows = map(_row, sorted(alerts, key=lambda alert: order.index(alert.severity)))
+    return _TABLE.sub(lambda _: _HEAD + "".join(rows), page)
+
+
+def _row(alert: Alert) -> str:
+    does = " ".join(_sentence(text) for text in (alert.does, alert.does_not) if text)
+    name = f"[{alert.name}]({alert.name}.md)"
+    cells = (name, alert.severity.value, alert.summary, does, _sentence(alert.to_do))
+    return "| " + " | ".join(cell.replace("|", r"\|") for cell in cells) + " |\n"
+
+
+def _sentence(text: str) -> str:
+    return f"{text[0].upper()}{text[1:].rstrip('.')}."
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,502 @@
+"""Every alert: its texts for the operator, and the check that finds its problem in the daemon's own status.
+
+To add a kind of problem, add its texts to `alerts.toml`, its check to `CHECKS`, a rule to `prometheus/rules/alerts.yml`
+and a page to docs/runbooks, and run `python -m controller.views.alerting`. A problem, a server, a group and a proposal
+have the same fields for the operator: `does`, `does_not` and `to_do`.
+
+A check returns the values of its alert's `sentence` for each match. A healthy system exceeds limits for single ticks
+(docs/model.md section 4), so a limit of a KPI counts as broken if the KPI was outside it for more than half of its
+window. Prometheus judges likewise, by the last minute.
+"""
+
+from __future__ import annotations
+
+import math
+import tomllib
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from functools import cache, partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from controller.views.report.event_text import named, refused_action, times
+from metrics.kpi import EVERY_KPI, Kpi, KpiStatus, Limit, Side
+from metrics.number_text import percent, quantity
+from metrics.shell_text import iace_command, with_name
+from metrics.store.sqlite import BYTES_A_MIB
+from metrics.time_text import date_time, unix_time
+from state.journal.records import OUT, NodeStatus
+from state.machine.event import BEFORE_GOVERNING
+
+if TYPE_CHECKING:
+    from metrics.export.snapshot import ExportSnapshot
+    from metrics.gravity.node_comparison import SharedFault
+    from metrics.kpi import KpiVerdict
+    from metrics.observation import MissingData
+    from metrics.store.writer import StoreAccounts
+
+Json = Mapping[str, Any]
+Matches = Iterable[Mapping[str, Any]]
+
+_TICKS_WINDOW_S, _MISSED_SHARE = 300.0, 0.05
+_STORE_WINDOW_S, _BACKLOG_WINDOW_S = 600.0, 300.0
+_ANOMALY_WINDOW_S = 300.0
+_TRIALS_WINDOW_S, _ROLLBACK_WINDOW_S, _ROLLED_BACK_MIN = 1800.0, 600.0, 3
+
+_CLEAR = "iace safe-mode clear --reason TEXT"
+ALSO = ". Also: "  # between the steps of a service's `to_do`
+_RETRIED = f"See what the failed check reports. IACE retries the phase automatically; to retry now: {_CLEAR}"
+_SAFE_MODE_EXITS: Mapping[str, str] = {
+    "STORM_DETECTED": "Find what the bad servers share. SAFE_MODE ends automatically when few were bad for "
+    "isolation.storm_cooldown_s",
+    "SENSORS_DOUBTED": "Check the sensors: power, clocks, calibration. SAFE_MODE ends automatically once they agree "
+    "with the service for isolation.storm_cooldown_s",
+    "PHASE_FAILED": _RETRIED,
+    "PHASE_UNDECIDED": _RETRIED,
+}
+
+
+class Severity(StrEnum):
+    """How urgent an alert is."""
+
+    CRITICAL = "critical"  # act now
+    WARNING = "warning"  # act today
+    INFO = "info"  # context for other alerts
+
+
+@dataclass(frozen=True, slots=True)
+class LiveStatus:
+    """The input of the checks: the daemon's status after a tick.
+
+    Attributes:
+        metrics: the content of `/metrics`.
+        state: the governor's durable state, as JSON values.
+        kpis: the verdict on each KPI; empty before the first tick.
+        catalogue: each KPI with its current limits.
+        outages: the services of which most servers fail.
+        missing_sources: sources of measurements that do not answer while others do, each with the reason.
+        missing_data: what sources that answer lack.
+        releases: the most recently started servers of each service, if they fail more often than the older ones.
+        causes: what bad servers share, as JSON values.
+        groups: the clusters of the system, or the groups of a fleet.
+        source: the source of the measurements, in the operator's terms.
+        connected: whether the source answers.
+        held_by: another controller that governs the same system; "" for none.
+        tick_age_s: seconds since the latest tick with new measurements; None before the first.
+        running_s: seconds since the daemon's first tick.
+        gathering: whether the daemon has just started, so that missing measurements are no problem yet.
+        now_s: Unix time.
+        unix_s: converts a time of `state` to Unix time; None if it is unknown.
+        increase: the increase of a counter, from its name, its current value, and the period in seconds.
+    """
+
+    metrics: ExportSnapshot
+    state: Mapping[str, Any]
+    kpis: Mapping[str, KpiVerdict]
+    catalogue: Mapping[str, Kpi]
+    outages: Sequence[SharedFault]
+    releases: Sequence[SharedFault]
+    missing_sources: Sequence[str]
+    missing_data: Sequence[MissingData]
+    causes: Sequence[Json]
+    groups: Collection[str]
+    source: str
+    connected: bool
+    held_by: str
+    tick_age_s: float | None
+    running_s: float
+    gathering: bool
+    now_s: float
+    unix_s: Callable[[float], float | None]
+    increase: Callable[[str, float, float], float]
+
+
+def never(_now: LiveStatus) -> Matches:
+    """The check of an alert that only Prometheus can find."""
+    return ()
+
+
+@dataclass(frozen=True, slots=True)
+class Alert:
+    """A kind of problem, with all texts for the operator.
+
+    Attributes:
+        name: CamelCase, starts with `Iace`; also the name of its rule for Prometheus and of its page in docs/runbooks.
+        severity, summary: how urgent it is, and the problem in one fixed sentence; the same as in Prometheus' rule.
+        does: what IACE does about it; continues "IACE ...".
+        does_not: what IACE does not do, although an operator may expect it, with the reason; continues "it ...".
+        to_do: what the operator should do; NODE is replaced by the name of the worst server.
+        check: finds the problem in the daemon's own status; returns the values of `sentence` for each match. These
+            values replace fields of the problem: `subject`, the KPI or store; `since_s`, a Unix time; `to_do`.
+        sentence: the problem in `iace status`, as a format string without a full stop.
+        remedies: the governor's rules that treat it: isolate, restore, heal; empty if it is not about servers or KPIs.
+        implied_by: the name of a more severe alert that includes this one.
+        kpi: the KPI whose limit it watches; "" for other alerts.
+    """
+
+    name: str
+    severity: Severity
+    summary: str
+    does: str = ""
+    does_not: str = ""
+    to_do: str = ""
+    check: Callable[[LiveStatus], Matches] = never
+    sentence: str = ""
+    remedies: tuple[str, ...] = ()
+    implied_by: str = ""
+    kpi: str = ""
+
+
+@cache
+def by_name() -> Mapping[str, Alert]:
+    """Every alert by its name."""
+    tables = tomllib.loads(Path(__file__).with_suffix(".toml").read_text(encoding="utf-8"))
+    alerts: dict[str, Alert] = {}
+    for name, fields in tables.items():
+        if name == "kpi":
+            alerts |= {alert.name: alert for alert in _kpi_alerts(fields)}
+        else:
+            fields |= {"severity": Severity(fields["severity"]), "remedies": tuple(fields.get("remedies", ()))}
+            alerts[name] = Alert(name, check=CHECKS.get(name, never), **fields)
+    return alerts
+
+
+def runbook(name: str) -> str:
+    """The page of an alert in docs/runbooks, which is part of the package."""
+    return (Path(__file__).parent / "runbooks" / f"{by_name()[name].name}.md").read_text(encoding="utf-8")
+
+
+def _kpi_alerts(advice: Mapping[str, Mapping[str, str]]) -> Iterator[Alert]:
+    """A warning for each `healthy` limit in the catalogue, and a critical alert for each `critical` one.
+
+    The configuration can add a critical limit, which the only alert of a KPI then reports, too.
+    """
+    for kpi in EVERY_KPI.values():
+        if kpi.limit is None:
+            continue
+        has_critical = kpi.limit.critical is not None
+        healthy = {KpiStatus.WARNING: "healthy"} | ({} if has_critical else {KpiStatus.CRITICAL: "critical"})
+        for level, levels in {"healthy": healthy, "critical": {KpiStatus.CRITICAL: "critical"}}.items():
+            if level == "critical" and not has_critical:
+                continue
+            yield Alert(
+                kpi_alert(kpi.name, "Unhealthy" if level == "healthy" else "Critical"),
+                Severity.WARNING if level == "healthy" else Severity.CRITICAL,
+                f"{kpi_title(kpi)} has mostly been {wrong_side(kpi.limit)} its {level} limit.",
+                **advice[kpi.name],
+                check=partial(kpi_limit, kpi.name, levels),
+                sentence="{title} has mostly been {side} its {level} limit of {value}, latest value {now}",
+                remedies=("isolate", "heal"),
+                implied_by=kpi_alert(kpi.name, "Critical") if level == "healthy" and has_critical else "",
+                kpi=kpi.name,
+            )
+
+
+def kpi_alert(kpi: str, ending: str) -> str:
+    """The name of the alert for a KPI's limit; `ending` is Unhealthy or Critical."""
+    return f"Iace{kpi.title().replace('_', '')}{ending}"
+
+
+def advice(alert: Alert, idle: str = "") -> dict[str, Any]:
+    """The common fields of all problems of this kind; `idle` is the reason why IACE does not act at present."""
+    return {
+        "alert": alert.name,
+        "severity": alert.severity.value,
+        "does": f"only observes: {idle}" if alert.remedies and idle else alert.does,
+        "does_not": alert.does_not,
+        "to_do": alert.to_do,
+        "remedies": list(alert.remedies),
+    }
+
+
+def lines(problem: Json) -> Iterator[tuple[str, str]]:
+    """The actions taken and refused, what IACE does not do, and what to do: a label and a text each."""
+    yield "IACE", str(problem.get("does") or "")
+    yield from (("so far", dated(event)) for event in problem.get("did") or ())
+    yield "note", str(problem.get("does_not") or "")
+    yield from (("prevented", refusal(reason)) for reason in problem.get("held_back") or ())
+    yield "to do", str(problem.get("to_do") or "")
+
+
+def dated(event: Json) -> str:
+    """An event with its time of day."""
+    return f"{date_time(unix_time(event['at'])) if event.get('at') else ''}  {event.get('text')}".strip()
+
+
+def refusal(reason: Json) -> str:
+    """The refused action and the reason."""
+    undone = refused_action(str(reason.get("rule")), list(map(str, reason.get("subjects") or ())))
+    return f"{undone}: {reason.get('because')}"
+
+
+def when(value: object, **values: object) -> Matches:
+    """One match if `value` is true, with it and `values` for the sentence."""
+    return [{"value": value, **values}] if value else []
+
+
+def safe_mode_exit(cause: object) -> str:
+    """What ends SAFE_MODE, by the event that caused it."""
+    return _SAFE_MODE_EXITS.get(str(cause), f"Remove the cause, then: {_CLEAR}")
+
+
+def kpi_title(kpi: Kpi) -> str:
+    """A KPI's name with its meaning."""
+    return f"{kpi.name} ({kpi.meaning})" if kpi.meaning else kpi.name
+
+
+def wrong_side(limit: Limit) -> str:
+    """Where the unhealthy values are, relative to a limit."""
+    return "below" if limit.side is Side.AT_LEAST else "above"
+
+
+def kpi_limit(name: str, levels: Mapping[KpiStatus, str], now: LiveStatus) -> Matches:
+    """A match if the KPI is persistently outside one of these limits."""
+    verdict, kpi = now.kpis.get(name), now.catalogue.get(name)
+    if verdict is None or kpi is None or kpi.limit is None or verdict.persistent not in levels:
+        return ()
+    level, limit = levels[verdict.persistent], kpi.limit
+    bound = limit.critical if level == "critical" and limit.critical is not None else limit.healthy
+    texts = {"title": kpi_title(kpi), "now": quantity(verdict.value), "side": wrong_side(limit), "level": level}
+    return when(quantity(bound), subject=name, **texts)
+
+
+# The controller itself
+
+
+def _not_leading(now: LiveStatus) -> Matches:
+    if not now.held_by:
+        return when(not now.metrics.leader, why="it is not the leader")
+    to_do = (
+        "Nothing, if this one is a standby: it takes over when the other one stops. Otherwise configure different "
+        "servers for each"
+    )
+    return when(not now.metrics.leader, why=f"another controller governs: {now.held_by}", to_do=to_do)
+
+
+def _missed_ticks(now: LiveStatus) -> Matches:
+    count = now.increase("missed", sum(now.metrics.ticks_missed.values()), _TICKS_WINDOW_S)
+    share = count * (now.metrics.tick_interval_s or 0.0) / _TICKS_WINDOW_S
+    return when(share if share > _MISSED_SHARE else 0)
+
+
+def _safe_mode(now: LiveStatus) -> Matches:
+    if not now.metrics.safe_mode or now.metrics.storm:
+        return ()
+    since_s = now.unix_s(now.state["safe_mode_since_s"])
+    to_do = safe_mode_exit(now.state.get("safe_mode_cause"))
+    return when(True, why=now.state["safe_mode"], since_s=since_s, to_do=to_do)  # noqa: FBT003 - the value of a match
+
+
+def _stale(now: LiveStatus) -> Matches:
+    interval_s, age_s = now.metrics.tick_interval_s, now.tick_age_s
+    if interval_s is None or age_s is None or not now.metrics.plant_up:
+        return ()
+    return when(age_s > 10 * interval_s)
+
+
+# Stores
+
+
+def _disk(now: LiveStatus, from_: float, below: float) -> Matches:
+    """A match if the free space is between two multiples of the minimum."""
+    free, minimum = now.metrics.disk_free_bytes, now.metrics.disk_free_min_bytes
+    if free is None or minimum is None:
+        return ()
+    return when(from_ * minimum <= free < below * minimum, free=free / BYTES_A_MIB, least=minimum / BYTES_A_MIB)
+
+
+def _points(now: LiveStatus, outcome: str, count: Callable[[StoreAccounts], float]) -> Matches:
+    """A match for each store with new points of one outcome."""
+    for store, points in now.metrics.stores.items():
+        if new := now.increase(f"{outcome} {store}", count(points), _STORE_WINDOW_S):
+            yield {"subject": store, "value": new, "reasons": ", ".join(points.refused)}
+
+
+def _backlog(now: LiveStatus) -> Matches:
+    for store, points in now.metrics.stores.items():
+        written = now.increase(f"written {store}", points.written, _BACKLOG_WINDOW_S)
+        if points.buffered > written and now.running_s >= _BACKLOG_WINDOW_S:
+            yield {"subject": store, "value": points.buffered}
+
+
+# KPIs, and trials of better parameters
+
+
+def _anomalies(now: LiveStatus, severity: str) -> Matches:
+    """A match for each KPI with new anomalies of this severity."""
+    for (kpi, severity_), count in now.metrics.anomalies.items():
+        if severity_ == severity and (new := now.increase(f"{severity} {kpi}", count, _ANOMALY_WINDOW_S)):
+            yield {"subject": kpi, "times": times(new)}
+
+
+def _trials(now: LiveStatus, outcome: str, window_s: float) -> dict[str, float]:
+    """The number of new trials with this outcome, by parameter."""
+    return {
+        parameter: now.increase(f"{outcome} {parameter}", now.metrics.trials.get((parameter, outcome), 0), window_s)
+        for parameter in sorted({name for name, _ in now.metrics.trials})
+    }
+
+
+def _healing_failed(now: LiveStatus) -> Matches:
+    kept_trials = _trials(now, "kept", _TRIALS_WINDOW_S)
+    for parameter, count in _trials(now, "rolled_back", _TRIALS_WINDOW_S).items():
+        if count >= _ROLLED_BACK_MIN and not kept_trials[parameter]:
+            yield {"subject": parameter, "value": count}
+
+
+def _rollback_failed(now: LiveStatus) -> Matches:
+    counts = _trials(now, "rollback_failed", _ROLLBACK_WINDOW_S)
+    return [{"subject": parameter} for parameter, count in counts.items() if count]
+
+
+# Servers, or nodes of a QECS cluster
+
+
+def servers_are(count: int, names: Collection[str]) -> str:
+    """The subject of a sentence with its verb; with names only if they are complete: "web1 is"."""
+    if count == 1:
+        return f"{next(iter(names)) if len(names) == 1 else '1 server'} is"
+    return f"{count} servers{f' ({named(sorted(names))})' if len(names) == count else ''} are"
+
+
+def _bad(now: LiveStatus) -> Matches:
+    count = now.metrics.nodes.get(NodeStatus.SUSPECT.value, 0)
+    return when(count, servers=servers_are(count, now.state.get("wells", ())), their="its" if count == 1 else "their")
+
+
+def _earliest_s(now: LiveStatus, records: Iterable[Mapping[str, Any]]) -> float | None:
+    return min((now.unix_s(record["since_s"]) or 0.0 for record in records), default=None)
+
+
+def _out(now: LiveStatus) -> Matches:
+    count = sum(now.metrics.nodes.get(status.value, 0) for status in OUT)
+    reduced = reduced_records(now.state)
+    records = {name: node for name, node in now.state["nodes"].items() if node["status"] in OUT and name not in reduced}
+    return when(count, servers=servers_are(count, records), since_s=_earliest_s(now, records.values()))
+
+
+def reduced_records(state: Json) -> dict[str, Json]:
+    """The records of the servers whose weight is reduced, from the governor's state."""
+    return {name: node for name, node in state["nodes"].items() if node["status"] in OUT and node.get("weight_share")}
+
+
+def reduced_text(shares: Mapping[str, float]) -> str:
+    """A sentence on servers with a reduced weight, from the share of its requests that each gets."""
+    least, most = percent(min(shares.values())), percent(max(shares.values()))
+    share = least if least == most else f"{least} to {most}"
+    verb, their = ("gets", "its") if len(shares) == 1 else ("get", "their")
+    return f"{named(sorted(shares))} {verb} {share} of {their} requests"
+
+
+def _reduced(now: LiveStatus) -> Matches:
+    if records := reduced_records(now.state):
+        text = reduced_text({name: record["weight_share"] for name, record in records.items()})
+        to_do = with_name(by_name()["IaceTrafficReduced"].to_do, min(records))
+        yield {"what": text, "to_do": to_do, "since_s": _earliest_s(now, records.values())}
+
+
+def _unseen(now: LiveStatus) -> Matches:
+    count, kpi = now.metrics.nodes.get(NodeStatus.UNSEEN.value, 0), now.kpis.get("unseen_nodes")
+    if kpi is not None and math.isfinite(kpi.value):
+        count = min(count, round(kpi.value))  # services without any request lack nothing
+    if now.gathering or now.state["phase"] in BEFORE_GOVERNING:
+        return
+    for item in now.missing_data:
+        names = sorted(item.nodes)
+        yield {
+            "subject": ", ".join(names[:1]),
+            "what": f"{named(names)}: {item.text}" if names else item.text,
+            "to_do": item.to_do,
+        }
+    if (count := count - len(frozenset[str]().union(*(item.nodes for item in now.missing_data)))) > 0:
+        servers = f"{count} server{'s' if count > 1 else ''}"
+        yield {"what": f"IACE has no measurements of {servers} in service, so it would not detect a failure there"}
+
+
+def shared_cause(groups: Sequence[str]) -> str:
+    """Where to look for the cause if these groups are bad as a whole."""
+    if len(groups) == 1:
+        return f"Look at what only the servers of {groups[0]} share: network, clock, release"
+    return f"Look at what {named(sorted(groups))} share: a database, the network, the load, a release"
+
+
+def _blocked(now: LiveStatus) -> Matches:
+    blocked = sorted(now.state["blocked"])
+    groups = [name for name in blocked if name in now.groups]
+    names = [f"most servers of {name}" if name in groups else name for name in blocked]
+    return when(blocked, servers=named(names), to_do=shared_cause(groups) if groups else "")
+
+
+def _waiting(now: LiveStatus) -> Matches:
+    waiting = now.state.get("requests", {})
+    to_do = f"See the reasons with `iace approve`, then: {iace_command('approve', min(waiting, default=''))}"
+    their, since_s = "its" if len(waiting) == 1 else "their", _earliest_s(now, waiting.values())
+    return when(waiting, servers=servers_are(len(waiting), waiting), their=their, since_s=since_s, to_do=to_do)
+
+
+def _of_service(fault: SharedFault) -> dict[str, str]:
+    """The common values of faults that servers of a service share; the service is named if there are several."""
+    of_service = f" of {fault.service}" if fault.service else ""
+    return {
+        "subject": fault.service,
+        "of_service": of_service,
+        "meaning": fault.meaning,
+        "share": percent(fault.share),
+    }
+
+
+def _outages(now: LiveStatus) -> Matches:
+    for outage in now.outages:
+        verb = "fails" if outage.busy == 1 else "fail"
+        yield {"value": outage.servers, "extent": outage.extent.capitalize(), "fail": verb, **_of_service(outage)}
+
+
+def _releases(now: LiveStatus) -> Matches:
+    for release in now.releases:
+        began, older_share = date_time(now.now_s - release.age_s), percent(release.older_share)
+        yield {"servers": release.servers, "began": began, "older_share": older_share, **_of_service(release)}
+
+
+def _storm(now: LiveStatus) -> Matches:
+    since_s = now.unix_s(now.state["safe_mode_since_s"] or 0.0) if now.metrics.storm else None
+    return when(now.metrics.storm, why=now.state["safe_mode"], since_s=since_s)
+
+
+# By alert.
+CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
+    "IaceLeadershipLost": _not_leading,
+    "IaceTicksMissed": _missed_ticks,
+    "IaceSafeMode": _safe_mode,
+    "IaceConfigRefused": lambda now: when(
+        now.metrics.config_refused, why=" ".join((now.metrics.config_refused or "").split())
+    ),
+    "IacePlantDown": lambda now: when(
+        now.metrics.plant_up is False or not (now.connected or now.held_by), source=now.source
+    ),
+    "IaceObservationStale": _stale,
+    "IaceSourceMissing": lambda now: [
+        {"subject": source.partition(": ")[0], "source": source} for source in now.missing_sources
+    ],
+    "IaceJournalFailed": lambda now: when(now.increase("journal", now.metrics.journal_failures, _STORE_WINDOW_S)),
+    "IaceDiskFull": lambda now: _disk(now, 0, 1),
+    "IaceDiskFilling": lambda now: _disk(now, 1, 4),
+    "IaceStoreBacklog": _backlog,
+    "IaceStorePointsLost": lambda now: _points(now, "dropped", lambda points: points.dropped),
+    "IaceStorePointsRefused": lambda now: _points(now, "refused", lambda points: sum(points.refused.values())),
+    "IaceAnomaly": lambda now: _anomalies(now, "warning"),
+    "IaceAnomalyCritical": lambda now: _anomalies(now, "critical"),
+    "IaceHealingFailed": _healing_failed,
+    "IaceHealingExhausted": lambda now: when(now.metrics.healing_exhausted),
+    "IaceRollbackFailed": _rollback_failed,
+    "IaceGravityWell": _bad,
+    "IaceNodeIsolated": _out,
+    "IaceTrafficReduced": _reduced,
+    "IaceCommonCause": lambda now: [{**cause, "subject": cause["value"]} for cause in now.causes],
+    "IaceEvidenceMissing": _unseen,
+    "IaceIsolationBlocked": _blocked,
+    "IaceApprovalWaiting": _waiting,
+    "IaceOutage": _outages,
+    "IaceReleaseFailing": _releases,
+    "IaceStorm": _storm,
+}

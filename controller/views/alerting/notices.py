@@ -1,0 +1,391 @@
+"""Follows each problem from its start to its end, and words it for operators.
+
+A server, a service as a whole, or a cause that bad servers share has one `Notice`, however many symptoms it shows. The
+notice outlasts short recoveries, a return on probation, missing measurements and restarts of IACE. `notifications.py`
+sends messages about it, and Prometheus' rules alert on its `Report`, the metric `iace_problem`.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from controller.views.alerting.alerts import Json, Severity, by_name, reduced_text, refusal, servers_are
+from controller.views.report.event_text import headline, named, printable
+from metrics.export.snapshot import ProblemSample
+from metrics.shell_text import iace_command
+from metrics.time_text import duration
+from state.action import Guard
+from state.journal.records import OUT, POLICY
+from state.machine.event import BEFORE_GOVERNING
+
+TOGETHER_S = 6.0  # servers that are isolated within this time share a message
+LASTING_S = 30.0  # other problems often end by themselves before
+DOWN_S = 120.0  # a server that fails its health check for a shorter time may be restarting
+OUT_LONG_S = 3600.0  # an operator who drained a server may have forgotten it after this time
+ENDED_S = 60.0  # a problem that returns within this time has not ended
+GAP_S = 10.0  # the same for a problem that was too short to be reported
+DESCRIBED_MAX = 5  # servers that are described in a message; the others are only counted
+EVENTS_MAX = 4  # of a server, if there was no message when its problem began
+REPORTS_MAX = 200  # limits the size of a scrape; further problems are reported when these end
+LINE_MAX = 1000  # characters of a line in a message; enough for advice with a long name in two commands
+
+BAD, BLOCKED, APPROVAL = "IaceGravityWell", "IaceIsolationBlocked", "IaceApprovalWaiting"
+ISOLATED, OUT_LONG, REDUCED = "IaceNodeIsolated", "IaceNodeOutLong", "IaceTrafficReduced"
+COMMON_CAUSE = "IaceCommonCause"
+_OF_SERVERS = (BAD, BLOCKED, APPROVAL, ISOLATED, OUT_LONG, REDUCED, COMMON_CAUSE)
+_OF_SERVICES = (
+    *("IaceOutage", "IaceReleaseFailing", "IaceErrorRatioCritical", "IaceErrorRatioUnhealthy"),
+    *("IaceSlowRatioCritical", "IaceSlowRatioUnhealthy"),
+)
+
+
+class Source(Protocol):
+    """The daemon, as the API sees it."""
+
+    def state(self) -> Json:
+        """The controller's state."""
+
+    def explain(self, subject: str) -> Json | None:
+        """Why a server or group is, or is not, isolated."""
+
+    def service_of(self, subject: str) -> str:
+        """The service of a server or group; "" if it has no name."""
+
+    def bad_now(self) -> Collection[str]:
+        """The servers in service that are bad at the latest tick, and the bad clusters of a QECS system."""
+
+    def out_nodes(self) -> Sequence[Json]:
+        """All servers that are out of service."""
+
+    def unproven(self) -> Collection[str]:
+        """The servers and services that may still be bad: on probation, or without measurements."""
+
+
+@dataclass(slots=True)
+class Notice:
+    """A problem, and the messages about it; all times are Unix times."""
+
+    alert: str  # the alert that describes it at present
+    subject: str  # a server, group or service; or the subject of the alert
+    service: str
+    since_s: float
+    changed_s: float  # since when that alert describes it
+    text: str = ""  # the problem in a sentence; "" for a server or group, which is described when it is reported
+    to_do: str = ""
+    sent_alerts: list[str] = field(default_factory=list)  # the alerts of which a message was sent
+    ended_s: float | None = None
+    wait_s: float = LASTING_S  # how long the alert must apply before it is reported
+    is_reported: bool = False  # to Prometheus
+    is_present: bool = True  # False if it has ended, or if that is only not certain yet
+    servers: list[str] = field(default_factory=list)  # that it covers, so that they get no separate notices
+
+    @property
+    def is_known(self) -> bool:
+        """Whether it was sent or reported."""
+        return bool(self.sent_alerts) or self.is_reported
+
+    @property
+    def is_of_service(self) -> bool:
+        """Whether it concerns a service as a whole, or one of its zones."""
+        return self.alert in _OF_SERVICES or (self.alert in (APPROVAL, REDUCED) and bool(self.text))
+
+    @property
+    def is_of_controller(self) -> bool:
+        """Whether it concerns neither servers nor a service, but IACE, its stores or a KPI."""
+        return not self.is_of_service and self.alert not in _OF_SERVERS
+
+    @property
+    def needed_operator(self) -> bool:
+        """Whether a message has asked an operator to act now, or has said that a server waits for one."""
+        return any(_urgency(alert) for alert in self.sent_alerts if alert in by_name())
+
+    def has_lasted(self, now_s: float) -> bool:
+        """Whether its alert has applied long enough to report it."""
+        return (self.ended_s or now_s) - self.changed_s >= self.wait_s
+
+    def is_over(self, now_s: float) -> bool:
+        """Whether it has ended, and has not returned for a while."""
+        return self.ended_s is not None and now_s - self.ended_s >= ENDED_S
+
+    def is_covered_by(self, alerts: Iterable[str]) -> bool:
+        """Whether operators who know of these alerts have no reason to act differently now."""
+        if self.alert == APPROVAL:  # only this one asks for a decision
+            return APPROVAL in alerts
+        return any(_urgency(alert) >= _urgency(self.alert) for alert in alerts)
+
+    def upholds(self, alert: str, now_s: float) -> bool:
+        """Whether an alert that was reported for it still applies."""
+        is_as_urgent = _urgency(self.alert) >= _urgency(alert) or now_s - self.changed_s < ENDED_S
+        return is_as_urgent and not self.is_over(now_s)
+
+
+def _urgency(alert: str) -> int:
+    """2 if an operator must act now, 1 if a server waits for one, else 0."""
+    return 2 if by_name()[alert].severity is Severity.CRITICAL else int(alert in (BAD, APPROVAL, OUT_LONG))
+
+
+@dataclass(slots=True)
+class Report:
+    """An alert for Prometheus. It never changes, so that Alertmanager notifies once."""
+
+    sample: ProblemSample
+    keys: list[str]  # of the notices for which it still applies
+
+
+class Notices:
+    """The notices by their keys, and the reports on them.
+
+    Args:
+        source: the daemon.
+        stored: both as an earlier process has stored them.
+    """
+
+    def __init__(self, source: Source, stored: Json) -> None:
+        self._source = source
+        notices = {key: Notice(**fields) for key, fields in stored.get("notices", {}).items()}
+        reports = [Report(ProblemSample(**item["sample"]), item["keys"]) for item in stored.get("reports", ())]
+        self.by_key = {key: notice for key, notice in notices.items() if notice.alert in by_name()}
+        self.reports = [report for report in reports if report.sample.alert in by_name()]
+
+    def follow(self, state: Json, now_s: float) -> None:
+        """Note new problems, changed ones, and the ends of problems, and update the reports."""
+        is_judging = state["connected"] and state["tick"] is not None and state["phase"] not in BEFORE_GOVERNING
+        present = dict(_of_controller(state, now_s))
+        if is_judging:
+            present |= _of_services(state, self._source.service_of, now_s)
+            alerts = self._alerts_of_servers(state, now_s)
+            # A cause that was reported lasts as long as several of its servers are bad, whatever happens to others.
+            for key, notice in self.by_key.items():
+                if notice.alert == COMMON_CAUSE and notice.is_known and len(alerts.keys() & notice.servers) > 1:
+                    present[key] = notice
+            present |= _of_causes(state, now_s)
+            present |= self._of_servers(alerts, present, now_s)
+        for key, current in present.items():
+            self.by_key[key] = _continued(self.by_key.get(key, current), current)
+        unproven = set(self._source.unproven())
+        for key, notice in self.by_key.items():
+            is_measured = not notice.is_of_controller
+            is_unknown = is_measured and (not is_judging or not unproven.isdisjoint((notice.subject, *notice.servers)))
+            notice.is_present = key in present
+            if notice.is_present or (is_unknown and notice.is_known):
+                notice.ended_s = None
+            elif notice.ended_s is None:
+                notice.ended_s = now_s
+        self._report(state, now_s)
+
+    def _of_servers(
+        self, alerts: Mapping[str, tuple[str, float]], present: Mapping[str, Notice], now_s: float
+    ) -> dict[str, Notice]:
+        """The servers with a problem that no other notice covers, and the bad clusters of a QECS system."""
+        of_services = (notice for notice in present.values() if notice.alert != COMMON_CAUSE)
+        failing = {notice.service for notice in of_services if by_name()[notice.alert].remedies}
+        reported = [notice for notice in self.by_key.values() if notice.is_known and not notice.is_over(now_s)]
+        explained = {name for notice in (*reported, *present.values()) for name in notice.servers}
+        notices = {}
+        for name, (alert, wait_s) in alerts.items():
+            service, earlier = self._source.service_of(name), self.by_key.get(name)
+            is_explained = name in explained and alert not in (APPROVAL, OUT_LONG)
+            # Isolations and requests for approval have the short wait, and are news even if their service fails.
+            is_symptom = wait_s > TOGETHER_S and not failing.isdisjoint({service, ""})
+            current = Notice(alert, name, service, now_s, now_s, wait_s=wait_s)
+            if earlier is not None and earlier.is_known:
+                notices[name] = earlier if is_explained else current
+            elif is_symptom or is_explained:
+                self.by_key.pop(name, None)
+            else:
+                notices[name] = current
+        return notices
+
+    def _alerts_of_servers(self, state: Json, now_s: float) -> dict[str, tuple[str, float]]:
+        """The alert of each server with a problem, and how long it must apply before it is reported."""
+        blocked = {item["subject"] for item in state["blocked"]}
+        exempt = {item["node"] for item in state["exemptions"]}  # operators know about these
+        # A server stays confirmed for a while after it has recovered.
+        bad = sorted({*state["wells"], *blocked}.intersection(self._source.bad_now()) - exempt)
+        alerts = {name: (BLOCKED if name in blocked else BAD, LASTING_S) for name in bad}
+        alerts |= {item["node"]: (REDUCED, TOGETHER_S) for item in state["reduced"]}
+        alerts |= {item["node"]: (APPROVAL, TOGETHER_S) for item in state["approvals"] if not _is_for_service(item)}
+        for node in self._source.out_nodes():
+            name, earlier = node["node"], self.by_key.get(node["node"])
+            is_long = earlier is not None and now_s - earlier.since_s >= OUT_LONG_S
+            if node["status"] in OUT:  # a flapping server returns only if an operator readmits it
+                alerts[name] = OUT_LONG if node["flapping"] or is_long else ISOLATED, TOGETHER_S
+            else:
+                alerts[name] = (ISOLATED, DOWN_S) if node["down"] else (OUT_LONG, OUT_LONG_S)
+        return alerts
+
+    def _report(self, state: Json, now_s: float) -> None:
+        """End the reports that no longer apply, and add those that are due."""
+        reported: dict[str, list[str]] = {}
+        for report in self.reports:
+            alert = report.sample.alert
+            report.keys = [key for key in report.keys if key in self.by_key and self.by_key[key].upholds(alert, now_s)]
+            for key in report.keys:
+                reported.setdefault(key, []).append(alert)
+        reports = [report for report in self.reports if report.keys]
+
+        # At a service's limit its bad servers take turns. Each of them was reported, and so was the limit.
+        by_service = {(report.sample.alert, report.sample.service): report for report in reports}
+        for key, notice in self.by_key.items():
+            shared = by_service.get((notice.alert, notice.service)) if notice.alert in (BLOCKED, ISOLATED) else None
+            if shared is not None and notice.is_reported and notice.alert not in reported.get(key, ()):
+                shared.keys.append(key)
+                reported.setdefault(key, []).append(notice.alert)
+
+        def is_new(key: str, notice: Notice) -> bool:
+            has_rule = not notice.is_of_controller  # other problems have metrics of their own
+            return has_rule and not notice.is_covered_by(reported.get(key, ()))
+
+        due = sorted(self.due(is_new, now_s), key=lambda keys: -_urgency(self.by_key[keys[0]].alert))
+        for keys in due[: REPORTS_MAX - len(reports)]:
+            notices = [self.by_key[key] for key in keys]
+            first, subjects = notices[0], [notice.subject for notice in notices]
+            *lines, to_do = (printable(line)[:LINE_MAX] for line in self.described(notices, state, anonymous=True))
+            is_of_zone = first.is_of_service and first.alert not in _OF_SERVICES
+            node = next(iter(first.servers), "") if is_of_zone else "" if first.text else first.subject
+            sample = ProblemSample(first.alert, named(subjects), first.service, node, "\n".join(lines), to_do)
+            reports.append(Report(sample, keys))
+            for notice in notices:
+                notice.is_reported = True
+        self.reports = reports
+
+    def due(self, is_new: Callable[[str, Notice], bool], now_s: float) -> list[list[str]]:
+        """The keys of the new problems that have lasted; those that share a message are together."""
+        groups: dict[tuple[object, ...], list[str]] = {}
+        for key, notice in self.by_key.items():
+            if notice.is_present and is_new(key, notice):
+                # Services that fail at the same time probably have one cause.
+                kind = () if notice.alert in _OF_SERVICES else (notice.service, notice.text, notice.wait_s)
+                groups.setdefault((notice.alert, *kind), []).append(key)
+        return [keys for keys in groups.values() if any(self.by_key[key].has_lasted(now_s) for key in keys)]
+
+    def described(self, notices: Sequence[Notice], state: Json, *, anonymous: bool = False) -> list[str]:
+        """The lines about problems of one kind, or about their end; the last line says what to do, or is empty.
+
+        `anonymous` leaves out the names and reasons of operators.
+        """
+        first, services = notices[0], {notice.service for notice in notices[:DESCRIBED_MAX]}
+        services.update(sorted(set(map(self._source.service_of, first.servers)))[:DESCRIBED_MAX])
+        answers = [self._source.explain(notice.subject) or {} for notice in notices[:DESCRIBED_MAX] if not notice.text]
+        if first.ended_s:
+            lines, to_do = list(_ended(notices, answers)), ""
+        elif first.text:
+            texts, to_do = [notice.text for notice in notices[:DESCRIBED_MAX]], first.to_do
+            lines = list(dict.fromkeys(line for text in texts for line in text.split("\n")))
+            lines += [f"and {len(notices) - len(texts)} more services"] if len(notices) > len(texts) else []
+        else:
+            shares = {item["node"]: item["weight_share"] for item in state["reduced"]}
+            *lines, to_do = _begun(notices, list(map(_anonymous, answers)) if anonymous else answers, shares)
+        if to_do and "iace " not in to_do:
+            to_do += ". More: iace status" if first.text else f". More: {iace_command('explain', first.subject)}"
+        return [*lines, *(headline(item) for item in state["services"] if item["service"] in services), to_do]
+
+
+def _continued(notice: Notice, current: Notice) -> Notice:
+    """Update a notice with the present state of its problem."""
+    is_interrupted = notice.ended_s is not None and current.since_s - notice.ended_s > GAP_S
+    if is_interrupted and not notice.is_known and not notice.has_lasted(current.since_s):
+        return current
+    # A new problem whose symptoms alternate must be reported nevertheless.
+    if notice.wait_s != current.wait_s or (notice.alert != current.alert and notice.is_known):
+        notice.changed_s = current.changed_s
+    if notice.alert != current.alert or not notice.is_known:
+        notice.text, notice.to_do = current.text, current.to_do
+    notice.alert, notice.wait_s, notice.servers = current.alert, current.wait_s, current.servers
+    return notice
+
+
+def _of_controller(state: Json, now_s: float) -> Iterator[tuple[str, Notice]]:
+    """The critical problems that concern no single server or service."""
+    for problem in state["problems"]:
+        alert, subject = problem["alert"], problem["subject"]
+        if problem["severity"] == Severity.CRITICAL and alert not in (*_OF_SERVERS, *_OF_SERVICES):
+            yield f"{alert} {subject}", Notice(alert, subject, subject, now_s, now_s, problem["what"], problem["to_do"])
+
+
+def _of_services(state: Json, service_of: Callable[[str], str], now_s: float) -> Iterator[tuple[str, Notice]]:
+    """The services that have a problem as a whole."""
+    servers = defaultdict[str, list[str]](list)  # the zone of a service, and servers that have no problem of their own
+    for request in state["approvals"]:
+        servers[request["service"]] += [request["node"]] if _is_for_service(request) else []
+    for zone in state["zones"]:
+        reduced = [item["node"] for item in state["reduced"] if item["zone"] == zone["zone"]]
+        servers[zone["service"]] += [zone["zone"], *reduced]
+    for name in (name for cause in state["causes"] for name in cause["servers"]):
+        servers[service_of(name)].append(name)
+    for service in state["services"]:
+        if alert := service["alert"]:
+            name, to_do = service["service"], service["to_do"]
+            text = "\n".join(filter(None, (f"{name}: {service['problem']}".removeprefix(": "), service["cause"])))
+            notice = Notice(alert, name, name, now_s, now_s, text, to_do, servers=servers[name])
+            notice.wait_s = TOGETHER_S if alert == APPROVAL else LASTING_S
+            yield f"service {name}", notice
+
+
+def _is_for_service(request: Json) -> bool:
+    """Whether a request for approval is the problem of a service: to leave a zone, or to use its backup."""
+    return bool(request.get("servers") or request.get("to_backup"))
+
+
+def _of_causes(state: Json, now_s: float) -> dict[str, Notice]:
+    """What bad servers share, unless the notices of their services say it."""
+    notices, reported = (
+        {},
+        {service["service"] for service in state["services"] if service["alert"] and service["cause"]},
+    )
+    for cause in state["causes"]:
+        if not reported.issuperset(cause["services"]):
+            text = f"{cause['text']}: {named(cause['servers'])}\n{cause['reason']}\nIACE {cause['does']}"
+            service = next(iter(cause["services"])) if len(cause["services"]) == 1 else ""
+            notice = Notice(COMMON_CAUSE, cause["value"], service, now_s, now_s, text, cause["to_do"])
+            notice.servers, notice.wait_s = cause["servers"], TOGETHER_S if cause["isolated"] else LASTING_S
+            notices[f"{cause['attribute']} {cause['value']}"] = notice
+    return notices
+
+
+def _anonymous(answer: Json) -> Json:
+    """An explanation without the operator who isolated the server."""
+    node = answer.get("node") or {}
+    if node.get("status") not in OUT or node["by"] == POLICY:
+        return answer
+    to_do = f"Ask the operator, whose name is in: {iace_command('explain', node['node'])}"
+    return {**answer, "node": {**node, "why": "isolated by an operator", "does": "keeps it isolated", "to_do": to_do}}
+
+
+def _begun(notices: Sequence[Notice], answers: Sequence[Json], shares: Mapping[str, float]) -> Iterator[str]:
+    """What is wrong with servers, why, what IACE does, and last what to do; `shares` has the reduced weights."""
+    alert, names = notices[0].alert, [notice.subject for notice in notices]
+    refusals = [next(iter(answer.get("not_done", ())), None) for answer in answers]
+    subjects = [answer.get("node") or answer.get("service") or answer.get("cluster") or {} for answer in answers]
+    if alert == BAD and all(item and item["guard"] == Guard.DRY_RUN for item in refusals):
+        action = "lower the weight of" if all(item and item["rule"] == "reduce" for item in refusals) else "isolate"
+        yield f"IACE would {action} {named(names)}, but this is a dry run"
+        refusals = []
+    elif alert == REDUCED:
+        yield reduced_text({name: shares[name] for name in names})
+    else:
+        sentence = by_name()[{BLOCKED: BAD, OUT_LONG: ISOLATED}.get(alert, alert)].sentence
+        text = sentence.format(servers=servers_are(len(names), names), their="its" if len(names) == 1 else "their")
+        yield f"{text} until a person acts, after failing again and again" if subjects[0].get("flapping") else text
+    for name, subject in zip(names, subjects, strict=False):
+        reason, why = subject.get("reason") or subject.get("problem"), subject.get("why", "there are no data about it")
+        if subject.get("status") in OUT:
+            reason = f"isolated by IACE: {reason}" if reason and subject["by"] == POLICY else why
+        yield f"{name}: {reason or why}"
+    if alert in (BAD, BLOCKED):
+        yield from (refusal({**item, "subjects": [name]}) for name, item in zip(names, refusals, strict=False) if item)
+    elif alert != APPROVAL:
+        yield f"IACE {subjects[0].get('does', 'waits')}"
+    yield subjects[0].get("to_do") or "See `iace status`"
+
+
+def _ended(notices: Sequence[Notice], answers: Sequence[Json]) -> Iterator[str]:
+    """What has ended, after how long, and how."""
+    first = notices[0]
+    lasted_s = (first.ended_s or first.since_s) - min(notice.since_s for notice in notices)
+    problems = "; ".join(notice.text.partition("\n")[0] for notice in notices[:DESCRIBED_MAX] if notice.text)
+    yield f"Resolved after {duration(lasted_s)}: {problems or named([notice.subject for notice in notices])}"
+    for notice, answer in zip(notices, answers, strict=False):
+        # Without a message about the beginning, the reason is needed as well.
+        yield from (event["text"] for event in answer.get("events", ())[-1 if notice.sent_alerts else -EVENTS_MAX :])

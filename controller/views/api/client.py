@@ -1,0 +1,209 @@
+"""Sends the commands' requests to a running daemon's HTTP API, each with a total deadline.
+
+Errors are named by the remedy: check the daemon (`ApiUnreachableError`, exit code 69), get another token
+(`NotPermittedError`, 77), or read the reason of the refusal (`ApiRefusedError`, 1). The token is never shown, and never
+sent over plain http to another machine. A standby controller names the leader, and the request is repeated there.
+Without a token, a refused request to this machine is repeated with the token of the data directory's owner.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from contextlib import closing
+from http import HTTPStatus
+from importlib.metadata import version
+from typing import Any, Never
+from urllib.parse import quote, urlencode
+
+from controller.system.documents import load_json
+from controller.system.endpoint import Token, parse_endpoint
+from controller.system.http_client import Answer, NoAnswerError, StatusError, Transport
+from controller.views.api.auth import owner_token
+from controller.views.report.event_text import printable
+from metrics.errors import ConfigInvalidError, NotPermittedError, PlantUnavailableError, RequestRefusedError
+
+DEFAULT_URL = "http://127.0.0.1:8470"
+DEADLINE_S = 10.0  # a command may take up to 5 s to be processed
+SILENCE_MAX_S = 45.0  # three heartbeats of an event stream
+_FORBIDDEN = frozenset({HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN})
+_LOOPBACK = ("127.0.0.1", "localhost", "::1")
+
+Json = dict[str, Any]
+
+
+class ApiUnreachableError(PlantUnavailableError):
+    """The API did not answer in time, or is not IACE's: start the daemon, or correct the address."""
+
+
+class ApiRefusedError(RequestRefusedError):
+    """The API refused the request: `status` is the HTTP status, `answer` the body."""
+
+    def __init__(self, status: int, answer: Mapping[str, Any]) -> None:
+        self.status = status
+        self.answer = answer
+        super().__init__(printable(str(answer.get("message", f"HTTP status {status}"))))
+
+
+class _AnswerObject(dict[str, Any]):
+    """An object of an answer; a missing field is an error that says what to do."""
+
+    def __missing__(self, name: str) -> Never:
+        raise ApiUnreachableError(
+            f"the answer lacks {name}: it is not an IACE daemon, or one of another version; this is iace "
+            f"{version('iace')}, use the same version as the daemon"
+        )
+
+
+class ApiClient:
+    """A client for one daemon; every request uses a new connection.
+
+    Args:
+        url: base address of the API.
+        token: bearer token, or a function that returns it; None for no token.
+        deadline_s: total time of one request.
+
+    Raises:
+        ConfigInvalidError: the address or the token cannot be used.
+        NotPermittedError: the token would be sent unencrypted over the network.
+    """
+
+    def __init__(self, url: str, token: Token | None = None, deadline_s: float = DEADLINE_S) -> None:
+        self._endpoint = parse_endpoint(url, "--api")
+        self._deadline_s = deadline_s
+        self._token = token
+        self._owner_path: object = None
+        self._owner_token: str | None = None
+        self._followed = False
+        if token is not None and self._endpoint.scheme == "http" and self._endpoint.host not in _LOOPBACK:
+            raise NotPermittedError(f"the token is not sent unencrypted to {self._endpoint.url}: use https")
+        try:
+            self._transport()
+        except ConfigInvalidError as invalid:
+            raise ConfigInvalidError("--token-file", invalid.problems) from invalid
+
+    @property
+    def url(self) -> str:
+        """The normalised address."""
+        return self._endpoint.url
+
+    def get(self, *path: str, **query: object) -> Json:
+        """Send a GET request to the route `path`, given as its parts, and return the answer.
+
+        Raises:
+            ApiUnreachableError, NotPermittedError, ApiRefusedError: see the module's docstring.
+        """
+        parameters = {name: value for name, value in query.items() if value is not None}
+        return self._asked("GET", _route(path) + (f"?{urlencode(parameters)}" if parameters else ""), None, None)
+
+    def post(self, *path: str, body: Mapping[str, object], key: str) -> Json:
+        """Send a command with an idempotency key.
+
+        Raises:
+            ApiUnreachableError, NotPermittedError, ApiRefusedError: as for `get`.
+        """
+        fields = {name: value for name, value in body.items() if value is not None}
+        return self._asked("POST", _route(path), json.dumps(fields).encode(), {"Idempotency-Key": key})
+
+    def events(self, last_id: str | None = None) -> Iterator[tuple[str, Json]]:
+        """Yield every tick, as its id and its data, until the daemon ends the stream.
+
+        Raises:
+            ApiUnreachableError, NotPermittedError, ApiRefusedError: as for `get`.
+        """
+        headers = {"Accept": "text/event-stream"} | ({} if last_id is None else {"Last-Event-ID": last_id})
+        fields: dict[str, str] = {}
+        try:
+            for line in self._transport().lines(
+                "/api/telemetry/stream", deadline_s=self._deadline_s, silence_s=SILENCE_MAX_S, headers=headers
+            ):
+                text = line.decode("utf-8", "replace").rstrip("\n")
+                if text:
+                    name, _, value = text.partition(": ")
+                    fields[name] = value
+                elif "data" in fields:
+                    yield fields.get("id", ""), self._parsed(fields["data"].encode())
+                    fields = {}
+        except StatusError as other:
+            if self._finds_owner_token(other.answer):
+                yield from self.events(last_id)
+            else:
+                self._judged(other.answer)
+        except NoAnswerError as error:
+            raise self._unreachable(error) from error
+
+    def _transport(self) -> Transport:
+        return Transport(self._endpoint, token=self._token or self._owner_token, server="iace govern", address="--api")
+
+    def _finds_owner_token(self, answer: Answer) -> bool:
+        """Whether a refused request is worth repeating with the owner's token, which changes at each start."""
+        if answer.status != HTTPStatus.UNAUTHORIZED or self._token is not None or self._endpoint.host not in _LOOPBACK:
+            return False
+        self._owner_path = self._parsed(answer.body).get("owner_token_file", self._owner_path)
+        previous, self._owner_token = self._owner_token, owner_token(self._owner_path, self._endpoint.port)
+        return self._owner_token not in (None, previous)
+
+    def _asked(self, method: str, route: str, body: bytes | None, headers: Mapping[str, str] | None) -> Json:
+        with closing(self._transport()) as transport:
+            try:
+                answer = transport.request(
+                    method, route, deadline_s=self._deadline_s, body=body, repeatable=False, headers=headers
+                )
+            except NoAnswerError as error:
+                raise self._unreachable(error) from error
+        if self._finds_owner_token(answer):
+            return self._asked(method, route, body, headers)
+        try:
+            return self._judged(answer)
+        except ApiRefusedError as refused:
+            leader = self._leader(refused)
+            if leader is None:
+                raise
+        return leader._asked(method, route, body, headers)  # noqa: SLF001 - of the same class
+
+    def _leader(self, refused: ApiRefusedError) -> ApiClient | None:
+        """The client for the leading controller, if this one is a standby and names the leader."""
+        leader = refused.answer.get("leader")
+        url = leader.get("url") if isinstance(leader, dict) else None
+        if refused.status != HTTPStatus.SERVICE_UNAVAILABLE or not isinstance(url, str) or self._followed:
+            return None
+        try:
+            client = ApiClient(url, self._token, self._deadline_s)
+        except NotPermittedError as clear:
+            raise NotPermittedError(
+                f"{refused}; your token is not sent there unencrypted: run the command on the leader's machine, or "
+                "let the controllers serve their API by TLS (api.tls_cert_file)"
+            ) from clear
+        client._followed = True
+        return client
+
+    def _judged(self, answer: Answer) -> Json:
+        """The object of a successful answer.
+
+        Raises:
+            NotPermittedError, ApiRefusedError: the request was refused.
+        """
+        parsed = self._parsed(answer.body)
+        if answer.status in _FORBIDDEN:
+            reason = printable(str(parsed.get("message", "not permitted")))
+            owner = ". The account that runs IACE needs none" if "owner_token_file" in parsed else ""
+            raise NotPermittedError(f"{reason}; name a token's file with --token-file, or set IACE_TOKEN{owner}")
+        if answer.status != HTTPStatus.OK:
+            raise ApiRefusedError(answer.status, parsed)
+        return parsed
+
+    def _parsed(self, raw: bytes) -> Json:
+        try:
+            answer = load_json(raw, object_hook=_AnswerObject)
+        except ValueError:
+            answer = None
+        if not isinstance(answer, dict):
+            raise ApiUnreachableError(f"the server at {self.url} is not an IACE daemon: its answer is not JSON")
+        return answer
+
+    def _unreachable(self, error: NoAnswerError) -> ApiUnreachableError:
+        return ApiUnreachableError(f"the API at {self.url} cannot be reached: {error.cause}; {error.mend}")
+
+
+def _route(parts: tuple[str, ...]) -> str:
+    return "".join(f"/{quote(part, safe='')}" for part in parts)

@@ -1,0 +1,574 @@
+"""The routes of the API: operators' commands, each with a reason, and queries on everything that the daemon knows."""
+
+import functools
+import json
+import math
+import re
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from flask import Response, g, request
+from werkzeug.wsgi import ClosingIterator
+
+from controller.system.text import did_you_mean, nearest, suggestion
+from controller.views.alerting import alerts
+from controller.views.api import models, routing, telemetry
+from controller.views.api.auth import Access, ApiError, Rule
+from controller.views.api.routing import EVENTS_TYPE, JSON_TYPE, Call, Json, Routes, View
+from controller.views.api.telemetry import (
+    AmbiguousNameError,
+    BusyError,
+    FailedError,
+    FullError,
+    Port,
+    StreamHub,
+    Subscriber,
+)
+from controller.views.report.event_text import vocabulary
+from metrics.export.exporter import Exporter, Scrape, wants_openmetrics
+from state import action
+from state.governor_inputs import Answer
+from state.machine.event import EventKind
+
+ABORT = "iace.abort"
+LONG_LIVED = "iace.long_lived"
+ANSWERS_MAX = 16  # that are kept
+RENDER_EVERY_S = 0.25  # more frequent scrapes, which are not limited, get the same answer
+SUBJECT_MAX = 200
+UNKNOWN_ID = 10**18  # above every id
+_T = TypeVar("_T")
+
+
+def add_routes(routes: Routes, port: Port, hub: StreamHub, access: Access) -> None:
+    """Add all routes; `hub` is the source of the event stream."""
+    _add_health(routes, port)
+    _add_telemetry(routes, port, hub)
+    _add_commands(routes, port)
+    _add_queries(routes, port)
+    _add_proposals(routes, port)
+    _add_events(routes, port, hub, access)
+
+
+def _add_health(routes: Routes, port: Port) -> None:
+    """Add liveness, readiness, metrics for Prometheus, and the API's description."""
+    get = functools.partial(routes.get, tag="service")
+    exporter, rendered = Exporter(), dict[bool, tuple[float, Scrape]]()
+
+    @get("/openapi.json", rule=Rule.OPEN, media=JSON_TYPE)
+    def description(_call: Call) -> Response:
+        """This description (OpenAPI 3.1)."""
+        return Response(json.dumps(routes.document(), separators=(",", ":")), mimetype=JSON_TYPE)
+
+    @get("/", rule=Rule.OPEN, media="text/html")
+    def root(_call: Call) -> Response:
+        """This description as a web page."""
+        headers = {"Content-Security-Policy": routing.CONTENT_SECURITY_POLICY}
+        return Response(routing.page(routes.document()), mimetype="text/html", headers=headers)
+
+    @get("/docs", rule=Rule.OPEN, media="text/html")
+    def docs(call: Call) -> Json | Response:
+        """The same page."""
+        return root(call)
+
+    @get("/runbooks/<alert>", rule=Rule.OPEN, media="text/plain", errors=(404,))
+    def runbook(call: Call) -> Response:
+        """What an alert means and what to do, as Markdown; Prometheus' alerts link here."""
+        name = call.path["alert"].removesuffix(".md")
+        if name not in alerts.by_name():
+            raise telemetry.unknown("such alert", name, alerts.by_name())
+        return Response(alerts.runbook(name), mimetype="text/plain")
+
+    @get("/livez", rule=Rule.OPEN, answer=models.HealthAnswer, errors=(503,))
+    def livez(_call: Call) -> Json:
+        """Whether the daemon is ticking."""
+        if not port.live():
+            raise ApiError(503, "the daemon has stopped measuring; see its log")
+        return {"status": "ok"}
+
+    @get("/readyz", rule=Rule.OPEN, answer=models.HealthAnswer, errors=(503,))
+    def readyz(_call: Call) -> Json:
+        """Whether the daemon is governing."""
+        if missing := list(port.not_ready()):
+            raise ApiError(503, f"not ready: {'; '.join(missing)}", fields={"problems": missing})
+        return {"status": "ok"}
+
+    @get(routing.METRICS, rule=Rule.SCRAPE, media="text/plain")
+    def metrics(_call: Call) -> Response:
+        """Everything for Prometheus, as text or as OpenMetrics."""
+        accept, now_s = request.headers.get("Accept", ""), time.monotonic()
+        at_s, scrape = rendered.get(wants_openmetrics(accept), (-math.inf, Scrape("", b"")))
+        if now_s - at_s >= RENDER_EVERY_S:
+            exporter.publish(port.metrics())
+            scrape = exporter.scrape(accept)
+            rendered[wants_openmetrics(accept)] = now_s, scrape
+        return Response(scrape.body, content_type=scrape.content_type)
+
+
+def _add_telemetry(routes: Routes, port: Port, hub: StreamHub) -> None:
+    """Add current values, history, the list of metrics, health, and a stream of every tick."""
+    get = functools.partial(routes.get, tag="telemetry")
+
+    @functools.lru_cache(maxsize=ANSWERS_MAX)
+    def history(metric: str, query: models.HistoryQuery, _second: int) -> bytes:
+        """Equal requests within a second, as of dashboards on several screens, cost as much as one."""
+        return routing.success(telemetry.history(port, metric, query)).get_data()
+
+    @get("/api/telemetry/current", answer={"data": models.Current}, errors=(503,))
+    def telemetry_current(_call: Call) -> Json:
+        """The latest tick."""
+        frame = port.telemetry.last
+        if frame is None:
+            raise ApiError(503, "nothing has been measured yet; try again", retry_after_s=1)
+        return {"data": telemetry.current(frame, port.catalogue, port.calendar)}
+
+    @get(
+        "/api/telemetry/history/<metric_name>",
+        answer={name: field.annotation for name, field in models.History.model_fields.items()},
+        query=models.HistoryQuery,
+        errors=(404, 503),
+    )
+    def telemetry_history(call: Call) -> Response:
+        """The history of a KPI, a parameter or a node's gravity, oldest first; `step_s` is null for raw samples."""
+        text = history(call.path["metric_name"], call.query, int(time.monotonic()))
+        return Response(text, mimetype=JSON_TYPE)
+
+    @get(
+        "/api/telemetry/history",
+        answer={"histories": list[models.History]},
+        query=models.HistoriesQuery,
+        errors=(404, 503),
+    )
+    def telemetry_histories(call: Call) -> Json:
+        """The histories of several metrics, in the order of their names."""
+        return {"histories": [telemetry.history(port, name, call.query) for name in call.query.metrics.split(",")]}
+
+    @get("/api/telemetry/metrics", answer={"metrics": list[str] | list[models.Metric]}, query=models.MetricsQuery)
+    def telemetry_metrics(call: Call) -> Json:
+        """List the metrics."""
+        if call.query.detail == "1":
+            return {"metrics": telemetry.described(port.catalogue)}
+        return {"metrics": telemetry.metrics(port.catalogue, port.telemetry.last)}
+
+    @get("/api/telemetry/status", answer=models.StatusAnswer, errors=(503,))
+    def telemetry_status(_call: Call) -> Json:
+        """The state of telemetry."""
+        frame = port.telemetry.last
+        received_at = None if frame is None else port.calendar.iso(frame.plant_time_s)
+        return {
+            "system_status": "NO_DATA" if frame is None else telemetry.health(frame, port.catalogue),
+            "latest_update": received_at,
+            "history_records": telemetry.count(port),
+            "subscribers": hub.subscribers,
+            "subscribers_dropped": hub.dropped,
+        }
+
+    @get(
+        "/api/telemetry/stream",
+        media=EVENTS_TYPE,
+        query=models.StreamQuery,
+        headers=models.StreamHeaders,
+        errors=(503,),
+    )
+    def telemetry_stream(call: Call) -> Response:
+        """Stream every tick as a server-sent event.
+
+        Each event's data is that of /api/telemetry/current; ids increase, also over restarts. A client that reconnects
+        with Last-Event-ID gets the missed events that are still available. The stream ends when its token becomes
+        invalid.
+        """
+        # An invalid id counts as unknown, which returns all available events.
+        unknown_id = UNKNOWN_ID if "Last-Event-ID" in request.headers else None
+        last_id = request.headers.get("Last-Event-ID", unknown_id, type=int)
+        subscriber, count = _subscribed(hub, last_id), call.query.events
+        return _stream(_first(subscriber, count) if count else subscriber, subscriber)
+
+
+def _subscribed(hub: StreamHub, last_id: int | None) -> Subscriber:
+    """The subscriber for this request, whose connection may stay open from now on."""
+    try:
+        subscriber = hub.subscribe(last_id, request.environ.get(ABORT), g.admitted)
+    except FullError:
+        raise ApiError(503, "too many event streams (api.streams_max); try again later", retry_after_s=10) from None
+    if (long_lived := request.environ.get(LONG_LIVED)) is not None:
+        long_lived()
+    return subscriber
+
+
+def _stream(parts: Iterable[bytes], subscriber: Subscriber) -> Response:
+    body = ClosingIterator(iter(parts), subscriber.close)
+    return Response(body, mimetype=EVENTS_TYPE, headers={"X-Accel-Buffering": "no"})
+
+
+# Selects events of the journal for integrators, each with its service, server, author and reason.
+#
+# The stream reads the journal itself, so a client that reconnects misses nothing, also after a restart of the daemon.
+
+
+SCANNED_MAX = 2000  # events that are read for one page, however few of them match
+INTENTS_MAX = 200  # events before a page, in which the decisions for its actions are looked up
+
+
+class Selection:
+    """The events that match a query.
+
+    Raises:
+        ApiError: 404 for an unknown kind, which would look like a quiet system.
+    """
+
+    def __init__(self, port: Port, query: models.EventsQuery) -> None:
+        self._port, self._query = port, query
+        self._kinds = set(filter(None, query.kind.split(",")))
+        for kind in sorted(self._kinds - set(EventKind)):
+            raise telemetry.unknown(f"kind of event {kind[:40]}", kind, EventKind, "/openapi.json lists all")
+
+    def page(self, after: int, limit: int) -> tuple[list[dict[str, Any]], int]:
+        """Up to `limit` matches after a sequence number, and the number of the last event that was read."""
+        selected, decisions = list[dict[str, Any]](), dict[str, Json]()
+        for entry in self._port.journal(max(0, after - INTENTS_MAX), INTENTS_MAX + SCANNED_MAX):
+            # The result of an action has only the key of its decision, which has the author and the reason.
+            data = entry["data"]
+            decision = decisions.setdefault(data["key"], data) if data.get("key") else {}
+            if entry["seq"] <= after:
+                continue
+            after, event = entry["seq"], self._described(entry, {**decision, **data})
+            if self._matches(event):
+                selected.append(event)
+            if len(selected) == limit:
+                break
+        return selected, after
+
+    def stream(self, ticks: Iterable[bytes], after: int) -> Iterator[bytes]:
+        """The matches after a sequence number as server-sent events; the journal is checked at each of the `ticks`."""
+        for _ in ticks:
+            yield telemetry.HEARTBEAT
+            previous = None
+            while previous != after < self._port.journal_end():
+                previous, (selected, after) = after, self.page(after, SCANNED_MAX)
+                for event in selected:
+                    data = json.dumps(event, separators=(",", ":"))
+                    yield f"id: {event['seq']}\nevent: {event['kind']}\ndata: {data}\n\n".encode()
+
+    def _described(self, entry: Json, facts: Json) -> dict[str, Any]:
+        command = facts["asked"] if isinstance(facts.get("asked"), dict) else {}
+        node = facts.get("node") or facts.get("subject") or command.get("node")
+        service = facts.get("service", command.get("service"))
+        subject = node or service
+        return {
+            **{name: entry[name] for name in ("seq", "at", "kind", "text", "data")},
+            "service": service or (None if subject is None else self._port.service_of(subject)) or None,
+            "node": node,
+            "by": facts.get("by"),
+            "reason": facts.get("reason"),
+        }
+
+    def _matches(self, event: Json) -> bool:
+        query, node = self._query, event["node"] or ""
+        return (
+            (not self._kinds or event["kind"] in self._kinds)
+            and query.service in ("", event["service"])
+            and query.node in ("", node, node.rpartition("/")[2])
+            and query.by in ("", event["by"])
+        )
+
+
+def _add_events(routes: Routes, port: Port, hub: StreamHub, access: Access) -> None:
+    """Add the events with their reasons, as a list and as a stream, and the audit trail of tokens."""
+    get = functools.partial(routes.get, tag="journal", errors=(404, 503))
+
+    def checked(query: models.EventsQuery) -> Selection:
+        if query.service and query.service not in (names := _service_names(port)) and names:
+            raise _no_service(query.service, port)
+        return Selection(port, query)
+
+    @get("/api/events", answer={"events": list[models.EventFields], "next": int | None}, query=models.EventsQuery)
+    def events_list(call: Call) -> Json:
+        """Selected events, oldest first; `next` is the `after` of the next page, null at the end."""
+        selected, after = checked(call.query).page(call.query.after, call.query.limit)
+        return {"events": selected, "next": after if after < port.journal_end() else None}
+
+    @get(routing.JOURNAL_STREAM, media=EVENTS_TYPE, query=models.EventStreamQuery, headers=models.StreamHeaders)
+    def events_stream(call: Call) -> Response:
+        """Stream the events of /api/events: the type is the kind, the id the sequence number.
+
+        A client that reconnects with Last-Event-ID misses none, also after a restart.
+        """
+        selection, end = checked(call.query), port.journal_end()
+        after = request.headers.get("Last-Event-ID", call.query.after, type=int)
+        start = end if after < 0 else after if after <= end else 0  # a higher id is from another journal
+        subscriber = _subscribed(hub, None)
+        parts = selection.stream(subscriber, start)
+        return _stream(_first(parts, call.query.limit) if call.query.limit else parts, subscriber)
+
+    @get("/api/tokens", rule=Rule.CONTROL, answer={"tokens": list[models.TokenFields]}, errors=(503,))
+    def tokens(_call: Call) -> Json:
+        """Each token with its creation, its end and its latest use."""
+        return {"tokens": list(access.audit())}
+
+
+def _first(parts: Iterable[bytes], count: int) -> Iterator[bytes]:
+    """A limited number of a stream's events."""
+    for part in parts:
+        yield part
+        count -= part.startswith(b"id:")
+        if count == 0:
+            return
+
+
+COMMANDS: Mapping[str, type[action.Command]] = {
+    "pause": action.Pause,
+    "resume": action.Resume,
+    "safe-mode/clear": action.ClearSafeMode,
+    "isolate": action.Isolate,
+    "restore": action.Restore,
+    "exempt": action.Exempt,
+    "exempt/end": action.EndExemption,
+    "approve": action.Approve,
+    "deployment": action.StartDeployment,
+    "deployment/end": action.EndDeployment,
+}
+
+
+def _add_commands(routes: Routes, port: Port) -> None:
+    """Add the commands of operators."""
+
+    def control(path: str, body: type[models.ReasonBody]) -> Callable[[View], View]:
+        return routes.post(f"/api/control/{path}", tag="control", body=body, errors=(409, 503))
+
+    def add(path: str, command: type[action.Command]) -> None:
+        def execute(call: Call) -> Json:
+            return _ordered(port, call, command(**call.body.model_dump(exclude={"reason"})))
+
+        execute.__name__ = "control" + re.sub("([A-Z])", r"_\1", command.__name__).lower()
+        execute.__doc__ = command.__doc__
+        control(path, models.body_of(command))(execute)
+
+    for path, command in COMMANDS.items():
+        add(path, command)
+
+    @control("reload", models.ReasonBody)
+    def control_reload(call: Call) -> Json:
+        """Reload the configuration; an invalid one changes nothing."""
+        return _result(_attempted(lambda: port.reload(by=f"{call.principal} ({call.body.reason})")), {})
+
+    @control("step-down", models.ReasonBody)
+    def control_step_down(call: Call) -> Json:
+        """Let another controller that shares the journal lead."""
+        return _result(port.step_down(by=call.principal, reason=call.body.reason), {})
+
+
+def _ordered(port: Port, call: Call, command: action.Command) -> Json:
+    """Pass a command to the daemon and answer with its result.
+
+    Raises:
+        ApiError: 409 if it is refused, 503 if the daemon was busy, 500 if it failed during its execution.
+    """
+    # Two operators may choose the same key by chance, so keys are separate for each owner.
+    key = None if call.key is None else f"{call.principal}:{call.key}"
+    result = _attempted(lambda: port.command(command, by=call.principal, reason=call.body.reason, key=key))
+    node, service = getattr(command, "node", None), getattr(command, "service", None)
+    answer = result.answer
+    if not answer.accepted and node is not None and not _is_among(node, names := port.names()):
+        text = answer.text.replace("is no node ", f"is no {vocabulary(port.system).node} ")
+        answer = replace(answer, text=f"{text}{did_you_mean(nearest(node, names))}")
+    if not answer.accepted and service and (names := _service_names(port)) and service not in names:
+        answer = replace(answer, text=f"there is no service {service}{suggestion(service, names)}")
+    return _result(answer, {"seq": result.seq, "hash": result.hash})
+
+
+def _is_among(node: str, names: Sequence[str]) -> bool:
+    """Whether a server exists, whose name may be given with or without its service."""
+    return node.rpartition("/")[2] in names or any(f"/{name}".endswith(f"/{node}") for name in names)
+
+
+def _result(answer: Answer, tip: Mapping[str, object]) -> Json:
+    if not answer.accepted:
+        guard = {} if answer.guard is None else {"guard": str(answer.guard)}
+        # A repeated key adds nothing to the journal: its latest event would be mistaken for this refusal's.
+        event = {} if answer.repeated else tip
+        raise ApiError(409, answer.text, fields={**guard, **event, "repeated": answer.repeated})
+    return {"text": answer.text, "repeated": answer.repeated, "seq": None, "hash": None, **tip}
+
+
+def _attempted(attempt: Callable[[], _T]) -> _T:
+    """The result of a command, with its errors as answers."""
+    try:
+        return attempt()
+    except AmbiguousNameError as ambiguous:
+        raise ApiError(409, str(ambiguous), fields={"suggestions": list(ambiguous.candidates)}) from None
+    except BusyError:
+        raise ApiError(503, "the daemon is busy, and nothing was done; try again", retry_after_s=2) from None
+    except FailedError as failed:
+        text = f"the command failed part-way ({failed}); iace journal show lists what was done"
+        raise ApiError(500, text) from failed
+
+
+def _add_queries(routes: Routes, port: Port) -> None:
+    """Add the controller's state, nodes with their clusters or groups, and services."""
+
+    @routes.get("/api/control/state", tag="control", answer={"data": models.StateFields})
+    def control_state(_call: Call) -> Json:
+        """The controller's state, the reason for a hold, and how it ends."""
+        return {"data": dict(port.state())}
+
+    @routes.get(
+        "/api/nodes",
+        tag="nodes",
+        answer={"system": str, "total": int, "nodes": list[models.NodeFields]},
+        query=models.NodesQuery,
+        errors=(404,),
+    )
+    def nodes(call: Call) -> Json:
+        """Each node with its gravity, its status and the reason, the worst first."""
+        query: models.NodesQuery = call.query
+        if query.service and query.service not in _service_names(port):  # an empty list would look like a healthy one
+            raise _no_service(query.service, port)
+        all_nodes = port.nodes()
+        clusters = sorted({str(node["cluster"]) for node in all_nodes if node.get("cluster")})
+        if query.cluster and clusters and query.cluster not in clusters:
+            text = f"there is no cluster or group {query.cluster}{suggestion(query.cluster, clusters)}"
+            raise ApiError(404, text, fields={"suggestions": nearest(query.cluster, clusters)})
+        fitting = [
+            node
+            for node in all_nodes
+            if _has_status(node, query.status)
+            and query.cluster in ("", node.get("cluster"))
+            and query.service in ("", node.get("service"))
+        ]
+        fitting.sort(key=_badness, reverse=True)
+        page = [dict(node) for node in fitting[: query.limit]]
+        return {"system": port.system, "total": len(fitting), "nodes": page}
+
+    @routes.get("/api/clusters", tag="nodes", answer={"system": str, "clusters": list[models.ClusterFields]})
+    def clusters(_call: Call) -> Json:
+        """Each cluster, or group of a fleet, the worst first."""
+        return {"system": port.system, "clusters": list(map(dict, port.clusters()))}
+
+    @routes.get("/api/explain/<path:subject>", tag="nodes", answer={"data": models.ExplanationFields}, errors=(404,))
+    def explain(call: Call) -> Json:
+        """Explain a node's or cluster's status, a KPI, an alert, a proposal's progress, or an event."""
+        subject = call.path["subject"]
+        try:
+            explanation = port.explain(subject) if len(subject) <= SUBJECT_MAX else None
+        except AmbiguousNameError as ambiguous:
+            raise ApiError(404, str(ambiguous), fields={"suggestions": list(ambiguous.candidates)}) from None
+        if explanation is None:
+            kinds = "server, service, cluster, KPI, alert, proposal or event"
+            raise telemetry.unknown(f"such {kinds}", subject, port.names())
+        return {"data": dict(explanation)}
+
+    @routes.get("/api/services", tag="services", answer={"services": list[models.ServiceFields]})
+    def services(_call: Call) -> Json:
+        """Each service, those with a problem first; none for a system that is no fleet of servers."""
+        return {"services": list(map(dict, port.services()))}
+
+    @routes.get("/api/services/<path:service>", tag="services", answer={"data": models.ServiceFields}, errors=(404,))
+    def service(call: Call) -> Json:
+        """One service with its servers that are out of service, bad or without measurements."""
+        return existing(port.service(call.path["service"]), call.path["service"])
+
+    @routes.get(
+        "/api/report",
+        tag="services",
+        answer={"data": models.ServiceReportFields},
+        query=models.ReportQuery,
+        errors=(404,),
+    )
+    def service_report(call: Call) -> Json:
+        """The isolations in a service, and the benefit of those that only would have been made."""
+        return existing(port.service_report(call.query.service, call.query.last_s), call.query.service)
+
+    @routes.get("/api/approvals", tag="services", answer={"approvals": list[models.ApprovalFields]})
+    def approvals(_call: Call) -> Json:
+        """The isolations that wait for approval, the oldest first."""
+        return {"approvals": list(map(dict, port.approvals()))}
+
+    def existing(answer: Json | None, service: str) -> Json:
+        if answer is None:
+            raise _no_service(service, port)
+        return {"data": dict(answer)}
+
+
+def _service_names(port: Port) -> list[str]:
+    """The names of the services, those with a problem first; a single one may have none."""
+    return [str(service["service"]) for service in port.services() if service["service"]]
+
+
+def _no_service(name: str, port: Port) -> ApiError:
+    """404 for a service that does not exist, with similar names."""
+    names = _service_names(port)
+    none_yet = "this system has none" if port.nodes() else "no server has been measured yet, see iace status"
+    text = f"there is no service {name}{suggestion(name, names) if names else f': {none_yet}'}"
+    return ApiError(404, text, fields={"suggestions": nearest(name, names)})
+
+
+def _has_status(node: Mapping[str, Any], status: str) -> bool:
+    """Whether a node has a status; "out" includes all nodes out of service, by whatever cause."""
+    if status == models.OUT:
+        return node.get("active") is False or node.get("status") in ("isolating", "isolated")
+    return status in ("", node.get("status"))
+
+
+def _badness(node: Mapping[str, Any]) -> tuple[bool, float]:
+    """The sort key of nodes: those out of service first, as a node without requests may have no |g| any more."""
+    gravity = node.get("gravity")
+    return node.get("active") is False, -math.inf if gravity is None else float(gravity)
+
+
+def _add_proposals(routes: Routes, port: Port) -> None:
+    """Add proposals and the journal."""
+    post = functools.partial(routes.post, tag="proposals", body=models.ReasonBody)
+
+    @routes.get(
+        "/api/journal",
+        tag="journal",
+        answer={"events": list[dict[str, Any]], "next": int | None},
+        query=models.JournalQuery,
+        errors=(503,),
+    )
+    def journal(call: Call) -> Json:
+        """The hash-chained journal, oldest first; `next` is the `after` of the next page, null at the end."""
+        page = list(map(dict, port.journal(call.query.after, call.query.limit)))
+        return {"events": page, "next": page[-1]["seq"] if len(page) == call.query.limit else None}
+
+    @routes.get(
+        "/api/proposals", tag="proposals", answer={"proposals": list[dict[str, Any]]}, query=models.ProposalsQuery
+    )
+    def proposals(call: Call) -> Json:
+        """The improvement proposals, the newest first."""
+        fitting = [dict(each) for each in port.proposals() if call.query.status in ("", each["status"])]
+        return {"proposals": fitting}
+
+    @routes.get("/api/proposals/<proposal_id>", tag="proposals", answer={"proposal": dict[str, Any]}, errors=(404,))
+    def proposal(call: Call) -> Json:
+        """One improvement proposal."""
+        return {"proposal": dict(_proposal(port.proposals(), call))}
+
+    @post("/api/proposals", errors=(409, 503))
+    def propose(call: Call) -> Json:
+        """Write a report and new proposals now, before the next scheduled time."""
+        return _ordered(port, call, action.Propose())
+
+    def decide(call: Call, *, approve: bool) -> Json:
+        decision = action.DecideProposal(str(_proposal(port.proposals(), call)["id"]), approve)
+        return _ordered(port, call, decision)
+
+    @post("/api/proposals/<proposal_id>/approve", errors=(404, 409, 503))
+    def proposal_approve(call: Call) -> Json:
+        """Approve a proposal."""
+        return decide(call, approve=True)
+
+    @post("/api/proposals/<proposal_id>/reject", errors=(404, 409, 503))
+    def proposal_reject(call: Call) -> Json:
+        """Reject a proposal."""
+        return decide(call, approve=False)
+
+
+def _proposal(proposals: Sequence[Json], call: Call) -> Json:
+    """The proposal that a request names."""
+    by_id = {str(proposal.get("id")): proposal for proposal in proposals}
+    name = call.path["proposal_id"]
+    if name not in by_id:
+        raise telemetry.unknown("such proposal", name, by_id, "/api/proposals and `iace proposals list` list all")
+    return by_id[name]

@@ -1,0 +1,376 @@
+"""Formats events as sentences, for the console, the report and the journal's listing."""
+
+import math
+import re
+import tomllib
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from controller.system.text import joined
+from metrics.kpi import ERROR_RATIO, SLOW_RATIO, SLOW_TIME, Kpi
+from metrics.number_text import counted, moment, percent, quantity
+from metrics.time_text import date_time, duration
+from state.journal.records import POLICY
+from state.machine.event import Event, Phase
+from state.nodes.node_governance import GONE
+
+if TYPE_CHECKING:
+    from controller.views.report.timeline import Blocked
+    from state.action import Refusal
+
+Json = Mapping[str, Any]
+_ROUNDING = 1.0015  # an answer has a third as 0.333
+_UNCHANGED = 0.75  # ratio of two shares of bad requests from which they show that nothing has improved
+NAMED_MAX = 10  # maximum number of names in a sentence
+_SLOW = {"requests": "{} of requests were slow", "the time": "responses were slow {} of the time"}
+_FORBIDDEN = re.compile(
+    r"guard (?P<guard>\w+) forbids it"
+    r"(: (?P<observed>[\d.e+-]+), limit (?P<limit>[\d.e+-]+)( of (?P<servers>\d+) nodes)?|: (?P<advice>.+))?"
+)
+_SINCE = re.compile(r"(?<=, )since (\d+(?:\.\d+)?) s\b")
+
+
+class _Figure(float):
+    """A number in the table of reasons: `{observed}`, `{observed:duration}` of seconds, or `{observed:percent}`."""
+
+    def __format__(self, form: str) -> str:
+        texts: Mapping[str, Callable[[float], str]] = {"": quantity, "duration": duration, "percent": percent}
+        return texts[form](float(self)) if form in texts else format(float(self), form)
+
+
+@cache
+def texts() -> Mapping[str, Mapping[str, Any]]:
+    """The texts for events, guards and exit codes, by kind and name."""
+    return tomllib.loads(Path(__file__).with_name("texts.toml").read_text(encoding="utf-8"))
+
+
+def because(guard: str, observed: float, limit: float, servers: int = 0) -> str:
+    """Why `guard` refused an action, as the end of "not isolated: ..."; `servers` is as in a `Refusal`."""
+    guard = "whole_group" if guard == "budget_cluster" and observed >= 1 else guard
+    if guard == "no_help" and observed < _UNCHANGED * limit:  # the share has fallen since, for another reason
+        return plain_reason(guard)
+    text = texts()["reasons"].get(guard, f"guard {guard} forbids it")
+    figures = {"observed": _Figure(observed), "limit": _Figure(limit), "remaining": _Figure(max(0.0, limit - observed))}
+    counts = {"count": f"{percent(observed)} of the servers", "allowed": f"only {percent(limit)}"}
+    if servers:  # an older journal has only the shares
+        count = round(observed * servers)
+        allowed = min(count - 1, math.floor(limit * servers * _ROUNDING))
+        counts = {"count": f"{count} of {servers} servers", "allowed": f"only {allowed}" if allowed else "none"}
+    return str(text.format(**figures, **counts))
+
+
+def why_refused(item: "Refusal | Blocked") -> str:
+    """The same for a refusal, or for a server that a limit has kept in service."""
+    return because(item.guard, item.observed, item.limit, item.servers)
+
+
+def plain_reason(guard: str) -> str:
+    """The same without figures."""
+    text = texts()["limits"].get(guard) or texts()["reasons"].get(guard, "{")
+    return f"guard {guard} forbids it" if "{" in text else text
+
+
+def refused_command(answer: str) -> str:
+    """The governor's answer to a command, with the reason in words instead of the name of a guard."""
+    match = _FORBIDDEN.match(answer)
+    if match is None:
+        return answer
+    if match["limit"]:
+        return because(match["guard"], float(match["observed"]), float(match["limit"]), int(match["servers"] or 0))
+    return match["advice"] or plain_reason(match["guard"])
+
+
+def refused_action(rule: str, subjects: Sequence[str]) -> str:
+    """The refused action, as the start of a sentence that `because` ends: "node-0007 not readmitted"."""
+    names = ", ".join(", ".join(subject.split(",")) for subject in subjects)
+    return str(texts()["refused"].get(rule, f"{{}} without {rule}").format(names or "servers"))
+
+
+def sentence(event: Event, format_time: Callable[[float], str] = moment, system: str = "") -> str:
+    """Format an event as a sentence without time and full stop; the kind of event if its data is incomplete.
+
+    `format_time` formats the plant times in it, as `PlantCalendar.text` does, and `system` selects the vocabulary.
+    """
+    alternatives = vocabulary(system).sentences.get(event.kind.value) or texts()["sentences"][event.kind.value]
+    if isinstance(alternatives, dict):
+        alternatives = alternatives.get(event.data.get("phase"), ())
+    for text in [alternatives] if isinstance(alternatives, str) else alternatives:
+        with suppress(KeyError, TypeError, ValueError):  # a journal of another version may lack the data
+            return str(text.format_map(_Fields(event.data, format_time)))
+    return event.kind.value.replace("_", " ").lower()
+
+
+class _Fields(dict[str, Any]):
+    """The data of an event, and what is computed from it."""
+
+    def __init__(self, data: Json, format_time: Callable[[float], str]) -> None:
+        super().__init__(data)
+        self._format_time = format_time
+
+    def __missing__(self, name: str) -> str:
+        """A field of `_COMPUTED`, or `until_time` and `from_time` for display."""
+        if name in _COMPUTED:
+            return _COMPUTED[name](self)
+        if name == "until":  # a pause may have no end
+            return f" until {self['until_time']}" if "until_s" in self else ""
+        end, _, is_time = name.partition("_")
+        if is_time != "time":
+            raise KeyError(name)
+        # A time set by an operator is of the wall clock; an older journal has only the plant time.
+        clock_s = self.get(f"{end}_clock_s")
+        return self._format_time(self[f"{end}_s"]) if clock_s is None else date_time(clock_s)
+
+
+def named(nodes: Sequence[str], total: int | None = None) -> str:
+    """List the first nodes and the number of further ones; `total` is the number of all if `nodes` is incomplete."""
+    return joined(nodes, NAMED_MAX, total=total)
+
+
+def changes(old: Mapping[str, float], new: Mapping[str, float]) -> str:
+    """Format the difference of two sets of parameters, e.g. "lambda1 0.3 → 0.375", sorted by name."""
+    return ", ".join(
+        f"{name} {quantity(old[name])} → {quantity(value)}"
+        for name, value in sorted(new.items())
+        if name in old and old[name] != value
+    )
+
+
+def benefit(data: Mapping[str, Any]) -> str:
+    """Whether an isolation has helped, with the figures of the whole fleet, from the data of ISOLATION_JUDGED."""
+    share_before, share_after = percent(data["before"]), percent(data["after"])
+    figures = f"{data['signal']}: {share_before} of its service's requests before, {share_after} after"
+    if not data["helped"] and data["after"] < _UNCHANGED * data["before"]:
+        figures = f"{data['signal']}: servers that were healthy have become worse"
+    moved = f": {errors_moved(data['node'], data['moved_to'])}" if "moved_to" in data else ""
+    return f"{'helped' if data['helped'] else 'did not help'} ({figures}){moved}"
+
+
+def harm(data: Mapping[str, Any]) -> str:
+    """What an isolation did to the users of the other servers, from the data of the restoration that undid it."""
+    before, after = (f"{1000.0 * data[name]:,.0f} ms" for name in ("harm_before_s", "harm_after_s"))
+    return f"requests at the other servers took {after} instead of {before}, counting a failed one as 10 s"
+
+
+def errors_moved(source: str, target: str) -> str:
+    """Explain that draining a server has only moved its errors to another one."""
+    return f"the errors moved to {target} after {source} was drained: look for a client whose requests fail everywhere"
+
+
+def headline(service: Json) -> str:
+    """How many servers of a service are in service, and how many of its requests are bad."""
+    in_service, total = int(service["nodes"]) - int(service["out"]), service["nodes"]
+    shares = bad_shares(service, service.get("slow_share_of"))
+    name = f"{service['service']}: " if service["service"] else ""
+    return "; ".join([f"{name}{in_service} of {total} servers in service", *shares])
+
+
+def bad_shares(values: Json, share_of: str | None = None) -> Iterator[str]:
+    """Describe `error_ratio` and `slow_ratio` if they are known; the latter is a share of "requests" or "the time"."""
+    if (errors := values.get(ERROR_RATIO)) is not None:
+        yield f"{percent(errors)} of requests failed"
+    if (slow := values.get(SLOW_RATIO)) is not None:
+        yield _SLOW.get(share_of or "", "{} slow").format(percent(slow))
+
+
+def slow_share_of(catalogue: Mapping[str, Kpi]) -> str:
+    """What `slow_ratio` is a share of: a balancer's counters only show in which periods the mean duration was high."""
+    return "the time" if catalogue.get(SLOW_RATIO, SLOW_TIME).meaning == SLOW_TIME.meaning else "requests"
+
+
+def reduced(weight_share: float) -> str:
+    """The state of a server with a lower weight, to follow its name."""
+    return f"gets {percent(weight_share)} of its requests"
+
+
+def reduced_node(node: Json) -> str:
+    """The same for a server of the API, whose balancer may note that the lower weight has little effect."""
+    note = node.get("balancer_note") if node.get("active", True) else None
+    share = node["weight_share"]
+    return f"has {percent(share)} of its weight, but {note['text']}" if note else reduced(share)
+
+
+def by_hand(author: str) -> str:
+    """Name the operator who isolated a node, e.g. " by alice"; "" for the policy."""
+    return "" if author == POLICY else f" by {author}"
+
+
+def times(count: object) -> str:
+    """Format a count: "once", "3 times"."""
+    return "once" if count == 1 else f"{count:g} times" if isinstance(count, float) else f"{count} times"
+
+
+def with_times(text: str, format_time: Callable[[float], str]) -> str:
+    """Replace a plant time in a detector's reason, "since 207 s", by its time of day."""
+    return _SINCE.sub(lambda match: f"since {format_time(float(match[1]))}", text)
+
+
+def printable(text: str) -> str:
+    """`text` on one line and without control characters: a plant's text must not control the terminal."""
+    return visible(" ".join(text.split()))
+
+
+def compared(
+    rule: str, guard: str, observed: float, limit: float, format_time: Callable[[float], str] = moment
+) -> tuple[str, str]:
+    """The observed value and the limit of a guard; for some guards these are plant times."""
+    text = format_time if rule == "renew" or guard == "exhausted" else quantity
+    return text(observed), text(limit)
+
+
+def visible(text: str) -> str:
+    """`text` without control characters, like `printable`, but with all spaces, which keeps columns aligned."""
+    return "".join(character if character.isprintable() else " " for character in text)
+
+
+def _reason_text(data: Json) -> str:
+    """The reason of an event, as the end of its sentence."""
+    reason = data.get("reason")
+    return f": {texts()['stored_reasons'].get(str(reason), reason)}" if reason else ""
+
+
+def _check_results(data: Json) -> str:
+    """The checks of a phase that have not passed, or the number of all."""
+    not_passed = [f"{name} {status}" for name, status in data["checks"].items() if status != "passed"]
+    return ", ".join(not_passed) or f"{len(data['checks'])} checks"
+
+
+def _fault_name(data: Json) -> str:
+    """Name a probe of the controller, or a fault of the run's scenario."""
+    scenario, _, fault = str(data["probe"]).partition("/")
+    return f"fault {fault} of the scenario" if scenario == "scenario" and fault else f"probe {data['probe']}"
+
+
+def _command_text(data: Json) -> str:
+    """The command of an operator with its targets and durations; those of a refused command may be any text."""
+    command: Json = data["asked"]
+    parts = [command["command"], *(command[name] for name in ("service", "node", "proposal") if command.get(name))]
+    for name, word in (("in_s", "in"), ("for_s", "for")):
+        if seconds := command.get(name):
+            parts += [word, duration(seconds) if isinstance(seconds, int | float) else seconds]
+    return " ".join(map(str, parts)) + (f" ({command['kind']})" if command.get("kind") else "")
+
+
+def _measured_text(data: Json) -> str:
+    """The result of a trial; KeyError if other parameters replaced it."""
+    if data.get("replaced"):
+        raise KeyError("measured")
+    return ", ".join(f"{name} {quantity(data['measured'][name])}" for name in ("objective", "violation"))
+
+
+_COMPUTED: Mapping[str, Callable[[Json], str]] = {
+    "answer_text": lambda data: refused_command(data["answer"]),
+    "because": _reason_text,
+    "benefit_text": benefit,
+    "by_hand": lambda data: by_hand(data.get("by", POLICY)),
+    "changed_parameters": lambda data: changes(data["from"], data["to"]),
+    "changed_settings": lambda data: ", ".join(data["changed"]),
+    "check_results": _check_results,
+    "command_text": _command_text,
+    "fault_name": _fault_name,
+    "guard_reason": lambda data: because(data["guard"], data["observed"], data["limit"], data.get("servers", 0)),
+    "harm_text": harm,
+    "kept_share": lambda data: percent(float(data["weight_share"])),
+    "measured_text": _measured_text,
+    "reduced_node": lambda data: data["kept_share"] and data["node"],  # missing unless only its weight is lower
+    "owner_note": lambda data: "; `iace` on this machine first tries without a token" * ("no token" in data["counts"]),
+    "refused_requests": lambda data: ", ".join(f"{why} {times(n)}" for why, n in sorted(data["counts"].items())),
+    "removed_node": lambda data: {GONE: data["node"]}[data["reason"]],  # missing for other reasons
+    "server_names": lambda data: named(data["servers"]),
+    "service_name": lambda data: str(data["service"]) or "the service",  # a single one has no name
+    "still_bad_share": lambda data: percent(float(data["still_bad"])),
+}
+
+
+# Defines the terms with which each kind of governed system is described.
+#
+# Events, states, exit codes, KPIs and JSON fields have the same names for every system. The accompanying text in a
+# terminal, a report or a picture uses the terms of the system: a QECS cluster has clusters, gravity wells and a ledger,
+# and a fleet of servers has groups and requests.
+
+
+@dataclass(frozen=True, slots=True)
+class Vocabulary:
+    """The terms for one kind of system."""
+
+    group: str  # one of the parts into which its nodes are divided
+    gravity: str  # the name of a node's score; "" if reports have a sentence instead
+    wells: str  # nodes that affect others, as the title of a list
+    still_bad: str  # describes such nodes that are in service at the end
+    doubted: str  # why the evidence at the end was unreliable
+    source: str  # the source of its measurements
+    node: str  # one of its nodes
+    tunable: bool  # whether it has parameters that can be changed, and a run a seed and a scenario
+    phases: Mapping[str, str]  # the meaning of states, if it differs from the general one
+    sentences: Mapping[str, Any]  # the texts of events, if they differ from the general ones
+
+    @property
+    def is_fleet(self) -> bool:
+        """Whether it is for servers behind a load balancer."""
+        return not self.gravity
+
+    def meaning(self, phase: Phase) -> str:
+        """The meaning of a state."""
+        return self.phases.get(phase, phase.meaning)
+
+    def sizes(self, nodes: int, groups: int) -> str:
+        """Describe the size of the plant, e.g. "8 servers in 1 group"."""
+        return f"{counted(nodes, self.node)} in {counted(groups, self.group)}" if nodes else "without nodes"
+
+
+@cache
+def vocabulary(system: str) -> Vocabulary:
+    """The terms for a governed system, by its name or by `plant.kind`."""
+    return Vocabulary(**texts()["vocabulary"]["fleet" if system == "fleet" else "cluster"])
+
+
+# Formats a proposal as a few lines, for the terminal and the report.
+
+
+def expected(estimate: Json) -> str:
+    """Format an estimate, e.g. "coherence +0.02 (+0.01 to +0.03); gray box, confidence high"."""
+    if not estimate.get("estimated"):
+        return str(estimate.get("basis", "not estimated"))
+    effects = estimate.get("effects") or {}
+    changes = ", ".join(f"{name} {_effect(effect)}" for name, effect in effects.items() if effect is not None)
+    method = str(estimate.get("method", "")).replace("_", " ")
+    confidence = (estimate.get("confidence") or {}).get("level", "unknown")
+    return f"{changes}; by {method}, confidence {confidence}"
+
+
+def lines(proposal: Json) -> Iterator[str]:
+    """Describe the change, its expected effect, its verification and its rollback."""
+    for entry in proposal.get("optimisation") or ():
+        yield f"{entry.get('name')}: {_value(entry.get('from'))} → {_value(entry.get('to'))}"
+        yield f"  expected: {expected(entry.get('estimate') or {})}"
+        risk = entry.get("risk") or {}
+        yield f"  risk: {risk.get('level')}, {risk.get('because')}"
+        yield f"  verified by {entry.get('verification')}"
+        yield f"  rolled back: {entry.get('rollback')}"
+    if len(proposal.get("optimisation") or ()) > 1:
+        yield f"expected in total: {expected(proposal.get('expectation') or {})}"
+
+
+def status_text(proposal: Json) -> str:
+    """The proposal's status, with the operator and the reason."""
+    status, approved_by = str(proposal.get("status", "proposed")), proposal.get("approved_by")
+    if proposal.get("by"):
+        status += f" by {proposal['by']}"
+    if approved_by and approved_by != proposal.get("by"):
+        status += f", approved by {approved_by}"
+    if proposal.get("reason"):
+        status += f": {proposal['reason']}"
+    return status + (f" (trial {proposal['trial']})" if proposal.get("trial") else "")
+
+
+def _effect(effect: Json) -> str:
+    low, high = effect.get("low"), effect.get("high")
+    interval = "" if low is None or high is None else f" ({low:+.3g} to {high:+.3g})"
+    return f"{effect['change']:+.3g}{interval}"
+
+
+def _value(value: object) -> str:
+    return quantity(value) if isinstance(value, int | float) and not isinstance(value, bool) else str(value)

@@ -1,0 +1,280 @@
+"""Writes the report's files: report.json, junit.xml, report.md and kpis.png.
+
+`report.json` follows docs/report.schema.json. Two runs with the same command line and configuration differ only in
+"run_id" and "wall" there, and in the last line of report.md; junit.xml and kpis.png are equal.
+"""
+
+import fcntl
+import os
+import re
+import tempfile
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, fields
+from pathlib import Path
+from typing import Any, cast
+from xml.etree import ElementTree as ET
+
+from controller.system.data_dir import DAEMON, DATA_DIR, PROPOSALS, command_options
+from controller.system.files import json_bytes, jsonable, write_atomically
+from controller.views.report.event_text import Vocabulary, expected, vocabulary
+from controller.views.report.run_record import RunRecord
+from controller.views.report.run_summary import grouped, kpi_summary, markdown
+from controller.views.report.timeline import TrialSummary
+from metrics.errors import NotLeaderError, unwritable
+from state.exit_codes import CheckResult, CheckStatus, Outcome, PhaseResult
+
+# Writes a run as a JUnit file: a suite for each phase, a case for each check, and one for the outcome.
+#
+# CI systems distinguish passed, failed, error and skipped, and treat skipped as green. So an inconclusive check is an
+# error, and so is a required check that was skipped, because its phase is undecided then. A dry-run check never counts:
+# whatever its result, it is marked as skipped. Times are plant seconds, without wall-clock time, so that equal runs
+# give equal files.
+
+
+# The characters that XML forbids; the inverse, "all but the allowed ones", takes ten times as long to compile.
+_NOT_XML = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
+_COUNTED = {"failure": "failures", "error": "errors", "skipped": "skipped"}
+
+
+def junit_xml(record: RunRecord) -> bytes:
+    """The file's bytes, UTF-8. Raises ValueError if the run has not ended."""
+    suites = []
+    for result in record.phases:
+        name, length_s = f"iace.{result.phase}", max(0.0, result.ended_s - result.started_s)
+        suites.append(_suite(name, [_case(name, check) for check in result.checks], length_s))
+    suites.append(_suite("iace.run", [_outcome(record.final_outcome())], 0.0))
+    return _junit_file(suites)
+
+
+def junit_of_checks(name: str, checks: Iterable[CheckResult]) -> bytes:
+    """The bytes of a file with a single suite, UTF-8."""
+    return _junit_file([_suite(name, [_case(name, check) for check in checks], 0.0)])
+
+
+def _junit_file(suites: Sequence[ET.Element]) -> bytes:
+    root = ET.Element("testsuites", name="iace")
+    for attribute in ("tests", "failures", "errors"):  # all that Jenkins' schema, junit-10.xsd, allows here
+        root.set(attribute, str(sum(int(suite.get(attribute, "0")) for suite in suites)))
+    root.extend(suites)
+    ET.indent(root)
+    return b'<?xml version="1.0" encoding="utf-8"?>\n' + ET.tostring(root, encoding="unicode").encode() + b"\n"
+
+
+def _suite(name: str, cases: Iterable[ET.Element], time_s: float) -> ET.Element:
+    suite = ET.Element("testsuite", name=name)
+    suite.extend(cases)
+    suite.set("tests", str(len(suite)))
+    for tag, attribute in _COUNTED.items():
+        suite.set(attribute, str(len(suite.findall(f"testcase/{tag}"))))
+    suite.set("time", f"{time_s:.3f}")
+    return suite
+
+
+def _case(suite: str, check: CheckResult) -> ET.Element:
+    case = ET.Element("testcase", classname=suite, name=_clean(check.name), time=f"{check.duration_s:.3f}")
+    tag = _tag(check)
+    if tag is not None:
+        child = ET.SubElement(case, tag, message=_clean(f"{check.ending}: {check.message}"))
+        if tag != "skipped":
+            child.set("type", check.status.value)
+        child.text = _clean(_detail(check))
+    return case
+
+
+def _tag(check: CheckResult) -> str | None:
+    if check.status is CheckStatus.PASSED:
+        return None
+    if check.dry_run or (check.status is CheckStatus.SKIPPED and not check.required):
+        return "skipped"
+    return "failure" if check.status is CheckStatus.FAILED else "error"
+
+
+def _detail(check: CheckResult) -> str:
+    lines = [check.message]
+    if check.observed is not None:
+        lines.append(f"observed: {check.observed} {check.unit}".rstrip())
+    if check.threshold is not None:
+        lines.append(f"threshold: {check.threshold} {check.unit}".rstrip())
+    lines += [f"{name}: {value}" for name, value in check.evidence.items()]
+    return "\n".join(lines)
+
+
+def _outcome(outcome: Outcome) -> ET.Element:
+    case = ET.Element("testcase", classname="iace.run", name="outcome", time="0.000")
+    if not outcome.coherent:
+        message = f"exit code {int(outcome.code)} {outcome.code.name}"
+        failure = ET.SubElement(case, "failure", message=message, type=outcome.code.name)
+        failure.text = _clean("\n".join(outcome.causes))
+    return case
+
+
+def _clean(text: str) -> str:
+    """`text` without the characters that XML forbids, which a plant's messages may contain."""
+    return _NOT_XML.sub("\ufffd", text)
+
+
+SCHEMA_VERSION = 1
+FILES = ("report.json", "junit.xml", "report.md", "kpis.png")
+
+
+def write(
+    record: RunRecord,
+    directory: Path,
+    *,
+    journal_tip: tuple[int, str],
+    proposals: Sequence[Mapping[str, object]],
+    proposals_dir: Path | None = None,
+    run: int | str | None = None,
+    data_dir: Path = DATA_DIR,
+) -> list[Path]:
+    """Write the four files, each atomically, and return their paths.
+
+    Args:
+        record: a run that has ended.
+        directory: created if missing; an older report in it is replaced.
+        journal_tip: sequence and hash of the journal's last event.
+        proposals: the improvement proposals of the run.
+        proposals_dir: directory of the complete proposals; None for the folder "proposals" beside the report.
+        run: number of the run, or "govern" for the daemon; None for the latest.
+        data_dir: the directory of its journal.
+
+    Raises:
+        NotPermittedError: the directory is not writable.
+        StoreFailedError: the disk is full or failed.
+    """
+    report = document(record, journal_tip=journal_tip, proposals=proposals)
+    proposals_path = str(proposals_dir or PROPOSALS)
+    page = markdown(record, report, proposals_path, journal=command_options(data_dir, run), daemon=run == DAEMON)
+    contents = (json_bytes(report), junit_xml(record), page.encode(), kpis_png(record))
+    return write_files(directory, dict(zip(FILES, contents, strict=True)))
+
+
+def write_files(directory: Path, contents: Mapping[str, bytes]) -> list[Path]:
+    """Write files of a report by their names, each atomically, and return their paths; errors as for `write`."""
+    with writing(directory):
+        return [write_atomically(directory / name, content) for name, content in contents.items()]
+
+
+def remove_old(directory: Path, names: Iterable[str] = FILES) -> None:
+    """Remove an earlier run's report, which a pipeline would take for this run's if this one is killed.
+
+    Raises:
+        NotPermittedError, StoreFailedError: as for `write`.
+    """
+    with writing(directory):
+        for name in names:
+            (directory / name).unlink(missing_ok=True)
+
+
+def require_writable(directory: Path) -> None:
+    """Check before a run that its report can be written; errors as for `write`."""
+    with writing(directory):
+        directory.mkdir(parents=True, exist_ok=True)
+        tempfile.TemporaryFile(dir=directory).close()
+
+
+@contextmanager
+def reserved(directory: Path) -> Iterator[None]:
+    """Keep other runs from using an existing directory, and remove the report in it.
+
+    Raises:
+        NotLeaderError: another run is using it.
+        NotPermittedError, StoreFailedError: as for `write`.
+    """
+    with writing(directory):
+        handle = os.open(directory, os.O_RDONLY)
+    try:
+        with suppress(OSError):  # some network file systems cannot lock a directory
+            try:
+                fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise NotLeaderError(f"another run uses {directory}: wait, or name another with --report") from None
+        remove_old(directory)
+        yield
+    finally:
+        os.close(handle)
+
+
+@contextmanager
+def writing(path: Path, option: str = "--report") -> Iterator[None]:
+    """Raise the errors of `write` for an `OSError`; `option` is the flag that names `path`."""
+    try:
+        yield
+    except OSError as error:
+        raise unwritable(path, error, option) from error
+
+
+def kpis_png(record: RunRecord) -> bytes:
+    """The picture of a run's KPIs; the drawing code is imported only at the end of a run."""
+    from controller.views.report import plots  # noqa: PLC0415 - as the docstring says
+
+    return plots.kpis_png(record)
+
+
+def document(
+    record: RunRecord, *, journal_tip: tuple[int, str], proposals: Sequence[Mapping[str, object]]
+) -> dict[str, object]:
+    """The report as JSON values, as `iace run --format json` prints it. Raises ValueError if the run has not ended."""
+    outcome = record.final_outcome()
+    held = {"held_by": record.held_by} if record.held_by else {}
+    timeline_, terms = record.timeline(), vocabulary(record.system)
+    report = {
+        "schema_version": SCHEMA_VERSION,
+        "run_id": record.run_id,
+        "wall": {},
+        "status_code": outcome.status_code,
+        "judged": outcome.judged,
+        "exit_code": int(outcome.code),
+        "exit_name": outcome.code.name,
+        "causes": outcome.causes,
+        "run": {**record.where(), "ticks": record.ticks, "dry_run": record.dry_run} | held,
+        "phases": [_phase(result, terms) for result in record.phases],
+        "kpis": {name: kpi_summary(kpi, record.history.values.get(name, ())) for name, kpi in record.catalogue.items()},
+        "anomalies": grouped(record.anomalies),
+        "isolations": [{**item.as_dict(), "verified": item.verified} for item in timeline_.isolations],
+        "blocked": [blocked.as_dict() for blocked in timeline_.blocked],
+        "refusals": [refused.as_dict() for refused in record.refusals.values()],
+        "healing": [_trial(trial) for trial in timeline_.trials],
+        "healed": any(item.verified and item.probe is None for item in timeline_.isolations)
+        or any(trial.outcome == "kept" for trial in timeline_.trials),
+        "proposals": [_proposal(proposal) for proposal in proposals],
+        "still_isolated": [{"node": node, "until_s": until_s} for node, until_s in record.still_isolated],
+        "unseen": record.unseen,
+        "events": {
+            "count": len(record.events),
+            "by_kind": dict(sorted(Counter(item.event.kind.value for item in record.events).items())),
+        },
+        "journal_tip": {"seq": journal_tip[0], "hash": journal_tip[1]},
+    }
+    content = {name: jsonable(value) for name, value in report.items()}
+    times = record.calendar.times(content)
+    return {**content, "wall": {"started": record.wall_started, "duration_s": record.wall_s, "times": times}}
+
+
+def _phase(result: PhaseResult, terms: Vocabulary) -> dict[str, object]:
+    return {
+        "phase": result.phase,
+        "meaning": terms.meaning(result.phase),
+        "status": result.status,
+        "verdict": result.verdict,
+        "started_s": result.started_s,
+        "ended_s": result.ended_s,
+        "checks": [{field.name: getattr(check, field.name) for field in fields(check)} for check in result.checks],
+    }
+
+
+def _trial(trial: TrialSummary) -> dict[str, object]:
+    values = asdict(trial)
+    values["from"], values["to"] = values.pop("before"), values.pop("after")
+    return values
+
+
+def _proposal(proposal: Mapping[str, object]) -> dict[str, object]:
+    expectation = cast("Mapping[str, Any]", proposal["expectation"])
+    changed = bool(proposal["optimisation"])
+    return {
+        **{name: proposal[name] for name in ("id", "kind", "title", "summary", "carried_out_by", "commands")},
+        "expected": expected(expectation) if changed else None,
+    }

@@ -1,0 +1,225 @@
+"""Reads a KPI's history from a run's telemetry store, and formats it.
+
+Times are plant seconds, or Unix times if the store is InfluxDB. A history has raw samples, or one aggregate per step;
+the store chooses the resolution that it reads.
+"""
+
+import csv
+import io
+import json
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from controller.system.terminal import terminal_width
+from controller.system.text import nearest
+from controller.views.report.event_text import visible
+from controller.views.report.run_summary import FLEET_COUNTS, sparkline
+from controller.views.report.timeline import PlantCalendar
+from metrics.errors import BadDataError
+from metrics.kpi import ERROR_RATIO, FLEET_CATALOGUE, SLOW_RATIO
+from metrics.number_text import moment, percent
+from metrics.shell_text import iace_command
+from metrics.store.rollups import Aggregate, Reader, Sample
+from metrics.store.writer import NS_PER_S
+from metrics.time_text import date_time, iso_time
+
+PLANT_TIME, UNIX_TIME = "plant_time_s", "unix_time_s"
+PREFIXES = ("", "kpi.", "parameter.", "node.")
+SPARKLINE_CHARACTERS, OVERVIEW_CHARACTERS = 60, 40
+CURVE_CHARACTERS_MIN = 10
+FLEET_LABELS = {ERROR_RATIO: "failed requests", SLOW_RATIO: "slow responses"}
+FLEET_LABELS |= {"gravity_wells": "bad servers, not isolated", "unseen_nodes": "servers without data"}
+
+
+@dataclass(frozen=True, slots=True)
+class History:
+    """Samples of one series, oldest first.
+
+    Attributes:
+        series, samples: its name and its samples.
+        axis: the unit of its times, "plant_time_s" or "unix_time_s".
+        calendar: converts plant seconds to times of day; None if that is impossible.
+    """
+
+    series: str
+    samples: Sequence[Sample]
+    axis: str = PLANT_TIME
+    calendar: PlantCalendar | None = None
+
+    def when(self, at_s: float) -> str:
+        """A time of the history for display."""
+        unix_s = at_s if self.axis == UNIX_TIME else self._unix_s(at_s)
+        if unix_s is not None:
+            return date_time(unix_s)
+        return moment(at_s) if self.calendar is None else self.calendar.text(at_s)
+
+    def iso(self, at_s: float) -> str | None:
+        """The time of day of a plant second, ISO 8601; None if it is unknown."""
+        unix_s = self._unix_s(at_s)
+        return None if unix_s is None else iso_time(unix_s)
+
+    def _unix_s(self, at_s: float) -> float | None:
+        return None if self.calendar is None else self.calendar.sample_unix_s(at_s)
+
+    @property
+    def values(self) -> list[float]:
+        """The values alone."""
+        return [sample.value for sample in self.samples]
+
+
+def read(
+    store: Reader,
+    metric: str,
+    *,
+    last_s: float | None,
+    step_s: float | None,
+    aggregate: Aggregate,
+    axis: str = PLANT_TIME,
+) -> History:
+    """The history of a metric, by its series' name or its last part ("coherence" for "kpi.coherence").
+
+    Args:
+        store: the store with the series.
+        metric: the requested metric.
+        last_s: only this many seconds before the newest sample; None for all.
+        step_s: one aggregate per step of this length; None for raw samples.
+        aggregate: which aggregate.
+        axis: the unit of the times in the store.
+
+    Raises:
+        BadDataError: there is no such series; the message has similar names.
+    """
+    series = _series(store, metric)
+    newest = store.latest(series)
+    if newest is None:
+        return History(series, (), axis)
+    start_ns = 0 if last_s is None else newest.at_ns - round(last_s * NS_PER_S) + 1
+    end_ns = newest.at_ns + 1
+    if step_s is None:
+        return History(series, store.range(series, start_ns, end_ns), axis)
+    step_ns = max(1, round(step_s * NS_PER_S))
+    return History(series, store.aggregate(series, start_ns, end_ns, step_ns, aggregate), axis)
+
+
+def _series(store: Reader, metric: str) -> str:
+    names = store.series()
+    metric = next((name for name, alias in FLEET_COUNTS.items() if alias == metric), metric)
+    for prefix in PREFIXES:
+        if prefix + metric in names:
+            return prefix + metric
+    short = {name.partition(".")[2]: name for name in names}
+    alike = [name for name in names if metric.lower() in name.lower()] or [short[n] for n in nearest(metric, short)]
+    alike = alike or [name for name in names if name.startswith("kpi.")]
+    suggestions = ", ".join(alike[:12]) + (", ..." if len(alike) > 12 else "")  # noqa: PLR2004 - as many as fit a line or two
+    raise BadDataError(f"there is no history of {metric!r} here; there is of {suggestions or 'nothing'}")
+
+
+def _rows(histories: Sequence[History]) -> list[tuple[float, list[float | None]]]:
+    """Each time in seconds, with the value of each history; None where one has no sample."""
+    columns = [dict(history.samples) for history in histories]
+    times_ns = sorted({at_ns for column in columns for at_ns in column})
+    return [(at_ns / NS_PER_S, [column.get(at_ns) for column in columns]) for at_ns in times_ns]
+
+
+def as_table(*histories: History) -> str:
+    """Aligned columns: the time, and the value of each history."""
+    rows = [["time", *(visible(history.series) for history in histories)]]
+    for at_s, values in _rows(histories):
+        rows.append([histories[0].when(at_s), *("" if value is None else f"{value:.6g}" for value in values)])
+    width, *widths = (max(map(len, column)) for column in zip(*rows, strict=True))
+    return "".join("  ".join([at.rjust(width), *map(str.ljust, cells, widths)]).rstrip() + "\n" for at, *cells in rows)
+
+
+def as_sparkline(history: History) -> str:
+    """A sparkline, with first, last, lowest and highest value."""
+    values = history.values
+    if not values:
+        return f"{visible(history.series)}: nothing\n"
+    course = sparkline(values, SPARKLINE_CHARACTERS)
+    span = f"first {values[0]:.4g}  last {values[-1]:.4g}  lowest {min(values):.4g}  highest {max(values):.4g}"
+    return f"{visible(history.series)}  {course}\n{span}  over {len(values)} samples\n"
+
+
+def as_overview(histories: Sequence[History]) -> str:
+    """The period of the histories, and a line for each: its name, a sparkline, its last and its highest value."""
+    by_name = {history.series.partition(".")[2]: history for history in histories if history.samples}
+    if not by_name:
+        return "no history yet\n"
+    times_s = [history.samples[end].at_ns / NS_PER_S for history in by_name.values() for end in (0, -1)]
+    lines = [f"from {histories[0].when(min(times_s))} to {histories[0].when(max(times_s))}"]
+    is_fleet = by_name.keys() <= FLEET_CATALOGUE.keys()
+    labels = {name: FLEET_LABELS[name] if is_fleet else name for name in by_name}
+    width = max(map(len, labels.values()))
+    rows = _rows(list(by_name.values()))
+    figures = {name: _last_and_highest(name, history) for name, history in by_name.items()}
+    text_width = width + max(map(len, figures.values())) + 4  # with the gaps beside the curve
+    length = max(terminal_width(text_width + OVERVIEW_CHARACTERS) - text_width, CURVE_CHARACTERS_MIN)
+    for column, name in enumerate(by_name):
+        course = sparkline([math.nan if (own := row[column]) is None else own for _, row in rows], length)
+        lines.append(f"{labels[name]:{width}}  {course:{length}}  {figures[name]}")
+    if is_fleet:
+        first, *others = (FLEET_COUNTS.get(name, name) for name in by_name)
+        alternatives = f" (or {', '.join(others)})" if others else ""
+        lines.append(f"one of these in detail: {iace_command('history', first)}{alternatives}")
+    return "\n".join(lines) + "\n"
+
+
+def _last_and_highest(name: str, history: History) -> str:
+    as_text = percent if name in (ERROR_RATIO, SLOW_RATIO) else "{:.4g}".format
+    return f"last {as_text(history.values[-1])}, highest {as_text(max(history.values))}"
+
+
+def as_csv(*histories: History) -> str:
+    """RFC 4180 with a header; times in seconds and, if known, as time of day; values in full precision."""
+    text, rows = io.StringIO(), _rows(histories)
+    writer = csv.writer(text, lineterminator="\r\n")
+    times = [histories[0].iso(at_s) for at_s, _ in rows]
+    dated = any(time is not None for time in times)
+    writer.writerow([histories[0].axis, *(history.series for history in histories), *(["time"] if dated else [])])
+    for (at_s, values), time in zip(rows, times, strict=True):
+        writer.writerow([at_s, *values, *([time] if dated else [])])
+    return text.getvalue()
+
+
+def as_json(history: History) -> str:
+    """One JSON object."""
+    data = []
+    for sample in history.samples:
+        at_s = sample.at_ns / NS_PER_S
+        time = history.iso(at_s)
+        data.append({history.axis: at_s, "value": sample.value} | ({} if time is None else {"time": time}))
+    return json.dumps({"metric": history.series, "data": data}, allow_nan=False) + "\n"
+
+
+def as_png(history: History, path: Path) -> None:
+    """A plot of the history.
+
+    Raises:
+        OSError: the file cannot be written.
+    """
+    from controller.views.report import plots as chart  # noqa: PLC0415 - only pictures need Pillow
+    from controller.views.report.plots import DPI, PT, Axis, Box, Canvas  # noqa: PLC0415 - as above
+
+    canvas = Canvas(10 * DPI, 3 * DPI)
+    box = Box(0.7 * DPI, 0.35 * DPI, 9.6 * DPI, 2.5 * DPI)
+    canvas.text((box.left, box.top - 6 * PT), history.series, 9.5, chart.INK, bold=True)
+    values = [value for value in history.values if math.isfinite(value)]
+    if values:
+        low, high = min(values), max(values)
+        pad = 0.05 * (high - low) or 0.05 * abs(high) or 1.0
+        scale = Axis(low - pad, high + pad, box.bottom, box.top)
+        times_s = [sample.at_ns / NS_PER_S for sample in history.samples]
+        time = chart.time_axis(times_s[0], times_s[-1], box.left, box.right)
+        chart.frame(canvas, box, scale, intervals_max=7, grid=True)
+        chart.time_ticks(canvas, box, time)
+        chart.times(canvas, box, time)
+        points = [(time.at(at_s), value) for at_s, value in zip(times_s, history.values, strict=True)]
+        canvas.curve(box, chart.parts(points, scale), chart.LINE, 1.2)
+        if len(points) == 1:  # a single point has no line
+            x, y = time.at(times_s[0]), scale.at(values[0])
+            canvas.area(Box(x - 2 * PT, y - 2 * PT, x + 2 * PT, y + 2 * PT), chart.LINE)
+    else:
+        canvas.text(((box.left + box.right) / 2, (box.top + box.bottom) / 2), "no samples", 9, chart.SOFT, anchor="mm")
+    path.write_bytes(canvas.png())

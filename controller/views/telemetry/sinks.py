@@ -1,0 +1,320 @@
+"""Distributes telemetry to the run's own SQLite store, to InfluxDB if configured, and to subscribers.
+
+One object for `iace run` and every other loop: it receives each tick and each journaled event and passes them on. It
+waits only for the SQLite store, whose failures are buffered, and in a daemon not even for that. To InfluxDB goes every
+KPI, parameter and node; its store spools, sends and retries in its own threads, so a slow or unreachable server neither
+delays a tick nor fails a run. Its client is imported only if InfluxDB is in use, because that takes a while.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager
+from pathlib import Path
+from types import MappingProxyType
+from typing import TYPE_CHECKING
+
+from controller.config.loader import renewed_secret
+from controller.config.settings import Config
+from controller.system.clock import utc_ns
+from controller.system.endpoint import proxy_for_url
+from controller.views.report.event_text import printable, sentence
+from controller.views.report.run_record import Recorded
+from controller.views.report.timeline import PlantCalendar
+from controller.views.telemetry.prometheus_snapshot import STATUSES, statuses, worst_nodes
+from metrics.assessment import Assessment
+from metrics.errors import ConfigInvalidError, NotPermittedError, StoreFailedError
+from metrics.observation import SIGNAL_NAMES, Observation
+from metrics.store.frame_stream import Frame, Telemetry
+from metrics.store.rollups import Point
+from metrics.store.sqlite import BYTES_A_MIB, DiskSpace, SqliteStore
+from metrics.store.writer import NS_PER_S, StoreAccounts, StoreWriter
+from state.governor_inputs import view_nodes
+from state.journal.records import DurableState
+from state.machine.event import EventKind, Phase
+
+if TYPE_CHECKING:
+    from metrics.store.influx import InfluxHistory, InfluxTarget
+
+DIRECTORY = "influxdb"  # in the data directory: unsent data waits there for the next run
+CLOSE_S = 5.0  # for InfluxDB
+DAEMON_CLOSE_S = 0.5  # the same for a daemon, which restarts soon, and sends the rest then
+LATE_MAX_NS = 60 * NS_PER_S
+_SEQ_NS_MAX = 1_000_000
+
+_log = logging.getLogger(f"iace.{__name__}")
+
+
+class Sinks:
+    """The destinations of telemetry; for the loop's thread only.
+
+    Args:
+        config: the current configuration.
+        store: the run's own store; the caller closes it.
+        data_dir: the directory with InfluxDB's spool, shared by all runs.
+        plant, run: their names.
+        real_time: whether the plant runs in real time; the data of a virtual one is sent to InfluxDB at the end.
+        state: the governor's, which the sinks read.
+        calendar: a daemon's times of day, which are stored with the data; None for a run, whose journal has them.
+        telemetry: the stream to publish to, if it has subscribers already.
+        space: returns whether the store may grow; None without a check of the disk.
+        in_background: whether another thread calls `writer.flush`, so that no tick waits for the disk.
+
+    Attributes:
+        telemetry: the stream of the data in `store`, for other subscribers.
+        store, writer: the run's own store, and its writer.
+
+    Raises:
+        ConfigInvalidError: a file in the configuration cannot be used.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        store: SqliteStore,
+        data_dir: Path,
+        *,
+        plant: str,
+        run: str,
+        real_time: bool,
+        state: DurableState,
+        calendar: PlantCalendar | None = None,
+        telemetry: Telemetry | None = None,
+        space: DiskSpace | None = None,
+        in_background: bool = False,
+    ) -> None:
+        self.telemetry = telemetry or Telemetry()
+        self.store = store
+        self.writer = StoreWriter(
+            self.telemetry, store, batch_frames=config.store.flush_ticks, tidy=self._tidy, space=space
+        )
+        self._calendar = calendar
+        self._in_background = in_background
+        self._node_series_max = config.prometheus.node_series_max
+        self._influx: InfluxSink | None = None
+        if config.influxdb.url is None:
+            return
+        try:
+            self._influx = InfluxSink(
+                config, data_dir, plant=plant, run=run, state=state, space=space, real_time=real_time
+            )
+        except (StoreFailedError, NotPermittedError) as error:
+            _log.warning("nothing goes to InfluxDB: %s", error)
+
+    def tick(
+        self,
+        observation: Observation,
+        assessment: Assessment,
+        phase: Phase,
+        counters: Mapping[str, float] = MappingProxyType({}),
+    ) -> None:
+        """Write one tick, which started in `phase`; `counters` has further points for the local store."""
+        points = {f"kpi.{name}": verdict.value for name, verdict in assessment.kpis.items()}
+        if observation.parameters is not None:
+            points |= {f"parameter.{name}": value for name, value in observation.parameters.as_dict().items()}
+        if self._influx is not None:
+            self._influx.tick(observation, assessment, points)
+        if (node_view := view_nodes(assessment)) is not None:
+            gravity = node_view.reading.known_gravity()
+            for node in worst_nodes(node_view, self._node_series_max).tolist():
+                points[f"node.{node_view.topology.nodes[node]}.gravity"] = float(gravity[node])
+        at_s = observation.plant_time_s if self._calendar is None else self._calendar.sample_s(observation.plant_time_s)
+        self.telemetry.publish(Frame(observation.tick, at_s, phase.value, {**points, **counters}))
+        if not self._in_background:
+            self.writer.flush_when_due()
+
+    def event(self, recorded: Recorded) -> None:
+        """Publish an event that has just become durable."""
+        if self._influx is not None:
+            self._influx.event(recorded)
+
+    def _tidy(self, now_ns: int) -> None:
+        """Store the times of day, without which a restart would date earlier data anew, and roll old data up."""
+        if self._calendar is not None:
+            self.store.set_times_of_day(self._calendar.anchors)
+        self.store.tidy(now_ns)
+
+    def accounts(self) -> dict[str, StoreAccounts]:
+        """Count the written and lost points of each store."""
+        accounts = {"sqlite": self.writer.accounts()}
+        if self._influx is not None:
+            accounts["influxdb"] = self._influx.store.accounts()
+        return accounts
+
+    def close(self) -> None:
+        """Close the sinks: the own store gets all remaining data, InfluxDB as much as possible within a few seconds.
+
+        Raises:
+            StoreFailedError: the own store failed.
+            NotPermittedError: the same, because of missing permission.
+        """
+        try:
+            self.writer.close()
+        finally:
+            if self._influx is not None:
+                self._influx.store.close(DAEMON_CLOSE_S if self._in_background else CLOSE_S)
+                if waiting := self._influx.store.accounts().buffered:
+                    text = "%d points wait on disk for InfluxDB, the next run with this data directory sends them"
+                    _log.warning(text, waiting)
+
+
+def prepare(config: Config) -> None:
+    """Check that the sinks can be opened, and do slow imports before the plant's ticks can accumulate.
+
+    Raises:
+        ConfigInvalidError: a file in the configuration cannot be used.
+    """
+    if config.influxdb.url is not None:
+        target(config)
+
+
+def target(config: Config) -> InfluxTarget:
+    """The connection settings of the InfluxDB server.
+
+    Raises:
+        ConfigInvalidError: there is no server, or an unusable file.
+    """
+    from metrics.store.influx import InfluxTarget  # noqa: PLC0415 - see the top of this module
+
+    settings = config.influxdb
+    if settings.url is None:
+        raise ConfigInvalidError("configuration", ["influxdb.url: is needed, e.g. http://127.0.0.1:8086"])
+    if settings.ca_file is not None and not settings.ca_file.is_file():
+        raise ConfigInvalidError(str(settings.ca_file), ["influxdb.ca_file: no such file"])
+    proxy = proxy_for_url(settings.url)
+    return InfluxTarget(
+        url=settings.url,
+        bucket=settings.bucket,
+        org=settings.org,
+        token=renewed_secret("influxdb.token_file", settings.token_file),
+        database=settings.database,
+        ca_file="" if settings.ca_file is None else str(settings.ca_file),
+        timeout_s=settings.timeout_s,
+        proxy="" if proxy is None else proxy.url,
+        proxy_headers={} if proxy is None else proxy.headers,
+    )
+
+
+@contextmanager
+def influx_history(config: Config, plant: str) -> Iterator[InfluxHistory]:
+    """A context manager for InfluxDB's data on `plant`.
+
+    Raises:
+        ConfigInvalidError: as `target`.
+        StoreFailedError: the address cannot be used.
+    """
+    from metrics.store.influx import InfluxClient, InfluxHistory  # noqa: PLC0415 - see the top of this module
+
+    with closing(InfluxClient(target(config))) as client:
+        yield InfluxHistory(client, plant)
+
+
+class Anchor:
+    """Converts plant time to nanoseconds UTC.
+
+    Without a base, plant time 0 is chosen so that the first tick is now. It is chosen again if the plant has restarted,
+    or lags more than a minute behind the wall clock: never earlier, which would overwrite data.
+
+    Args:
+        base_ns: nanoseconds UTC at plant time 0, or None.
+        wall_ns: the wall clock.
+    """
+
+    def __init__(self, base_ns: int | None, wall_ns: Callable[[], int] = time.time_ns) -> None:
+        self._base_ns = base_ns
+        self._fixed = base_ns is not None
+        self._wall_ns = wall_ns
+        self._last_s = 0.0
+        self._late_max_ns = LATE_MAX_NS
+
+    def restart(self) -> None:
+        """Note a restart: plant time stood still until the next tick, which is now."""
+        self._late_max_ns = 0
+
+    def tick(self, plant_time_s: float) -> int:
+        """The time of a tick that was just received."""
+        if not self._fixed:
+            wanted_ns = self._wall_ns() - round(plant_time_s * NS_PER_S)
+            if self._base_ns is None or plant_time_s < self._last_s or wanted_ns - self._base_ns > self._late_max_ns:
+                self._base_ns = wanted_ns
+            self._last_s, self._late_max_ns = plant_time_s, LATE_MAX_NS
+        return self.at_ns(plant_time_s)
+
+    def at_ns(self, plant_time_s: float) -> int:
+        """The time of an event; before the first tick this is the current time."""
+        return self._wall_ns() if self._base_ns is None else self._base_ns + round(plant_time_s * NS_PER_S)
+
+
+class InfluxSink:
+    """Passes ticks and events to InfluxDB's store; for the loop's thread only.
+
+    Events of one tick share its time: each is shifted by its number in the journal, in nanoseconds, so that they stay
+    distinct and in order.
+
+    Raises:
+        ConfigInvalidError: a file that `[influxdb]` names cannot be used.
+        StoreFailedError: the spool cannot be used.
+        NotPermittedError: the operating system forbids it.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        data_dir: Path,
+        *,
+        plant: str,
+        run: str,
+        state: DurableState,
+        space: DiskSpace | None,
+        real_time: bool = True,
+    ) -> None:
+        from metrics.store.influx import InfluxStore  # noqa: PLC0415 - see the top of this module
+        from metrics.store.spool import Pace  # noqa: PLC0415 - the same
+        from metrics.store.virtual_run import VirtualRunStore  # noqa: PLC0415 - the same
+
+        settings = config.influxdb
+        self._state, self._gravity_critical = state, config.gravity.critical
+        self._clusters: dict[str, str] = {}  # of each node
+        base_ns = None if settings.base_time is None else utc_ns(settings.base_time)
+        ends_now = base_ns is None and not real_time
+        self._anchor = Anchor(0 if ends_now else base_ns)
+        self.store = (VirtualRunStore if ends_now else InfluxStore)(
+            target(config),
+            data_dir / DIRECTORY,
+            plant=plant,
+            run=run,
+            cluster_of=lambda node: self._clusters.get(node, ""),
+            spool_bytes_max=settings.spool_mib * BYTES_A_MIB,
+            pace=Pace(batch_points=settings.batch_points, linger_s=settings.linger_s),
+            space=space,
+        )
+
+    def tick(self, observation: Observation, assessment: Assessment, points: Mapping[str, float]) -> None:
+        """Send one tick: `points` unchanged, and every node with |g|, all signals and its status."""
+        at_ns = self._anchor.tick(observation.plant_time_s)
+        self.store.write(Point(series, at_ns, value) for series, value in points.items())
+        node_view = view_nodes(assessment)
+        if node_view is None or observation.signals is None:
+            return
+        topology = node_view.topology
+        clusters = zip(topology.nodes, topology.cluster_of.tolist(), strict=True)
+        self._clusters.update((node, topology.clusters[cluster]) for node, cluster in clusters)
+        signals = {"gravity": node_view.reading.known_gravity().tolist()}
+        signals |= {name: getattr(observation.signals, name).tolist() for name in SIGNAL_NAMES}
+        node_statuses = statuses(node_view, self._state, self._gravity_critical).tolist()
+        self.store.write_nodes(signals, topology.nodes, (STATUSES[code] for code in node_statuses), at_ns)
+
+    def event(self, recorded: Recorded) -> None:
+        """Send an event that is durable."""
+        event = recorded.event
+        if event.kind is EventKind.RESTARTED:
+            self._anchor.restart()
+        self.store.write_event(
+            kind=event.kind.value,
+            state=self._state.phase.value,
+            text=printable(sentence(event)),  # VictoriaMetrics accepts no text with a line break
+            seq=recorded.seq,
+            at_ns=self._anchor.at_ns(event.at_s) + recorded.seq % _SEQ_NS_MAX,
+        )
