@@ -22,6 +22,7 @@ from numpy.typing import NDArray
 from metrics.anomaly.detector import Detector, DetectorScores
 from metrics.anomaly.watch import Anomaly, AnomalyWatch, IncidentDetector, Recomputation
 from metrics.averages import gap_weight
+from metrics.findings import Findings
 from metrics.gravity import node_comparison as gravity
 from metrics.gravity.common_drift import CommonDrift
 from metrics.gravity.node_comparison import DISAGREEMENT_MAX, FieldReading, SensorCrossCheck
@@ -84,6 +85,11 @@ class Assessment:
     held: NDArray[np.bool_] | None = None
     replaced: frozenset[str] = frozenset()
     drifting: NDArray[np.bool_] | None = None
+
+    @property
+    def findings(self) -> Findings | None:
+        """What the governor is told about the nodes; None for a plant without nodes."""
+        return self.reading
 
     def unhealthy(self) -> tuple[str, ...]:
         """Names of the KPIs that are persistently outside a limit."""

@@ -14,9 +14,10 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from metrics.findings import Unjudged
 from metrics.fleet import evidence
 from metrics.fleet.evidence import Bools, Indices
-from metrics.gravity.node_comparison import GRAVITY_CRITICAL, FieldReading, NodeFigure, SharedFault, Unjudged, in_both
+from metrics.gravity.node_comparison import GRAVITY_CRITICAL, FieldReading, NodeFigure, SharedFault, in_both
 from metrics.number_text import percent
 from metrics.observation import FleetSignals, Floats, PerNode, RequestCounts, Topology
 

@@ -23,12 +23,12 @@ Source: docs/model.md section 3.
 import math
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from enum import StrEnum
 
 import numpy as np
 from numpy.typing import NDArray
 
 from metrics.averages import gap_weight, median
+from metrics.findings import Check, Finding, Findings, Unjudged, Verdict
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import (
     BalancerNote,
@@ -66,19 +66,6 @@ SHORTFALL_MAX = 3.0  # cap of the CUSUM, so that it falls soon after a node has 
 _TINY = float(np.finfo(np.float64).tiny)  # keeps 0/0 at 0 where a node has no peers
 
 COMPONENTS = ("h", "q", "k")
-
-
-class Unjudged(StrEnum):
-    """Why a node has no evidence, if the reason is known."""
-
-    OUT = "out"  # of service, so it gets no requests
-    LEAVING = "leaving"  # its health check has begun to fail
-    STARTING = "starting"
-    NO_REQUESTS = "no_requests"
-    NO_ANSWERS = "no_answers"  # while its peers go on answering requests
-    ONLY_SERVER = "only_server"  # of its service, without peers
-    FEW_REQUESTS = "few_requests"
-    NO_DATA = "no_data"
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,7 +145,7 @@ NO_NODES = Topology((), (), np.zeros(0, np.int32))
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class FieldReading:
+class FieldReading(Findings):
     """The field at one tick.
 
     Attributes:
@@ -202,6 +189,19 @@ class FieldReading:
     signals: FleetSignals = NO_FLEET
     topology: Topology = NO_NODES
     requests_of: Floats = field(default_factory=lambda: np.zeros((2, 1, 0)))
+
+    def finding(self, node: int, critical: float, /) -> Finding:
+        """The finding of the node at this index; its signal is the largest component of g."""
+        if self.unseen()[node]:
+            return Finding(verdict=Verdict.NO_DATA, no_data=self.unjudged(node), text=self.reason(node) or "")
+        gravity, parts = float(self.gravity[node]), self.parts(node)
+        return Finding(
+            verdict=Verdict.SUSPECT if gravity > critical else Verdict.HEALTHY,
+            score=gravity,
+            signal=max(parts, key=lambda name: abs(parts[name]), default=""),
+            test=Check.GRAVITY,
+            text=self.reason(node) or "",
+        )
 
     def unseen(self) -> Bools:
         """bool[N], nodes without enough evidence: their |g| shows neither health nor a fault."""

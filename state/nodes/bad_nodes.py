@@ -14,10 +14,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 
 import numpy as np
 from numpy.typing import NDArray
 
+from metrics.findings import Excuse, Finding, Findings, Verdict
 from metrics.gravity.node_comparison import NO_FLEET, SILENT_TICKS, FieldReading, in_both
 from metrics.observation import Floats, Topology
 from state.governor_inputs import Draft, NodeView, known
@@ -257,6 +259,8 @@ class BadNodeDetector:
         self.storm: tuple[int, int] | None = None
         self.assessed_nodes = np.zeros(0, dtype=np.bool_)
         self.drifting = np.zeros(0, dtype=np.bool_)
+        self._findings: Findings | None = None
+        self._bad_since_s: dict[str, float] = {}  # plant time, by node
         self._drift_ticks = 0
         self._may_be_queued: Bools | np.bool_ = np.False_
         self._usual = UsualGravity(policy, 0)
@@ -266,6 +270,7 @@ class BadNodeDetector:
         view: NodeView | None,
         maintained: frozenset[str] = frozenset(),
         *,
+        now_s: float = 0.0,
         doubted: bool = False,
         extra_ticks: int = 0,
         drifting: Bools | None = None,
@@ -275,11 +280,13 @@ class BadNodeDetector:
         Args:
             view: the nodes in this tick; None if the plant shows none.
             maintained: nodes under maintenance, whose evidence does not count.
+            now_s: the plant time of the tick.
             doubted: whether something else makes the whole tick suspect.
             extra_ticks: extra ticks before a node is confirmed that began to look bad in a suspect tick.
             drifting: bool[N], nodes that are at most out of phase in a drift of all; None without a drift.
         """
         self.storm, self.assessed_nodes, self._may_be_queued = None, np.zeros(0, dtype=np.bool_), np.False_
+        self._findings = None if view is None else view.reading
         if view is None:
             return
         if not self._topology.same_as(view.topology):
@@ -308,6 +315,7 @@ class BadNodeDetector:
         if suspect is not None:
             unconfirmed = (self.nodes.bad >= 0) & (self.nodes.bad < self._policy.confirm_ticks)
             self.nodes.delay_confirmation(self.looking_bad & suspect & unconfirmed, extra_ticks)
+        self._note_beginnings(now_s)
         if view.held is not None:
             # Evidence from before a node is restored by hand does not count.
             self.nodes.restart(np.flatnonzero(view.held))
@@ -331,6 +339,20 @@ class BadNodeDetector:
     def confirmed(self) -> NDArray[np.bool_]:
         """bool[N], nodes that have looked bad for long enough, isolated ones among them."""
         return self.nodes.confirmed(self._policy.confirm_ticks) & ~self._may_be_queued & ~self.awaiting_healing()
+
+    def finding(self, index: int) -> Finding:
+        """The finding of the node at this index in the latest tick; a suspect one is bad once it is confirmed."""
+        if self._findings is None:
+            return Finding(verdict=Verdict.NO_DATA)
+        finding = self._findings.finding(index, self._policy.gravity_critical)
+        if finding.verdict is not Verdict.SUSPECT:
+            return finding
+        return replace(
+            finding,
+            verdict=Verdict.BAD if self.confirmed()[index] else Verdict.SUSPECT,
+            since_s=self._bad_since_s.get(self._topology.nodes[index]),
+            excuse=Excuse.DRIFT if self.awaiting_healing()[index] else finding.excuse,
+        )
 
     def awaiting_healing(self) -> NDArray[np.bool_]:
         """bool[N], drifting nodes that are not confirmed yet, since a trial of the couplings may bring them back."""
@@ -375,6 +397,12 @@ class BadNodeDetector:
         """Reset the counters of a cluster's nodes, except those with |g| above `keep_above`."""
         resettable = ~(view.reading.gravity > keep_above)
         self.nodes.restart(np.flatnonzero(resettable & (view.topology.cluster_of == cluster)))
+
+    def _note_beginnings(self, now_s: float) -> None:
+        """Note since when each node has looked bad; a tick without evidence is no break."""
+        nodes, since_s = self._topology.nodes, self._bad_since_s
+        looks_bad = (self.looking_bad | self.nodes.bad.astype(np.bool_)).nonzero()[0].tolist()
+        self._bad_since_s = {nodes[index]: since_s.get(nodes[index], now_s) for index in looks_bad}
 
     def _update_topology(self, view: NodeView) -> None:
         """Adapt to a change of membership: remaining nodes keep their counters, new ones start at 0.

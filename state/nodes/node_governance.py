@@ -244,6 +244,7 @@ class NodeGovernance:
         self._detector.count(
             self._view,
             maintained if self._view is None else maintained | self._view.reading.signals.reduced,
+            now_s=assessment.plant_time_s,
             doubted=assessment.sensors_doubted,
             extra_ticks=self.doubts.extra_ticks(self.evidence.tick_s),
             drifting=assessment.drifting,
