@@ -4,7 +4,7 @@ import argparse
 import sys
 
 from controller.commands import parser as cli
-from controller.commands.run import remove_report_if_refused
+from controller.commands.run import add_log_option, remove_report_if_refused
 from controller.fleet.balancer_flags import BALANCER_FLAGS
 
 CHECKS = (
@@ -33,6 +33,7 @@ def add_commands(commands: cli.Commands) -> None:
     skip = "skip a check, may be repeated: %(choices)s"
     cli.add_argument(doctor, "--skip CHECK", skip, action="append", choices=CHECKS, default=[])
     cli.add_balancer_options(doctor, "check the servers behind this balancer, such as {}; may be repeated")
+    add_log_option(doctor)
     cli.add_options(doctor, "--data-dir", *cli.API_OPTIONS)
 
     _add_backtest(commands)

@@ -144,14 +144,25 @@ def add_plant_options(parser: argparse.ArgumentParser) -> argparse._ArgumentGrou
     cli.add_argument(qecs, "--seed N", "seed of the simulated cluster (default 0)")
     cli.add_argument(parser, "--interval SECONDS", "time between two measurements (default 1)")
     cli.add_balancer_options(parser)
+    add_log_option(parser)
     return qecs
 
 
+def add_log_option(parser: argparse.ArgumentParser) -> None:
+    """Add the flag that names an access log to follow."""
+    text = """judge servers by the balancer's access log: a file or a quoted pattern, a syslog socket to listen on
+    (unix:PATH, udp:HOST:PORT), or an ingress controller (pods:NAMESPACE/SELECTOR); may be repeated"""
+    cli.add_argument(parser, "--log SOURCE", text, action="append")
+
+
 def balancer_overrides(options: argparse.Namespace) -> dict[str, dict[str, object]]:
-    """The settings for the flags that name balancers; empty if none was given."""
+    """The settings for the flags that name balancers and their logs; empty if none was given."""
+    fleet: dict[str, object] = {}
     for kind, addresses in cli.balancers_in(options).items():
-        return {"plant": {"kind": "fleet"}, "fleet": {"actuator": partial(_actuator, kind, addresses)}}
-    return {}
+        fleet.setdefault("actuator", partial(_actuator, kind, addresses))
+    if sources := getattr(options, "log", None):
+        fleet["log"] = {"sources": sources}
+    return {"plant": {"kind": "fleet"}, "fleet": fleet} if fleet else {}
 
 
 def _actuator(kind: str, addresses: Sequence[str], settings: Mapping[str, Any]) -> dict[str, object]:

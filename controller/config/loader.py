@@ -178,7 +178,7 @@ FILE_BYTES_MAX = 1_000_000  # more than any configuration needs; a wrong path mu
 _WITHOUT_INFLUENCE = frozenset(
     {"log", "store", "journal", "influxdb", "prometheus", "notify", "api"}
     | {"plant.url", "plant.recording", "plant.recording_as", "plant.token_file"}
-    | {"plant.user", "plant.password_file", "plant.headers"}
+    | {"plant.user", "plant.password_file", "plant.headers", "fleet.log"}
 )
 _UNSET_BEFORE = frozenset({"services", "fleet.service"})  # if unset, they do not change the fingerprint
 
@@ -596,7 +596,8 @@ def _order(config: Config) -> Problems:
 
 
 def _fleet(config: Config) -> Problems:
-    needs_signal = config.plant.kind == "fleet" and (config.plant.url is not None or not config.fleet.has_counters)
+    needs_prometheus = config.plant.url is not None or not config.fleet.counts_at_balancer
+    needs_signal = config.plant.kind == "fleet" and needs_prometheus
     return fleet_problems(config.fleet, needs_signal=needs_signal)
 
 
@@ -622,7 +623,7 @@ def _services(config: Config) -> Problems:
 def _plant(config: Config) -> Problems:
     plant = config.plant
     example = {"http": "http://127.0.0.1:8080", "fleet": "http://127.0.0.1:9090"}.get(plant.kind)
-    only_balancer = plant.kind == "fleet" and not config.fleet.signals and config.fleet.has_counters
+    only_balancer = plant.kind == "fleet" and not config.fleet.signals and config.fleet.counts_at_balancer
     if example is not None and plant.url is None and not only_balancer:
         yield "plant.url", f'is needed with plant.kind = "{plant.kind}", e.g. {example}'
     if plant.user is not None and plant.token_file is not None:

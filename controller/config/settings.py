@@ -151,7 +151,7 @@ class ServiceFleet(_Limits):
     def applied_to(self, fleet: FleetSettings) -> FleetSettings:
         """The settings of a fleet with these instead of the common ones."""
         # A balancer's own counters have a signal of this name, which needs no selectors.
-        built_in = {"slow": SignalSettings()} if fleet.has_counters and "slow" in self.signals else {}
+        built_in = {"slow": SignalSettings()} if fleet.counts_at_balancer and "slow" in self.signals else {}
         signals = {
             name: merged(SignalSettings, signal, [self.signals[name]] if name in self.signals else [])
             for name, signal in (built_in | fleet.signals).items()
@@ -537,7 +537,7 @@ class Config(Section):
 
     @model_validator(mode="after")
     def _follow_counters(self) -> Self:
-        if self.plant.kind == "fleet" and self.fleet.has_counters and self.schedule.interval_s > 1.0:
+        if self.plant.kind == "fleet" and self.fleet.counts_at_balancer and self.schedule.interval_s > 1.0:
             object.__setattr__(self, "schedule", self.schedule.model_copy(update={"interval_s": 1.0}))
         return self
 
@@ -593,7 +593,7 @@ class Config(Section):
             return CATALOGUE
         missing = {ERROR_RATIO, SLOW_RATIO} - self.fleet.kpis
         kpis = {name: kpi for name, kpi in FLEET_CATALOGUE.items() if name not in missing}
-        return kpis | {SLOW_RATIO: SLOW_TIME} if self.fleet.has_counters and SLOW_RATIO in missing else kpis
+        return kpis | {SLOW_RATIO: SLOW_TIME} if self.fleet.counts_at_balancer and SLOW_RATIO in missing else kpis
 
     def catalogue(self) -> Mapping[str, Kpi]:
         """The KPIs of the plant, with the configured limits."""

@@ -11,6 +11,7 @@ from enum import Enum
 from pydantic import Field
 
 from controller.fleet.balancers.settings import ActuatorSettings, balancer_problems
+from controller.fleet.live_log.settings import AccessLogSettings
 from controller.fleet.promql import parse_selector
 from controller.system.settings_section import Section, number
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
@@ -177,6 +178,7 @@ class FleetSettings(Section):
     )
     signals: dict[str, SignalSettings] = Field(default_factory=dict, description="A table for each signal.")
     load: LoadSettings = Field(default=LoadSettings(), description="A separate table.")
+    log: AccessLogSettings = Field(default=AccessLogSettings(), description="A separate table.")
     actuator: ActuatorSettings = Field(default=ActuatorSettings(), description="A separate table.")
 
     @property
@@ -186,9 +188,20 @@ class FleetSettings(Section):
         return balancer is not None and balancer.uses_counters
 
     @property
+    def has_log(self) -> bool:
+        """Whether an access log is followed: a configured one, or those that the balancer names."""
+        balancer = self.actuator.balancer
+        return bool(self.log.sources) or (balancer is not None and balancer.has_log)
+
+    @property
+    def counts_at_balancer(self) -> bool:
+        """Whether the balancer's counters or its log show each server's requests, second by second."""
+        return self.has_counters or self.has_log
+
+    @property
     def kpis(self) -> set[str]:
         """The KPIs that the signals measure."""
-        own = {ERROR_RATIO} if self.has_counters else set()
+        own = {ERROR_RATIO} if self.counts_at_balancer else set()
         return own | {signal.kind.kpi for signal in self.signals.values() if signal.kind and signal.kind.kpi}
 
     @property
@@ -203,7 +216,8 @@ def fleet_problems(fleet: FleetSettings, *, needs_signal: bool) -> Iterator[tupl
     if needs_signal and not fleet.signals:
         text = "needs a signal: add [fleet.signals.errors] with `bad` and `of`; `iace init` proposes some"
         counters = ". Or remove plant.url, and only the balancer's own counters are used"
-        yield "fleet.signals", text + (counters if fleet.has_counters else "")
+        log = ". Or remove plant.url, and only the access log is used"
+        yield "fleet.signals", text + (counters if fleet.has_counters else log if fleet.has_log else "")
     for key, labels in (("node", fleet.node), ("service", fleet.service), ("group", fleet.group)):
         wrong = [label for label in labels if not _LABEL.fullmatch(label)]
         if wrong:
@@ -218,4 +232,9 @@ def fleet_problems(fleet: FleetSettings, *, needs_signal: bool) -> Iterator[tupl
             yield f"fleet.signals.{name}{key}", problem
     if fleet.load.gauge is not None:
         yield from _selector_problems("fleet.load.gauge", fleet.load.gauge)
+    for key, problem in fleet.log.problems():
+        yield f"fleet.log.{key}", problem
+    if fleet.log.sources and fleet.actuator.balancer is None:
+        flags = "name it in [fleet.actuator], or with a flag such as --haproxy"
+        yield "fleet.log.sources", f"needs the balancer that writes it: {flags}. `iace backtest --from FILE` needs none"
     yield from balancer_problems(fleet.actuator)

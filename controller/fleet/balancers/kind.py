@@ -85,6 +85,18 @@ class Member:
     is_disposable: bool = False  # another server replaces it, and it is deleted when its isolation ends
     # Where and what it runs, by the names in `common_causes.Attribute`.
     attributes: Mapping[str, str] = field(default_factory=dict, hash=False)
+    other_addresses: tuple[str, ...] = ()  # "IP:port" of each address of its host name, as an access log has them
+    # The balancer chooses by a hash, a cookie or response times, so a healthy server may get no requests for a while.
+    keeps_clients: bool = False
+    weight: float = 1.0  # as configured, if the balancer tells
+
+
+@dataclass(frozen=True, slots=True)
+class AccessLog:
+    """An access log of a balancer."""
+
+    source: str  # as in `fleet.log.sources`
+    format: str = ""  # as in `fleet.log.format`
 
 
 @dataclass(frozen=True, slots=True)
@@ -334,6 +346,7 @@ class BalancerKind(Section):
     kind: ClassVar[str]
     service_term: ClassVar[str] = "backend"  # what its users call a service
     has_counters: ClassVar[bool] = False  # whether such a balancer counts requests, so that no Prometheus is needed
+    has_log: ClassVar[bool] = False  # the same if IACE finds its access logs, see `access_logs`
 
     def problems(self) -> Iterator[tuple[str, str]]:
         """Yield the name of each setting that is missing or contradicts another one, with the remedy."""
@@ -364,6 +377,10 @@ class BalancerKind(Section):
     def check_counters(self, deadline_s: float) -> str:
         """Say for `iace doctor` which servers these counters cover; errors as for `check_access`."""
         raise NotImplementedError
+
+    def access_logs(self) -> Sequence[AccessLog]:
+        """The logs that name its servers, for `has_log`; `ConfigInvalidError` with the remedy if there is none."""
+        return ()
 
     def make_lease_keeper(self) -> LeaseKeeper | None:
         """Create the lease that excludes a second controller, if possible; errors as for `make_actuator`."""

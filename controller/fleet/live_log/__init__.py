@@ -1,0 +1,1 @@
+"""Follows the access logs of balancers while they are written, as evidence of their servers."""

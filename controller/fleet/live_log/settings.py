@@ -1,0 +1,88 @@
+"""Defines the table [fleet.log], and reads the notation of a log's source.
+
+Every command that reads the configuration imports this module, so it does without numpy.
+"""
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from enum import Enum
+
+from pydantic import Field
+
+from controller.system.settings_section import Section
+
+PORT_MAX = 65_535
+_HOST_AND_PORT = re.compile(r"(?:\[(?P<ipv6>[0-9A-Fa-f:.]+)\]|(?P<host>[^\s:/\[\]]+)):(?P<port>[0-9]{1,5})")
+_NAMESPACE = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
+_OTHER_SCHEME = re.compile(r"(syslog|tcp|https?|journald?):")
+_NOTATIONS = "a file or pattern, unix:PATH, udp:HOST:PORT or pods:NAMESPACE/SELECTOR"
+
+
+class SourceKind(Enum):
+    """How the lines of a log reach IACE."""
+
+    FILES = "file"
+    UNIX = "unix"
+    UDP = "udp"
+    PODS = "pods"
+
+
+@dataclass(frozen=True, slots=True)
+class LogSource:
+    """Where the lines of a log come from."""
+
+    kind: SourceKind
+    place: str  # the pattern of the files, the path of the socket, the host, or the namespace
+    port: int = 0  # with UDP
+    selector: str = ""  # of the pods
+
+
+def parse_source(text: str) -> LogSource:
+    """Read an entry of `fleet.log.sources`; raises `ValueError` with what was expected."""
+    scheme, colon, rest = text.partition(":")
+    if not text.strip() or text == "-" or "\0" in text or _OTHER_SCHEME.match(text):
+        raise ValueError(f"expected {_NOTATIONS}, got {text!r}")
+    if colon and scheme == SourceKind.UNIX.value:
+        if not rest:
+            raise ValueError(f"expected the path of a socket, such as unix:/run/iace/log.sock, got {text!r}")
+        return LogSource(SourceKind.UNIX, rest)
+    if colon and scheme == SourceKind.UDP.value:
+        match = _HOST_AND_PORT.fullmatch(rest.removeprefix("//"))
+        if match is None or not 0 < int(match["port"]) <= PORT_MAX:
+            raise ValueError(f"expected both a host and a port to listen on, as in udp:127.0.0.1:5140, got {text!r}")
+        return LogSource(SourceKind.UDP, match["ipv6"] or match["host"], port=int(match["port"]))
+    if colon and scheme == SourceKind.PODS.value:
+        namespace, _, selector = rest.partition("/")
+        if not _NAMESPACE.fullmatch(namespace) or not selector.strip():
+            example = "pods:ingress-nginx/app.kubernetes.io/component=controller"
+            raise ValueError(f"expected a namespace and a selector, as in {example}, got {text!r}")
+        return LogSource(SourceKind.PODS, namespace, selector=selector)
+    return LogSource(SourceKind.FILES, text)
+
+
+class AccessLogSettings(Section):
+    """The balancer's access log as [live evidence](live-logs.md), so that no Prometheus is needed."""
+
+    sources: tuple[str, ...] = Field(
+        default=(),
+        strict=False,
+        description="Where the lines come from: a file or a pattern of files; a syslog socket on which IACE listens, "
+        "`unix:PATH` or `udp:HOST:PORT`; or the pods of an ingress controller, `pods:NAMESPACE/SELECTOR`.",
+    )
+    format: str = Field(
+        default="", description="The name of the format, or the text of nginx' `log_format`. Not set: recognised."
+    )
+    container: str = Field(
+        default="", description="With `pods:`, the container that writes the log. Not set: the pod's default one."
+    )
+
+    def problems(self) -> Iterator[tuple[str, str]]:
+        """Yield the name of each invalid setting, with the remedy."""
+        for text in self.sources:
+            try:
+                parse_source(text)
+            except ValueError as error:
+                yield "sources", str(error)
+        if len(set(self.sources)) < len(self.sources):
+            yield "sources", "contains a source twice, so its requests would count twice: remove one"
