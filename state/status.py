@@ -1,0 +1,115 @@
+"""Defines the status of servers and services: what the governor has decided about them, and why.
+
+`Governor.status` returns it. The terminal, the API, metrics and messages only translate it. It is volatile, so the
+journal does not store it. All times are plant seconds.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from metrics.findings import Finding
+from metrics.gravity.node_comparison import SharedFault
+from metrics.observation import NodeId, ServiceId
+from state.action import Refusal
+from state.journal.records import Actor
+
+
+class ServerState(StrEnum):
+    """Where a server is on its way out of service and back."""
+
+    HEALTHY = "healthy"  # it has a status only because of past offences, an exemption or a request for approval
+    NO_DATA = "no_data"  # in service, and not judged
+    SUSPECT = "suspect"  # in service; it looks bad, which is not confirmed yet
+    BAD = "bad"  # in service, and confirmed to be bad; it may have begun to recover
+    ISOLATING = "isolating"  # its drain is not verified yet
+    ISOLATED = "isolated"
+    REDUCED = "reduced"  # it keeps a share of its requests, by a lower weight
+    PROBATION = "probation"  # readmitted; `finding` says whether it looks bad again
+    OUT_ELSEWHERE = "out_elsewhere"  # drained by others, or its health check fails
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerStatus:
+    """A server that is not simply healthy.
+
+    Attributes:
+        server, service: their names.
+        state: its state.
+        finding: its evidence in the latest tick.
+        since_s: when it took that state; None if that is unknown.
+        by: who isolated it last, the policy or an operator; None if it has no record of an isolation.
+        refusal: what keeps it in its state now; None if nothing does. For a server that is isolated or reduced, it
+            forbids the return. For a bad one it forbids the isolation. For one that is suspect or on probation it is
+            what would forbid the isolation if a fault were confirmed now.
+        blocked_by: the latest safety guard that has refused to isolate it, as the journal has it; None if none has.
+        earliest_return_s: the end of its back-off or of an operator's isolation; None if it is in service with its full
+            weight, or if only an operator can readmit it.
+        until_s: the time limit of its isolation, which is renewed while it is bad; None if it is not isolated.
+        weight_share: the share of its usual requests that it keeps; None unless it is reduced.
+        offences: recent isolations by the policy.
+        is_flapping: whether it was isolated so often that only an operator can readmit it.
+    """
+
+    server: NodeId
+    service: ServiceId
+    state: ServerState
+    finding: Finding
+    since_s: float | None = None
+    by: Actor | None = None
+    refusal: Refusal | None = None
+    blocked_by: str | None = None
+    earliest_return_s: float | None = None
+    until_s: float | None = None
+    weight_share: float | None = None
+    offences: int = 0
+    is_flapping: bool = False
+
+
+class ServiceState(StrEnum):
+    """The problem of a service as a whole; if it has several, the first of these."""
+
+    OUTAGE = "outage"  # most of its servers fail
+    RELEASE_FAILING = "release_failing"  # its newest servers fail
+    BAD_GROUP = "bad_group"  # a group is confirmed to be bad as a whole
+    STORM = "storm"  # so many servers look bad that none is confirmed
+    HEALTHY = "healthy"  # as a whole; single servers may be bad
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServiceStatus:
+    """A service as a whole.
+
+    Attributes:
+        service: its name.
+        state: its most specific problem.
+        since_s: when the first of its bad groups began to look bad; None without one.
+        refusal: what forbids every isolation in it now, such as a pause or its mode; None if nothing does.
+        outage, release: the servers that fail together, if most do, or the newest; else None.
+        bad_groups: its groups that are confirmed to be bad as a whole, each with the refusal to isolate it, if any.
+        in_storm: its servers that look bad and are not confirmed because too many do, the worst first.
+    """
+
+    service: ServiceId
+    state: ServiceState
+    since_s: float | None = None
+    refusal: Refusal | None = None
+    outage: SharedFault | None = None
+    release: SharedFault | None = None
+    bad_groups: Mapping[str, Refusal | None] = field(default_factory=dict)
+    in_storm: tuple[NodeId, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """All servers and services after the governor's latest step; empty before the first tick.
+
+    Attributes:
+        servers: those that are not simply healthy.
+        services: all of them, in the order of the topology.
+        stopped_by: the guards that forbid every new action now, such as a pause or a dry run, in the order of guards.
+    """
+
+    servers: Mapping[NodeId, ServerStatus] = field(default_factory=dict)
+    services: Mapping[ServiceId, ServiceStatus] = field(default_factory=dict)
+    stopped_by: tuple[str, ...] = ()
