@@ -1,0 +1,145 @@
+"""What is read from an access log: blocks of requests as columns, their names, and the count of lines.
+
+Nothing here holds personal data, except `Requests.client`, which must not be stored, and the lines behind
+`Requests.proof`, which come out masked.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from enum import IntEnum
+from typing import NamedTuple, Self
+
+import numpy as np
+from numpy.typing import NDArray
+
+NO_SERVER = -1
+
+
+class Outcome(IntEnum):
+    """How a request, or one try of it, ended."""
+
+    ANSWERED = 0  # the server answered, with any status
+    FAILED = 1  # the server gave no valid answer: no connection, a reset or a timeout. The status is a 5xx
+    ABANDONED = 2  # the client gave up before the answer. The status is 499, the duration a lower bound
+    REFUSED = 3  # the balancer answered with a 5xx, and tried no server
+    LOCAL = 4  # the balancer answered by itself, without an error of its own: a file, a redirect, a denial
+
+
+class Server(NamedTuple):
+    """A server as the log names it, such as web1 or 10.0.0.1:80; `service` is an index into `Names.services`."""
+
+    service: int
+    name: str
+
+
+class Route(NamedTuple):
+    """A kind of request: the method, and the path without identifiers and query. Either may be empty."""
+
+    method: str
+    path: str
+
+    def __str__(self) -> str:
+        return f"{self.method} {self.path}".strip()
+
+
+@dataclass(slots=True)
+class Names:
+    """What the indices in `Requests` stand for. The lists only grow, up to a limit, and all texts are printable."""
+
+    services: list[str] = field(default_factory=list)  # "" if the log names none
+    servers: list[Server] = field(default_factory=list)
+    routes: list[Route] = field(default_factory=list)
+
+
+@dataclass(frozen=True, slots=True)
+class Requests:
+    """A row for each try of a request. Rows and blocks are only roughly in the order of time.
+
+    A request that was tried again has a row for each try, and all but the last are `is_retried`. So the rows without
+    that mark are what users got, and the rows with a server are what servers did.
+    """
+
+    names: Names  # shared by all blocks of one parser
+    end_s: NDArray[np.float64]  # Unix time; some logs have only whole seconds
+    service: NDArray[np.int32]  # index into `names.services`
+    server: NDArray[np.int32]  # index into `names.servers`, or NO_SERVER
+    route: NDArray[np.int32]  # index into `names.routes`
+    status: NDArray[np.int16]  # the server's if it answered, else the balancer's; 0 if the log has none
+    duration_ms: NDArray[np.float64]  # the server's time if the log has it, else the whole request's; NaN if unknown
+    outcome: NDArray[np.uint8]  # values of `Outcome`
+    is_retried: NDArray[np.bool_]
+    client: NDArray[np.uint64]  # a hash of the address, with a key that ends with the process; 0 if unknown
+    line: NDArray[np.int64]  # the argument of `masked_line`
+    masked_line: Callable[[int], str]  # keeps the block's text in memory
+
+    def __len__(self) -> int:
+        return len(self.end_s)
+
+    def proof(self, row: int) -> str:
+        """The line of the log behind a row, without personal data and control characters; takes about 50 µs."""
+        return self.masked_line(int(self.line[row]))
+
+    def take(self, rows: NDArray[np.bool_] | NDArray[np.intp]) -> Self:
+        """Some of the rows, by a mask or by indices."""
+        return replace(self, **{name: getattr(self, name)[rows] for name in COLUMNS})
+
+
+COLUMNS = {
+    "end_s": np.float64,
+    "service": np.int32,
+    "server": np.int32,
+    "route": np.int32,
+    "status": np.int16,
+    "duration_ms": np.float64,
+    "outcome": np.uint8,
+    "is_retried": np.bool_,
+    "client": np.uint64,
+    "line": np.int64,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Format:
+    """A format that was found in a log.
+
+    Attributes:
+        name: its key in formats.toml, such as "haproxy".
+        title: for people, such as "HAProxy".
+        names_servers: if not, every row has NO_SERVER, and is ANSWERED or ABANDONED.
+        has_durations: whether it has any duration.
+        remedy: if it lacks servers or durations, a sentence on what to do, which leads to `lines_to_add`.
+        lines_to_add: lines for the balancer's configuration.
+    """
+
+    name: str
+    title: str
+    names_servers: bool
+    has_durations: bool
+    remedy: str = ""
+    lines_to_add: tuple[str, ...] = ()
+
+
+class UnreadLine(NamedTuple):
+    """A line in no known format: its file ("" for a stream), its number there, and its masked text."""
+
+    source: str
+    number: int
+    text: str
+
+
+@dataclass(slots=True)
+class LineCounts:
+    """What became of the lines so far. Each line that is not blank is in one of the four counts."""
+
+    read: int = 0
+    duplicates: int = 0  # requests that a mesh logged on both sides
+    ignored: int = 0  # known to be no requests, such as a header or "Server web1 is DOWN"
+    unread: int = 0
+    unread_samples: list[UnreadLine] = field(default_factory=list)  # the first few
+    formats: dict[Format, int] = field(default_factory=dict)  # with the number of lines
+    notes: list[str] = field(default_factory=list)  # sentences on what was assumed or left out
+
+    @property
+    def total(self) -> int:
+        """All lines that are not blank."""
+        return self.read + self.duplicates + self.ignored + self.unread
