@@ -20,11 +20,17 @@ for package in ("controller.loop", "controller.loop.plants", "state.nodes"):
 MOVED = {old: new for old, new in former_names.moved().items() if new}
 
 
+def _is_own_name(module, name):
+    return not name.startswith("_") and not isinstance(vars(module)[name], ModuleType)
+
+
 def test_what_has_moved_is_found_by_its_old_path():
     """Every old path in the table returns the object at its new path, with a deprecation warning."""
     for old, new in MOVED.items():
         if isinstance(module := resolve_name(new), ModuleType):  # one name in it is enough
-            public = next(name for name in vars(module) if not name.startswith("_"))
+            public = next((name for name in vars(module) if _is_own_name(module, name)), None)
+            if public is None:  # a package that only holds modules
+                continue
             old, new = f"{old}.{public}", f"{new}.{public}"  # noqa: PLW2901 - the same for both kinds
         module, _, name = old.rpartition(".")
         with pytest.warns(DeprecationWarning, match="has moved") as warnings_raised:
