@@ -11,6 +11,7 @@ used connection. The caller says which requests are repeatable, and interprets t
 """
 
 import http.client
+import os
 import select
 import socket
 import ssl
@@ -18,7 +19,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future
-from contextlib import closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from dataclasses import dataclass
 from typing import TypeVar
 
@@ -64,6 +65,43 @@ class StatusError(Exception):
     def __init__(self, answer: Answer) -> None:
         self.answer = answer
         super().__init__(f"status {answer.status}")
+
+
+class Stream:
+    """The body of an answer that goes on, over a connection of its own."""
+
+    def __init__(
+        self,
+        connection: http.client.HTTPConnection,
+        response: http.client.HTTPResponse,
+        explained: Callable[[], AbstractContextManager[None]],
+    ) -> None:
+        self._connection, self._response, self._explained = connection, response, explained
+        # A descriptor of its own, which another thread can use while the reading one closes the connection.
+        self._socket = socket.socket(fileno=os.dup(response.fileno())) if not response.isclosed() else None
+        self._lock = threading.Lock()
+
+    def read(self) -> bytes:
+        """The next bytes as soon as there are any; none at the end or after a silence. Raises `NoAnswerError`."""
+        try:
+            return self._response.read1(_LINE_MAX_BYTES)
+        except TimeoutError:
+            return b""
+        except (OSError, http.client.HTTPException, ValueError):
+            with self._explained():
+                raise
+
+    def interrupt(self) -> None:
+        """End a `read` of another thread."""
+        with self._lock, suppress(OSError):
+            if self._socket is not None:
+                self._socket.shutdown(socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        """Close the connection."""
+        with self._lock:
+            for part in filter(None, (self._socket, self._response, self._connection)):
+                part.close()
 
 
 class Transport:
@@ -151,19 +189,29 @@ class Transport:
         The answer must start within `deadline_s` seconds, and each line must arrive within `silence_s`, or else
         `NoAnswerError` is raised; `StatusError` if the status is not 200.
         """
-        request_ = f"GET {self._endpoint.url}{route}"
+        connection, response = self._open(route, deadline_s, silence_s, headers)
+        with closing(connection), response, self._explained(f"GET {self._endpoint.url}{route}", silence_s):
+            while line := response.readline(_LINE_MAX_BYTES):
+                yield line
+
+    def stream(self, route: str, *, deadline_s: float, silence_s: float, headers: Mapping[str, str]) -> Stream:
+        """Start a GET whose answer is read in parts, and ends after `silence_s` without any; errors as for `lines`."""
+        connection, response = self._open(route, deadline_s, silence_s, headers)
+        return Stream(connection, response, lambda: self._explained(f"GET {self._endpoint.url}{route}", silence_s))
+
+    def _open(
+        self, route: str, deadline_s: float, silence_s: float, headers: Mapping[str, str]
+    ) -> tuple[http.client.HTTPConnection, http.client.HTTPResponse]:
+        """Send a GET over a separate connection, and wait for the start of its answer."""
 
         def checked(response: http.client.HTTPResponse) -> http.client.HTTPResponse:
             if response.status != http.client.OK:
                 raise StatusError(self._answer(response))
             return response
 
-        with self._explained(request_, deadline_s):
+        with self._explained(f"GET {self._endpoint.url}{route}", deadline_s):
             connection, request = self._connect(), self._request("GET", route, None, headers)
-            response = _ask(connection, request, checked, time.monotonic() + deadline_s, silence_s)
-        with closing(connection), response, self._explained(request_, silence_s):
-            while line := response.readline(_LINE_MAX_BYTES):
-                yield line
+            return connection, _ask(connection, request, checked, time.monotonic() + deadline_s, silence_s)
 
     def close(self) -> None:
         """Close the connection; a later request opens a new one."""

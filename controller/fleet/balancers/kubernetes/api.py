@@ -32,7 +32,7 @@ from urllib.parse import quote, urlencode
 from controller.fleet.balancers.kubernetes import KubernetesKind
 from controller.system.documents import DocumentError, LimitError, load_json, load_yaml, read_file
 from controller.system.endpoint import checked_token, parse_endpoint
-from controller.system.http_client import Answer, Transport
+from controller.system.http_client import Answer, StatusError, Stream, Transport
 from controller.system.processes import run_program
 from metrics.errors import ConfigInvalidError, PlantError, PlantRefusedError, PlantUnavailableError
 
@@ -134,6 +134,17 @@ class KubernetesApi:
         """Create an object, or raise `ConflictError` if the name exists already."""
         self._change("POST", self._route(resource), document, ends_s)
 
+    def log(self, pod: str, query: Mapping[str, str], deadline_s: float, silence_s: float) -> Stream:
+        """Start to read the log of a pod, which ends after `silence_s` without a line."""
+        route = f"{self._route('pods')}/{quote(pod, safe='')}/log?{urlencode(query)}"
+        headers = {"Accept": "application/json, */*", **self._authorization(time.monotonic() + deadline_s)}
+        try:
+            return self._transport.stream(route, deadline_s=deadline_s, silence_s=silence_s, headers=headers)
+        except StatusError as error:
+            request = f"to read the log of {pod}"
+            self._read(error.answer, request, lambda _: None)  # raises the error with the server's reason
+            raise self._error(error.answer.status, "", request) from error
+
     def may(self, verb: str, resource: str, ends_s: float) -> bool:
         """Whether we have this permission in the namespace; changes nothing."""
         attributes = {"namespace": self.namespace, "verb": verb, "group": _GROUPS[resource], "resource": resource}
@@ -180,16 +191,20 @@ class KubernetesApi:
         repeatable: bool = True,
     ) -> Answer:
         headers = {} if content_type is None else {"Content-Type": content_type}
-        try:  # the token is read for each request, because it is renewed on disk
-            if (token := self._credentials().bearer(ends_s)) is not None:
-                headers["Authorization"] = f"Bearer {checked_token(token)}"
-        except (OSError, UnicodeDecodeError, ConfigInvalidError) as error:
-            reason = "; ".join(error.problems) if isinstance(error, ConfigInvalidError) else error
-            raise PlantUnavailableError(f"the token of {self.source} cannot be used: {reason}") from error
+        headers |= self._authorization(ends_s)
         data, deadline_s = None if body is None else json.dumps(body).encode(), max(0.0, ends_s - time.monotonic())
         return self._transport.request(
             method, route, deadline_s=deadline_s, body=data, repeatable=repeatable, headers=headers
         )
+
+    def _authorization(self, ends_s: float) -> dict[str, str]:
+        """The header with the token, which is read for each request, because it is renewed on disk."""
+        try:
+            token = self._credentials().bearer(ends_s)
+            return {} if token is None else {"Authorization": f"Bearer {checked_token(token)}"}
+        except (OSError, UnicodeDecodeError, ConfigInvalidError) as error:
+            reason = "; ".join(error.problems) if isinstance(error, ConfigInvalidError) else error
+            raise PlantUnavailableError(f"the token of {self.source} cannot be used: {reason}") from error
 
     def _read(self, answer: Answer, request: str, read: Callable[[Document], _T]) -> _T:
         """Interpret a successful answer; `request` describes the request, such as "to list the pods"."""

@@ -1,0 +1,181 @@
+"""Follows the logs of an ingress controller's pods through the Kubernetes API.
+
+One thread lists the pods, and one for each pod reads its log. The kubelet puts its time before every line. After a
+broken connection the log is requested from the second of the last line, and the lines up to that one are skipped.
+"""
+
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from dataclasses import replace
+from datetime import datetime
+from typing import NamedTuple
+
+from controller.fleet.balancers.kubernetes.api import Document, KubernetesApi
+from controller.fleet.live_log.follower import Follower, LineQueue, LogProblem, NewLines, whole_lines
+from controller.system.http_client import Stream
+from metrics.errors import PlantError, PlantRefusedError
+
+LIST_EVERY_S = 5.0
+RETRY_S = 1.0
+DEADLINE_S = 10.0
+SILENCE_S = 15.0  # after which a log is requested again: a connection may be dead, or left behind by a rotation
+RESUMED_LINES_MAX = 50_000  # older ones are too late to count
+PODS_MAX = 200
+_DEFAULT_CONTAINER = "kubectl.kubernetes.io/default-container"
+_ALLOW = "Allow IACE to list these pods and to get pods/log; the Helm chart does with `ingress.namespace`"
+_CHECK = "Check the API server, and the kubelet of that pod"
+
+
+class _Container(NamedTuple):
+    pod: str
+    uid: str
+    name: str
+
+
+class PodLogs(Follower):
+    """The logs of the running pods that match a selector.
+
+    Args:
+        name: the source as configured.
+        api: of the pods' namespace; it is closed with this object.
+        selector: of the pods.
+        container: the one that writes the log; "" for each pod's default one.
+        earlier_lines: how many existing lines of each log come first.
+    """
+
+    def __init__(
+        self, name: str, api: KubernetesApi, selector: str, container: str = "", earlier_lines: int = 0
+    ) -> None:
+        self.name = name
+        self._api, self._selector, self._container, self._earlier_lines = api, selector, container, earlier_lines
+        self._queue = LineQueue()
+        self._readers: dict[_Container, _LogReader] = {}  # replaced as a whole, since two threads use it
+        self._problem: LogProblem | None = None
+        self._stop = threading.Event()
+        self._thread: threading.Thread | None = None
+
+    def read(self) -> NewLines:
+        """The lines of all pods since the last call, without the kubelet's times."""
+        if self._thread is None:
+            self._thread = threading.Thread(target=self._follow_pods, name="iace-log-pods", daemon=True)
+            self._thread.start()
+        lines = self._queue.take()
+        problems = [lines.problem, self._problem, *(reader.problem for reader in self._readers.values())]
+        return replace(lines, problem=next(filter(None, problems), None))
+
+    def close(self) -> None:
+        """End all connections."""
+        self._stop.set()
+        if self._thread is not None:
+            self._thread.join(RETRY_S)  # a request in progress ends by itself
+
+    def _follow_pods(self) -> None:
+        while not self._stop.is_set():
+            self._problem = self._update_readers()
+            self._stop.wait(LIST_EVERY_S)
+        for reader in self._readers.values():
+            reader.stop()
+        self._api.close()
+
+    def _update_readers(self) -> LogProblem | None:
+        """Read the logs of new pods, and no longer those of pods that are gone."""
+        try:
+            listed, _ = self._api.list(
+                "pods", self._containers, time.monotonic() + DEADLINE_S, labelSelector=self._selector
+            )
+        except PlantError as error:
+            return LogProblem(str(error), _ALLOW if isinstance(error, PlantRefusedError) else "Check the API server")
+        before = self._readers
+        self._readers = {
+            container: before.get(container) or _LogReader(self._api, container, self._queue, self._earlier_lines)
+            for container in listed[:PODS_MAX]
+        }
+        for container in before.keys() - self._readers.keys():
+            before[container].stop()
+        if len(listed) > PODS_MAX:
+            return LogProblem(f"{len(listed)} pods match, and IACE reads {PODS_MAX} at most", "Narrow the selector")
+        return None if listed else LogProblem("no running pod matches", "Correct the namespace and the selector")
+
+    def _containers(self, pods: Sequence[Document]) -> Iterator[_Container]:
+        for pod in pods:
+            metadata = pod["metadata"]
+            if pod.get("status", {}).get("phase") == "Running":
+                default = (metadata.get("annotations") or {}).get(_DEFAULT_CONTAINER)
+                name = self._container or default or pod["spec"]["containers"][0]["name"]
+                yield _Container(metadata["name"], metadata.get("uid", ""), name)
+
+
+class _LogReader:
+    """Reads the log of one container into a queue, in a thread of its own."""
+
+    def __init__(self, api: KubernetesApi, container: _Container, queue: LineQueue, earlier_lines: int) -> None:
+        self.problem: LogProblem | None = None
+        self._api, self._container, self._queue, self._earlier_lines = api, container, queue, earlier_lines
+        self._last_time = b""  # of the latest line, as the kubelet wrote it
+        self._last_count = 0  # lines with that time
+        self._stream: Stream | None = None
+        self._stop = threading.Event()
+        threading.Thread(target=self._run, name="iace-log-pod", daemon=True).start()
+
+    def stop(self) -> None:
+        """End the thread."""
+        self._stop.set()
+        if (stream := self._stream) is not None:
+            stream.interrupt()
+
+    def _run(self) -> None:
+        while not self._stop.is_set():
+            started_s = time.monotonic()
+            try:
+                self._read_until_end()
+            except (PlantError, ValueError) as error:
+                reason = str(error) if isinstance(error, PlantError) else "its lines lack the kubelet's times"
+                to_do = _ALLOW if isinstance(error, PlantRefusedError) else _CHECK
+                self.problem = LogProblem(f"the log of {self._container.pod} cannot be read: {reason}", to_do)
+                self._stop.wait(RETRY_S)
+            self._stop.wait(started_s + RETRY_S - time.monotonic())
+
+    def _read_until_end(self) -> None:
+        query = {"container": self._container.name, "follow": "true", "timestamps": "true"}
+        query["tailLines"] = str(RESUMED_LINES_MAX if self._last_time else self._earlier_lines)
+        resumed = _instant(self._last_time) if self._last_time else None
+        if resumed is not None:
+            query["sinceTime"] = resumed.second.isoformat()
+        with closing(self._api.log(self._container.pod, query, DEADLINE_S, SILENCE_S)) as self._stream:
+            self.problem, partial, repeated = None, b"", self._last_count
+            while not self._stop.is_set() and (data := self._stream.read()):
+                text, partial = whole_lines(partial + data)
+                lines = [line.partition(b" ") for line in text.split(b"\n")[:-1]]
+                first = 0
+                while resumed is not None and first < len(lines):
+                    instant = _instant(lines[first][0])
+                    if instant > resumed or (instant == resumed and repeated == 0):
+                        resumed = None
+                    else:
+                        first, repeated = first + 1, repeated - (instant == resumed)
+                self._keep(lines[first:])
+
+    def _keep(self, lines: Sequence[tuple[bytes, bytes, bytes]]) -> None:
+        """Queue lines, each divided at the space after its time."""
+        for written, _, _ in lines:
+            if written[10:11] == b"T" and written[:4].isdigit():  # the kubelet's own complaints have no time
+                self._last_count = self._last_count + 1 if written == self._last_time else 1
+                self._last_time = written
+        if lines:
+            self._queue.put(self._container.pod, b"\n".join([*(line for _, _, line in lines), b""]))
+
+
+class _Instant(NamedTuple):
+    second: datetime
+    nanoseconds: int
+
+
+def _instant(written: bytes) -> _Instant:
+    """Read a time of RFC 3339 with all its digits; raises `ValueError`."""
+    text = written.decode("ascii", "replace")
+    fraction = text[19:].removeprefix(".")
+    digits = fraction[: len(fraction) - len(fraction.lstrip("0123456789"))]
+    second = datetime.fromisoformat(text[:19] + (fraction[len(digits) :] or "Z"))
+    return _Instant(second, int(digits.ljust(9, "0")[:9]))
