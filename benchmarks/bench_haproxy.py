@@ -19,7 +19,7 @@ sys.path.append(str(Path(__file__).parents[1] / "tests" / "support"))
 
 from haproxy_server import HAProxyServer
 
-from controller.fleet.balancers.haproxy import GovernedBackends
+from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.haproxy.drain import HAProxy
 from controller.fleet.balancers.haproxy.variables import HAProxyLeaseKeeper
 from controller.fleet.balancers.kind import Mark

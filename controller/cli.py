@@ -24,11 +24,18 @@ from state.exit_codes import ExitCode, code_of
 # The commands by the module of `controller.commands` that adds them, in the order of the help.
 COMMANDS = {
     "preparation": ("init", "doctor", "backtest", "notify", "canary"),
-    "run": ("govern", "run", "config", "release", "haproxy"),
-    "daemon": (
-        *("status", "nodes", "clusters", "watch", "explain", "isolate", "restore", "exempt", "pause", "resume"),
-        *("step-down", "reload", "safe-mode", "approve", "deploy-started", "deploy-ended", "report", "proposals"),
+    "govern": ("govern",),
+    "run": ("run",),
+    "config": ("config",),
+    "release_flags": ("release",),
+    "haproxy": ("haproxy",),
+    "questions": ("status", "nodes", "clusters", "watch", "explain"),
+    "controls": (
+        *("isolate", "restore", "exempt", "pause", "resume", "step-down", "reload", "safe-mode", "approve"),
+        *("deploy-started", "deploy-ended"),
     ),
+    "report": ("report",),
+    "improvements": ("proposals",),
     "records": ("history", "journal", "diagram", "influxdb"),
     "admin": ("token", "mcp", "qecs", "simulate"),
     "parser": ("completion", "help", "man"),
@@ -75,7 +82,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         code = int(options.command(options))
         sys.stdout.flush()
     except RequestRefusedError as refusal:
-        from controller.commands.daemon import refused
+        from controller.commands.client import refused
 
         code = refused(options, refusal)
     except IaceError as error:

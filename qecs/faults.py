@@ -17,12 +17,13 @@ from typing import TYPE_CHECKING, Any, Self
 import numpy as np
 from numpy.typing import NDArray
 
-from qecs.dynamics import OFFERED_LOAD, Environment, Noise, Stream
+from qecs.environment import OFFERED_LOAD, Environment
 from qecs.errors import InvalidRequestError
+from qecs.noise import Noise, Stream
 from qecs.parameters import BOUNDS
 
 if TYPE_CHECKING:
-    from qecs.cluster import Membership
+    from qecs.membership import Membership
 
 
 # Defines the kinds of fault, with the targets and bounds that each allows.
@@ -120,7 +121,7 @@ CHANNELS: Mapping[str, tuple[float, float]] = {
     "omega_cluster": (0.0, 1.0),
     "w0": (-1.0, 1.0),
 }
-"""Values that a drift may move the environment to, by the names of `qecs.dynamics.Environment`."""
+"""Values that a drift may move the environment to, by the names of `qecs.environment.Environment`."""
 
 FLAPPING_PERIOD_TICKS = 20
 TICKS_MAX = 10**9

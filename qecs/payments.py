@@ -18,12 +18,13 @@ from typing import TYPE_CHECKING
 import numpy as np
 from numpy.typing import NDArray
 
-from qecs.dynamics import OFFERED_LOAD, Noise, Stream
+from qecs.environment import OFFERED_LOAD
+from qecs.noise import Noise, Stream
 from qecs.parameters import BURNED, EmissionInputs
 
 if TYPE_CHECKING:
-    from qecs.cluster import Participation
     from qecs.faults import Effects
+    from qecs.participation import Participation
 
 
 AMOUNT = 1000

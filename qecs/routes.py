@@ -25,9 +25,10 @@ from werkzeug.exceptions import HTTPException
 
 from qecs.errors import InvalidRequestError, QecsError
 from qecs.faults import Fault
-from qecs.host import ClusterHost, TickRecord, require_flag, require_keys, require_text
+from qecs.host import ClusterHost, TickRecord
 from qecs.parameters import BOUNDS, Parameters
 from qecs.transaction_commits import HTTP_STATUS
+from qecs.write_gate import require_flag, require_keys, require_text
 
 BODY_BYTES_MAX = 1024 * 1024
 COHERENCE_MIN = 0.90

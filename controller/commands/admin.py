@@ -10,7 +10,7 @@ import threading
 from typing import TYPE_CHECKING
 
 from controller.commands import parser as cli
-from controller.commands.daemon import client_of, show, token_of
+from controller.commands.client import client_of, show, token_of
 from controller.system.files import json_bytes, jsonable, write_atomically
 from metrics.errors import BadDataError, ConfigInvalidError, NotPermittedError, unwritable
 from state.exit_codes import ExitCode

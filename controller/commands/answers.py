@@ -16,7 +16,7 @@ from rich.padding import Padding
 from rich.table import Table
 
 from controller.commands import tables
-from controller.commands.daemon import SERVER_STATUSES
+from controller.commands.status_names import SERVER_STATUSES
 from controller.commands.tables import actor, line, number, plain, section, styled, when
 from controller.views.alerting.alerts import ALSO, advice, by_name, dated, lines, refusal
 from controller.views.api.client import ApiClient, ApiUnreachableError

@@ -22,7 +22,7 @@ from controller.backtest.rule_comparison import compare_rules
 from controller.backtest.rule_files import RuleFile, parse_rules, read_text
 from controller.backtest.rules import TrafficLog
 from controller.commands import parser as cli, proposal
-from controller.commands.run import balancer_overrides
+from controller.commands.plant_options import balancer_overrides
 from controller.commands.tables import progress_bar
 from controller.config import loader as configuration
 from controller.config.settings import Config

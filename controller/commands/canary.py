@@ -14,8 +14,8 @@ from typing import Any
 from controller.backtest.canary import LOOKS, Kind, Result, Verdict, is_final, judge
 from controller.backtest.canary_data import BalancerSource, Pattern, PrometheusSource, Selection, Source, of_file
 from controller.commands import parser as cli
+from controller.commands.plant_options import balancer_overrides
 from controller.commands.proposal import named_prometheus
-from controller.commands.run import balancer_overrides
 from controller.config import loader as configuration
 from controller.recordings.notation import parsed
 from controller.recordings.recording import EmptyRecordingError

@@ -4,7 +4,8 @@ import argparse
 import sys
 
 from controller.commands import parser as cli
-from controller.commands.run import add_log_option, remove_report_if_refused
+from controller.commands.plant_options import add_log_option
+from controller.commands.run import remove_report_if_refused
 from controller.fleet.balancer_flags import BALANCER_FLAGS
 
 CHECKS = (

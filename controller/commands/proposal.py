@@ -12,7 +12,8 @@ from dataclasses import dataclass, field
 
 from controller.commands import parser as cli
 from controller.commands.tables import progress_bar
-from controller.config.loader import load, parse_headers, plant_headers
+from controller.config.loader import load
+from controller.config.secrets import parse_headers, plant_headers
 from controller.config.settings import PAIR, SMALL, IsolationSettings
 from controller.fleet import discovery
 from controller.fleet.balancer_flags import BALANCER_FLAGS

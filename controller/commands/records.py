@@ -220,7 +220,7 @@ def _copy(options: argparse.Namespace) -> int:
     The target must not contain any events yet.
     """
     from controller.config.loader import load
-    from controller.loop.lifecycle.daemon_process import copy_to_database, copy_to_file
+    from controller.loop.lifecycle.journal_copy import copy_to_database, copy_to_file
 
     copy = copy_to_database if options.direction == "to-database" else copy_to_file
     source, target, count = copy(load(options.config), options.data_dir)

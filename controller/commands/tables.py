@@ -16,7 +16,7 @@ from rich.progress import Progress
 from rich.table import Table
 from rich.text import Text
 
-from controller.commands.daemon import SERVER_STATUSES
+from controller.commands.status_names import SERVER_STATUSES
 from controller.views.report.event_text import (
     by_hand,
     lines as proposal_lines,

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import cache
 
-from controller.config.loader import annotated
+from controller.config.service_texts import annotated
 from controller.config.settings import Config
 from metrics.assessment import Assessor
 from metrics.observation import ServiceId

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
 
 from pydantic import BaseModel, Field, SecretStr, create_model, model_validator
 
-from controller.fleet.settings import FleetSettings, SignalKind, SignalSettings
+from controller.fleet.settings import FleetSettings
+from controller.fleet.signal_settings import SignalKind, SignalSettings
 from controller.system.endpoint import Endpoint
 from controller.system.settings_section import Section, number as _number
 from controller.system.text import suggestion

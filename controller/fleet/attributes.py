@@ -14,9 +14,9 @@ from dataclasses import replace
 from controller.fleet import promql
 from controller.fleet.balancers.kind import Member
 from controller.fleet.missing_data import Scrape
-from controller.fleet.nodes import Labels, host_of
+from controller.fleet.nodes import host_of
 from controller.fleet.prometheus_client import Moment
-from controller.fleet.signal_kinds import LOOK_S
+from controller.fleet.signal_kinds import LOOK_S, Labels
 from metrics.errors import PlantError
 from metrics.fleet.common_causes import Attribute, Attributes
 from metrics.fleet.peers import fleet_of

@@ -19,7 +19,7 @@ import numpy as np
 
 from controller.fleet import promql
 from controller.fleet.balancers.kind import Backend
-from controller.fleet.balancers.kubernetes import NAMESPACE_OF
+from controller.fleet.balancers.kubernetes.pod_series import NAMESPACE_OF
 from controller.fleet.nodes import NodeIndex
 from controller.fleet.prometheus_client import NATIVE_HISTOGRAM, NODE_LABELS, Moment, Prometheus, scrape_interval_s
 from controller.fleet.promql import Selector, of_targets, parse_selector
@@ -33,7 +33,7 @@ from controller.fleet.request_labels import (
     STATUS_LABEL,
     is_grpc_status,
 )
-from controller.fleet.settings import SignalKind
+from controller.fleet.signal_settings import SignalKind
 from controller.fleet.survey import EXAMPLES
 from metrics.number_text import counted
 

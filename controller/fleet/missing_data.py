@@ -19,10 +19,10 @@ from typing import NamedTuple
 import numpy as np
 
 from controller.fleet import promql
-from controller.fleet.nodes import Labels, NodeIndex, NodeSeries
+from controller.fleet.nodes import NodeIndex, NodeSeries
 from controller.fleet.prometheus_client import Moment, Span, Table
 from controller.fleet.promql import parse_selector
-from controller.fleet.signal_kinds import TOO_FEW, Signal
+from controller.fleet.signal_kinds import TOO_FEW, Labels, Signal
 from controller.fleet.survey import Survey
 from metrics.errors import PlantError
 from metrics.fleet.evidence import NATS_MIN, Bools

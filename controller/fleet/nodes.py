@@ -22,11 +22,10 @@ from numpy.typing import NDArray
 
 from controller.fleet.balancers.kind import Member
 from controller.fleet.settings import FleetSettings
-from controller.fleet.signal_kinds import Signal
+from controller.fleet.signal_kinds import Labels, Signal
 from metrics.fleet.activity import ANSWER_S
 from metrics.observation import BalancerNote, Floats, NodeId, PerNode, RequestCounts, ServiceId, Topology
 
-Labels = Mapping[str, str]
 """The labels of a series, with their values."""
 
 NO_NODE = -1
@@ -224,7 +223,6 @@ _ALL_NODES = "all"
 
 Values = tuple[str, ...]
 GroupsOfNodes = tuple[Topology, NDArray[np.int32] | None]
-Placed = tuple[Signal, Sequence[Labels]]
 """A signal, with the labels of its series."""
 
 SettingsOf = Callable[[ServiceId], FleetSettings]
@@ -346,6 +344,10 @@ class Services:
         nodes = [self._index.names[position] for position in positions]
         pairs = zip(numbers.tolist(), nodes, strict=True)
         return list(dict.fromkeys((number, services[service_of[node]]) for number, node in pairs if node in service_of))
+
+    def slower_by_s(self, signal: Signal, service: ServiceId) -> float:
+        """The service's setting `slower_by_s` for a signal."""
+        return self.settings(service).signals[signal.name].slower_by_s
 
     def worse_by(self, signal: Signal, topology: Topology) -> PerNode:
         """By how much each node may be worse than its peers in a signal."""

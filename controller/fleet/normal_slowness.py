@@ -9,9 +9,9 @@ from typing import NamedTuple
 import numpy as np
 
 from controller.fleet import promql
-from controller.fleet.nodes import Labels, Services
+from controller.fleet.nodes import Services
 from controller.fleet.prometheus_client import Moment, Span
-from controller.fleet.signal_kinds import READ_EVERY_S, Slow, SlowBound
+from controller.fleet.signal_kinds import READ_EVERY_S, Labels, Slow, SlowBound
 from controller.fleet.survey import Restarts
 from metrics.errors import PlantError
 from metrics.fleet.activity import LONGEST_S, STARTS_MAX, STEP_S, longest_warm_up_s

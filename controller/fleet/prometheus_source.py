@@ -18,7 +18,7 @@ from controller.fleet import promql, quiet_services
 from controller.fleet.attributes import LabelAttributes
 from controller.fleet.balancers.kind import BalancerKind, Member
 from controller.fleet.missing_data import MissingDataFinder, Scrape, ServerNotes
-from controller.fleet.nodes import Admission, Labels, NodeIndex, NodeSeries, NodesOfSeries, Services, all_admitted
+from controller.fleet.nodes import Admission, NodeIndex, NodeSeries, NodesOfSeries, Services, all_admitted
 from controller.fleet.normal_slowness import ColdCaches, UsuallySlow, WarmUpTimes, only_slow_nodes
 from controller.fleet.other_statuses import with_other_statuses
 from controller.fleet.prometheus_client import Moment, Prometheus, Span, Table, TokenRefusedError, scrape_interval_s
@@ -26,7 +26,7 @@ from controller.fleet.prometheus_traffic import with_traffic
 from controller.fleet.quiet_services import QuietServices
 from controller.fleet.role_finder import RoleFinder
 from controller.fleet.settings import FleetSettings
-from controller.fleet.signal_kinds import READ_EVERY_S, RouteCube, Signal, Slow
+from controller.fleet.signal_kinds import READ_EVERY_S, Labels, RouteCube, Signal, Slow
 from controller.fleet.sources import EvidenceSource, Pace, observe
 from controller.fleet.survey import Restarts, Survey, falling_counters, survey
 from metrics.errors import NotPermittedError, PlantError, PlantUnavailableError
@@ -452,7 +452,8 @@ class RouteAnswers:
                 values[query, row_at[node], route, bucket] = 0.0
                 np.add.at(values, (query, row_at[node], route, bucket), self._values[tick, own])
                 cube = RouteCube(tuple(self._routes[at] for at in own_routes), self._buckets, values)
-                by_route.append(self._signal.read_routes(cube, nodes, services.settings(service)))
+                settings = services.settings(service).signals[self._signal.name]
+                by_route.append(self._signal.read_routes(cube, nodes, settings))
         counts = tuple(
             replace(total, by_route=(*total.by_route, *by_route)) if total.name == self._signal.name else total
             for total in signals.counts

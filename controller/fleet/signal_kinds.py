@@ -1,7 +1,7 @@
 """Defines the signals by which servers are compared: failed requests, slow requests, gauges, means and stalls.
 
 Each signal has a fixed order of queries to Prometheus; the answers come back as one row of nodes for each query. To add
-a kind, add it to `SignalKind` in `settings.py`, and a subclass of `Signal` here.
+a kind, add it to `SignalKind` in `signal_settings.py`, and a subclass of `Signal` here.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from itertools import pairwise
 from statistics import median_low
-from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeAlias
+from typing import Any, ClassVar, Protocol, Self, TypeAlias
 
 import numpy as np
 from numpy.typing import NDArray
@@ -22,13 +22,10 @@ from controller.fleet import promql
 from controller.fleet.prometheus_client import NATIVE_HISTOGRAM, Moment, Prometheus, Span
 from controller.fleet.promql import Selector, parse_selector
 from controller.fleet.request_labels import failed_calls
-from controller.fleet.settings import FleetSettings, SignalKind, SignalSettings
+from controller.fleet.signal_settings import SignalKind, SignalSettings
 from metrics.fleet.histograms import median_duration, slow_requests
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
-from metrics.observation import Floats, GaugeValues, RequestCounts, RouteCounts, Topology
-
-if TYPE_CHECKING:
-    from controller.fleet.nodes import Services
+from metrics.observation import Floats, GaugeValues, RequestCounts, RouteCounts, ServiceId, Topology
 
 LOOK_S = 300.0  # as long as Prometheus returns a series without new samples
 # Counters of requests that lack failed ones: Envoy does not count refused requests as sent, Triton only successes.
@@ -40,7 +37,8 @@ BUCKETS_ALONE = (
     "that these have before _bucket and _count"
 )
 
-Matched = Mapping[str, Sequence[Mapping[str, str]]]  # by selector, the labels of the series that it has matched
+Labels = Mapping[str, str]  # of a series
+Matched = Mapping[str, Sequence[Labels]]  # by selector, the labels of the series that it has matched
 
 _log = logging.getLogger(f"iace.{__name__}")
 
@@ -111,7 +109,7 @@ class Signal(Queried):
         """Whether it counts requests, and so shows how much work a node does."""
         return self.kind.kpi is not None
 
-    def at(self, span: Span, services: Services, prometheus: Prometheus, ends_s: float) -> Self:
+    def at(self, span: Span, services: ServiceLookup, prometheus: Prometheus, ends_s: float) -> Self:
         """Return the signal for queries at the times of `span`; raises `PlantError` like a query."""
         del span, services, prometheus, ends_s
         return self
@@ -136,10 +134,10 @@ class Signal(Queried):
         del windows_s
         return []
 
-    def read_routes(self, cube: RouteCube, nodes: NDArray[np.intp], fleet: FleetSettings) -> RouteCounts:
+    def read_routes(self, cube: RouteCube, nodes: NDArray[np.intp], settings: SignalSettings) -> RouteCounts:
         """Convert the answers to `route_queries` for one tick and service.
 
-        `nodes` are the indices of those in the cube, and `fleet` has the settings of their service.
+        `nodes` are the indices of those in the cube, and `settings` are those of the signal in their service.
         """
         raise NotImplementedError
 
@@ -154,6 +152,22 @@ class Signal(Queried):
             if histogram != self.measure and (series := moment.ask(f"count by (le) ({histogram})")[0].labels):
                 problem = f"{histogram} is {BUCKETS_ALONE if series[0].get('le') else NATIVE_HISTOGRAM}"
             yield f"{self.path}.{self.kind.keys[-1]}: {problem}"
+
+
+Placed = tuple[Signal, Sequence[Labels]]  # a signal and its series, restricted to the servers of a balancer
+
+
+class ServiceLookup(Protocol):
+    """What a signal needs to know about the services of a fleet."""
+
+    def series_labels(self, signal: Signal) -> tuple[str, ...]:
+        """The labels that identify services in the series of a signal."""
+
+    def of_series(self, series: Sequence[Labels], signal: Signal) -> list[tuple[int, ServiceId]]:
+        """All pairs of a series, by its index, and one of its services."""
+
+    def slower_by_s(self, signal: Signal, service: ServiceId) -> float:
+        """The service's setting `slower_by_s` for a signal."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,9 +202,9 @@ class Errors(Signal):
         counters = ((self.measure, ()), (self.bad, failed_calls(self.bad))) if self.route else ()
         return [promql.increase(own, window_s, labels, also) for own, also in counters for window_s in windows_s]
 
-    def read_routes(self, cube: RouteCube, nodes: NDArray[np.intp], fleet: FleetSettings) -> RouteCounts:
+    def read_routes(self, cube: RouteCube, nodes: NDArray[np.intp], settings: SignalSettings) -> RouteCounts:
         """Convert the answers to `route_queries` for one tick and service."""
-        del fleet
+        del settings
         total, bad = np.nan_to_num(cube.values[..., 0]).reshape(2, -1, *cube.values.shape[1:3])
         return RouteCounts(nodes, cube.routes, total, bad.clip(max=total), bad.clip(max=total))
 
@@ -349,7 +363,7 @@ class SlowBounds:
         self._young: Bounds = {}  # of the services that had no usual one at `_young_s`
         self._young_s = -math.inf
 
-    def at(self, signal: Slow, services: Services, span: Span, prometheus: Prometheus, ends_s: float) -> Bounds:
+    def at(self, signal: Slow, services: ServiceLookup, span: Span, prometheus: Prometheus, ends_s: float) -> Bounds:
         """The bounds for all times of `span`, which lie between two readings; raises `PlantError` like a query."""
         read_at_s = span.start_s // READ_EVERY_S * READ_EVERY_S
         if read_at_s != self._usual_s:
@@ -368,14 +382,14 @@ class SlowBounds:
             self._young_s = minute_s if self._usual or self._young else -math.inf
         return {**self._young, **self._usual} if self._young_s <= minute_s else self._usual
 
-    def _find(self, readings: Sequence[Reading], signal: Slow, services: Services) -> Bounds:
+    def _find(self, readings: Sequence[Reading], signal: Slow, services: ServiceLookup) -> Bounds:
         """The bounds of all services with enough requests."""
         are_mixed = any(is_mixed for _, is_mixed in readings)
         bounds: dict[str, SlowBound | str] = {}
         for service in sorted({service for reading, _ in readings for service in reading}):
             own = [reading.get(service, {}) for reading, _ in readings]
             if sum(counts.get(math.inf, 0.0) for counts in map(_counts, own)) >= REQUESTS_MIN:
-                slower_by_s = services.settings(service).signals[signal.name].slower_by_s
+                slower_by_s = services.slower_by_s(signal, service)
                 labels = {label for buckets in own for label in buckets if math.isfinite(float(label))}
                 bound = find_bound(own, slower_by_s, signal.unit_s)
                 if bound is not None and are_mixed:
@@ -409,7 +423,7 @@ class Slow(Signal):
         name = self.buckets.name.removesuffix("_bucket")
         return 0.001 if name.endswith(IN_MILLISECONDS) else 1.0
 
-    def at(self, span: Span, services: Services, prometheus: Prometheus, ends_s: float) -> Self:
+    def at(self, span: Span, services: ServiceLookup, prometheus: Prometheus, ends_s: float) -> Self:
         """Return the signal with the bounds for the times of `span`; raises `PlantError` like a query."""
         return replace(self, bounds=self.reader.at(self, services, span, prometheus, ends_s))
 
@@ -469,10 +483,10 @@ class Slow(Signal):
         """Return a query for all buckets in each window, by node and route."""
         return [promql.increase(self.buckets, window_s, (*self.node, *self.route, "le")) for window_s in windows_s]
 
-    def read_routes(self, cube: RouteCube, nodes: NDArray[np.intp], fleet: FleetSettings) -> RouteCounts:
+    def read_routes(self, cube: RouteCube, nodes: NDArray[np.intp], settings: SignalSettings) -> RouteCounts:
         """Convert the answers to `route_queries` for one tick and service."""
         bounds_s = np.array(cube.buckets) * self.unit_s
-        return slow_requests(nodes, cube.routes, cube.values, bounds_s, fleet.signals[self.name].slower_by_s)
+        return slow_requests(nodes, cube.routes, cube.values, bounds_s, settings.slower_by_s)
 
     def mismatches(self, matched: Matched, moment: Moment) -> Iterator[str]:
         """Describe the problems of its selectors, each with its remedy."""
@@ -484,7 +498,7 @@ class Slow(Signal):
         yield from Signal.mismatches(self, matched, moment)
 
 
-def _read_buckets(signal: Slow, services: Services, at_s: float, prometheus: Prometheus, ends_s: float) -> Reading:
+def _read_buckets(signal: Slow, services: ServiceLookup, at_s: float, prometheus: Prometheus, ends_s: float) -> Reading:
     """The requests of the ten minutes before a time.
 
     While some nodes have other buckets, as during an upgrade, each bucket counts for all nodes.

@@ -4,7 +4,9 @@ import ast
 import subprocess
 import sys
 from functools import cache
+from graphlib import CycleError, TopologicalSorter
 
+import grimp
 import pytest
 from repository import ROOT
 
@@ -17,7 +19,7 @@ HOMES = {
     "apprise": ("controller/views/alerting/apprise_process.py",),
     "argcomplete": ("controller/commands/parser.py",),
     "apscheduler": ("controller/system/scheduler.py",),
-    "flask": ("qecs/host.py", "qecs/routes.py", "controller/views/api/"),
+    "flask": ("controller/cluster/plants/embedded.py", "qecs/routes.py", "controller/views/api/"),
     "influxdb_client": ("metrics/store/influx.py",),
     "mcp": ("controller/views/agents/",),
     "PIL": ("controller/views/report/plots.py",),
@@ -74,6 +76,16 @@ def test_the_layers_hold(tmp_path):
     )
     assert result.returncode == 0, result.stdout + result.stderr
     assert "0 broken" in result.stdout
+
+
+def test_no_files_import_each_other():
+    """There is no circle of imports, not even of those for types or inside functions."""
+    graph = grimp.build_graph(*PACKAGES, cache_dir=None)
+    imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+    try:
+        TopologicalSorter(imports).prepare()
+    except CycleError as circle:
+        pytest.fail(f"{' imports '.join(reversed(circle.args[1]))}: move what they share into a file of its own")
 
 
 @pytest.mark.parametrize("library", HOMES)

@@ -5,7 +5,8 @@ import pytest
 from qecs.cluster import Cluster
 from qecs.errors import HeldError, InvalidRequestError, StaleEpochError
 from qecs.faults import Fault
-from qecs.host import ClusterHost, WriteGate
+from qecs.host import ClusterHost
+from qecs.write_gate import WriteGate
 
 DAEMON = {"holder": "a", "name": "iace govern on east-1", "epoch": 5, "ttl_s": 15.0}
 RUN = {"holder": "b", "name": "iace run on ci", "epoch": 6, "ttl_s": 15.0}

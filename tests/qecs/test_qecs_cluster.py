@@ -5,10 +5,11 @@ import numpy as np
 import pytest
 
 from qecs.chain import Ledger
-from qecs.cluster import Cluster, Membership
+from qecs.cluster import Cluster
 from qecs.errors import InvalidRequestError, UnknownTargetError
 from qecs.faults import Fault
 from qecs.kpis import WINDOW_TICKS
+from qecs.membership import Membership
 from qecs.parameters import Parameters
 
 COUNTS = ("arrivals", "commits", "retries", "shed", "invalid", "queue", "balance")

@@ -4,11 +4,14 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from qecs.cluster import Cluster, default_clusters
-from qecs.dynamics import SEED_MAX, Environment, Noise, limited_gains
+from qecs.cluster import Cluster
+from qecs.dynamics import limited_gains
+from qecs.environment import Environment
 from qecs.errors import InvalidRequestError, ScenarioError, UnknownTargetError
 from qecs.faults import Fault
 from qecs.kpis import WINDOW_TICKS, KpiTracker, Totals, objective
+from qecs.membership import default_clusters
+from qecs.noise import SEED_MAX, Noise
 from qecs.parameters import Parameters
 from qecs.payments import _poisson
 from qecs.scenario import PHASES, load_scenario, shipped

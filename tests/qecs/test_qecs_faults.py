@@ -5,7 +5,7 @@ import numpy as np
 import pytest
 
 from qecs.cluster import Cluster
-from qecs.dynamics import Environment
+from qecs.environment import Environment
 from qecs.errors import InvalidRequestError, UnknownTargetError
 from qecs.faults import RULES, Fault, FaultKind
 

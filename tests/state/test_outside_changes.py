@@ -13,7 +13,7 @@ from membership_stage import MembershipStage
 
 from controller.cluster.simulation.faults import SimClock
 from controller.fleet.balancers.kind import HeldByOthersError
-from controller.loop.loop import ActionExecutor
+from controller.loop.executor import ActionExecutor
 from metrics.observation import Capability, Topology
 from qecs.faults import FaultKind
 from state.action import Guard, Isolate, IsolateNode, Pause, Reply, Restore, RestoreNode, Resume

@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 from fleet_stack import FleetStack
 
-from controller.fleet.balancers.haproxy.stats import SAMPLES, total_duration_ms
+from controller.fleet.balancers.haproxy.durations import SAMPLES, total_duration_ms
 from controller.fleet.balancers.kind import Actuator, Member, ServerCounters
 from controller.fleet.nodes import Services
 from controller.fleet.settings import FleetSettings

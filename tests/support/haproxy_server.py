@@ -24,7 +24,7 @@ from relays import ask_socket
 from served import ServedHttp
 from waiting import until
 
-from controller.fleet.balancers.haproxy.stats import StatsSocket
+from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 
 LAST_REQUESTS_S = 5.0  # for which a reloaded HAProxy may finish its requests
 HANGING_S = 0.2  # for which the product really waits for a suspended HAProxy

@@ -16,7 +16,8 @@ from relays import ask_socket
 from served import Served
 from waiting import until
 
-from controller.fleet.balancers.haproxy import GovernedBackends, HAProxyKind
+from controller.fleet.balancers.backends import GovernedBackends
+from controller.fleet.balancers.haproxy import HAProxyKind
 from controller.fleet.balancers.haproxy.drain import HAProxy
 from controller.fleet.balancers.haproxy.variables import HAProxyLeaseKeeper
 

@@ -17,9 +17,10 @@ from controller.cluster.plants import wire
 from controller.cluster.plants.embedded import load_scenario
 from controller.config import loader
 from controller.fleet.balancers import command
+from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.envoy.admin import Admin
 from controller.fleet.balancers.envoy.drain import EndpointsFile
-from controller.fleet.balancers.haproxy import GovernedBackends, servers, stats
+from controller.fleet.balancers.haproxy import servers, stats
 from controller.fleet.balancers.kind import Mark, WeightNote
 from controller.fleet.balancers.traefik.drain import ServiceFile
 from controller.fleet.prometheus_client import FORMAT_ERRORS, Span, read_data, read_table

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from controller.fleet.balancers.haproxy.stats import SAMPLES, total_duration_ms
+from controller.fleet.balancers.haproxy.durations import SAMPLES, total_duration_ms
 from controller.fleet.balancers.kind import Actuator, Member, ServerCounters, Weight, WeightTable
 from metrics.observation import Activity, Count
 

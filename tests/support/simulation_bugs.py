@@ -15,9 +15,10 @@ import numpy as np
 import pytest
 from numpy.typing import NDArray
 
-from controller.cluster.simulation.network import Message
+from controller.cluster.simulation.messages import Message
 from controller.cluster.simulation.world import LightAssessor, LightWorld
-from controller.loop.loop import Loop, PlantTime
+from controller.loop.loop import Loop
+from controller.loop.plant_time import PlantTime
 from metrics.assessment import Assessment
 from metrics.observation import Observation
 from state.action import Action

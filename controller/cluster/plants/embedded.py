@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict
 from http import HTTPStatus
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 import numpy as np
 
@@ -29,6 +29,9 @@ from qecs.faults import Fault
 from qecs.host import ClusterHost
 from qecs.scenario import PlannedFault, Scenario
 from qecs.transaction_commits import HTTP_STATUS
+
+if TYPE_CHECKING:
+    from flask import Blueprint
 
 __all__ = ["PlannedFault", "Scenario"]
 
@@ -107,6 +110,12 @@ class EmbeddedPlant(Plant):
     def info(self) -> PlantInfo:
         """The plant's name and system; it has every capability."""
         return self._info
+
+    def routes(self) -> "Blueprint":
+        """Return the routes of the QECS API over this cluster, to be registered in any Flask application."""
+        from qecs.routes import qecs_blueprint  # noqa: PLC0415 - only served clusters need Flask
+
+        return qecs_blueprint(self.host)
 
     def connect(self, deadline_s: float) -> PlantInfo:
         """Do nothing: there is no server to connect to."""

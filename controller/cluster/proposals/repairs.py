@@ -13,9 +13,10 @@ from controller.cluster.proposals.expected_effects import Confidence, Estimate, 
 from controller.cluster.proposals.findings import Finding, Situation, span
 from controller.config.settings import Config
 from controller.system.doctor_findings import listed
+from controller.views.report.blocked import Blocked
 from controller.views.report.event_text import Vocabulary, changes, vocabulary
 from controller.views.report.run_record import Refused, RunRecord
-from controller.views.report.timeline import Blocked, Isolation, PlantCalendar, TrialSummary
+from controller.views.report.timeline import Isolation, PlantCalendar, TrialSummary
 from controller.views.telemetry.counters import heaviest
 from metrics.haru import tuning
 from metrics.number_text import counted, quantity

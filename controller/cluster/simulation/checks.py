@@ -9,13 +9,13 @@ import math
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import numpy as np
 
 from controller.cluster.simulation.evidence import EvidenceRecord, Intended, ObservedFacts, TickView, ViolatedError
 from controller.cluster.simulation.faults import SimClock
-from controller.cluster.simulation.network import Effect, Message
+from controller.cluster.simulation.messages import Effect, Message
 from metrics.gravity.node_comparison import DISAGREEMENT_MAX
 from metrics.haru.plant_model import Bias, Environment, predict
 from metrics.observation import PARAMETER_BOUNDS, Observation, Parameters
@@ -29,7 +29,10 @@ from state.nodes.isolation import IsolationPolicy
 from state.tuner import HealingPolicy
 
 if TYPE_CHECKING:
-    from controller.cluster.simulation.network import Core
+    from controller.cluster.simulation.full_world import FullWorld
+    from controller.cluster.simulation.world import LightWorld
+
+    Core: TypeAlias = LightWorld | FullWorld  # a plant without a network, which advances in time and executes requests
 
 LAG_MAX_S = 10.0
 SLACK_S = 1e-6

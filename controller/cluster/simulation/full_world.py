@@ -12,7 +12,7 @@ import numpy as np
 
 from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.cluster.simulation.faults import TICK_S, ActiveFaults, Fault, FaultKind, Schedule, share
-from controller.cluster.simulation.network import Effect, Message
+from controller.cluster.simulation.messages import Effect, Message
 from controller.system.clock import VirtualClock
 from metrics.observation import NodeId, NodeSignals, Observation, Parameters
 

@@ -7,55 +7,19 @@ all messages in transit.
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
-from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, NoReturn, TypeAlias
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, NoReturn
 
-import numpy as np
-from numpy.typing import NDArray
-
-from controller.cluster.simulation.faults import ActiveFaults, CrashedError, Fault, FaultKind, SimClock
+from controller.cluster.simulation.faults import ActiveFaults, CrashedError, FaultKind, SimClock
+from controller.cluster.simulation.messages import Message
 from controller.fleet.balancers.kind import HeldByOthersError
 from controller.loop.plants.plant import Plant, PlantInfo
 from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError
 from metrics.observation import NodeId, Observation, Parameters
 
 if TYPE_CHECKING:
-    from controller.cluster.simulation.checks import Oracle
-    from controller.cluster.simulation.full_world import FullWorld
-    from controller.cluster.simulation.world import LightWorld
-
-    Core: TypeAlias = LightWorld | FullWorld  # a plant without a network, which advances in time and executes requests
-
-
-# Defines the messages from the controller to the plant.
-
-
-@dataclass(frozen=True, slots=True)
-class Message:
-    """A request that changes the plant."""
-
-    action: str  # "isolate", "restore" or "apply"
-    key: str  # idempotency key
-    epoch: int  # epoch of the sender
-    node: NodeId = ""  # node to isolate or restore
-    ttl_s: float = 0.0  # time limit of an isolation
-    parameters: Parameters | None = None  # parameters to apply
-
-    @property
-    def content(self) -> tuple[object, ...]:
-        """The requested change, without sender and key."""
-        return self.action, self.node, self.ttl_s, self.parameters
-
-
-@dataclass(frozen=True, slots=True)
-class Effect:
-    """A request that the plant has executed."""
-
-    message: Message  # the request
-    changed: bool  # whether the plant's state changed (a new time limit for an isolation is no change)
-    restarts: int  # number of the plant's restarts before it, since keys and epochs do not survive one
-    epoch_before: int  # the highest epoch that the plant had seen before
+    from controller.cluster.simulation.checks import Core, Oracle
 
 
 DEADLINE_S = 2.0  # duration of a call without an answer
@@ -219,47 +183,3 @@ class Link(Plant):
     def _unanswered(self, reason: str) -> NoReturn:
         self._clock.advance_to(self._clock.now_s + DEADLINE_S)
         raise PlantUnavailableError(reason)
-
-
-# Simulates a fleet's load balancer, with operators who drain servers and health checks that fail.
-#
-# The balancer enforces no time limits. A drained server gets no requests, so there is no evidence about it. If an
-# operator drained a server, the controller's requests for it are refused, as the actuators of real balancers refuse
-# them. Operators end every drain of theirs after a while.
-
-
-class Balancer:
-    """The balancer's state, apart from the controller's own isolations.
-
-    Attributes:
-        held: nodes that operators have drained, with the true time at which they enable them again.
-    """
-
-    def __init__(self, faults: ActiveFaults) -> None:
-        self.held: dict[NodeId, float] = {}
-        self._down: dict[NodeId, float] = {}
-        self._faults = faults
-
-    def advance_to(self, now_s: float) -> None:
-        """End the operators' drains and the failed health checks that are due."""
-        for until_s in (self.held, self._down):
-            for node in [node for node, end_s in until_s.items() if end_s <= now_s]:
-                del until_s[node]
-
-    def fail_check(self, node: NodeId, fault: Fault) -> None:
-        """Let the node fail its health check from now on, for as long as the fault lasts."""
-        self._down[node] = max(fault.until_s, self._down.get(node, 0.0))
-
-    def enable(self, node: NodeId) -> None:
-        """Enable a node for the controller; its health check may fail then."""
-        for fault in self._faults.active(FaultKind.HEALTH_CHECK):
-            if fault.args["when"] == "let_in":
-                self.fail_check(node, fault)
-
-    def masks(
-        self, nodes: Sequence[NodeId], isolated: Container[NodeId]
-    ) -> tuple[NDArray[np.bool_], NDArray[np.bool_], NDArray[np.bool_]]:
-        """Which nodes serve, are admitted, and are drained by operators, as bool[N] each."""
-        held = np.array([node in self.held for node in nodes])
-        admitted = np.array([node not in isolated for node in nodes]) & ~held
-        return admitted & np.array([node not in self._down for node in nodes]), admitted, held

@@ -15,8 +15,11 @@ from controller.cluster.simulation.checks import Oracle
 from controller.cluster.simulation.evidence import TickView
 from controller.cluster.simulation.faults import ActiveFaults, FaultKind
 from controller.cluster.simulation.world import LightObservation
-from controller.loop.loop import ActionExecutor, Loop, PlantTime, Publisher, write_events
+from controller.loop.executor import ActionExecutor
+from controller.loop.loop import Loop, write_events
+from controller.loop.plant_time import PlantTime
 from controller.loop.plants.plant import Plant
+from controller.loop.publisher import Publisher
 from controller.system.clock import Clock
 from metrics.assessment import Assessment, Assessor
 from metrics.errors import PlantRefusedError, PlantUnavailableError, StoreFailedError

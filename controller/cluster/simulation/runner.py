@@ -34,7 +34,7 @@ from metrics.errors import StoreFailedError
 from state.action import Guard
 
 if TYPE_CHECKING:
-    from controller.cluster.simulation.network import Core
+    from controller.cluster.simulation.checks import Core
 
 HOUR_S = 3600.0
 RESTART_S = 300.0  # time after which a supervisor restarts a process that has ended

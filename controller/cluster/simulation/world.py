@@ -14,8 +14,9 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
+from controller.cluster.simulation.balancer import Balancer
 from controller.cluster.simulation.faults import TICK_S, ActiveFaults, Fault, FaultKind, Schedule, share, stream
-from controller.cluster.simulation.network import Balancer, Effect, Message
+from controller.cluster.simulation.messages import Effect, Message
 from controller.fleet.balancers.kind import HeldByOthersError
 from controller.loop.plants.plant import PlantInfo
 from metrics.assessment import Assessment

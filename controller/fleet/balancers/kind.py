@@ -26,8 +26,7 @@ from metrics.errors import PlantRefusedError
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from controller.fleet.nodes import Labels, Placed
-    from controller.fleet.signal_kinds import Signal
+    from controller.fleet.signal_kinds import Labels, Placed, Signal
     from controller.loop.leadership.plant_lease import LeaseKeeper
     from metrics.observation import Activity, BalancerNote, ServiceId
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -23,51 +23,50 @@ from typing import TYPE_CHECKING, Any
 
 from controller.cluster.proposals.builder import ProposalFailedError, write, written
 from controller.cluster.proposals.findings import GOVERN
-from controller.config.loader import DEFAULT_FILE, changed, fingerprint, fixed
+from controller.config.changes import changed, fixed
+from controller.config.loader import DEFAULT_FILE, fingerprint
 from controller.config.policies import assessor, retention
 from controller.config.settings import Config
 from controller.loop.leadership.journal_access import DirectoryLease
 from controller.loop.leadership.plant_lease import RENEW_S, PlantHeldError
 from controller.loop.lifecycle.daemon_queries import DaemonQueries
 from controller.loop.lifecycle.daemon_status import DaemonStatus
-from controller.loop.lifecycle.plant_connection import LOST, Job, PhaseRunner, PlantConnection, new_record
-from controller.loop.loop import Loop, PlantTime
+from controller.loop.lifecycle.plant_connection import LOST, Job, PhaseRunner, PlantConnection
+from controller.loop.lifecycle.resumption import CLOCK_NOTE, TRIM_TICKS, resumed_record, resumed_s, steady_clock
+from controller.loop.loop import Loop
 from controller.loop.phases import improvement
+from controller.loop.plant_time import PlantTime
 from controller.recordings.recording import Recording
-from controller.system.clock import PROCESS_STARTED_S, SteadyClock
+from controller.system.clock import PROCESS_STARTED_S
 from controller.system.data_dir import DAEMON, PROPOSALS, TELEMETRY
 from controller.system.processes import set_up_log
 from controller.views.alerting.notifications import Notifier
 from controller.views.api.telemetry import COMMAND_WAIT_S, BusyError, Commanded, FailedError, RequestError
 from controller.views.report import report_files
 from controller.views.report.progress import RunConsole
-from controller.views.report.run_record import Recorded, RunRecord
-from controller.views.report.timeline import RESTART_S, PlantCalendar
+from controller.views.report.run_record import Recorded
+from controller.views.report.timeline import RESTART_S
 from controller.views.telemetry.counters import TICK
 from metrics import errors
 from metrics.export.snapshot import ExportSnapshot
 from metrics.observation import Capability
 from metrics.store.sqlite import BYTES_A_MIB, DiskSpace, SqliteStore
-from metrics.store.writer import NS_PER_S
-from metrics.time_text import unix_time
 from state import governor_inputs as inputs
 from state.action import Command, Isolate, Propose, Reply, Restore
 from state.exit_codes import ExitCode
 from state.governor_inputs import Answer, Decision
-from state.journal.journal import Journal, Recovered, recover
+from state.journal.journal import Journal, recover
 from state.journal.records import NodeStatus
 from state.machine.event import Phase
 
 if TYPE_CHECKING:
-    from controller.loop.lifecycle.daemon_process import SharedLeadership
+    from controller.loop.lifecycle.shared_leadership import SharedLeadership
 
-TRIM_TICKS = 3600  # what reports look back on
 SNAPSHOT_EVENTS = 10_000
 METRICS_EVERY_S = 0.25
 VERIFIED_WAIT_S = 3.0  # with COMMAND_WAIT_S less than a client waits
 STOP_TIMEOUT_S = 0.5  # for calls to the plant during the shutdown
 UNDO_TIMEOUT_S = 1.5  # the same if changes of a test must be undone
-CLOCK_NOTE = "clock"
 NOTIFY_NOTE = "notifications"  # the problems that were notified
 WAITS_S = (1.0, 2.0, 5.0, 10.0, 30.0)  # after each failed attempt to connect; the plant's first tick resets them
 
@@ -115,10 +114,10 @@ class Daemon(DaemonQueries):
         recovered = recover(journal, daemon=True)
         self._snapshots = list(recovered.snapshots)
         store = SqliteStore(job.data_dir / DAEMON / TELEMETRY, retention(job.config), keep_log=True)
-        super().__init__(_new_record(job, journal, store), journal, job.data_dir / DAEMON)
+        super().__init__(resumed_record(job, journal, store), journal, job.data_dir / DAEMON)
         self._space = DiskSpace(self._directory, job.config.store.free_min_mib * BYTES_A_MIB)
-        self._steady = _steady_clock(journal)
-        self._time = PlantTime(_resumed_s(recovered, store, job.config.catalogue()), clock=self._steady.now_s)
+        self._steady = steady_clock(journal)
+        self._time = PlantTime(resumed_s(recovered, store, job.config.catalogue()), clock=self._steady.now_s)
         self.connection = PlantConnection(
             job,
             self._directory,
@@ -640,35 +639,3 @@ class Daemon(DaemonQueries):
         if len(self._snapshots) > kept_max:
             self._journal.forget_before(self._snapshots[-kept_max])
             del self._snapshots[:-kept_max]
-
-
-def _new_record(job: GovernJob, journal: Journal, store: SqliteStore) -> RunRecord:
-    latest = journal.entries(max(1, journal.tip.seq - TRIM_TICKS + 1))
-    events = [Recorded(entry.seq, entry.hash, entry.event, entry.wall_time) for entry in latest]
-    times = store.times_of_day()
-    dated = events if times else journal.entries()  # the telemetry of earlier versions is dated by the events alone
-    return new_record(
-        job.config,
-        journal.noted("run_name") or "govern",
-        dry_run=job.dry_run,
-        system="fleet" if job.config.plant.kind == "fleet" else "unknown",
-        events=events,
-        calendar=PlantCalendar(((item.event, item.wall_time) for item in dated), times),
-    )
-
-
-def _steady_clock(journal: Journal) -> SteadyClock:
-    """The wall clock, which never goes back, even across restarts; its last value is stored with the journal."""
-    least_s = 0.0
-    for last in journal.entries(max(1, journal.tip.seq)):
-        with suppress(ValueError):  # it is not hashed, so it may have been edited
-            least_s = unix_time(last.wall_time)
-    clock = SteadyClock(journal.noted(CLOCK_NOTE), least_s=least_s)
-    journal.note(CLOCK_NOTE, clock.note)
-    return clock
-
-
-def _resumed_s(recovered: Recovered, store: SqliteStore, kpis: Iterable[str]) -> float | None:
-    """The governor's time at which to continue: that of the last event or of the newest telemetry."""
-    newest = [sample.at_ns / NS_PER_S for name in kpis if (sample := store.latest(f"kpi.{name}")) is not None]
-    return max(newest if recovered.at_s is None else [recovered.at_s, *newest], default=None)

@@ -19,7 +19,7 @@ from typing import Any
 
 from controller.cluster.proposals.builder import DECIDED
 from controller.cluster.proposals.findings import MANUAL, RELOAD, TRIAL
-from controller.config.loader import annotation_problem
+from controller.config.service_texts import annotation_problem
 from controller.config.settings import Config, unused
 from controller.loop.lifecycle import daemon_status, node_status, overview, problems, shared_causes, term_status
 from controller.loop.lifecycle.daemon_status import DaemonStatus

@@ -21,13 +21,16 @@ from controller.config.loader import fingerprint
 from controller.config.policies import assessor, governor_settings
 from controller.config.settings import Config
 from controller.fleet import readmission_process
+from controller.loop.executor import ActionExecutor
 from controller.loop.leadership.plant_lease import PlantLease, describe_process, identify
 from controller.loop.lifecycle import cleanup
-from controller.loop.loop import ActionExecutor, Loop, PlantTime, ProcessedTick, Publisher, write_events
+from controller.loop.loop import Loop, ProcessedTick, write_events
 from controller.loop.phases.field_security import QECS, checks_of
 from controller.loop.phases.session import Session, Ticking
+from controller.loop.plant_time import PlantTime
 from controller.loop.plants.factory import make_lease_keeper, make_plant
 from controller.loop.plants.plant import BoundedPlant, MeteredPlant, Plant, PlantInfo, ReadOnlyPlant
+from controller.loop.publisher import Publisher
 from controller.system.clock import Clock, SystemClock, VirtualClock
 from controller.system.data_dir import settle_run
 from controller.views.report.progress import RunConsole
@@ -153,16 +156,16 @@ class PlantConnection:
         return MeteredPlant(plant, self.meter, self.clock)
 
     @property
-    def host(self) -> object | None:
+    def served_plant(self) -> EmbeddedPlant | None:
         """The cluster behind the embedded plant of a daemon, which other controllers can reach; else None."""
-        return self._adapter.host if self._is_daemon and isinstance(self._adapter, EmbeddedPlant) else None
+        return self._adapter if self._is_daemon and isinstance(self._adapter, EmbeddedPlant) else None
 
     @cached_property
     def lease(self) -> PlantLease:
         """This controller's lease on the plant; `ConfigInvalidError` if the settings are invalid."""
         config = self.job.config
         return PlantLease(
-            None if self.dry_run else make_lease_keeper(config, self.host),
+            None if self.dry_run else make_lease_keeper(config, self.served_plant and self.served_plant.host),
             identity=identify(self.job.data_dir),
             name=describe_process("iace govern" if self._is_daemon else "iace run"),
             monotonic_s=self.clock.monotonic_s,

@@ -6,7 +6,6 @@ error is an outcome like any other.
 If another controller holds the plant, a run only observes and judges it, unless it takes over.
 """
 
-import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -14,20 +13,20 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from controller.cluster.plants.embedded import PlannedFault, Scenario
 from controller.cluster.proposals.builder import clear
 from controller.config.policies import retention
 from controller.loop.leadership.journal_access import DirectoryLease
 from controller.loop.leadership.plant_lease import LEASE_S, RENEW_S, PlantHeldError
 from controller.loop.lifecycle.cleanup import Leftover, leftovers
+from controller.loop.lifecycle.driver import Driver
 from controller.loop.lifecycle.plant_connection import Job, PlantConnection, new_record, start_facts
+from controller.loop.lifecycle.scenario_faults import ScenarioFaults
 from controller.loop.loop import Loop
 from controller.loop.phases.field_security import checks_of
 from controller.loop.phases.improvement import final_facts, improvement, still_isolated, unseen_nodes
 from controller.loop.phases.session import Session, Ticking
-from controller.loop.plants.plant import Plant, PlantInfo
+from controller.loop.plants.plant import PlantInfo
 from controller.system import processes
-from controller.system.clock import Clock
 from controller.system.data_dir import JOURNAL, PROPOSALS, TELEMETRY, new_run, remove_old_runs, run_directory
 from controller.system.text import joined
 from controller.views.report import report_files
@@ -40,11 +39,10 @@ from metrics.export.snapshot import ExportSnapshot
 from metrics.observation import Capability
 from metrics.store.sqlite import BYTES_A_MIB, SqliteStore
 from state.exit_codes import ExitCode, Facts, Outcome, PhaseResult, PhaseVerdict, decide
-from state.governor_inputs import Ended, PhaseEnded, ProbeEnded, ProbeIntended, Started, WindowClosing, WindowEnded
+from state.governor_inputs import Ended, PhaseEnded, Started, WindowClosing, WindowEnded
 from state.journal.journal import Journal
 from state.machine.event import Phase
 
-SILENT_LOOKS = 3  # fewest observations without a tick before the run ends
 WINDOWS_MAX = 2.0  # deadline of a run on a slow plant, as a multiple of the governing window
 LEASE_ROUNDING_S = 1.5  # some balancers report the age of a lease in whole seconds
 WAKE_S = 0.2  # interval at which signals and the deadline are checked
@@ -75,172 +73,6 @@ def execute(job: Job, console: RunConsole, *, fail_on_isolation: bool = False) -
             closing(SqliteStore(directory / TELEMETRY, retention(job.config))) as store,
         ):
             return _Run(job, console, number, journal, store, left).finish(fail_on_isolation=fail_on_isolation)
-
-
-class Driver:
-    """Passes the loop's ticks to a lifecycle until that returns, fails or is stopped.
-
-    It can be stopped by a signal, by its wall-clock deadline, or by a plant that no longer answers. It checks only
-    between ticks, when every call to the plant has been answered.
-
-    Args:
-        clock: the machine's clock, also in virtual runs.
-        ticked: called with the duration of each tick, s.
-
-    Attributes:
-        ended: set when the run has ended.
-        error: what ended it, or will at the next tick.
-        signal: likewise.
-        overdue: whether the deadline has ended it.
-    """
-
-    def __init__(self, clock: Clock, ticked: Callable[[float], None]) -> None:
-        self.ended = threading.Event()
-        self.error: BaseException | None = None
-        self.signal: ExitCode | None = None
-        self.overdue = False
-        self._clock, self._ticked = clock, ticked
-
-    def stop(self, signal: ExitCode) -> None:
-        """End the run at the next tick, or before the first one."""
-        self.signal = signal
-
-    def begin(
-        self,
-        loop: Loop,
-        lifecycle: Ticking[None],
-        *,
-        unavailable_s: float,
-        deadline_s: float,
-        before_tick: Callable[[], None] = lambda: None,
-    ) -> None:
-        """Begin a lifecycle.
-
-        Args:
-            loop: makes the ticks.
-            lifecycle: the generator that receives them.
-            unavailable_s: how long the plant may go without a new tick.
-            deadline_s: wall time after which the run is stopped.
-            before_tick: called before the lifecycle receives a tick.
-        """
-        self._loop, self._lifecycle, self._before_tick = loop, lifecycle, before_tick
-        self._unavailable_s, self._silent_s = unavailable_s, 0.0  # `_silent_s` is the observed time without a tick
-        self._looked_s = self._clock.monotonic_s()
-        self._ends_s = self._looked_s + deadline_s
-        next(lifecycle)
-
-    @property
-    def stopping(self) -> bool:
-        """Whether the next tick ends the run, without a call to the plant."""
-        self.overdue = self._clock.monotonic_s() > self._ends_s
-        return self.overdue or self.signal is not None or self.error is not None
-
-    def run_to_end(self) -> None:
-        """Drive a virtual plant as fast as the processor allows."""
-        while not self.ended.is_set():
-            self.tick()
-
-    def tick(self) -> None:
-        """Run one tick; never raises, and does nothing after the end."""
-        if self.ended.is_set():
-            return
-        if self.stopping:
-            self.ended.set()
-            return
-        began_s = self._clock.monotonic_s()
-        try:
-            self._advance()
-            self._ticked(self._clock.monotonic_s() - began_s)
-        except StopIteration:
-            self.ended.set()
-        except BaseException as error:  # noqa: BLE001 - any error decides the exit code
-            self.error = error
-            self.ended.set()
-
-    def _advance(self) -> None:
-        silence = errors.PlantUnavailableError(f"there were no new measurements for {self._unavailable_s:g} s")
-        ticks = self._loop.tick()
-        while True:
-            # Only observing is retried: an error in the lifecycle ends the run.
-            try:
-                tick = next(ticks, None)
-            except errors.PlantUnavailableError as error:
-                silence, tick = error, None
-            except errors.RecordingEndedError as ended:
-                self._lifecycle.throw(ended)
-                return
-            if tick is None:
-                break
-            self._before_tick()
-            self._lifecycle.send(tick)
-            self._silent_s, self._looked_s = 0.0, self._clock.monotonic_s()  # this time does not count as silence
-        # End the run after several observations without a tick; a suspension of this machine counts only once.
-        now_s = self._clock.monotonic_s()
-        self._silent_s += min(now_s - self._looked_s, self._unavailable_s / SILENT_LOOKS)
-        self._looked_s = now_s
-        if self._silent_s > self._unavailable_s:
-            raise silence
-
-
-class ScenarioFaults:
-    """The faults of one scenario, injected at the planned ticks of each phase; without a scenario it does nothing.
-
-    They are injected into `plant` directly, also in a dry run: faults of a virtual plant are not actions of the
-    controller.
-    """
-
-    def __init__(self, session: Session, scenario: Scenario | None, plant: Plant) -> None:
-        self._session, self._plant = session, plant
-        self._planned = list(scenario.faults) if scenario is not None else []
-        self._injected: list[str] = []
-        self._phase, self._ticks = Phase.IDLE, 0
-
-    def begin(self, phase: Phase) -> None:
-        """Begin a phase."""
-        self._phase, self._ticks = phase, -1
-        self.tick()
-
-    def tick(self) -> None:
-        """Inject the faults that are planned for this tick."""
-        self._ticks += 1
-        for planned in [item for item in self._planned if item.phase == self._phase]:
-            if planned.after_ticks <= self._ticks:
-                self._planned.remove(planned)
-                self._inject(planned)
-
-    def end(self) -> None:
-        """End all active faults; if the plant refuses, the fault has ended already."""
-        for name in self._injected:
-            try:
-                self._plant.clear(name, key=self._key(name, "end"), epoch=self._epoch)
-                result = "ended"
-            except errors.PlantError as error:
-                result = f"not ended: {error}"
-            self._session.loop.submit(ProbeEnded(f"scenario/{name}", {"result": result}))
-        self._injected.clear()
-
-    def _inject(self, planned: PlannedFault) -> None:
-        name = str(planned.fault["id"])
-        self._session.loop.submit(ProbeIntended(f"scenario/{name}", {"clear": name}))
-        try:
-            try:
-                self._plant.inject(planned.fault, key=self._key(name, "begin"), epoch=self._epoch)
-            except errors.PlantRefusedError:  # a run that was killed may have left it
-                self._plant.clear(name, key=self._key(name, "clear"), epoch=self._epoch)
-                self._plant.inject(planned.fault, key=self._key(name, "again"), epoch=self._epoch)
-        except errors.PlantRefusedError as refused:
-            self._session.loop.submit(ProbeEnded(f"scenario/{name}", {"result": f"refused: {refused.reason}"}))
-            raise errors.BadDataError(
-                f"the scenario cannot be run on this plant: {name}: {refused.reason}"
-            ) from refused
-        self._injected.append(name)
-
-    def _key(self, name: str, step: str) -> str:
-        return f"{self._session.run_id}/scenario-{name}-{step}"
-
-    @property
-    def _epoch(self) -> int:
-        return self._session.loop.governor.state.epoch
 
 
 class _Run:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import Any, TypeVar
 
-from controller.config.loader import CLUSTER_NODES_MIN
+from controller.config.rules import CLUSTER_NODES_MIN
 from controller.config.settings import Config
 from controller.loop.loop import Loop, ProcessedTick
 from controller.loop.plants.plant import Plant, PlantInfo

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from controller.config.loader import plant_headers
+from controller.config.secrets import plant_headers
 from controller.config.settings import Config
 from controller.fleet.balancers.kind import Actuator
 from controller.fleet.balancers.settings import ActuatorSettings

@@ -29,6 +29,7 @@ from controller.backtest.evidence import Evidence
 from controller.cluster.proposals.builder import NotProvenError, bare, prove
 from controller.config import loader as configuration
 from controller.config.settings import Config
+from controller.config.tables import nested
 from controller.loop.leadership.journal_access import open_stored
 from controller.recordings import plant as recorded_plant
 from controller.recordings.notation import Hints
@@ -515,7 +516,7 @@ def _nested(settings: Mapping[str, object]) -> dict[str, dict[str, object]]:
                 f"{path[:80]!r} is not a setting that a backtest can change: write section.key, or "
                 f"kpi.NAME.healthy, with a section out of {', '.join(SECTIONS)}"
             )
-    return configuration.nested({tuple(path.split(".")): value for path, value in settings.items()})
+    return nested({tuple(path.split(".")): value for path, value in settings.items()})
 
 
 def _value(config: Config, path: str) -> object:

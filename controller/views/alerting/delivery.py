@@ -14,7 +14,7 @@ from dataclasses import asdict, replace
 from http import HTTPStatus
 from urllib.parse import unquote
 
-from controller.config.loader import secret
+from controller.config.secrets import secret
 from controller.config.settings import NotifySettings
 from controller.system.endpoint import Webhook, is_service_url, webhook_of
 from controller.system.http_client import NoAnswerError, Transport

@@ -19,7 +19,7 @@ from state.machine.event import Event, Phase
 from state.nodes.node_governance import GONE
 
 if TYPE_CHECKING:
-    from controller.views.report.timeline import Blocked
+    from controller.views.report.blocked import Blocked
     from state.action import Refusal
 
 Json = Mapping[str, Any]

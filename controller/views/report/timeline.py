@@ -17,6 +17,7 @@ from typing import Any, Self
 
 from controller.system.clock import utc_ns
 from controller.system.data_dir import TELEMETRY
+from controller.views.report.blocked import Blocked
 from controller.views.report.event_text import benefit, harm, printable, sentence, why_refused
 from metrics.errors import IaceError
 from metrics.number_text import UNIX_FROM_S, moment, quantity
@@ -69,23 +70,6 @@ class Isolation:
     def out(self) -> bool:
         """True while the node is, or may be, isolated."""
         return self.restored_at_s is None and self.failure is None
-
-
-@dataclass(frozen=True, slots=True)
-class Blocked:
-    """A gravity well whose isolation a safety guard refused."""
-
-    subject: str
-    gravity: float
-    guard: str
-    observed: float
-    limit: float
-    at_s: float
-    servers: int = 0  # as in a `Refusal`
-
-    def as_dict(self) -> dict[str, Any]:
-        """The fields that reports and proposals have."""
-        return {name: value for name, value in asdict(self).items() if name != "servers"}
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING
 
-from controller.config.loader import renewed_secret
+from controller.config.secrets import renewed_secret
 from controller.config.settings import Config
 from controller.system.clock import utc_ns
 from controller.system.endpoint import proxy_for_url

@@ -19,7 +19,8 @@ import pytest
 from waiting import PATIENCE_S, until
 
 from controller.config.settings import ApiSettings
-from controller.loop.lifecycle import daemon_process as late_api
+from controller.loop.lifecycle import late_api
+from controller.loop.lifecycle.late_api import LateApi
 from controller.views.api import server as api_server, server as connections, telemetry as stream
 from controller.views.api.auth import FILE, Role, TokenFile, TokenStatus
 from controller.views.api.server import CONNECTIONS_APART, STREAM, THREADS, ApiServer, RateLimit
@@ -367,7 +368,7 @@ def test_the_api_starts_once_its_address_is_free(serve, tmp_path, monkeypatch):
         later.start()
         return later
 
-    api = late_api.LateApi(start, messages.append)
+    api = LateApi(start, messages.append)
     api.start()
     api.start()
     (message,) = messages

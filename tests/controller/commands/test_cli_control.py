@@ -12,7 +12,7 @@ from served import AnswersServer
 
 from controller.cli import main
 from controller.commands import answers as watch
-from controller.commands.daemon import client_of
+from controller.commands.client import client_of
 from controller.commands.doctor import governed_plant
 from controller.commands.preparation import CHECKS
 from controller.config import loader as configuration

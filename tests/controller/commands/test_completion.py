@@ -13,8 +13,9 @@ import real_servers
 from waiting import PATIENCE_S
 
 from controller.cli import _parser, main
-from controller.commands.daemon import NODE_STATUSES, PROPOSAL_STATUSES
+from controller.commands.improvements import PROPOSAL_STATUSES
 from controller.commands.parser import commands_of, manual_page
+from controller.commands.status_names import NODE_STATUSES
 from controller.system.text import nearest
 from controller.views.api.models import NodesQuery, ProposalsQuery
 

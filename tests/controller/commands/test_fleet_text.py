@@ -7,7 +7,8 @@ from types import SimpleNamespace
 import pytest
 from rich.console import Console
 
-from controller.commands import answers, daemon, tables
+from controller.commands import answers, tables
+from controller.commands.questions import _in_context
 from metrics.time_text import date_time
 
 SERVICE = {"service": "shop", "nodes": 8, "mode": "act", "error_ratio": 0.0, "slow_ratio": 0.99, "worst_nodes": []}
@@ -30,7 +31,7 @@ def explained(state, **node):
     """The output of `iace explain s3` for a daemon in this state."""
     client = SimpleNamespace(get=lambda *_: {"data": {**STATE, **state}})
     answer = {"subject": "s3", "system": "fleet", "node": {**NODE, **node}}
-    return text(answers.explanation(daemon._in_context(answer, client)))
+    return text(answers.explanation(_in_context(answer, client)))
 
 
 def test_a_service_whose_servers_are_all_slow_is_not_healthy():

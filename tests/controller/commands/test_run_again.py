@@ -5,7 +5,8 @@ import shlex
 import pytest
 
 from controller.cli import _parser
-from controller.commands.run import _again, overrides
+from controller.commands.plant_options import overrides
+from controller.commands.run import _again
 from controller.config.loader import fingerprint, load
 
 

@@ -5,9 +5,11 @@ import tomllib
 import pytest
 from repository import DOCS
 
-from controller.config import loader, reference
-from controller.config.loader import Source, effective, fingerprint, load, plant_headers, secret, values
+from controller.config import reference
+from controller.config.loader import Source, effective, fingerprint, load, values
 from controller.config.policies import governor_settings
+from controller.config.secrets import parse_headers, plant_headers, secret
+from controller.config.service_texts import annotation_problem, service_settings
 from controller.config.settings import Config, PlantSettings
 from controller.fleet.balancers.settings import KINDS
 from controller.system.settings_section import as_table
@@ -390,7 +392,7 @@ def test_a_tenant_header_is_sent_with_a_token(tmp_path):
     assert load(tmp_path / "shown.toml", {}, {}).plant.headers == config.plant.headers
     by_variable = load(tmp_path / "shown.toml", {}, {"IACE_PLANT__HEADERS": '{"X-Other": "1"}'})
     assert by_variable.plant.headers == {"X-Scope-OrgID": "shop", "X-Other": "1"}
-    assert loader.parse_headers(["X-Scope-OrgID: shop", "X-Url:http://a"]) == {
+    assert parse_headers(["X-Scope-OrgID: shop", "X-Url:http://a"]) == {
         "X-Scope-OrgID": "shop",
         "X-Url": "http://a",
     }
@@ -409,11 +411,11 @@ def test_a_password_file_must_have_one_password(tmp_path):
 def test_texts_become_settings():
     """Numbers and words are read as in the configuration file, and every problem is reported by its name there."""
     texts = {"mode": "observe", "isolation.fraction_max": "0.2", "isolation.quorum": "2"}
-    settings = loader.service_settings(texts, "shop")
+    settings = service_settings(texts, "shop")
     assert (settings.mode, settings.isolation.fraction_max, settings.isolation.quorum) == ("observe", 0.2, 2)
     assert settings.isolation.burst is None
     with pytest.raises(ConfigInvalidError) as wrong:
-        loader.service_settings({"mode": "sleep", "isolation.fraction": "0.2"}, "the Service shop")
+        service_settings({"mode": "sleep", "isolation.fraction": "0.2"}, "the Service shop")
     assert [problem.partition(":")[0] for problem in wrong.value.problems] == ["mode", "isolation.fraction"]
 
 
@@ -433,8 +435,8 @@ def test_impossible_annotations_affect_only_their_service(texts):
     config = Config.model_validate({"plant": {"kind": "fleet"}})
     own = governor_settings(config, dry_run=False, daemon=True, at_balancer=lambda: {"shop": texts}).own_isolation
     assert (own("shop", 10).mode, own("api", 10).mode) == (Mode.OBSERVE, Mode.ACT)
-    assert loader.annotation_problem("shop", texts).startswith("shop is only observed")
-    assert loader.annotation_problem("shop", {"mode": "act"}) == ""
+    assert annotation_problem("shop", texts).startswith("shop is only observed")
+    assert annotation_problem("shop", {"mode": "act"}) == ""
 
 
 def test_changed_annotations_apply_immediately():

@@ -2,7 +2,8 @@
 
 import pytest
 
-from controller.config.loader import changed, effective, fingerprint, fixed, load
+from controller.config.changes import changed, fixed
+from controller.config.loader import effective, fingerprint, load
 from controller.config.settings import Config, PlantSettings
 from controller.fleet.promql import parse_selector, quoted
 from controller.fleet.settings import FleetSettings

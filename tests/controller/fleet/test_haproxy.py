@@ -15,7 +15,9 @@ from served import Served
 from waiting import until
 
 from controller.cli import main
-from controller.fleet.balancers.haproxy import GovernedBackends, HAProxyKind, keeps_drains
+from controller.fleet.balancers.backends import GovernedBackends
+from controller.fleet.balancers.haproxy import HAProxyKind
+from controller.fleet.balancers.haproxy.config_file import keeps_drains
 from controller.fleet.balancers.haproxy.drain import HAProxy
 from controller.fleet.balancers.haproxy.servers import Server, explain_outage, read_servers, unused_entries
 from controller.fleet.balancers.kind import HeldByOthersError, Mark

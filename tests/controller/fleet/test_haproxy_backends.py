@@ -8,7 +8,8 @@ from balancer_stages import write_config
 from haproxy_server import HAProxyServer, WebServer
 
 from controller.cli import main
-from controller.fleet.balancers.haproxy import GovernedBackends, HAProxyKind
+from controller.fleet.balancers.backends import GovernedBackends
+from controller.fleet.balancers.haproxy import HAProxyKind
 from controller.fleet.balancers.haproxy.drain import HAProxy
 from controller.fleet.balancers.kind import Mark
 from metrics.errors import PlantRefusedError

@@ -14,15 +14,11 @@ import pytest
 from haproxy_server import HAProxyServer, WebServer
 from waiting import until
 
-from controller.fleet.balancers.haproxy import ALL, GovernedBackends, HAProxyKind, connections
-from controller.fleet.balancers.haproxy.stats import (
-    EVERY_SERVER,
-    SAMPLES,
-    HAProxyCounters,
-    StatsSocket,
-    parse,
-    total_duration_ms,
-)
+from controller.fleet.balancers.backends import ALL, GovernedBackends
+from controller.fleet.balancers.haproxy import HAProxyKind, connections
+from controller.fleet.balancers.haproxy.durations import SAMPLES, total_duration_ms
+from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
+from controller.fleet.balancers.haproxy.stats import EVERY_SERVER, HAProxyCounters, parse
 from metrics.errors import PlantUnavailableError
 from metrics.observation import Count
 

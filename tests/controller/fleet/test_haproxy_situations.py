@@ -11,7 +11,8 @@ from haproxy_server import HAProxyServer, WebServer
 from waiting import until
 from weighted_fleet import FAILING, LEARNED_S, SLOW, WeightedFleet, WeightedStage
 
-from controller.fleet.balancers.haproxy import EVERY_BACKEND, HAProxyKind, drain
+from controller.fleet.balancers.backends import EVERY_BACKEND
+from controller.fleet.balancers.haproxy import HAProxyKind, drain
 from controller.fleet.balancers.haproxy.drain import HAProxy
 from controller.fleet.balancers.haproxy.routing import BY_RULES, consistent_backends
 from controller.fleet.balancers.kind import Mark

@@ -14,8 +14,9 @@ from controller.fleet.balancers.kind import Member
 from controller.fleet.nodes import NodeIndex, Services
 from controller.fleet.prometheus_client import Span, Table
 from controller.fleet.promql import parse_selector
-from controller.fleet.settings import FleetSettings, SignalSettings
+from controller.fleet.settings import FleetSettings
 from controller.fleet.signal_kinds import READINGS, Errors, Gauge, Slow, SlowBound, find_bound, make_signal
+from controller.fleet.signal_settings import SignalSettings
 from controller.fleet.survey import scrape_classes
 from metrics.observation import GaugeValues, RequestCounts, Topology
 

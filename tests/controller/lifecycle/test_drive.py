@@ -2,7 +2,7 @@
 
 import pytest
 
-from controller.loop.lifecycle.run import Driver
+from controller.loop.lifecycle.driver import Driver
 from metrics.errors import NotLeaderError, PlantRefusedError, PlantUnavailableError, StoreFailedError
 from state.exit_codes import ExitCode
 

@@ -11,8 +11,8 @@ import pytest
 
 from controller.config import loader as configuration
 from controller.loop.leadership.election import LeaseRow
-from controller.loop.lifecycle import daemon_process as late_api
-from controller.loop.lifecycle.daemon_process import StandbyPort, stand_by
+from controller.loop.lifecycle import late_api
+from controller.loop.lifecycle.standby import StandbyPort, stand_by
 from controller.system.processes import ThreadFailures
 from controller.views.api.auth import FILE, Role, TokenFile
 from controller.views.api.client import ApiClient, ApiRefusedError

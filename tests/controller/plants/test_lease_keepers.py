@@ -10,8 +10,8 @@ from kubernetes_stage import KubernetesStage
 
 from controller.cluster.plants.embedded import EmbeddedLeaseKeeper
 from controller.cluster.plants.http import HttpLeaseKeeper
-from controller.fleet.balancers.haproxy import GovernedBackends
-from controller.fleet.balancers.haproxy.stats import StatsSocket
+from controller.fleet.balancers.backends import GovernedBackends
+from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.haproxy.variables import HAProxyLeaseKeeper
 from controller.fleet.balancers.kind import BalancerKind
 from controller.fleet.balancers.kubernetes.lease import OPTED_IN, KubernetesLeaseKeeper

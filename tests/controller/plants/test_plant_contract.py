@@ -9,12 +9,12 @@ import pytest
 
 from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.cluster.plants.http import HttpPlant
-from controller.loop.loop import ActionExecutor
+from controller.loop.executor import ActionExecutor
 from controller.loop.phases.transaction_security import ChainAudit
 from controller.system.clock import SystemClock, VirtualClock
 from metrics.errors import PlantRefusedError
 from metrics.observation import PARAMETER_BOUNDS, SIGNAL_NAMES, Capability, Parameters
-from qecs.host import WriteGate
+from qecs.write_gate import WriteGate
 from state.action import ApplyParameters
 
 A, B = "node-0000", "node-0001"

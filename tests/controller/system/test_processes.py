@@ -9,7 +9,8 @@ from types import SimpleNamespace
 import pytest
 from served import ServedHttp
 
-from controller.config.loader import load, renewed_secret
+from controller.config.loader import load
+from controller.config.secrets import renewed_secret
 from controller.loop.plants.factory import make_plant
 from controller.system import clock as steady_clock
 from controller.system.clock import SteadyClock, VirtualClock

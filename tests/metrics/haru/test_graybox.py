@@ -13,7 +13,8 @@ from metrics.haru.environment import EnvironmentIdentifier
 from metrics.haru.plant_model import Bias, Environment, limited_gains, predict
 from metrics.haru.tuning import balancing_alpha, outlook, propose, regretted, trust_after
 from metrics.observation import Parameters
-from qecs.dynamics import Environment as PlantEnvironment, limited_gains as plant_gains
+from qecs.dynamics import limited_gains as plant_gains
+from qecs.environment import Environment as PlantEnvironment
 from qecs.parameters import Parameters as PlantParameters
 
 HEALTHY_1000 = Environment(nodes=1000, clusters=32, cluster_spread=0.0002 + 0.0023 / 31)

@@ -16,7 +16,7 @@ import pytest
 import store_contract
 from real_servers import without_root_privileges
 
-from controller.config.loader import rule_problems
+from controller.config.rules import rule_problems
 from controller.config.settings import Config, StoreSettings
 from metrics.errors import StoreFailedError
 from metrics.store.frame_stream import Frame, Telemetry

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from pydantic import Field
 
-from controller.fleet.balancers.haproxy import ALL, GovernedBackends, Texts, group_by_backend
+from controller.fleet.balancers.backends import ALL, GovernedBackends, Texts, group_by_backend
 from controller.fleet.balancers.kind import Actuator, Backend, BalancerKind, Member
 from controller.system.doctor_findings import listed, remedy, require
 from controller.system.settings_section import number
@@ -17,8 +17,7 @@ from metrics.errors import PlantError
 
 if TYPE_CHECKING:
     from controller.fleet.balancers.envoy.admin import EnvoyCounters
-    from controller.fleet.nodes import Labels, Placed
-    from controller.fleet.signal_kinds import Signal
+    from controller.fleet.signal_kinds import Labels, Placed, Signal
 
 CLUSTER_LABEL, SERVER_LABEL = "envoy_cluster_name", "envoy_endpoint_address"  # in its metrics of each server
 
@@ -74,12 +73,12 @@ class EnvoyKind(BalancerKind):
     def make_actuator(self) -> Actuator:
         from controller.fleet.balancers.envoy.drain import Envoy
 
-        return Envoy(self)
+        return Envoy(self.admin, self.governed, self.readmit_share, self.file)
 
     def make_counters(self) -> EnvoyCounters:
         from controller.fleet.balancers.envoy.admin import EnvoyCounters
 
-        return EnvoyCounters(self)
+        return EnvoyCounters(self.admin, self.governed)
 
     def check_counters(self, deadline_s: float) -> str:
         with closing(self.make_counters()) as counters:

@@ -19,9 +19,8 @@ from typing import Any
 
 import numpy as np
 
-from controller.fleet.balancers.envoy import EnvoyKind
-from controller.fleet.balancers.haproxy import GovernedBackends
-from controller.fleet.balancers.haproxy.stats import ask_each
+from controller.fleet.balancers.backends import GovernedBackends
+from controller.fleet.balancers.haproxy.runtime_api import ask_each
 from controller.fleet.balancers.kind import ServerCounters
 from controller.system.doctor_findings import listed
 from controller.system.documents import expecting, load_json
@@ -470,9 +469,9 @@ class EnvoyCounters(ServerCounters):
 
     sees_clients_leave = True
 
-    def __init__(self, settings: EnvoyKind) -> None:
-        self._governed = settings.governed
-        self._balancers = [_Balancer(url, self._governed) for url in settings.admin]
+    def __init__(self, urls: Sequence[str], governed: GovernedBackends) -> None:
+        self._governed = governed
+        self._balancers = [_Balancer(url, self._governed) for url in urls]
         self._last_s: float | None = None
         self.name = ", ".join(balancer.admin.url for balancer in self._balancers)
 

@@ -27,9 +27,9 @@ from typing import Any
 
 import yaml
 
-from controller.fleet.balancers.envoy import EnvoyKind
+from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.envoy.admin import Admin, Cluster, Host, ServerKey
-from controller.fleet.balancers.haproxy.stats import ask_each
+from controller.fleet.balancers.haproxy.runtime_api import ask_each
 from controller.fleet.balancers.kind import (
     Actuator,
     BalancerRefusedError,
@@ -91,9 +91,11 @@ class _Server:
 class Envoy(Actuator):
     """The servers of the governed clusters; `ConfigInvalidError` if an address cannot be one."""
 
-    def __init__(self, settings: EnvoyKind) -> None:
-        self._settings, self._governed = settings, settings.governed
-        self._admins = [Admin(url) for url in settings.admin]
+    def __init__(
+        self, urls: Sequence[str], governed: GovernedBackends, readmit_share: float, file: Path | None
+    ) -> None:
+        self._governed, self._readmit_share, self._configured_file = governed, readmit_share, file
+        self._admins = [Admin(url) for url in urls]
         self._ours: frozenset[str] = frozenset()
         self._files: dict[Path, EndpointsFile] = {}
         self._hosts: Sequence[Mapping[ServerKey, Host]] = ()  # the latest, of each Envoy that has answered
@@ -135,9 +137,7 @@ class Envoy(Actuator):
 
         def restored(server: _Server) -> Entry:
             if server.entry.is_isolated:
-                return server.entry.on_probation(
-                    self._settings.readmit_share if server.cluster.follows_weights else 1.0
-                )
+                return server.entry.on_probation(self._readmit_share if server.cluster.follows_weights else 1.0)
             if server.entry.is_out or (server.file is None and server.is_out):
                 raise HeldByOthersError(request, _HELD.text)
             return server.entry.original() if server.entry.mark else server.entry
@@ -169,7 +169,7 @@ class Envoy(Actuator):
             entry, until_s = server.entry, server.entry.probation_until_s
             if until_s is not None and self._governed.node(*server.key) in on_probation:
                 is_due = renew and until_s < time.time() + PROBATION_S / 2
-                return entry.on_probation(self._settings.readmit_share) if is_due else entry
+                return entry.on_probation(self._readmit_share) if is_due else entry
             return entry if entry.is_isolated else entry.original()
 
         with suppress(PlantError):  # repeated at the next call
@@ -328,7 +328,7 @@ class Envoy(Actuator):
 
     def _path(self, cluster: Cluster) -> Path:
         """The file of a cluster on this machine."""
-        configured = self._settings.file
+        configured = self._configured_file
         if configured is None:
             return Path(cluster.path)
         return configured / Path(cluster.path).name if configured.is_dir() else configured

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import re
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
-from functools import lru_cache
-from itertools import groupby, pairwise
-from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING
 
-from pydantic import BeforeValidator, Field
+from pydantic import Field
 
+from controller.fleet.balancers.backends import ALL, EVERY_BACKEND, GovernedBackends, Texts, group_by_backend
+from controller.fleet.balancers.haproxy.config_file import reload_problem
 from controller.fleet.balancers.kind import Actuator, Backend, BalancerKind, Member, ServerCounters
 from controller.system.doctor_findings import listed, remedy, require
 from controller.system.settings_section import number
@@ -20,14 +17,8 @@ from metrics.errors import PlantError
 
 if TYPE_CHECKING:
     from controller.fleet.balancers.haproxy.servers import Server
-    from controller.fleet.balancers.haproxy.stats import StatsSocket
-    from controller.fleet.nodes import Labels, Placed
-    from controller.fleet.signal_kinds import Signal
+    from controller.fleet.signal_kinds import Labels, Placed, Signal
     from controller.loop.leadership.plant_lease import LeaseKeeper
-    from metrics.observation import ServiceId
-
-# A list of texts in the settings, or a single one.
-Texts = Annotated[tuple[str, ...], BeforeValidator(lambda value: (value,) if isinstance(value, str) else value)]
 
 
 class HAProxyKind(BalancerKind):
@@ -94,7 +85,7 @@ class HAProxyKind(BalancerKind):
     def check_counters(self, deadline_s: float) -> str:
         from controller.fleet.balancers.haproxy.stats import check_counters
 
-        return check_counters(self, deadline_s)
+        return check_counters(self.sockets, self.governed, deadline_s)
 
     def make_lease_keeper(self) -> LeaseKeeper:
         from controller.fleet.balancers.haproxy.variables import HAProxyLeaseKeeper
@@ -106,8 +97,8 @@ class HAProxyKind(BalancerKind):
 
     def check_access(self, deadline_s: float) -> str:
         from controller.fleet.balancers.haproxy.drain import HAProxy
+        from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
         from controller.fleet.balancers.haproxy.servers import ignoring_weights
-        from controller.fleet.balancers.haproxy.stats import StatsSocket
 
         servers: list[Server] = []
         unweighted: set[str] = set()
@@ -131,13 +122,13 @@ class HAProxyKind(BalancerKind):
         return "\n".join([access, *_advice(servers, unweighted, self.readmit_share), *notes])
 
     def check_reload(self, deadline_s: float) -> str:
-        from controller.fleet.balancers.haproxy.stats import StatsSocket
+        from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 
         to_do = "see docs/balancers/haproxy.md. You can start without it: IACE drains them again within one interval"
         with remedy(to_do, PlantError):
             for address in self.sockets:
                 info = StatsSocket(address).info(time.monotonic() + deadline_s)
-                problem = _reload_problem(info.get("Pid", "unknown"))
+                problem = reload_problem(info.get("Pid", "unknown"))
                 require(not problem, f"{address}: {problem}", to_do)
         return "drained servers stay drained over a reload"
 
@@ -163,122 +154,6 @@ class HAProxyKind(BalancerKind):
         return group_by_backend(members, lambda name: cls(sockets=tuple(targets), backend=name))
 
 
-# Defines which backends of an HAProxy a controller governs, and the names of their servers.
-#
-# Servers of a single backend have their own names, such as "web1". If several backends are governed, "shop/web1" is a
-# server of the service "shop".
-
-
-ALL = "all"
-_NOT = "!"
-_OWN = "<"  # begins the names of HAProxy's own backends, such as "<HTTPCLIENT>"
-_LEGAL_NAME = re.compile(r"[A-Za-z0-9_.:-]+")  # HAProxy's own rule; anything else could end a command
-_LEGAL_PATTERN = re.compile(r"!?[A-Za-z0-9_.:*?-]+")
-
-
-@dataclass(frozen=True, slots=True)
-class GovernedBackends:
-    """A single backend with this `name`, or all that match `patterns`."""
-
-    name: str = ""
-    # "all", names, and patterns with * and ?, such as "shop-*"; a "!" at the start excludes backends.
-    patterns: tuple[str, ...] = ()
-
-    def __str__(self) -> str:
-        """A description of the backends, for messages."""
-        if not self.patterns:
-            return f"the backend {self.name!r}"
-        return "all backends" if self.patterns == (ALL,) else f"the backends {', '.join(self.patterns)}"
-
-    def __contains__(self, backend: str) -> bool:
-        """Whether a backend is governed."""
-        return _fits(backend, self.patterns) if self.patterns else backend == self.name
-
-    def names(self, backend: str) -> bool:
-        """Whether this governed backend is meant by more than "all"."""
-        own = tuple(pattern for pattern in self.patterns if pattern != ALL and not pattern.startswith(_NOT))
-        return not self.patterns or (bool(own) and _fits(backend, own))
-
-    def problems(self) -> Iterator[tuple[str, str]]:
-        """Yield each setting with an invalid name, with an explanation."""
-        if not self.patterns and not _LEGAL_NAME.fullmatch(self.name):
-            yield "backend", f"{self.name!r} is not a backend's name: HAProxy allows letters, digits and _ . : - in it"
-        for pattern in self.patterns:
-            if not _LEGAL_PATTERN.fullmatch(pattern):
-                yield (
-                    "backends",
-                    f'{pattern!r} matches no backend: expected "all", a name, or a pattern such as "shop-*"',
-                )
-
-    def existing(self, socket: StatsSocket, ends_s: float) -> list[str]:
-        """The names of the current backends, or of the only one; errors as for `StatsSocket.ask`."""
-        if not self.patterns:
-            return [self.name]
-        return [backend for backend in socket.ask("show backend", ends_s).splitlines()[1:] if backend in self]
-
-    def node(self, backend: str, server: str) -> str:
-        """The name by which IACE knows a server."""
-        return f"{backend}/{server}" if self.patterns else server
-
-    def path(self, node: str) -> str:
-        """The same server as HAProxy's commands name it: "backend/server"."""
-        return node if self.patterns else f"{self.name}/{node}"
-
-    def service(self, backend: str) -> ServiceId:
-        """The service that the servers of a backend belong to."""
-        return backend if self.patterns else ""
-
-    @property
-    def conditions(self) -> Mapping[str, str]:
-        """The PromQL conditions for a label with the backend's name: operators and values."""
-        return _conditions(self.patterns) if self.patterns else {"=": self.name}
-
-    def place(
-        self, signal: Signal, series: Sequence[Labels], backend_label: str, server_label: str, node: tuple[str, ...]
-    ) -> Placed:
-        """Restrict a signal and its series to these backends, and identify its nodes by the labels in `node`.
-
-        Both stay as they are unless all series have the labels with the names of their backend and their server.
-        """
-        if not all(labels.get(backend_label) and labels.get(server_label) for labels in series):
-            return signal, series
-        for operator, text in self.conditions.items():
-            signal = signal.where(backend_label, text, operator)
-        return replace(signal, node=node), [labels for labels in series if labels[backend_label] in self]
-
-
-EVERY_BACKEND = GovernedBackends(patterns=(ALL,))
-
-
-def group_by_backend(members: Iterable[Member], settings: Callable[[str], BalancerKind]) -> list[Backend]:
-    """Every backend that has servers in use, from those of `EVERY_BACKEND`; `settings` govern the one of a name."""
-    backends = []
-    for name, own in groupby((member for member in members if not member.waiting), lambda member: member.service):
-        servers = tuple(replace(member, name=member.name.removeprefix(f"{name}/"), service="") for member in own)
-        backends.append(Backend(name, servers, settings(name)))
-    return backends
-
-
-@lru_cache(maxsize=16_384)
-def _fits(backend: str, patterns: tuple[str, ...]) -> bool:
-    conditions = _conditions(patterns)
-    is_included = re.fullmatch(conditions.get("=~", ".*"), backend) is not None
-    return is_included and not backend.startswith(_OWN) and not re.fullmatch(conditions.get("!~", ""), backend)
-
-
-def _conditions(patterns: Collection[str]) -> dict[str, str]:
-    """Operators of PromQL with regular expressions, which Python understands as well."""
-    expressions = {
-        "=~": [pattern for pattern in patterns if not pattern.startswith(_NOT)],
-        "!~": [pattern.removeprefix(_NOT) for pattern in patterns if pattern.startswith(_NOT)],
-    }
-    return {
-        operator: "|".join(re.escape(pattern).replace(r"\*", ".*").replace(r"\?", ".") for pattern in selected)
-        for operator, selected in expressions.items()
-        if selected and ALL not in selected
-    }
-
-
 def _advice(servers: Sequence[Server], unweighted: Collection[str], readmit_share: float) -> Iterator[str]:
     """Possible improvements for some servers, with the remedy; `unweighted` backends ignore weights."""
     from controller.fleet.balancers.haproxy.weights import part_of
@@ -301,61 +176,3 @@ def _advice(servers: Sequence[Server], unweighted: Collection[str], readmit_shar
         )
     if with_agent := dict.fromkeys(server.name for server in servers if server.agent):
         yield f"the agent-check of {listed(with_agent)} must not answer `ready`, which ends every drain"
-
-
-# Checks whether a running HAProxy keeps servers drained over a reload.
-#
-# HAProxy does not report this itself, so its configuration is read, which the process's command line names. That works
-# on the balancer's own machine, for a user who may read the file. It can only check that a state file is configured,
-# not that each reload writes it first, nor that every backend loads it.
-
-
-_REMEDY = (
-    "set `server-state-file PATH` in `global` and `load-server-state-from-file global` in `defaults`, and save the "
-    "answer to `show servers state` in that file before each reload"
-)
-
-
-def _reload_problem(pid: str) -> str:
-    """Why a reload of process `pid` would end drains, or why that is unknown, with the remedy; else ""."""
-    try:
-        lines = read_config(pid)
-    except (OSError, ValueError) as error:
-        return f"IACE cannot check whether drained servers stay drained after a reload ({error}); to be sure, {_REMEDY}"
-    return "" if keeps_drains(lines) else f"a reload of HAProxy puts every drained server back into service; {_REMEDY}"
-
-
-def keeps_drains(config: Iterable[str]) -> bool:
-    """Whether HAProxy loads an existing state file at its start, by all lines of its configuration."""
-    settings = dict[str, str]()
-    for line in config:
-        keyword, value, *_ = [*line.partition("#")[0].replace('"', "").split(), "", ""]
-        settings[keyword] = value
-    folder, file = settings.get("server-state-base", ""), settings.get("server-state-file")
-    loads = settings.get("load-server-state-from-file")
-    return loads == "local" or (loads == "global" and file is not None and Path(folder, file).exists())
-
-
-def read_config(pid: str) -> list[str]:
-    """The lines of the configuration of a HAProxy on this machine; raises `OSError` or `ValueError` without them."""
-    return [line for path in _config_files(pid) for line in path.read_text(errors="replace").splitlines()]
-
-
-def _config_files(pid: str) -> Iterator[Path]:
-    """The files that the process was started with, in the order in which it reads them."""
-    process = Path("/proc") / pid
-    arguments = (process / "cmdline").read_bytes().decode(errors="replace").split("\0")
-    files = [after for word, after in pairwise(arguments) if word == "-f"]
-    if "haproxy" not in arguments[0] or not files:
-        raise ValueError(f"process {pid} of this machine is not HAProxy, or names no configuration")
-    for name in files:
-        path = (process / "cwd").readlink() / name
-        yield from sorted(path.glob("*.cfg")) if path.is_dir() else [path]
-
-
-_BATCH_MAX = 50  # names have at most some hundred letters, and HAProxy reads commands of 16 KiB
-
-
-def in_batches(names: Sequence[str]) -> Iterator[Sequence[str]]:
-    """Split names of variables into parts for one command each."""
-    return (names[start : start + _BATCH_MAX] for start in range(0, len(names), _BATCH_MAX))

@@ -24,13 +24,14 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 
-from controller.fleet.balancers.haproxy import GovernedBackends, in_batches
+from controller.fleet.balancers.backends import GovernedBackends
+from controller.fleet.balancers.haproxy.runtime_api import in_batches
 from metrics.errors import PlantError
 from metrics.fleet.activity import ANSWER_S
 from metrics.observation import Count, Floats
 
 if TYPE_CHECKING:
-    from controller.fleet.balancers.haproxy.stats import StatsSocket
+    from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 
 IN_A_ROW = 5  # connections without an answer; fewer may be due to their clients
 NORMAL_SHARE = 0.6  # of a backend's connections, from which on it is normal that they get no answer

@@ -26,11 +26,12 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from controller.fleet.balancers.haproxy import EVERY_BACKEND, GovernedBackends, servers as answers
+from controller.fleet.balancers.backends import EVERY_BACKEND, GovernedBackends
+from controller.fleet.balancers.haproxy import servers as answers
 from controller.fleet.balancers.haproxy.routing import BY_RULES, Routing
+from controller.fleet.balancers.haproxy.runtime_api import StatsSocket, ask_each
 from controller.fleet.balancers.haproxy.servers import CheckStatus, Server, ServerStatistics
 from controller.fleet.balancers.haproxy.standbys import IdleBackends, Standbys
-from controller.fleet.balancers.haproxy.stats import StatsSocket, ask_each
 from controller.fleet.balancers.haproxy.variables import SavedNotes, ServerVariables
 from controller.fleet.balancers.haproxy.weights import WEIGHT_MAX, ServerWeights
 from controller.fleet.balancers.kind import Actuator, BalancerRefusedError, HeldByOthersError, Mark, Member, WeightTable
@@ -405,7 +406,7 @@ class HAProxy(Actuator):
                     note = members[name].note or balancer.note(name)
                     members[name] = replace(members[name], held=True, note=note)
         if self._backends.patterns and not members:
-            there_are = listed(EVERY_BACKEND.existing(answering[0].socket, ends_s)) or "none"
+            there_are = listed(answering[0].socket.backends(EVERY_BACKEND, ends_s)) or "none"
             raise BalancerRefusedError(
                 request,
                 f"HAProxy has no server there; its backends are {there_are}. Correct `fleet.actuator.backends`, or add "

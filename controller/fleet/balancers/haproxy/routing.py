@@ -8,9 +8,9 @@ healthy servers.
 from collections.abc import Collection, Iterable, Mapping, Set as AbstractSet
 from contextlib import suppress
 
-from controller.fleet.balancers.haproxy import read_config
+from controller.fleet.balancers.haproxy.config_file import read_config
+from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.haproxy.servers import BackendStatistics, ServerStatistics
-from controller.fleet.balancers.haproxy.stats import StatsSocket
 
 REQUESTS_MIN = 20
 BY_RULES = "HAProxy selects it by a rule such as `use-server`, which sends it requests also while it is drained"

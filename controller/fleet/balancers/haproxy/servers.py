@@ -10,8 +10,9 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
 
-from controller.fleet.balancers.haproxy import GovernedBackends
-from controller.fleet.balancers.haproxy.stats import StatsSocket, expecting_statistics
+from controller.fleet.balancers.backends import GovernedBackends
+from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
+from controller.fleet.balancers.haproxy.stats import expecting_statistics
 from metrics import shell_text
 from metrics.observation import BalancerNote
 

@@ -11,9 +11,9 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from controller.fleet.balancers.haproxy import GovernedBackends
+from controller.fleet.balancers.backends import GovernedBackends
+from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.haproxy.servers import CheckStatus, Server, ServerStatistics, read_backends
-from controller.fleet.balancers.haproxy.stats import StatsSocket
 from metrics.observation import BalancerNote
 
 HANDOVER_S = 15.0  # for which the checks may show both the old and the new holder of a role as up

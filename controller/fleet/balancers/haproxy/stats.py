@@ -1,4 +1,4 @@
-"""HAProxy's `stats socket`: sends a command, and reads the counters of each server.
+"""Reads the counters of each server from HAProxy.
 
 A single command, `show info;show stat`, returns all counters, and takes HAProxy 5 ms for 1,000 servers. If several
 balancers share the work, they are read in turn and their counts are added up.
@@ -14,216 +14,26 @@ new process has no predecessor to compare with, and one second is missing.
 
 import csv
 import re
-import socket
 import time
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.fleet.balancers.haproxy import GovernedBackends, HAProxyKind
+from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.haproxy.connections import ConnectionCounts
+from controller.fleet.balancers.haproxy.durations import SAMPLES, total_duration_ms
+from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.kind import ServerCounters
-from controller.system.clock import left_s, resolve
 from controller.system.doctor_findings import listed
 from controller.system.documents import expecting
-from metrics.errors import ConfigInvalidError, PlantError, PlantRefusedError, PlantUnavailableError
+from metrics.errors import PlantError, PlantUnavailableError
 from metrics.fleet.activity import ANSWER_S
 from metrics.number_text import counted
 from metrics.observation import Activity, BalancerNote, Count, Floats, ServiceId, columns_of
-
-ANSWER_MAX_BYTES = 16 * 1024 * 1024  # a hundred thousand servers
-_CHUNK_BYTES = 65536
-
-B = TypeVar("B")
-T = TypeVar("T")
-
-
-class StatsSocket:
-    """A `stats socket` of HAProxy, which ends each answer with an empty line; without that line it was cut off.
-
-    `address` is "/path", "unix@/path", "host:port", "ipv4@host:port" or "ipv6@host:port"; others raise
-    `ConfigInvalidError`.
-    """
-
-    def __init__(self, address: str) -> None:
-        self.address = address
-        self._path, self._host, self._port = address.removeprefix("unix@"), "", 0
-        if not self._path.startswith("/"):
-            host, _, port = address.removeprefix("ipv4@").removeprefix("ipv6@").rpartition(":")
-            if host in ("", "*") or "@" in host or not (port.isdecimal() and int(port)):
-                problem = f"{address!r}: expected /path or host:port, with the host that HAProxy can be reached at"
-                raise ConfigInvalidError("fleet.actuator.sockets", [problem])
-            self._host, self._port = host.removeprefix("[").removesuffix("]"), int(port)
-
-    def ask(self, command: str, ends_s: float) -> str:
-        """Send a command and return the answer, without the empty line at its end; "" for an empty answer.
-
-        The command is one line, and the caller sees to it that no name in it has `;` or line breaks. Raises
-        `PlantRefusedError` if this process may not open the socket or if it is a master process's, and
-        `PlantUnavailableError` without a whole answer by `ends_s` (monotonic time); the effect of the command is
-        unknown then.
-        """
-        try:
-            with self._connect(ends_s) as connection:
-                connection.settimeout(left_s(ends_s))
-                connection.sendall(f"{command}\n".encode())
-                answer = self._read(connection, ends_s)
-        except PermissionError as error:
-            reason = "this user may not open it; run as a member of the socket's group, or widen its `mode`"
-            raise PlantRefusedError(
-                f"a connection to {self.address}", f"{error.strerror}: {reason}", "HAProxy"
-            ) from error
-        except TimeoutError as error:
-            raise PlantUnavailableError(
-                f"{self.address}: no complete answer to `{command}` in time; check whether HAProxy hangs, or allow "
-                "it more"
-            ) from error
-        except (FileNotFoundError, ConnectionRefusedError) as error:
-            raise PlantUnavailableError(
-                f"{self.address}: no HAProxy listens there; start it, or correct the address of its `stats socket`"
-            ) from error
-        except (OSError, ValueError) as error:  # such as a path that is too long
-            raise PlantUnavailableError(
-                f"{self.address}: `{command}` failed ({error}); check whether HAProxy runs and can be reached"
-            ) from error
-        if answer != b"\n" and not answer.endswith(b"\n\n"):
-            raise PlantUnavailableError(
-                f"{self.address}: HAProxy hung up before the end of its answer to `{command}`; look into its log"
-            )
-        return answer.decode(errors="replace").removesuffix("\n").removesuffix("\n")
-
-    def info(self, ends_s: float) -> Mapping[str, str]:
-        """HAProxy's data on its process, such as "Pid"; errors as for `ask`."""
-        return dict(line.partition(": ")[::2] for line in self.ask("show info", ends_s).splitlines())
-
-    def uptime_s(self, ends_s: float) -> int:
-        """Whole seconds since HAProxy was started or reloaded; errors as for `ask`."""
-        uptime = self.info(ends_s).get("Uptime_sec", "")
-        if not uptime.isdecimal():
-            raise PlantUnavailableError(f"{self.address}: expected HAProxy's uptime in `show info`, but there is none")
-        return int(uptime)
-
-    def missing_level(self, ends_s: float) -> str:
-        """Describe why HAProxy would refuse changes through this socket; "" if it accepts them."""
-        level = self.ask("show cli level", ends_s)
-        if level not in {"user", "operator"}:
-            return ""
-        return (
-            f"Permission denied: {self.address} has `level {level}`; it needs `level admin` in its `stats socket` line"
-        )
-
-    def all_addresses(self, ends_s: float) -> frozenset[str]:
-        """The addresses of all sockets at which this HAProxy takes commands; errors as for `ask`."""
-        rows = self.ask("show cli sockets", ends_s).splitlines()[1:]
-        return frozenset(row.split()[0].removeprefix("unix@") for row in rows if row.strip())
-
-    def _read(self, connection: socket.socket, ends_s: float) -> bytes:
-        answer = bytearray()
-        while len(answer) <= ANSWER_MAX_BYTES:
-            connection.settimeout(left_s(ends_s))  # again before each read, so that a slow answer ends in time
-            chunk = connection.recv(_CHUNK_BYTES)
-            if not chunk:
-                return bytes(answer)
-            answer += chunk
-            # A master process knows none of our commands, lists its own, and keeps the connection open.
-            if answer.startswith(b"Unknown command") and b"show proc" in answer:
-                reason = (
-                    "this is the socket of HAProxy's master process (`-S`), which knows no servers; use the path of a "
-                    "`stats socket` line in `global`, such as /run/haproxy/admin.sock"
-                )
-                raise PlantRefusedError(f"a command at {self.address}", reason, "HAProxy")
-        raise PlantUnavailableError(
-            f"{self.address}: the answer is longer than the {ANSWER_MAX_BYTES} bytes that are read; see who listens"
-        )
-
-    def _connect(self, ends_s: float) -> socket.socket:
-        targets: list[tuple[int, Any]] = [(socket.AF_UNIX, self._path)]
-        if self._host:
-            targets = [(family, address) for family, *_, address in resolve(self._host, self._port, left_s(ends_s))]
-        failed: Exception = OSError(f"{self._host} has no address")
-        for family, target in targets:
-            connection = socket.socket(family)
-            try:
-                connection.settimeout(left_s(ends_s))
-                connection.connect(target)
-            except (OSError, ValueError) as error:
-                connection.close()
-                failed = error
-            else:
-                return connection
-        raise failed
-
-
-def ask_each(
-    balancers: Collection[B], ask: Callable[[B, float], T], ends_s: float, may_be_away: Callable[[B], bool]
-) -> dict[B, T]:
-    """What `ask` gives for each balancer that answers in time.
-
-    `ask` gets a balancer and its deadline, monotonic time. The time until `ends_s` is divided, so that a balancer that
-    hangs leaves enough for the others and for the caller. Raises `PlantUnavailableError` if one is away that may not
-    be, or all are.
-    """
-    answers, away = {}, None
-    for number, balancer in enumerate(balancers):
-        now_s = time.monotonic()
-        share_s = (ends_s - now_s) / (len(balancers) - number + (len(balancers) > 1))
-        try:
-            answers[balancer] = ask(balancer, now_s + share_s)
-        except PlantUnavailableError as error:
-            if not may_be_away(balancer):
-                raise
-            away = error
-    if away is not None and not answers:
-        raise away
-    return answers
-
-
-# Recovers how long the latest requests took from the averages that HAProxy publishes.
-#
-# HAProxy only publishes the average over the last N = 512 requests, rounded up to whole milliseconds. Its internal sum
-# S becomes S - ceil(S/N) + v with each request of v ms from the 513th on, and S + v before. So the mean of the k
-# requests between two averages a0 and a1 is:
-#
-#     mean = (a1 - a0 * q**k) / (1 - q**k),  q = 1 - 1/N
-#
-# Because of the rounding, the sum over any period has an error of about 0.4 N = 209 ms.
-#
-# Since 3.3 a thread group only begins to remove parts of the sum after its own N requests. Until all groups do, the
-# averages are too high, and a server with fewer requests than others would look two to three times as slow. So the
-# durations of these requests count as unknown. HAProxy publishes the number of groups since 3.4; in 3.3 at most half as
-# many as threads are expected.
-
-
-SAMPLES = 512.0  # N: TIME_STATS_SAMPLES in HAProxy's sources, the same from 2.0 to 3.3
-
-
-def total_duration_ms(
-    requests_before: Floats,
-    requests: Floats,
-    average_before: Floats,
-    average: Floats,
-    count: Floats | None = None,
-) -> Floats:
-    """float64[N], the sum of the durations of the requests between two readings, ms; 0 where there were none.
-
-    All arguments are float64[N]: the requests since HAProxy started, and its averages in ms, at both readings. `count`
-    is how many ended in between; None for the difference. HAProxy counts connections when they begin, so it differs.
-    """
-    count = requests - requests_before if count is None else count
-    # Each request from the 513th on has removed a part of the sum.
-    fading = np.where(requests_before >= SAMPLES, count, np.clip(requests - SAMPLES, 0.0, count))
-    remaining_share = (1.0 - 1.0 / SAMPLES) ** fading
-    sum_before = np.maximum(average_before - 0.5, 0.0) * np.minimum(requests_before, SAMPLES)
-    total = np.maximum(average - 0.5, 0.0) * np.minimum(requests, SAMPLES)
-    weight = (count - fading) * remaining_share + SAMPLES * (1.0 - remaining_share)
-    scale = np.where(count > 0, count / np.maximum(weight, 1e-9), 0.0)
-    return np.asarray((total - sum_before * remaining_share + 0.5 * SAMPLES * (1.0 - remaining_share)) * scale)
-
 
 # `req_tot` also counts answers, but HAProxy before 2.2 lacks it.
 _ANSWERS = ("hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx", "hrsp_5xx", "hrsp_other")
@@ -532,24 +342,21 @@ def _between(
     return np.where(was_cleared, 0.0, result)
 
 
-# Checks for `iace doctor` which servers are compared by HAProxy's own counters, and which faults these do not show.
-
-
-def check_counters(settings: HAProxyKind, deadline_s: float) -> str:
+def check_counters(sockets: Sequence[str], governed: GovernedBackends, deadline_s: float) -> str:
     """Name the backends that are compared or only watched, and in further lines what IACE cannot see.
 
     Raises:
         PlantError: HAProxy does not answer.
     """
     texts, advice = [], []
-    for address in settings.sockets:
+    for address in sockets:
         answer = StatsSocket(address).ask(EVERY_SERVER, time.monotonic() + deadline_s)
-        reading = parse(answer, 0.0, settings.governed)
+        reading = parse(answer, 0.0, governed)
         compared = [server for server in reading.servers if server not in reading.watched_only]
         text = f"{address}: HAProxy {reading.version} counts the requests of {counted(len(compared), 'server')}"
-        if settings.backends:
+        if governed.patterns:
             text += f" in {counted(len({server.rpartition('/')[0] for server in compared}), 'backend')}"
-        backends = {server: server.rpartition("/")[0] or settings.backend or "" for server in reading.servers}
+        backends = {server: server.rpartition("/")[0] or governed.name for server in reading.servers}
         for reason in (_CLIENT, _CONTENT, _NOT_NAMED):
             if names := {backends[server] for server, why in reading.watched_only.items() if why == reason}:
                 text += f"; {listed(sorted(names))} only watched: {reason}"

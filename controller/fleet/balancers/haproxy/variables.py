@@ -9,8 +9,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from controller.fleet.balancers.haproxy import GovernedBackends, in_batches
-from controller.fleet.balancers.haproxy.stats import StatsSocket, ask_each
+from controller.fleet.balancers.backends import GovernedBackends
+from controller.fleet.balancers.haproxy.runtime_api import StatsSocket, ask_each, in_batches
 from controller.loop.leadership.plant_lease import Claim, Holder, LeaseKeeper, PlantHeldError
 from controller.system.doctor_findings import listed
 from controller.system.files import json_bytes, write_atomically
@@ -167,7 +167,7 @@ class HAProxyLeaseKeeper(LeaseKeeper):
 
     def _read(self, socket: StatsSocket, ends_s: float) -> tuple[_Leases, int]:
         """The leases at a balancer, and its uptime, s."""
-        up_s, backends = socket.uptime_s(ends_s), self._backends.existing(socket, ends_s)
+        up_s, backends = socket.uptime_s(ends_s), socket.backends(self._backends, ends_s)
         values = read_variables(socket, {backend: _variable(backend) for backend in backends}, ends_s)
         return {backend: _lease(values.get(backend, ""), up_s) for backend in backends}, up_s
 

@@ -15,9 +15,9 @@ import time
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
-from controller.fleet.balancers.haproxy import GovernedBackends
+from controller.fleet.balancers.backends import GovernedBackends
+from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.haproxy.servers import Server, ignoring_weights
-from controller.fleet.balancers.haproxy.stats import StatsSocket
 from controller.fleet.balancers.haproxy.variables import SavedNotes, ServerVariables
 from controller.fleet.balancers.kind import BalancerRefusedError, Weight, WeightNote
 

@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import quote, urlencode
 
-from controller.fleet.balancers.kubernetes import KubernetesKind
+from controller.fleet.balancers.kubernetes.settings import KubernetesSettings
 from controller.system.documents import DocumentError, LimitError, load_json, load_yaml, read_file
 from controller.system.endpoint import checked_token, parse_endpoint
 from controller.system.http_client import Answer, StatusError, Stream, Transport
@@ -256,7 +256,7 @@ def own_namespace() -> str:
     return file.read_text(encoding="utf-8").strip() if file.exists() else "default"
 
 
-def connect_api(settings: KubernetesKind) -> KubernetesApi:
+def connect_api(settings: KubernetesSettings) -> KubernetesApi:
     """Create a client for the configured API server; raises `ConfigInvalidError` without usable credentials."""
     namespace = settings.namespace or ""
     if settings.server is not None:

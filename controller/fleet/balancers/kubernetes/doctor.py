@@ -4,11 +4,11 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 
-from controller.fleet.balancers.kind import Backend, Mark
-from controller.fleet.balancers.kubernetes import KubernetesKind
+from controller.fleet.balancers.kind import Mark
 from controller.fleet.balancers.kubernetes.api import Document, KubernetesApi, connect_api
 from controller.fleet.balancers.kubernetes.drain import Kubernetes
 from controller.fleet.balancers.kubernetes.pods import GOVERN, Fleet, Pod, Snapshot, find_fleets, matches
+from controller.fleet.balancers.kubernetes.settings import KubernetesSettings
 from controller.system.doctor_findings import NotApplicableError, require, require_none
 from metrics.errors import ConfigInvalidError, PlantError, PlantRefusedError
 
@@ -24,7 +24,7 @@ _NEEDED = (
 _OWNERS = {"replicasets": "ReplicaSet", "statefulsets": "StatefulSet", "daemonsets": "DaemonSet"}
 
 
-def check_access(settings: KubernetesKind, deadline_s: float) -> str:
+def check_access(settings: KubernetesSettings, deadline_s: float) -> str:
     """Check the permissions, and that an isolated pod gets no requests."""
     ends_s = time.monotonic() + deadline_s
     with closing(connect_api(settings)) as api:
@@ -51,7 +51,7 @@ def check_access(settings: KubernetesKind, deadline_s: float) -> str:
     return f"pods may be changed, and a Service selects them by {settings.label}"
 
 
-def check_owners(settings: KubernetesKind, deadline_s: float) -> str:
+def check_owners(settings: KubernetesSettings, deadline_s: float) -> str:
     """Check the behaviour of Kubernetes' own controllers towards isolated pods."""
     ends_s, label = time.monotonic() + deadline_s, settings.label
     try:
@@ -90,7 +90,7 @@ def check_owners(settings: KubernetesKind, deadline_s: float) -> str:
 
 
 def _read_fleets(
-    api: KubernetesApi, settings: KubernetesKind, ends_s: float
+    api: KubernetesApi, settings: KubernetesSettings, ends_s: float
 ) -> tuple[Snapshot, list[tuple[Fleet, Sequence[Pod]]]]:
     """The governed fleets, each with its pods."""
     snapshot = Snapshot(api, settings.label, ends_s)
@@ -98,7 +98,7 @@ def _read_fleets(
     return snapshot, [(fleet, snapshot.read_pods(fleet.namespace, labelSelector=fleet.selector)) for fleet in fleets]
 
 
-def _ignored_label(fleet: Fleet, pods: Sequence[Pod], settings: KubernetesKind, snapshot: Snapshot) -> list[str]:
+def _ignored_label(fleet: Fleet, pods: Sequence[Pod], settings: KubernetesSettings, snapshot: Snapshot) -> list[str]:
     """Why isolated pods of one fleet would still get requests."""
     label = settings.label
     if not pods:
@@ -119,7 +119,7 @@ def _ignored_label(fleet: Fleet, pods: Sequence[Pod], settings: KubernetesKind, 
     ]
 
 
-def _refusals(settings: KubernetesKind, api: KubernetesApi, ends_s: float) -> list[str]:
+def _refusals(settings: KubernetesSettings, api: KubernetesApi, ends_s: float) -> list[str]:
     """Why the server would refuse to isolate a pod, tried in each namespace: admission rules may forbid it."""
     actuator = Kubernetes(api, settings.selector, settings.label, replace=settings.isolate == "replace")
     members = actuator.nodes(frozenset(), max(0.0, ends_s - time.monotonic()))
@@ -151,7 +151,7 @@ def _selector_text(selector: Document) -> str:
     return ",".join(terms)
 
 
-def _is_replaced(pod: Pod, settings: KubernetesKind) -> bool:
+def _is_replaced(pod: Pod, settings: KubernetesSettings) -> bool:
     """Whether another pod is started for this one once it is isolated."""
     return settings.isolate == "replace" and pod.is_replaceable
 
@@ -159,24 +159,12 @@ def _is_replaced(pod: Pod, settings: KubernetesKind) -> bool:
 # Proposes for `iace init` how the pods of a selector are governed.
 
 
-def find_pods(target: str, deadline_s: float) -> Backend:
-    """The pods at "NAMESPACE/SELECTOR", or at "NAMESPACE" those of the Services that opt in.
-
-    Those of a Deployment are replaced unless they have the serving label.
-    """
-    namespace, slash, selector = target.partition("/")
-    if not namespace or (slash and not selector):
-        expected = f"NAMESPACE/SELECTOR, such as shop/app=shop, or NAMESPACE for its Services with the label {GOVERN}"
-        raise ConfigInvalidError("--pods", [f"expected {expected}, got {target!r}"])
-    chosen = {"selector": selector} if selector else {"services": "labelled"}
-    settings, ends_s = KubernetesKind.model_validate({"namespace": namespace, **chosen}), time.monotonic() + deadline_s
+def can_only_replace(settings: KubernetesSettings, ends_s: float) -> bool:
+    """Whether all pods belong to Deployments and lack the serving label; `ConfigInvalidError` if no Service opts in."""
     with closing(connect_api(settings)) as api:
         _, fleets = _read_fleets(api, settings, ends_s)
-    pods = [pod for _, own in fleets for pod in own]
     if not fleets:
         text = f"no Service in {api.place} has the label {GOVERN}: add it, or name the pods as in shop/app=shop"
         raise ConfigInvalidError("--pods", [text])
-    if pods and all(pod.serving_label is None and pod.is_replaceable for pod in pods):
-        settings = settings.model_copy(update={"isolate": "replace"})
-    members = settings.read_members(max(0.0, ends_s - time.monotonic()))
-    return Backend(selector or namespace, tuple(members), settings)
+    pods = [pod for _, own in fleets for pod in own]
+    return bool(pods) and all(pod.serving_label is None and pod.is_replaceable for pod in pods)

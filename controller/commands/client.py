@@ -1,0 +1,80 @@
+"""What all commands that talk to a daemon share: the client of its API, and the output of answers and refusals."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import sys
+from http import HTTPStatus
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+from controller.commands import parser as cli
+from metrics.errors import ConfigInvalidError
+
+if TYPE_CHECKING:
+    from controller.system.endpoint import Token
+    from controller.views.api.client import ApiClient
+
+
+FINDING, USAGE = 1, 2
+
+
+def client_of(options: argparse.Namespace) -> ApiClient:
+    """Create the API client from the options; `ConfigInvalidError` for a wrong address or token file."""
+    from controller.views.api.client import ApiClient
+
+    return ApiClient(options.api or os.environ.get("IACE_API", "").strip() or _configured_url(), token_of(options))
+
+
+def _configured_url() -> str:
+    """The API address in the configuration of this directory, or the default address."""
+    from controller.config.loader import load
+    from controller.views.api.client import DEFAULT_URL
+
+    try:
+        api = load().api
+    except ConfigInvalidError:  # a daemon may still run with the configuration from before
+        sys.stderr.write(f"iace: the configuration is invalid (iace config check), so this asks {DEFAULT_URL}\n")
+        return DEFAULT_URL
+    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(api.host, api.host)  # noqa: S104 - compared, not bound
+    return api.url_at(host, api.port) if api.port else DEFAULT_URL
+
+
+def token_of(options: argparse.Namespace) -> Token | None:
+    """The token from the options or the environment, if any; `ConfigInvalidError` if its file cannot be used."""
+    if options.token_file is None:
+        return os.environ.get("IACE_TOKEN", "").strip() or None
+    from controller.config.secrets import renewed_secret
+
+    return renewed_secret("--token-file", options.token_file)
+
+
+def show(options: argparse.Namespace, document: object, view: str, *values: object) -> int:
+    """Print an answer to standard output, as JSON or as text; returns exit code 0.
+
+    `view` is the function that formats the text, such as "tables.nodes", and `values` are its arguments, by default the
+    document. Its module is slow to import, so that is only done for text.
+    """
+    if options.format == "json":
+        return cli.output(json.dumps(document, ensure_ascii=False) + "\n")
+    from controller.views.report import progress
+
+    module, _, function = view.partition(".")
+    text = getattr(import_module(f"controller.commands.{module}"), function)(*(values or (document,)))
+    progress.rich_console(sys.stdout).print(text, crop=False)
+    return 0
+
+
+def refused(options: argparse.Namespace, refusal: Any) -> int:  # noqa: ANN401 - its module is imported only when needed
+    """Print the refusal of a daemon, an `ApiRefusedError`, without the name of a guard; returns the exit code."""
+    from controller.views.report.event_text import refused_command
+
+    if getattr(options, "format", "text") == "json":
+        sys.stdout.write(json.dumps(refusal.answer, ensure_ascii=False) + "\n")
+    text = refused_command(str(refusal))
+    if str(refusal).startswith("guard budget_"):
+        text += ". Readmit another server first (iace status), or raise this limit"
+    sys.stderr.write(f"iace: {'' if refusal.status == HTTPStatus.NOT_FOUND else 'refused: '}{text}\n")
+    return USAGE if refusal.status == HTTPStatus.UNPROCESSABLE_ENTITY else FINDING

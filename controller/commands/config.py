@@ -1,0 +1,30 @@
+"""`iace config` checks and shows the configuration."""
+
+from __future__ import annotations
+
+import argparse
+
+from controller.commands import parser as cli
+from controller.commands.plant_options import add_plant_options, configured
+
+
+def add_commands(commands: cli.Commands) -> None:
+    """Add `iace config`."""
+    actions = cli.add_group(commands, "config", "check or show the configuration")
+    add_plant_options(cli.add_command(actions, "check", _check_config))
+    add_plant_options(cli.add_command(actions, "show", _show_config))
+
+
+def _check_config(options: argparse.Namespace) -> int:
+    """Validate the configuration and list every problem."""
+    from controller.views.alerting.delivery import check_url
+
+    check_url(configured(options).load().notify)
+    return cli.output("the configuration is valid\n")
+
+
+def _show_config(options: argparse.Namespace) -> int:
+    """Print the effective configuration."""
+    from controller.config import loader as configuration
+
+    return cli.output(configuration.effective(configured(options).load()))

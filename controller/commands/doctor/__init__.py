@@ -1,0 +1,110 @@
+"""Runs the checks of `iace doctor`, one for each thing that a controller depends on.
+
+They never act on the plant, and write only a test point to InfluxDB. A check that depends on a failed one is skipped,
+and says so.
+"""
+
+import argparse
+from collections.abc import Callable, Container, Mapping
+from contextlib import suppress
+
+from controller.commands.client import client_of, show
+from controller.commands.doctor import fleet_checks, own_checks
+from controller.commands.doctor.own_checks import fetch, shared_journal
+from controller.commands.doctor.readings import Doctor
+from controller.commands.plant_options import balancer_overrides
+from controller.config import loader as configuration
+from controller.system.doctor_findings import CheckFailedError, NotApplicableError
+from controller.views.api.client import ApiClient
+from metrics.errors import IaceError
+
+
+def examine(options: argparse.Namespace) -> int:
+    """Run the checks and print their results; returns the exit code."""
+    client = client_of(options)
+    config = configuration.load(options.config, balancer_overrides(options))
+    if config.plant.kind == "embedded" and (governed := governed_plant(client)):
+        config = configuration.load(options.config, governed)
+    configuration.check_plant_kind(config, str(configuration.chosen(options.config) or "configuration"))
+    with Doctor(config, client, options) as doctor:
+        results = run_checks(doctor)
+    is_fleet = config.plant.kind == "fleet"  # which has checks of other names
+    show(options, results, "tables.findings", [item for item in results if not (is_fleet and item["name"] == "plant")])
+    return int(any(result["standing"] == "finding" for result in results))
+
+
+def run_checks(doctor: Doctor) -> list[dict[str, str]]:
+    """The name, standing, text and remedy of each check, in order."""
+    results: list[dict[str, str]] = []
+    for name in CHECKS:
+        failed = {result["name"] for result in results if result["standing"] == "finding"}
+        results.append(run_check(doctor, name, failed))
+    return results
+
+
+def run_check(doctor: Doctor, name: str, failed: Container[str] = ()) -> dict[str, str]:
+    """The result of one check, after those that have `failed`; an unexpected error is a finding."""
+    check, *needs = CHECKS[name]
+    result = {"name": name, "standing": "skipped", "text": "skipped by --skip", "mend": ""}
+    if name in doctor.options.skip:
+        return result
+    if name.startswith("fleet.") and doctor.config.plant.kind != "fleet":
+        return result | {"text": "to check your servers, add --haproxy SOCKET, --envoy URL or --config FILE"}
+    if missing := [need for need in needs if need in failed]:
+        return result | {"text": f"needs {missing[0]}, which did not pass"}
+    try:
+        text, *advice = check(doctor).splitlines()  # further lines propose improvements
+    except NotApplicableError as reason:
+        return result | {"text": str(reason)}
+    except Exception as error:  # noqa: BLE001 - as the docstring says
+        mend = getattr(error, "mend", "fix what the message names")
+        return result | {"standing": "finding", "text": str(error) or type(error).__name__, "mend": mend}
+    return result | {"standing": "ok", "text": text, "mend": ". ".join(advice)}
+
+
+def governed_plant(client: ApiClient) -> dict[str, dict[str, object]]:
+    """The settings for the plant that a running daemon was given by flags; empty if there is none."""
+    try:
+        state = client.get("api", "control", "state")["data"]
+    except IaceError:
+        return {}
+    plant = str(state.get("plant"))
+    if state.get("system") != "fleet":
+        return {"plant": {"kind": "http", "url": plant}} if "://" in plant else {}
+    addresses = plant.split(", ")
+    if "://" not in plant:
+        return balancer_overrides(argparse.Namespace(haproxy=addresses))
+    with suppress(CheckFailedError):
+        if "hot_restart_version" in fetch(addresses[0], "/server_info", "")[2]:
+            return balancer_overrides(argparse.Namespace(envoy=addresses))
+    return {}  # a Prometheus, whose signals only a file can name
+
+
+_SURVEYED = ("fleet.prometheus", "fleet.selectors")
+
+# For each check its function, and the checks that have to pass before it.
+CHECKS: Mapping[str, tuple[Callable[[Doctor], str], *tuple[str, ...]]] = {
+    "permissions": (own_checks.check_permissions,),
+    "stores": (own_checks.check_stores,),
+    "journal": (lambda doctor: shared_journal(doctor.config),),
+    "plant": (own_checks.check_plant,),
+    "api": (own_checks.check_api,),
+    "tokens": (own_checks.check_tokens,),
+    "notify": (own_checks.check_notify,),
+    "influxdb": (own_checks.check_influxdb,),
+    "prometheus": (own_checks.check_metrics_server,),
+    "grafana": (own_checks.check_grafana,),
+    "clock": (own_checks.check_clock,),
+    "fleet.counters": (fleet_checks.check_counters,),
+    "fleet.prometheus": (fleet_checks.check_prometheus,),
+    "fleet.balancer": (lambda doctor: doctor.balancer.check_access(doctor.config.plant.connect_s),),
+    "fleet.reload": (lambda doctor: doctor.balancer.check_reload(doctor.config.plant.connect_s),),
+    "fleet.selectors": (fleet_checks.check_selectors, "fleet.prometheus"),
+    "fleet.signals": (fleet_checks.check_signals, *_SURVEYED),
+    "fleet.servers": (fleet_checks.check_servers, *_SURVEYED),
+    "fleet.services": (fleet_checks.check_services, *_SURVEYED),
+    "fleet.groups": (fleet_checks.check_groups, *_SURVEYED),
+    "fleet.traffic": (fleet_checks.check_traffic, *_SURVEYED, "fleet.servers"),
+    "fleet.load": (fleet_checks.check_load, *_SURVEYED),
+    "fleet.quiet": (fleet_checks.check_quiet, *_SURVEYED),
+}

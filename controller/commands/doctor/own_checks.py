@@ -1,0 +1,279 @@
+"""Checks what IACE itself depends on: its files, journal, API, tokens, notifications, dashboards and clock."""
+
+import argparse
+import json
+import os
+import shutil
+import time
+from collections.abc import Mapping
+from contextlib import closing, suppress
+from email.utils import parsedate_to_datetime
+from http import HTTPStatus
+from typing import Any
+from urllib.parse import urlencode
+
+from controller.commands.doctor.readings import SKEW_MAX_S, SYNCHRONISE, Doctor
+from controller.config.settings import Config
+from controller.loop.leadership.election import INSTALL, Database, SharedLease, require_driver
+from controller.loop.leadership.journal_access import Access, access_to, controllers_of, open_stored
+from controller.loop.leadership.plant_lease import Identity
+from controller.loop.lifecycle.daemon import NOTIFY_NOTE
+from controller.loop.plants.factory import make_plant
+from controller.system.clock import VirtualClock
+from controller.system.data_dir import DAEMON, JOURNAL, TELEMETRY, has_journal, journal_path, run_directory, run_numbers
+from controller.system.doctor_findings import CheckFailedError, NotApplicableError, remedy, require
+from controller.system.documents import load_json
+from controller.system.endpoint import parse_endpoint
+from controller.system.files import network_file_system
+from controller.system.http_client import NoAnswerError, Transport
+from controller.views.alerting.delivery import obstacle
+from controller.views.api.auth import FILE, Role, TokenFile, TokenStatus, rights_of_others
+from controller.views.api.client import ApiRefusedError, ApiUnreachableError
+from controller.views.telemetry.sinks import DIRECTORY, target
+from metrics.errors import ConfigInvalidError, IaceError, JournalAwayError, StoreFailedError
+from metrics.shell_text import shell_command
+from metrics.store.influx import InfluxClient
+from metrics.store.spool import refused_lines
+from metrics.store.sqlite import SqliteStore
+from state.machine.event import EventKind
+
+FREE_BYTES_MIN = 200 * 1024 * 1024
+_DEADLINE_S = 5.0
+
+
+def check_permissions(doctor: Doctor) -> str:
+    """Check that the data directory can be written, and has room."""
+    directory = doctor.options.data_dir
+    existing = next(path for path in (directory, *directory.absolute().parents) if path.exists())
+    writable = f"chown it to uid {os.geteuid()}, or choose another --data-dir"
+    require(os.access(existing, os.W_OK | os.X_OK), f"{existing} is not writable", writable)
+    kind = network_file_system(existing)
+    text = f"{existing} is on a network file system ({kind}), where SQLite can lose or damage the journal"
+    require(not kind, text, "name a local directory with --data-dir")
+    free = shutil.disk_usage(existing).free
+    text = f"only {free / 2**20:.0f} MiB free under {existing}"
+    require(free >= FREE_BYTES_MIN, text, "free some space, or choose another --data-dir")
+    return f"{directory} is writable, {free / 2**30:.1f} GiB free"
+
+
+def check_stores(doctor: Doctor) -> str:
+    """Check that the journal and the telemetry can be read."""
+    data_dir = doctor.options.data_dir
+    directory = data_dir / DAEMON
+    if not has_journal(directory / JOURNAL):
+        numbers = run_numbers(data_dir)
+        if not numbers:
+            raise NotApplicableError(f"no journal under {data_dir} yet")
+        directory = run_directory(data_dir, numbers[-1])
+    with closing(open_stored(directory / JOURNAL)) as journal:
+        events = sum(1 for _ in journal.entries())
+    telemetry = directory / TELEMETRY
+    if telemetry.exists():
+        with closing(SqliteStore(telemetry)) as store:
+            store.check()
+    return (
+        f"{directory}: journal of {events} events intact, {'telemetry too' if telemetry.exists() else 'no telemetry'}"
+    )
+
+
+def shared_journal(config: Config) -> str:
+    """Check the shared journal; returns which controller leads, and how many are on standby."""
+    settings = config.journal
+    if not settings.url:
+        raise NotApplicableError("journal.url is not set, so the journal is a local file")
+    with remedy(INSTALL, ConfigInvalidError, text="journal.url needs the package psycopg"):
+        require_driver()
+    with remedy("correct it: docs/high-availability.md has an example", ConfigInvalidError, text="journal.url: {}"):
+        database = Database(settings.url, settings.deadline_s)
+    away = (
+        "start PostgreSQL, or correct journal.url; a password belongs into libpq's password file, ~/.pgpass of the "
+        "user who runs iace"
+    )
+    with closing(database), remedy("see the log of PostgreSQL", StoreFailedError), remedy(away, JournalAwayError):
+        access = access_to(database)
+        _require_use(database.name, access)
+        if not access.has_tables:
+            return f"{database.name} answers; `iace govern` creates its tables there"
+        return f"{database.name} may be written to; {_leader(database, config)}"
+
+
+def _require_use(name: str, access: Access) -> None:
+    """Check that a controller could keep its journal there."""
+    user, unsafe, denied = access.user, ", ".join(access.unsafe_settings), ", ".join(access.denied)
+    durable = f"turn it on; for synchronous_commit this is enough: ALTER ROLE {user} SET synchronous_commit = on"
+    primary = "name every server in journal.url, with target_session_attrs=read-write"
+    create = f"GRANT USAGE, CREATE ON SCHEMA {access.schema} TO {user}"
+    write = f"GRANT SELECT, INSERT, UPDATE, DELETE ON iace_lease, iace_journal, iace_meta TO {user}"
+    require(not access.read_only, f"{name} is read-only, because it is a replica", primary)
+    require(not unsafe, f"{name} can lose events that it has acknowledged: {unsafe}", durable)
+    may_create = access.has_tables or access.can_create
+    require(may_create, f"{name} has no tables of IACE, and {user} may not create them", create)
+    require(not denied, f"{name}: {user} lacks {denied}", write)
+
+
+def _leader(database: Database, config: Config) -> str:
+    """The leader, and the number of controllers on standby."""
+    plant, lease_s = config.journal_name(), config.journal.lease_s
+    row = SharedLease(database, plant, identity=Identity(""), name="", lease_s=lease_s).read_row()
+    if row is None:
+        return f"no controller has led {plant} yet"
+    require(row.holder, f"no controller leads {plant}: {row.name} has stepped down", "start `iace govern`")
+    if database.is_pooled():
+        text = f"{row.name} was the last to lead {plant}; a connection pooler hides which controllers run now"
+        raise NotApplicableError(text)
+    recent, leader = controllers_of(database, plant, lease_s), f"{row.name} leads {plant}"
+    wait = f"nothing if another controller is on standby ({len(recent)} are), because it takes over now"
+    silent = f"{leader}, but has been silent for {lease_s:g} s"
+    require(row.holder in recent, silent, f"{wait}; otherwise start `iace govern`")
+    another = "start `iace govern` on another machine, with the same [journal]"
+    require(len(recent) > 1, f"{leader}, but no controller is on standby", another)
+    return f"{leader}, and {len(recent) - 1} {'is' if len(recent) == 2 else 'are'} on standby"  # noqa: PLR2004 - with the leader
+
+
+def check_plant(doctor: Doctor) -> str:
+    """Check that the governed cluster answers."""
+    config = doctor.config
+    if config.plant.kind == "fleet":
+        raise NotApplicableError("covered by the fleet checks below")
+    if config.plant.kind != "http":
+        return f"{config.plant.kind}: needs no server"
+    mend = "start the cluster, or correct plant.url and plant.token_file"
+    with closing(make_plant(config, VirtualClock())) as plant, remedy(mend, IaceError):
+        info = plant.connect(config.plant.connect_s)
+    return f"{info.name} ({info.system}) offers {', '.join(sorted(info.capabilities)) or 'nothing but its KPIs'}"
+
+
+def check_api(doctor: Doctor) -> str:
+    """Check that the daemon answers, if one should run."""
+    url = doctor.api.url
+    try:
+        with remedy("see the daemon's log, then restart it", ApiRefusedError, text=f"{url} is unhealthy: {{}}"):
+            doctor.api.get("livez")
+    except IaceError as error:
+        if isinstance(error, ApiUnreachableError) and not _expects_daemon(doctor.options):
+            raise NotApplicableError(f"`iace govern` is not running at {url}") from error
+        raise CheckFailedError(str(error), "start iace govern, or give its address with --api") from error
+    with remedy("run iace status; it shows the way out", ApiRefusedError, text=f"{url} is not governing: {{}}"):
+        doctor.api.get("readyz")
+    return (
+        f"{url} is healthy and {'ready: it governs, or could take over' if doctor.config.journal.url else 'governing'}"
+    )
+
+
+def _expects_daemon(options: argparse.Namespace) -> bool:
+    """Whether the operator has named a daemon, or the daemon of the data directory was never stopped."""
+    if options.api or os.environ.get("IACE_API", "").strip():
+        return True
+    with suppress(IaceError), closing(open_stored(journal_path(options.data_dir, DAEMON))) as journal:
+        return any(entry.event.kind is not EventKind.STOPPED for entry in journal.entries(max(1, journal.tip.seq)))
+    return False
+
+
+def check_tokens(doctor: Doctor) -> str:
+    """Check the file of API tokens."""
+    path = doctor.options.data_dir / FILE
+    is_private = not path.exists() or not rights_of_others(path)
+    require(is_private, f"{path} is accessible to other users", shell_command("chmod", "600", path))
+    with remedy("restore the file, or remove it and create new tokens", IaceError):
+        tokens = TokenFile(path).tokens()
+    if not tokens:
+        return "no API tokens are set: every local user may read the status, and only IACE's user may give commands"
+    now_s = time.time()
+    valid = [token for token in tokens if token.status_at(now_s) is TokenStatus.VALID]
+    text = "there is no valid operator token, so the daemon cannot be controlled"
+    require(any(token.role is Role.OPERATOR for token in valid), text, "iace token create NAME --role operator")
+    return f"{len(valid)} of {len(tokens)} valid"
+
+
+def check_notify(doctor: Doctor) -> str:
+    """Check that notifications can be delivered."""
+    reason = obstacle(doctor.config.notify)
+    require(not reason, f"messages about problems cannot be delivered: {reason}", "correct [notify] or --notify")
+    path = doctor.options.data_dir / DAEMON / JOURNAL
+    if has_journal(path):
+        with closing(open_stored(path)) as journal:
+            failure = json.loads(journal.noted(NOTIFY_NOTE) or "{}").get("failure")
+        mend = "correct notify.url or --notify, then: iace notify --test"
+        require(not failure, f"messages about problems cannot be delivered: {failure}", mend)
+    if not doctor.config.notify.is_configured:
+        raise NotApplicableError("notify.url is not set")
+    return "no message about a problem has failed; to test it: iace notify --test"
+
+
+def check_influxdb(doctor: Doctor) -> str:
+    """Check that InfluxDB accepts a test point."""
+    if doctor.config.influxdb.url is None:
+        raise NotApplicableError("influxdb.url is not set")
+    server = target(doctor.config)
+    mend = "start the server, or correct [influxdb]: url, bucket, org, token_file, ca_file"
+    with remedy(mend, StoreFailedError), closing(InfluxClient(server)) as client:
+        refused = client.send([f"iace_doctor written=1 {time.time_ns()}".encode()])
+    reason = refused[0].reason if refused else ""
+    require(not refused, f"{server.name} refuses a test point: {reason}", "see the server's log")
+    rejected = len(refused_lines(doctor.options.data_dir / DIRECTORY))
+    mend = "see the reason with `iace influxdb resend --dry-run`; without --dry-run the points are sent again"
+    require(not rejected, f"{server.name} takes a test point, but has refused {rejected} points", mend)
+    return f"{server.name} takes a test point"
+
+
+def check_metrics_server(doctor: Doctor) -> str:
+    """Check that a Prometheus scrapes IACE."""
+    url, job = doctor.options.prometheus, doctor.options.job
+    if url is None:
+        raise NotApplicableError("not checked without --prometheus URL")
+    mend = "start Prometheus, or correct --prometheus"
+    status, _, _ = fetch(url, "/-/ready", mend)
+    require(status == HTTPStatus.OK, f"{url} is not ready (status {status})", mend)
+    query = urlencode({"query": f'up{{job="{job}"}}'})
+    _, _, answer = fetch(url, f"/api/v1/query?{query}", mend)
+    up = [sample.get("value", [0, "0"])[1] for sample in answer.get("data", {}).get("result", [])]
+    mend = "let Prometheus scrape /metrics with a viewer's token, as in prometheus/prometheus.yml"
+    require("1" in up, f"{url} {'cannot scrape job' if up else 'has no scrape job'} {job}", mend)
+    return f"{url} scrapes {job}"
+
+
+def check_grafana(doctor: Doctor) -> str:
+    """Check that Grafana answers."""
+    url = doctor.options.grafana
+    if url is None:
+        raise NotApplicableError("not checked without --grafana URL")
+    status, _, answer = fetch(url, "/api/health", "start Grafana, or correct --grafana")
+    is_healthy = status == HTTPStatus.OK and answer.get("database") == "ok"
+    require(is_healthy, f"{url} is unhealthy (status {status}, database {answer.get('database')})", "see Grafana's log")
+    return f"{url} is healthy, version {answer.get('version')}"
+
+
+def check_clock(doctor: Doctor) -> str:
+    """Compare this machine's clock with those of the servers."""
+    addresses = {
+        "the cluster": doctor.config.plant.url if doctor.config.plant.kind == "http" else None,
+        "InfluxDB": doctor.config.influxdb.url,
+        "Prometheus": doctor.options.prometheus,
+        "Grafana": doctor.options.grafana,
+    }
+    skews = {}
+    for name, url in addresses.items():
+        with suppress(CheckFailedError, KeyError, ValueError):  # without an answer or its date
+            date = fetch(url, "/", "")[1]["date"] if url else ""
+            skews[name] = time.time() - parsedate_to_datetime(date).timestamp()
+    if not skews:
+        raise NotApplicableError("no server to compare the clock with")
+    name, worst = max(skews.items(), key=lambda item: abs(item[1]))
+    text = f"this machine's clock differs by {worst:+.0f} s from that of {name}"
+    require(abs(worst) <= SKEW_MAX_S, text, SYNCHRONISE)
+    return f"within {abs(worst):.0f} s of {', '.join(skews)}"
+
+
+def fetch(url: str, route: str, mend: str) -> tuple[int, Mapping[str, str], dict[str, Any]]:
+    """Status, headers by lower-case name, and the JSON object of an answer (empty where it is none)."""
+    try:
+        with remedy(mend, ConfigInvalidError, text="invalid address: {}"):
+            endpoint = parse_endpoint(url)
+        with closing(Transport(endpoint)) as transport:
+            answer = transport.request("GET", route, deadline_s=_DEADLINE_S, repeatable=True)
+    except NoAnswerError as error:
+        raise CheckFailedError(f"{url} does not answer: {error.cause}", mend) from error
+    document = None
+    with suppress(ValueError):
+        document = load_json(answer.body)
+    return answer.status, answer.headers, document if isinstance(document, dict) else {}

@@ -1,0 +1,66 @@
+"""`iace proposals` lists, shows, verifies, approves and rejects improvement proposals."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from contextlib import closing
+
+from controller.commands import parser as cli
+from controller.commands.client import client_of, show
+from controller.commands.controls import add_control, post, send
+
+# The same values as in the API's `ProposalsQuery`, which is slow to import.
+PROPOSAL_STATUSES = ("proposed", "approved", "rejected", "expired", "applied", "verified", "rolled_back")
+
+
+def add_commands(commands: cli.Commands) -> None:
+    """Add the commands of this module."""
+    actions = cli.add_group(commands, "proposals", "list, show, approve or reject improvement proposals")
+    listed = cli.add_command(actions, "list", _proposals)
+    status = f"only proposals with this status: {'; '.join(PROPOSAL_STATUSES)}"
+    cli.add_argument(listed, "--status STATUS", status, choices=("", *PROPOSAL_STATUSES))
+    cli.add_options(listed, *cli.API_OPTIONS)
+    add_control(actions, "new", "write a report and new proposals now, ahead of schedule", send("proposals"))
+    cli.add_command(actions, "show", _proposal, "proposal", *cli.API_OPTIONS)
+    proof = cli.add_command(actions, "verify", _verify)
+    cli.add_argument(proof, "files FILE", "the proposal as JSON, from the report or from the API", nargs="+")
+    cli.add_options(proof, "--run", "--data-dir")
+    for verb in ("approve", "reject"):
+        add_control(actions, verb, f"{verb} a proposal", _decide, "proposal").set_defaults(decision=verb)
+
+
+def _proposals(options: argparse.Namespace) -> int:
+    """List the proposals, the newest first."""
+    answer = client_of(options).get("api", "proposals", status=options.status)["proposals"]
+    return show(options, answer, "tables.proposals")
+
+
+def _proposal(options: argparse.Namespace) -> int:
+    """Show one proposal in full."""
+    answer = client_of(options).get("api", "proposals", options.proposal)["proposal"]
+    return show(options, answer, "tables.proposal")
+
+
+def _decide(options: argparse.Namespace) -> int:
+    return post(options, ("proposals", options.proposal, options.decision), {})
+
+
+def _verify(options: argparse.Namespace) -> int:
+    """Prove from the journal, offline, that a proposal is genuine.
+
+    Compare a proposal's id and SHA-256 with the journal's events and check the journal's chain. Exit code 65 if they
+    differ. Needs no running daemon.
+    """
+    from controller.cluster.proposals.builder import load, prove
+    from controller.loop.leadership.journal_access import open_stored
+    from controller.system.data_dir import journal_path
+
+    documents = [load(file) for file in options.files]
+    with closing(open_stored(journal_path(options.data_dir, options.run))) as journal:
+        for proven in (prove(document, journal) for document in documents):
+            sys.stdout.write(
+                f"{proven.id}: written at event {proven.seq} ({proven.hash}), {proven.at}, "
+                f"SHA-256 {proven.sha256}; anchored at event {proven.anchor}; {proven.events} events, chain whole\n"
+            )
+    return 0

@@ -1,0 +1,187 @@
+"""The commands that ask a running daemon and change nothing, such as `iace status`, `nodes` and `explain`."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from collections.abc import Mapping
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
+
+from controller.commands import parser as cli
+from controller.commands.client import client_of, refused, show
+from controller.commands.status_names import NODE_STATUSES, SERVER_STATUSES
+from controller.system.terminal import wrapped
+from metrics.errors import PlantUnavailableError
+from metrics.kpi import EVERY_KPI
+from metrics.shell_text import harmless
+
+if TYPE_CHECKING:
+    from controller.views.api.client import ApiClient
+
+
+NODES_SHOWN = 30
+RUN_FAILED = "IaceRunFailed"  # the alert about a run, which no daemon can answer for
+
+
+def add_commands(commands: cli.Commands) -> None:
+    """Add the commands that change nothing."""
+    status = cli.add_command(commands, "status", _status)
+    cli.add_argument(status, "service", "only this service, with its servers")
+    cli.add_options(status, *cli.API_OPTIONS, "--data-dir")
+
+    nodes = cli.add_command(commands, "nodes", _nodes)
+    text = "only servers with this status: in-service, looks-bad, lower-weight, no-data, or by the API's names: "
+    cli.add_argument(
+        nodes, "--status STATUS", text + "; ".join(NODE_STATUSES), type=_node_status, choices=("", *NODE_STATUSES)
+    )
+    group = "only servers of this group or cluster"
+    nodes.add_argument("--cluster", "--group", type=cli.name, metavar="NAME", help=group)
+    cli.add_argument(nodes, "--service NAME", "only servers of this service", type=cli.name)
+    limit = "number of servers to show (default %(default)s)"
+    cli.add_argument(nodes, "--limit N", limit, type=cli.count, default=NODES_SHOWN)
+    cli.add_options(nodes, *cli.API_OPTIONS)
+
+    cli.add_command(commands, "clusters", _clusters, *cli.API_OPTIONS)
+
+    watch = cli.add_command(commands, "watch", _watch)
+    cli.add_argument(watch, "--ticks N", "stop after N measurements (default never)", type=cli.count)
+    cli.add_options(watch, *cli.API_OPTIONS)
+
+    explain = cli.add_command(commands, "explain", _explain)
+    names = (
+        "name of a server, service, group, metric (error_ratio), alert (IaceStorm) or proposal, an event's number, or "
+        "a term of QECS (HARU, CAF, I_eff, gravity well)"
+    )
+    cli.suggest(cli.add_argument(explain, "subject SUBJECT", names, type=cli.name), tuple(EVERY_KPI))
+    cli.add_argument(explain, "words WORD", "further words of a term", nargs="*")
+    cli.add_options(explain, *cli.API_OPTIONS, "--data-dir")
+
+
+def _node_status(text: str) -> str:
+    """The API's name for a status, which may be written as `iace nodes` displays it."""
+    names = {label: status for status, label in SERVER_STATUSES.items()} | {"out of service": "out"}
+    return names.get(text.replace("-", " "), text)
+
+
+def _status(options: argparse.Namespace) -> int:
+    """Show which servers are out of service, what is wrong, and what to do now.
+
+    Show the state of a running daemon: the servers that are out of service, with the reason; everything that is wrong,
+    and since when; what to do now; and the latest events.
+    """
+    client = client_of(options)
+    try:
+        if options.service is not None:
+            return show(options, client.get("api", "services", options.service)["data"], "answers.one_service")
+        return show(options, client.get("api", "control", "state")["data"], "answers.status")
+    except PlantUnavailableError:
+        _print_end(options, client)
+        raise
+
+
+def _print_end(options: argparse.Namespace, client: ApiClient) -> None:
+    """Print how the daemon ended, from its files, if it should run on this machine."""
+    from controller.commands.release import daemon_end, still_drained
+    from controller.views.api.auth import is_loopback
+
+    if is_loopback(urlsplit(client.url).hostname or ""):
+        lines = [*daemon_end(options.data_dir), *still_drained(options.data_dir)]
+        sys.stderr.writelines(f"{wrapped(harmless(line))}\n" for line in lines)
+
+
+def _nodes(options: argparse.Namespace) -> int:
+    """Show the status of each server with its reason, the worst first."""
+    client = client_of(options)
+    filters = {key: getattr(options, key) for key in ("status", "cluster", "service", "limit")}
+    answer = client.get("api", "nodes", **filters)
+    return show(options, answer, "tables.nodes", answer["nodes"], answer["total"], answer.get("system", ""))
+
+
+def _clusters(options: argparse.Namespace) -> int:
+    """List the groups of servers, the worst first."""
+    answer = client_of(options).get("api", "clusters")
+    return show(options, answer["clusters"], "tables.clusters", answer["clusters"], answer["system"])
+
+
+def _watch(options: argparse.Namespace) -> int:
+    """Show every measurement of a running daemon, live or as one line each."""
+    from controller.commands.answers import watch
+
+    return watch(client_of(options), ticks=options.ticks, as_json=options.format == "json")
+
+
+def _explain(options: argparse.Namespace) -> int:
+    """Explain why a server is in service or not; also a service, an alert or an event.
+
+    Explain why a server is in service or isolated; the state of a service, a group or a metric; what an alert means and
+    what to do now; what a proposal waits for; or why an event happened. For a term of QECS: what it is, its values and
+    limits now, and what IACE last did about it.
+
+    Examples:
+      iace explain shop/web3
+      iace explain shop
+      iace explain HARU
+    """
+    from controller.views.api.client import ApiRefusedError
+
+    options.subject = " ".join([options.subject, *options.words])
+    if options.subject == RUN_FAILED and _print_run(options):
+        return 0
+    client = client_of(options)
+    try:
+        answer = client.get("api", "explain", options.subject)["data"]
+    except PlantUnavailableError:
+        if options.format == "text":  # the meaning of an alert, as no daemon can say whether it is active
+            from controller.commands.answers import in_general
+
+            sys.stdout.writelines(f"{wrapped(harmless(line))}\n" for line in in_general(options.subject))
+        _print_end(options, client)
+        raise
+    except ApiRefusedError as refusal:
+        code = refused(options, refusal)
+        meant = list(refusal.answer.get("suggestions") or ())
+        if refusal.status == HTTPStatus.NOT_FOUND and not meant:
+            sys.stderr.write("iace: for valid names see iace nodes, iace clusters and iace proposals list\n")
+        if options.format == "text" and len(meant) == 1:
+            show(options, client.get("api", "explain", meant[0])["data"], "answers.explanation")
+        return code
+    explained = answer if options.format == "json" else _in_context(answer, client)
+    return show(options, answer, "answers.explanation", explained)
+
+
+def _print_run(options: argparse.Namespace) -> bool:
+    """Print how the latest run ended, which only its files show; returns whether there is one."""
+    from controller.commands.release import run_end
+
+    lines = run_end(options.data_dir)
+    if lines and options.format == "json":
+        lines = [json.dumps({"subject": RUN_FAILED, "lines": lines}, ensure_ascii=False)]
+    sys.stdout.writelines(f"{wrapped(harmless(line))}\n" for line in lines)
+    return bool(lines)
+
+
+def _in_context(answer: Mapping[str, Any], client: ApiClient) -> Mapping[str, Any]:
+    """Add what concerns all servers of a service, without which one of them could look healthy.
+
+    That is a lost connection, or a problem that they share: each looks healthy then, because its peers are as bad. Such
+    a problem names no single server as the worst.
+    """
+    node = answer.get("node") or {}
+    if answer.get("system") != "fleet" or not node:
+        return answer
+    from controller.commands.answers import outdated
+
+    state = client.get("api", "control", "state")["data"]
+    if state.get("connected") is False:
+        return {**answer, "outdated": outdated(state)}
+    is_only_service = state.get("service_counts", {}).get("total") == 1
+    is_compared = node.get("status") not in ("healthy", "unseen")  # it may be the only server
+    for service in state.get("services") or ():
+        has_node = is_only_service or str(node["node"]).startswith(f"{service['service']}/")
+        is_shared = not service.get("worst_nodes") or service.get("nodes") == 1
+        if has_node and not is_compared and service.get("problem") and is_shared:
+            return {**answer, "service_problem": service}
+    return answer

@@ -1,0 +1,39 @@
+"""`iace report` shows what a running daemon did, or would have done, in each service."""
+
+from __future__ import annotations
+
+import argparse
+
+from controller.commands import parser as cli
+from controller.commands.client import client_of, show
+
+REPORTS_MAX = 20  # services in one report
+
+
+def add_commands(commands: cli.Commands) -> None:
+    """Add `iace report`."""
+    report = cli.add_command(commands, "report", _report)
+    default = f"default all, or the first {REPORTS_MAX}, those with a problem first"
+    service = report.add_mutually_exclusive_group()
+    cli.add_argument(service, "name SERVICE", f"service to report on ({default})", nargs="?")
+    cli.add_argument(service, "--service SERVICE", "the same as an option")
+    cli.add_argument(report, "--last DURATION", "default 7d", default="7d")
+    cli.add_options(report, *cli.API_OPTIONS)
+
+
+def _report(options: argparse.Namespace) -> int:
+    """Show what IACE did, or would have done, in a service.
+
+    Show for each service which servers IACE isolated, which it would have isolated if it had been allowed to act, how
+    many bad requests that would have avoided, and whether a healthy server was among them.
+    """
+    client = client_of(options)
+    problems = {service["service"]: service.get("problem") for service in client.get("api", "services")["services"]}
+    chosen = options.name if options.service is None else options.service
+    names = list(problems) if chosen is None else [chosen]
+    documents = [
+        {**client.get("api", "report", service=name, last_s=options.last)["data"], "problem": problems.get(name)}
+        for name in names[:REPORTS_MAX]
+    ]
+    answer = documents if chosen is None else documents[0]
+    return show(options, answer, "tables.reports", documents, len(names))

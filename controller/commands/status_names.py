@@ -1,0 +1,10 @@
+"""The statuses of servers, by their names in the API and in the terminal."""
+
+from __future__ import annotations
+
+OUT_ELSEWHERE = "out, not by us"
+# How a fleet's statuses are displayed, where that differs from the API.
+SERVER_STATUSES = {"healthy": "in service", "suspect": "looks bad", "reduced": "lower weight", "unseen": "no data"}
+SERVER_STATUSES |= {OUT_ELSEWHERE: "out of service"}
+# The same values as in the API's `NodesQuery`, which is slow to import.
+NODE_STATUSES = ("out", "healthy", "suspect", "isolating", "isolated", "reduced", "probation", "unseen", OUT_ELSEWHERE)

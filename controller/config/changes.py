@@ -1,0 +1,22 @@
+"""Compares two configurations, and determines which changed settings need a restart.
+
+Policies, limits and the log may change while the daemon governs. The plant, files and ports may not: such a change is
+refused rather than silently ignored.
+"""
+
+from controller.config.settings import Config
+from controller.config.tables import settings_by_path
+
+CHANGEABLE = frozenset({"isolation", "services", "healing", "gravity", "kpi", "notify", "log"})
+
+
+def changed(old: Config, new: Config) -> tuple[str, ...]:
+    """Paths of the settings that differ, sorted, such as "isolation.quorum"."""
+    before, after = (dict(settings_by_path(config.model_dump())) for config in (old, new))
+    return tuple(sorted(path for path in before.keys() | after.keys() if before.get(path) != after.get(path)))
+
+
+def fixed(path: str) -> bool:
+    """Whether a change of the setting needs a restart of the daemon."""
+    section, _, rest = path.partition(".")
+    return section not in CHANGEABLE or (section == "services" and ".fleet." in rest)

@@ -1,0 +1,91 @@
+"""Executes an action at the plant and reports the plant's reply.
+
+A refusal is an answer. No answer, or an unintelligible one, leaves the effect unknown until the plant is observed
+again. Nodes that an operator has drained are not changed, which is not a failure. The idempotency key at the plant is
+the intent's key prefixed with the run's name, because keys of different runs must not be mistaken for repetitions.
+
+While another controller may be acting at the plant, nothing is sent.
+"""
+
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
+
+from controller.fleet.balancers.kind import HeldByOthersError
+from controller.loop.leadership.plant_lease import PlantHeldError, PlantLease
+from controller.loop.plants.plant import Plant
+from controller.system.clock import Clock
+from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError, UnsupportedError
+from state.action import Action, ApplyParameters, IsolateNode, Reply, RestoreNode
+from state.governor_inputs import Replied
+
+EPOCH_DEADLINE_S = 2.0
+
+
+@dataclass(slots=True)
+class ActionExecutor:
+    """Executes actions at one plant."""
+
+    plant: Plant
+    clock: Clock
+    _: KW_ONLY
+    run_id: str  # prefix of the idempotency keys
+    epoch: int  # fencing epoch of the actions
+    lease: PlantLease | None = None  # the lease on the plant; None if no other controller can act there
+    _trial_key: str = ""  # of the parameters that the plant has on trial
+
+    def carry_out(self, action: Action, *, trial: bool = False) -> Replied:
+        """Execute an action once and return the plant's reply.
+
+        Args:
+            action: what to do.
+            trial: the parameters in it are on trial, until others are applied or `keep_trial` is called.
+
+        Raises:
+            PlantHeldError: another controller holds the plant, or has acted there under a higher epoch.
+        """
+        if self.lease is not None and (doubt := self.lease.in_doubt()):
+            return self._reply(action, Reply.UNKNOWN, f"not sent: {doubt}")
+        try:
+            self._send(action, f"{self.run_id}/{action.key}", trial=trial)
+        except HeldByOthersError as held:
+            return self._reply(action, Reply.VOID, held.reason)  # no action and no failure
+        except (PlantRefusedError, UnsupportedError) as refused:
+            self._require_leadership()
+            return self._reply(action, Reply.REFUSED, str(refused))
+        except PlantUnavailableError as unknown:
+            return self._reply(action, Reply.UNKNOWN, str(unknown))
+        return self._reply(action, Reply.APPLIED, "")
+
+    def keep_trial(self) -> None:
+        """Make parameters on trial permanent; a plant that does not answer is asked again at the next call."""
+        if not self._trial_key:
+            return
+        with suppress(PlantUnavailableError):
+            with suppress(PlantRefusedError, UnsupportedError):
+                self.plant.keep_trial(key=f"{self._trial_key}/keep", epoch=self.epoch)
+            self._trial_key = ""
+
+    def _send(self, action: Action, key: str, *, trial: bool) -> None:
+        match action:
+            case IsolateNode(weight_share=float(share)):
+                self.plant.reduce(action.node, share, key=key, epoch=self.epoch, ttl_s=action.ttl_s)
+            case IsolateNode():
+                self.plant.isolate(action.node, key=key, epoch=self.epoch, ttl_s=action.ttl_s, reason=action.reason)
+            case RestoreNode():
+                self.plant.restore(action.node, key=key, epoch=self.epoch)
+            case ApplyParameters():
+                self._trial_key = key if trial else ""
+                self.plant.apply(action.parameters, key=key, epoch=self.epoch, trial=trial)
+
+    def _require_leadership(self) -> None:
+        if self.lease is not None:
+            self.lease.renew()  # raises the error with the holder's name
+        try:
+            epoch = self.plant.epoch_seen(EPOCH_DEADLINE_S)
+        except PlantError:
+            return  # there is no evidence of another controller
+        if epoch > self.epoch:
+            raise PlantHeldError("a newer controller has acted there")
+
+    def _reply(self, action: Action, reply: Reply, reason: str) -> Replied:
+        return Replied(action.key, reply, reason, self.clock.monotonic_s())

@@ -1,0 +1,63 @@
+"""Publishes every tick: values and events for the sinks, the counters, the record and the console.
+
+Phase III makes a node fail on purpose. Anomalies from then until governing starts are not reported as the plant's;
+the probe has its own events.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from controller.views.report.progress import RunConsole
+from controller.views.report.run_record import Recorded, RunRecord
+from controller.views.telemetry.counters import Meter
+from controller.views.telemetry.sinks import Sinks
+from metrics.assessment import Assessment
+from metrics.observation import NodeId, Observation
+from state.action import Refusal
+from state.machine.event import EventKind, Phase
+
+DISSONANCE = "dissonance"  # the probe of Phase III
+
+
+@dataclass(slots=True)
+class Publisher:
+    """Feeds the sinks, the console, the record and the counters."""
+
+    sinks: Sinks | None  # None before a plant was connected
+    console: RunConsole
+    record: RunRecord
+    meter: Meter
+    _probed: bool = False
+
+    def tick(self, observation: Observation, assessment: Assessment, phase: Phase) -> None:
+        """Publish one tick."""
+        self._probed = self._probed and phase is not Phase.GOVERNING
+        if self._probed and assessment.anomalies:
+            assessment = replace(assessment, anomalies=())
+        self.meter.tick(observation, assessment)
+        if self.sinks is not None:
+            self.sinks.tick(observation, assessment, phase, self.meter.avoidable.points())
+        self.record.history.append(assessment, phase)
+        self.record.anomalies.extend(assessment.anomalies)
+        self.console.tick(self.record.history, _isolated(assessment))
+
+    def event(self, recorded: Recorded) -> None:
+        """Publish an event that has just been journaled."""
+        if recorded.event.kind is EventKind.PROBE_INTENDED:
+            self._probed = self._probed or recorded.event.data["probe"] == DISSONANCE
+        if self.sinks is not None:
+            self.sinks.event(recorded)
+        self.record.add_event(recorded)
+        self.meter.event(recorded.event)
+        self.console.event(recorded.event, recorded.wall_time, self.record.calendar)
+
+    def refuse(self, refusals: Sequence[Refusal]) -> None:
+        """Count the refusals of a decision."""
+        self.record.refuse(refusals)
+        self.meter.avoidable.refuse(refusals)
+
+
+def _isolated(assessment: Assessment) -> list[NodeId]:
+    if assessment.topology is None or assessment.active is None:
+        return []
+    return [assessment.topology.nodes[index] for index in (~assessment.active).nonzero()[0]]
