@@ -1,0 +1,123 @@
+"""Defines the input of the model: requests by time, server, route, status and duration."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields, replace
+from enum import IntEnum
+from typing import Any, Self
+
+import numpy as np
+from numpy.typing import NDArray
+
+from metrics.observation import Floats
+
+Integers = NDArray[np.integer[Any]]
+Indices = NDArray[np.intp]
+Bools = NDArray[np.bool_]
+
+NO_ANSWER = 0  # the status of a try that failed without one
+CLIENT_GAVE_UP = 499  # as nginx logs it
+UNKNOWN_CLIENT = 0
+
+
+class Answer(IntEnum):
+    """The classes of status. Durations are compared within a class."""
+
+    GOOD = 0
+    NOT_MODIFIED = 1
+    REDIRECT = 2
+    NOT_FOUND = 3
+    DENIED = 4
+    LIMITED = 5
+    REJECTED = 6  # any other 4xx
+    GIVEN_UP = 7
+    ERROR = 8
+    UPGRADED = 9  # a WebSocket lasts for as long as its client likes
+
+
+def _answers() -> NDArray[np.uint8]:
+    answers = np.full(601, Answer.ERROR, np.uint8)
+    answers[100:300], answers[300:400], answers[400:500] = Answer.GOOD, Answer.REDIRECT, Answer.REJECTED
+    answers[[404, 410]], answers[[401, 403]] = Answer.NOT_FOUND, Answer.DENIED
+    answers[[101, 304, 429, CLIENT_GAVE_UP]] = Answer.UPGRADED, Answer.NOT_MODIFIED, Answer.LIMITED, Answer.GIVEN_UP
+    return answers
+
+
+_ANSWERS = _answers()
+
+
+def answers_of(status: Integers) -> NDArray[np.uint8]:
+    """The `Answer` of each status; a number that is no status counts as an error."""
+    return _ANSWERS.take(status, mode="clip")
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Columns:
+    """A table whose columns are arrays of the same length; other fields apply to all rows."""
+
+    def __getitem__(self, rows: Indices | Bools | slice) -> Self:
+        return replace(self, **{name: column[rows] for name, column in self._columns().items()})
+
+    def followed_by(self, *others: Self) -> Self:
+        """The rows of this table, then those of the others."""
+        tables = (self, *others)
+        columns = {name: np.concatenate([getattr(table, name) for table in tables]) for name in self._columns()}
+        return replace(self, **columns)
+
+    def _columns(self) -> dict[str, NDArray[Any]]:
+        values = ((field.name, getattr(self, field.name)) for field in fields(self))
+        return {name: value for name, value in values if isinstance(value, np.ndarray)}
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Requests(Columns):
+    """Requests that have ended, in any order. A request that was tried at two servers has two rows.
+
+    Attributes:
+        at_s: when the request ended, or the interval in which it was counted.
+        server: the server's number, from 0.
+        route: the route's number, from 0.
+        status: the HTTP status, `NO_ANSWER` or `CLIENT_GAVE_UP`.
+        took_ms: the duration, or the middle of its bucket; NaN if it is unknown.
+        client: equal numbers for requests of the same client; `UNKNOWN_CLIENT` if the source does not say.
+        resolution_ms: the unit to which durations are rounded, or the width of each row's bucket.
+        count: how many requests each row stands for; None for one.
+    """
+
+    at_s: Floats
+    server: Integers
+    route: Integers
+    status: Integers
+    took_ms: NDArray[np.floating[Any]]
+    client: Integers
+    resolution_ms: float | Floats = 1.0
+    count: Integers | None = None
+
+    def __len__(self) -> int:
+        return len(self.at_s)
+
+    def in_order(self) -> Indices | slice:
+        """The row of each request, the oldest first. Requests that were counted together are mixed evenly."""
+        if self.count is None:
+            is_sorted = bool((self.at_s[1:] >= self.at_s[:-1]).all())
+            return slice(None) if is_sorted else np.argsort(self.at_s, kind="stable")
+        rows = np.repeat(np.arange(len(self)), self.count)
+        number = np.arange(len(rows)) - (np.cumsum(self.count) - self.count)[rows]
+        # Each row starts at another point of its first step, or all rows of one request would meet in the middle.
+        offset = (rows * (np.sqrt(5.0) - 1.0) / 2.0) % 1.0
+        return rows[np.lexsort(((number + offset) / self.count[rows], self.at_s[rows]))]
+
+
+def stable_order(numbers: Integers) -> Indices:
+    """The order that sorts numbers from 0 on, and keeps equal ones in their order."""
+    is_small = numbers.max(initial=0) <= np.iinfo(np.uint16).max  # numpy sorts these in linear time
+    return np.argsort(numbers.astype(np.uint16) if is_small else numbers, kind="stable")
+
+
+def run_starts(*columns: NDArray[Any]) -> Indices:
+    """The first row of each run of rows that are equal in all these columns."""
+    is_first = np.zeros(len(columns[0]), np.bool_)
+    is_first[:1] = True
+    for column in columns:
+        is_first[1:] |= column[1:] != column[:-1]
+    return np.flatnonzero(is_first)

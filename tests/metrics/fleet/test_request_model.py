@@ -1,0 +1,207 @@
+"""The sequential test on requests: what it proves, how soon, and what it leaves alone."""
+
+from dataclasses import astuple, replace
+
+import numpy as np
+import pytest
+from request_traffic import ONSET_S, changed, faults_in, healthy, hit, queued
+
+from metrics.fleet.requests.faults import ALL_ROUTES, FaultKind
+from metrics.fleet.requests.model import RequestModel
+from metrics.fleet.requests.table import Requests
+
+ONE_SERVICE = np.zeros(6, int)
+
+
+@pytest.mark.parametrize("seed", [11, 12, 13])
+@pytest.mark.parametrize(
+    ("share", "change", "kind", "within_s"),
+    [
+        (1.0, {"status": 500}, FaultKind.ERRORS, 2),
+        (1.0, {"status": 0}, FaultKind.ERRORS, 2),
+        (0.05, {"status": 503}, FaultKind.ERRORS, 120),
+        (1.0, {"status": 404, "times": 0.05}, FaultKind.NOT_FOUND, 4),
+        (1.0, {"status": 403}, FaultKind.DENIED, 4),
+        (0.3, {"status": 429}, FaultKind.LIMITED, 20),
+        (1.0, {"status": 302}, FaultKind.REDIRECTS, 4),
+        (1.0, {"status": 499}, FaultKind.GIVEN_UP, 4),
+        (1.0, {"plus_ms": 150}, FaultKind.SLOW, 4),
+        (1.0, {"times": 2.5}, FaultKind.SLOW, 40),
+        (0.08, {"plus_ms": 1000}, FaultKind.SLOW_TAIL, 90),
+    ],
+)
+def test_a_fault_is_proven_in_time(seed, share, change, kind, within_s):
+    """At eight requests a second for each server, each kind of fault is proven in time, and only of its server."""
+    requests = healthy(seed, length_s=230)
+    faults = faults_in(changed(requests, hit(requests, share=share), **change))
+    assert {fault.server for fault in faults} == {0}
+    assert faults[0].kind is kind
+    assert ONSET_S < faults[0].proven_s <= ONSET_S + within_s
+
+
+@pytest.mark.parametrize("change", [{"times": 6}, {"status": 500}])
+def test_a_fault_on_one_route_is_named(change):
+    """A fault on one route with a fifth of the requests is found, with its route."""
+    requests = healthy()
+    fault = faults_in(changed(requests, hit(requests) & (requests.route == 3), **change))[0]
+    assert (fault.server, fault.route) == (0, 3)
+    assert "for GET /cart" in fault.text("GET /cart")
+
+
+def test_a_service_has_its_own_scale():
+    """Durations of microseconds and of seconds give the same verdict."""
+    requests = healthy()
+    slow = changed(requests, hit(requests), times=2.5)
+    for scale in (0.001, 400.0):
+        scaled = replace(slow, took_ms=slow.took_ms * scale, resolution_ms=scale)
+        assert {(fault.server, fault.route) for fault in faults_in(scaled)} == {(0, ALL_ROUTES)}
+
+
+@pytest.mark.parametrize(
+    ("change", "lasts_s"),
+    [({"times": 1.2}, 1000), ({"times": 1.55}, 100), ({"plus_ms": 150}, 2), ({"status": 502}, 1)],
+)
+def test_a_small_or_short_difference_is_no_fault(change, lasts_s):
+    """A small difference must last longer than a large one."""
+    requests = healthy(length_s=800)
+    assert faults_in(changed(requests, hit(requests, until_s=ONSET_S + lasts_s), **change)) == []
+
+
+@pytest.mark.parametrize("change", [{"times": 10}, {"status": 500}, {"status": 404}])
+@pytest.mark.parametrize("share", [0.1, 1.0])
+@pytest.mark.parametrize("routes", [1, 30])
+def test_a_fault_of_all_servers_is_none_of_one(change, share, routes):
+    """No server is singled out when all begin to fail together."""
+    requests = healthy(routes=routes)
+    assert faults_in(changed(requests, hit(requests, share=share, server=range(6), until_s=300), **change)) == []
+
+
+@pytest.mark.parametrize("change", [{"plus_ms": 500}, {"status": 500}, {"status": 404}])
+@pytest.mark.parametrize("share", [0.1, 0.5, 0.9])
+def test_one_client_is_not_the_server(change, share):
+    """The failed or slow requests of one client that stays with a server are not the server's."""
+    requests = healthy()
+    assert faults_in(changed(requests, hit(requests, share=share), client=999, **change)) == []
+
+
+@pytest.mark.parametrize("client", [0, 7])
+def test_a_proxy_in_front_hides_no_fault(client):
+    """If all requests have the same client, or none, a fault is found all the same."""
+    requests = healthy(length_s=120)
+    requests = replace(requests, client=np.full(len(requests), client))
+    assert faults_in(changed(requests, hit(requests), status=500))[0].proven_s < ONSET_S + 2
+
+
+def test_other_work_is_no_fault():
+    """A server that gets more of a slow or failing route is compared route by route."""
+    requests = healthy()
+    requests = changed(requests, hit(requests, share=0.7, from_s=0), route=4)
+    assert faults_in(changed(requests, requests.route == 4, times=20)) == []
+    assert faults_in(changed(requests, requests.route == 4, status=404)) == []
+
+
+def test_quick_wrong_answers_are_no_measure():
+    """Beside two servers that answer 404 at once, the one that works is not slow."""
+    requests = healthy(servers=3)
+    faults = faults_in(changed(requests, hit(requests, server=[0, 1]), status=404, times=0.02))
+    assert 2 not in {fault.server for fault in faults}
+
+
+def test_two_bad_servers_are_both_found():
+    """A bad peer does not hide a fault."""
+    requests = healthy(length_s=150)
+    for change in ({"status": 500}, {"plus_ms": 150}):
+        faults = faults_in(changed(requests, hit(requests, server=[0, 1]), **change))
+        assert {fault.server for fault in faults if fault.proven_s < ONSET_S + 10} == {0, 1}
+
+
+@pytest.mark.parametrize(("busy", "workers"), [(0.7, 1), (0.85, 1), (0.85, 4)])
+def test_busy_periods_are_no_faults(busy, workers):
+    """Healthy servers whose queues grow and shrink by chance are left alone."""
+    assert faults_in(queued(11, busy=busy, workers=workers, length_s=400)) == []
+
+
+def test_a_slow_server_is_found_among_queues():
+    """A server that cannot keep up is found beside peers that queue too."""
+    faults = faults_in(queued(11, busy=0.6, slowed=3.0, length_s=200))
+    assert {fault.server for fault in faults} == {0}
+
+
+def test_a_pause_is_one_piece_of_evidence():
+    """Requests that all end after the same pause prove no slowness."""
+    requests = healthy()
+    waited = hit(requests, until_s=ONSET_S + 2.5)
+    assert faults_in(changed(requests, waited, plus_ms=1000 * (ONSET_S + 2.5 - requests.at_s))) == []
+
+
+def test_a_server_that_hangs_is_silent():
+    """A server that answers nothing is silent within seconds, but not if all are."""
+    requests = healthy(length_s=ONSET_S + 6)
+    for servers, expected in (([0], [0]), (range(6), [])):
+        model = RequestModel()
+        model.add(requests[~hit(requests, server=servers)], ONE_SERVICE)
+        assert [fault.server for fault in model.silent()] == expected
+
+
+def test_a_silence_is_a_fault_if_requests_waited():
+    """A server that was out for a minute has no fault; one that kept its requests for a minute has."""
+    requests = healthy()
+    silent = hit(requests, until_s=ONSET_S + 60)
+    assert faults_in(requests[~silent]) == []
+    fault = faults_in(changed(requests, silent, plus_ms=60_000, status=504))[0]
+    assert (fault.server, fault.kind) == (0, FaultKind.SILENT)
+    assert fault.proven_s < ONSET_S + 6
+
+
+@pytest.mark.parametrize("change", [{"status": 500}, {"plus_ms": 150}])
+def test_a_fault_ends(change):
+    """The model says when a fault began and ended, and drops it within seconds."""
+    requests, model = healthy(), RequestModel()
+    requests = changed(requests, hit(requests, until_s=160), **change)
+    model.add(requests[requests.at_s < 160], ONE_SERVICE)
+    assert {fault.server for fault in model.faults()} == {0}
+    (fault, *_) = model.add(requests[(requests.at_s >= 160) & (requests.at_s < 165)], ONE_SERVICE)
+    assert (fault.since_s, fault.until_s) == pytest.approx((ONSET_S, 160), abs=1)
+    assert FaultKind.ERRORS not in {fault.kind for fault in model.faults()}
+    assert FaultKind.SLOW not in {fault.kind for fault in model.faults()}
+
+
+def test_a_forgotten_server_starts_again():
+    """After `forget` nothing speaks against a server."""
+    requests, model = healthy(length_s=120), RequestModel()
+    model.add(changed(requests, hit(requests), status=500), ONE_SERVICE)
+    assert model.suspicion()[0] == 1
+    model.forget([0])
+    assert (model.faults(), model.suspicion()[0]) == ([], 0)
+
+
+def test_neither_batches_nor_other_services_matter():
+    """The faults are the same for any size of batches, and beside another service."""
+    requests = healthy(length_s=300, rate=4)
+    requests = changed(requests, hit(requests, share=0.2, until_s=200), status=500)
+    requests = changed(requests, hit(requests, server=1, until_s=250), times=3)
+    other = healthy(2, servers=20, length_s=300, median_ms=900)
+    both = requests.followed_by(replace(other, server=other.server + 6))
+    expected = [astuple(fault) for fault in faults_in(requests)]
+    assert len(expected) > 2
+    np.testing.assert_equal([astuple(fault) for fault in faults_in(requests, batch_s=1.5)], expected)
+    mixed = faults_in(both[both.in_order()], batch_s=7, service_of=np.repeat([1, 0], [6, 20]))
+    np.testing.assert_equal([astuple(fault) for fault in mixed], expected)
+
+
+def test_counts_in_buckets_are_judged_too():
+    """Counts by interval of 15 s and bucket show the same slow server and the same errors."""
+    requests = healthy()
+    requests = changed(requests, hit(requests), times=8)
+    requests = changed(requests, hit(requests, server=1, share=0.3), status=500)
+    edges_ms = np.array([0, 5, 10, 25, 50, 100, 250, 500, 1000, 2500])
+    cells = [
+        15 * np.ceil(requests.at_s / 15),
+        requests.server,
+        requests.status,
+        edges_ms.searchsorted(requests.took_ms),
+    ]
+    (at_s, server, status, bucket), count = np.unique(np.array(cells, int), axis=1, return_counts=True)
+    low, high, none = edges_ms[bucket - 1], edges_ms[bucket], np.zeros_like(server)
+    counts = Requests(1.0 * at_s, server, none, status, (low + high) / 2, none, 1.0 * (high - low), count)
+    assert {(fault.server, fault.kind.is_slowness) for fault in faults_in(counts)} == {(0, True), (1, False)}
