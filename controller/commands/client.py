@@ -61,7 +61,7 @@ def show(options: argparse.Namespace, document: object, view: str, *values: obje
         return cli.output(json.dumps(document, ensure_ascii=False) + "\n")
     from controller.views.report import progress
 
-    module, _, function = view.partition(".")
+    module, _, function = view.rpartition(".")
     text = getattr(import_module(f"controller.commands.{module}"), function)(*(values or (document,)))
     progress.rich_console(sys.stdout).print(text, crop=False)
     return 0

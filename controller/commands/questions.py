@@ -75,8 +75,8 @@ def _status(options: argparse.Namespace) -> int:
     client = client_of(options)
     try:
         if options.service is not None:
-            return show(options, client.get("api", "services", options.service)["data"], "answers.one_service")
-        return show(options, client.get("api", "control", "state")["data"], "answers.status")
+            return show(options, client.get("api", "services", options.service)["data"], "screens.services.one_service")
+        return show(options, client.get("api", "control", "state")["data"], "screens.status.status")
     except PlantUnavailableError:
         _print_end(options, client)
         raise
@@ -108,7 +108,7 @@ def _clusters(options: argparse.Namespace) -> int:
 
 def _watch(options: argparse.Namespace) -> int:
     """Show every measurement of a running daemon, live or as one line each."""
-    from controller.commands.answers import watch
+    from controller.commands.screens.watch import watch
 
     return watch(client_of(options), ticks=options.ticks, as_json=options.format == "json")
 
@@ -135,7 +135,7 @@ def _explain(options: argparse.Namespace) -> int:
         answer = client.get("api", "explain", options.subject)["data"]
     except PlantUnavailableError:
         if options.format == "text":  # the meaning of an alert, as no daemon can say whether it is active
-            from controller.commands.answers import in_general
+            from controller.commands.screens.problems import in_general
 
             sys.stdout.writelines(f"{wrapped(harmless(line))}\n" for line in in_general(options.subject))
         _print_end(options, client)
@@ -146,10 +146,10 @@ def _explain(options: argparse.Namespace) -> int:
         if refusal.status == HTTPStatus.NOT_FOUND and not meant:
             sys.stderr.write("iace: for valid names see iace nodes, iace clusters and iace proposals list\n")
         if options.format == "text" and len(meant) == 1:
-            show(options, client.get("api", "explain", meant[0])["data"], "answers.explanation")
+            show(options, client.get("api", "explain", meant[0])["data"], "screens.explanation.explanation")
         return code
     explained = answer if options.format == "json" else _in_context(answer, client)
-    return show(options, answer, "answers.explanation", explained)
+    return show(options, answer, "screens.explanation.explanation", explained)
 
 
 def _print_run(options: argparse.Namespace) -> bool:
@@ -172,7 +172,7 @@ def _in_context(answer: Mapping[str, Any], client: ApiClient) -> Mapping[str, An
     node = answer.get("node") or {}
     if answer.get("system") != "fleet" or not node:
         return answer
-    from controller.commands.answers import outdated
+    from controller.commands.screens.status import outdated
 
     state = client.get("api", "control", "state")["data"]
     if state.get("connected") is False:

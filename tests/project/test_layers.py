@@ -30,7 +30,7 @@ HOMES = {
         "controller/views/report/fitted_text.py",
         "controller/views/report/progress.py",
         "controller/commands/tables.py",
-        "controller/commands/answers.py",
+        "controller/commands/screens/",
     ),
     "spectree": ("controller/views/api/routing.py",),
     "sqlite3": (

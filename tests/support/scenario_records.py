@@ -26,7 +26,8 @@ from rich.console import Console
 from scenarios import RESTART, SCENARIOS, Counted, Qecs, Queued, Scraped
 from weighted_fleet import WeightedFleet
 
-from controller.commands import answers
+from controller.commands.screens.explanation import explanation as explanation_screen
+from controller.commands.screens.status import status as status_screen
 from controller.config import loader
 from controller.fleet.nodes import Services
 from controller.fleet.settings import FleetSettings
@@ -168,9 +169,9 @@ class Recorder:
             if run.second % READ_EVERY_S == 0:
                 self._answers()
         if self._wording:
-            self._screen("iace status", answers.status(run.daemon.state()))
+            self._screen("iace status", status_screen(run.daemon.state()))
             for server in run.daemon.nodes()[:1]:
-                self._screen(f"iace explain {server['node']}", answers.explanation(run.daemon.explain(server["node"])))
+                self._screen(f"iace explain {server['node']}", explanation_screen(run.daemon.explain(server["node"])))
         text = "".join(f"{line}\n" for line in self.lines)
         return _DATE.sub("", text).replace(str(run.directory), "DATA").replace(f"IACE {version('iace')}", "IACE")
 

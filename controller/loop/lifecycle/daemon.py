@@ -30,7 +30,6 @@ from controller.config.settings import Config
 from controller.loop.leadership.journal_access import DirectoryLease
 from controller.loop.leadership.plant_lease import RENEW_S, PlantHeldError
 from controller.loop.lifecycle.daemon_queries import DaemonQueries
-from controller.loop.lifecycle.daemon_status import DaemonStatus
 from controller.loop.lifecycle.plant_connection import LOST, Job, PhaseRunner, PlantConnection
 from controller.loop.lifecycle.resumption import CLOCK_NOTE, TRIM_TICKS, resumed_record, resumed_s, steady_clock
 from controller.loop.loop import Loop
@@ -46,6 +45,7 @@ from controller.views.report import report_files
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import Recorded
 from controller.views.report.timeline import RESTART_S
+from controller.views.status.daemon_status import DaemonStatus
 from controller.views.telemetry.counters import TICK
 from metrics import errors
 from metrics.export.snapshot import ExportSnapshot

@@ -21,8 +21,6 @@ from controller.cluster.proposals.builder import DECIDED
 from controller.cluster.proposals.findings import MANUAL, RELOAD, TRIAL
 from controller.config.service_texts import annotation_problem
 from controller.config.settings import Config, unused
-from controller.loop.lifecycle import daemon_status, node_status, overview, problems, shared_causes, term_status
-from controller.loop.lifecycle.daemon_status import DaemonStatus
 from controller.loop.phases.improvement import unseen_nodes
 from controller.system.data_dir import PROPOSALS, TELEMETRY
 from controller.views.alerting.alerts import by_name
@@ -31,6 +29,10 @@ from controller.views.api.telemetry import Json
 from controller.views.report import terms
 from controller.views.report.run_record import RunRecord
 from controller.views.report.timeline import PlantCalendar
+from controller.views.status import daemon_status, groups, problem_summary, problems, servers, services, shared_causes
+from controller.views.status.daemon_status import DaemonStatus
+from controller.views.status.service_report import service_report
+from controller.views.status.terms import explained_term
 from metrics.export.snapshot import ExportSnapshot
 from metrics.kpi import Kpi
 from metrics.shell_text import iace_command
@@ -113,11 +115,11 @@ class DaemonQueries:
         counts = {"total": len(all_services), "healthy": len(healthy), **counts}
         return {
             **daemon_status.state(status),
-            **problems.summary(status, self._current_problems),
+            **problem_summary.summary(status, self._current_problems),
             "services": all_services if len(all_services) <= FEW_SERVICES else notable[:SERVICES_LISTED],
             "service_counts": counts if all_services else None,
             "healthy_services": healthy if len(healthy) <= HEALTHY_LISTED else [],
-            "not_judged": overview.not_judged(all_services),
+            "not_judged": services.not_judged(all_services),
             "causes": list(shared_causes.causes(status)),
             "approvals": self.approvals(),
             "settings_problems": self._settings_problems(all_services),
@@ -134,21 +136,21 @@ class DaemonQueries:
 
     def clusters(self) -> Sequence[Json]:
         """Each cluster or group, the worst first."""
-        return overview.clusters(self._status)
+        return groups.clusters(self._status)
 
     def services(self) -> Sequence[Json]:
         """Each service of a fleet, those with a problem first."""
         status = self._status
         causes = self._causes = shared_causes.causes(status)
-        return [shared_causes.with_cause(service, causes) for service in overview.services(status)]
+        return [shared_causes.with_cause(service, causes) for service in services.services(status)]
 
     def service(self, name: str) -> Json | None:
         """One service, with its servers that are not healthy."""
         service = next((item for item in self.services() if item["service"] == name), None)
         if service is None:
             return None
-        servers = node_status.nodes(self._status, among=self._status.members(name))
-        listed = [server for server in servers if server["status"] != NodeStatus.HEALTHY]
+        members = servers.nodes(self._status, among=self._status.members(name))
+        listed = [server for server in members if server["status"] != NodeStatus.HEALTHY]
         return {**service, "servers": listed[:SERVERS_LISTED]}
 
     def service_report(self, service: str, last_s: float) -> Json | None:
@@ -163,14 +165,14 @@ class DaemonQueries:
             numbers = range(1, self._journal.tip.seq + 1)
             first = bisect_left(numbers, from_s, key=lambda seq: next(iter(journal.entries(seq))).event.at_s)
             events = (entry.event for entry in journal.entries(first + 1))
-            report = overview.service_report(status, service, store, events, from_s)
+            report = service_report(status, service, store, events, from_s)
         names = ("service", "mode", "inactive", "unseen", "unjudged")
         since = max(status.calendar.iso(at_s) or "" for at_s in (from_s, first_s))  # a fleet's first event has no time
         return {**{name: present[name] for name in names}, "since": since or None, **report}
 
     def approvals(self) -> Sequence[Json]:
         """The isolations that wait for approval."""
-        return overview.approvals(self._status)
+        return services.approvals(self._status)
 
     def names(self) -> Sequence[str]:
         """All names that `explain` accepts."""
@@ -189,16 +191,16 @@ class DaemonQueries:
 
     def nodes(self) -> Sequence[Json]:
         """Each node, the worst first."""
-        return node_status.nodes(self._status)
+        return servers.nodes(self._status)
 
     def out_nodes(self) -> Sequence[Json]:
         """All servers that are out of service."""
-        return node_status.nodes(self._status, out_max=sys.maxsize)
+        return servers.nodes(self._status, out_max=sys.maxsize)
 
     def bad_now(self) -> list[str]:
         """The servers in service that are bad at the latest tick, and the bad clusters of a QECS system."""
-        groups = () if self.system == "fleet" else self.clusters()  # in a fleet they are problems of their services
-        return node_status.bad_nodes(self._status) + [group["cluster"] for group in groups if group["at_fault"]]
+        clusters = () if self.system == "fleet" else self.clusters()  # in a fleet they are problems of their services
+        return servers.bad_nodes(self._status) + [group["cluster"] for group in clusters if group["at_fault"]]
 
     def unproven(self) -> set[str]:
         """The servers and services that may still be bad: on probation, or without measurements."""
@@ -214,23 +216,23 @@ class DaemonQueries:
         if service is None:
             subject = status.node(subject)
         common: dict[str, Any] = {"subject": subject, "system": status.record.system}
-        answer = node_status.explained(status, subject) or {}
+        answer = servers.explained(status, subject) or {}
         for cause in shared_causes.causes(status):
             if subject in cause["servers"] and subject not in status.durable["requests"]:
                 answer["node"]["to_do"] = f"{cause['text']}. {cause['to_do']}"
-        if cluster := overview.explained_cluster(status, subject):
+        if cluster := groups.explained_cluster(status, subject):
             answer["cluster"] = cluster
         if kpi := next((kpi for kpi in self.catalogue.values() if subject in (kpi.name, *kpi.aliases)), None):
-            answer |= problems.explained_kpi(status, kpi, self._current_problems)
+            answer |= problem_summary.explained_kpi(status, kpi, self._current_problems)
         if subject in by_name():
-            answer |= problems.explained_alert(status, subject, self._current_problems, self._detector.over)
+            answer |= problem_summary.explained_alert(status, subject, self._current_problems, self._detector.over)
         for proposal in self._each_proposal(subject):
             answer["proposal"] = {**proposal, "to_do": _proposal_to_do(proposal)}
         if service is not None:
             related = [item for item in list(self._record.events) if _is_about(item.event, subject, status)]
-            answer |= {"service": service, "events": node_status.latest_events(status, related)}
+            answer |= {"service": service, "events": servers.latest_events(status, related)}
         if not answer and (term := terms.find(subject)):  # a server may have the name of a term
-            answer = term_status.explained_term(status, term, self.catalogue)
+            answer = explained_term(status, term, self.catalogue)
         if answer:
             return {**common, "not_done": [], "events": [], **answer}
         # No other subject is a number, so that is the number of an event.

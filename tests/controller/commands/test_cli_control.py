@@ -11,10 +11,10 @@ import pytest
 from served import AnswersServer
 
 from controller.cli import main
-from controller.commands import answers as watch
 from controller.commands.client import client_of
 from controller.commands.doctor import governed_plant
 from controller.commands.preparation import CHECKS
+from controller.commands.screens import watch
 from controller.config import loader as configuration
 from controller.config.settings import ApiSettings
 from controller.views.api.auth import FILE, OWNER_FILE, Role, TokenFile

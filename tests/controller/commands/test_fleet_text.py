@@ -7,8 +7,11 @@ from types import SimpleNamespace
 import pytest
 from rich.console import Console
 
-from controller.commands import answers, tables
+from controller.commands import tables
 from controller.commands.questions import _in_context
+from controller.commands.screens.explanation import explanation as explanation_screen
+from controller.commands.screens.services import one_service
+from controller.commands.screens.status import status as status_screen
 from metrics.time_text import date_time
 
 SERVICE = {"service": "shop", "nodes": 8, "mode": "act", "error_ratio": 0.0, "slow_ratio": 0.99, "worst_nodes": []}
@@ -31,12 +34,12 @@ def explained(state, **node):
     """The output of `iace explain s3` for a daemon in this state."""
     client = SimpleNamespace(get=lambda *_: {"data": {**STATE, **state}})
     answer = {"subject": "s3", "system": "fleet", "node": {**NODE, **node}}
-    return text(answers.explanation(_in_context(answer, client)))
+    return text(explanation_screen(_in_context(answer, client)))
 
 
 def test_a_service_whose_servers_are_all_slow_is_not_healthy():
     """The status names the shared problem, and so does the explanation of each server."""
-    status = text(answers.status({**STATE, **ALL_SLOW}))
+    status = text(status_screen({**STATE, **ALL_SLOW}))
     assert "most servers are bad (slow: 99 %)" in status
     assert "no server looks bad" not in status
     explanation = explained(ALL_SLOW)
@@ -48,9 +51,9 @@ def test_faults_that_no_signal_shows_are_named():
     """A server that is like its peers may still fail in a way that only another signal would show."""
     note = {"text": "gRPC errors", "to_do": "Add a signal"}
     assert "like its peers not judged: gRPC errors. Add a signal" in explained({}, not_judged=note)
-    assert "not judged: gRPC errors. Add a signal" in text(answers.one_service({**SERVICE, "not_judged": note}))
+    assert "not judged: gRPC errors. Add a signal" in text(one_service({**SERVICE, "not_judged": note}))
     state = {**STATE, "not_judged": [{**note, "services": ["shop"], "count": 1}]}
-    assert "no server looks bad not judged: gRPC errors. More: iace explain shop" in text(answers.status(state))
+    assert "no server looks bad not judged: gRPC errors. More: iace explain shop" in text(status_screen(state))
 
 
 def test_a_failing_server_without_peers_is_not_reported_as_fine():
@@ -70,7 +73,7 @@ def test_a_server_with_a_backup_is_explained_with_its_approval():
 
 def test_without_a_connection_old_measurements_are_marked():
     """Neither command says that all is well while Prometheus does not answer."""
-    for output in (text(answers.status({**STATE, **LOST})), explained(LOST)):
+    for output in (text(status_screen({**STATE, **LOST})), explained(LOST)):
         assert "IACE judges no server and changes nothing: " in output
         assert "does not answer; what follows is from 2026-01-01" in output
         assert "no server looks bad" not in output
@@ -81,7 +84,7 @@ def test_a_first_connection_that_fails_is_explained():
     """The status names the cause, and mentions neither services nor a measurement that never happened."""
     never = {"connected": False, "phase": "IDLE", "service_counts": None, "services": [], "nodes": 0, "tick": None}
     cause = "/run/haproxy.sock: no HAProxy listens there"
-    status = text(answers.status({**STATE, **never, "time": 1767225600.0, "unreachable": cause}))
+    status = text(status_screen({**STATE, **never, "time": 1767225600.0, "unreachable": cause}))
     assert status == (f"IACE judges no server and changes nothing: {cause} IACE 2 governs 0 servers, not measured yet")
 
 
@@ -92,7 +95,7 @@ def test_servers_that_have_just_started_are_no_problem(minutes, server, is_probl
     missing = {"alert": "IaceEvidenceMissing", "severity": "warning", "since": since, "what": "no measurements"}
     missing["subject"] = server
     state = {**STATE, "services": [{**SERVICE, "unseen": 3}], "unseen": {"count": 3}, "problems": [missing]}
-    status = text(answers.status(state))
+    status = text(status_screen(state))
     assert ("3 servers without enough data yet" in status) is (not server)
     assert ("no measurements" in status) is is_problem
     assert "to do Nothing: IACE judges it once it has warmed up" in explained(
@@ -104,12 +107,12 @@ def test_a_server_is_explained_without_names_of_guards():
     """The reason for a refused readmission is given in words."""
     refused = {"rule": "restore", "guard": "backoff", "because": "it can return in 46 s", "lasts": True}
     node = {**NODE, "status": "isolated", "by": "policy", "reason": "errors: 30 % of requests", "offences": 2}
-    output = text(answers.explanation({"system": "fleet", "node": node, "not_done": [refused]}))
+    output = text(explanation_screen({"system": "fleet", "node": node, "not_done": [refused]}))
     assert "s3 of shop: isolated by IACE errors: 30 % of requests it has been isolated 2 times recently" in output
     assert "s3 not readmitted: it can return in 46 s" in output
     assert "backoff" not in output
     earlier = {"rule": "isolate", "because": "40 % of its group would be out of service", "lasts": False}
-    assert "not isolated" not in text(answers.explanation({"system": "fleet", "node": node, "not_done": [earlier]}))
+    assert "not isolated" not in text(explanation_screen({"system": "fleet", "node": node, "not_done": [earlier]}))
 
 
 def test_a_shared_cause_is_named_once_instead_of_each_server():
@@ -117,7 +120,7 @@ def test_a_shared_cause_is_named_once_instead_of_each_server():
     cause = {"text": "All 2 bad servers run on the host h1, none of the 6 healthy ones", "servers": ["s1", "s2"]}
     service = {**SERVICE, "out": 2, "worst_nodes": ["s1", "s2"], "problem": "s1 (errors); s2 (errors)", "to_do": "Fix"}
     out = [{"node": name, "status": "isolated", "reason": "errors"} for name in cause["servers"]]
-    status = text(answers.status({**STATE, "causes": [cause], "services": [service], "out_nodes": out}))
+    status = text(status_screen({**STATE, "causes": [cause], "services": [service], "out_nodes": out}))
     assert status.startswith(f"{cause['text']}: s1, s2")
     assert "errors" not in status
 
@@ -130,14 +133,14 @@ def test_advice_of_a_check_that_has_passed_comes_before_the_passed_checks():
 
 def test_slow_periods_are_not_called_slow_requests():
     """A balancer's counters only show for how much of the time the mean duration was high."""
-    assert "99 % of requests were slow" in text(answers.one_service({**SERVICE, "slow_share_of": "requests"}))
-    assert "slow 99 % of the time" in text(answers.one_service({**SERVICE, "slow_share_of": "the time"}))
+    assert "99 % of requests were slow" in text(one_service({**SERVICE, "slow_share_of": "requests"}))
+    assert "slow 99 % of the time" in text(one_service({**SERVICE, "slow_share_of": "the time"}))
 
 
 def test_a_server_that_another_iace_has_isolated_is_not_called_drained_by_others():
     """After a takeover with separate journals the new controller knows of these isolations from the balancer."""
     note = {"text": "isolated by an earlier IACE, which is not in this journal", "to_do": "Nothing"}
     node = {**NODE, "status": "out, not by us", "why": note["text"], "balancer_note": note}
-    for view in (answers.explanation({"system": "fleet", "node": node}), tables.nodes([node], 1, "fleet")):
+    for view in (explanation_screen({"system": "fleet", "node": node}), tables.nodes([node], 1, "fleet")):
         assert "not by IACE" not in text(view)
         assert note["text"] in text(view)

@@ -10,7 +10,10 @@ from governed_fleet import SIGNALS, GoverningFleet
 from rich.console import Console
 from virtual_fleet import WINDOWS_S, VirtualFleet
 
-from controller.commands import answers, tables
+from controller.commands import tables
+from controller.commands.screens.explanation import explanation as explanation_screen
+from controller.commands.screens.services import one_service, overview
+from controller.commands.screens.status import status as status_screen
 from controller.views.api.telemetry import AmbiguousNameError
 from metrics.errors import PlantRefusedError
 from metrics.fleet.reading import PeerReading
@@ -56,11 +59,11 @@ def test_services_with_a_problem_come_first_and_all_fit_one_screen(governing):
     names = [f"shop-{number:03}" for number in range(300)]
     bad = [f"{name}/web-1" for name in names[::20]]
     daemon = governing(*names, ticks=40, faults=[(31, 5000, "errors", bad, 0.3)]).daemon
-    status = text(answers.status(daemon.state()))
+    status = text(status_screen(daemon.state()))
     assert len(status.splitlines()) <= 30
     assert "285 services healthy" in status
     small = Console(file=io.StringIO(), width=80, height=24, force_terminal=True, color_system=None)
-    small.print(answers.status(daemon.state()))
+    small.print(status_screen(daemon.state()))
     assert len(small.file.getvalue().splitlines()) < 24
     assert daemon.services()[0]["worst_nodes"] == ["shop-000/web-1"]
     assert daemon.services()[15]["problem"] is None
@@ -69,7 +72,7 @@ def test_services_with_a_problem_come_first_and_all_fit_one_screen(governing):
 def test_a_dozen_healthy_services_are_named(governing):
     """A new user checks that IACE knows every backend."""
     names = [f"shop-{letter}" for letter in "abcdefghijkl"]
-    status = text(answers.status(governing(*names, ticks=40).daemon.state()))
+    status = text(status_screen(governing(*names, ticks=40).daemon.state()))
     assert f"12 services healthy: {', '.join(names)}" in " ".join(status.split())
 
 
@@ -94,7 +97,7 @@ def test_a_watched_server_gets_only_advice_that_works(governing, can_drain):
     )
     advice = fleet.daemon.explain(bad[0])["node"]["to_do"]
     assert ("iace isolate" in advice, "drain it at the load balancer" in advice) == (can_drain, not can_drain)
-    assert can_drain or "iace isolate" not in text(answers.status(fleet.daemon.state()))
+    assert can_drain or "iace isolate" not in text(status_screen(fleet.daemon.state()))
 
 
 def test_services_that_are_slow_as_a_whole_all_have_a_problem(governing, monkeypatch):
@@ -105,7 +108,7 @@ def test_services_that_are_slow_as_a_whole_all_have_a_problem(governing, monkeyp
     problems = {service["service"]: service["problem"] for service in fleet.daemon.services()}
     assert problems["mail"] is None
     assert all("most servers are slow" in problems[name] for name in ("shop", "api"))
-    status = text(answers.status(fleet.daemon.state()))
+    status = text(status_screen(fleet.daemon.state()))
     assert status.count("Look for a cause that the services api, shop share") == 1
     assert fleet.daemon.state()["service_counts"]["healthy"] == 1
 
@@ -153,9 +156,7 @@ def test_a_dry_run_isolates_none_whatever_the_mode(governing, monkeypatch):
     """The mode has no effect then, except that it reports."""
     monkeypatch.setattr(GoverningFleet, "dry_run", True)
     fleet = governing("shop", "search", settings={"services": MODES}, ticks=5)
-    assert "mode act, without effect at present: this is a dry run" in text(
-        answers.one_service(fleet.daemon.service("shop"))
-    )
+    assert "mode act, without effect at present: this is a dry run" in text(one_service(fleet.daemon.service("shop")))
     assert fleet.daemon.service("search")["inactive"] is None
 
 
@@ -229,7 +230,7 @@ def test_a_failed_isolation_pauses_only_its_service(governing):
 
     fleet.fleet.isolate = refuse
     fleet.ticks(60)
-    status = " ".join(text(answers.status(fleet.daemon.state())).split())
+    status = " ".join(text(status_screen(fleet.daemon.state())).split())
     assert "by IACE: isolating api/web-2 failed" in status
     assert "permission denied" in status
     assert "iace doctor`, then: iace resume api" in status
@@ -242,14 +243,14 @@ def test_a_service_without_requests_lacks_no_measurements(governing):
     The healthy ones are listed too, so that a new user sees that IACE knows every backend.
     """
     fleet = governing("shop", "api", idle=["api"])
-    status = text(answers.status(fleet.daemon.state()))
+    status = text(status_screen(fleet.daemon.state()))
     assert re.search(r"shop +8 of 8 in service +healthy", status)
     assert re.search(r"api +8 of 8 in service +not judged: too few requests", status)
     assert "to do" not in status
     assert fleet.daemon.state()["service_counts"] == {"total": 2, "healthy": 1, "unseen": 0, "unjudged": 1}
-    assert "not judged: too few requests" in text(answers.one_service(fleet.daemon.service("api")))
+    assert "not judged: too few requests" in text(one_service(fleet.daemon.service("api")))
     assert fleet.node("api/web-1")["unjudged"] == "no_requests"
-    assert "unless it should get requests" in text(answers.explanation(fleet.daemon.explain("api/web-1")))
+    assert "unless it should get requests" in text(explanation_screen(fleet.daemon.explain("api/web-1")))
     assert "too few requests" in text(tables.reports([fleet.daemon.service_report("api", 60.0)], 1))
 
 
@@ -259,14 +260,14 @@ def test_a_service_without_requests_lacks_no_measurements(governing):
 def test_service_with_missing_measurements_is_not_called_healthy(unseen, condition):
     """Nothing is known of these servers, so they may be failing."""
     service = {"service": "shop", "nodes": 8, "out": 0, "problem": None, "unseen": unseen}
-    assert condition in text(answers.overview([service], {"total": 1}, 8))
+    assert condition in text(overview([service], {"total": 1}, 8))
 
 
 @pytest.mark.parametrize(("mode", "effect"), [("act", "with 2 servers IACE isolates none"), ("observe", "reported")])
 def test_the_mode_of_a_small_service_promises_no_isolation(mode, effect):
     """If two servers differ, IACE cannot know which one is bad, but it reports that."""
     service = {"service": "shop", "nodes": 2, "out": 0, "unseen": 0, "too_few": True, "mode": mode}
-    assert effect in text(answers.one_service(service))
+    assert effect in text(one_service(service))
 
 
 def test_each_mode_shows_what_becomes_of_a_bad_server(governing):
@@ -317,7 +318,7 @@ def test_settings_without_a_service_are_reported(governing):
     """With a misspelt name, IACE would act in a service that should only be observed."""
     fleet = governing("shop", "api", settings={"services": {"shpo": {"mode": "observe"}, "a*": {"mode": "observe"}}})
     assert "[services.shpo] has no effect: there is no such service; did you mean shop?" in text(
-        answers.status(fleet.daemon.state())
+        status_screen(fleet.daemon.state())
     )
     for name, reported in (("shop", False), ("sho", True)):
         fleet.settings = {**fleet.settings, "services": {name: {"mode": "observe"}}}
@@ -338,7 +339,7 @@ def test_invalid_annotations_are_reported(governing):
     fleet.fleet.service_settings = lambda: {"shop": {"mode": "atc"}}
     fleet.ticks(50)
     assert "shop is only observed, because its annotations are invalid: mode" in text(
-        answers.status(fleet.daemon.state())
+        status_screen(fleet.daemon.state())
     )
     assert [fleet.node(name)["status"] for name in ("shop/web-3", "api/web-2")] == ["suspect", "isolated"]
 
@@ -522,7 +523,7 @@ def test_a_status_says_what_is_wrong_and_what_to_do(governing, monkeypatch, flee
     """The text uses terms of load balancing."""
     monkeypatch.setattr("controller.loop.lifecycle.daemon.METRICS_EVERY_S", 0.0)
     stage = governing("shop", settings=ONLY_SHOP, ticks=60, **fleet)
-    status = " ".join(text(answers.status(stage.daemon.state())).split())
+    status = " ".join(text(status_screen(stage.daemon.state())).split())
     assert [phrase for phrase in expected if phrase not in status] == []
     assert [word for word in ("plant", "well", "field", "|g|") if word in status] == []
 
@@ -543,7 +544,7 @@ def test_a_status_names_the_servers_that_a_storm_keeps_in_service(governing, mon
     (service,) = stage.daemon.services()
     assert (service["out"], service["alert"]) == (0, "IaceOutage")
     assert set(re.findall(r"web-\d", service["problem"])) == set(servers)
-    status = " ".join(text(answers.status(stage.daemon.state())).split())
+    status = " ".join(text(status_screen(stage.daemon.state())).split())
     expected = [
         f"{signal}: ",
         f"too many of the {size} servers look bad",

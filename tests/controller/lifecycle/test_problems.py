@@ -9,10 +9,10 @@ import pytest
 from child_process import Governing
 
 from controller.cluster.plants.embedded import EmbeddedPlant
-from controller.loop.lifecycle.problems import ProblemDetector
 from controller.views.alerting.alerts import by_name
 from controller.views.report.event_text import because
 from controller.views.report.timeline import PlantCalendar
+from controller.views.status.problems import ProblemDetector
 from metrics.errors import PlantUnavailableError
 from metrics.export.snapshot import Durations, ExportSnapshot
 from metrics.gravity.node_comparison import SharedFault

@@ -8,7 +8,8 @@ from child_process import Governing
 from governed_fleet import GoverningFleet
 from rich.console import Console
 
-from controller.commands import answers
+from controller.commands.screens.explanation import explanation as explanation_screen
+from controller.commands.screens.problems import in_general
 from controller.loop.leadership import plant_lease
 from controller.views.report.terms import find, terms
 from metrics.kpi import CATALOGUE
@@ -25,7 +26,7 @@ def stop(governed):
 def shown(answer):
     """The answer as the terminal shows it after its way through the API, on one line."""
     console = Console(file=io.StringIO(), width=80)
-    console.print(answers.explanation(json.loads(json.dumps(answer, allow_nan=False))))
+    console.print(explanation_screen(json.loads(json.dumps(answer, allow_nan=False))))
     return " ".join(console.file.getvalue().split())
 
 
@@ -98,4 +99,4 @@ def test_a_fleet_has_no_values_for_them(tmp_path, monkeypatch):
 
 def test_the_meaning_needs_no_daemon():
     """Without a daemon a term is explained in general."""
-    assert answers.in_general("caf")[0].startswith("CAF: The coherence augmentation function")
+    assert in_general("caf")[0].startswith("CAF: The coherence augmentation function")

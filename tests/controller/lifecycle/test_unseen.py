@@ -10,9 +10,8 @@ import pytest
 from membership_stage import MembershipStage
 from rich.console import Console
 
-from controller.commands.answers import status
+from controller.commands.screens.status import status
 from controller.config.loader import load
-from controller.loop.lifecycle import daemon_status, node_status
 from controller.loop.lifecycle.plant_connection import new_record
 from controller.loop.phases.improvement import (
     explain_missing_evidence as explained,
@@ -21,6 +20,7 @@ from controller.loop.phases.improvement import (
     unseen_nodes,
 )
 from controller.views.report.run_record import KpiHistory
+from controller.views.status import daemon_status, servers
 from controller.views.telemetry.prometheus_snapshot import STATUSES, statuses
 from metrics.kpi import CATALOGUE
 from state.action import Guard
@@ -88,13 +88,13 @@ def seen_from_outside(stage):
 
 def test_a_node_without_evidence_is_unseen(stage):
     """It has neither |g| nor components, and a reason; the others stay healthy."""
-    text = {node["node"]: node for node in node_status.nodes(seen_from_outside(stage))}
+    text = {node["node"]: node for node in servers.nodes(seen_from_outside(stage))}
     for name in ("node-0004", "node-0005"):
         assert (text[name]["status"], text[name]["gravity"]) == ("unseen", None)
         assert set(text[name]["components"].values()) == {None}
         assert "no evidence" in text[name]["why"]
     assert {node["status"] for node in text.values()} == {"healthy", "unseen"}
-    assert node_status.explained(seen_from_outside(stage), "node-0004")["node"]["status"] == "unseen"
+    assert servers.explained(seen_from_outside(stage), "node-0004")["node"]["status"] == "unseen"
 
 
 def test_a_short_gap_does_not_make_a_node_unseen():

@@ -10,18 +10,23 @@ from rich.console import Console
 from virtual_fleet import VirtualFleet
 
 from controller.cluster.proposals.expected_effects import NotReplayedError, SettingsReplay
-from controller.commands import answers, tables
+from controller.commands import tables
+from controller.commands.screens.explanation import explanation as explanation_screen
+from controller.commands.screens.services import one_service
+from controller.commands.screens.status import status as status_screen
 from controller.config.loader import load
 from controller.config.settings import PrometheusSettings
-from controller.loop.lifecycle import node_status, plant_connection
+from controller.loop.lifecycle import plant_connection
 from controller.loop.lifecycle.cleanup import describe_returns
-from controller.loop.lifecycle.daemon_status import DaemonStatus
-from controller.loop.lifecycle.overview import explained_cluster, services
 from controller.loop.lifecycle.run import Job, execute
 from controller.system.clock import VirtualClock
 from controller.views.report.event_text import plain_reason, vocabulary
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import Recorded, RunRecord
+from controller.views.status import servers
+from controller.views.status.daemon_status import DaemonStatus
+from controller.views.status.groups import explained_cluster
+from controller.views.status.services import services
 from controller.views.telemetry.counters import Meter
 from controller.views.telemetry.prometheus_snapshot import snapshot
 from metrics.export.exporter import Exporter
@@ -129,7 +134,7 @@ def test_a_dry_run_reports_what_it_would_have_isolated(config, tmp_path):
 def test_nodes_have_their_reason_as_a_sentence():
     """A bad node has the reason, a node without evidence too, and each signal is shown with the peers' value."""
     state = state_of(assessment_after(40, faults=[SLOW, (5, 1000, "silent", ["s5"], None)], held=[("s7", 3)]))
-    by_name = {node["node"]: node for node in node_status.nodes(state)}
+    by_name = {node["node"]: node for node in servers.nodes(state)}
     assert by_name["s3"]["why"] == "slow: 98 % of requests over 100 ms, peers 0.4 %; IACE isolates it if this lasts"
     assert by_name["s5"]["why"] == "no data: no requests"
     assert by_name["s7"]["why"] == "drained, not by IACE"
@@ -145,12 +150,12 @@ def test_nodes_have_their_reason_as_a_sentence():
     }
     assert by_name["s1"]["signals"][0]["effect"] == ""
     state.durable["blocked"]["s3"] = "quorum"
-    text = drawn(answers.explanation(node_status.explained(state, "s3")))
+    text = drawn(explanation_screen(servers.explained(state, "s3")))
     assert "s3 not isolated: too few servers would stay in service (isolation.quorum)" in text
     assert "errors: 0.4 % of requests answered with an error, peers 0.4 %" in text
     assert "peers 0.4 %; whole service 17 %, and 0.4 % without it" in " ".join(text.split())
     group = {"cluster": explained_cluster(state, "shop"), "system": "fleet"}
-    assert "shop: 8 servers, 1 out" in drawn(answers.explanation(group))
+    assert "shop: 8 servers, 1 out" in drawn(explanation_screen(group))
     assert FOREIGN.findall(text + drawn(tables.nodes(list(by_name.values()), 8, "fleet"))) == []
 
 
@@ -168,7 +173,7 @@ def test_the_explanation_of_a_probation_has_the_share_of_requests():
         "by": "policy",
     }
     state = state_of(replace(assessment, reading=reading), nodes={"s1": record, "s3": record})
-    why = {node["node"]: node["why"] for node in node_status.nodes(state)}
+    why = {node["node"]: node["why"] for node in servers.nodes(state)}
     assert why["s1"] == f"{why['s3']}, with a part of its requests"
     assert why["s3"].startswith("readmitted, on probation since ")
 
@@ -184,14 +189,14 @@ def test_the_balancers_note_on_a_node_has_a_remedy():
     record = {"status": "isolated", "since_s": 1.0, "until_s": 9.0, "offences": 1, "flapping": False, "by": "policy"}
     record |= {"isolated_s": 1.0, "backoff_s": 60.0}
     state = state_of(replace(assessment, reading=reading), nodes={"s7": record})
-    by_others, by_iace = (node_status.explained(state, name)["node"] for name in ("s6", "s7"))
+    by_others, by_iace = (servers.explained(state, name)["node"] for name in ("s6", "s7"))
     assert (by_others["why"], by_others["balancer_note"]["to_do"]) == (notes["s6"].text, notes["s6"].to_do)
     assert by_others["to_do"] == notes["s6"].to_do
     assert "iace restore s7" in by_iace["to_do"]
     assert by_iace["why"].startswith("isolated by IACE")
     for text in (notes["s7"].text, notes["s7"].to_do):
-        assert text in drawn(answers.explanation({"node": by_iace, "system": "fleet"}))
-        assert text in drawn(answers.status({"out_nodes": [by_others, by_iace]}))
+        assert text in drawn(explanation_screen({"node": by_iace, "system": "fleet"}))
+        assert text in drawn(status_screen({"out_nodes": [by_others, by_iace]}))
 
 
 ISOLATED = {"status": "isolated", "since_s": 1.0, "until_s": 9.0, "offences": 1, "flapping": False, "by": "policy"}
@@ -223,11 +228,11 @@ def test_server_that_will_be_deleted_is_not_said_to_return():
     assessment = assessment_after(40, held=[("s7", 3)])
     signals = replace(assessment.reading.signals, disposable=frozenset({"s7"}))
     state = state_of(replace(assessment, reading=replace(assessment.reading, signals=signals)), nodes={"s7": ISOLATED})
-    node = node_status.explained(state, "s7")["node"]
-    for text in (node["why"], node["does"], drawn(answers.status({"out_nodes": [node]}))):
+    node = servers.explained(state, "s7")["node"]
+    for text in (node["why"], node["does"], drawn(status_screen({"out_nodes": [node]}))):
         assert ("is deleted" in text, "healthy" in text) == (True, False)
     refusal = {"rule": "restore", "because": "it can return in 46 s"}
-    assert "can return" not in drawn(answers.explanation({"node": node, "not_done": [refusal]}))
+    assert "can return" not in drawn(explanation_screen({"node": node, "not_done": [refusal]}))
     vars(state)["isolations"] = {"shop/gone": {"reason": "errors"}}
     assert state.node("gone") == "shop/gone"
 
@@ -300,18 +305,18 @@ REDUCED = ISOLATED | {"weight_share": 0.1}
 def test_a_lower_weight_is_a_state_of_its_own():
     """The server is neither out of service nor bad and left alone, in the status, the explanation and the table."""
     state = state_of(assessment_after(40, faults=[SLOW]), nodes={"s3": REDUCED})
-    explained, (service,) = node_status.explained(state, "s3"), services(state)
+    explained, (service,) = servers.explained(state, "s3"), services(state)
     assert (explained["node"]["status"], service["out"], service["reduced"]) == ("reduced", 0, 1)
-    assert (node_status.nodes(state, 9), node_status.bad_nodes(state)) == ([], [])
+    assert (servers.nodes(state, 9), servers.bad_nodes(state)) == ([], [])
     status = {"system": "fleet", "services": [service], "service_counts": {"total": 1}}
-    for view in (answers.status(status), answers.explanation(explained), answers.one_service(service)):
+    for view in (status_screen(status), explanation_screen(explained), one_service(service)):
         assert "s3 gets 10 % of its requests" in drawn(view)
 
 
 def test_a_server_that_is_bad_on_probation_is_called_bad():
     """Its probation says less than its measurements."""
     state = state_of(assessment_after(40, faults=[SLOW]), nodes={"s3": ISOLATED | {"status": "probation"}})
-    node = node_status.explained(state, "s3")["node"]
+    node = servers.explained(state, "s3")["node"]
     assert (node["why"][:10], node["to_do"][:10]) == ("slow: 98 %", "Repair s3.")
 
 
@@ -329,7 +334,7 @@ def test_each_kind_of_problem_has_its_step(wells):
     (service,) = services(with_three_out(nodes={"s3": REDUCED, "s7": ISOLATED}, wells=wells))
     assert re.search(r"s3 gets 10 % of its requests \(.*, when it was found\)", service["problem"])
     assert wells or service["worst_nodes"][:2] == ["s3", "s7"]
-    status = drawn(answers.status({"system": "fleet", "services": [service], "service_counts": {"total": 1}}))
+    status = drawn(status_screen({"system": "fleet", "services": [service], "service_counts": {"total": 1}}))
     steps = [step.strip() for step in status.partition("to do now\n")[2].splitlines()[:3]]
     first = ["Look for ", "Repair s3"] if wells else ["Repair s3", "Repair s7"]
     assert [step[:9] for step in steps[:2]] == first
@@ -346,7 +351,7 @@ def test_a_bad_group_does_not_deny_an_earlier_isolation(nodes, which):
 def test_a_server_is_not_called_healthy_while_most_requests_fail():
     """It is suspect even if its peers fail as well, and no isolation is announced."""
     failing = (5, 1000, "errors", [f"s{number}" for number in range(1, 9)], 0.8)
-    node = node_status.explained(state_of(assessment_after(40, faults=[failing])), "s3")["node"]
+    node = servers.explained(state_of(assessment_after(40, faults=[failing])), "s3")["node"]
     assert node["status"] == "suspect"
     assert re.fullmatch(r"like its peers, but \d+ % of its requests fail", node["why"])
     assert node["does"].startswith("leaves it in service")
@@ -354,7 +359,7 @@ def test_a_server_is_not_called_healthy_while_most_requests_fail():
 
 def test_no_isolation_is_announced_in_a_bad_group():
     """The service's line says that IACE isolates none."""
-    why = node_status.explained(with_three_out(wells=["shop"]), "s3")["node"]["why"]
+    why = servers.explained(with_three_out(wells=["shop"]), "s3")["node"]["why"]
     assert why.endswith("IACE leaves it in service: its group is bad as a whole")
 
 
@@ -362,7 +367,7 @@ def test_no_isolation_is_announced_in_a_bad_group():
 def test_an_automatic_exemption_has_its_reason(owner, expected):
     """An operator who has changed a weight has not asked for an exemption."""
     exemption = {"owner": owner, "reason": "an operator has changed the weights", "from_s": 0.0, "until_s": 3600.0}
-    assert expected in node_status.explained(with_three_out(exemptions={"s3": exemption}), "s3")["node"]["why"]
+    assert expected in servers.explained(with_three_out(exemptions={"s3": exemption}), "s3")["node"]["why"]
 
 
 def test_a_weight_that_returned_without_a_recovery_is_explained():
@@ -370,7 +375,7 @@ def test_a_weight_that_returned_without_a_recovery_is_explained():
     state = state_of(assessment_after(40), nodes={"s3": REDUCED | {"status": "probation"}})
     data = {"node": "s3", "reason": "others are busy", "outage": True, "still_bad": 0.4}
     vars(state)["changes"] = [(1.0, Recorded(1, "", Event(EventKind.RESTORATION_INTENDED, 1.0, data)))]
-    node = node_status.explained(state, "s3")["node"]
+    node = servers.explained(state, "s3")["node"]
     assert node["why"].endswith("it got its full weight back while still bad: others are busy")
     assert "lowers its weight again" in node["does"]
     assert describe_returns({"s3": 0.0}, "iace release", ["s3"])[0].startswith("s3 still has a lower weight")
@@ -380,7 +385,7 @@ def test_a_weight_that_returned_without_a_recovery_is_explained():
 def test_an_isolated_server_of_a_fleet_is_tried_again(system, outlook):
     """It gets no requests that could show its health, so its figures are old."""
     state = {"system": system, "alert": {}, "out_nodes": [{**ISOLATED, "node": "s3", "reason": "errors: 53 %"}]}
-    text = drawn(answers.explanation(state))
+    text = drawn(explanation_screen(state))
     assert (outlook in text, "53 % (when it was found)" in text) == (True, system == "fleet")
 
 
@@ -410,5 +415,5 @@ def test_a_lower_weight_names_the_limit_behind_it():
     data = {"node": "s3", "reason": "slow", "instead_of": "quorum"}
     state.record.events.append(Recorded(1, "", Event(EventKind.ISOLATION_INTENDED, 0.0, data)))
     status = {"system": "fleet", "services": services(state), "service_counts": {"total": 1}}
-    for view in (answers.status(status), answers.explanation(node_status.explained(state, "s3"))):
+    for view in (status_screen(status), explanation_screen(servers.explained(state, "s3"))):
         assert plain_reason("quorum") in drawn(view)

@@ -10,9 +10,9 @@ from typing import Any
 
 import numpy as np
 
-from controller.loop.lifecycle.daemon_status import DaemonStatus
-from controller.loop.lifecycle.node_status import described
 from controller.views.report.event_text import printable
+from controller.views.status.daemon_status import DaemonStatus
+from controller.views.status.servers import described
 from metrics.fleet.common_causes import SERVERS_MIN, Attribute, Attributes, CommonCause, common_causes
 from metrics.observation import NodeId
 from metrics.shell_text import shell_command

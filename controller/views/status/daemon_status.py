@@ -1,7 +1,7 @@
 """Builds the JSON for the daemon's status from the state after its last turn.
 
 A `DaemonStatus` is never changed once it is made, so any thread can read it while the next turn runs. Nodes are in
-`node_status.py`, services and clusters in `overview.py`, and problems in `problems.py`.
+`servers.py`, services in `services.py`, clusters in `groups.py`, and problems in `problems.py`.
 """
 
 import math

@@ -9,7 +9,6 @@ import numpy as np
 from numpy.typing import NDArray
 
 from controller.config.settings import PAIR
-from controller.loop.lifecycle.daemon_status import EVENTS_LISTED, DaemonStatus, dated_events, lasts, subjects
 from controller.system.text import toml_key
 from controller.views.alerting.alerts import by_name
 from controller.views.report.event_text import (
@@ -22,6 +21,7 @@ from controller.views.report.event_text import (
     why_refused,
 )
 from controller.views.report.run_record import Recorded, Refused
+from controller.views.status.daemon_status import EVENTS_LISTED, DaemonStatus, dated_events, lasts, subjects
 from controller.views.telemetry.counters import REASONS
 from metrics.fleet.common_causes import Attribute
 from metrics.fleet.failing_nodes import failing_nodes

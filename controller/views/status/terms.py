@@ -6,11 +6,11 @@ from typing import Any
 
 import numpy as np
 
-from controller.loop.lifecycle.daemon_status import TRIALS, DaemonStatus, dated_events
-from controller.loop.lifecycle.problems import kpi_fields
 from controller.views.report.event_text import named, vocabulary
 from controller.views.report.run_record import Recorded
 from controller.views.report.terms import PARAMETER_SYMBOLS, Term
+from controller.views.status.daemon_status import TRIALS, DaemonStatus, dated_events
+from controller.views.status.problem_summary import kpi_fields
 from metrics.haru.autoregression import HORIZON_TICKS
 from metrics.kpi import Kpi
 from metrics.number_text import percent, quantity

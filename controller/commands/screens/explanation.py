@@ -1,0 +1,122 @@
+"""Formats `iace explain`, whatever its subject is."""
+
+import json
+from collections.abc import Iterator, Mapping
+
+from rich.console import Group, RenderableType
+from rich.padding import Padding
+
+from controller.commands.screens.problems import advice_table, limits_text, problem_lines
+from controller.commands.screens.servers import server_lines
+from controller.commands.screens.services import cluster_text, one_service
+from controller.commands.tables import Json, line, plain, section, styled, when
+from controller.views.report.event_text import (
+    plain_reason,
+    refused_action,
+    status_text,
+    vocabulary,
+)
+from controller.views.report.fitted_text import text_grid
+from metrics.number_text import quantity
+
+EXPLAINED_EVENTS_MAX = 10
+_SUBJECTS = ("node", "cluster", "service", "kpi", "alert", "proposal", "event")
+_UNJUDGED: Mapping[object, str] = {  # why a server has no evidence, and what to do
+    "leaving": "Nothing yet. If its health check keeps failing, repair it",
+    "starting": "Nothing: IACE judges it once it has warmed up",
+    "no_requests": "Nothing, unless it should get requests",
+    "only_server": "Nothing: IACE reports if it fails, but can only drain it in favour of a backup",
+}
+
+
+def explanation(data: Json) -> RenderableType:
+    """Explain a node, a cluster, a KPI, an alert, a proposal, a term or an event."""
+    if data.get("term"):
+        return Group(*_term(data))
+    parts = list(problem_lines(data))
+    node, cluster, proposal, service = (data.get(name) or {} for name in ("node", "cluster", "proposal", "service"))
+    gravity = vocabulary(str(data.get("system", ""))).gravity
+    if proposal:
+        title = f"{proposal.get('id')} {status_text(proposal)}. {proposal.get('title')}"
+        parts.append(styled(title, "bold"))
+    if service:  # it includes the data of its cluster, and the problems include the refusals
+        parts.append(one_service(service, str(data.get("system", ""))))
+        cluster, data = {}, {**data, "blocked_by": None, "not_done": ()}
+    if cluster:
+        parts.append(styled(cluster_text(cluster, gravity), "bold"))
+    if not any(data.get(name) for name in _SUBJECTS):
+        parts.append(styled(f"There is no {data.get('subject')} any more. Its latest events:", "bold"))
+        data = {**data, "not_done": ()}
+    if node:
+        parts += server_lines(node, data)
+    parts += map(line, _refusals(data, node))
+    if problem := data.get("service_problem"):
+        parts.append(line(f"{problem['service'] or 'its service'}: {problem['problem']}"))
+    parts += _events(data)
+    parts += [advice_table(item) for item in (_server_advice(data), cluster, proposal) if "to_do" in item]
+    return Group(*parts, *(line(cluster_text(item, gravity)) for item in data.get("clusters") or ()))
+
+
+def _term(data: Json) -> Iterator[RenderableType]:
+    """A term of QECS: its meaning, its values and limits, and IACE's latest actions."""
+    term = data["term"]
+    yield styled(term["name"], "bold")
+    yield line(term["meaning"])
+    values = [
+        f"{item['symbol']} ({item['name']}): {'unknown' if item['value'] is None else quantity(item['value'])}; "
+        f"allowed from {quantity(item['min'])} to {quantity(item['max'])}"
+        for item in term["parameters"]
+    ]
+    for kpi in term["kpis"]:
+        outside = f" ({kpi['status']} now)" if kpi["status"] in ("warning", "critical") else ""
+        values.append(f"{kpi['name']}: {limits_text(kpi)}{outside}")
+    yield from section("now", [*values, *term["facts"]])
+    if term["acts"]:
+        yield styled("what IACE last did", "bold")
+        yield from _events(data) if data["events"] else [line("nothing in the events that the daemon remembers")]
+
+
+def _events(data: Json) -> Iterator[RenderableType]:
+    """The event that is explained, or the latest events of the subject."""
+    if event := data.get("event"):
+        kind = "" if data.get("system") == "fleet" else f": {event.get('kind')}"  # kinds and data use the terms of QECS
+        yield styled(f"event {event.get('seq')} at {when(event, 'at')}{kind}", "bold")
+        yield plain(event.get("text", ""))
+        if kind and event.get("data"):
+            yield plain(json.dumps(event["data"], sort_keys=True))
+    events = text_grid()
+    events.columns[0].justify, events.columns[0].no_wrap = "right", True
+    for item in list(data.get("events") or ())[-EXPLAINED_EVENTS_MAX:]:
+        events.add_row(str(item.get("seq")), plain(f"{when(item, 'at')}  {item.get('text')}"))
+    if events.rows:
+        yield Padding.indent(events, 2)
+
+
+def _refusals(data: Json, node: Json) -> Iterator[str]:
+    """The actions that IACE did not take, each with the reason."""
+    subject, refusals = str(node.get("node") or data.get("subject") or "it"), data.get("not_done") or ()
+    is_isolated = node.get("status") in ("isolated", "isolating")
+    if node.get("weight_share"):
+        current = (item for item in refusals if item.get("lasts") and item["rule"] == "restore")
+        yield from (f"its weight stays lower: {item['because']}" for item in current)
+        return
+    if node and (guard := data.get("blocked_by")) and not refusals and not is_isolated:  # after a restart
+        yield f"{subject} not isolated: {plain_reason(guard)}"
+    for item in refusals:
+        guard, lasts = item.get("guard"), item.get("lasts", True)
+        is_over = item.get("rule") == ("isolate" if is_isolated else "restore") or (guard == "backoff" and not lasts)
+        is_explained = guard == "observe_only" and "; IACE leaves it in service" in str(node.get("why"))
+        if not (node and (is_over or is_explained or node.get("disposable"))):  # the latter is never readmitted
+            earlier = "" if lasts else f" (last at {when(item, 'last')})"
+            yield f"{refused_action(item['rule'], [subject])}: {item.get('because') or item.get('text')}{earlier}"
+
+
+def _server_advice(data: Json) -> Json:
+    """What IACE does about a server, and what to do; a problem of its whole service comes first."""
+    node: Json = data.get("node") or {}
+    if data.get("outdated"):
+        return {"to_do": "Run `iace doctor`: it names the connection that fails, and why"}
+    if service := data.get("service_problem"):
+        return {"to_do": service["to_do"]}
+    is_unseen = node.get("status") == "unseen"
+    return {"to_do": _UNJUDGED[node["unjudged"]]} if is_unseen and node.get("unjudged") in _UNJUDGED else node

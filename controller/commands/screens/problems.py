@@ -1,0 +1,88 @@
+"""Formats problems, alerts and KPIs, each with its advice."""
+
+from collections.abc import Iterator, Sequence
+
+from rich.console import RenderableType
+from rich.padding import Padding
+
+from controller.commands import tables
+from controller.commands.screens.servers import out_lines
+from controller.commands.tables import Json, line, styled, when
+from controller.views.alerting.alerts import advice, by_name, lines
+from controller.views.report.fitted_text import text_grid
+from controller.views.report.terms import find as find_term
+from metrics.kpi import ERROR_RATIO, SLOW_RATIO
+from metrics.number_text import percent, quantity
+
+
+def problem_lines(data: Json) -> Iterator[RenderableType]:
+    """A KPI or an alert, with its problems."""
+    kpi, alert, problems = data.get("kpi") or {}, data.get("alert") or {}, data.get("problems") or ()
+    if kpi:
+        yield styled(f"{kpi.get('name')}: {limits_text(kpi)}", "bold")
+        yield line(str(kpi.get("help")))
+    if alert:
+        holds = "This is the case now." if alert.get("holds") else "This is not the case now, as far as IACE can see."
+        yield styled(f"{alert.get('alert')}: {alert.get('summary')} {holds}", "bold")
+    for problem in (kpi and distinct_problems(problems)) or problems:
+        yield _headline(problem)
+        yield advice_table(problem)
+    if alert and not problems:
+        yield advice_table(alert)
+    yield from out_lines(data.get("out_nodes") or (), 0, is_fleet=data.get("system") == "fleet")
+    if kpi.get("limits") and not problems:
+        yield line(_without_problem(kpi))
+
+
+def distinct_problems(problems: Sequence[Json]) -> list[Json]:
+    """The problems that call for action, without anomalies of a KPI that is listed itself."""
+    anomalies = [problem for problem in problems if str(problem.get("alert")).startswith("IaceAnomaly")]
+    subjects = {problem.get("subject") for problem in problems if problem not in anomalies}
+    repeated = [problem for problem in anomalies if problem.get("subject") in subjects]
+    return [problem for problem in problems if problem.get("severity") != "info" and problem not in repeated]
+
+
+def advice_table(problem: Json) -> RenderableType:
+    """What IACE does, did and does not do, and what to do now, one below the other."""
+    table = text_grid()
+    for label, text in lines(problem):
+        if text:
+            table.add_row(styled(label, "bold" if label == "to do" else "dim"), styled(text))
+    return Padding.indent(table, 2)
+
+
+def limits_text(kpi: Json) -> str:
+    """A KPI's value with its limits."""
+    limits, as_text = kpi.get("limits"), percent if kpi.get("name") in (ERROR_RATIO, SLOW_RATIO) else quantity
+    value = "unknown" if kpi.get("value") is None else as_text(kpi["value"])
+    if not limits:
+        return value
+    sign, critical_sign = ("≥", "<") if limits.get("side") == "at_least" else ("≤", ">")
+    critical = "" if limits.get("critical") is None else f", critical {critical_sign} {as_text(limits['critical'])}"
+    return f"{value}; healthy {sign} {as_text(limits['healthy'])}{critical}"
+
+
+def in_general(alert: str) -> list[str]:
+    """The meaning of an alert and what to do about it, or that of a term of QECS; empty if it is neither."""
+    rule = by_name().get(alert)
+    if rule is None:
+        term = find_term(alert)
+        return [] if term is None else [f"{term.name}: {term.meaning}"]
+    return [f"{alert}: {rule.summary}", *(f"{label}: {text}" for label, text in lines(advice(rule)))]
+
+
+def _without_problem(kpi: Json) -> str:
+    is_outside = kpi.get("status") in ("warning", "critical")
+    if kpi.get("lasting") == "healthy" and not is_outside:
+        return "nothing to do: it has been within its limits"
+    if kpi.get("value") is None:
+        return "there are too few values to judge it yet"
+    return f"it is {'outside' if is_outside else 'within'} its limits now; IACE does not know yet whether that lasts"
+
+
+def _headline(problem: Json) -> RenderableType:
+    """The severity of a problem, its start and its description."""
+    severity, until = str(problem.get("severity")), f" until {when(problem, 'until')}" if problem.get("until") else ""
+    since = f"{'at least ' if problem.get('at_least') else ''}since {when(problem, 'since')}{until}"
+    style = "dim" if until else tables.SEVERITY_STYLES.get(severity, "")
+    return styled(f"{severity} {since}: {problem.get('what')}", style)

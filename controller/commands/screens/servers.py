@@ -1,0 +1,118 @@
+"""Formats single servers: as a few lines in the status, and in full for `iace explain`."""
+
+from collections.abc import Iterator, Sequence
+
+from rich.console import RenderableType
+
+from controller.commands import tables
+from controller.commands.status_names import SERVER_STATUSES
+from controller.commands.tables import Json, actor, line, number, styled, when
+from controller.views.report.event_text import (
+    reduced_node,
+    vocabulary,
+)
+from metrics.number_text import percent
+from state.journal.records import POLICY
+
+LISTED_MAX = 5  # servers that are described in full, and events, so that the rest stays visible
+_FOUND = " (when it was found)"
+
+
+def out_lines(out: Sequence[Json], total: int, *, is_fleet: bool) -> Iterator[RenderableType]:
+    """The servers out of service; `total` counts all of them."""
+    for node in out[:LISTED_MAX]:
+        yield from _out(node, is_fleet=is_fleet)
+    if out and total > LISTED_MAX:
+        yield line(f"and {total - LISTED_MAX} more: iace nodes --status out")
+
+
+def bad_lines(node: Json) -> Iterator[RenderableType]:
+    """A bad server that gets requests: what is wrong with it, and why it is not isolated."""
+    if share := node["weight_share"]:
+        yield line(f"{node['node']} {reduced_node(node)} since {when(node, 'since')}")
+        because = f", because {node['limited_by']}" if node.get("limited_by") else ""
+        outlook = f"IACE has lowered its weight instead of isolating it{because}, and restores it once it is healthy"
+    else:
+        outlook = str(node["why"]).removeprefix(f"{node['reason']}; ")
+        if outlook == node["why"]:  # its latest measurements are not bad, or missing
+            yield line(f"{node['node']} was bad a moment ago; now: {outlook}")
+            return
+        yield line(f"{node['node']} is bad, and still in service")
+    yield from (line(str(text), indent=4) for text in (f"{node['reason']}{_FOUND if share else ''}", outlook))
+
+
+def server_lines(node: Json, data: Json) -> Iterator[RenderableType]:
+    """Why one server is in service, or out of it."""
+    status = str(node.get("status"))
+    name, group = str(node.get("node")), str(node.get("cluster"))
+    title = name if group == "all" or name.startswith(f"{group}/") else f"{name} of {group}"
+    is_bad_again = status == "probation" and str(node.get("why")).startswith(f"{node.get('reason')}; ")
+    title += f": {SERVER_STATUSES.get('suspect' if is_bad_again else status, status)}"
+    if node.get("weight_share"):
+        title = f"{name} {reduced_node(node)} since {when(node, 'since')}"
+        reasons = [f"when IACE lowered its weight: {node.get('reason')}"]
+        reasons += [f"not isolated: {node['limited_by']}"] if node.get("limited_by") else []
+        reasons.append("to lower its share of the requests, IACE may also have raised the weights of the other servers")
+    elif isolated_by := _isolated_by(node):
+        title += f" {isolated_by}"
+        reasons = [str(node.get("reason") or node.get("why"))]
+        if (offences := int(node.get("offences") or 0)) > 1:
+            reasons.append(f"it has been isolated {offences} times recently, so it stays out longer each time")
+    else:
+        reasons = [str((data.get("blocked_by") and node.get("reason")) or node.get("why"))]
+    signals = []  # the server's share of bad requests, beside that of its peers
+    for signal in node.get("signals") or ():
+        effect = ""
+        if signal.get("effect"):
+            effect = f"; whole service {percent(signal['everyone'])}, and {percent(signal['without'])} without it"
+        if not str(node.get("reason")).startswith("slow:") or signal.get("signal") != "slightly slow":
+            signals.append(f"{signal.get('signal')}: {signal.get('text')}{effect}")
+    if data.get("outdated"):
+        yield styled(data["outdated"], "yellow")
+    yield styled(title, tables.STATUS_STYLES.get(status, "bold"))
+    yield from (line(reason) for reason in reasons if not any(text.startswith(reason) for text in signals))
+    if (note := node.get("balancer_note")) and note["text"] not in f"{title} {node.get('why')}":
+        yield line(f"{note['text']}. {note['to_do']}")
+    yield from map(line, signals)
+    yield from not_judged_lines(node)
+    if vocabulary(str(data.get("system", ""))).gravity and node.get("components"):
+        components = ", ".join(f"{part} {number(value)}" for part, value in node["components"].items())
+        yield line(f"|g| {number(node.get('gravity'))}, with the components {components}")
+
+
+def not_judged_lines(subject: Json) -> Iterator[RenderableType]:
+    """The faults of a server or service that no signal shows, and which one would."""
+    if note := subject.get("not_judged"):
+        yield line(f"not judged: {note['text']}. {note['to_do']}")
+
+
+def _out(node: Json, *, is_fleet: bool) -> Iterator[RenderableType]:
+    """A server that is out of service: who isolated it and when, the reason, and when it returns."""
+    note, name = node.get("balancer_note") or {}, node.get("node")
+    isolated_by = _isolated_by(node)
+    if not isolated_by:
+        yield line(f"{name} is out of service: {note.get('text') or node.get('why')}")
+        return
+    yield line(f"{name} is isolated {isolated_by}")
+    suffix = _FOUND if is_fleet and node.get("by") == POLICY and node.get("reason") else ""
+    yield line(f"{node.get('reason') or node.get('why')}{suffix}", indent=4)
+    if node.get("by") != POLICY:
+        yield line(f"returns {when(node, 'until')}", indent=4)
+    elif node.get("flapping"):
+        yield line("only an operator can readmit it, because it has failed again and again", indent=4)
+    elif node.get("disposable"):
+        yield line("another server replaces it, and it is deleted when its isolation ends", indent=4)
+    elif is_fleet:
+        yield line(
+            "IACE tries it again with real requests after a waiting time, and isolates it again if they fail", indent=4
+        )
+    else:
+        yield line("returns automatically once it is healthy", indent=4)
+    if note:
+        yield line(f"{note['text']}. {note['to_do']}", indent=4)
+
+
+def _isolated_by(node: Json) -> str:
+    """Who has isolated a server, and when; "" for a server that IACE does not hold out of service."""
+    since = f" since {when(node, 'since')}" if node.get("since") else ""
+    return f"by {actor(node.get('by') or POLICY)}{since}" if node.get("status") in ("isolated", "isolating") else ""

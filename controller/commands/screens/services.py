@@ -1,0 +1,107 @@
+"""Formats services and groups: one in full, or a line for each."""
+
+from collections.abc import Iterator, Sequence
+
+from rich.console import Group, RenderableType
+from rich.padding import Padding
+from rich.table import Table
+
+from controller.commands import tables
+from controller.commands.screens.servers import not_judged_lines
+from controller.commands.tables import Json, actor, line, number, plain, styled, when
+from controller.views.report.event_text import (
+    headline,
+)
+from controller.views.report.fitted_text import ShortLine
+from metrics.number_text import counted, percent
+
+ERRORS_NAMED = 0.02  # share of requests from which a service without a bad server is not called healthy
+WRAPPED_MAX = 5  # services whose problems may take several lines, so that all fit one screen
+_GROUP_COUNTS = {"out": "out of service", "bad": "worse than their peers", "unseen": "without measurements"}
+
+
+def overview(services: Sequence[Json], counts: Json, services_max: int, healthy: Sequence[str] = ()) -> RenderableType:
+    """The services that need attention, at most `services_max` of them, and the number of others.
+
+    The names of the `healthy` ones are added if they are given.
+    """
+    table = Table.grid(padding=(0, 2), expand=True)
+    table.add_column(overflow="fold")  # a name that was cut off could not be used in a command
+    table.add_column(no_wrap=True)
+    table.add_column(overflow="fold", ratio=1)
+    for service in services[:services_max]:
+        in_service = int(service["nodes"]) - int(service["out"])
+        style = "bold red" if service.get("problem") else ""
+        text = plain("; ".join(notes(service)) or _condition(service))
+        condition = ShortLine(text.plain) if len(services) > WRAPPED_MAX else text
+        table.add_row(styled(service["service"], style), f"{in_service} of {service['nodes']} in service", condition)
+    parts: list[RenderableType] = [Padding.indent(table, 2)] if services else []
+    if len(services) > services_max:
+        parts.append(line(f"and {len(services) - services_max} more services that need attention: iace clusters"))
+    if len(services) == counts["total"]:
+        return Group(*parts)
+    if silent := counts.get("unseen"):
+        parts.append(line(f"{counted(int(silent), 'service')} with missing measurements"))
+    if unjudged := counts.get("unjudged"):
+        parts.append(line(f"{counted(int(unjudged), 'service')} not judged, with too few requests or a single server"))
+    if counts["healthy"]:
+        names = f": {', '.join(healthy)}" if healthy else ""
+        parts.append(line(f"{counted(int(counts['healthy']), 'service')} healthy{names}", "green"))
+    return Group(*parts)
+
+
+def one_service(service: Json, system: str = "fleet") -> RenderableType:
+    """A service, and those of its servers that are not healthy."""
+    parts: list[RenderableType] = [styled(headline(service), "bold")]
+    listed = service.get("servers") or ()
+    parts += map(line, notes(service, with_problem=bool(service.get("alert") or not listed)))  # or the table has it
+    if service.get("unjudged"):
+        parts.append(line(_condition(service)))
+    parts.append(line(tables.mode_text(service)))
+    parts += not_judged_lines(service)
+    if listed:
+        parts.append(tables.nodes(listed, len(listed), system))
+    if service.get("to_do"):
+        parts.append(line(f"to do: {service['to_do']}"))
+    elif not listed and not service.get("unjudged"):
+        parts.append(line("no server looks bad", "green"))
+    return Group(*parts)
+
+
+def notes(service: Json, *, with_problem: bool = True) -> Iterator[str]:
+    """The problem of a service, its cause, its pause and its deployment."""
+    if with_problem and service.get("problem"):
+        yield str(service["problem"])
+    if service.get("cause"):
+        yield str(service["cause"])
+    if pause := service.get("pause"):
+        yield f"paused until {when(pause, 'until')} by {actor(pause.get('by'))}: {pause.get('reason')}"
+    if deployment := service.get("deployment"):
+        text = f"deployment by {deployment.get('by')} until {when(deployment, 'until')}"
+        reason = deployment.get("reason")
+        text += "" if reason in {None, "deployment"} else f" ({reason})"  # the latter is the default of the command
+        yield f"{text}: servers that start now are not isolated"
+
+
+def cluster_text(cluster: Json, gravity: str) -> str:
+    """A cluster or group in a sentence."""
+    parts = [f"{cluster.get(name)} {text}" for name, text in _GROUP_COUNTS.items() if cluster.get(name)]
+    parts = parts or ["all alike" if cluster.get("at_fault") else "none is bad"]
+    if gravity and cluster.get("gravity") is not None:
+        parts.append(f"{gravity} {number(cluster['gravity'])}, limit {number(cluster.get('limit'))}")
+    if cluster.get("reason") and cluster.get("at_fault"):
+        parts.append(str(cluster["reason"]))
+    worst = ", ".join(map(str, cluster.get("worst_nodes") or ()))
+    prefix = "bad as a whole; " if cluster.get("at_fault") else ""
+    size = counted(int(cluster.get("nodes") or 0), "node" if gravity else "server")
+    text = f"{cluster.get('cluster')}: {prefix}{size}, {', '.join(parts)}"
+    return f"{text}: {worst}" if worst else text
+
+
+def _condition(service: Json) -> str:
+    unseen = int(service["unseen"])
+    if service.get("unjudged"):
+        return f"not judged: {service['unjudged']}"
+    errors = service.get("error_ratio") or 0.0
+    healthy = "healthy" if errors < ERRORS_NAMED else f"no bad server, but {percent(errors)} of requests failed"
+    return f"no measurements of {counted(unseen, 'server')}" if unseen else healthy

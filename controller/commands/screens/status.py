@@ -1,0 +1,235 @@
+"""Formats `iace status`: what is wrong, what to do now, and the latest events.
+
+It fits one screen, whatever the number of services and servers.
+"""
+
+import sys
+import time
+from collections.abc import Iterator, Sequence
+
+from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderResult
+
+from controller.commands import tables
+from controller.commands.screens.problems import distinct_problems
+from controller.commands.screens.servers import LISTED_MAX, bad_lines, out_lines
+from controller.commands.screens.services import cluster_text, notes, overview
+from controller.commands.tables import Json, line, section, styled, when
+from controller.views.alerting.alerts import ALSO, dated, refusal
+from controller.views.report.event_text import (
+    changes,
+    headline,
+    named,
+    vocabulary,
+)
+from metrics.number_text import counted
+from metrics.shell_text import iace_command
+from metrics.time_text import unix_time
+from state.machine.event import BEFORE_GOVERNING
+
+SERVICES_MAX = (8, 5, 3, 2, 1)  # the first number with which the status fits the terminal
+PROMPT_ROWS = 2  # for the command and the next prompt
+WARM_UP_S = 600.0  # without measurements for longer, a server needs attention
+_AFFECTED = {"out": "out of service", "reduced": "with fewer requests", "bad": "bad and in service"}
+_UNINTERESTING = ("RUN_STARTED", "RESTARTED")
+
+
+def status(state: Json) -> RenderableType:
+    """The state of the servers and of IACE, and what to do now."""
+    return _Status(state)
+
+
+class _Status:
+    """The status, with fewer services on a small terminal."""
+
+    def __init__(self, state: Json) -> None:
+        self._state = state
+
+    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
+        rows_max = console.height - PROMPT_ROWS if console.is_terminal else sys.maxsize
+        for services_max in SERVICES_MAX:
+            view = _status(self._state, services_max)
+            if len(console.render_lines(view, options, pad=False)) <= rows_max:
+                break
+        yield view
+
+
+def _status(state: Json, services_max: int) -> RenderableType:
+    counts = state.get("service_counts") or {"total": 0, "healthy": 0}
+    services: Sequence[Json] = state.get("services") or ()
+    parts: list[RenderableType] = [styled(text, "yellow") for text in _inactive(state)]
+    causes = (state.get("causes") or ())[:services_max]
+    parts += [styled(f"{cause['text']}: {named(cause['servers'])}", "bold red") for cause in causes]
+    explained = {server for cause in causes for server in cause["servers"]}
+    if counts["total"] > 1:
+        rows = [_briefly(service, explained) for service in services]
+        if state.get("phase") in BEFORE_GOVERNING:
+            rows = [row if row["unseen"] else {**row, "unjudged": "IACE has just started"} for row in rows]
+        parts.append(overview(rows, counts, services_max, state.get("healthy_services") or ()))
+    elif counts["total"]:
+        parts += _only_service(services[0], state, explained)
+    elif state.get("system") != "fleet":
+        parts += _cluster(state)
+    for item in state.get("not_judged") or ():
+        names = list(map(str, item["services"]))
+        scope = f" in {named(names, int(item['count']))}" if counts["total"] > 1 else ""
+        parts.append(line(f"not judged{scope}: {item['text']}. More: {iace_command('explain', names[0])}"))
+    problems = _problems(state)
+    styles = [tables.SEVERITY_STYLES.get(str(problem.get("severity")), "") for problem in problems]
+    texts = [f"{problem.get('what')} (since {when(problem, 'since')})" for problem in problems]
+    parts += map(line, texts, styles)
+    parts += section("to do now", _to_do(state, services, problems, several=counts["total"] > 1))
+    if counts["total"] <= 1:
+        events = [event for event in state.get("changes") or () if event.get("kind") not in _UNINTERESTING]
+        parts += section("latest events", map(_short_event, events[-LISTED_MAX:]))
+    return Group(*parts, styled(_governed(state), "dim"))
+
+
+def _briefly(service: Json, explained: set[str]) -> Json:
+    """A service without the reason for each server, if a shared cause explains them and they need no decision."""
+    worst = service.get("worst_nodes") or ()
+    if not worst or not explained.issuperset(worst) or service.get("approvals"):
+        return {**service, "cause": None}
+    counts = [f"{service[name]} {text}" for name, text in _AFFECTED.items() if service.get(name)]
+    return {**service, "cause": None, "problem": f"{', '.join(counts)}: see the cause above"}
+
+
+def _problems(state: Json) -> list[Json]:
+    """The problems that call for action and that no other line shows: services and isolated nodes have their own."""
+    is_fleet, is_outdated = state.get("system") == "fleet", state.get("connected") is False
+    return [
+        problem
+        for problem in distinct_problems(state.get("problems") or ())
+        if not (problem.get("remedies") if is_fleet else problem.get("alert") == "IaceNodeIsolated")
+        and not (is_outdated and problem.get("alert") == "IacePlantDown")  # the first line says so
+        and not _is_warm_up(problem, state)
+    ]
+
+
+def _inactive(state: Json) -> Iterator[str]:
+    """Why IACE isolates no server at present, and which settings have no effect."""
+    phase = str(state.get("phase"))
+    if held_by := state.get("held_by"):
+        yield f"This IACE only observes, because another one governs these servers ({held_by})"
+    elif state.get("connected") is False:
+        yield outdated(state)
+    if held := state.get("safe_mode"):
+        reason = str(held.get("reason"))
+        if state.get("system") == "fleet":  # in Kubernetes, a node is a machine
+            reason = reason.removeprefix("storm: ").replace(" nodes ", " servers ")
+        yield f"IACE has isolated no server since {when(held, 'since')} (SAFE_MODE): {reason}"
+        yield f"  {held.get('way_out')}"
+    if pause := state.get("pause"):
+        yield f"{pause.get('by')} has paused IACE until {when(pause, 'until')}: {pause.get('reason')}"
+    if state.get("dry_run"):
+        yield "This is a dry run: IACE judges the servers, but isolates none"
+    yield from state.get("settings_problems") or ()
+    if phase in BEFORE_GOVERNING and state.get("connected") is not False:
+        yield "IACE has just started and checks its measurements first: it isolates no server yet"
+
+
+def outdated(state: Json) -> str:
+    """The message while there are no new measurements."""
+    cause = state.get("unreachable") or f"{vocabulary(str(state.get('system', ''))).source} does not answer"
+    since = f"; what follows is from {tables.past(state['time'])}" if _is_measured(state) else ""
+    return f"IACE judges no server and changes nothing: {cause}{since}"
+
+
+def _is_measured(state: Json) -> bool:
+    return state.get("time") is not None and state.get("tick", 0) is not None
+
+
+def _only_service(service: Json, state: Json, explained: set[str]) -> Iterator[RenderableType]:
+    """The only service, with the servers that are out of service, unless a shared cause has `explained` them."""
+    out = [node for node in state.get("out_nodes") or () if node.get("node") not in explained]
+    yield styled(headline(service), "bold red" if service.get("problem") else "bold")
+    bad = [node for node in service.get("bad_nodes") or () if node["node"] not in explained or service["approvals"]]
+    is_listed = bool(out or bad) and not service.get("alert")  # its problem consists of these servers
+    yield from map(line, notes(_briefly(service, explained), with_problem=not is_listed))
+    being_isolated = {node.get("node") for node in out}
+    yield from (text for node in bad if node["node"] not in being_isolated for text in bad_lines(node))
+    if bad and (more := int(service["bad"]) + int(service["reduced"]) - len(service["bad_nodes"])) > 0:
+        yield line(f"and {more} more that are bad and get requests: iace nodes")
+    yield from out_lines(out, len(out), is_fleet=True)
+    unseen, is_judged = int(service.get("unseen") or 0), state.get("phase") not in BEFORE_GOVERNING
+    problems = (problem for problem in _problems(state) if problem.get("alert") == "IaceEvidenceMissing")
+    is_explained = any(problem.get("subject") for problem in problems)
+    if 0 < unseen < int(service["nodes"]) and not is_explained:
+        yield line(f"{counted(unseen, 'server')} without enough data yet: iace nodes --status no-data")
+    elif not unseen and not service.get("problem") and state.get("connected") is not False and is_judged:
+        yield line("no server looks bad", "green")
+
+
+def _cluster(state: Json) -> Iterator[RenderableType]:
+    """A QECS cluster: its nodes out of service, its worst cluster, and what IACE is doing."""
+    yield from out_lines(state.get("out_nodes") or (), int(state.get("out") or 0), is_fleet=False)
+    worst, missing = state.get("worst_cluster"), state.get("unseen") or {}
+    if worst:
+        yield line(f"worst cluster {cluster_text(worst, '|g|')}")
+    if state.get("wells"):
+        yield line(f"gravity wells: {named(list(map(str, state['wells'])))}")
+    if missing.get("count"):
+        why = "; too few others are left to compare with" if missing.get("forbids") else ""
+        yield line(f"not measured: {named(list(map(str, missing.get('nodes') or ())), int(missing['count']))}{why}")
+    for item in state.get("exemptions") or ():
+        lasts = f"{item.get('kind')}, {when(item, 'from')} to {when(item, 'until')}"
+        yield line(f"exempt: {item.get('node')} ({lasts}) by {item.get('owner')}: {item.get('reason')}")
+    if trial := state.get("trial"):
+        tried = changes(trial.get("previous") or {}, trial.get("proposed") or {})
+        yield line(f"trial {trial.get('number')}" + (f": {tried}, since {when(trial, 'started')}" if tried else ""))
+    for item in state.get("waiting") or ():
+        yield line(f"approved: {item.get('proposal')} waits for {item.get('waits_for')}")
+    yield from map(line, map(refusal, state.get("held_back") or ()))
+    if "problems" in state and not distinct_problems(state["problems"]):
+        in_service = int(state.get("nodes") or 0) - int(state.get("out") or 0)
+        is_judged = state.get("tick") is not None and state.get("phase") not in BEFORE_GOVERNING
+        if not is_judged or int(missing.get("count") or 0) >= max(1, in_service):
+            yield line("IACE does not know yet whether anything is wrong", "yellow")
+        else:
+            unknown = ", ".join(map(str, state.get("unknown") or ()))
+            text = f"nothing is wrong that IACE can see{f'; not known: {unknown}' if unknown else ''}"
+            yield line(text, "yellow" if unknown else "green")
+
+
+def _is_warm_up(problem: Json, state: Json) -> bool:
+    """Whether only some servers have too few measurements, and not for long: they have just started."""
+    unseen = int((state.get("unseen") or {}).get("count") or 0)
+    if problem.get("alert") != "IaceEvidenceMissing" or problem.get("subject"):  # or the reason is known
+        return False
+    if unseen >= int(state.get("nodes") or 0):
+        return False
+    return bool(problem.get("since")) and time.time() - unix_time(str(problem["since"])) < WARM_UP_S
+
+
+def _to_do(state: Json, services: Sequence[Json], problems: Sequence[Json], *, several: bool) -> Iterator[str]:
+    if not problems and state.get("system") != "fleet":
+        problems = distinct_problems(state.get("problems") or ())  # those of the nodes that are out of service
+    for problem in problems[:1]:
+        yield f"{problem.get('to_do')}"
+    if more := [iace_command("explain", str(item.get("subject") or item.get("alert"))) for item in problems[1:]]:
+        yield f"More about the others: {'; '.join(more[:LISTED_MAX])}"
+    advice_: dict[str, list[str]] = {}  # services with the same problem share a line
+    steps = {str(own["service"]): str(own["to_do"]).split(ALSO) for own in services if own.get("problem")}
+    for part in (slice(1), slice(1, None)):  # further steps must not displace the first one of another service
+        for name, own_steps in steps.items():
+            for step in own_steps[part]:
+                advice_.setdefault(step, []).append(name)
+    for to_do, names in list(advice_.items())[:LISTED_MAX]:
+        yield f"{named(names)}: {to_do}" if several and f"services {named(sorted(names))} " not in to_do else to_do
+    if several and advice_:
+        yield "More about a service: iace status SERVICE"
+
+
+def _short_event(event: Json) -> str:
+    """An event without the details after its first clause, which `iace explain` shows for the event's number."""
+    first, rest, _ = str(event.get("text")).partition("; ")
+    return dated({**event, "text": f"{first} …" if rest else first})
+
+
+def _governed(state: Json) -> str:
+    """The number of servers and services, the age of the measurements, and the phase of a QECS cluster."""
+    total = int((state.get("service_counts") or {"total": 0})["total"])
+    services = f" of {total} services" if total > 1 else ""
+    measured = f"last measured at {tables.past(state['time'])}" if _is_measured(state) else "not measured yet"
+    phase = "" if state.get("system") == "fleet" else f"; {state.get('phase')}: {state.get('meaning')}"
+    size = counted(int(state.get("nodes") or 0), vocabulary(str(state.get("system", ""))).node)
+    return f"IACE {state.get('version')} governs {size}{services}, {measured}{phase}"

@@ -1,0 +1,90 @@
+"""Describes the clusters of a QECS system, or the groups of a fleet."""
+
+import math
+from collections.abc import Mapping
+from typing import Any
+
+import numpy as np
+
+from controller.views.alerting.alerts import shared_cause
+from controller.views.status.daemon_status import DaemonStatus
+from controller.views.status.servers import (
+    idle,
+)
+from controller.views.status.service_problems import _WAITING, _zones
+from metrics.shell_text import iace_command
+from state.governor_inputs import NodeView
+
+NODES_NAMED = 5
+
+
+def clusters(status: DaemonStatus) -> list[dict[str, Any]]:
+    """Each cluster, the worst first; empty for a plant without nodes.
+
+    Clusters that are bad as a whole come first, then those with the largest share of bad or isolated nodes. The others
+    are sorted by |g| of the cluster or of its worst node.
+    """
+    view = status.view
+    if view is None:
+        return []
+    described = [_cluster(status, view, number) for number in range(len(view.topology.clusters))]
+    return sorted(described, key=_badness)
+
+
+def explained_cluster(status: DaemonStatus, name: str) -> dict[str, Any] | None:
+    """A cluster as `clusters` describes it, with `does`, `does_not` and `to_do`; None if there is none of that name."""
+    all_clusters = clusters(status)
+    cluster = next((item for item in all_clusters if item["cluster"] == name), None)
+    if cluster is None:
+        return None
+    advice = {"does": "watches it", "does_not": "", "to_do": "Nothing"}
+    zones = {zone: problem for zone, _, problem in _zones(status, status.view)} if status.view else {}
+    if name in zones:
+        alert, _, advice["to_do"] = zones[name]
+        advice["does"] = "waits for your decision" if alert == _WAITING else "moves its requests to the other zones"
+    elif cluster["at_fault"]:
+        advice["does_not"] = "it isolates no single server if a whole group is bad"
+        advice["to_do"] = shared_cause([item["cluster"] for item in all_clusters if item["at_fault"]])
+    elif cluster["stands_out"]:
+        idleness = idle(status)
+        does = "isolates servers that are clearly worse than their peers"
+        advice["does"] = does if idleness is None else f"only observes it: {idleness.why}"
+        worst = cluster["worst_nodes"]
+        advice["to_do"] = f"Look at {', '.join(worst)}: {iace_command('explain', worst[0])}"
+    return {**cluster, **advice}
+
+
+def _cluster(status: DaemonStatus, view: NodeView, number: int) -> dict[str, Any]:
+    reading, name = view.reading, view.topology.clusters[number]
+    members = np.flatnonzero(view.topology.cluster_of == number)
+    active, gravity = view.active[members], reading.known_gravity()[members]
+    bad = active & (np.nan_to_num(gravity, nan=0.0) > status.policies.common.gravity_critical)
+    unseen = active & np.isnan(gravity)
+    notable = ~active | bad | unseen
+    # Isolated nodes first, then the worst; healthy nodes are not named.
+    order = np.lexsort((-np.nan_to_num(gravity, nan=-1.0), active))
+    worst_first = members[order][notable[order]]
+    figure = float(reading.cluster_gravity[number])
+    at_fault = name in status.at_fault
+    counts = {"out": ~active, "bad": bad, "unseen": unseen}
+    node_counts = {kind: int(np.count_nonzero(mask)) for kind, mask in counts.items()}
+    return {
+        "cluster": name,
+        "nodes": len(members),
+        **node_counts,
+        "at_fault": at_fault,
+        "gravity": figure if math.isfinite(figure) else None,
+        "limit": status.policies.common.gravity_critical,
+        "worst_nodes": [view.topology.nodes[index] for index in worst_first[:NODES_NAMED].tolist()],
+        "worst_gravity": None if np.isnan(gravity).all() else float(np.nanmax(gravity)),
+        "reason": reading.cluster_reason(number),
+        "stands_out": at_fault or any(node_counts.values()),
+    }
+
+
+def _badness(cluster: Mapping[str, Any]) -> tuple[bool, float, float, float, str]:
+    """Sort key of a cluster; the worst has the lowest."""
+    size = max(1, cluster["nodes"])
+    bad_share = (cluster["bad"] + cluster["out"]) / size
+    gravity = max(cluster["gravity"] or 0.0, cluster["worst_gravity"] or 0.0)
+    return not cluster["at_fault"], -bad_share, -cluster["unseen"] / size, -gravity, cluster["cluster"]
