@@ -21,7 +21,7 @@ from haproxy_server import HAProxyServer
 
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.haproxy.drain import HAProxy
-from controller.fleet.balancers.haproxy.variables import HAProxyLeaseKeeper
+from controller.fleet.balancers.haproxy.lease import HAProxyLeaseKeeper
 from controller.fleet.balancers.kind import Mark
 from controller.loop.leadership.plant_lease import Claim
 

@@ -2,7 +2,7 @@
 
 Alerts, the report and the documentation are generated from it, and the dashboards are tested against it. Every KPI has
 a *healthy* limit (outside it the KPI is unhealthy), and some also a *critical* one. Healthy systems breach limits for
-single ticks at N = 5 (docs/model.md section 4), so verdicts require persistence: see `kpi_verdict.py`.
+single ticks at N = 5 (docs/model.md section 4), so verdicts require persistence: see `Persistence`.
 """
 
 from __future__ import annotations
@@ -184,13 +184,6 @@ def critical_errors(catalogue: Mapping[str, Kpi]) -> float:
     return 1.0 if limit is None or limit.critical is None else limit.critical
 
 
-# Judges whether a KPI is within its limits, now and persistently.
-#
-# A healthy system breaches its limits for single ticks, but not for half a window.
-#
-# Source: docs/model.md section 4: at N = 5 a KPI is unhealthy in 1 % of all ticks.
-
-
 @dataclass(frozen=True, slots=True)
 class KpiVerdict:
     """One KPI in one tick.
@@ -219,6 +212,10 @@ class Persistence:
     >>> coherence = Persistence(CATALOGUE["coherence"], window=3)
     >>> [coherence.update(value).persistent.value for value in (0.95, 0.89, 0.95, 0.88, 0.84, 0.84)]
     ['unknown', 'unknown', 'healthy', 'warning', 'warning', 'critical']
+
+    A healthy system breaches its limits for single ticks, but not for half a window.
+
+    Source: docs/model.md section 4: at N = 5 a KPI is unhealthy in 1 % of all ticks.
     """
 
     def __init__(self, kpi: Kpi, window: int) -> None:

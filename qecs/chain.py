@@ -34,7 +34,8 @@ from numpy.typing import NDArray
 
 from qecs.block import FLOW_COLUMNS, NO_HASH, Block, BlockKind, Body, CommitEntry, Header, canonical_json, verified
 from qecs.errors import InvalidRequestError, LedgerCorruptError, LedgerWriteError, UnknownTargetError
-from qecs.parameters import BURNED, EmissionInputs, TickFlows
+from qecs.flows import EmissionInputs, TickFlows
+from qecs.parameters import BURNED
 
 BODIES_ALL_NODES_MAX = 10_000
 _BODIES_DEFAULT_MAX = 64
@@ -286,13 +287,6 @@ class Ledger:
             self.committed += 1
 
 
-# Stores the blocks in an SQLite database.
-#
-# Table `blocks` holds each header as the JSON text that is hashed, its hash, and the body of genesis and commits.
-# `tick_bodies` holds the bodies of ticks, and `chain` the balances before the oldest of these. Every block is on disk
-# before `append` returns. Without a directory the database is a temporary one, gone with the process.
-
-
 _FORMAT = 2
 _TEMPORARY_BYTES = 2 * 1024**3
 _DAMAGED = {sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
@@ -313,6 +307,10 @@ FROM tick_bodies WHERE height <= (SELECT height FROM tick_bodies ORDER BY height
 
 class ChainFile:
     """The open database of one ledger.
+
+    Table `blocks` holds each header as the JSON text that is hashed, its hash, and the body of genesis and commits.
+    `tick_bodies` holds the bodies of ticks, and `chain` the balances before the oldest of these. Every block is on disk
+    before `append` returns. Without a directory the database is a temporary one, gone with the process.
 
     Args:
         directory: where it is; what an earlier release stored there is imported. None makes a temporary one.
@@ -489,22 +487,6 @@ def _translated(directory: Path | None) -> Iterator[None]:
         raise kind(f"cannot use the ledger in {directory}: {error}") from error
 
 
-# Reads the files in which earlier releases stored a ledger, so that it can be imported into the database.
-#
-# `chain-<first height>.log` holds blocks, and `archive.log` those of older segments, without the bodies of ticks. Both
-# are sequences of records:
-#
-#     offset  size  content, little-endian
-#     0       8     length of the payload
-#     8       4     CRC-32 of the payload
-#     12      4     CRC-32 of the twelve bytes before
-#     16      4     length of the metadata
-#     20      …     metadata, as JSON; then the body of the block
-#
-# An incomplete last record is a write that a crash interrupted, and is left out. Anything else that does not fit is
-# damage.
-
-
 _HEAD = struct.Struct("<QII")
 
 
@@ -516,6 +498,19 @@ def _segment_files(directory: Path) -> list[Path]:
 
 def read_segments(directory: Path) -> tuple[dict[str, Any], Iterator[Block]]:
     """Return the state of the chain in `directory`, as `ChainFile` takes it, and its blocks, not yet verified.
+
+    `chain-<first height>.log` holds blocks, and `archive.log` those of older segments, without the bodies of ticks.
+    Both are sequences of records:
+
+        offset  size  content, little-endian
+        0       8     length of the payload
+        8       4     CRC-32 of the payload
+        12      4     CRC-32 of the twelve bytes before
+        16      4     length of the metadata
+        20      …     metadata, as JSON; then the body of the block
+
+    An incomplete last record is a write that a crash interrupted, and is left out. Anything else that does not fit is
+    damage.
 
     Raises:
         LedgerCorruptError: a record is damaged or missing; names the height. Also while the blocks are read.

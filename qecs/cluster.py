@@ -25,10 +25,11 @@ from qecs.dynamics import PhaseField, limited_gains
 from qecs.environment import OFFERED_LOAD
 from qecs.errors import InvalidRequestError
 from qecs.faults import FaultKind, FaultPlan
+from qecs.flows import TickFlows
 from qecs.kpis import GAS_SAFE_MIN, RSI_SAFE_MIN, KpiTracker, Totals, shannon_entropy
 from qecs.membership import Membership
 from qecs.noise import Noise
-from qecs.parameters import BURNED, Parameters, TickFlows
+from qecs.parameters import BURNED, Parameters
 from qecs.participation import Participation
 from qecs.payments import AMOUNT, PAID_OUT, Emission, Transactions, floor_shares, wanted_emission
 

@@ -1,7 +1,7 @@
-"""Defines and validates a fault: its kind, its targets and its strength over time.
+"""Defines faults, and computes their effects over time.
 
-Faults come from scenario files and over HTTP, so every field is checked strictly here, and one error lists all
-problems. `qecs.faults` computes what a fault does, and `qecs.cluster` starts and ends it.
+Faults come from scenario files and over HTTP, so every field is checked strictly against the table `RULES`, and one
+error lists all problems. `qecs.cluster` starts and ends them. Source: docs/model.md section 5.
 """
 
 from __future__ import annotations
@@ -24,11 +24,6 @@ from qecs.parameters import BOUNDS
 
 if TYPE_CHECKING:
     from qecs.membership import Membership
-
-
-# Defines the kinds of fault, with the targets and bounds that each allows.
-#
-# The table `RULES` holds these limits; `qecs.faults` checks against it. Source: docs/model.md section 5.
 
 
 class FaultKind(StrEnum):
@@ -282,13 +277,6 @@ def _is_number(value: object) -> bool:
     return _is_whole(value) or (isinstance(value, float) and math.isfinite(value))
 
 
-# Combines the active faults into their effects on the environment, the nodes and the sensors.
-#
-# The nodes that a fault hits are drawn once, when it is injected.
-#
-# Source: docs/model.md section 5.
-
-
 _BAD_SHARE = 0.5
 _SLOW_PARTICIPATION = 0.8
 _SLOW_SHIFT = -0.08
@@ -337,6 +325,10 @@ def combined(faults: Iterable[tuple[Placed, float]], nodes: int, noise: Noise) -
 
     What adds up is added (frequencies, drifts, sensor errors), what scales is multiplied (participation, coupling,
     capacity).
+
+    The nodes that a fault hits are drawn once, when it is injected.
+
+    Source: docs/model.md section 5.
     """
     effects = Effects(nodes)
     for placed, level in faults:
@@ -390,14 +382,12 @@ def _drifted(environment: Environment, fault: Fault, level: float) -> Environmen
     return replace(environment, **moved)
 
 
-# Tracks the active faults: the nodes that they hit, their start, and their strength at each tick.
-#
-# Targets are drawn from the seed and the fault's id, so they are the same in every run and independent of all other
-# random draws.
-
-
 class FaultPlan:
-    """The faults of one cluster."""
+    """The faults of one cluster.
+
+    Targets are drawn from the seed and the fault's id, so they are the same in every run and independent of all other
+    random draws.
+    """
 
     def __init__(self, membership: Membership, noise: Noise) -> None:
         self._membership = membership

@@ -19,8 +19,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from qecs.environment import OFFERED_LOAD
+from qecs.flows import EmissionInputs
 from qecs.noise import Noise, Stream
-from qecs.parameters import BURNED, EmissionInputs
+from qecs.parameters import BURNED
 
 if TYPE_CHECKING:
     from qecs.faults import Effects
@@ -181,14 +182,6 @@ def _poisson(rate: NDArray[np.float64], normal: NDArray[np.float64]) -> NDArray[
     return np.maximum(np.floor(cubic), 0.0)
 
 
-# Computes how many tokens a tick mints, by the coherence augmentation function (CAF).
-#
-# Emission rewards coherence above a slow target. It is proportional to the *initial* supply, because in proportion to
-# the present one it would grow exponentially. The fraction that rounding down leaves over is carried to the next tick.
-#
-# Source: docs/model.md section 1.
-
-
 GOLDEN_RATIO = (1.0 + math.sqrt(5.0)) / 2.0
 EMISSION_RATE = 0.0103
 """Share of the initial supply that a CAF of 1 mints in a second."""
@@ -202,7 +195,14 @@ _TARGET_MAX = 0.99
 
 
 def wanted_emission(inputs: EmissionInputs) -> float:
-    """Tokens that a tick should mint, the carry included; whole tokens of it are minted where nodes are eligible."""
+    """Tokens that a tick should mint, the carry included; whole tokens of it are minted where nodes are eligible.
+
+    Emission rewards coherence above a slow target. It is proportional to the *initial* supply, because in proportion to
+    the present one it would grow exponentially. The fraction that rounding down leaves over is carried to the next
+    tick.
+
+    Source: docs/model.md section 1.
+    """
     if inputs.coherence_30 <= inputs.gas_target:
         return inputs.carry
     reward = inputs.alpha * math.log(inputs.coherence_30 / inputs.gas_target) / GOLDEN_RATIO

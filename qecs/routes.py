@@ -11,22 +11,20 @@ interface.
 
 import json
 import logging
-import math
 from collections.abc import Callable, Mapping
 from dataclasses import asdict
 from functools import partial
 from http import HTTPStatus
 from typing import Any
 
-import numpy as np
 from flask import Blueprint, Flask, Response, abort, request
-from numpy.typing import NDArray
 from werkzeug.exceptions import HTTPException
 
 from qecs.errors import InvalidRequestError, QecsError
 from qecs.faults import Fault
 from qecs.host import ClusterHost, TickRecord
 from qecs.parameters import BOUNDS, Parameters
+from qecs.strict_json import column, nullable, parse_object
 from qecs.transaction_commits import HTTP_STATUS
 from qecs.write_gate import require_flag, require_keys, require_text
 
@@ -76,9 +74,6 @@ def _read(host: ClusterHost, read: Callable[..., object], **values: str | int) -
 def _change(host: ClusterHost, change: Callable[..., dict[str, Any]], **values: str) -> Response:
     answer = change(host, parse_object(request.get_data(cache=False)), **values)
     return _json(answer, HTTP_STATUS.get(answer.get("status", ""), HTTPStatus.OK))
-
-
-# The routes that only read, called under the host's lock.
 
 
 def curvature_metrics(host: ClusterHost) -> dict[str, Any]:
@@ -268,9 +263,6 @@ def _observation(record: TickRecord) -> dict[str, Any]:
     }
 
 
-# The routes that change something, called with the request's JSON object.
-
-
 def isolate(host: ClusterHost, data: dict[str, Any], node: str) -> dict[str, Any]:
     """Isolate a node."""
     require_keys(data, _FENCE_KEYS, {"ttl_s"})
@@ -337,47 +329,6 @@ _CHANGES: Mapping[tuple[str, str], Callable[..., dict[str, Any]]] = {
     ("PUT", "/controller"): hold,
     ("POST", "/ledger/commit"): commit,
 }
-
-
-# Parses and encodes the strict JSON of the HTTP API.
-#
-# `json.loads` accepts NaN, Infinity, `1e999`, duplicate keys and lone surrogates, and raises RecursionError on deep
-# nesting. `parse_object` refuses all of these. In answers NaN becomes null, because JSON has no NaN.
-
-
-def parse_object(data: bytes) -> dict[str, Any]:
-    """Return the JSON object in `data`. Raises InvalidRequestError if it is anything else, or is ambiguous."""
-    try:
-        value = json.loads(data.decode("utf-8"), object_pairs_hook=_unique)
-        # This refuses NaN and the infinities, also numbers too large for a double, and lone surrogates.
-        json.dumps(value, ensure_ascii=False, allow_nan=False).encode("utf-8")
-    except RecursionError:
-        raise InvalidRequestError("the JSON is nested too deeply") from None
-    except ValueError as error:
-        raise InvalidRequestError(f"the body is not valid JSON: {error}") from None
-    if not isinstance(value, dict):
-        raise InvalidRequestError(f"the body must be a JSON object, not {type(value).__name__}")
-    return value
-
-
-def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    result = dict(pairs)
-    if len(result) < len(pairs):
-        raise ValueError("a key appears twice in one object")
-    return result
-
-
-def nullable(value: float) -> float | None:
-    """Return a figure for JSON, None if it is not finite."""
-    return value if math.isfinite(value) else None
-
-
-def column(values: NDArray[Any]) -> list[Any]:
-    """Return an array for JSON, None if a float is not finite."""
-    items: list[Any] = values.tolist()
-    if values.dtype.kind == "f" and not bool(np.isfinite(values).all()):
-        return [nullable(item) for item in items]
-    return items
 
 
 def _object(data: Mapping[str, Any], key: str) -> dict[str, Any]:

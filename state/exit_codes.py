@@ -12,12 +12,6 @@ from enum import IntEnum, StrEnum
 from metrics import errors
 from state.machine.event import Phase
 
-# Defines the results of checks, and derives the verdict on a phase from them.
-#
-# A phase has the worst status of its checks, passed < skipped < inconclusive < error < failed. A dry-run check is
-# reported and never counts. A *required* check must pass: if it is skipped, inconclusive or in error, the phase is
-# undecided, which never counts as passed.
-
 
 class CheckStatus(StrEnum):
     """How one check ended, from best to worst."""
@@ -74,7 +68,12 @@ class PhaseVerdict(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class PhaseResult:
-    """A phase and all its checks."""
+    """A phase and all its checks.
+
+    A phase has the worst status of its checks, passed < skipped < inconclusive < error < failed. A dry-run check is
+    reported and never counts. A *required* check must pass: if it is skipped, inconclusive or in error, the phase is
+    undecided, which never counts as passed.
+    """
 
     phase: Phase
     checks: tuple[CheckResult, ...]

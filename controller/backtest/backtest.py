@@ -364,8 +364,6 @@ def describe(recording: Recording, evidence: str = "", not_applied: Sequence[str
     }
 
 
-# Formats a backtest as text: the actions, their reasons, and how two configurations compare.
-
 LABELLED = re.compile(r"(.+?)\{(.*)\}")  # a metric with the labels that distinguish its series
 MOST = 0.9  # of a recording's values; below this share, the first line of a verdict has a warning
 METRICS_SHOWN = 4

@@ -364,8 +364,6 @@ class BalancerSource:
         return Versions(times_s, servers, is_new, measures, _limits([answers]), [answers])
 
 
-# Finds what `canary.py` compares in the metrics of a recording: errors, durations, slow requests and restarts.
-
 _SUCCESS = re.compile("success.*(rat|percent|pct|%)|availability", re.IGNORECASE)
 _MILLISECONDS = re.compile(r"(^|_|\b)(ms|milli\w*)(_|\b|$)", re.IGNORECASE)
 _SECONDS = re.compile(r"seconds|(_|\b)s(_|\b|$)", re.IGNORECASE)

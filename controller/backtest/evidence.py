@@ -252,8 +252,6 @@ def _reason_fields(reason: Reason) -> Outcome:
     }
 
 
-# Finds when nodes were critical in a past, which of them were suspect, and which had no evidence at the end.
-
 SUSPECT_ROWS = 4
 SUSPECTS_MAX = 5
 

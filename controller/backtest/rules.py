@@ -3,6 +3,13 @@
 The periods in which a server was worse than its peers are the standard by which all rules are measured. They follow
 from the requests alone, with hindsight, and not from IACE's verdicts. Only a signal without requests, such as a mean
 duration, is judged as IACE does it.
+
+Replays the rules by which HAProxy, nginx, Envoy, Kubernetes and alerts take servers out of service. A past has the
+number of requests and errors in each step, but neither their order nor the results of health checks. So a rule is
+replayed in the likely case, and in the worst and the best case for it. Random draws have a fixed seed.
+
+Sources: HAProxy 2.6's configuration manual and its `health_adjust`; Envoy's `config.cluster.v3.OutlierDetection` and
+its `outlier_detection_impl.cc`; nginx' `ngx_http_upstream_round_robin.c`; docs/backtest.md.
 """
 
 import heapq
@@ -260,14 +267,6 @@ class TrafficLog:
             if match := re.fullmatch(r"over (\S+) (m?)s", slow.meaning_in(service)):
                 self._slow_s[service] = float(match[1]) / (1000 if match[2] else 1)
 
-
-# Replays the rules by which HAProxy, nginx, Envoy, Kubernetes and alerts take servers out of service.
-#
-# A past has the number of requests and errors in each step, but neither their order nor the results of health checks.
-# So a rule is replayed in the likely case, and in the worst and the best case for it. Random draws have a fixed seed.
-#
-# Sources: HAProxy 2.6's configuration manual and its `health_adjust`; Envoy's `config.cluster.v3.OutlierDetection` and
-# its `outlier_detection_impl.cc`; nginx' `ngx_http_upstream_round_robin.c`; docs/backtest.md.
 
 CHANCE_MIN = 1e-5  # of a run of failures in one step; less likely ones are not drawn
 ROUNDING_S, ROUNDING = 1e-4, 1e-6  # of times, and of numbers of requests

@@ -40,7 +40,8 @@ from controller.system.files import json_bytes, jsonable, write_atomically
 from controller.system.terminal import wrapped
 from controller.system.text import NotTextError, toml_text
 from controller.views.report.event_text import named, visible
-from controller.views.report.report_files import junit_of_checks, remove_old, write_files, writing
+from controller.views.report.junit import junit_of_checks
+from controller.views.report.report_files import remove_old, write_files, writing
 from controller.views.report.rules_page import rules_html, rules_text
 from controller.views.report.run_summary import markdown_table
 from controller.views.report.timeline import PlantCalendar, calendar_of

@@ -22,7 +22,8 @@ from controller.recordings.recording import EmptyRecordingError
 from controller.system.files import json_bytes, jsonable
 from controller.system.terminal import wrapped
 from controller.views.report.event_text import named, visible
-from controller.views.report.report_files import junit_of_checks, remove_old, write_files
+from controller.views.report.junit import junit_of_checks
+from controller.views.report.report_files import remove_old, write_files
 from controller.views.report.run_summary import inline, markdown_table
 from metrics.errors import PlantError
 from metrics.time_text import duration

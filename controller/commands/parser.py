@@ -290,9 +290,6 @@ def usage_error(command: str, problem: object) -> int:
     return int(ExitCode.USAGE)
 
 
-# `iace help`, `iace man` and `iace completion`, all made from the parsers.
-
-
 _ENVIRONMENT = {
     "IACE_API": "Address of the daemon's API.",
     "IACE_TOKEN": "Token for it.",

@@ -101,7 +101,7 @@ def _run(options: argparse.Namespace) -> int:
     from controller.loop.lifecycle.run import execute
     from controller.views.report.progress import RunConsole
     from controller.views.report.report_files import remove_old
-    from controller.views.telemetry.counters import FinalMetrics
+    from controller.views.telemetry.final_metrics import FinalMetrics
 
     remove_old(options.report)  # a pipeline would take it for this run's if the configuration is wrong
     config = configured(options).load()

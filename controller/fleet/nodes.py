@@ -385,12 +385,6 @@ def _numbered(groups: Sequence[Values]) -> tuple[list[Values], NDArray[np.int32]
     return names, np.array([numbers[group] for group in groups], dtype=np.int32)
 
 
-# Determines since when each server has been in service, because older data does not count.
-#
-# The balancers know this best: a server may have left and returned between two observations, and if all servers fail,
-# the last one takes all requests. What a balancer does not report is remembered here.
-
-
 PATIENCE_S = 15.0  # how long a balancer may need to take a node out: 3 checks at intervals of 5 s
 MEMORY_S = 60.0  # after which a check that fails again is a new failure
 
@@ -483,7 +477,11 @@ class _History:
 
 
 class Admissions:
-    """Remembers since when each server of a fleet has been in service."""
+    """Remembers since when each server of a fleet has been in service.
+
+    The balancers know this best: a server may have left and returned between two observations, and if all servers fail,
+    the last one takes all requests. What a balancer does not report is remembered here.
+    """
 
     def __init__(self) -> None:
         self._servers: dict[str, _History] = {}

@@ -17,7 +17,7 @@ import numpy as np
 from controller.fleet import promql, quiet_services
 from controller.fleet.attributes import LabelAttributes
 from controller.fleet.balancers.kind import BalancerKind, Member
-from controller.fleet.missing_data import MissingDataFinder, Scrape, ServerNotes
+from controller.fleet.missing_data import MissingDataFinder, Scrape
 from controller.fleet.nodes import Admission, NodeIndex, NodeSeries, NodesOfSeries, Services, all_admitted
 from controller.fleet.normal_slowness import ColdCaches, UsuallySlow, WarmUpTimes, only_slow_nodes
 from controller.fleet.other_statuses import with_other_statuses
@@ -25,6 +25,7 @@ from controller.fleet.prometheus_client import Moment, Prometheus, Span, Table, 
 from controller.fleet.prometheus_traffic import with_traffic
 from controller.fleet.quiet_services import QuietServices
 from controller.fleet.role_finder import RoleFinder
+from controller.fleet.server_notes import ServerNotes
 from controller.fleet.settings import FleetSettings
 from controller.fleet.signal_kinds import READ_EVERY_S, Labels, RouteCube, Signal, Slow
 from controller.fleet.sources import EvidenceSource, Pace, observe

@@ -11,12 +11,6 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-# Users name time series by selectors, such as `http_requests_total{job="shop"}`. A selector is a metric's name,
-# matchers in braces, or both. Rates, sums, windows and offsets are not accepted: the queries add them. The parsed text
-# is exactly one selector, so a query built around it keeps its meaning, whatever the quoted values contain. Regular
-# expressions are validated by Prometheus, not here.
-
-
 _LABEL = r"[a-zA-Z_][a-zA-Z0-9_]*"
 _QUOTED = r'"(?:[^"\\\n]|\\.)*"|' + r"'(?:[^'\\\n]|\\.)*'|`[^`]*`"  # delimited as by Prometheus' own lexer
 _NAME = re.compile(r"\s*([a-zA-Z_:][a-zA-Z0-9_:]*)?\s*")
@@ -39,7 +33,13 @@ class Matcher:
 
 @dataclass(frozen=True, slots=True)
 class Selector:
-    """One selector; `str` gives it as PromQL."""
+    """One selector; `str` gives it as PromQL.
+
+    Users name time series by selectors, such as `http_requests_total{job="shop"}`. A selector is a metric's name,
+    matchers in braces, or both. Rates, sums, windows and offsets are not accepted: the queries add them. The parsed
+    text is exactly one selector, so a query built around it keeps its meaning, whatever the quoted values contain.
+    Regular expressions are validated by Prometheus, not here.
+    """
 
     name: str  # the name of the metric; "" if there are only matchers
     matchers: tuple[Matcher, ...]  # all of them have to hold

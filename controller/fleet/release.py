@@ -261,17 +261,15 @@ def _has_another_leader(url: str, plant: str, deadline_s: float, *, holder: str)
     return False
 
 
-# Ends isolations that an earlier controller has left, and that are not in the journal of this one.
-#
-# That happens if the data directory is another one, or if servers have other names, as with `backends` instead of
-# `backend`. Their time limits are not renewed, so they end there. Nothing shows whether the nodes have recovered.
-
-
 _log = logging.getLogger(f"iace.{__name__}")
 
 
 class LeftIsolations:
-    """The isolations at one fleet that no controller governs; `actuator` ends them."""
+    """The isolations at one fleet that no controller governs; `actuator` ends them.
+
+    That happens if the data directory is another one, or if servers have other names, as with `backends` instead of
+    `backend`. Their time limits are not renewed, so they end there. Nothing shows whether the nodes have recovered.
+    """
 
     def __init__(self, actuator: Actuator) -> None:
         self._actuator = actuator

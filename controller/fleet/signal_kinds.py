@@ -311,13 +311,6 @@ class Stall(Gauge):
         return [promql.stalled(self.busy, self.measure, max(STALL_S, windows_s[0]), labels)]
 
 
-# A request is slow if it takes longer than the next bucket's bound above its service's median plus a tolerance.
-#
-# The median is read every ten minutes, at the same times in every process, so that a backtest uses the same bounds as
-# the controller did. The bound follows the median of the last six such values, so neither a scan with thousands of fast
-# 404s nor 15 slow minutes move it. Slowness of all servers becomes normal after half an hour. While a service that has
-# had too few requests gets more, it is read every minute, as its first requests may have found cold caches.
-
 READ_EVERY_S = 600.0
 YOUNG_EVERY_S = 60.0
 READINGS = 6  # number of medians, of which the middle one is used
@@ -350,6 +343,13 @@ Bounds: TypeAlias = Mapping[str, SlowBound | str]
 
 class SlowBounds:
     """Reads and caches the bounds of one histogram, by service.
+
+    A request is slow if it takes longer than the next bucket's bound above its service's median plus a tolerance.
+
+    The median is read every ten minutes, at the same times in every process, so that a backtest uses the same bounds as
+    the controller did. The bound follows the median of the last six such values, so neither a scan with thousands of
+    fast 404s nor 15 slow minutes move it. Slowness of all servers becomes normal after half an hour. While a service
+    that has had too few requests gets more, it is read every minute, as its first requests may have found cold caches.
 
     Attributes:
         busy: the services that now get enough requests to have a bound soon.

@@ -86,8 +86,6 @@ def _refuse(first_line: str, problems: Mapping[str, str]) -> None:
             raise BadDataError(problem)
 
 
-# Lines of key=value, as many programs log them: `time=2026-03-03T08:00:00Z node=web-1 errors=0.69`.
-
 _KEY = r"(?<![\w.@/-])([\w.@/-]+)\s*MARK"
 _PAIR_VALUE = r"""(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|(.*?))(?=[\s,;|]+[\w.@/-]+\s*MARK|[\s,;|]*$)"""
 _PAIRS = [re.compile(rf"{_KEY}\s*{_PAIR_VALUE}".replace("MARK", mark)) for mark in ("=", r":\s")]
@@ -132,9 +130,6 @@ def _records_of_pairs(lines: Texts, intake: Intake) -> Iterator[tuple[int, dict[
             intake.lose("record", number, f"no key=value: {text[:40]!r}", 1)
 
 
-# Cuts lines into cells. A cell in quotes may have line breaks. An unclosed quote would include the rest of the file, so
-# only its own line is skipped, and reported.
-
 RECORD_LINES_MAX = 20  # a cell with more line breaks is a quote that is never closed
 MARKS = ("\t", ";", "|", "│", ",")  # if several fit, the first is the separator
 
@@ -146,6 +141,10 @@ _SPACED = {  # the cells between any spaces, and between several
 
 
 def _cells(text: str, separator: str) -> list[str]:
+    """Cut a line into cells; a cell in quotes may have line breaks.
+
+    An unclosed quote would include the rest of the file, so only its own line is skipped, and reported.
+    """
     if separator in _SPACED:
         return [cell.strip('"') for cell in _SPACED[separator].findall(text)]
     if '"' in text:

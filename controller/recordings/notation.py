@@ -33,10 +33,6 @@ from metrics.errors import BadDataError
 WORDS = tomllib.loads(Path(__file__).with_name("words.toml").read_text(encoding="utf-8"))
 FORMATS = tomllib.loads(Path(__file__).with_name("formats.toml").read_text(encoding="utf-8"))
 
-# Defines the hints for reading an ambiguous recording, which users give as `--as KEY=VALUE`.
-#
-# Most files need none; if one is required, the error names its key.
-
 
 def _hint(form: str, check: Callable[[str], object] = str, expected: str = "") -> Any:  # noqa: ANN401 - as `field`
     """A hint that users may give; words in lower case in its `form` are the only choices."""
@@ -45,7 +41,10 @@ def _hint(form: str, check: Callable[[str], object] = str, expected: str = "") -
 
 @dataclass(frozen=True, slots=True)
 class Hints:
-    """The hints for reading a file; each is None by default."""
+    """The hints for reading a file; each is None by default.
+
+    Most files need none; if one is required, the error names its key.
+    """
 
     node: str | None = _hint("LABEL")  # the label or column that names the node
     columns: str | None = _hint("nodes|metrics")  # what the columns of a table without a column for the node are

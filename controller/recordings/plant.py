@@ -116,8 +116,6 @@ def recorded(store: Reader, source: str, *, last_s: float | None = None, signals
     return recording_of(intake, source, Hints(totals="keep", columns="plant"))
 
 
-# Loads a recording from a file, a run of IACE or InfluxDB, as `--from` and `plant.recording` name it.
-
 HELD_BYTES = 1 << 26  # more goes to the disk
 FILES_COMPARED = 1000  # with the name of a missing one
 STANDARD_INPUT = Path("-")

@@ -200,12 +200,6 @@ def _unread_periods(names: Sequence[Names], times_s: Floats) -> dict[tuple[str, 
     return periods
 
 
-# Groups the samples into rows: one for each time, with all nodes.
-#
-# Nodes that share their times have a row for each time. Others are scraped at different seconds of the same interval;
-# there a row is one step of the recording's own cadence, the usual time between two samples of a series. Each series
-# counts its steps from its own first sample, so that a sample that is a little early or late stays in its row.
-
 CADENCE_SAMPLES = 1 << 20  # the first ones, which show the cadence
 BATCH_SAMPLES = 1 << 18
 SHARED_EXCESS = 1.02  # as many times as the fullest series has, and a few more, are still shared
@@ -215,6 +209,10 @@ def _rows(samples: Samples, columns: Integers, width: int) -> tuple[Floats, Call
     """The times of the rows, and a function that finds the cells of samples in a table of this width.
 
     `samples` are ordered by time, and `columns` has the column of each series.
+
+    Nodes that share their times have a row for each time. Others are scraped at different seconds of the same interval;
+    there a row is one step of the recording's own cadence, the usual time between two samples of a series. Each series
+    counts its steps from its own first sample, so that a sample that is a little early or late stays in its row.
     """
     first = samples[:CADENCE_SAMPLES]
     step_s, begins_s = _cadence(first["at_s"], columns[first["series"]]), np.full(width, np.inf)
@@ -282,15 +280,6 @@ def _lose_repeats(intake: Intake, samples: Samples, cells: Integers, names: Sequ
     return len(lost)
 
 
-# Converts recorded counters to rates, since a counter's value shows its node's uptime and not its health.
-#
-# A counter only grows, and restarts near 0 with its node. It is recognised by this behaviour, and by its name if it
-# rarely grows. It is replaced by its increase a second, which is unknown across a restart. A column is a counter for
-# all nodes or none. Errors may stand still for hours, so beside a counter of requests it suffices that they never fall.
-#
-# Assumption: a gauge of healthy nodes falls sometimes, and rarely to nearly 0. The signals of a QECS cluster are not
-# converted, because they are counted per tick.
-
 STEPS_MIN = 10  # steps of all nodes together that are needed to classify a column
 GROWING_SHARE = 0.5  # of the steps, in which a column without a counter's name must grow
 RESTARTS_SHARE = 0.1  # of the steps, at most
@@ -335,7 +324,16 @@ def _accumulates(series: Floats, restarts: Floats) -> bool:
 
 
 def increase(values: Floats) -> Floats:
-    """The change of float64[T, ...] since the last known value; NaN for the first one, and for unknown ones."""
+    """The change of float64[T, ...] since the last known value; NaN for the first one, and for unknown ones.
+
+    A counter only grows, and restarts near 0 with its node. It is recognised by this behaviour, and by its name if it
+    rarely grows. It is replaced by its increase a second, which is unknown across a restart. A column is a counter for
+    all nodes or none. Errors may stand still for hours, so beside a counter of requests it suffices that they never
+    fall.
+
+    Assumption: a gauge of healthy nodes falls sometimes, and rarely to nearly 0. The signals of a QECS cluster are not
+    converted, because they are counted per tick.
+    """
     rows = np.where(np.isfinite(values), np.indices(values.shape)[0], 0)
     latest = np.take_along_axis(values, np.maximum.accumulate(rows, axis=0), axis=0)
     return np.where(np.isfinite(values), np.diff(latest, axis=0, prepend=np.nan), np.nan)

@@ -387,13 +387,6 @@ def _coinciding(samples: Samples, keys: Sequence[Hashable], different: Sequence[
     return {keys[number] for number in np.unique(group[order][1:][is_pair])} - {None}
 
 
-# Finds the service of each server: those of one service do the same work, and are compared with each other only.
-#
-# Server names are unique only within a backend, so "web-1" of two backends is two servers. Other labels, such as the
-# job of Prometheus, name a service where each server has a single one, or where a name would otherwise stand for two
-# servers: it has the same metric twice at the same time.
-
-
 def _services_of(items: Sequence[Names], samples: Samples, hint: str | None) -> list[str]:
     """The service of each series; all "" where the servers do the same work. `hint` is the label that names it."""
     nodes, names = [item.node for item in items], {name.lower(): name for item in items for name in item.labels}
@@ -416,7 +409,12 @@ def _services_of(items: Sequence[Names], samples: Samples, hint: str | None) -> 
 
 
 def only_service(items: Sequence[Names]) -> str:
-    """The name of the service that all series have in common; "" without one."""
+    """The name of the service that all series have in common; "" without one.
+
+    Server names are unique only within a backend, so "web-1" of two backends is two servers. Other labels, such as the
+    job of Prometheus, name a service where each server has a single one, or where a name would otherwise stand for two
+    servers: it has the same metric twice at the same time.
+    """
     for label in (*WORDS["labels"]["balancer"], *WORDS["labels"]["service"]):
         values = {value for item in items for name, value in item.labels.items() if name.lower() == label}
         if values:

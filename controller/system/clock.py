@@ -13,22 +13,19 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Protocol
 
-# Provides the clock for the end of pauses and exemptions: Unix time without steps of the machine's clock.
-#
-# It counts from the boot of the machine, and the time of the boot is stored for later processes: thirty minutes are
-# thirty minutes, even if the clock is set, the process restarts or the machine sleeps. Only after a boot is the wall
-# clock used, but never for an earlier time than known to have passed.
-#
-# Some sandboxes hide the id of the boot. There a machine counts as booted if its name is another one, or if it has been
-# up for less time than before.
-
-
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 BOOT_ID_VARIABLE = "IACE_BOOT_ID"  # set by deploy/iace.service, whose sandbox hides that file
 
 
 class SteadyClock:
     """The clock of one process.
+
+    It counts from the boot of the machine, and the time of the boot is stored for later processes: thirty minutes are
+    thirty minutes, even if the clock is set, the process restarts or the machine sleeps. Only after a boot is the wall
+    clock used, but never for an earlier time than known to have passed.
+
+    Some sandboxes hide the id of the boot. There a machine counts as booted if its name is another one, or if it has
+    been up for less time than before.
 
     Args:
         previous: the `note` of an earlier process; None without one.
@@ -130,9 +127,6 @@ class VirtualClock(SystemClock):
     def monotonic_s(self) -> float:
         """The virtual time, s."""
         return self._now_s
-
-
-# Limits the total time of network operations, which sockets and resolvers cannot do.
 
 
 def left_s(ends_s: float) -> float:

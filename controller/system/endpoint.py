@@ -121,13 +121,6 @@ def _url_problems(url: str, parts: SplitResult) -> list[str]:
     return [problem for is_problem, problem in checks if is_problem]
 
 
-# Chooses the HTTP proxy for a server by the variables that curl and most other programs read.
-#
-# `HTTP_PROXY`, `HTTPS_PROXY` and `ALL_PROXY` name proxies, `NO_PROXY` the servers that are reached directly: hosts with
-# all that is below them, with or without a port, addresses, and networks such as `10.0.0.0/8`. The variables may be in
-# lower case. This machine is always reached directly. Proxies that speak https or SOCKS are not supported.
-
-
 HTTP_PORT = 80
 
 
@@ -157,6 +150,10 @@ class Proxy:
 
 def proxy_for(scheme: str, host: str, port: int) -> Proxy | None:
     """The proxy for a server, or None for a direct connection.
+
+    `HTTP_PROXY`, `HTTPS_PROXY` and `ALL_PROXY` name proxies, `NO_PROXY` the servers that are reached directly: hosts
+    with all that is below them, with or without a port, addresses, and networks such as `10.0.0.0/8`. The variables may
+    be in lower case. This machine is always reached directly. Proxies that speak https or SOCKS are not supported.
 
     Raises:
         OSError: the variable names something else than an HTTP proxy.

@@ -62,9 +62,6 @@ def json_bytes(document: Mapping[str, object]) -> bytes:
     return (json.dumps(document, indent=2, ensure_ascii=False, allow_nan=False) + "\n").encode()
 
 
-# Reads files that may be renewed while the controller runs: tokens and certificates.
-
-
 _T = TypeVar("_T")
 
 _log = logging.getLogger(f"iace.{__name__}")
@@ -111,9 +108,6 @@ def _version(path: Path) -> tuple[int, ...]:
     except OSError:
         return ()
     return status.st_mtime_ns, status.st_size, status.st_ino, status.st_mode
-
-
-# Detects network file systems, on which SQLite's write-ahead log can lose or damage data.
 
 
 _NETWORK = re.compile(

@@ -8,14 +8,13 @@ import selectors
 import signal
 import subprocess
 import sys
-import threading
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import IO, NoReturn, Self, TextIO
+from typing import IO, NoReturn, TextIO
 
 from controller.system.clock import left_s
 from metrics.shell_text import harmless
@@ -119,11 +118,6 @@ def _read(process: subprocess.Popen[bytes], ends_s: float) -> tuple[bytes, bytes
     return bytes(output), bytes(errors)
 
 
-# Handles signals: SIGINT and SIGTERM request an orderly stop, SIGHUP a reload of the configuration.
-#
-# A handler only sets a flag, without a lock, because it may interrupt the code that reads the flag.
-
-
 _STOPS = {signal.SIGINT: ExitCode.INTERRUPTED, signal.SIGTERM: ExitCode.TERMINATED}
 _HANGUP = {signal.SIGHUP: ExitCode.TERMINATED}
 
@@ -156,7 +150,10 @@ def end_at_sigterm() -> None:
 
 
 class ReloadSignals:
-    """Handles SIGHUP for the lifetime of the process: its default action would end the process."""
+    """Handles SIGHUP for the lifetime of the process: its default action would end the process.
+
+    A handler only sets a flag, without a lock, because it may interrupt the code that reads the flag.
+    """
 
     def __init__(self) -> None:
         self._noted = False
@@ -173,9 +170,6 @@ class ReloadSignals:
             return False
         self._noted = False
         return True
-
-
-# Configures the log on standard error: plain lines, or one JSON object per line.
 
 
 class _StandardError(logging.StreamHandler[TextIO]):
@@ -225,39 +219,7 @@ def set_up_log(level: str, form: str) -> None:
     logging.getLogger("apscheduler").setLevel(logging.ERROR)
 
 
-# Detects threads that have died of an error, so that no process continues without one of its parts.
-
-
 _log = logging.getLogger(f"iace.{__name__}")
-
-
-class ThreadFailures:
-    """Context manager that keeps the first error of which any thread dies while it is entered."""
-
-    def __init__(self) -> None:
-        self._first: BaseException | None = None
-        self._previous = threading.excepthook
-
-    def __enter__(self) -> Self:
-        threading.excepthook = self._note
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        threading.excepthook = self._previous
-
-    def require_none(self) -> None:
-        """Raise the error of which a thread has died, if one has."""
-        if self._first is not None:
-            raise self._first
-
-    def _note(self, failure: threading.ExceptHookArgs) -> None:
-        name = "a thread" if failure.thread is None else f"the thread {failure.thread.name}"
-        error = failure.exc_value or RuntimeError(failure.exc_type.__name__)
-        _log.error("%s has died", name, exc_info=error)
-        self._first = self._first or error
-
-
-# Writes an internal error to a file that users can attach to a bug report, instead of a bare traceback.
 
 
 DRILL = "IACE_TEST_FAIL"
@@ -285,9 +247,6 @@ def fail_if_asked() -> None:
     """Raise an internal error if the environment requests it, to test exit code 70."""
     if os.environ.get(DRILL) == "internal":
         raise RuntimeError(f"internal error requested by {DRILL}=internal, to test crash reports")
-
-
-# Replaces this process by a new one with the same command, which starts as a standby.
 
 
 _STEPPED_DOWN = "_IACE_STEPPED_DOWN"  # an internal variable, hence the underscore

@@ -185,18 +185,16 @@ class _Counted(io.RawIOBase):
         return len(raw)
 
 
-# Parses JSON, and accepts only unambiguous documents.
-#
-# `json.loads` accepts NaN, Infinity, 1e999 and duplicate keys, accepts lone surrogates that fail when the text is
-# written later, and raises a RecursionError for deep nesting. Here all of these are refused with the same kind of
-# error.
-
-
 DEPTH_MAX = 32  # requests are nested at most two deep, proposals ten
 
 
 def parse_object(data: bytes) -> dict[str, Any]:
-    """Parse a JSON object; raises a `ValueError` with the problem for anything else, and for ambiguous data."""
+    """Parse a JSON object; raises a `ValueError` with the problem for anything else, and for ambiguous data.
+
+    `json.loads` accepts NaN, Infinity, 1e999 and duplicate keys, accepts lone surrogates that fail when the text is
+    written later, and raises a RecursionError for deep nesting. Here all of these are refused with the same kind of
+    error.
+    """
     try:
         text = data.decode("utf-8")
         value = json.loads(
@@ -251,12 +249,6 @@ def _depth(value: object) -> int:
     return 0
 
 
-# Finds existing names that are similar to a misspelt one, for suggestions in messages.
-#
-# Names with different numbers are different things: node-0003 is never suggested for node-0009. Names match if only
-# case, separators and leading zeros differ (`Node3`, node-0003).
-
-
 NAMES_MAX = 3
 LISTED_MAX = 20  # names that are listed if none is similar
 LIKENESS_MIN = 0.7  # minimum similarity of the letters, by difflib; "stauts" and "status" have 0.83
@@ -274,6 +266,9 @@ def nearest(misspelt: str, existing: Iterable[str]) -> list[str]:
     ['status']
     >>> nearest("node-0009", ["node-0003"])
     []
+
+    Names with different numbers are different things: node-0003 is never suggested for node-0009. Names match if only
+    case, separators and leading zeros differ (`Node3`, node-0003).
     """
     names = [name for name in dict.fromkeys(existing) if name]
     letters, numbers = _letters(misspelt), _numbers(misspelt)
@@ -317,9 +312,6 @@ def _numbers(name: str) -> list[str]:
     return [number.lstrip("0") or "0" for number in _NUMBER.findall(name)]
 
 
-# Decodes TOML files, and reports characters that were copied from a web page, a chat or a word processor.
-
-
 _FOREIGN = re.compile(r"[^\x00-\x7f]")
 _FENCE = re.compile(r"[ \t]*+(?:```+|~~~+)[ \t]*+[\w.-]*+[ \t]*")
 
@@ -358,9 +350,6 @@ def _is_toml(text: str) -> bool:
     except DocumentError:
         return False
     return True
-
-
-# Formats values as TOML for the commands that print a configuration.
 
 
 _BARE_KEY = re.compile(r"[A-Za-z0-9_-]+")

@@ -273,17 +273,6 @@ def _meaning(limit: Limit, verdict: KpiVerdict, usual: float) -> tuple[_Severity
     return _Severity.NONE if abs(share) < SMALL else _Severity.HARMLESS, f"; no limit is near ({limit})"
 
 
-# Recomputes the figures that a plant publishes from the signals of its nodes, and reports lasting differences.
-#
-# Coherence is the length of the mean field of the reported phases; the action cost is the effort, retries, shed and
-# invalid work per commit. A lasting difference means that the plant, or some of its nodes, reports something other than
-# it measures: a stealthy node, for example, reports an aligned phase but lowers the coherence that the plant publishes.
-#
-# Assumptions: normal demand and cost of synchronisation, which no plant reports, so the tolerance on the cost is wide.
-#
-# Source: docs/model.md sections 1 and 2.
-
-
 SETTLED_TICKS = 60  # by then the weight of values before the first observation is below 2 %
 PERSISTENCE_TICKS = 15
 COHERENCE_TOLERANCE = 0.03
@@ -294,7 +283,18 @@ RETRY_COST = 0.15
 
 
 class Recomputation:
-    """Recomputes the figures of one plant from successive observations."""
+    """Recomputes the figures of one plant from successive observations.
+
+    Coherence is the length of the mean field of the reported phases; the action cost is the effort, retries, shed and
+    invalid work per commit. A lasting difference means that the plant, or some of its nodes, reports something other
+    than it measures: a stealthy node, for example, reports an aligned phase but lowers the coherence that the plant
+    publishes.
+
+    Assumptions: normal demand and cost of synchronisation, which no plant reports, so the tolerance on the cost is
+    wide.
+
+    Source: docs/model.md sections 1 and 2.
+    """
 
     def __init__(self) -> None:
         self._coherence, self._cost, self._commits = (Ewma(SENSOR_TAU_TICKS) for _ in range(3))
@@ -336,19 +336,6 @@ def _total(counts: Floats) -> float:
     """The sum over all nodes; NaN, which the averages ignore, if it is not a valid count."""
     total = float(np.add.reduce(counts))
     return total if 0.0 <= total <= COUNT_MAX else math.nan
-
-
-# Combines the scores of many nodes and KPIs into one verdict: the most anomalous node, and the KPI that shows it.
-#
-# The score of a KPI is in nats: half its squared deviation, as for a Gaussian, plus its evidence outside the limits.
-# Both are capped, so that no single KPI decides for a whole node. The strength of a node is the root of twice the mean
-# over its KPIs, an effective deviation: strength 3 corresponds to every KPI being three standard deviations out.
-#
-# Assumptions: series are ordered node by node; all nodes report the same KPIs. Leaves out: causes between nodes. A slow
-# callee makes its callers slow, and they may look worse than it does.
-#
-# Source: Fisher's method of summing log tail probabilities (Statistical Methods for Research Workers, 1932), here as a
-# ranking and not as a test, because KPIs of one node are dependent.
 
 
 DEVIATION_MAX = 20.0  # standard deviations
@@ -409,6 +396,16 @@ def strength(nats: Floats) -> Floats:
 def verdict(scores: Scores, nodes: Sequence[str], kpis: Sequence[str], *, reasons: int = 3) -> list[NodeVerdict]:
     """All nodes, the most anomalous first, each with its ``reasons`` strongest KPIs.
 
+    The score of a KPI is in nats: half its squared deviation, as for a Gaussian, plus its evidence outside the limits.
+    Both are capped, so that no single KPI decides for a whole node. The strength of a node is the root of twice the
+    mean over its KPIs, an effective deviation: strength 3 corresponds to every KPI being three standard deviations out.
+
+    Assumptions: series are ordered node by node; all nodes report the same KPIs. Leaves out: causes between nodes. A
+    slow callee makes its callers slow, and they may look worse than it does.
+
+    Source: Fisher's method of summing log tail probabilities (Statistical Methods for Research Workers, 1932), here as
+    a ranking and not as a test, because KPIs of one node are dependent.
+
     Args:
         scores: of ``len(nodes) * len(kpis)`` series, node by node.
         nodes: names of the nodes.
@@ -437,20 +434,6 @@ def _reason(scores: Scores, at: int, kpi: str, share: float) -> Reason:
     view = View(scores.view[at]) if scores.evidence[at] > 0.0 else None
     start_s = None if np.isnan(since) else since
     return Reason(kpi, float(share), score, deviation, view, distance, start_s, shift=bool(scores.shift[at]))
-
-
-# Decides when an anomaly of a KPI is reported as an incident, and when the incident ends.
-#
-# The streaming detector reports every new event, which is too often on series of a few hundred rows. Here an incident
-# begins when a value is far from its recent mean (`BEGIN_DEVIATIONS`) and outside the limits of at least one view, and
-# ends when it is back (`END_DEVIATIONS`). It is reported once. Its values are not learned for the first
-# `WITHHELD_ROWS`, so that one fault does not hide the next; after that a level that persists is learned as the new
-# normal.
-#
-# Assumptions: rows come in time order; the normal range is known after `WARM_UP_ROWS`. Leaves out: whether a value is
-# allowed, which the KPI catalogue defines.
-#
-# Source: docs/anomaly.md "Live".
 
 
 BEGIN_DEVIATIONS = 6.0
@@ -506,6 +489,17 @@ class IncidentDetector:
     array([False,  True])
     >>> detector.update(201.0, np.array([10.0, 25.0])).onset
     array([False, False])
+
+    The streaming detector reports every new event, which is too often on series of a few hundred rows. Here an incident
+    begins when a value is far from its recent mean (`BEGIN_DEVIATIONS`) and outside the limits of at least one view,
+    and ends when it is back (`END_DEVIATIONS`). It is reported once. Its values are not learned for the first
+    `WITHHELD_ROWS`, so that one fault does not hide the next; after that a level that persists is learned as the new
+    normal.
+
+    Assumptions: rows come in time order; the normal range is known after `WARM_UP_ROWS`. Leaves out: whether a value is
+    allowed, which the KPI catalogue defines.
+
+    Source: docs/anomaly.md "Live".
     """
 
     def __init__(self, size: int) -> None:

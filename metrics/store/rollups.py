@@ -7,6 +7,9 @@ deleted before the next tier has it, so the time below one tier's `kept_ns` is c
 
 Every function works within the caller's transaction. Times are nanoseconds; buckets begin at whole minutes and hours of
 the series' own time. Left out: the schedule, which the store and the writer decide.
+
+A series is a name ("kpi.coherence") and its samples are (nanosecond, float) pairs. Intervals are half-open, [start_ns,
+end_ns).
 """
 
 import sqlite3
@@ -14,9 +17,6 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import NamedTuple, Protocol
-
-# A series is a name ("kpi.coherence") and its samples are (nanosecond, float) pairs. Intervals are half-open,
-# [start_ns, end_ns).
 
 
 class Point(NamedTuple):

@@ -26,17 +26,15 @@ from metrics.store import rollups
 from metrics.store.rollups import INT64_MAX, INT64_MIN, Aggregate, Point, Retention, Sample, WriteResult
 from metrics.write_ahead_log import close_and_keep_log
 
-# Measures the free disk space for a directory, and whether telemetry may still use it.
-#
-# Telemetry can be lost, decisions cannot: a store that grows asks here first, so that a disk that fills up takes
-# telemetry away long before it takes the journal away.
-
-
 BYTES_A_MIB = 2**20
 
 
 class DiskSpace:
-    """The free space for `directory`, of which `free_min_bytes` are not for telemetry."""
+    """The free space for `directory`, of which `free_min_bytes` are not for telemetry.
+
+    Telemetry can be lost, decisions cannot: a store that grows asks here first, so that a disk that fills up takes
+    telemetry away long before it takes the journal away.
+    """
 
     def __init__(self, directory: Path, free_min_bytes: int) -> None:
         self.free_min_bytes = free_min_bytes
@@ -71,9 +69,6 @@ class DiskSpace:
         problem = self.problem
         if problem is not None:
             raise StoreFailedError(problem)
-
-
-# Converts SQLite's errors to `IaceError`s, which include the remedy.
 
 
 ADVICE = {

@@ -13,7 +13,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from metrics.store.influx import TIME_MIN_NS, InfluxStore, InfluxTarget
+from metrics.store.influx import InfluxStore, InfluxTarget
+from metrics.store.line_protocol import TIME_MIN_NS
 from metrics.store.spool import BYTES_MAX, CLOSE_TIMEOUT_S
 from metrics.store.writer import StoreAccounts
 

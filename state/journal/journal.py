@@ -31,17 +31,14 @@ from state.journal.records import STATE_VERSION, DurableState
 from state.journal.replay import apply
 from state.machine.event import Event, EventKind, Phase, PhaseMachine
 
-# Restores the durable state from a snapshot in the journal, the JSON values of `DurableState.as_plain`.
-#
-# A replay from a snapshot gives the same bytes as one from the first event.
-
-
 _types_of = cache(get_type_hints)
 REQUIRED = frozenset({"nodes", "intents", "wells", "trial", "safe_mode_cause", "pause", "exemptions"})
 
 
 def restored(plain: Mapping[str, Any], *, daemon: bool) -> DurableState:
     """Restore the state from the JSON values `plain`.
+
+    A replay from a snapshot gives the same bytes as one from the first event.
 
     Raises:
         BadDataError: `plain` does not have the form of `DurableState.as_plain` in this version.
@@ -70,18 +67,16 @@ def _typed(kind: Any, raw: Any) -> Any:  # noqa: ANN401 - the annotation of a fi
     return kind(raw) if get_origin(kind) is set or isinstance(kind, EnumType) else raw
 
 
-# Keeps free pages in a database file, as a reserve that other programs cannot use when they fill the disk.
-#
-# SQLite uses the free pages of a file before the file grows. They must contain data once, or the file system would not
-# allocate blocks for them; so they are filled, written into the file by a checkpoint, and freed. This also keeps the
-# write-ahead log at its size, so that it needs no space either.
-
-
 RESERVE_BYTES = 1024 * 1024  # more than 1,000 events
 
 
 def keep_free_pages(connection: sqlite3.Connection, size: int) -> None:
-    """Fill up the free pages to `size` bytes where less than half of that is left."""
+    """Fill up the free pages to `size` bytes where less than half of that is left.
+
+    SQLite uses the free pages of a file before the file grows. They must contain data once, or the file system would
+    not allocate blocks for them; so they are filled, written into the file by a checkpoint, and freed. This also keeps
+    the write-ahead log at its size, so that it needs no space either.
+    """
     connection.execute("DROP TABLE IF EXISTS reserve")  # left by a process that was killed
     connection.commit()
     (pages,) = connection.execute("PRAGMA freelist_count").fetchone()
@@ -440,13 +435,6 @@ def _translated(path: Path) -> Iterator[None]:
         raise errors.StoreFailedError(f"journal {path}: {message}: free some space or repair it") from error
 
 
-# Rebuilds the durable state from the journal after a restart, and verifies the journal on the way.
-#
-# Every entry is checked against the chain, and every snapshot against the state replayed from the events before it. An
-# incomplete or foreign journal is refused, and the message names the event. A snapshot of another version is accepted
-# if the chain is valid, because this version may replay its events differently.
-
-
 @dataclass(frozen=True, slots=True)
 class Recovered:
     """The result of a recovery.
@@ -464,6 +452,10 @@ class Recovered:
 
 def recover(journal: Journal, *, daemon: bool) -> Recovered:
     """Replay the journal from its first remaining entry.
+
+    Every entry is checked against the chain, and every snapshot against the state replayed from the events before it.
+    An incomplete or foreign journal is refused, and the message names the event. A snapshot of another version is
+    accepted if the chain is valid, because this version may replay its events differently.
 
     Raises:
         BadDataError: it is broken, contradicts itself, or begins in the middle without a snapshot.

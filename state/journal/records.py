@@ -309,18 +309,6 @@ class Trial:
     proposal: str | None = None
 
 
-# Defines the record of an improvement proposal: its status, and what it would change.
-#
-#     proposed -> approved | rejected | expired    an operator decides, or the time limit passes
-#     approved -> applied | expired                its trial starts, or a reload applies its settings
-#     applied  -> verified | rolled_back           its trial succeeds or fails; its settings are kept or changed back
-#
-# A proposal without parameters and settings is carried out manually, so its last known status is approved. A proposal
-# whose trial was kept without proof of its effect stays applied.
-#
-# Source: docs/proposals.md "Life".
-
-
 RECORDS_KEPT = 256  # above this number the oldest closed ones are dropped; the journal keeps them
 
 
@@ -342,6 +330,15 @@ OPEN = frozenset({ProposalStatus.PROPOSED, ProposalStatus.APPROVED})
 @dataclass(slots=True)
 class ProposalRecord:
     """One proposal.
+
+        proposed -> approved | rejected | expired    an operator decides, or the time limit passes
+        approved -> applied | expired                its trial starts, or a reload applies its settings
+        applied  -> verified | rolled_back           its trial succeeds or fails; its settings are kept or changed back
+
+    A proposal without parameters and settings is carried out manually, so its last known status is approved. A proposal
+    whose trial was kept without proof of its effect stays applied.
+
+    Source: docs/proposals.md "Life".
 
     Attributes:
         id: its id, which also names its document.
@@ -406,11 +403,6 @@ class ProposalRecord:
         return waits and self.expires_s is not None and now_s >= self.expires_s
 
 
-# Holds the durable state, which is rebuilt exactly by replaying the journal's events.
-#
-# Only `replay.apply` changes it. Moving averages and confirmation counters are not part of it: they start empty.
-
-
 ADDED = (  # to records since version 4
     "clean_below",
     "from_clock_s",
@@ -434,6 +426,8 @@ STATE_VERSION = 5  # of the fields and the effect of events; snapshots of other 
 @dataclass(slots=True)
 class DurableState:
     """The whole durable state.
+
+    Only `replay.apply` changes it. Moving averages and confirmation counters are not part of it: they start empty.
 
     Attributes:
         machine: the phase, moved along the table.

@@ -3,6 +3,10 @@
 An event is a past fact and carries plant time, so that the same run gives the same journal; only what a person has
 limited in time also carries its end on that person's clock. Everything that the durable state needs is in `data` as
 plain JSON values; applying the same events again gives the same state.
+
+One table lists every transition. The machine, the diagram and the exhaustive tests are built from these rows
+alone. A pair of phase and event that is not here is refused. Guards are named conditions on the previous phase or on
+how the controller was started; `PhaseMachine` evaluates them.
 """
 
 import json
@@ -112,13 +116,10 @@ class Event:
         return json.dumps(body, sort_keys=True, separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode()
 
 
-# Defines the phases of the controller, each with a permanent number.
-#
-# Dashboards and alerts store the numbers, so a number is never reused, and a new phase takes a new one.
-
-
 class Phase(StrEnum):
     """The phase of the controller.
+
+    Dashboards and alerts store the numbers, so a number is never reused, and a new phase takes a new one.
 
     Attributes:
         number: the permanent number of the state.
@@ -156,20 +157,8 @@ class Phase(StrEnum):
 BEFORE_GOVERNING = (Phase.IDLE, Phase.PHASE_I, Phase.PHASE_II, Phase.PHASE_III)  # nodes are not yet watched over
 
 
-# Runs the transition table with the `transitions` library; it depends on the table only, not on nodes.
-#
-# `transitions` raises on a pair that is not in the table. Here that becomes a `TransitionRefusal` with the guards that
-# refused, because a refused transition is journaled and explained, instead of crashing the controller.
-
-
 E = EventKind
 P = Phase
-
-# Lists every transition between phases.
-#
-# The machine, the diagram and the exhaustive tests are built from these rows alone. A pair of phase and event that is
-# not here is refused. Guards are named conditions on the previous phase or on how the controller was started;
-# `machine.py` evaluates them.
 
 
 class Guard(StrEnum):
@@ -310,6 +299,9 @@ class PhaseMachine:
     `came_from` is the state to which ISOLATING, HEALING, SAFE_MODE and PAUSED return; it is remembered when the first
     of them is entered, and moves on where a phase passes meanwhile.
 
+    `transitions` raises on a pair that is not in the table. Here that becomes a `TransitionRefusal` with the guards
+    that refused, because a refused transition is journaled and explained, instead of crashing the controller.
+
     Args:
         daemon: True under `iace govern`, where a failed phase is retried from SAFE_MODE instead of ending.
     """
@@ -384,9 +376,6 @@ def _engine() -> Any:  # noqa: ANN401 - the library's `Machine`
         ignore_invalid_triggers=False,
         send_event=True,
     )
-
-
-# Draws the transition table as a Mermaid state diagram, for the documentation and `iace diagram`.
 
 
 def mermaid() -> str:

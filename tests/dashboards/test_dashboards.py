@@ -28,7 +28,7 @@ from controller.views.alerting.alerts import by_name
 from metrics.export.exporter import EXPORTED, KPI_METRICS
 from metrics.kpi import CATALOGUE, EVERY_KPI, Side
 from metrics.observation import PARAMETER_BOUNDS, SIGNAL_NAMES
-from metrics.store.influx import EVENT, KPI, NODE
+from metrics.store.line_protocol import EVENT, KPI, NODE
 from state.action import Guard
 from state.exit_codes import ExitCode, PhaseVerdict
 from state.journal.records import NodeStatus

@@ -10,22 +10,11 @@ import pytest
 from merkle_proofs import proves
 
 from qecs import chain as ledger_module
-from qecs.block import (
-    Block,
-    BlockKind,
-    Body,
-    CommitEntry,
-    Header,
-    InclusionProof,
-    audit_path,
-    canonical_json,
-    leaf_hash,
-    merkle_root,
-    problems,
-)
+from qecs.block import Block, BlockKind, Body, CommitEntry, Header, canonical_json, problems
 from qecs.chain import Ledger
 from qecs.errors import InvalidRequestError, UnknownTargetError
-from qecs.parameters import EmissionInputs, TickFlows
+from qecs.flows import EmissionInputs, TickFlows
+from qecs.merkle import InclusionProof, audit_path, leaf_hash, merkle_root
 from qecs.payments import wanted_emission
 
 NODES = 6

@@ -14,7 +14,7 @@ from qecs import chain
 from qecs.block import BlockKind, CommitEntry
 from qecs.chain import Ledger, holds_chain
 from qecs.errors import InvalidRequestError, LedgerCorruptError, LedgerWriteError, UnknownTargetError
-from qecs.parameters import EmissionInputs, TickFlows
+from qecs.flows import EmissionInputs, TickFlows
 
 NODES = 4
 BOUNDS = np.array([0, 2, 4], dtype=np.int64)

@@ -6,7 +6,8 @@ import pytest
 from qecs.block import problems
 from qecs.cluster import Cluster
 from qecs.faults import RULES, Fault, FaultKind
-from qecs.parameters import EmissionInputs, Parameters
+from qecs.flows import EmissionInputs
+from qecs.parameters import Parameters
 from qecs.payments import Emission, floor_shares, wanted_emission
 
 DRIFT = {"omega": 0.2, "omega_cluster": 0.06, "w0": 0.1, "sigma_m": 0.5, "demand": 1.5, "kappa": 3.0}

@@ -15,12 +15,12 @@ from merkle_proofs import proves
 
 from controller.commands.admin import serve
 from controller.system.http_server import BODY_BYTES_MAX, StrictServer
-from qecs.block import InclusionProof
 from qecs.chain import Ledger
 from qecs.cluster import Cluster
 from qecs.errors import InvalidRequestError, LedgerWriteError
 from qecs.faults import Fault
 from qecs.host import ClusterHost
+from qecs.merkle import InclusionProof
 from qecs.routes import create_app
 
 A, B = "node-0000", "node-0001"

@@ -25,7 +25,8 @@ from served import ServedHttp
 from waiting import until
 
 from controller.fleet.balancers.kubernetes import KubernetesKind
-from controller.fleet.balancers.kubernetes.api import Credentials, KubernetesApi
+from controller.fleet.balancers.kubernetes.api import KubernetesApi
+from controller.fleet.balancers.kubernetes.credentials import Credentials
 from controller.fleet.balancers.kubernetes.drain import Kubernetes
 from controller.fleet.balancers.kubernetes.lease import KubernetesLeaseKeeper
 from controller.system.endpoint import parse_endpoint

@@ -28,7 +28,7 @@ from controller.config.loader import load
 from controller.loop.lifecycle import plant_connection, run
 from controller.loop.lifecycle.run import Job, execute
 from controller.views.report.progress import RunConsole
-from controller.views.telemetry.counters import FinalMetrics
+from controller.views.telemetry.final_metrics import FinalMetrics
 from metrics.export.exporter import Exporter
 from metrics.export.snapshot import ProblemSample
 from metrics.store.sqlite import BYTES_A_MIB, DiskSpace

@@ -19,7 +19,7 @@ from waiting import until
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.haproxy import HAProxyKind
 from controller.fleet.balancers.haproxy.drain import HAProxy
-from controller.fleet.balancers.haproxy.variables import HAProxyLeaseKeeper
+from controller.fleet.balancers.haproxy.lease import HAProxyLeaseKeeper
 
 BACKEND = "shop"
 

@@ -14,7 +14,8 @@ from cluster_stage import ClusterStage
 from control_plane import GROUP, shared_plane
 from kubernetes_server import EVERYTHING, LABEL, NAMESPACE, SELECTOR, KubernetesServer
 
-from controller.fleet.balancers.kubernetes.api import Credentials, KubernetesApi, read_kubeconfig
+from controller.fleet.balancers.kubernetes.api import KubernetesApi
+from controller.fleet.balancers.kubernetes.credentials import Credentials, read_kubeconfig
 from controller.fleet.balancers.kubernetes.drain import Kubernetes
 
 

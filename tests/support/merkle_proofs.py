@@ -4,7 +4,7 @@ from hashlib import sha256
 
 
 def proves(proof):
-    """Whether the path of `proof`, a `qecs.block.InclusionProof`, leads from its leaf to its root."""
+    """Whether the path of `proof`, a `qecs.merkle.InclusionProof`, leads from its leaf to its root."""
     node, index, last = bytes.fromhex(proof.leaf_hash), proof.leaf_index, proof.leaf_count - 1
     for sibling in map(bytes.fromhex, proof.path):
         if last == 0:

@@ -35,8 +35,6 @@ if TYPE_CHECKING:
 
 __all__ = ["PlannedFault", "Scenario"]
 
-# Manages the lease on an embedded cluster, whose routes are served with the daemon's own.
-
 
 class EmbeddedLeaseKeeper(LeaseKeeper):
     """The lease on a cluster in this process."""
@@ -60,7 +58,7 @@ class EmbeddedLeaseKeeper(LeaseKeeper):
 
 
 class EmbeddedPlant(Plant):
-    """A `qecs.Cluster` in this process; implements `Plant`.
+    """A `qecs.cluster.Cluster` in this process; implements `Plant`.
 
     Args:
         nodes: number of nodes.

@@ -252,11 +252,6 @@ class HttpLeaseKeeper(LeaseKeeper):
         self._client.transport.close()
 
 
-# Reads a server's ticks, each once and in order, however irregularly it is polled.
-#
-# The server's count may restart, and its clock may be set. A count has been set back only after two consecutive answers
-# with lower numbers, in order: a single one is a late answer, or comes from a lagging replica.
-
 TICK_MAX = 2**53
 """No realistic plant has more ticks, and every tick up to here is exact as a float."""
 TIME_MAX_S = 9e9
@@ -268,6 +263,9 @@ _FLOAT_SIGNALS = tuple(name for name in SIGNAL_NAMES if name != "active")
 
 class Count:
     """A count of the server, which may restart.
+
+    The server's clock may be set, too. A count has been set back only after two consecutive answers with lower
+    numbers, in order: a single one is a late answer, or comes from a lagging replica.
 
     Attributes:
         last: its latest value that was used.

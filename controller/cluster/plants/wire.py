@@ -168,18 +168,6 @@ def excerpt(text: str, characters: int = 200) -> str:
     return printable + "…" if len(text) > characters else printable
 
 
-# Interprets the answers of the plant's server: HTTP statuses become values or kinds of `PlantError`.
-#
-# | answer | meaning |
-# |---|---|
-# | 2xx with a JSON object | the value |
-# | 404, 405 or 501 if only the route itself can be missing | `UnsupportedError` |
-# | 408, 429, 1xx, 3xx, other 5xx, anything but a JSON object | `PlantUnavailableError`: the effect is unknown |
-# | any other 4xx | `PlantRefusedError` with the server's message |
-#
-# The routes are defined in `http.py`.
-
-
 _PERMISSION = frozenset({HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN})
 _MISSING = frozenset({HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED, HTTPStatus.NOT_IMPLEMENTED})
 _REFUSALS = frozenset(range(400, 500)) - {HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS}
@@ -195,6 +183,15 @@ class Client:
     """Sends requests to one server; raises only `PlantError`.
 
     Every request has the monotonic time `ends_s` by which its call must end, whatever its number of requests.
+
+    | answer | meaning |
+    |---|---|
+    | 2xx with a JSON object | the value |
+    | 404, 405 or 501 if only the route itself can be missing | `UnsupportedError` |
+    | 408, 429, 1xx, 3xx, other 5xx, anything but a JSON object | `PlantUnavailableError`: the effect is unknown |
+    | any other 4xx | `PlantRefusedError` with the server's message |
+
+    The routes are defined in `http.py`.
 
     Args:
         url: the server's URL.
@@ -308,9 +305,6 @@ class Client:
 
 def _text(answer: Answer) -> str:
     return answer.body[:1000].decode("utf-8", "replace")
-
-
-# Values that the HTTP server and the embedded cluster write in the same form.
 
 
 def require_ours(answer: Fields, claim: Claim) -> None:

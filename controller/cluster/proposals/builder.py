@@ -250,15 +250,6 @@ def _vector(finding: Finding, how: findings.Instructions, kpis: Sequence[str]) -
             }
 
 
-# Proves offline, from the document and the journal alone, that a proposal is authentic.
-#
-# The journal's chain must be intact; the id must match the content; the journal's event at the anchor must have the
-# anchor's hash; and a later event must record a document with this id and hash. To forge a proposal one has to forge
-# the journal up to its end, which contradicts reports and every copy of a hash.
-#
-# A document from the API also has a status, which is removed first; the file's bytes follow from its content. Source:
-# docs/proposals.md section 5.
-
 DECIDED = ("status", "by", "reason", "trial", "approved_by")  # the proposal's status in the journal
 STANDING = (*DECIDED, "intact", "written", "expires")  # fields that the API adds to the document
 
@@ -317,6 +308,13 @@ def bare(document: Mapping[str, Any]) -> dict[str, Any]:
 
 def prove(document: Mapping[str, Any], journal: Journal) -> Proven:
     """Prove that `document` was written by the controller that wrote `journal`.
+
+    The journal's chain must be intact; the id must match the content; the journal's event at the anchor must have the
+    anchor's hash; and a later event must record a document with this id and hash. To forge a proposal one has to forge
+    the journal up to its end, which contradicts reports and every copy of a hash.
+
+    A document from the API also has a status, which is removed first; the file's bytes follow from its content. Source:
+    docs/proposals.md section 5.
 
     Raises:
         NotProvenError: it was not; the message names the contradiction.

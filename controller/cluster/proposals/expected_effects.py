@@ -184,14 +184,6 @@ def _of_late(record: RunRecord, name: str) -> tuple[float, float] | None:
     return float(np.mean(values)), float(np.std(values, ddof=1)) / math.sqrt(max(2.0, len(values) / SMOOTHING_TICKS))
 
 
-# Backtests other settings on this run's own telemetry, within a limited time.
-#
-# The last ticks of |g|, KPIs and parameters are replayed from the run's own store through the real policy, with the
-# current settings and with each change. The amount depends only on the size of the plant, not on a clock, so that equal
-# runs give equal proposals. If too few ticks would fit, there is no replay, and the proposal says so.
-#
-# Source: docs/backtest.md; docs/proposals.md section 3 has the bounds.
-
 TICKS_MAX = 600
 CELLS_MAX = 180_000  # ticks times nodes
 TICKS_MIN = 120
@@ -207,6 +199,12 @@ class NotReplayedError(IaceError):
 
 class SettingsReplay:
     """The backtests of one run.
+
+    The last ticks of |g|, KPIs and parameters are replayed from the run's own store through the real policy, with the
+    current settings and with each change. The amount depends only on the size of the plant, not on a clock, so that
+    equal runs give equal proposals. If too few ticks would fit, there is no replay, and the proposal says so.
+
+    Source: docs/backtest.md; docs/proposals.md section 3 has the bounds.
 
     Args:
         open_recording: returns the recording of the last seconds of the run, given their number.

@@ -126,10 +126,6 @@ def span(values: Sequence[float]) -> str:
     return quantity(low) if low == high else f"{quantity(low)} to {quantity(high)}"
 
 
-# Describes how to apply, verify and roll back a proposal: by a trial, by a reload, or manually.
-#
-# The commands differ between a daemon, which keeps running, and a run, which has ended and must be repeated.
-
 TRIAL, RELOAD, MANUAL = "trial", "reload", "people"
 ID = "{id}"  # placeholder for the proposal's id, which depends on the rest of its content
 GOVERN = "iace govern"
@@ -138,7 +134,10 @@ APPROVE = f'iace proposals approve {ID} --reason "as proposed"'
 
 @dataclass(frozen=True, slots=True)
 class Instructions:
-    """How to apply a finding."""
+    """How to apply a finding.
+
+    The commands differ between a daemon, which keeps running, and a run, which has ended and must be repeated.
+    """
 
     by: str  # `TRIAL`, `RELOAD` or `MANUAL`
     # verification, rollback: text for the reader
@@ -234,11 +233,6 @@ def _variable(path: str, value: object) -> str:
     return f"IACE_{path.upper().replace('.', '__')}={text}"
 
 
-# Finds limits without information: always exceeded, or never exceeded although something is wrong.
-#
-# They are reported with numbers for an operator to decide: moving a limit until it stops firing, or starts firing, is
-# no improvement. The effect of another limit is replayed from the run's own telemetry.
-
 TICKS_MIN = 120  # ticks of governing before "always" and "never" are meaningful
 ALWAYS = 0.9  # share of the ticks
 OFTEN = 0.5  # likewise for gravity wells, which isolation should end
@@ -248,7 +242,11 @@ CRITICAL = "gravity.critical"
 
 
 def threshold_findings(record: RunRecord, situation: Situation) -> Iterator[Finding]:
-    """KPI limits that are always broken, and a critical gravity that always or never fires."""
+    """KPI limits that are always broken, and a critical gravity that always or never fires.
+
+    They are reported with numbers for an operator to decide: moving a limit until it stops firing, or starts firing, is
+    no improvement. The effect of another limit is replayed from the run's own telemetry.
+    """
     for kpi in record.catalogue.values():
         values = _governed(record, kpi.name, without_wells=True)
         if kpi.limit is not None and len(values) >= TICKS_MIN:
@@ -318,8 +316,6 @@ def _gravity(config: Config, wells: Sequence[float], fired: int, factor: float, 
         what_if={CRITICAL: other},
     )
 
-
-# Computes each KPI's trend: its first and last value, and its slope.
 
 TREND_TICKS = 60  # long enough for a significant slope, short enough for the end of a run alone
 

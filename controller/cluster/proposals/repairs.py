@@ -26,11 +26,6 @@ from state.journal.records import GRAY_BOX, POLICY
 from state.machine.event import EventKind
 from state.tuner import DIGITS, TUNABLE_KPIS, Change, HealingPolicy, propose
 
-# Finds the budgets that kept confirmed gravity wells in service, and estimates whether raising them would help.
-#
-# A limit is raised only as far as the refused isolations need, and to at most half of the nodes. If no value solves the
-# problem, or a replay of the run shows no difference, the proposal is to repair the nodes.
-
 SHARE_MAX = 0.5  # with half of the nodes isolated, the others no longer outvote them
 RATE_FACTOR = 2.0
 RATE_SHARE, RATE_PER_MINUTE = "isolation.rate_share", "isolation.rate_per_minute"
@@ -50,6 +45,9 @@ def budget_findings(record: RunRecord, blocked: Sequence[Blocked], situation: Si
 
     Isolations that were blocked under another limit are no evidence about this one, nor are those before a proposed
     change of the guard's limit was applied.
+
+    A limit is raised only as far as the refused isolations need, and to at most half of the nodes. If no value solves
+    the problem, or a replay of the run shows no difference, the proposal is to repair the nodes.
     """
     config, nodes = situation.config, record.nodes
     blocked = [item for item in blocked if item.at_s >= situation.since("budget", item.guard)]
@@ -255,12 +253,6 @@ def _still_out(cause: str, isolations: Sequence[Isolation], calendar: PlantCalen
     )
 
 
-# Proposes parameters: those that trials have improved, and those worth a trial for KPIs outside their limits.
-#
-# With an identified environment, a trial has the parameters for which the gray box predicts the best result within
-# reach; without one, the next step of the fixed-step rule, with an estimate only if a trial of this run measured one.
-# If the KPIs are no evidence about the parameters, the finding gives the reason instead.
-
 _SMALL_FACTOR = math.exp(tuning.DEFAULT_POLICY.reach)  # of the largest change while the limits hold
 
 
@@ -317,6 +309,10 @@ def step_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: S
     """The parameters worth a trial for KPIs that ended outside their limits, or the reason why there are none.
 
     If healing has given up, its reason is reported.
+
+    With an identified environment, a trial has the parameters for which the gray box predicts the best result within
+    reach; without one, the next step of the fixed-step rule, with an estimate only if a trial of this run measured one.
+    If the KPIs are no evidence about the parameters, the finding gives the reason instead.
     """
     given_up = list(_exhausted(record, situation))
     yield from given_up

@@ -226,11 +226,6 @@ def _overruled(events: Sequence[Event]) -> dict[str, list[str]]:
     return {data["asked"]["node"]: data["overruled"] for data in commands if "overruled" in data}
 
 
-# Checks the invariants of parameters: the last good values are known and restored, and no step is too large.
-#
-# A controller that crashes during a trial must be able to roll it back: the values before the trial are the good ones.
-# At the end of a trial the plant must have the reported values, even after restarts.
-
 FACTOR_MAX = math.exp(0.70)  # by which a coupling may change in one trial: the widest range, above the fixed step
 ROUNDING = 1e-5
 COUPLINGS = ("lambda1", "lambda2")
@@ -240,6 +235,9 @@ Values = Mapping[str, float]
 
 class ParameterChecks:
     """Checks trials, in the journal and at the plant.
+
+    A controller that crashes during a trial must be able to roll it back: the values before the trial are the good
+    ones. At the end of a trial the plant must have the reported values, even after restarts.
 
     Args:
         core: the plant.
@@ -316,8 +314,6 @@ class ParameterChecks:
         if self._restarts != self._core.restarts:
             self._restarts, self._good = self._core.restarts, None
 
-
-# Checks the invariants of all requests to the plant.
 
 EVIDENCE_MAX_S = 10.0
 IN_A_PAUSE = frozenset({"renew", "rollback"})
@@ -422,15 +418,15 @@ class PlantChecks:
                 raise ViolatedError("budgets_hold", f"{message.key}: {count} isolated, {name} allows {allowed:g}")
 
 
-# Checks that the plant model learns nothing from false evidence, and that no trial is based on a wrong model.
-#
-# The checks use the ticks as produced, not the controller's view of them. A plant without phases has no model to check.
-
 ERROR_MAX = 0.10  # difference between predicted and measured coherence with which a trial may begin
 
 
 class ModelChecks:
-    """Checks the identified environment during one run of the process."""
+    """Checks the identified environment during one run of the process.
+
+    The checks use the ticks as produced, not the controller's view of them. A plant without phases has no model to
+    check.
+    """
 
     def __init__(self) -> None:
         self._latest: TickView | None = None
@@ -455,8 +451,6 @@ class ModelChecks:
         if abs(predicted - view.coherence) > ERROR_MAX:
             raise ViolatedError("trials_use_a_current_model", f"coherence {view.coherence:.3f}, not {predicted:.3f}")
 
-
-# Runs all checks of one simulation.
 
 WAYS_BACK = (Phase.PHASE_I, Phase.PHASE_II, Phase.PHASE_III, Phase.GOVERNING)
 COMPARE_EVERY = 64  # turns between comparisons of the state without events

@@ -164,10 +164,6 @@ def _in_storms(view: TickView, excluded: Collection[str], policy: IsolationPolic
     return frozenset(node for node, number in cluster.items() if number in stormy)
 
 
-# Records the facts that the checks use: what became durable, what was sent, and what the plant did.
-#
-# All facts come from the simulated disk, network and plant, none from the controller.
-
 INTENTS = {
     EventKind.ISOLATION_INTENDED: "isolate",
     EventKind.RENEWAL_INTENDED: "renew",
@@ -199,7 +195,10 @@ class Intended:
 
 @dataclass(slots=True)
 class ObservedFacts:
-    """The facts so far."""
+    """The facts so far.
+
+    All facts come from the simulated disk, network and plant, none from the controller.
+    """
 
     clock: SimClock  # true time
     policy: IsolationPolicy  # the current one

@@ -23,10 +23,6 @@ from controller.system.documents import load_json, read_file
 from metrics.errors import BadDataError
 from state.nodes.isolation import IsolationPolicy
 
-# Defines schedules: the list of injected faults that, with the seed, determines a simulation completely.
-#
-# A schedule is plain data. It can be written to a file, run again, and shrunk by leaving faults out.
-
 LIGHT, FULL = "light", "full"
 TICK_S: Mapping[str, float] = {LIGHT: 30.0, FULL: 1.0}
 
@@ -82,7 +78,10 @@ class Fault:
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """One simulation."""
+    """One simulation.
+
+    A schedule is plain data. It can be written to a file, run again, and shrunk by leaving faults out.
+    """
 
     seed: int  # seed of the world and of the delays
     # nodes, clusters: the plant's size at the start
@@ -132,15 +131,13 @@ def load(path: Path) -> Schedule:
     return schedule
 
 
-# The simulation's clocks: true time, and the machine's wall-clock time.
-#
-# The monotonic clock shows true time. The wall clock can be stepped; no decision may depend on it.
-
 _START = datetime(2026, 1, 1, tzinfo=UTC)
 
 
 class SimClock:
     """Implements `controller.system.clock.Clock`.
+
+    The monotonic clock shows true time. The wall clock can be stepped; no decision may depend on it.
 
     Attributes:
         now_s: true time.
@@ -172,11 +169,6 @@ class SimClock:
         return (_START + timedelta(seconds=self.wall_s())).isoformat(timespec="milliseconds")
 
 
-# Tracks which of the schedule's faults are pending, active, or over.
-#
-# A fault either lasts for a while, or is armed at its time and triggered by the first matching event (the next write to
-# the journal, say), or happens once at its time.
-
 # Kinds that are armed at their time, and triggered by the first matching event.
 ARMED = frozenset(map(FaultKind, ("crash", "pause", "lose", "delay", "duplicate", "refuse", "phase")))
 
@@ -191,6 +183,9 @@ class CrashedError(BaseException):
 
 class ActiveFaults:
     """The state of one schedule's faults.
+
+    A fault either lasts for a while, or is armed at its time and triggered by the first matching event (the next write
+    to the journal, say), or happens once at its time.
 
     Attributes:
         counts: how many faults of each kind have happened.
@@ -260,11 +255,6 @@ class ActiveFaults:
         """Drop all faults that are still armed."""
         self._armed.clear()
         self._places.clear()
-
-
-# Generates random numbers that depend on the seed and their purpose alone, not on earlier calls.
-#
-# Leaving a fault out of a schedule therefore does not change the others, so schedules can be shrunk.
 
 
 def stream(seed: int, *names: object) -> np.random.Generator:
@@ -340,7 +330,10 @@ class _Sampler:
 
 
 def draw(seed: int, hours: float, nodes: int, *, world: str = LIGHT, calm_s: float | None = None) -> Schedule:
-    """The schedule of a seed: `hours` in total, the last `calm_s` without faults, by default enough to settle."""
+    """The schedule of a seed: `hours` in total, the last `calm_s` without faults, by default enough to settle.
+
+    Leaving a fault out of a schedule therefore does not change the others, so schedules can be shrunk.
+    """
     rng = stream(seed, "swarm")
     calm_s = min(CALM_S[world], hours * HOUR_S / 2) if calm_s is None else calm_s
     storm_s = hours * HOUR_S - calm_s
@@ -429,8 +422,6 @@ def _command(sampler: _Sampler) -> dict[str, Any]:
         "twice": sampler.chance(1 / 3),
     }
 
-
-# Schedules for consecutive seeds, until the requested hours are reached.
 
 RUN_HOURS = {"light": 30.0, "full": 5.0}
 LEAST_HOURS = {"light": 4.0, "full": 1.0}  # half of them without faults, so that everything settles

@@ -240,13 +240,6 @@ def _plant(schedule: Schedule, faults: ActiveFaults) -> tuple["Core", Callable[[
     return LightWorld(schedule, faults), lambda: cast("Assessor", LightAssessor())
 
 
-# Reduces a schedule to a minimal set of faults that still leads to the same violation.
-#
-# It uses delta debugging over the list of faults, which works because leaving out a fault does not change the others.
-# The result is minimal: without any single one of its faults the violation disappears.
-#
-# Source: Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", IEEE TSE 28(2), 2002.
-
 RUNS_MAX = 400
 
 
@@ -258,6 +251,11 @@ def shrink(
     report_faults: Callable[[int], None] = lambda _faults: None,
 ) -> Schedule:
     """The smallest schedule found that violates the same invariant.
+
+    It uses delta debugging over the list of faults, which works because leaving out a fault does not change the others.
+    The result is minimal: without any single one of its faults the violation disappears.
+
+    Source: Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", IEEE TSE 28(2), 2002.
 
     Args:
         schedule: the schedule with the violation.
@@ -294,9 +292,6 @@ def shrink(
                 break
             parts = min(len(needed), 2 * parts)
     return schedule.only(needed)
-
-
-# Runs several simulations until an invariant is violated.
 
 
 @dataclass(slots=True)

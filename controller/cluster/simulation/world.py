@@ -372,9 +372,6 @@ class LightWorld:
         return CALM_COHERENCE if strong else STRESSED_COHERENCE
 
 
-# Simulates operators: the commands of a schedule, and regular commands that end what needs an operator.
-
-
 def command_of(fault: Fault, nodes: Sequence[str]) -> tuple[cmd.Command, str | None]:
     """The command that a fault describes, and its idempotency key."""
     args = fault.args

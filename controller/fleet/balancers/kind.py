@@ -31,15 +31,6 @@ if TYPE_CHECKING:
     from metrics.observation import Activity, BalancerNote, ServiceId
 
 
-# Defines the protocol for isolating and restoring nodes of a fleet, and its values.
-#
-# The load balancer decides which nodes get requests, so an actuator sends commands to balancers and never to nodes. The
-# caller's journal records which isolations are *ours*. An actuator changes no node that was drained by others. If the
-# balancer can store it, an isolation leaves a mark there, for controllers without the journal.
-#
-# The caller decides when to act, and whether it helped.
-
-
 _MARK = "iace"
 _UNTIL_MAX_S = 253_402_300_799.0  # the end of the year 9999, after which a mark cannot be written
 _NO_TIME = "-"
@@ -200,6 +191,12 @@ class Actuator(Protocol):
     Each call ends within `deadline_s` seconds. It raises `PlantRefusedError` if the balancer refuses, and
     `PlantUnavailableError` if the effect is unknown, or if only some balancers have followed. Every call may be
     repeated, and `restore` also undoes an incomplete isolation.
+
+    The load balancer decides which nodes get requests, so an actuator sends commands to balancers and never to nodes.
+    The caller's journal records which isolations are *ours*. An actuator changes no node that was drained by others. If
+    the balancer can store it, an isolation leaves a mark there, for controllers without the journal.
+
+    The caller decides when to act, and whether it helped.
     """
 
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:

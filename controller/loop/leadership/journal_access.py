@@ -14,24 +14,22 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from controller.loop.leadership.election import Database, SharedJournal, require_driver
+from controller.loop.leadership.election import Database, require_driver
+from controller.loop.leadership.shared_journal import SharedJournal
 from controller.system.data_dir import SHARED_JOURNAL
 from controller.system.files import json_bytes, network_file_system, write_atomically
 from controller.system.format_version import VERSION_KEY, check_version, read_document
 from metrics.errors import BadDataError, NotLeaderError, unwritable
 from state.journal.journal import Journal
 
-# Allows one controller for each data directory, by a lock that the operating system releases with the process.
-#
-# The lock guards the directory against a second controller on the same machine; the fencing epoch at the plant guards
-# against controllers elsewhere.
-
-
 _log = logging.getLogger(f"iace.{__name__}")
 
 
 class DirectoryLease:
     """Context manager that holds the lock on `directory` for this process.
+
+    The lock guards the directory against a second controller on the same machine; the fencing epoch at the plant guards
+    against controllers elsewhere.
 
     Raises:
         NotLeaderError: another process holds it; the message names its process id.
@@ -167,17 +165,14 @@ def _digest(plant: str) -> str:
     return hashlib.sha256(plant.encode()).hexdigest()[:16]
 
 
-# Opens the journal of a data directory for reading, from a file or a shared database.
-#
-# A controller with a shared journal stores its address in the data directory. So commands with a data directory read
-# the shared journal, on any machine with a controller of the plant.
-
-
 _POINTER_VERSION = 1
 
 
 def open_stored(path: Path) -> Journal:
     """The journal that belongs at `path`, for reading.
+
+    A controller with a shared journal stores its address in the data directory. So commands with a data directory read
+    the shared journal, on any machine with a controller of the plant.
 
     Raises:
         BadDataError: there is none, or it cannot be read.

@@ -23,14 +23,6 @@ from typing import Protocol
 from controller.system.clock import boot_id
 from metrics.errors import NotLeaderError, PlantError, unwritable
 
-# Gives each controller process a unique name, and remembers the previous process in the same data directory.
-#
-# A restarted controller need not wait for the lease of the previous process: the lock of the directory proves that it
-# is dead. That is not true for a copy of the directory on a cloned machine, whose original may still run. So the
-# previous name is used only if the file has the same inode and the machine was not rebooted; otherwise the lease must
-# expire.
-
-
 FILE = "controller"
 
 
@@ -45,6 +37,11 @@ class Identity:
 @cache  # a process has one name for each directory
 def identify(data_dir: Path) -> Identity:
     """Name this process, which holds the lock of the data directory.
+
+    A restarted controller need not wait for the lease of the previous process: the lock of the directory proves that it
+    is dead. That is not true for a copy of the directory on a cloned machine, whose original may still run. So the
+    previous name is used only if the file has the same inode and the machine was not rebooted; otherwise the lease must
+    expire.
 
     Raises:
         NotPermittedError, StoreFailedError: the file cannot be used.

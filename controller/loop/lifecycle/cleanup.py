@@ -130,9 +130,6 @@ def leftovers(data_dir: Path) -> list[Leftover]:
     return left
 
 
-# Readmits the servers of a fleet after this process has ended, in whatever way.
-
-
 RELEASE_COMMAND = "iace release --all"
 PATIENCE_S = 300.0  # for which a bad server stays out after the controller's end, so that it can be restarted
 _LATE_S = 30.0  # after its time a server counts as forgotten, as after a restart of the machine

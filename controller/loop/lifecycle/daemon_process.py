@@ -25,6 +25,7 @@ from controller.loop.lifecycle.standby import stand_by
 from controller.system import processes
 from controller.system.data_dir import DAEMON, JOURNAL, TELEMETRY
 from controller.system.scheduler import Job, JobScheduler
+from controller.system.threads import ThreadFailures
 from controller.views.api.telemetry import RequestError
 from controller.views.report.progress import RunConsole
 from controller.views.telemetry.counters import TICK
@@ -47,7 +48,7 @@ def govern(job: GovernJob, console: RunConsole) -> ExitCode:
     if job.config.journal.url:
         require_driver()
     with ExitStack() as stack:
-        failures = stack.enter_context(processes.ThreadFailures())
+        failures = stack.enter_context(ThreadFailures())
         lease = stack.enter_context(DirectoryLease(job.data_dir))
         directory = job.data_dir / DAEMON
         leadership: SharedLeadership | None = None
@@ -81,7 +82,7 @@ def govern(job: GovernJob, console: RunConsole) -> ExitCode:
 
 
 def _live(
-    job: GovernJob, daemon: Daemon, console: RunConsole, failures: processes.ThreadFailures, api_port: int | None
+    job: GovernJob, daemon: Daemon, console: RunConsole, failures: ThreadFailures, api_port: int | None
 ) -> ExitCode:
     schedule, meter, connection = job.config.schedule, daemon.connection.meter, daemon.connection
     jobs = [

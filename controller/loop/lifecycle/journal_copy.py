@@ -7,15 +7,10 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 from controller.config.settings import Config
-from controller.loop.leadership.election import (
-    Database,
-    SharedJournal,
-    SharedLease,
-    create_tables,
-    require_driver,
-)
+from controller.loop.leadership.election import Database, SharedLease, require_driver
 from controller.loop.leadership.journal_access import DirectoryLease, note_place
 from controller.loop.leadership.plant_lease import describe_process, identify
+from controller.loop.leadership.shared_journal import SharedJournal, create_tables
 from controller.system.data_dir import DAEMON, JOURNAL
 from metrics import errors
 from state.journal.journal import Journal

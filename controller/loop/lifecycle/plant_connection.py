@@ -35,7 +35,8 @@ from controller.system.clock import Clock, SystemClock, VirtualClock
 from controller.system.data_dir import settle_run
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import Recorded, RunRecord
-from controller.views.telemetry.counters import FinalMetrics, Meter
+from controller.views.telemetry.counters import Meter
+from controller.views.telemetry.final_metrics import FinalMetrics
 from controller.views.telemetry.prometheus_snapshot import snapshot
 from controller.views.telemetry.sinks import Sinks, prepare
 from metrics.errors import ConfigInvalidError, NotPermittedError, PlantError, PlantRefusedError, PlantUnavailableError

@@ -18,15 +18,10 @@ from pathlib import Path
 from typing import Any
 
 from controller.config.settings import Config
-from controller.loop.leadership.election import (
-    Database,
-    LeaseRow,
-    SharedJournal,
-    SharedLease,
-    create_tables,
-)
+from controller.loop.leadership.election import Database, LeaseRow, SharedLease
 from controller.loop.leadership.journal_access import connection_name, note_place
 from controller.loop.leadership.plant_lease import Identity
+from controller.loop.leadership.shared_journal import SharedJournal, create_tables
 from controller.system.data_dir import DAEMON, JOURNAL, PROPOSALS
 from controller.system.files import write_atomically
 from controller.views.api.auth import FILE, TokenFile, token_of

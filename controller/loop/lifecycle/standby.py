@@ -24,6 +24,7 @@ from controller.loop.lifecycle.plant_connection import new_record
 from controller.loop.lifecycle.shared_leadership import SharedLeadership
 from controller.system import processes
 from controller.system.clock import PROCESS_STARTED_S, SystemClock
+from controller.system.threads import ThreadFailures
 from controller.views.api.auth import ApiError
 from controller.views.report.progress import RunConsole
 from controller.views.telemetry.counters import Meter
@@ -83,7 +84,7 @@ class StandbyPort:
 
 
 def stand_by(
-    job: GovernJob, console: RunConsole, *, yielding: bool, failures: processes.ThreadFailures
+    job: GovernJob, console: RunConsole, *, yielding: bool, failures: ThreadFailures
 ) -> SharedLeadership | ExitCode:
     """Wait until this controller leads its plant; returns the exit code if a signal arrives first.
 

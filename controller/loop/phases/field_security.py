@@ -224,8 +224,6 @@ def _judge(
     return judged("field.gating", problems, text, isolated_after, DETECT_TICKS, "ticks", evidence)
 
 
-# Selects the checks that each kind of plant must pass before it is governed.
-
 Checks = Mapping[Phase, Callable[[Session], Ticking[PhaseResult]]]
 
 QECS: Checks = {Phase.PHASE_I: initialization, Phase.PHASE_II: transactions, Phase.PHASE_III: field}

@@ -160,9 +160,6 @@ def current_situation(
     )
 
 
-# Decides which nodes and KPIs are unknown at the end, since missing data does not count as healthy.
-
-
 def unseen_nodes(assessment: Assessment | None) -> tuple[NodeId, ...]:
     """The nodes in service without evidence, in the plant's order, except those that are only watched."""
     view = None if assessment is None else view_nodes(assessment)
@@ -215,16 +212,13 @@ def final_facts(record: RunRecord, governor: Governor, config: Config, loop: Loo
     )
 
 
-# Prepares the daemon's report and proposals, as for a run that ends now.
-#
-# A daemon never reaches Phase IV; proposals are written with each report instead. Only the latest result of each phase
-# counts for the verdict.
-
-
 def frozen(record: RunRecord, governor: Governor, config: Config, loop: Loop | None) -> RunRecord:
     """Copy the record as it is now, with the verdict that a run would have; the copy never changes.
 
     `loop` is None while no plant is connected.
+
+    A daemon never reaches Phase IV; proposals are written with each report instead. Only the latest result of each
+    phase counts for the verdict.
     """
     latest, state = {result.phase: result for result in record.phases}, governor.state
     open_phases = [phase for phase in latest if latest[phase].verdict is not PhaseVerdict.PASSED]

@@ -112,19 +112,18 @@ def caught_up(session: Session) -> Ticking[None]:
             break
 
 
-# Measures the tick rate of a real plant, from the times at which its ticks were received.
-#
-# A busy machine observes late and then receives several ticks together. So the latest tick of each observation counts,
-# with a tolerance of one tick: it may have been made just before the observation, or long before. A plant on the same
-# machine may tick late while that is busy, so a plant that seems to have a wrong rate is observed for longer; only the
-# latest observations count.
-
 FACTOR_MAX = 3.0  # with a larger deviation the announced rate is wrong
 LOOKS = 20  # number of latest observations that count, and of further ones
 
 
 def cadence(observed: Sequence[ProcessedTick], interval_s: float) -> tuple[float | None, bool]:
-    """Seconds between two ticks, and whether that may be `interval_s`; None if all ticks arrived together."""
+    """Seconds between two ticks, and whether that may be `interval_s`; None if all ticks arrived together.
+
+    A busy machine observes late and then receives several ticks together. So the latest tick of each observation
+    counts, with a tolerance of one tick: it may have been made just before the observation, or long before. A plant on
+    the same machine may tick late while that is busy, so a plant that seems to have a wrong rate is observed for
+    longer; only the latest observations count.
+    """
     arrivals = list({item.observation.received_s: item.observation.tick for item in observed}.items())[-LOOKS:]
     elapsed_s, ticks = arrivals[-1][0] - arrivals[0][0], arrivals[-1][1] - arrivals[0][1]
     if ticks < 1:
@@ -146,9 +145,6 @@ def settle(session: Session, observed: Sequence[ProcessedTick]) -> Ticking[list[
         further.append((yield))
         arrivals.add(further[-1].observation.received_s)
     return further
-
-
-# Phase I, core system initialisation: checks that the plant answers, streams and is coherent.
 
 
 STREAM_TICKS = 5

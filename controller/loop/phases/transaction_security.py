@@ -217,12 +217,6 @@ def _merkle_root(leaves: list[bytes]) -> str:
     return level[0].hex()
 
 
-# Checks the live ledger by sending it transactions from outside, with test accounts.
-#
-# There are five probes, each with one correct answer: a valid transaction, an overdraft, an identical replay (the same
-# answer, without a second execution), a replay of the id with other content, and malformed ones. They work with any
-# server that accepts `POST /ledger/commit`. If balances can be read they are compared exactly.
-
 CREDITED = 995  # 1000 minus half of the fee of one per cent, which is burned
 OVERDRAFT = 10**15
 SENDERS_MAX = 3
@@ -237,6 +231,10 @@ PROBES = ("good", "overdraft", "replay", "conflict", "malformed")  # later ones 
 
 class LedgerProbe:
     """The probes of one run.
+
+    There are five probes, each with one correct answer: a valid transaction, an overdraft, an identical replay (the
+    same answer, without a second execution), a replay of the id with other content, and malformed ones. They work with
+    any server that accepts `POST /ledger/commit`. If balances can be read they are compared exactly.
 
     Args:
         session: the run.
@@ -373,9 +371,6 @@ def _refused(answer: CommitAnswer, transaction: str, expected: int | None = None
 def _lasting(answer: CommitAnswer) -> dict[str, object]:
     """The fields of an answer that a repetition must have as well."""
     return {name: value for name, value in answer.body.items() if name not in VOLATILE}
-
-
-# Phase II, transaction security: audits the ledger, checks that amounts are exact, and probes the live ledger.
 
 
 WINDOW_TICKS = 45  # ΔH compares 30-tick averages over 10 ticks

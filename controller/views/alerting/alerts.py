@@ -261,9 +261,6 @@ def kpi_limit(name: str, levels: Mapping[KpiStatus, str], now: LiveStatus) -> Ma
     return when(quantity(bound), subject=name, **texts)
 
 
-# The controller itself
-
-
 def _not_leading(now: LiveStatus) -> Matches:
     if not now.held_by:
         return when(not now.metrics.leader, why="it is not the leader")
@@ -295,9 +292,6 @@ def _stale(now: LiveStatus) -> Matches:
     return when(age_s > 10 * interval_s)
 
 
-# Stores
-
-
 def _disk(now: LiveStatus, from_: float, below: float) -> Matches:
     """A match if the free space is between two multiples of the minimum."""
     free, minimum = now.metrics.disk_free_bytes, now.metrics.disk_free_min_bytes
@@ -318,9 +312,6 @@ def _backlog(now: LiveStatus) -> Matches:
         written = now.increase(f"written {store}", points.written, _BACKLOG_WINDOW_S)
         if points.buffered > written and now.running_s >= _BACKLOG_WINDOW_S:
             yield {"subject": store, "value": points.buffered}
-
-
-# KPIs, and trials of better parameters
 
 
 def _anomalies(now: LiveStatus, severity: str) -> Matches:
@@ -348,9 +339,6 @@ def _healing_failed(now: LiveStatus) -> Matches:
 def _rollback_failed(now: LiveStatus) -> Matches:
     counts = _trials(now, "rollback_failed", _ROLLBACK_WINDOW_S)
     return [{"subject": parameter} for parameter, count in counts.items() if count]
-
-
-# Servers, or nodes of a QECS cluster
 
 
 def servers_are(count: int, names: Collection[str]) -> str:

@@ -1,1 +1,1 @@
-"""The daemon's HTTP API; `app.py` builds it, `server.py` serves it."""
+"""The daemon's HTTP API; `routes.py` has its routes, `server.py` serves them."""

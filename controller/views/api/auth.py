@@ -316,9 +316,6 @@ def token_of(entry: dict[str, Any]) -> Token:
     return token
 
 
-# Defines the error that API routes raise: `{"status": "error", "message": …}` with its HTTP status.
-
-
 class ApiError(Exception):
     """A request that is answered with an error.
 
@@ -349,18 +346,6 @@ class ApiError(Exception):
         self.fields = fields or {}
 
 
-# Decides whether a request is allowed: applies the access rule of every route, in one place.
-#
-# A route is open (health, the API's own description), for scrapes, for reading (viewers and operators) or for control
-# (operators only). A route without a rule, such as one of the governed system's, counts as reading if it only reads,
-# and as control otherwise, so that a forgotten rule gives no access.
-#
-# Without tokens only this machine may read: the peer must be a loopback address, without proxy headers, and the Host a
-# loopback name, so that no foreign page can read it through a browser (DNS rebinding). HTTP/1.0 counts as a proxy, too:
-# nginx uses it unless configured otherwise, and adds no header. This machine may always scrape the metrics, so that the
-# first token does not stop the scrapes of a local Prometheus.
-
-
 ANONYMOUS = "anonymous"
 READING = frozenset({"GET", "HEAD"})
 PROXY_HEADERS = ("Forwarded", "Via", "X-Real-IP", "X-Client-IP", "True-Client-IP", "CF-Connecting-IP")
@@ -382,6 +367,15 @@ class Rule(StrEnum):
 @dataclass(frozen=True, slots=True)
 class Access:
     """Decides on requests.
+
+    A route is open (health, the API's own description), for scrapes, for reading (viewers and operators) or for control
+    (operators only). A route without a rule, such as one of the governed system's, counts as reading if it only reads,
+    and as control otherwise, so that a forgotten rule gives no access.
+
+    Without tokens only this machine may read: the peer must be a loopback address, without proxy headers, and the Host
+    a loopback name, so that no foreign page can read it through a browser (DNS rebinding). HTTP/1.0 counts as a proxy,
+    too: nginx uses it unless configured otherwise, and adds no header. This machine may always scrape the metrics, so
+    that the first token does not stop the scrapes of a local Prometheus.
 
     Attributes:
         tokens: the existing tokens.

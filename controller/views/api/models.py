@@ -2,6 +2,10 @@
 
 Requests are validated strictly: unknown fields, text instead of a number, and numbers that are not finite are refused.
 Answers are described by their models and validated only in tests.
+
+Defines the fields of the answers on state, nodes and clusters, for the OpenAPI document and its readers. Every field
+may be absent, as an older daemon or another kind of plant has fewer, and there may be more: clients should use the
+fields that exist. Fields ending in `_s` are the plant's seconds; other fields have the time of day.
 """
 
 from collections.abc import Mapping
@@ -13,11 +17,6 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, WithJsonSchem
 from metrics.time_text import unix_time
 from state.action import Command, ExemptionKind
 from state.machine.event import EventKind
-
-# Defines the fields of the answers on state, nodes and clusters, for the OpenAPI document and its readers.
-#
-# Every field may be absent, as an older daemon or another kind of plant has fewer, and there may be more: clients
-# should use the fields that exist. Fields ending in `_s` are the plant's seconds; other fields have the time of day.
 
 AT = "2026-01-31T12:00:00.000+00:00"
 LATER = "2026-01-31T12:15:00.000+00:00"

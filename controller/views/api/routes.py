@@ -16,6 +16,7 @@ from controller.system.text import did_you_mean, nearest, suggestion
 from controller.views.alerting import alerts
 from controller.views.api import models, routing, telemetry
 from controller.views.api.auth import Access, ApiError, Rule
+from controller.views.api.event_selection import Selection
 from controller.views.api.routing import EVENTS_TYPE, JSON_TYPE, Call, Json, Routes, View
 from controller.views.api.telemetry import (
     AmbiguousNameError,
@@ -30,7 +31,6 @@ from controller.views.report.event_text import vocabulary
 from metrics.export.exporter import Exporter, Scrape, wants_openmetrics
 from state import action
 from state.governor_inputs import Answer
-from state.machine.event import EventKind
 
 ABORT = "iace.abort"
 LONG_LIVED = "iace.long_lived"
@@ -199,78 +199,6 @@ def _subscribed(hub: StreamHub, last_id: int | None) -> Subscriber:
 def _stream(parts: Iterable[bytes], subscriber: Subscriber) -> Response:
     body = ClosingIterator(iter(parts), subscriber.close)
     return Response(body, mimetype=EVENTS_TYPE, headers={"X-Accel-Buffering": "no"})
-
-
-# Selects events of the journal for integrators, each with its service, server, author and reason.
-#
-# The stream reads the journal itself, so a client that reconnects misses nothing, also after a restart of the daemon.
-
-
-SCANNED_MAX = 2000  # events that are read for one page, however few of them match
-INTENTS_MAX = 200  # events before a page, in which the decisions for its actions are looked up
-
-
-class Selection:
-    """The events that match a query.
-
-    Raises:
-        ApiError: 404 for an unknown kind, which would look like a quiet system.
-    """
-
-    def __init__(self, port: Port, query: models.EventsQuery) -> None:
-        self._port, self._query = port, query
-        self._kinds = set(filter(None, query.kind.split(",")))
-        for kind in sorted(self._kinds - set(EventKind)):
-            raise telemetry.unknown(f"kind of event {kind[:40]}", kind, EventKind, "/openapi.json lists all")
-
-    def page(self, after: int, limit: int) -> tuple[list[dict[str, Any]], int]:
-        """Up to `limit` matches after a sequence number, and the number of the last event that was read."""
-        selected, decisions = list[dict[str, Any]](), dict[str, Json]()
-        for entry in self._port.journal(max(0, after - INTENTS_MAX), INTENTS_MAX + SCANNED_MAX):
-            # The result of an action has only the key of its decision, which has the author and the reason.
-            data = entry["data"]
-            decision = decisions.setdefault(data["key"], data) if data.get("key") else {}
-            if entry["seq"] <= after:
-                continue
-            after, event = entry["seq"], self._described(entry, {**decision, **data})
-            if self._matches(event):
-                selected.append(event)
-            if len(selected) == limit:
-                break
-        return selected, after
-
-    def stream(self, ticks: Iterable[bytes], after: int) -> Iterator[bytes]:
-        """The matches after a sequence number as server-sent events; the journal is checked at each of the `ticks`."""
-        for _ in ticks:
-            yield telemetry.HEARTBEAT
-            previous = None
-            while previous != after < self._port.journal_end():
-                previous, (selected, after) = after, self.page(after, SCANNED_MAX)
-                for event in selected:
-                    data = json.dumps(event, separators=(",", ":"))
-                    yield f"id: {event['seq']}\nevent: {event['kind']}\ndata: {data}\n\n".encode()
-
-    def _described(self, entry: Json, facts: Json) -> dict[str, Any]:
-        command = facts["asked"] if isinstance(facts.get("asked"), dict) else {}
-        node = facts.get("node") or facts.get("subject") or command.get("node")
-        service = facts.get("service", command.get("service"))
-        subject = node or service
-        return {
-            **{name: entry[name] for name in ("seq", "at", "kind", "text", "data")},
-            "service": service or (None if subject is None else self._port.service_of(subject)) or None,
-            "node": node,
-            "by": facts.get("by"),
-            "reason": facts.get("reason"),
-        }
-
-    def _matches(self, event: Json) -> bool:
-        query, node = self._query, event["node"] or ""
-        return (
-            (not self._kinds or event["kind"] in self._kinds)
-            and query.service in ("", event["service"])
-            and query.node in ("", node, node.rpartition("/")[2])
-            and query.by in ("", event["by"])
-        )
 
 
 def _add_events(routes: Routes, port: Port, hub: StreamHub, access: Access) -> None:

@@ -275,9 +275,6 @@ def _fault(fault: Mapping[str, Any]) -> str:
     return str(fault["msg"]).replace("Value error, ", "")
 
 
-# Renders the OpenAPI document as one HTML page, without scripts and without external resources.
-
-
 PATH_EXAMPLES = {
     "alert": "IaceStorm",
     "subject": "node-0007",

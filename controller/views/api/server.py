@@ -43,10 +43,6 @@ from metrics.store.frame_stream import Frame
 
 _log = logging.getLogger(f"iace.{__name__}")
 
-# Creates TLS connections that do not block.
-#
-# The handshake is part of the first reads, so that a client that never finishes it blocks nothing.
-
 
 READ_BYTES = 65_536  # more than a TLS record, so that no data remains where poll cannot see it
 
@@ -56,7 +52,10 @@ class _NothingYetError(Exception):
 
 
 class TlsSocket(ssl.SSLSocket):
-    """A non-blocking TLS socket that two threads may use. The handshake is part of the first reads."""
+    """A non-blocking TLS socket that two threads may use.
+
+    The handshake is part of the first reads, so that a client that never finishes it blocks nothing.
+    """
 
     turn: threading.Lock  # OpenSSL forbids reading and writing one connection at the same time
 
@@ -102,11 +101,6 @@ def tls_context(settings: ApiSettings) -> Callable[[], ssl.SSLContext] | None:
     return RenewedFile(load, cert_file, key_file)
 
 
-# Assigns requests to threads: probes and operators have their own, which no other request can use.
-#
-# Ordinary readers share one thread, as their answers need computing time: more would only slow the ticks down.
-
-
 STREAM_PATHS = ("/api/telemetry/stream", JOURNAL_STREAM)
 THREADS: Mapping[str, int] = {
     "probe": 2,
@@ -114,16 +108,6 @@ THREADS: Mapping[str, int] = {
     "stream": 1,  # in addition to one for each stream: one too many is refused immediately
     "reader": 1,
 }
-
-
-# Limits the resources that clients can use: connections, threads, time and memory.
-#
-# Every client gets a connection: if there are too many, the longest idle one is closed, first for the address with the
-# most. A request must arrive, and an answer must be received, within a total deadline. Answers are buffered, so that a
-# thread waits only for a client that lags several MiB behind. The hub drops slow readers of event streams.
-#
-# The thread that answers ordinary readers pauses for three times as long as it has worked, so that most of the time is
-# available for the ticks, however many requests there are.
 
 
 CONNECTIONS_APART = 200  # in addition to one for each event stream
@@ -243,6 +227,15 @@ class _Dispatcher:
 class ConnectionServer(StrictServer):
     """The server of the API.
 
+    Ordinary readers share one thread, as their answers need computing time: more would only slow the ticks down.
+
+    Every client gets a connection: if there are too many, the longest idle one is closed, first for the address with
+    the most. A request must arrive, and an answer must be received, within a total deadline. Answers are buffered, so
+    that a thread waits only for a client that lags several MiB behind. The hub drops slow readers of event streams.
+
+    The thread that answers ordinary readers pauses for three times as long as it has worked, so that most of the time
+    is available for the ticks, however many requests there are.
+
     Args:
         application: a WSGI application.
         settings: the section [api] of the configuration.
@@ -325,12 +318,6 @@ class ConnectionServer(StrictServer):
             oldest.abort()
 
 
-# Limits each client's requests: a token bucket for each client, in limited memory.
-#
-# A request takes one token in advance, and afterwards more by its cost: one for each `COST_S` of computing. So a client
-# with expensive requests may send fewer of them.
-
-
 CLIENTS_MAX = 10_000
 COST_S = 0.002  # of processor time; about as much as a small request
 
@@ -340,6 +327,9 @@ class RateLimit:
 
     The longest idle client is removed first; its bucket is full by then, unless there were more than `CLIENTS_MAX`
     others in the meantime.
+
+    A request takes one token in advance, and afterwards more by its cost: one for each `COST_S` of computing. So a
+    client with expensive requests may send fewer of them.
 
     Args:
         rate_per_s: requests per second on average.

@@ -34,17 +34,6 @@ if TYPE_CHECKING:
     from controller.views.api.models import HistoryQuery
     from controller.views.report.timeline import PlantCalendar
 
-# Sends every tick to all subscribers as server-sent events, encoded once and stored in a ring buffer.
-#
-# One thread takes the frames from the telemetry stream, encodes each, stores the latest in a ring buffer and queues it
-# for the subscribers. It waits for none of them: a subscriber whose queue is full is dropped and counted, and its
-# connection is broken, which releases a thread that may be blocked writing to it. Its client reconnects with `Last-
-# Event-ID` and gets the events that are still in the buffer. Once a second each subscriber's access is checked again:
-# if its token was revoked or has expired, it is disconnected, with or without new ticks.
-#
-# The id of an event is the time at which it was sent, since the ticks of an embedded plant restart with the daemon: a
-# client would take new events for old ones. A client with an id above the newest gets the whole buffer.
-
 
 RING_TICKS = 512
 QUEUE_TICKS = 64  # events; a subscriber that lags further behind is dropped
@@ -115,6 +104,15 @@ class Subscriber:
 
 class StreamHub:
     """The ring buffer and the subscribers.
+
+    One thread takes the frames from the telemetry stream, encodes each, stores the latest in a ring buffer and queues
+    it for the subscribers. It waits for none of them: a subscriber whose queue is full is dropped and counted, and its
+    connection is broken, which releases a thread that may be blocked writing to it. Its client reconnects with
+    `Last-Event-ID` and gets the events that are still in the buffer. Once a second each subscriber's access is checked
+    again: if its token was revoked or has expired, it is disconnected, with or without new ticks.
+
+    The id of an event is the time at which it was sent, since the ticks of an embedded plant restart with the daemon: a
+    client would take new events for old ones. A client with an id above the newest gets the whole buffer.
 
     Args:
         telemetry: the source of the frames.
@@ -233,12 +231,6 @@ class StreamHub:
             subscriber.end(broken=True)
 
 
-# Defines the daemon's interface for the HTTP API: queries and commands.
-#
-# Every method is safe from any thread and returns plain JSON values or values of the packages below. None of them
-# delays a tick: queries use the state after the last tick, and a command waits until it can run between two ticks, for
-# at most `COMMAND_WAIT_S`.
-
 COMMAND_WAIT_S = 5.0
 Json = Mapping[str, Any]
 
@@ -273,7 +265,12 @@ class AmbiguousNameError(Exception):
 
 
 class Port(Protocol):
-    """A running daemon, as seen from outside."""
+    """A running daemon, as seen from outside.
+
+    Every method is safe from any thread and returns plain JSON values or values of the packages below. None of them
+    delays a tick: queries use the state after the last tick, and a command waits until it can run between two ticks,
+    for at most `COMMAND_WAIT_S`.
+    """
 
     @property
     def telemetry(self) -> Telemetry:

@@ -285,16 +285,14 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
 }
 
 
-# Defines the terms with which each kind of governed system is described.
-#
-# Events, states, exit codes, KPIs and JSON fields have the same names for every system. The accompanying text in a
-# terminal, a report or a picture uses the terms of the system: a QECS cluster has clusters, gravity wells and a ledger,
-# and a fleet of servers has groups and requests.
-
-
 @dataclass(frozen=True, slots=True)
 class Vocabulary:
-    """The terms for one kind of system."""
+    """The terms for one kind of system.
+
+    Events, states, exit codes, KPIs and JSON fields have the same names for every system. The accompanying text in a
+    terminal, a report or a picture uses the terms of the system: a QECS cluster has clusters, gravity wells and a
+    ledger, and a fleet of servers has groups and requests.
+    """
 
     group: str  # one of the parts into which its nodes are divided
     gravity: str  # the name of a node's score; "" if reports have a sentence instead
@@ -325,9 +323,6 @@ class Vocabulary:
 def vocabulary(system: str) -> Vocabulary:
     """The terms for a governed system, by its name or by `plant.kind`."""
     return Vocabulary(**texts()["vocabulary"]["fleet" if system == "fleet" else "cluster"])
-
-
-# Formats a proposal as a few lines, for the terminal and the report.
 
 
 def expected(estimate: Json) -> str:

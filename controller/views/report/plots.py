@@ -29,9 +29,6 @@ from metrics.kpi import Kpi, KpiStatus, Side, shown
 from metrics.number_text import UNIX_FROM_S, counted
 from state.machine.event import EventKind, Phase
 
-# Maps values to positions on an axis, and chooses round values for its labels.
-
-
 _ROUND = (1.0, 2.0, 2.5, 5.0, 10.0)
 _DECIMALS_MAX = 6  # with more decimals a power of ten is easier to read
 
@@ -212,9 +209,6 @@ def font(size_pt: float, *, bold: bool) -> ImageFont.FreeTypeFont:
     """The font of all pictures."""
     path = _FONTS / ("DejaVuSans-Bold.ttf" if bold else "DejaVuSans.ttf")
     return ImageFont.truetype(path, size_pt * PT, layout_engine=ImageFont.Layout.BASIC)
-
-
-# Draws the common parts of all charts: the frame with its values, the times below it, and a curve with gaps.
 
 
 INK = "#24292f"

@@ -202,8 +202,6 @@ class _ErrorIgnoringStream:
         return call if callable(method) else method
 
 
-# What the live view and the summary show.
-
 SHOWN = ("coherence", "gas", "rsi", "action_cost")
 STAGES = (Phase.PHASE_I, Phase.PHASE_II, Phase.PHASE_III, Phase.GOVERNING, Phase.PHASE_IV)
 ROWS_MAX = 10

@@ -309,8 +309,6 @@ def _bar(values: Sequence[float], low: float, high: float) -> str:
     return _BARS[min(len(_BARS) - 1, int(share * len(_BARS)))]
 
 
-# The page.
-
 ROWS_MAX = 10
 UNKNOWN = "unknown"  # the system of a plant without connection
 TEXT_MAX = 500  # maximum characters of a cause or of a check's message
@@ -510,9 +508,6 @@ def _code(text: str) -> str:
     fence = "`" * (1 + max(map(len, re.findall("`+", text)), default=0))
     padding = " " if "`" in text else ""
     return f"{fence}{padding}{printable(text)}{padding}{fence}"
-
-
-# Summarises the anomalies of a run: one entry per detector and kind, with count, times and severity.
 
 
 def grouped(anomalies: Sequence[Anomaly]) -> list[dict[str, object]]:

@@ -249,14 +249,6 @@ def _trials(events: Iterable[Event]) -> Iterable[TrialSummary]:
     return trials.values()
 
 
-# Converts plant times to times of day.
-#
-# The journal records plant seconds, which restart with the plant, stand still while the controller is down, and may be
-# longer or shorter than real ones. With each event it also records the time of day, from which this module
-# interpolates. There are two exceptions. A recording has its own dates. A simulated plant has no time of day, only its
-# age: "+6 min 42 s" after its start, the same in every equal run.
-
-
 SLACK_S = 2.0  # the two clocks are read one after the other, and a plant's ticks arrive irregularly
 ANCHORS_MAX = 20_000
 RESTART_S = 0.001  # between the last sample before a restart and the first one after it, which have the same plant time
@@ -268,6 +260,11 @@ DATED = tuple(f"{name}_s" for name in _NAMES)
 
 class PlantCalendar:
     """The times of day for one journal; events are added in its order, and any thread may read.
+
+    The journal records plant seconds, which restart with the plant, stand still while the controller is down, and may
+    be longer or shorter than real ones. With each event it also records the time of day, from which this module
+    interpolates. There are two exceptions. A recording has its own dates. A simulated plant has no time of day, only
+    its age: "+6 min 42 s" after its start, the same in every equal run.
 
     Args:
         events: the journal's, each with the time of day at which it was recorded.

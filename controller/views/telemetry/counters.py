@@ -6,32 +6,24 @@ that a rate includes the first increase. Used by the loop's thread; costs micros
 
 from __future__ import annotations
 
-import errno
 import math
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from pathlib import Path
-from tempfile import TemporaryFile
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 import numpy as np
 
 from controller.config.settings import Config
 from controller.system.clock import Clock
-from controller.system.files import write_atomically
 from metrics.assessment import Assessment
-from metrics.errors import ConfigInvalidError, PlantUnavailableError, StoreFailedError, unwritable
-from metrics.export.snapshot import Durations, ExportSnapshot
+from metrics.errors import PlantUnavailableError
+from metrics.export.snapshot import Durations
 from metrics.observation import PARAMETER_BOUNDS, NodeId, Observation, ServiceId
 from state.action import SAFETY_GUARDS, WATCHING_GUARDS, Guard, Refusal
 from state.journal.records import POLICY
 from state.machine.event import Event, EventKind
-
-if TYPE_CHECKING:
-    from metrics.export.exporter import Exporter
-
 
 BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 TICK = "tick"  # the job that observes the plant
@@ -211,14 +203,6 @@ def _changed(old: object, new: object) -> tuple[str, ...]:
     return tuple(name for name in PARAMETER_BOUNDS if old.get(name) != new.get(name))
 
 
-# Counts the bad requests that clients meet at servers which IACE would isolate if it were allowed to act.
-#
-# That is the gain to expect from `mode = "act"`, or from ending a dry run. Counted is what exceeds the share of the
-# server's peers, which would answer the requests instead. A server counts from the decision against it until it has
-# recovered or is isolated. From then on its last rate counts as avoided, until it returns or turns out not to be the
-# cause.
-
-
 SERIES_END = ".avoidable"  # of the series in the telemetry store: "node.<id>.avoidable", requests in each tick
 AVOIDED_END = ".avoided"  # the same for a server that is isolated
 _ONLY_FORBIDDEN = WATCHING_GUARDS | {Guard.APPROVAL}
@@ -230,6 +214,11 @@ _RETURNS = frozenset(
 
 class AvoidableRequests:
     """Counts them tick by tick.
+
+    That is the gain to expect from `mode = "act"`, or from ending a dry run. Counted is what exceeds the share of the
+    server's peers, which would answer the requests instead. A server counts from the decision against it until it has
+    recovered or is isolated. From then on its last rate counts as avoided, until it returns or turns out not to be the
+    cause.
 
     Attributes:
         totals: service to the requests since the start.
@@ -305,89 +294,3 @@ def _excess_rate(node: NodeId, observation: Observation, assessment: Assessment,
             ((shares[counts.name] * total if as_judged else bad) - peers[counts.name] * total) / counts.windows_s[0]
         )
     return float(np.nan_to_num(rates).max(initial=0.0))
-
-
-# Exports the metrics of a run that ends before a scrape: to a file for node_exporter, to a Pushgateway, or both.
-#
-# A file that cannot be written is a failure like that of the report: users rely on it, and the disk is local. An
-# unreachable gateway is not: the run has finished, with its exit code, and the missing push is reported.
-
-
-@dataclass(frozen=True, slots=True)
-class FinalMetrics:
-    """The destinations of the final metrics.
-
-    Attributes:
-        textfile: the file, or None.
-        pushgateway: the gateway's address, or None.
-    """
-
-    textfile: Path | None = None
-    pushgateway: str | None = None
-
-    @property
-    def wanted(self) -> bool:
-        """Whether the metrics are exported anywhere."""
-        return self.textfile is not None or self.pushgateway is not None
-
-    def require_possible(self) -> None:
-        """Check at the start that the final metrics can be exported.
-
-        Raises:
-            ConfigInvalidError: the gateway's address cannot be used, or the file's name would never be collected.
-            NotPermittedError, StoreFailedError: the file cannot be written.
-        """
-        if not self.wanted:
-            return
-        from metrics.export import exporter  # noqa: PLC0415 - most runs export no metrics
-
-        if self.pushgateway is not None:
-            try:
-                exporter.gateway_name(self.pushgateway)
-            except ValueError as error:
-                raise ConfigInvalidError("--pushgateway", [str(error)]) from error
-        if self.textfile is not None:
-            if self.textfile.suffix != ".prom":
-                raise ConfigInvalidError(
-                    "--textfile", [f"{self.textfile} must end in .prom, or node_exporter ignores it"]
-                )
-            with _explained(self.textfile), TemporaryFile(dir=self.textfile.parent):
-                if self.textfile.is_dir():
-                    raise IsADirectoryError(errno.EISDIR, "it is a directory")
-
-    def write(self, snapshot: ExportSnapshot, monotonic_s: Callable[[], float]) -> None:
-        """Write the file atomically, if configured, for node_exporter's textfile collector.
-
-        Raises:
-            NotPermittedError, StoreFailedError: it cannot be written.
-        """
-        if self.textfile is not None:
-            with _explained(self.textfile):
-                write_atomically(self.textfile, _exporter(snapshot, monotonic_s).scrape().body)
-
-    def push(self, snapshot: ExportSnapshot, monotonic_s: Callable[[], float], plant: str) -> str | None:
-        """Push the metrics, if configured, in the group of `plant`; returns an error message or None."""
-        if self.pushgateway is not None:
-            from prometheus_client.exposition import default_handler  # noqa: PLC0415 - most runs push nothing
-
-            try:
-                _exporter(snapshot, monotonic_s).push(self.pushgateway, {"plant": plant}, default_handler)
-            except StoreFailedError as error:
-                return str(error)
-        return None
-
-
-@contextmanager
-def _explained(textfile: Path) -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        raise unwritable(textfile, error, "--textfile") from error
-
-
-def _exporter(snapshot: ExportSnapshot, monotonic_s: Callable[[], float]) -> Exporter:
-    from metrics.export.exporter import Exporter  # noqa: PLC0415 - most runs export no metrics
-
-    exporter = Exporter(monotonic_s)
-    exporter.publish(snapshot)
-    return exporter

@@ -18,7 +18,7 @@ from waiting import until
 
 from controller.cli import main
 from controller.fleet import watched_file
-from controller.fleet.balancers.envoy import EnvoyKind, admin
+from controller.fleet.balancers.envoy import EnvoyKind, admin, counters as envoy_counters
 from controller.fleet.balancers.envoy.drain import EndpointsFile
 from controller.fleet.balancers.kind import BalancerRefusedError, Mark
 from metrics.observation import Count
@@ -216,7 +216,7 @@ def test_configuration_of_the_page_is_governed(tmp_path):
 @pytest.mark.parametrize("zones", [False, True])
 def test_counters_have_errors_and_durations(tmp_path, monkeypatch, zones):
     """Errors and refused connections are counted for their server, and a slow server has long durations."""
-    monkeypatch.setattr(admin, "IDLE_S", DEADLINE_S)  # for a busy machine
+    monkeypatch.setattr(envoy_counters, "IDLE_S", DEADLINE_S)  # for a busy machine
     with EnvoyStage(tmp_path, zones=zones, health_checks=[]) as stage, ExitStack() as stack:
         unused = stack.enter_context(socket.socket())
         unused.bind(("127.0.0.1", 0))
@@ -247,7 +247,7 @@ def test_counters_have_errors_and_durations(tmp_path, monkeypatch, zones):
 
 def test_requests_that_a_circuit_breaker_refuses_are_failures(tmp_path, monkeypatch):
     """Envoy counts them for no server."""
-    monkeypatch.setattr(admin, "IDLE_S", DEADLINE_S)  # for a busy machine
+    monkeypatch.setattr(envoy_counters, "IDLE_S", DEADLINE_S)  # for a busy machine
     breaker = {"thresholds": [{"max_pending_requests": 0}]}
     stage = EnvoyStage(tmp_path, health_checks=[], circuit_breakers=breaker)
     with stage, closing(stage.kind().make_counters()) as counters:
@@ -274,7 +274,7 @@ def test_the_time_of_a_failed_attempt_is_not_that_of_the_server_that_answers(mon
     monkeypatch.setattr(admin.Admin, "totals", lambda *_: Counter({(CLUSTER, "", "retry"): round(now_s[0])}))
     monkeypatch.setattr(admin.Admin, "durations", lambda *_: {healthy: (30 * now_s[0], 4000 * now_s[0])})
     monkeypatch.setattr(admin, "time", type("Clock", (), {"monotonic": lambda: now_s[0]}))
-    monkeypatch.setattr(admin, "SAMPLE_S", DEADLINE_S)
+    monkeypatch.setattr(envoy_counters, "SAMPLE_S", DEADLINE_S)
     with closing(EnvoyKind(cluster=CLUSTER).make_counters()) as counters:
         for now_s[0] in np.arange(1.0, 10.0).tolist():
             counts = counters.read(SERVERS[:2], now_s[0], time.monotonic() + DEADLINE_S).counts
@@ -308,7 +308,7 @@ def test_long_requests_are_not_taken_for_slowness(monkeypatch, waiting, streams,
     monkeypatch.setattr(admin.Admin, "hosts", hosts)
     monkeypatch.setattr(admin.Admin, "totals", lambda *_: Counter())
     monkeypatch.setattr(admin, "time", type("Clock", (), {"monotonic": lambda: now_s[0]}))
-    monkeypatch.setattr(admin, "SAMPLE_S", DEADLINE_S)
+    monkeypatch.setattr(envoy_counters, "SAMPLE_S", DEADLINE_S)
     with closing(EnvoyKind(cluster=CLUSTER).make_counters()) as counters:
         for now_s[0] in np.arange(1.0, seconds + 1.0).tolist():
             counts = counters.read(SERVERS, now_s[0], time.monotonic() + DEADLINE_S).counts

@@ -12,7 +12,7 @@ from envoy_stage import CLUSTER, TYPES, EnvoyServer, EnvoyStage, endpoints, file
 from served import ServedHttp
 from waiting import until
 
-from controller.fleet.balancers.envoy import EnvoyKind, admin
+from controller.fleet.balancers.envoy import EnvoyKind, admin, counters as envoy_counters
 from controller.fleet.balancers.kind import BalancerRefusedError, Mark
 from metrics.errors import PlantUnavailableError
 from metrics.observation import Count
@@ -217,7 +217,7 @@ class GrpcHandler(http.server.BaseHTTPRequestHandler):
 
 def test_grpc_statuses_of_server_faults_are_errors(tmp_path, monkeypatch):
     """These are the six statuses on the page; those for mistakes of clients are successes."""
-    monkeypatch.setattr(admin, "IDLE_S", DEADLINE_S)  # for a busy machine
+    monkeypatch.setattr(envoy_counters, "IDLE_S", DEADLINE_S)  # for a busy machine
     name = "extensions.upstreams.http.v3.HttpProtocolOptions"
     options = {"@type": f"{TYPES}.{name}", "explicit_http_config": {"http_protocol_options": {"enable_trailers": True}}}
     envoy, errors = EnvoyServer(tmp_path, typed_extension_protocol_options={f"envoy.{name}": options}), []

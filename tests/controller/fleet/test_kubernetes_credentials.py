@@ -16,8 +16,9 @@ from kubernetes_server import EVERYTHING, LABEL, NAMESPACE, KubernetesServer
 from kubernetes_stage import SELECTOR
 from waiting import until
 
-from controller.fleet.balancers.kubernetes import api as kubernetes_api
-from controller.fleet.balancers.kubernetes.api import connect_api, read_kubeconfig
+from controller.fleet.balancers.kubernetes import credentials as pod_credentials
+from controller.fleet.balancers.kubernetes.api import connect_api
+from controller.fleet.balancers.kubernetes.credentials import read_kubeconfig
 from controller.fleet.balancers.settings import ActuatorSettings
 from metrics.errors import ConfigInvalidError, PlantUnavailableError
 
@@ -46,7 +47,7 @@ def home(monkeypatch, tmp_path):
     for name in ("KUBECONFIG", "KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setattr(kubernetes_api, "SERVICE_ACCOUNT", tmp_path / "account")
+    monkeypatch.setattr(pod_credentials, "SERVICE_ACCOUNT", tmp_path / "account")
     return tmp_path
 
 
@@ -195,7 +196,7 @@ def test_plugin_token_is_cached_until_it_expires(tmp_path, valid_s, calls):
 )
 def test_failed_plugin_is_described(tmp_path, monkeypatch, code, expected):
     """The error has the plug-in's message, and the plug-in does not run again for the next request."""
-    monkeypatch.setattr(kubernetes_api, "RETRY_S", 3600.0)  # the machine may be busy
+    monkeypatch.setattr(pod_credentials, "RETRY_S", 3600.0)  # the machine may be busy
     config = kubeconfig(tmp_path / "config", cluster={"server": "http://127.0.0.1:9"}, user=plugin(tmp_path, code))
     with closing(connect_api(actuator_settings(kubeconfig=config))) as api:
         for _ in range(2):

@@ -13,7 +13,7 @@ from controller.config import loader as configuration
 from controller.loop.leadership.election import LeaseRow
 from controller.loop.lifecycle import late_api
 from controller.loop.lifecycle.standby import StandbyPort, stand_by
-from controller.system.processes import ThreadFailures
+from controller.system.threads import ThreadFailures
 from controller.views.api.auth import FILE, Role, TokenFile
 from controller.views.api.client import ApiClient, ApiRefusedError
 from controller.views.api.server import ApiServer

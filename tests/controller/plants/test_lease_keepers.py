@@ -11,8 +11,8 @@ from kubernetes_stage import KubernetesStage
 from controller.cluster.plants.embedded import EmbeddedLeaseKeeper
 from controller.cluster.plants.http import HttpLeaseKeeper
 from controller.fleet.balancers.backends import GovernedBackends
+from controller.fleet.balancers.haproxy.lease import HAProxyLeaseKeeper
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
-from controller.fleet.balancers.haproxy.variables import HAProxyLeaseKeeper
 from controller.fleet.balancers.kind import BalancerKind
 from controller.fleet.balancers.kubernetes.lease import OPTED_IN, KubernetesLeaseKeeper
 from controller.fleet.balancers.settings import KINDS

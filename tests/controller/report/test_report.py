@@ -25,8 +25,8 @@ from controller.system import files as atomic_files
 from controller.system.files import write_atomically
 from controller.views.report import report_files
 from controller.views.report.event_text import printable, sentence, texts
+from controller.views.report.junit import junit_xml
 from controller.views.report.progress import RunConsole
-from controller.views.report.report_files import junit_xml
 from controller.views.report.run_record import KpiHistory
 from controller.views.report.run_summary import ROWS_MAX, next_step, sparkline
 from controller.views.report.timeline import PlantCalendar, timeline

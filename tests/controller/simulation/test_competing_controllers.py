@@ -12,8 +12,9 @@ from random import Random
 import pytest
 
 from controller.loop.leadership import election
-from controller.loop.leadership.election import Database, SharedJournal, SharedLease
+from controller.loop.leadership.election import Database, SharedLease
 from controller.loop.leadership.plant_lease import Identity
+from controller.loop.leadership.shared_journal import APPEND, ENTRIES, HASH, NOTE, NOTED, TIP, SharedJournal
 from metrics.errors import JournalAwayError, NotLeaderError
 from state.journal.journal import GENESIS
 from state.machine.event import Event, EventKind
@@ -51,12 +52,12 @@ class Tables:
             election.TAKE_OVER: self._take_over,
             election.RENEW: self._renew,
             election.RAISE: self._raise,
-            election.APPEND: self._append,
-            election.NOTE: self._note,
-            election.NOTED: lambda values: [(self.notes[values["name"]],)] if values["name"] in self.notes else [],
-            election.TIP: lambda _: [(row[0], row[4], row[1]) for row in self.rows[-1:]],
-            election.HASH: lambda values: [(row[4],) for row in self.rows if row[0] == values["seq"]],
-            election.ENTRIES: lambda values: [row for row in self.rows if row[0] >= values["start"]][: values["limit"]],
+            APPEND: self._append,
+            NOTE: self._note,
+            NOTED: lambda values: [(self.notes[values["name"]],)] if values["name"] in self.notes else [],
+            TIP: lambda _: [(row[0], row[4], row[1]) for row in self.rows[-1:]],
+            HASH: lambda values: [(row[4],) for row in self.rows if row[0] == values["seq"]],
+            ENTRIES: lambda values: [row for row in self.rows if row[0] >= values["start"]][: values["limit"]],
         }
         return handlers[statement](values)
 

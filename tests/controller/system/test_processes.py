@@ -14,7 +14,7 @@ from controller.config.secrets import renewed_secret
 from controller.loop.plants.factory import make_plant
 from controller.system import clock as steady_clock
 from controller.system.clock import SteadyClock, VirtualClock
-from controller.system.processes import ThreadFailures
+from controller.system.threads import ThreadFailures
 from controller.views.api.client import ApiClient
 from controller.views.telemetry.sinks import target
 from metrics.errors import ConfigInvalidError, IaceError

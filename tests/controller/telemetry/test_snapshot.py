@@ -15,7 +15,8 @@ from controller.config.loader import load
 from controller.loop.lifecycle.run import Job, execute
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import RunRecord
-from controller.views.telemetry.counters import BOUNDS_S, FinalMetrics, Meter
+from controller.views.telemetry.counters import BOUNDS_S, Meter
+from controller.views.telemetry.final_metrics import FinalMetrics
 from controller.views.telemetry.prometheus_snapshot import service_samples, snapshot
 from metrics.assessment import Assessor
 from metrics.errors import ConfigInvalidError, PlantRefusedError, PlantUnavailableError, StoreFailedError

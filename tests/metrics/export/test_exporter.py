@@ -18,7 +18,7 @@ from prometheus_client.parser import text_string_to_metric_families as parse_tex
 from repository import ROOT
 from served import ServedHttp
 
-from controller.views.telemetry.counters import FinalMetrics
+from controller.views.telemetry.final_metrics import FinalMetrics
 from metrics.errors import StoreFailedError
 from metrics.export.exporter import Exporter, gateway_name
 from metrics.export.snapshot import Durations, ExportSnapshot, NodeSample, ProblemSample, ServiceSample

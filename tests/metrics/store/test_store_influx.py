@@ -21,16 +21,8 @@ from served import ServedHttp
 from waiting import PATIENCE_S, sent, until
 
 from metrics.errors import StoreFailedError
-from metrics.store.influx import (
-    TIME_MAX_NS,
-    TIME_MIN_NS,
-    InfluxClient,
-    InfluxHistory,
-    InfluxStore,
-    InfluxTarget,
-    LineWriter,
-    decode_name,
-)
+from metrics.store.influx import InfluxClient, InfluxHistory, InfluxStore, InfluxTarget
+from metrics.store.line_protocol import TIME_MAX_NS, TIME_MIN_NS, LineWriter, decode_name
 from metrics.store.rollups import Aggregate, Point, Sample
 from metrics.store.spool import Pace, refused_lines
 from metrics.store.virtual_run import VirtualRunStore

@@ -16,7 +16,7 @@ from controller.system.settings_section import number
 from metrics.errors import PlantError
 
 if TYPE_CHECKING:
-    from controller.fleet.balancers.envoy.admin import EnvoyCounters
+    from controller.fleet.balancers.envoy.counters import EnvoyCounters
     from controller.fleet.signal_kinds import Labels, Placed, Signal
 
 CLUSTER_LABEL, SERVER_LABEL = "envoy_cluster_name", "envoy_endpoint_address"  # in its metrics of each server
@@ -76,7 +76,7 @@ class EnvoyKind(BalancerKind):
         return Envoy(self.admin, self.governed, self.readmit_share, self.file)
 
     def make_counters(self) -> EnvoyCounters:
-        from controller.fleet.balancers.envoy.admin import EnvoyCounters
+        from controller.fleet.balancers.envoy.counters import EnvoyCounters
 
         return EnvoyCounters(self.admin, self.governed)
 

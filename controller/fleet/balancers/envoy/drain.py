@@ -400,12 +400,6 @@ def _write(server: _Server, entry: Entry, request: str) -> bool:
     return True
 
 
-# Reads and changes endpoints in a JSON or YAML file that operators and programs also write.
-#
-# IACE's mark is in `metadata.filter_metadata.iace`, beside the values that it has replaced. Everything else in the file
-# stays unchanged, byte for byte, and a change is refused if it would have any other effect on the content.
-
-
 _OUT = {"2": "UNHEALTHY", "3": "DRAINING", "4": "TIMEOUT"}  # the statuses that take a server out, by their numbers
 _WEIGHT, _WEIGHT_NOTE = "load_balancing_weight", "iace.weight"
 _LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
@@ -534,7 +528,11 @@ class Entry:
 
 
 class EndpointsFile(WatchedFile):
-    """The endpoints in a file when it was read; `OSError` if it cannot be read, `ValueError` for another format."""
+    """The endpoints in a file when it was read; `OSError` if it cannot be read, `ValueError` for another format.
+
+    IACE's mark is in `metadata.filter_metadata.iace`, beside the values that it has replaced. Everything else in the
+    file stays unchanged, byte for byte, and a change is refused if it would have any other effect on the content.
+    """
 
     def __init__(self, path: Path) -> None:
         super().__init__(path)

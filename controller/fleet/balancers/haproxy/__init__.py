@@ -88,7 +88,7 @@ class HAProxyKind(BalancerKind):
         return check_counters(self.sockets, self.governed, deadline_s)
 
     def make_lease_keeper(self) -> LeaseKeeper:
-        from controller.fleet.balancers.haproxy.variables import HAProxyLeaseKeeper
+        from controller.fleet.balancers.haproxy.lease import HAProxyLeaseKeeper
 
         return HAProxyLeaseKeeper(self.sockets, self.governed)
 

@@ -296,14 +296,15 @@ def ignoring_weights(socket: StatsSocket, ends_s: float, number: str = "") -> Co
     return {name for name, backend in read_backends(socket, ends_s, number).items() if backend.ignores_weights}
 
 
-# Some servers follow others by `track`, also those of other backends: they share the health checks, and every drain.
-
 _USED_SHARE_MIN = 2 / 3  # of a backend's servers that stay in service, as with the default limits of a service
 _USED_MIN = 2
 
 
 def drain_problems(statistics: Mapping[str, ServerStatistics]) -> Mapping[str, str]:
-    """The servers whose drain would leave too few others in some backend, because they follow it, with the reason."""
+    """The servers whose drain would leave too few others in some backend, because they follow it, with the reason.
+
+    Some servers follow others by `track`, also those of other backends: they share the health checks, and every drain.
+    """
     followers = defaultdict[str, set[str]](set)
     usable = defaultdict[str, set[str]](set)  # the servers of each backend that could serve, without backups
     for name, own in statistics.items():

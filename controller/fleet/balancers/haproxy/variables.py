@@ -1,32 +1,25 @@
 """Keeps marks and leases at HAProxy, in the variables of its process, and in a file what must outlast these."""
 
-import hashlib
 import logging
 import re
-import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 
 from controller.fleet.balancers.backends import GovernedBackends
-from controller.fleet.balancers.haproxy.runtime_api import StatsSocket, ask_each, in_batches
-from controller.loop.leadership.plant_lease import Claim, Holder, LeaseKeeper, PlantHeldError
-from controller.system.doctor_findings import listed
+from controller.fleet.balancers.haproxy.runtime_api import StatsSocket, in_batches
 from controller.system.files import json_bytes, write_atomically
 from controller.system.format_version import VERSION_KEY, read_document
-
-# Keeps a text beside each governed server of one HAProxy, in process variables.
-#
-# This needs HAProxy 2.4 or newer, in its experimental mode; otherwise nothing is stored. Variables cannot be deleted,
-# so an empty text means none. A reload deletes all of them.
-
 
 _VALUE = re.compile(r"^(proc\.\S+): type=str value=<(.*)>$", re.MULTILINE)
 
 
 class ServerVariables:
-    """One text for each server of the backends; `prefix`, such as "iace", separates them from other variables."""
+    """One text for each server of the backends; `prefix`, such as "iace", separates them from other variables.
+
+    This needs HAProxy 2.4 or newer, in its experimental mode; otherwise nothing is stored. Variables cannot be deleted,
+    so an empty text means none. A reload deletes all of them.
+    """
 
     def __init__(self, socket: StatsSocket, prefix: str, backends: GovernedBackends) -> None:
         self._socket = socket
@@ -81,124 +74,4 @@ def read_variables(socket: StatsSocket, names: Mapping[str, str], ends_s: float)
     return {key: values[name] for key, name in names.items() if name in values}
 
 
-# Stores a lease on each governed backend at its HAProxy.
-#
-# So controllers of different backends can share a HAProxy, and two controllers for the same backend exclude each other.
-# The process-wide variable `proc.iace_<backend>` contains the holder, its epoch, and HAProxy's uptime at the latest
-# renewal, so HAProxy's clock decides when the lease has expired. This needs HAProxy 2.4 or newer, in its experimental
-# mode; an older one stores no lease, and two controllers do not notice each other.
-#
-# Assumption: if two controllers write their first lease at the same time, both notice it within `SETTLE_S`. A reload
-# deletes the variable, and the next renewal writes it again.
-
-
-SETTLE_S = 0.3
-_ILLEGAL = re.compile(r"[^A-Za-z0-9.-]+")  # anything else could end our command
-
 _log = logging.getLogger(f"iace.{__name__}")
-
-
-@dataclass(frozen=True, slots=True)
-class _Lease:
-    holder: str
-    epoch: int
-    ttl_s: float
-    silent_s: float
-    name: str
-
-
-_Leases = Mapping[str, _Lease | None]  # by backend
-
-
-class HAProxyLeaseKeeper(LeaseKeeper):
-    """The leases on some backends, at all balancers that share the work; `ConfigInvalidError` for a wrong address."""
-
-    def __init__(self, sockets: Sequence[str], backends: GovernedBackends | str) -> None:
-        self._sockets = tuple(StatsSocket(address) for address in dict.fromkeys(sockets))
-        self._backends = GovernedBackends(backends) if isinstance(backends, str) else backends
-        self._held: int | None = None
-        self._warned = False
-
-    def hold(self, claim: Claim, deadline_s: float, *, take_over: bool = False) -> None:
-        """Acquire, renew or release the leases; refused if another controller has one of them at any balancer.
-
-        They are acquired at all balancers, and renewed at those that answer, which is enough to keep others out.
-        """
-        ends_s = time.monotonic() + deadline_s
-        renewing = self._held == claim.epoch
-
-        answers = ask_each(self._sockets, self._read, ends_s, lambda _: renewing)
-        for leases, _ in () if take_over else answers.values():
-            self._require_ours(leases, claim, taking=not renewing)
-
-        def write(socket: StatsSocket, until_s: float) -> bool:
-            return self._write(socket, claim, *answers[socket], until_s)
-
-        written = ask_each(answers, write, ends_s, lambda _: renewing)
-        if not all(written.values()):
-            self._warn(ends_s)
-            return
-        if not renewing:
-            time.sleep(SETTLE_S)
-            for socket in self._sockets:
-                self._require_ours(self._read(socket, ends_s)[0], claim, taking=False)
-        self._held = claim.epoch
-
-    def close(self) -> None:
-        """Do nothing: each request uses a new connection."""
-
-    def _require_ours(self, leases: _Leases, claim: Claim, *, taking: bool) -> None:
-        """Check that no other controller has one of the leases.
-
-        When `taking` leases, expired ones and those of an earlier process with our name do not count. Otherwise any
-        other holder or epoch means that the lease is lost, even if it is a later process with our name.
-        """
-
-        def is_free(lease: _Lease) -> bool:
-            if taking and (lease.holder == claim.holder or lease.silent_s >= lease.ttl_s):
-                return True
-            return (lease.holder, lease.epoch) == (claim.holder, claim.epoch)
-
-        held = {backend: lease for backend, lease in leases.items() if lease and not is_free(lease)}
-        if held:
-            first = next(iter(held.values()))
-            part = listed(held) if len(held) < len(leases) else ""
-            raise PlantHeldError(Holder(first.name, first.epoch, first.silent_s, part))
-
-    def _read(self, socket: StatsSocket, ends_s: float) -> tuple[_Leases, int]:
-        """The leases at a balancer, and its uptime, s."""
-        up_s, backends = socket.uptime_s(ends_s), socket.backends(self._backends, ends_s)
-        values = read_variables(socket, {backend: _variable(backend) for backend in backends}, ends_s)
-        return {backend: _lease(values.get(backend, ""), up_s) for backend in backends}, up_s
-
-    def _write(self, socket: StatsSocket, claim: Claim, leases: _Leases, up_s: int, ends_s: float) -> bool:
-        """Write our leases; returns whether HAProxy has stored them."""
-        holder, name = (_ILLEGAL.sub("_", text) for text in (claim.holder, claim.name))
-        value = f"{holder}/{claim.epoch}/{claim.ttl_s:g}/{up_s}/{name}"
-        for names in in_batches([_variable(backend) for backend in leases]):
-            commands = "; ".join(f"set var {variable} str({value})" for variable in names)
-            answer = socket.ask(f"experimental-mode on; {commands}; get var {names[-1]}; show info", ends_s)
-            if f"value=<{value}>" not in answer:
-                return False
-        return True
-
-    def _warn(self, ends_s: float) -> None:
-        if not self._warned:
-            self._warned = True
-            missing = next(filter(None, (socket.missing_level(ends_s) for socket in self._sockets)), "")
-            problem = f"{missing}, so IACE can drain no server" if missing else "HAProxy lets no variable be set"
-            _log.warning("%s; a second controller of these servers would not be noticed either", problem)
-
-
-def _variable(backend: str) -> str:
-    """The variable for a backend, with characters escaped that its name may not contain."""
-    return f"proc.iace_{hashlib.sha256(backend.encode()).hexdigest()[:12]}"
-
-
-def _lease(value: str, uptime_s: int) -> _Lease | None:
-    """The lease in a variable; None if there is none, or if it cannot be parsed and will be overwritten."""
-    try:
-        holder, epoch, ttl_s, renewed_s, name = value.split("/")
-        return _Lease(holder, int(epoch), float(ttl_s), uptime_s - int(renewed_s), name.replace("_", " "))
-    except ValueError:
-        return None

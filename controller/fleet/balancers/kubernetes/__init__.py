@@ -51,7 +51,8 @@ class KubernetesKind(KubernetesSettings, BalancerKind):
         return Kubernetes(connect_api(self), self.selector, self.label, replace=self.isolate == "replace")
 
     def make_lease_keeper(self) -> LeaseKeeper:
-        from controller.fleet.balancers.kubernetes.api import connect_api, own_namespace
+        from controller.fleet.balancers.kubernetes.api import connect_api
+        from controller.fleet.balancers.kubernetes.credentials import own_namespace
         from controller.fleet.balancers.kubernetes.lease import OPTED_IN, OPTED_IN_EVERYWHERE, KubernetesLeaseKeeper
 
         if self.namespace is None:
@@ -86,7 +87,7 @@ class KubernetesKind(KubernetesSettings, BalancerKind):
         return pods
 
     def further_settings(self) -> Sequence[str]:
-        from controller.fleet.balancers.kubernetes.api import service_account
+        from controller.fleet.balancers.kubernetes.credentials import service_account
 
         off = "" if service_account() is not None else "# "  # for the probes of the shipped manifests
         return (

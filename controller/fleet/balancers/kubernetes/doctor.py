@@ -156,9 +156,6 @@ def _is_replaced(pod: Pod, settings: KubernetesSettings) -> bool:
     return settings.isolate == "replace" and pod.is_replaceable
 
 
-# Proposes for `iace init` how the pods of a selector are governed.
-
-
 def can_only_replace(settings: KubernetesSettings, ends_s: float) -> bool:
     """Whether all pods belong to Deployments and lack the serving label; `ConfigInvalidError` if no Service opts in."""
     with closing(connect_api(settings)) as api:

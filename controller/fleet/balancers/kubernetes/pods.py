@@ -198,9 +198,6 @@ def _address(spec: Document, status: Document) -> str | None:
     return f"{host_text}:{ports.pop()}" if len(ports) == 1 else host_text
 
 
-# Selectors in the syntax of `kubectl get pods --selector`. The API server matches pods by their current labels, but an
-# isolated pod may have lost some of them.
-
 _TERM = re.compile(
     r"\s*(?P<no>!)?\s*(?P<key>[^\s!=,()]+)\s*"
     r"(?:(?P<operator>==|=|!=)\s*(?P<value>[^\s,()]*)|(?P<set>in|notin)\s*\((?P<values>[^()]*)\))?\s*(?:,|$)"
@@ -208,7 +205,11 @@ _TERM = re.compile(
 
 
 def matches(selector: str, labels: Mapping[str, str]) -> bool:
-    """Whether the labels match all terms of a selector that the API server accepts."""
+    """Whether the labels match all terms of a selector that the API server accepts.
+
+    Selectors in the syntax of `kubectl get pods --selector`. The API server matches pods by their current labels, but
+    an isolated pod may have lost some of them.
+    """
     return all((labels.get(key) in values) is is_wanted for key, values, is_wanted in _terms(selector))
 
 
@@ -392,9 +393,6 @@ def orphan_note(label: str) -> BalancerNote:
         'Recreate the Deployment without this label in its selector, or set fleet.actuator.isolate = "replace". IACE '
         "isolates no further pod of the service while this one is out",
     )
-
-
-# Messages about pods: why one gets no requests or still gets some, and how a rollout is undone.
 
 
 RECENT_S = 900.0  # after its end, in which a rollout is a likely cause of faults

@@ -317,19 +317,6 @@ def _passing(names: Collection[str], service: _Service, ends_s: float) -> list[s
         return [name for name, is_passing in zip(names, pool.map(passes, names), strict=True) if is_passing]
 
 
-# Reads and changes the servers of a service in a YAML file that operators also edit.
-#
-# A server that is not in the list stays at its place as a comment:
-#
-#     # iace/2026-12-22T08:15:00Z/3/govern/isolate-7
-#     #|- url: http://10.0.0.2:8080
-#     #|  weight: 2
-#
-# If an operator deletes the first line, the server is no longer isolated by IACE. Everything else in the file stays
-# unchanged, byte for byte. A change is refused if it would have any other effect on the content, and repeated if the
-# file was saved in the meantime.
-
-
 _UNTIL_HEALTHY = " until its health check passes"
 _MARK = re.compile(rf" *# (?P<mark>iace/\S+)(?P<down>{_UNTIL_HEALTHY})?[ \t\r]*\n")
 _ABSENT = re.compile(rf"^(?:{_MARK.pattern})?(?P<lines> *#\|-.*(?:\n *#\|(?!-).*)*\n?)", re.MULTILINE)
@@ -410,6 +397,16 @@ class ServiceFile(WatchedFile):
     """The servers of one service, as they were when the file was read.
 
     Raises `OSError` if it cannot be read, and `ValueError` with the reason if it has no servers that could be changed.
+
+    A server that is not in the list stays at its place as a comment:
+
+        # iace/2026-12-22T08:15:00Z/3/govern/isolate-7
+        #|- url: http://10.0.0.2:8080
+        #|  weight: 2
+
+    If an operator deletes the first line, the server is no longer isolated by IACE. Everything else in the file stays
+    unchanged, byte for byte. A change is refused if it would have any other effect on the content, and repeated if the
+    file was saved in the meantime.
     """
 
     def __init__(self, path: Path, service: str) -> None:

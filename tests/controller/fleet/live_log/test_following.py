@@ -14,7 +14,8 @@ from waiting import until
 
 from controller.config import loader
 from controller.fleet.balancers.kubernetes import pod_logs
-from controller.fleet.balancers.kubernetes.api import Credentials, KubernetesApi
+from controller.fleet.balancers.kubernetes.api import KubernetesApi
+from controller.fleet.balancers.kubernetes.credentials import Credentials
 from controller.fleet.live_log import files, follower, syslog
 from controller.fleet.live_log.files import FollowedFiles
 from controller.fleet.live_log.settings import parse_source

@@ -1,0 +1,320 @@
+"""Turns Envoy's counters into the activity of each server.
+
+Envoy counts the requests and errors of each server, but measures durations only for each zone. So the durations of a
+server that is alone in its zone are exact. For other servers they are estimated from the requests that wait for an
+answer, which are read five times a second: their number, summed over time, is the sum of their durations (Little's
+law). That is also done while a cluster retries requests, since Envoy adds the time of a failed attempt to the server
+that answers. Statuses below 500 are known for each zone, too, and otherwise only for the whole cluster.
+
+Requests in flight do not show their age, and a request of a minute adds as much time as six hundred of 100 ms. So
+the requests that a server has had in flight throughout the last `LONG_S` are not counted, as far as its peers have
+fewer of them, and as far as chance explains the difference. In clusters with WebSockets, downloads or gRPC, any
+difference may be chance. Where no other server has had a long request lately, only one is.
+
+Few samples hit a short request, so the estimate is noisy. A server whose estimate is within chance of its peers' gets
+their common mean instead. Otherwise some would look slower than the rest whenever all are close to the limit.
+"""
+
+import math
+import threading
+import time
+from collections import Counter, deque
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+
+import numpy as np
+
+from controller.fleet.balancers.backends import GovernedBackends
+from controller.fleet.balancers.envoy.admin import Admin, Host, ServerKey
+from controller.fleet.balancers.haproxy.runtime_api import ask_each
+from controller.fleet.balancers.kind import ServerCounters
+from controller.system.doctor_findings import listed
+from metrics.errors import PlantError, PlantUnavailableError
+from metrics.fleet.activity import ANSWER_S, LEARN_S
+from metrics.number_text import counted
+from metrics.observation import Activity, BalancerNote, Count, Floats
+
+SAMPLE_S = 0.2
+BUSY_SHARE = 0.1  # of the time that Envoy's main thread may spend on samples; with many servers there are fewer
+IDLE_S = 5.0  # without a reading, after which no more samples are taken
+LONG_S = 2.0
+LONG_READINGS = 10  # in which only further long requests are new, as those of a slow server seem to come and go
+LONG_MEMORY_S = 600.0
+LONG_BY_CHANCE = 3.0  # long requests, and standard deviations of their number
+DEVIATIONS = 2.5  # by which an estimate may exceed that of the peers by chance
+RETRY_S = 5.0  # after a retry, in which its answer is expected to appear in the histograms
+LIGHT_SHARE = 1 / 3  # of the peers' requests; a server with fewer, as on probation, keeps its own estimate
+
+_NO_HTTP = BalancerNote(
+    "its requests, as Envoy has seen no HTTP answer in this cluster",
+    "If it is behind a TCP proxy, let IACE read the servers' own metrics from Prometheus: see docs/fleet.md",
+)
+
+
+class _Server:
+    """The counts of one server at one Envoy since the latest reading."""
+
+    def __init__(self, host: Host, at_s: float) -> None:
+        self.host, self._at_s = host, at_s
+        self.ignored = deque([0.0], maxlen=LONG_READINGS)  # its long requests at the latest readings
+        self._since_s, self._long_s = at_s, at_s - LONG_MEMORY_S + LEARN_S
+        self._waiting = min(max(_unanswered(host), 0), host.active)  # requests whose answer has not begun
+        self.samples: deque[tuple[float, int, int]] = deque()  # time, waiting requests, answers in progress
+        self._counts = np.zeros(len(Count))
+        self._durations: tuple[float, float] | None = None
+        self._mean_ms = 0.0  # by the latest update of its histogram
+
+    @property
+    def long_requests(self) -> int:
+        """The requests that have been waiting in all recent samples."""
+        return min(waiting for _, waiting, _ in self.samples)
+
+    @property
+    def has_had_long(self) -> bool:
+        """Whether it has had a long request in the last `LONG_MEMORY_S`; in its first minute that is assumed."""
+        return self._at_s - self._long_s < LONG_MEMORY_S
+
+    @property
+    def is_streaming(self) -> bool:
+        """Whether an answer has been in progress in all recent samples."""
+        return self._at_s - self._since_s > LONG_S and all(streams for *_, streams in self.samples)
+
+    def add(self, host: Host, at_s: float) -> None:
+        """Add a sample of the same Envoy process."""
+        before, length_s = self.host, at_s - self._at_s
+        expected = max(self._waiting + _unanswered(host) - _unanswered(before), 0)
+        waiting = min(expected, host.active)
+        errors = host.errors - before.errors
+        ended = errors + host.succeeded - before.succeeded
+        refused = host.refused - before.refused
+        self._counts[Count.STARTED] += host.sent - before.sent + refused
+        self._counts[Count.ENDED] += ended
+        self._counts[Count.ANSWERED] += max(ended - refused, 0)
+        self._counts[Count.ERRORS] += errors
+        self._counts[Count.NOT_CONNECTED] += min(refused, errors)
+        self._counts[Count.GIVEN_UP] += expected - waiting
+        self._counts[Count.TOOK_MS] += 1000.0 * length_s * (self._waiting + waiting) / 2.0
+        self.host, self._at_s, self._waiting = host, at_s, waiting
+        self.samples.append((at_s, waiting, host.active - waiting))
+        while self.samples[0][0] < at_s - LONG_S:
+            self.samples.popleft()
+        if at_s - self._since_s > LONG_S and self.long_requests:
+            self._long_s = at_s
+
+    def take(self, durations: tuple[float, float] | None) -> Floats:
+        """float64[len(Count)], the counts since the last call; `durations` are the totals of its histogram, if any."""
+        counts, self._counts = self._counts, np.zeros(len(Count))
+        if durations is not None:
+            # Histograms are updated once a second, and so cover other requests than the counters.
+            answers, took_ms = np.subtract(durations, self._durations or durations).tolist()
+            self._mean_ms = took_ms / answers if answers > 0 else self._mean_ms
+            counts[Count.TOOK_MS] = self._mean_ms * counts[Count.ANSWERED]
+        # At first it is not known when the requests in flight began.
+        counts[Count.WAITING] = self._waiting if self._at_s - self._since_s > ANSWER_S + 1.0 else 0.0
+        self._durations = durations
+        return counts
+
+
+def _unanswered(host: Host) -> int:
+    """The requests that wait for their answer, and all that clients have ever given up."""
+    return host.sent + host.refused - host.succeeded - host.errors
+
+
+def _add_totals(
+    counts: Mapping[ServerKey, Floats],
+    zones: Mapping[ServerKey, str],
+    risen: Counter[tuple[str, str, str]],
+    totals: Counter[tuple[str, str, str]],
+) -> None:
+    """Add to the servers' `counts` what Envoy counts only for their `zones`, or for their whole cluster."""
+    by_cluster = dict[str, list[ServerKey]]()
+    for key, own in counts.items():
+        by_cluster.setdefault(key[0], []).append(key)
+        if key in zones:
+            own[[Count.REDIRECTED, Count.REJECTED]] = [risen[key[0], zones[key], name] for name in ("3xx", "4xx")]
+    for cluster, keys in by_cluster.items():
+        of_servers, first = np.sum([counts[key] for key in keys], axis=0), counts[keys[0]]
+        given_up = of_servers[Count.GIVEN_UP] + risen[cluster, "", "cancelled"]
+        # Only the cluster has the 503 of a circuit breaker, and only the servers have the errors of gRPC.
+        errors = max(risen[cluster, "", "5xx"], of_servers[Count.ERRORS] - risen[cluster, "", "retry"])
+        if totals[cluster, "", "completed"]:
+            first[Count.SERVICE_REQUESTS] = max(risen[cluster, "", "completed"], errors) + given_up
+            first[Count.SERVICE_FAILED] = errors + given_up
+        first[Count.SERVICE_QUEUED] = totals[cluster, "", "pending_active"]
+        if keys[0] not in zones:
+            first[Count.SERVICE_REJECTED] = risen[cluster, "", "3xx"] + risen[cluster, "", "4xx"]
+
+
+class _Balancer:
+    """One Envoy, with a thread that takes samples as long as it is read regularly."""
+
+    def __init__(self, url: str, governed: GovernedBackends) -> None:
+        self.admin = Admin(url)
+        self.without_http: Sequence[ServerKey] = ()
+        self.servers: Mapping[ServerKey, _Server] = {}
+        self._governed = governed
+        self._streaming: set[str] = set()  # clusters that have had long answers
+        self._totals: Counter[tuple[str, str, str]] | None = None  # of the latest reading
+        self._retried_s: dict[str, float] = {}  # monotonic time of each cluster's latest retry
+        self._sampled_s = self._read_s = -math.inf
+        self._turn = threading.Lock()
+        self._closed = threading.Event()
+        self._thread: threading.Thread | None = None
+
+    def read(self, ends_s: float) -> dict[ServerKey, Floats]:
+        """The counts of each server since the last call."""
+        length_s, self._read_s = min(time.monotonic() - self._read_s, IDLE_S), time.monotonic()
+        if self._thread is None or not self._thread.is_alive():
+            self._thread = threading.Thread(target=self._take_samples, name="envoy-samples", daemon=True)
+            self._thread.start()
+        if not self._turn.acquire(timeout=max(0.0, ends_s - self._read_s)):
+            raise PlantUnavailableError(f"{self.admin.url} does not answer in time: check whether Envoy hangs")
+        try:
+            hosts = self.sample(ends_s)
+            before, self._totals = self._totals if length_s < IDLE_S else None, None
+            self._totals = totals = self.admin.totals(ends_s)
+            risen = Counter[tuple[str, str, str]]() if before is None else totals - before
+            self._retried_s |= {cluster: self._read_s for cluster, _, name in risen if name == "retry"}
+            retrying = {cluster for cluster, at_s in self._retried_s.items() if self._read_s - at_s < RETRY_S}
+            durations = {key: own for key, own in self.admin.durations(hosts, ends_s).items() if key[0] not in retrying}
+            counts = {key: server.take(durations.get(key)) for key, server in self.servers.items()}
+            _add_totals(counts, self.admin.timed(hosts), risen, totals)
+            estimated = dict[str, list[ServerKey]]()
+            for key in counts.keys() - durations.keys():
+                estimated.setdefault(key[0], []).append(key)
+            for cluster, keys in estimated.items():
+                self._correct(cluster, [self.servers[key] for key in keys], [counts[key] for key in keys], length_s)
+        finally:
+            self._turn.release()
+        with_http = {cluster for (cluster, _), host in hosts.items() if host.succeeded or host.errors}
+        self.without_http = [key for key, host in hosts.items() if key[0] not in with_http and host.sent]
+        return counts | dict.fromkeys(self.without_http, np.zeros(len(Count)))
+
+    def close(self) -> None:
+        """End the thread, and close the connection."""
+        self._closed.set()
+        if self._thread is not None:
+            self._thread.join()
+        self.admin.close()
+
+    def _take_samples(self) -> None:
+        pause_s = SAMPLE_S
+        while not self._closed.wait(pause_s) and time.monotonic() < self._read_s + IDLE_S:
+            began_s = time.monotonic()
+            with self._turn, suppress(PlantError):  # the next reading reports it
+                if began_s - self._sampled_s > SAMPLE_S / 2:
+                    self.sample(began_s + LONG_S)
+            pause_s = min(max(SAMPLE_S, (time.monotonic() - began_s) / BUSY_SHARE), LONG_S)
+        self.admin.close()
+
+    def sample(self, ends_s: float) -> dict[ServerKey, Host]:
+        """Add a sample of the governed servers, and return them."""
+        hosts = {key: host for key, host in self.admin.hosts(ends_s).items() if key[0] in self._governed}
+        now_s, servers = time.monotonic(), {}
+        for key, host in hosts.items():
+            server = self.servers.get(key)
+            is_restarted = server is None or host.sent < server.host.sent or host.errors < server.host.errors
+            if server is None or is_restarted or now_s - self._sampled_s > IDLE_S:
+                server = _Server(host, now_s)
+            server.add(host, now_s)
+            servers[key] = server
+        self.servers, self._sampled_s = servers, now_s
+        return hosts
+
+    def _correct(self, cluster: str, servers: Sequence[_Server], counts: Sequence[Floats], length_s: float) -> None:
+        """Remove long requests and noise from the estimated durations in the `counts` of a cluster's servers."""
+        if self.admin.clusters[cluster].is_http2 or any(server.is_streaming for server in servers):
+            self._streaming.add(cluster)
+        answered, took_ms, errors = np.array(counts).T[[Count.ANSWERED, Count.TOOK_MS, Count.ERRORS]]
+        is_working = errors < answered / 2.0  # the time of timeouts says nothing about the other servers
+        if not is_working.any():
+            return
+        long = np.array([server.long_requests for server in servers])
+        most = math.inf if cluster in self._streaming else LONG_BY_CHANCE * (1.0 + math.sqrt(np.median(long)))
+        have_had_long = np.array([server.has_had_long for server in servers])
+        if most == LONG_BY_CHANCE and np.count_nonzero(have_had_long) <= 1:
+            most = 1.0
+        usual_ms, sample_ms = (
+            answered * np.median(took_ms[is_working] / answered[is_working]),
+            1000.0 * LONG_S / len(servers[0].samples),
+        )
+        is_usual = took_ms <= usual_ms + DEVIATIONS * np.sqrt((usual_ms + sample_ms) * sample_ms)
+        is_common = is_usual & (is_working | (errors == 0.0))
+        common_ms = answered * took_ms[is_common].sum() / max(answered[is_common].sum(), 1.0)
+        for number, ignored in enumerate(np.clip(long - np.median(long), 0.0, most).tolist()):
+            server, own_ms = servers[number], took_ms[number] - 1000.0 * length_s * ignored
+            if answered[number] >= LIGHT_SHARE * np.median(answered):
+                own_ms = common_ms[number] if is_usual[number] else max(own_ms, common_ms[number])
+            # The time before a request was known to be long has been counted, and is taken back.
+            if not is_usual[number]:
+                own_ms -= 1000.0 * (LONG_S - length_s / 2) * max(ignored - max(server.ignored), 0.0)
+            counts[number][Count.TOOK_MS] = own_ms
+            server.ignored.append(ignored)
+
+
+class EnvoyCounters(ServerCounters):
+    """The activity of the servers behind Envoy; the counts of several Envoys are added up."""
+
+    sees_clients_leave = True
+
+    def __init__(self, urls: Sequence[str], governed: GovernedBackends) -> None:
+        self._governed = governed
+        self._balancers = [_Balancer(url, self._governed) for url in urls]
+        self._last_s: float | None = None
+        self.name = ", ".join(balancer.admin.url for balancer in self._balancers)
+
+    @property
+    def watched_only(self) -> Mapping[str, str]:
+        """The servers that get different requests, with the reason."""
+        return {
+            self._governed.node(*key): "Envoy selects the server by a hash of the request, so each gets others"
+            for balancer in self._balancers
+            for key in balancer.servers
+            if (cluster := balancer.admin.clusters.get(key[0])) and cluster.is_hashed
+        }
+
+    @property
+    def not_judged(self) -> Mapping[str, BalancerNote]:
+        """The servers of which Envoy only sees connections."""
+        return {self._governed.node(*key): _NO_HTTP for balancer in self._balancers for key in balancer.without_http}
+
+    def read(self, servers: Sequence[str], at_s: float, ends_s: float) -> Activity:
+        """The activity of these servers since the last call; NaN for those that no Envoy has."""
+        readings = ask_each(self._balancers, _Balancer.read, ends_s, may_be_away=lambda _: True)
+        self.missing = tuple(f"{own.admin.url} does not answer" for own in self._balancers if own not in readings)
+        totals: dict[str, Floats] = {}
+        for reading in readings.values() if self._last_s is not None else ():
+            for key, counts in reading.items():
+                name = self._governed.node(*key)
+                totals[name] = totals.get(name, 0.0) + counts
+        length_s, self._last_s = 0.0 if self._last_s is None else at_s - self._last_s, at_s
+        unknown = np.full(len(Count), np.nan)
+        columns = np.array([totals.get(name, unknown) for name in servers], np.float32).reshape(-1, len(Count))
+        return Activity(at_s, length_s, tuple(servers), columns.T)
+
+    def describe(self, deadline_s: float) -> str:
+        """Say for `iace doctor` which servers are counted, and how their durations are found."""
+        texts = []
+        for balancer in self._balancers:
+            admin = balancer.admin
+            hosts = balancer.sample(time.monotonic() + deadline_s)
+            text = f"{admin.url}: Envoy counts the requests of {counted(len(hosts), 'server')}"
+            timed, measured = admin.timed(hosts), admin.durations(hosts, time.monotonic() + deadline_s)
+            if estimated := {cluster for cluster, _ in hosts.keys() - timed.keys()}:
+                text += (
+                    f". Response times in {listed(sorted(estimated))} are estimated; for exact ones give each server "
+                    "a separate zone, and set `node.locality.zone` and `stats_flush_interval: 1s`. Clusters must "
+                    "not share an `alt_stat_name`"
+                )
+            if missing := {key[0] for key in timed.keys() - measured.keys() if hosts[key].succeeded}:
+                text += (
+                    f". Response times in {listed(sorted(missing))} are estimated, because Envoy publishes no "
+                    "`cluster.NAME.zone.FROM.TO.upstream_rq_time` for them: see `stats_config` in its bootstrap"
+                )
+            texts.append(text)
+        return "; ".join(texts)
+
+    def close(self) -> None:
+        """Stop taking samples now, instead of a few seconds after the last reading."""
+        for balancer in self._balancers:
+            balancer.close()

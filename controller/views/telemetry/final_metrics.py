@@ -1,0 +1,102 @@
+"""Exports the metrics of a run that ends before a scrape: to a file for node_exporter, to a Pushgateway, or both.
+
+A file that cannot be written is a failure like that of the report: users rely on it, and the disk is local. An
+unreachable gateway is not: the run has finished, with its exit code, and the missing push is reported.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import TYPE_CHECKING
+
+from controller.system.files import write_atomically
+from metrics.errors import ConfigInvalidError, StoreFailedError, unwritable
+from metrics.export.snapshot import ExportSnapshot
+
+if TYPE_CHECKING:
+    from metrics.export.exporter import Exporter
+
+
+@dataclass(frozen=True, slots=True)
+class FinalMetrics:
+    """The destinations of the final metrics.
+
+    Attributes:
+        textfile: the file, or None.
+        pushgateway: the gateway's address, or None.
+    """
+
+    textfile: Path | None = None
+    pushgateway: str | None = None
+
+    @property
+    def wanted(self) -> bool:
+        """Whether the metrics are exported anywhere."""
+        return self.textfile is not None or self.pushgateway is not None
+
+    def require_possible(self) -> None:
+        """Check at the start that the final metrics can be exported.
+
+        Raises:
+            ConfigInvalidError: the gateway's address cannot be used, or the file's name would never be collected.
+            NotPermittedError, StoreFailedError: the file cannot be written.
+        """
+        if not self.wanted:
+            return
+        from metrics.export import exporter  # noqa: PLC0415 - most runs export no metrics
+
+        if self.pushgateway is not None:
+            try:
+                exporter.gateway_name(self.pushgateway)
+            except ValueError as error:
+                raise ConfigInvalidError("--pushgateway", [str(error)]) from error
+        if self.textfile is not None:
+            if self.textfile.suffix != ".prom":
+                raise ConfigInvalidError(
+                    "--textfile", [f"{self.textfile} must end in .prom, or node_exporter ignores it"]
+                )
+            with _explained(self.textfile), TemporaryFile(dir=self.textfile.parent):
+                if self.textfile.is_dir():
+                    raise IsADirectoryError(errno.EISDIR, "it is a directory")
+
+    def write(self, snapshot: ExportSnapshot, monotonic_s: Callable[[], float]) -> None:
+        """Write the file atomically, if configured, for node_exporter's textfile collector.
+
+        Raises:
+            NotPermittedError, StoreFailedError: it cannot be written.
+        """
+        if self.textfile is not None:
+            with _explained(self.textfile):
+                write_atomically(self.textfile, _exporter(snapshot, monotonic_s).scrape().body)
+
+    def push(self, snapshot: ExportSnapshot, monotonic_s: Callable[[], float], plant: str) -> str | None:
+        """Push the metrics, if configured, in the group of `plant`; returns an error message or None."""
+        if self.pushgateway is not None:
+            from prometheus_client.exposition import default_handler  # noqa: PLC0415 - most runs push nothing
+
+            try:
+                _exporter(snapshot, monotonic_s).push(self.pushgateway, {"plant": plant}, default_handler)
+            except StoreFailedError as error:
+                return str(error)
+        return None
+
+
+@contextmanager
+def _explained(textfile: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise unwritable(textfile, error, "--textfile") from error
+
+
+def _exporter(snapshot: ExportSnapshot, monotonic_s: Callable[[], float]) -> Exporter:
+    from metrics.export.exporter import Exporter  # noqa: PLC0415 - most runs export no metrics
+
+    exporter = Exporter(monotonic_s)
+    exporter.publish(snapshot)
+    return exporter
