@@ -7,7 +7,10 @@ import math
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum
+from importlib import import_module
+from typing import Any
 
+from metrics.former_names import former_member
 from metrics.observation import NodeId, Parameters, ServiceId
 
 # Defines the commands of operators; they pass the same guards as the policy's own decisions.
@@ -142,66 +145,13 @@ def _plain(value: object) -> object:
     return str(value) if isinstance(value, float) and not math.isfinite(value) else value
 
 
-# Defines the guards that may forbid an action, and the refusal: a decision not to act, with its figures.
-
-
-class Guard(StrEnum):
-    """A condition that may forbid an action."""
-
-    STATE = "state"
-    PAUSED = "paused"
-    VETO = "operator_veto"
-    MAINTENANCE = "maintenance"
-    FLAPPING = "flapping"
-    BACKOFF = "backoff"
-    NOT_CLEAN = "not_clean"
-    STILL_BAD = "still_bad"
-    ZONE_SHIFT = "zone_shift"
-    RETURN_RATE = "return_rate"
-    WORSE = "worse_since_return"
-    STALE = "stale_evidence"
-    DRY_RUN = "dry_run"
-    CAPABILITY = "capability"
-    STORM = "storm"
-    SENSORS = "sensors_doubted"
-    EVIDENCE_NODES = "evidence_nodes"
-    EVIDENCE_TICKS = "evidence_ticks"
-    TRIAL_OPEN = "trial_open"
-    CLOSING = "window_closing"
-    BUDGET_CLUSTER = "budget_cluster"
-    BUDGET_FRACTION = "budget_fraction"
-    BUDGET_ABSOLUTE = "budget_absolute"
-    QUORUM = "quorum"
-    LOOK_AGAIN = "look_again"
-    CLUSTER_WELL = "cluster_well"
-    DRIFT = "common_drift"
-    NO_HELP = "no_help"
-    LOAD = "load"
-    LOAD_UNKNOWN = "load_unknown"
-    CAPACITY = "capacity"
-    RATE = "rate_limit"
-    IN_FLIGHT = "action_in_flight"
-    OBSERVE_ONLY = "observe_only"
-    APPROVAL = "needs_approval"
-    DEPLOYMENT = "deployment"
-    NOT_BAD = "not_bad"
-    MINUTE_RATE = "minute_rate"
-
-
-BUDGET_GUARDS = frozenset({Guard.BUDGET_CLUSTER, Guard.BUDGET_FRACTION, Guard.BUDGET_ABSOLUTE, Guard.QUORUM})
-# These are not temporary: a bad node that one of them keeps in service is reported as blocked.
-SAFETY_GUARDS = BUDGET_GUARDS | {Guard.EVIDENCE_NODES, Guard.NO_HELP, Guard.LOAD, Guard.LOAD_UNKNOWN, Guard.CAPACITY}
-# Without these the node would be isolated: the controller only watches it.
-WATCHING_GUARDS = frozenset({Guard.DRY_RUN, Guard.CAPABILITY, Guard.OBSERVE_ONLY})
-
-
 @dataclass(frozen=True, slots=True)
 class Refusal:
     """A decision not to act. Refusals are equal if rule, guard and subject are, regardless of the values.
 
     Attributes:
         rule: the action that was not taken: "isolate", "reduce", "renew", "restore", "heal" or "transition".
-        guard: the guard that forbade it.
+        guard: the guard that forbade it, see `nodes/guards.py`.
         subject: the node, cluster or parameter.
         observed: the value that the guard checked; for "reduce", the share of its requests that the node would keep.
         limit: the limit of the guard.
@@ -262,3 +212,9 @@ class ApplyParameters:
 
 
 Action = IsolateNode | RestoreNode | ApplyParameters
+
+
+def __getattr__(name: str) -> Any:  # noqa: ANN401 - until all imports have moved
+    if name in ("Guard", "BUDGET_GUARDS", "SAFETY_GUARDS", "WATCHING_GUARDS"):
+        return getattr(import_module("state.nodes.guards"), name)
+    return former_member(__name__)(name)

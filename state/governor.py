@@ -6,8 +6,7 @@ A stimulus is one of the inputs in `governor_inputs.py`. The caller journals the
 its actions, and passes the plant's replies back as stimuli. All times are plant time, passed in by the caller.
 """
 
-import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import cache, partial
 from typing import Self
@@ -15,15 +14,17 @@ from typing import Self
 from metrics.assessment import Assessment
 from metrics.observation import Capability, ServiceId
 from state import governor_inputs as inputs
-from state.action import RELOAD, SAFETY_GUARDS, ExemptionKind, Guard, Refusal
+from state.action import RELOAD, ExemptionKind, Refusal
 from state.governor_inputs import Decision, Draft, known
 from state.journal.records import STATE_VERSION, DurableState
-from state.journal.replay import DOUBTS, RETRIED, SELF_ENDING
+from state.journal.replay import RETRIED, SELF_ENDING
 from state.machine.event import EventKind, Phase, PhaseMachine
-from state.nodes.isolation import AllowedActions, IsolationPolicy, ServicePolicies
+from state.nodes.guards import SAFETY_GUARDS, AllowedActions, Conditions, Guard, stopping_guards
+from state.nodes.intents import restore
+from state.nodes.isolation import IsolationPolicy, ServicePolicies
 from state.nodes.node_governance import NodeGovernance
-from state.nodes.readmission import restore
 from state.operator_commands import OperatorCommands, ProposalGovernance
+from state.status import Status
 from state.trials import TrialGovernance
 from state.tuner import HealingPolicy
 
@@ -34,8 +35,14 @@ RETRY_BASE_S = 30.0  # wait before a daemon repeats the checks of a failed phase
 RETRY_MAX_S = 600.0
 CHANGE_KPIS = frozenset({"delta_lambda", "delta_entropy"})  # every return of a node moves them, also of a healthy one
 ALWAYS_FORBID = frozenset({Guard.STALE, Guard.CAPABILITY, Guard.DRY_RUN})  # even the renewal of a time limit
+# The guard behind each cause of SAFE_MODE that only doubts the evidence.
+DOUBTS: Mapping[EventKind | None, Guard] = {
+    EventKind.STORM_DETECTED: Guard.STORM,
+    EventKind.SENSORS_DOUBTED: Guard.SENSORS,
+}
 ACTING = frozenset({Phase.PHASE_III, Phase.GOVERNING, Phase.ISOLATING})  # nodes may be isolated and restored
 STATIC = frozenset({Phase.SAFE_MODE, Phase.PAUSED, Phase.PHASE_IV, Phase.HEALING})  # isolated nodes stay isolated
+_BLIND = AllowedActions(armed=False, forbidden_by=Guard.STALE)  # while there is no tick to decide on
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +55,7 @@ class GovernorSettings:
         auto_apply: whether Phase IV applies corrections automatically.
         dry_run: assess and explain, act on nothing.
         daemon: True under `iace govern`.
+        errors_max: the share of failed requests from which a service has an outage; only for its status.
     """
 
     isolation: IsolationPolicy
@@ -56,6 +64,7 @@ class GovernorSettings:
     dry_run: bool = False
     daemon: bool = False
     own_isolation: Callable[[ServiceId, int], IsolationPolicy] | None = None
+    errors_max: float = 1.0
 
     def with_isolation(self, **changes: object) -> Self:
         """The same settings with changes to every isolation policy."""
@@ -65,7 +74,7 @@ class GovernorSettings:
 
 
 class Governor:
-    """Turns stimuli into decisions; each kind has a method with its name, as `_plant_lost` for `PlantLost`."""
+    """Turns stimuli into decisions."""
 
     def __init__(self, settings: GovernorSettings, state: DurableState | None = None) -> None:
         self.state = state or DurableState(PhaseMachine(daemon=settings.daemon))
@@ -75,6 +84,8 @@ class Governor:
         self._capabilities: frozenset[Capability] = frozenset()
         self._closing = False
         self._corrections = False
+        self._now_s: float = 0.0
+        self._clock_s: float | None = None
 
     def configure(self, settings: GovernorSettings) -> None:
         """Replace the settings; the caller must follow up with ConfigReloaded or Restarted, which resets the rest."""
@@ -104,8 +115,16 @@ class Governor:
     def step(self, stimulus: inputs.Stimulus, now_s: float, clock_s: float | None = None) -> Decision:
         """Decide what follows from `stimulus` at plant time `now_s`; `clock_s` is the Unix time, see `Draft`."""
         draft = Draft(self.state, now_s, clock_s=clock_s)
-        getattr(self, _method_name(type(stimulus).__name__))(draft, stimulus)
+        self._now_s, self._clock_s = now_s, clock_s
+        self._react(draft, stimulus)
         return draft.finish()
+
+    def status(self) -> Status:
+        """The status of the servers and services after the latest step; it changes no later decision."""
+        allowed = _BLIND if self._assessment is None else self._allowed_actions(self._assessment)
+        draft = Draft(self.state, self._now_s, clock_s=self._clock_s)
+        status = self._nodes.status(draft, allowed, self._settings.errors_max)
+        return replace(status, stopped_by=self._forbidding_guards(self._assessment))
 
     def snapshot(self) -> bytes:
         """The durable state as canonical bytes."""
@@ -120,9 +139,45 @@ class Governor:
         }
         return tuple(f"{subject} ({guard})" for subject, guard in sorted(blocked.items()))
 
-    def _started(self, draft: Draft, started: inputs.Started) -> None:
-        self._capabilities = started.capabilities
-        draft.record(EventKind.RUN_STARTED, epoch=started.epoch, **started.facts)
+    def _react(self, draft: Draft, stimulus: inputs.Stimulus) -> None:  # noqa: C901, PLR0912 - a list of cases
+        match stimulus:
+            case inputs.NodesAssessed():
+                self._nodes_assessed(draft, stimulus)
+            case inputs.Assessed():
+                self._assessed(draft, stimulus)
+            case inputs.Replied(key, reply, reason, received_s):
+                governance = self._nodes if key in self.state.intents else self._trials
+                governance.replied(draft, key, reply, reason, received_s)
+            case inputs.Commanded():
+                self._commanded(draft, stimulus)
+            case inputs.Started(epoch, capabilities, facts):
+                self._capabilities = capabilities
+                draft.record(EventKind.RUN_STARTED, epoch=epoch, **facts)
+            case inputs.Restarted():
+                self._restarted(draft, stimulus)
+            case inputs.ConfigReloaded():
+                self._config_reloaded(draft, stimulus)
+            case inputs.PlantLost(reason):
+                self._assessment = None
+                draft.record(EventKind.PLANT_LOST, reason=reason)
+            case inputs.ProbeUndone():
+                self._probe_undone(draft, stimulus)
+            case inputs.WindowClosing():
+                self._closing = True
+            case inputs.WindowEnded():
+                self._window_ended(draft)
+            case inputs.CorrectionsOpened():
+                self._corrections = self._settings.auto_apply
+            case inputs.CorrectionsClosed():
+                self._corrections = False
+                self._trials.roll_back(draft, "Phase IV is over")
+            case inputs.SettingsBrought():
+                self._proposals.settle(draft, stimulus)
+            case inputs.InvariantBroken(invariant, detail):
+                draft.record(EventKind.INVARIANT_BREACHED, invariant=invariant, detail=detail)
+                self._trials.roll_back(draft, "an invariant was breached during the trial")
+            case _:
+                _record_fact(draft, stimulus)
 
     def _nodes_assessed(self, draft: Draft, assessed: inputs.NodesAssessed | inputs.Assessed) -> None:
         """Isolate and restore nodes: the urgent part of a tick, which needs no KPI."""
@@ -142,6 +197,7 @@ class Governor:
         if self._allowed_to_operators(assessment).forbidden_by in (None, Guard.CLOSING):
             self._nodes.end_outages(draft)
         self._nodes.govern(draft, assessment, self._allowed_actions(assessment))
+        self._nodes.statuses.keep(draft)
 
     def _assessed(self, draft: Draft, assessed: inputs.Assessed) -> None:
         """Advance trials, pauses and proposals, after the nodes have been governed."""
@@ -215,7 +271,7 @@ class Governor:
 
     def _allowed_to_operators(self, assessment: Assessment) -> AllowedActions:
         """What an operator may do: doubts about the evidence, and a SAFE_MODE due to these alone, do not apply."""
-        state, guards = self.state, tuple(self._forbidding_guards(assessment))
+        state, guards = self.state, self._forbidding_guards(assessment)
         doubts = {guard for guard in guards if guard in DOUBTS.values()}
         overruled = set(doubts)
         if state.phase is Phase.SAFE_MODE and state.safe_mode_cause in DOUBTS:
@@ -238,23 +294,21 @@ class Governor:
         return Guard.SENSORS if assessment.sensors_doubted else None
 
     def _forbids_actions(self, assessment: Assessment) -> Guard | None:
-        return next(self._forbidding_guards(assessment), None)
+        return next(iter(self._forbidding_guards(assessment)), None)
 
-    def _forbidding_guards(self, assessment: Assessment) -> Iterator[Guard]:
+    def _forbidding_guards(self, assessment: Assessment | None) -> tuple[Guard, ...]:
         """Every guard that forbids the policy to start actions on nodes; the first is reported."""
-        phase = self.state.phase
-        guards = (
-            (self.state.pause is not None, Guard.PAUSED),
-            (phase is Phase.SAFE_MODE or not (phase is Phase.HEALING or self._isolates_in(phase)), Guard.STATE),
-            (self._nodes.storm is not None, Guard.STORM),
-            (assessment.sensors_doubted, Guard.SENSORS),
-            (self._lag_s > EVIDENCE_MAX_S, Guard.STALE),
-            (phase is Phase.HEALING and not self._settings.dry_run, Guard.TRIAL_OPEN),
-            (self._closing, Guard.CLOSING),
-            (not self.can_isolate, Guard.CAPABILITY),
-            (self._settings.dry_run, Guard.DRY_RUN),
+        conditions = Conditions(
+            self.state,
+            assessment,
+            is_governing=self._isolates_in(self.state.phase),
+            in_storm=self._nodes.storm is not None,
+            is_stale=assessment is None or self._lag_s > EVIDENCE_MAX_S,
+            is_closing=self._closing,
+            can_isolate=self.can_isolate,
+            is_dry_run=self._settings.dry_run,
         )
-        return (guard for forbids, guard in guards if forbids)
+        return stopping_guards(conditions)
 
     def _forbids_trials(self, assessment: Assessment) -> Guard | None:
         if Capability.PARAMETERS not in self._capabilities:
@@ -263,18 +317,6 @@ class Governor:
         if self.state.phase is Phase.PHASE_IV:
             on_nodes.add(Guard.CLOSING)
         return next((guard for guard in self._forbidding_guards(assessment) if guard not in on_nodes), None)
-
-    def _replied(self, draft: Draft, replied: inputs.Replied) -> None:
-        governance = self._nodes if replied.key in self.state.intents else self._trials
-        governance.replied(draft, replied.key, replied.reply, replied.reason, replied.received_s)
-
-    def _phase_ended(self, draft: Draft, ended: inputs.PhaseEnded) -> None:
-        result = ended.result
-        checks = {check.name: check.ending for check in result.checks}
-        draft.record(EventKind[f"PHASE_{result.verdict.name}"], phase=result.phase, checks=checks)
-
-    def _probe_intended(self, draft: Draft, probe: inputs.ProbeIntended) -> None:
-        draft.record(EventKind.PROBE_INTENDED, probe=probe.probe, undo=dict(probe.undo), **known(node=probe.node))
 
     def _probe_undone(self, draft: Draft, probe: inputs.ProbeUndone) -> None:
         state, node = self.state, self.state.probes[probe.probe].get("node")
@@ -287,49 +329,11 @@ class Governor:
         else:
             restore(draft, node, f"probe {probe.probe} is over")
 
-    def _probe_ended(self, draft: Draft, probe: inputs.ProbeEnded) -> None:
-        draft.record(EventKind.PROBE_ENDED, probe=probe.probe, result=dict(probe.result))
-
-    def _window_closing(self, _draft: Draft, _closing: inputs.WindowClosing) -> None:
-        self._closing = True
-
-    def _window_ended(self, draft: Draft, _ended: inputs.WindowEnded) -> None:
+    def _window_ended(self, draft: Draft) -> None:
         if self.state.phase is Phase.HEALING:
             self._trials.roll_back(draft, "the governing window is over")
         elif self.state.phase is Phase.GOVERNING:
             draft.record(EventKind.WINDOW_ENDED)
-
-    def _corrections_opened(self, _draft: Draft, _opened: inputs.CorrectionsOpened) -> None:
-        self._corrections = self._settings.auto_apply
-
-    def _corrections_closed(self, draft: Draft, _closed: inputs.CorrectionsClosed) -> None:
-        self._corrections = False
-        self._trials.roll_back(draft, "Phase IV is over")
-
-    def _proposal_written(self, draft: Draft, written: inputs.ProposalWritten) -> None:
-        direction = None if written.parameters is None else written.direction
-        draft.record(
-            EventKind.PROPOSAL_WRITTEN,
-            id=written.proposal,
-            sha256=written.sha256,
-            expires_s=written.expires_s,
-            parameters=written.parameters,
-            settings=written.settings,
-            **known(**{"from": written.previous, "direction": direction}),
-        )
-
-    def _settings_brought(self, draft: Draft, brought: inputs.SettingsBrought) -> None:
-        self._proposals.settle(draft, brought)
-
-    def _invariant_broken(self, draft: Draft, broken: inputs.InvariantBroken) -> None:
-        draft.record(EventKind.INVARIANT_BREACHED, invariant=broken.invariant, detail=broken.detail)
-        self._trials.roll_back(draft, "an invariant was breached during the trial")
-
-    def _ended(self, draft: Draft, ended: inputs.Ended) -> None:
-        outcome = ended.outcome
-        draft.record(
-            EventKind.RUN_ENDED, exit_code=int(outcome.code), name=outcome.code.name, causes=list(outcome.causes)
-        )
 
     def _restarted(self, draft: Draft, restarted: inputs.Restarted) -> None:
         """Resume after a restart or a lost plant: reset counters, read back actions, roll back an open trial."""
@@ -338,35 +342,51 @@ class Governor:
         draft.record(EventKind.RESTARTED, epoch=restarted.epoch, **restarted.facts)
         self._reconcile(draft, restarted.received_s, restarted.cause)
 
-    def _plant_lost(self, draft: Draft, lost: inputs.PlantLost) -> None:
-        self._assessment = None
-        draft.record(EventKind.PLANT_LOST, reason=lost.reason)
-
     def _commanded(self, draft: Draft, commanded: inputs.Commanded) -> None:
-        blind = AllowedActions(armed=False, forbidden_by=Guard.STALE)
-        self._operators.take(
-            draft, commanded, blind if self._assessment is None else self._allowed_to_operators(self._assessment)
-        )
-
-    def _requests_refused(self, draft: Draft, refused: inputs.RequestsRefused) -> None:
-        draft.record(EventKind.REQUESTS_REFUSED, counts=dict(refused.counts))
+        allowed = _BLIND if self._assessment is None else self._allowed_to_operators(self._assessment)
+        self._operators.take(draft, commanded, allowed)
+        if draft.answer is not None and draft.answer.accepted:
+            self._nodes.statuses.outdate()
 
     def _config_reloaded(self, draft: Draft, reloaded: inputs.ConfigReloaded) -> None:
         """Resume with new settings, as after a restart, because `configure` has reset the counters."""
         draft.record(EventKind.CONFIG_RELOADED, sha256=reloaded.sha256, changed=list(reloaded.changed), by=reloaded.by)
         self._reconcile(draft, reloaded.received_s, RELOAD)
 
-    def _stopped(self, draft: Draft, stopped: inputs.Stopped) -> None:
-        draft.record(EventKind.STOPPED, exit_code=stopped.exit_code, reason=stopped.reason)
-
-    def _snapshot_due(self, draft: Draft, _due: inputs.SnapshotDue) -> None:
-        draft.record(EventKind.SNAPSHOT, state=self.state.as_plain(), version=STATE_VERSION)
-
     def _reconcile(self, draft: Draft, received_s: float, cause: str) -> None:
         self._nodes.reconcile(draft, received_s, cause)
         self._trials.reconcile(draft, received_s, cause)
 
 
-@cache
-def _method_name(stimulus: str) -> str:
-    return re.sub("(?=[A-Z])", "_", stimulus).lower()
+def _record_fact(draft: Draft, stimulus: inputs.Stimulus) -> None:
+    """Journal a stimulus that needs no decision."""
+    match stimulus:
+        case inputs.PhaseEnded(result):
+            checks = {check.name: check.ending for check in result.checks}
+            draft.record(EventKind[f"PHASE_{result.verdict.name}"], phase=result.phase, checks=checks)
+        case inputs.ProbeIntended(probe, undo, node):
+            draft.record(EventKind.PROBE_INTENDED, probe=probe, undo=dict(undo), **known(node=node))
+        case inputs.ProbeEnded(probe, figures):
+            draft.record(EventKind.PROBE_ENDED, probe=probe, result=dict(figures))
+        case inputs.ProposalWritten() as written:
+            direction = None if written.parameters is None else written.direction
+            draft.record(
+                EventKind.PROPOSAL_WRITTEN,
+                id=written.proposal,
+                sha256=written.sha256,
+                expires_s=written.expires_s,
+                parameters=written.parameters,
+                settings=written.settings,
+                **known(**{"from": written.previous, "direction": direction}),
+            )
+        case inputs.RequestsRefused(counts):
+            draft.record(EventKind.REQUESTS_REFUSED, counts=dict(counts))
+        case inputs.SnapshotDue():
+            draft.record(EventKind.SNAPSHOT, state=draft.state.as_plain(), version=STATE_VERSION)
+        case inputs.Ended(outcome):
+            code = outcome.code
+            draft.record(EventKind.RUN_ENDED, exit_code=int(code), name=code.name, causes=list(outcome.causes))
+        case inputs.Stopped(exit_code, reason):
+            draft.record(EventKind.STOPPED, exit_code=exit_code, reason=reason)
+        case _:
+            raise TypeError(f"expected a stimulus that the governor knows, got {stimulus!r}")

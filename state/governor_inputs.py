@@ -433,6 +433,7 @@ class Answer:
         guard: the guard that refused it, if one did.
         repeated: True if the same idempotency key had been answered before.
         overruled: the guards that would have forbidden it to the policy.
+        refusal: that of the guard, with its figures, if it refused an isolation; None for a repeated answer.
     """
 
     accepted: bool
@@ -440,6 +441,7 @@ class Answer:
     guard: str | None = None
     repeated: bool = False
     overruled: tuple[str, ...] = ()
+    refusal: Refusal | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -466,6 +468,7 @@ class Draft:
         now_s: plant time.
         events, actions, refusals, answer: of the decision.
         clock_s: Unix time, by which the time limits of operators' commands end; None in virtual time.
+        noted: further refusals that hold now; they are only shown in the status, and not counted.
     """
 
     state: DurableState
@@ -475,6 +478,7 @@ class Draft:
     refusals: list[Refusal] = field(default_factory=list)
     answer: Answer | None = None
     clock_s: float | None = None
+    noted: list[Refusal] = field(default_factory=list)
 
     def on_clock(self, **in_s: float) -> dict[str, float]:
         """Convert seconds from now into Unix times: the key "until_clock_s" for `until`, and so on."""
@@ -501,6 +505,10 @@ class Draft:
     def refuse(self, refusal: Refusal) -> None:
         """Add a refusal: an action that is not taken, with the reason."""
         self.refusals.append(refusal)
+
+    def note(self, refusal: Refusal) -> None:
+        """Add a refusal that is only shown in the status."""
+        self.noted.append(refusal)
 
     def finish(self) -> Decision:
         """Return the finished decision."""

@@ -19,17 +19,17 @@ from metrics.observation import Parameters, ServiceId
 from metrics.shell_text import iace_command
 from metrics.time_text import duration
 from state import action as cmd
-from state.action import SAFETY_GUARDS, Guard, Refusal
+from state.action import Refusal
 from state.governor_inputs import Answer, Assessed, Commanded, Draft, SettingsBrought
 from state.journal import records
 from state.journal.records import POLICY, DurableState, NodeStatus, ProposalRecord, ProposalStatus
 from state.journal.replay import SELF_ENDING
 from state.machine.event import PAUSABLE, EventKind, Phase
 from state.nodes import zones
-from state.nodes.isolation import AllowedActions
+from state.nodes.candidate import IsolationOrder
+from state.nodes.guards import SAFETY_GUARDS, AllowedActions, Guard
+from state.nodes.intents import restore
 from state.nodes.node_governance import NodeGovernance
-from state.nodes.readmission import restore
-from state.nodes.service_governance import IsolationOrder
 from state.trials import TrialGovernance
 from state.tuner import Change
 
@@ -159,9 +159,9 @@ _MEASURED = SAFETY_GUARDS | {Guard.RATE, Guard.MINUTE_RATE}
 class _RefusedError(Exception):
     """A command is refused, by a guard if one is given."""
 
-    def __init__(self, text: str, guard: str | None = None) -> None:
+    def __init__(self, text: str, guard: str | None = None, refusal: Refusal | None = None) -> None:
         super().__init__(text)
-        self.guard = guard
+        self.guard, self.refusal = guard, refusal
 
 
 def _check(holds: object, text: str, guard: str | None = None) -> None:
@@ -208,7 +208,7 @@ class OperatorCommands:
             _check(commanded.failed is None, str(commanded.failed))  # a repeated key gets this answer from now on
             answer = self._handlers[type(commanded.command)](draft, commanded.command, commanded, allowed)
         except _RefusedError as refused:
-            answer = Answer(accepted=False, text=str(refused), guard=refused.guard)
+            answer = Answer(accepted=False, text=str(refused), guard=refused.guard, refusal=refused.refusal)
         draft.record(
             EventKind.COMMANDED if answer.accepted else EventKind.COMMAND_REFUSED,
             asked=command,
@@ -365,7 +365,10 @@ class OperatorCommands:
         order = IsolationOrder(approver=commanded.actor)
         _check_guards(self._nodes.isolate_for_operator(draft, node, allowed, order), draft.state)
         if (share := draft.state.nodes[node].weight_share) is not None:
-            return _accepted(f"{node} will get {100 * share:.0f} % of its requests until it has recovered")
+            then = (
+                "at first, and fewer if the others cope" if self._nodes.is_in_steps(node) else "until it has recovered"
+            )
+            return _accepted(f"{node} will get {100 * share:.0f} % of its requests {then}")
         return _accepted(f"{node} will be isolated; to see when it returns: {iace_command('explain', node)}")
 
     def _restore(self, draft: Draft, command: cmd.Restore, commanded: Commanded, allowed: AllowedActions) -> Answer:
@@ -477,7 +480,7 @@ def _check_guards(refusal: Refusal | None, state: DurableState) -> None:
     if refusal is not None:
         figures = f": {refusal.observed:.3g}, limit {refusal.limit:.3g}" if refusal.guard in _MEASURED else ""
         figures += f" of {refusal.servers} nodes" if refusal.servers else ""
-        raise _RefusedError(_forbidden(state, refusal.guard, refusal.subject) + figures, refusal.guard)
+        raise _RefusedError(_forbidden(state, refusal.guard, refusal.subject) + figures, refusal.guard, refusal)
 
 
 def _longer_pause(

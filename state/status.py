@@ -83,7 +83,7 @@ class ServiceStatus:
     Attributes:
         service: its name.
         state: its most specific problem.
-        since_s: when the first of its bad groups began to look bad; None without one.
+        since_s: when the governor first reported that state; None while it is healthy.
         refusal: what forbids every isolation in it now, such as a pause or its mode; None if nothing does.
         outage, release: the servers that fail together, if most do, or the newest; else None.
         bad_groups: its groups that are confirmed to be bad as a whole, each with the refusal to isolate it, if any.

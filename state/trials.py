@@ -20,11 +20,12 @@ from metrics.assessment import Assessment
 from metrics.haru.tuning import regretted
 from metrics.observation import Parameters
 from state import tuner
-from state.action import RESTART, ApplyParameters, Guard, Refusal, Reply
+from state.action import RESTART, ApplyParameters, Refusal, Reply
 from state.governor_inputs import Assessed, Draft, known
 from state.journal.records import ALPHA, IMPROVEMENT, MODELLED, OPTIONAL_TRIALS, RollbackFault, Trial
 from state.machine.event import EventKind, Phase
-from state.nodes.node_governance import REPLY_EVENTS, Replies
+from state.nodes.guards import Guard
+from state.nodes.verification import REPLY_EVENTS, Replies
 
 # Judges a trial: better, worse, or no effect above the noise.
 #

@@ -21,10 +21,11 @@ from metrics.haru import plant_model, tuning
 from metrics.haru.plant_model import Environment
 from metrics.kpi import KpiStatus
 from metrics.observation import PARAMETER_BOUNDS, Parameters
-from state.action import Guard, Refusal
+from state.action import Refusal
 from state.governor_inputs import Assessed
 from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT, DurableState, NodeStatus
 from state.nodes.bad_nodes import DRIFT_SPREAD
+from state.nodes.guards import Guard
 
 COHERENCE_MIN = 0.90  # the constraints of J, fixed weights: docs/model.md section 2
 GAS_MIN = 0.95

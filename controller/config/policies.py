@@ -7,6 +7,7 @@ from functools import cache
 from controller.config.service_texts import annotated
 from controller.config.settings import Config
 from metrics.assessment import Assessor
+from metrics.kpi import critical_errors
 from metrics.observation import ServiceId
 from metrics.store.rollups import Retention
 from state.governor import GovernorSettings
@@ -48,6 +49,7 @@ def governor_settings(
         dry_run=dry_run,
         daemon=daemon,
         own_isolation=own_isolation if is_fleet else None,
+        errors_max=critical_errors(config.catalogue()),
     )
 
 

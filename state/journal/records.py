@@ -139,7 +139,7 @@ class IneffectiveIsolation:
         since_s, until_s: plant times.
         before, after: the whole fleet's share of bad requests by the first signal, when the isolation began and the
             latest before it ended.
-        well_below: limit below which the cause counts as removed.
+        well_below: the share below which the cause counts as gone; journals have it under this name.
         back_s: when the node returned; None before that, and for a node that was never isolated.
         moved_from: the node from which the errors moved to this one when it was drained; None if they were shared.
     """

@@ -5,12 +5,12 @@ action that was never intended, a transition that is not in the table) means tha
 and raises an error. Texts composed here are part of the state: changing one needs a new `STATE_VERSION`.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
 from metrics.errors import BadDataError
 from metrics.haru.tuning import trust_after
-from state.action import ExemptionKind, Guard, Reply
+from state.action import ExemptionKind, Reply
 from state.journal import records
 from state.journal.records import POLICY, DurableState, IntentKind, NodeRecord, NodeStatus, ProposalStatus, Trial
 from state.machine.event import TRIGGERS, Event, EventKind as E, Facts, Phase
@@ -18,10 +18,8 @@ from state.machine.event import TRIGGERS, Event, EventKind as E, Facts, Phase
 Effect = Callable[[DurableState, Event], object]
 Record = TypeVar("Record")
 
-DOUBTS: Mapping[E | None, Guard] = {
-    E.STORM_DETECTED: Guard.STORM,
-    E.SENSORS_DOUBTED: Guard.SENSORS,
-}  # causes of SAFE_MODE that only doubt the evidence, with their guards
+# The causes of SAFE_MODE that only doubt the evidence.
+DOUBTS: frozenset[E | None] = frozenset({E.STORM_DETECTED, E.SENSORS_DOUBTED})
 SELF_ENDING: frozenset[E | None] = frozenset({None, *DOUBTS})
 RETRIED: frozenset[E | None] = frozenset({E.PHASE_FAILED, E.PHASE_UNDECIDED})
 _EFFECTS: dict[E, Effect] = {

@@ -1,294 +1,40 @@
-"""Judges which isolations have helped, by the fleet's share of bad requests before and after them.
+"""Reverts isolations that did not help, and keeps such nodes in service afterwards.
 
-If a node is the cause, the share falls to what it was without that node's requests. If the cause is shared, such as a
-slow database, other nodes take over the bad requests, and the share does not change. An isolation has helped if the
-share improved by at least half of the expected amount. It has not helped if all isolations together improved it by less
-than half. Isolations overlap, so both the single and the common improvement are checked.
+`benefit_verdict.py` compares the service's share of bad requests before and after an isolation. It covers a window of
+time, so it is compared only after the same nodes have served for a whole window.
 
-Bad requests also continue if other nodes are bad at the same time. So an isolation counts as ineffective only if the
-healthy nodes have become worse: see `healthy_share`.
+A node whose isolation did not help returns without waiting for its back-off. The others follow one at a time, because
+the first return shows whether the verdict was right: if the share grows by the node's part, the node was the cause
+after all. Otherwise these nodes, and those of their group with the same problem, are not isolated for it again until
+the cause has been gone for long enough, or the longest back-off is over.
 
-There is no verdict if chance explains the change, or if the isolated nodes contributed so little that normal variation
-of the others hides it. A fault that ends on its own at the same time looks like an effective isolation, and a new fault
-elsewhere like an ineffective one. The return of the node corrects that: if it is the cause, the share rises again.
+Only fleets count the requests of all nodes together; for other plants this module does nothing.
+
+If the balancer sends all requests of a client to the same server, one broken client makes this server look bad. After
+the drain its requests make another server look bad: a healthy one, immediately, and with as many bad requests a
+second as before. Its good requests do not become fewer, as they would if it were faulty itself.
+
+Two servers may fail in the same way within seconds. So the first one returns, and if both are bad then, both are
+isolated. If the first one is healthy on its return and the other one still bad, the other one is isolated once: the
+errors move again if they are a client's.
 """
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 import numpy as np
 
 from metrics.gravity.node_comparison import FleetFigure
-from metrics.observation import Floats, NodeId, ServiceId
-from state.action import Guard, Refusal
+from metrics.observation import NodeId, ServiceId
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, IneffectiveIsolation, IntentKind, NodeRecord, NodeStatus
 from state.machine.event import EventKind
-from state.nodes.bad_nodes import BadNodeDetector, Bools
+from state.nodes.benefit_verdict import ENOUGH, ExpectedEffect, Share, Verdict, by_node, healthy_share, is_cause, judge
+from state.nodes.evidence import LAG_TICKS, Evidence
 from state.nodes.isolation import IsolationPolicy
-from state.nodes.workload import Workload
-
-ENOUGH = 0.5  # part of the expected improvement that counts as help
-PART_MIN = 1 / 3  # part of the share that the isolated nodes must have had; the others vary by less within minutes
-NATS_MIN = 10.0  # evidence against chance: e⁻¹⁰ is 1 in 22,000
-LIKELY_NATS_MIN = 3.0  # the same for evidence against a node, since a bad node in service does harm: 1 in 20
-
-
-class ExpectedEffect(NamedTuple):
-    """The expected effect of isolating a node.
-
-    Attributes:
-        node: its name.
-        before: the fleet's share of bad requests while it serves.
-        without: the same without its requests, which is the share expected after its isolation.
-    """
-
-    node: str
-    before: float
-    without: float
-
-    @property
-    def expected(self) -> float:
-        """The improvement if the node itself is the cause."""
-        return max(0.0, self.before - self.without)
-
-
-class Verdict(NamedTuple):
-    """Whether an isolation has helped.
-
-    Attributes:
-        node: the isolated node.
-        helped: whether the share has improved as expected.
-        well_below: the share below which a shared cause counts as removed.
-    """
-
-    node: str
-    helped: bool
-    well_below: float
-
-
-class Share(NamedTuple):
-    """A share of bad requests.
-
-    Attributes:
-        share: of the requests; NaN without any.
-        requests: number of requests.
-        by_node: number of requests of each node, for those at healthy nodes.
-    """
-
-    share: float
-    requests: float
-    by_node: Mapping[NodeId, float]
-
-
-def judge(
-    effects: Sequence[ExpectedEffect], total: Share, healthy: Share | None = None, before: float | None = None
-) -> list[Verdict]:
-    """Judge the isolations that can be judged.
-
-    Args:
-        effects: all that are not judged yet, the earliest first.
-        total: the fleet's share of bad requests since then.
-        healthy: the same at healthy nodes; None if all are healthy.
-        before: the share at healthy nodes before the first isolation; None if unknown.
-    """
-    first = effects[0].before if effects else 0.0
-    if not (first > 0 and total.requests > 0 and math.isfinite(total.share)):
-        return []
-    expected = min(first, sum(effect.expected for effect in effects))
-    share, requests, _ = healthy or total
-    if_effective = max(0.0, first - expected) if before is None else before
-    ineffective = (
-        expected >= PART_MIN * first
-        and share - if_effective > ENOUGH * expected
-        and beyond_chance(share, requests, expected=if_effective)
-    )
-    verdicts = []
-    for effect in effects:
-        helped = effect.before - total.share >= ENOUGH * effect.expected > 0
-        significant = ineffective
-        if helped:
-            significant = beyond_chance(*total[:2], expected=effect.before, nats_min=LIKELY_NATS_MIN)
-        if significant:
-            verdicts.append(Verdict(effect.node, helped, total.share * (1 - ENOUGH * expected / first)))
-    return verdicts
-
-
-def is_cause(share_out: float, returned: ExpectedEffect, requests: float) -> bool:
-    """Whether the share of bad requests after a node's return shows that it is the cause.
-
-    Args:
-        share_out: the fleet's share of bad requests while the node was isolated.
-        returned: the shares since its return, with and without its requests.
-        requests: number of requests since its return.
-    """
-    brought = returned.before - share_out
-    if not brought >= ENOUGH * returned.expected > 0:
-        return False
-    return beyond_chance(returned.before, requests, expected=share_out, nats_min=LIKELY_NATS_MIN)
-
-
-def beyond_chance(share: float, requests: float, *, expected: float, nats_min: float = NATS_MIN) -> bool:
-    """Whether this share of bad requests is improbable if `expected` is the true one (Chernoff's bound)."""
-    likely = (expected * requests + 1) / (requests + 2)  # a share of 0 in a sample does not prove that it is 0
-    nats = sum(p * math.log(p / q) for p, q in ((share, likely), (1 - share, 1 - likely)) if p > 0)
-    return requests * nats >= nats_min
-
-
-# Tracks since when the same nodes have served in each service, and which nodes were added recently.
-#
-# Error rates of two periods are comparable only if the same nodes served in both. Changes in one service do not affect
-# the others.
-
-
-class ServingChanges:
-    """The latest change of each service, in plant time and by the controller's monotonic time of receipt."""
-
-    def __init__(self) -> None:
-        self._view: NodeView | None = None
-        self._now = (0.0, 0.0)
-        self._serving: dict[ServiceId, set[NodeId]] = {}
-        self._changed: dict[ServiceId, tuple[float, float]] = {}
-        self._came_s: dict[ServiceId, dict[NodeId, float]] = {}  # when each node began to serve, if that was observed
-
-    def update(self, view: NodeView, now_s: float) -> None:
-        """Compare the nodes that serve at plant time `now_s` with those at the last call."""
-        if now_s < self._now[0]:  # the plant's time was reset
-            self._changed = {name: min(change, (now_s, view.received_s)) for name, change in self._changed.items()}
-        self._now, previous, self._view = (now_s, view.received_s), self._view, view
-        if (
-            previous is not None
-            and previous.topology.same_as(view.topology)
-            and np.array_equal(previous.active, view.active)
-            and previous.reading.signals.reduced == view.reading.signals.reduced
-        ):
-            return
-        before, self._serving = self._serving, {service: set() for service in view.topology.services}
-        for index in np.flatnonzero(view.active & ~view.reduced).tolist():
-            service = view.topology.services[view.topology.service_of[index]]
-            self._serving[service].add(view.topology.nodes[index])
-        for service, serving in self._serving.items():
-            served = before.get(service)
-            if serving != served:
-                self._changed[service] = self._now
-                came_s = {node: at_s for node, at_s in self._came_s.get(service, {}).items() if node in serving}
-                self._came_s[service] = came_s | dict.fromkeys(serving - served if served else (), now_s)
-
-    def quiet_s(self, service: ServiceId) -> float:
-        """For how long the same nodes have served."""
-        changed = self._changed.get(service, self._now)
-        # The ticks of a backlog span many plant seconds but arrive together, and show the present set of active nodes.
-        return min(self._now[0] - changed[0], self._now[1] - changed[1])
-
-    def latest_arrival_s(self, service: ServiceId) -> float:
-        """Plant time at which the latest node began to serve; -inf if that was never observed."""
-        return max(self._came_s.get(service, {}).values(), default=-math.inf)
-
-
-def _by_node(view: NodeView, values: Floats) -> dict[NodeId, float]:
-    """The values other than 0, by the names of the nodes."""
-    return {view.topology.nodes[index]: float(values[index]) for index in np.flatnonzero(values)}
-
-
-@dataclass(slots=True)
-class Evidence:
-    """What is counted for the nodes of all services together; volatile.
-
-    Attributes:
-        detector: which nodes look bad, and for how long.
-        changes: since when the same nodes serve.
-        workload: how much work the nodes of a fleet have.
-        renewals_due: isolated nodes whose remaining time is unknown.
-        unhealthy_kpis: how many KPIs were persistently outside their limits in the latest tick whose KPIs are known.
-        tick_s: length of a tick in plant time.
-    """
-
-    detector: BadNodeDetector
-    changes: ServingChanges = field(default_factory=ServingChanges)
-    workload: Workload = field(default_factory=Workload)
-    renewals_due: set[NodeId] = field(default_factory=set)
-    unhealthy_kpis: int = 0
-    tick_s: float = 1.0
-
-    def in_bad_cluster(self, view: NodeView) -> Bools:
-        """bool[N], the nodes of clusters that are confirmed to be bad as a whole."""
-        return np.isin(view.topology.cluster_of, self.detector.confirmed_clusters())
-
-
-# Measures the share of bad requests at healthy nodes, which shows whether an isolation helped.
-#
-# If several nodes are bad, some of them stay in service, because the budgets are used up or because they failed later.
-# Their bad requests would hide the effect of an isolation, so they do not count. The exception is a node that has taken
-# over bad requests from the isolated nodes: its share of all requests has grown.
-#
-# Nodes without evidence are left out, except the only node of a group that is still in service: it has no peers, and an
-# isolation among two servers could never be judged otherwise.
-
-
-GROWTH_MIN = 1.2  # growth of a node's requests, relative to healthy nodes, that shows that it has taken over requests
-DEVIATIONS_MIN = 4.0  # the same in standard deviations, so that a few requests prove nothing
-
-
-def healthy_share(part: ServicePart, signal: str, clean_below: float, before: Share | None = None) -> Share:
-    """The share of bad requests of a service at nodes that are healthy by one signal.
-
-    Args:
-        part: the service in this tick.
-        signal: its name.
-        clean_below: value up to which a node counts as healthy.
-        before: the same at an earlier time, to detect nodes that have taken over requests since; None if unknown.
-    """
-    reading, nodes = part.view.reading, part.view.topology.nodes
-    bad, requests = reading.requests(signal)
-    if part.members is not None:
-        bad, requests = bad * part.members, requests * part.members
-    component, cluster_of = reading.components[:, reading.names.index(signal)], part.view.topology.cluster_of
-    in_service = np.bincount(cluster_of, part.view.active & ~part.view.reduced)[cluster_of]
-    has_data = np.isfinite(component) | (part.view.active & (in_service == 1))
-    unhealthy = ~has_data | (component > clean_below)
-    if before is not None:
-        earlier = np.array([before.by_node.get(node, 0.0) for node in nodes])
-        comparable = ~unhealthy & (earlier > 0.0)
-        growth = requests[comparable].sum() / max(earlier[comparable].sum(), 1.0)
-        expected_requests = growth * earlier
-        deviation = np.sqrt(requests + growth * expected_requests)
-        unhealthy &= (
-            ~has_data
-            | (requests < GROWTH_MIN * expected_requests)
-            | (requests - expected_requests < DEVIATIONS_MIN * deviation)
-            | (expected_requests == 0.0)
-        )
-    unhealthy |= part.view.reduced
-    total = float(requests[~unhealthy].sum())
-    share = float(bad[~unhealthy].sum()) / total if total else math.nan
-    return Share(share, total, _by_node(part.view, requests))
-
-
-# Reverts isolations that did not help, and keeps such nodes in service afterwards.
-#
-# `judge` compares the service's share of bad requests before and after an isolation. The share covers a window of
-# time, so it is compared only after the same nodes have served for a whole window.
-#
-# A node whose isolation did not help returns without waiting for its back-off. The others follow one at a time, because
-# the first return shows whether the verdict was right: if the share grows by the node's part, the node was the cause
-# after all. Otherwise these nodes, and those of their group with the same problem, are not isolated for it again until
-# the cause has been gone for long enough, or the longest back-off is over.
-#
-# Only fleets count the requests of all nodes together; for other plants this module does nothing.
-#
-# If the balancer sends all requests of a client to the same server, one broken client makes this server look bad. After
-# the drain its requests make another server look bad: a healthy one, immediately, and with as many bad requests a
-# second as before. Its good requests do not become fewer, as they would if it were faulty itself.
-#
-# Two servers may fail in the same way within seconds. So the first one returns, and if both are bad then, both are
-# isolated. If the first one is healthy on its return and the other one still bad, the other one is isolated once: the
-# errors move again if they are a client's.
-
 
 NOT_EFFECTIVE = "isolating it did not help"
-LAG_TICKS = 3  # by which the evidence may lag behind the balancer's state
 LOOKS = 3  # number of windows after a return in which it still shows whether the node is the cause
 MOVED_RATIO = (0.5, 2.0)  # bad requests a second after they have moved, relative to those before
 PRESENT_SHARE = 0.7  # of the time since the drain, in which errors that have moved were at their new node
@@ -311,10 +57,17 @@ class _Before(NamedTuple):
     requests: Mapping[NodeId, float]
 
 
+def bad_signals(view: NodeView, index: int, critical: float) -> list[str]:
+    """The signals by which a node is far worse than its peers, the worst first, and gauges last."""
+    parts = view.reading.parts(index)
+    figures = [figure for figure in view.reading.figures(index) if parts.get(figure.signal, 0.0) > critical]
+    return [figure.signal for figure in sorted(figures, key=lambda item: (not item.share, -parts[item.signal]))]
+
+
 def _ineffective(node: str, record: NodeRecord) -> Verdict:
     """The verdict that the isolation of this node did not help."""
     before, without = record.share_before or 0.0, record.share_without or 0.0
-    return Verdict(node, helped=False, well_below=without + ENOUGH * (before - without))
+    return Verdict(node, helped=False, cause_gone_below=without + ENOUGH * (before - without))
 
 
 def _total_share(part: ServicePart, signal: str, total: FleetFigure) -> Share:
@@ -380,17 +133,9 @@ class BenefitWatch:
         if worst is None or not np.isfinite([worst.everyone, worst.without]).all():
             return {}
         healthy = healthy_share(part, worst.signal, self.policy.readmit_gravity)
-        bad, requests = (_by_node(view, rates) for rates in view.reading.latest_rates(worst.signal))
+        bad, requests = (by_node(view, rates) for rates in view.reading.latest_rates(worst.signal))
         self._before[view.topology.nodes[index]] = _Before(worst.signal, healthy, bad, requests)
         return {"signals": signals, "share_before": worst.everyone, "share_without": worst.without}
-
-    def forbid(self, draft: Draft, view: NodeView, index: int) -> Refusal | None:
-        """Refuse to isolate a node for a problem that isolating it did not solve; None for any other problem."""
-        node = view.topology.nodes[index]
-        left = draft.state.left_in.get(node)
-        if left is None or not set(self._signals(view, index)) <= set(left.signals):
-            return None
-        return Refusal("isolate", Guard.NO_HELP, node, left.after, left.before, draft.now_s)
 
     def was_ineffective(self, draft: Draft, node: str, record: NodeRecord) -> str | None:
         """Why an isolated node may return before its back-off is over; None if it may not."""
@@ -429,10 +174,7 @@ class BenefitWatch:
         return {} if total is None else {"share": total.share}
 
     def _signals(self, view: NodeView, index: int) -> list[str]:
-        """The signals by which a node is far worse than its peers, the worst first, and gauges last."""
-        parts, critical = view.reading.parts(index), self.policy.gravity_critical
-        figures = [figure for figure in view.reading.figures(index) if parts.get(figure.signal, 0.0) > critical]
-        return [figure.signal for figure in sorted(figures, key=lambda item: (not item.share, -parts[item.signal]))]
+        return bad_signals(view, index, self.policy.gravity_critical)
 
     def _notice_moved_errors(
         self, draft: Draft, part: ServicePart, index: int, totals: Mapping[str, FleetFigure]
@@ -510,7 +252,7 @@ class BenefitWatch:
             peers = [peer for peer in np.flatnonzero(alike).tolist() if self._signals(view, peer)[:1] == [signal]]
             details |= {"others": [view.topology.nodes[peer] for peer in peers], **moved}
             for_s = self.policy.forgive_s if record.is_reduced else self.policy.backoff_max_s  # less is at stake
-            details |= {"until_s": draft.now_s + for_s, "well_below": verdict.well_below}
+            details |= {"until_s": draft.now_s + for_s, "well_below": verdict.cause_gone_below}
         draft.record(
             EventKind.ISOLATION_JUDGED,
             node=verdict.node,

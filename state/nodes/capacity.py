@@ -27,9 +27,9 @@ from metrics.kpi import ERROR_RATIO
 from metrics.observation import Floats, NodeId
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, NodeRecord, NodeStatus
-from state.nodes.benefit import Evidence
+from state.nodes.evidence import Evidence
 from state.nodes.isolation import ROUNDING, IsolationPolicy
-from state.nodes.reduction import fault_of, forbid_return
+from state.nodes.reduction import fault_of, recovery
 from state.nodes.workload import HANGING, MAY_QUEUE, PATIENCE_S, Work, busy_period_s, hanging, noticed_share
 
 IDLE_MAX = 0.8  # open requests up to which even a node with a single worker keeps up
@@ -254,8 +254,8 @@ class CapacityWatch:
         if not isolation.periods or isolation.debt > 0.0 or isolation.fault is None:
             return None
         if isolation.fault.is_errors:  # they may be rare, and need the longest window
-            still_bad = forbid_return(draft, view, node, view.among([node]), view.group_of(index), fault_of(record))
-            return None if still_bad is None else isolation.target
+            has_recovered = recovery(view, view.among([node]), view.group_of(index), fault_of(record)).is_proven
+            return None if has_recovered else isolation.target
         own, peers = (Work(*means) for means in np.mean(isolation.periods, axis=0).tolist())
         (first, _), (latest, _) = isolation.periods[0], isolation.periods[-1]
         is_catching_up = latest.open < first.open / WORSE - 1.0

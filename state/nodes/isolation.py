@@ -1,7 +1,7 @@
-"""Decides whether a node may be isolated, and names the guard that forbids it.
+"""Defines the policy for isolations, and counts the figures that its limits apply to.
 
-Every guard checks the state *after* the isolation, and the first refusal reports the observed value and its limit.
-Unknown, stale or missing evidence is filtered out before: see `bad_nodes.py`.
+The guards in `guards.py` check the state *after* an isolation. Unknown, stale or missing evidence is filtered out
+before: see `bad_nodes.py`.
 
 Budgets limit the controller's own isolations, including those in flight or unknown, as a share of the nodes that could
 serve now. Nodes that others have drained, nodes that fail their health check, and free slots of the balancer neither
@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import hashlib
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
@@ -29,7 +29,6 @@ from numpy.typing import NDArray
 from metrics.gravity.node_comparison import FieldReading
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Floats, ServiceId, Topology
-from state.action import Guard, Refusal
 from state.governor_inputs import ServicePart
 from state.journal.records import DurableState
 
@@ -39,6 +38,7 @@ KNOWN_MIN = 0.5  # share of the serving nodes that must report their load
 TICK_MAX_S = 15.0  # longest tick for which rules count ticks; with longer ticks fewer are enough
 USUAL_WINDOW_S = 60.0  # the longest window of a balancer's counters, and of scrapes up to 5 s apart
 WINDOW_TICKS = 12  # in the longest window of less frequent scrapes
+RENEW_BEFORE_S = 120.0  # a trial forbids renewals for some 70 s, and no isolation may expire meanwhile
 TICKS_MIN = 3  # fewest ticks that such a rule needs, however long they are
 
 
@@ -139,6 +139,10 @@ class IsolationPolicy:
         random_share = int.from_bytes(hashlib.sha256(f"{node}/{offences}".encode()).digest()[:8], "big") / 2**64
         return min(self.backoff_max_s, base_s * max(1, offences) * (1 + self.backoff_jitter * random_share))
 
+    def time_limit_s(self, backoff_s: float) -> float:
+        """The time limit of an isolation, which always outlasts its back-off."""
+        return max(self.ttl_s, backoff_s + RENEW_BEFORE_S)
+
     def tokens(self, tokens: float | None, since_s: float, nodes: int) -> float:
         """Tokens in the bucket now; `tokens` is None before the first isolation, when it is full."""
         per_second, burst = self.rate(nodes)
@@ -155,24 +159,23 @@ def lasting_ticks(ticks: int, tick_s: float) -> int:
 
 
 @dataclass(frozen=True, slots=True)
-class AllowedActions:
-    """The actions that the controller's state allows in this tick.
+class Removal:
+    """A group and its service after some nodes are drained.
 
     Attributes:
-        armed: bad nodes are confirmed and journaled.
-        forbidden_by: the guard that forbids every new action on nodes, or None.
-        static: isolated nodes stay isolated; their time limits are renewed regardless of the evidence.
-        suspected_by: the guard that distrusts all evidence of this tick, or None.
-        renewals_forbidden_by: the guard that forbids every action, even renewals, or None.
-        overruled: guards that forbid the action to the policy, but not to the operator who requests it.
+        policy: that of the service.
+        group_size, service_size: the nodes that could serve now.
+        group_out, service_out: how many of these would be drained.
+        assessed, tokens: as in `BudgetState`, before the drain.
     """
 
-    armed: bool
-    forbidden_by: Guard | None = None
-    static: bool = False
-    suspected_by: Guard | None = None
-    renewals_forbidden_by: Guard | None = None
-    overruled: tuple[Guard, ...] = ()
+    policy: IsolationPolicy
+    group_size: int
+    group_out: int
+    service_size: int
+    service_out: int
+    assessed: int
+    tokens: float
 
 
 @dataclass(slots=True, eq=False)
@@ -206,6 +209,11 @@ class BudgetState:
         able = nodes if self.not_serving is None else nodes & ~self.not_serving
         return int(np.count_nonzero(able)), int(np.count_nonzero(nodes & self.out))
 
+    def removal(self, policy: IsolationPolicy, cluster: int, *, count: int) -> Removal:
+        """The figures after so many further nodes of a cluster are drained."""
+        (total, out), (size, cluster_out) = self.count(), self.count(cluster)
+        return Removal(policy, size, cluster_out + count, total, out + count, self.assessed, self.tokens)
+
     def exchanged(self, *, returning: Sequence[int] = (), leaving: Sequence[int] = ()) -> BudgetState:
         """The same figures after some nodes have returned, and others were isolated."""
         out = self.out.copy()
@@ -233,19 +241,6 @@ def budget_state(
     return budget
 
 
-def forbid_isolation(policy: IsolationPolicy, budget: BudgetState, node: int) -> Refusal | None:
-    """The first guard that forbids isolating the node at index `node`, or None."""
-    cluster = int(budget.topology.cluster_of[node])
-    subject = budget.topology.nodes[node]
-    return next(_refusals(policy, budget, cluster, subject, count=1), None)
-
-
-def forbid_cluster(policy: IsolationPolicy, budget: BudgetState, cluster: int) -> Refusal | None:
-    """The first guard that forbids isolating all remaining nodes of a cluster, or None."""
-    size, out = budget.count(cluster)
-    return next(_refusals(policy, budget, cluster, budget.topology.clusters[cluster], count=size - out), None)
-
-
 def harm(reading: FieldReading, node: int) -> float | None:
     """How much the requests of the node at this index suffer now, 0 to 1; None if requests are not counted.
 
@@ -260,57 +255,22 @@ def harm(reading: FieldReading, node: int) -> float | None:
     return max(harms, default=None)
 
 
-def forbid_overload(
-    limit: float, load: Floats | None, serving: NDArray[np.bool_], budget: BudgetState, node: int
-) -> Refusal | None:
-    """Refuse to isolate the node at index `node` if that would overload the others, or if their load is unknown.
+def remaining_load(load: Floats, serving: NDArray[np.bool_], budget: BudgetState, node: int) -> float | None:
+    """The average utilisation of the other nodes after a drain; None if too few nodes report theirs.
 
     Args:
-        limit: highest average utilisation of the remaining nodes.
-        load: float64[N], utilisation of each node as a share of its capacity, NaN where unknown; None if load is not
-            measured, which forbids nothing.
+        load: float64[N], utilisation of each node as a share of its capacity, NaN where unknown.
         serving: bool[N], nodes that serve now.
         budget: the isolated nodes, including those of this tick.
-        node: index of the node to be isolated.
+        node: index of the node to be drained.
     """
-    if load is None:
-        return None
-    subject, known_load = budget.topology.nodes[node], load[serving & np.isfinite(load)]
-    count = int(np.count_nonzero(serving))
+    known_load, count = load[serving & np.isfinite(load)], int(np.count_nonzero(serving))
     if len(known_load) <= KNOWN_MIN * count:
-        return Refusal("isolate", Guard.LOAD_UNKNOWN, subject, len(known_load), count, budget.at_s)
+        return None
     staying = serving & ~budget.out & ~budget.reduced
     staying[node] = False
     work = float(known_load.sum()) + (count - len(known_load)) * float(known_load.max())
-    share = work / max(int(np.count_nonzero(staying)), 1)
-    return Refusal("isolate", Guard.LOAD, subject, share, limit, budget.at_s) if share > limit else None
-
-
-def _refusals(
-    policy: IsolationPolicy, budget: BudgetState, cluster: int, subject: str, *, count: int
-) -> Iterator[Refusal]:
-    (total, out), (size, cluster_out) = budget.count(), budget.count(cluster)
-    out_after, cluster_out_after = out + count, cluster_out + count
-
-    def refusal(guard: Guard, observed: float, limit: float, servers: int = 0) -> Refusal:
-        return Refusal("isolate", guard, subject, observed, limit, budget.at_s, servers)
-
-    if cluster_out_after > policy.cluster_fraction_max * size + ROUNDING:
-        yield refusal(Guard.BUDGET_CLUSTER, cluster_out_after / size, policy.cluster_fraction_max, size)
-    if out_after > policy.fraction_max * total + ROUNDING:
-        yield refusal(Guard.BUDGET_FRACTION, out_after / total, policy.fraction_max, total)
-    if policy.absolute_max is not None and out_after > policy.absolute_max:
-        yield refusal(Guard.BUDGET_ABSOLUTE, out_after, policy.absolute_max)
-    if size - cluster_out_after < policy.quorum:
-        yield refusal(Guard.QUORUM, size - cluster_out_after, policy.quorum)
-    # After the budgets, because every isolation also removes evidence: of five nodes, four are left to compare.
-    if budget.assessed < policy.evidence_nodes_min:
-        yield refusal(Guard.EVIDENCE_NODES, budget.assessed, policy.evidence_nodes_min)
-    if budget.tokens < 1 - ROUNDING:
-        yield refusal(Guard.RATE, budget.tokens, 1.0)
-
-
-# Chooses the isolation policy of each service.
+    return work / max(int(np.count_nonzero(staying)), 1)
 
 
 class ServicePolicies:

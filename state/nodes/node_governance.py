@@ -12,192 +12,20 @@ import numpy as np
 
 from metrics.assessment import Assessment
 from metrics.observation import NodeId, ServiceId
-from state.action import RESTART, Guard, Refusal, Reply
-from state.governor_inputs import Draft, NodeView, ServicePart, known, parts, view_nodes
+from state.action import RESTART, Refusal, Reply
+from state.governor_inputs import Draft, NodeView, ServicePart, parts, view_nodes
 from state.journal.records import POLICY, Actor, Intent, IntentKind, NodeStatus
 from state.machine.event import EventKind
-from state.nodes import zones
 from state.nodes.bad_nodes import PULLED_MAX, BadNodeDetector, EvidenceDoubts
-from state.nodes.benefit import Evidence
-from state.nodes.isolation import AllowedActions, Mode, ServicePolicies, lasting_ticks
+from state.nodes.candidate import IsolationOrder
+from state.nodes.evidence import Evidence
+from state.nodes.guards import AllowedActions, Guard
+from state.nodes.isolation import Mode, ServicePolicies, lasting_ticks
 from state.nodes.readmission import end_outage
-from state.nodes.service_governance import IsolationOrder, ServiceGovernance, worst_first
-
-# Verifies actions on nodes by reading their effect back from the plant.
-#
-# A reply does not prove an effect: only an observation received after the reply completes an action, and an unknown
-# result stays unknown until then. After a refusal the observation shows whether the node still exists. An effect that
-# is not observed in time counts as failed. The time starts with the first observation after the reply, so that an
-# unreachable plant does not count as ignoring actions.
-
-REPLY_EVENTS = {
-    Reply.APPLIED: EventKind.ACTION_APPLIED,
-    Reply.REFUSED: EventKind.ACTION_REFUSED,
-    Reply.UNKNOWN: EventKind.ACTION_UNKNOWN,
-    Reply.VOID: EventKind.ACTION_ABANDONED,
-}
-_VERIFIED = {
-    IntentKind.ISOLATE: EventKind.ISOLATION_VERIFIED,
-    IntentKind.RENEW: EventKind.RENEWAL_VERIFIED,
-    IntentKind.RESTORE: EventKind.RESTORATION_VERIFIED,
-}
-_DOING = {IntentKind.ISOLATE: "isolating", IntentKind.RESTORE: "restoring"}  # as the start of a sentence
-FAILED_S = 600.0  # pause of a service after its balancer has failed to carry out an action
-GONE = "the node no longer exists"
-DRAINED_BY_OTHERS = "the node was drained by others"
-REWEIGHTED = "an operator has changed the weights"
-RESTORED_BY_OTHERS = "the node was isolated, and others have restored it"
-
-
-class Replies:
-    """When the plant replied to each action, and since when observations can show the effect; volatile."""
-
-    def __init__(self) -> None:
-        self._replied_at: dict[str, float] = {}
-        self._first_seen_s: dict[str, float] = {}
-
-    def add(self, key: str, received_s: float) -> None:
-        """Note a reply that was received at the controller's monotonic time `received_s`."""
-        self._replied_at[key] = received_s
-        self._first_seen_s.pop(key, None)
-
-    def forget(self, key: str) -> None:
-        """Drop an action that has ended."""
-        self._replied_at.pop(key, None)
-        self._first_seen_s.pop(key, None)
-
-    def observed_for_s(self, key: str, now_s: float, received_s: float) -> float | None:
-        """For how long observations could have shown the effect; None if this one is from before the reply.
-
-        It is the shorter of the times by the plant's and by the controller's clock: neither a plant that runs faster
-        than real time nor a backlog of observations must count as a failure.
-        """
-        replied_at = self._replied_at.get(key)
-        if replied_at is None or received_s <= replied_at:
-            return None
-        return min(now_s - self._first_seen_s.setdefault(key, now_s), received_s - replied_at)
-
-
-class ActionVerification:
-    """The actions on nodes that are in flight, of which each may stay unverified for `verify_s`."""
-
-    def __init__(self, verify_s: float) -> None:
-        self._verify_s = verify_s
-        self._replies = Replies()
-        self._refused: dict[str, str] = {}  # reasons given by the plant
-        self._uncertain: set[str] = set()  # intents that may never have been sent
-
-    def replied(self, draft: Draft, key: str, reply: Reply, reason: str, received_s: float) -> None:
-        """Handle the plant's reply; an action that was never sent ends here."""
-        self._replies.add(key, received_s)
-        draft.record(REPLY_EVENTS[reply], key=key, **known(reason=reason or None))
-        if reply is Reply.REFUSED:
-            self._refused[key] = reason
-        elif reply is Reply.VOID:
-            self._forget(key)
-
-    def reconcile(self, draft: Draft, now_received_s: float, cause: str = RESTART) -> None:
-        """After a restart, or another `cause`, treat every result in flight as unknown until it is read back."""
-        self._uncertain = {key for key, i in draft.state.intents.items() if i.reply in (None, Reply.UNKNOWN)}
-        for key in [key for key, intent in draft.state.intents.items() if intent.reply is None]:
-            draft.record(EventKind.ACTION_UNKNOWN, key=key, reason=cause)
-        for key in draft.state.intents:
-            self._replies.add(key, now_received_s)
-
-    def settle(self, draft: Draft, view: NodeView) -> list[Intent]:
-        """Complete actions whose effect is visible or overdue; returns the intents that have ended."""
-        return [intent for intent in list(draft.state.intents.values()) if self._has_ended(draft, view, intent)]
-
-    def record_outside_changes(self, draft: Draft, view: NodeView) -> list[str]:
-        """Record isolated nodes that others have restored or drained; returns those that are in service again.
-
-        A node that others have drained stays under their control. The isolation of a node that is missing from the
-        plant ends with its time limit.
-        """
-        isolated = draft.state.settled_isolations()
-        returned = [node for node in isolated if view.is_admitted(node)]
-        for node, record in isolated.items():
-            admitted = view.is_admitted(node)
-            if node in view.reading.signals.reweighted:
-                draft.record(EventKind.NODE_TAKEN_OVER, node=node, reason=REWEIGHTED, **record.reduction)
-                zones.leave_alone(draft, node, REWEIGHTED)
-            elif admitted:
-                reason = "the plant shows it in service"
-                draft.record(EventKind.ISOLATION_EXPIRED, node=node, reason=reason, **record.reduction)
-            elif view.is_drained(node) or (admitted is False and record.is_reduced and not view.is_reduced(node)):
-                draft.record(EventKind.NODE_TAKEN_OVER, node=node, reason=DRAINED_BY_OTHERS)
-            elif admitted is None and draft.now_s >= record.until_s:
-                draft.record(EventKind.ISOLATION_EXPIRED, node=node, reason=GONE, **record.reduction)
-        return returned
-
-    def _has_ended(self, draft: Draft, view: NodeView, intent: Intent) -> bool:
-        """Complete an action if its effect is visible or overdue; returns whether it has ended."""
-        key, admitted, isolates = intent.key, view.is_admitted(intent.node), intent.kind is IntentKind.ISOLATE
-        observed_for_s = self._replies.observed_for_s(key, draft.now_s, view.received_s)
-        if observed_for_s is None:
-            return False
-        # The plant does not show time limits, so a renewal is verified by its reply alone.
-        renewal_unconfirmed = intent.kind is IntentKind.RENEW and intent.reply is not Reply.APPLIED
-        record, is_restoration = draft.state.nodes[intent.node], intent.kind is IntentKind.RESTORE
-        is_shown = admitted is is_restoration and (is_restoration or view.is_reduced(intent.node) == record.is_reduced)
-        if view.is_drained(intent.node):
-            self._abandon(draft, intent, DRAINED_BY_OTHERS)  # a change by others is not a failure of the plant
-        elif record.is_reduced and not is_restoration and intent.node in view.reading.signals.reweighted:
-            self._abandon(draft, intent, REWEIGHTED)
-            zones.leave_alone(draft, intent.node, REWEIGHTED)
-        elif intent.reply is Reply.REFUSED and isolates and record.is_reduced:  # some balancers show only now that
-            self._abandon(draft, intent, self._refused.get(key, "it was refused"))  # they have no weights
-        elif intent.reply is Reply.REFUSED and admitted is not None:
-            self._fail(draft, intent, self._refused.get(key, "it was refused"))
-        elif intent.reply is Reply.REFUSED:
-            self._abandon(draft, intent, GONE)  # a node that has left can be neither isolated nor restored
-        elif is_shown and not renewal_unconfirmed:
-            draft.record(_VERIFIED[intent.kind], key=key, node=intent.node, **record.reduction)
-            self._forget(key)
-        elif observed_for_s < self._verify_s:
-            return False
-        elif admitted is None:
-            self._abandon(draft, intent, GONE)
-        elif isolates and intent.reply is Reply.APPLIED and view.held is not None:
-            self._abandon(draft, intent, RESTORED_BY_OTHERS)
-        elif isolates and draft.now_s >= intent.until_s:
-            self._abandon(draft, intent, "its time limit passed before its effect was read back")
-        else:
-            self._fail(draft, intent, f"it had no effect within {self._verify_s:g} s")
-        return True
-
-    def _fail(self, draft: Draft, intent: Intent, reason: str) -> None:
-        if intent.key in self._uncertain:
-            # The controller may have stopped before it was sent, so the plant has not failed.
-            self._abandon(draft, intent, reason)
-            return
-        record = draft.state.nodes.get(intent.node)
-        if record is not None and record.service and intent.kind is not IntentKind.RENEW:
-            # The cause may affect only this service, so the others are not paused.
-            service = record.service
-            self._abandon(draft, intent, reason)
-            draft.record(
-                EventKind.SERVICE_PAUSED,
-                service=service,
-                by=POLICY,
-                reason=f"{_DOING[intent.kind]} {intent.node} failed: {reason}",
-                until_s=draft.now_s + FAILED_S,
-            )
-            return
-        # After a failed renewal the old time limit holds, and the renewal is retried.
-        kind = EventKind.RENEWAL_FAILED if intent.kind is IntentKind.RENEW else EventKind.ISOLATION_FAILED
-        draft.record(kind, key=intent.key, node=intent.node, reason=reason)
-        self._forget(intent.key)
-
-    def _abandon(self, draft: Draft, intent: Intent, reason: str) -> None:
-        draft.record(EventKind.ACTION_ABANDONED, key=intent.key, node=intent.node, reason=reason)
-        self._forget(intent.key)
-
-    def _forget(self, key: str) -> None:
-        self._uncertain.discard(key)
-        self._refused.pop(key, None)
-        self._replies.forget(key)
-
+from state.nodes.service_governance import ServiceGovernance, worst_first
+from state.nodes.statuses import StatusKeeper
+from state.nodes.verification import ActionVerification
+from state.status import Status
 
 NO_EVIDENCE = "nothing shows that it is healthy"
 
@@ -211,6 +39,7 @@ class NodeGovernance:
         self.evidence = Evidence(BadNodeDetector(policy))
         self.doubts = EvidenceDoubts(policy)
         self._verification = ActionVerification(policy.verify_s)
+        self.statuses = StatusKeeper(policies, self.evidence)
         self._maintained: frozenset[str] = frozenset()
         self._services: dict[ServiceId, ServiceGovernance] = {}
         self._view: NodeView | None = None
@@ -357,6 +186,19 @@ class NodeGovernance:
             service.change_policy(policy)
         return part, service
 
+    def status(self, draft: Draft, allowed: AllowedActions, errors_max: float) -> Status:
+        """The status of all servers and services; `draft` stays unchanged, and `errors_max` defines an outage."""
+        view = self._view
+        if view is None:
+            return Status()
+
+        def foresee(node: NodeId) -> Refusal | None:
+            part, service = self._service_of_node(view, node)
+            return service.foresee(draft, part, view.topology.index[node], allowed)
+
+        servers = self.statuses.servers(draft, view, foresee)
+        return Status(servers, self.statuses.services(draft, view, allowed, errors_max))
+
     def end_outages(self, draft: Draft) -> None:
         """Restore isolated nodes of services that have no node in service, and others that their service needs."""
         view = self._view
@@ -446,6 +288,10 @@ class NodeGovernance:
         if self._view is None or not self.has_node(node) or node in self._view.reading.signals.has_backup:
             return True
         return self._service_of_node(self._view, node)[1].policy.mode is Mode.APPROVE
+
+    def is_in_steps(self, node: str) -> bool:
+        """Whether the weight of `node` is being lowered in steps."""
+        return any(service.is_in_steps(node) for service in self._services.values())
 
     def _service_of_node(self, view: NodeView, node: NodeId) -> tuple[ServicePart, ServiceGovernance]:
         index = int(view.topology.service_of[view.topology.index[node]])

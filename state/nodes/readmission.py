@@ -13,21 +13,26 @@ Source: docs/isolation.md.
 
 import math
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import NamedTuple
 
 import numpy as np
 
 from metrics.observation import NodeId
-from state.action import Guard, IsolateNode, Refusal, RestoreNode
+from state.action import IsolateNode, Refusal
 from state.governor_inputs import Draft, NodeView, ServicePart, known, parts
 from state.journal.records import POLICY, Actor, DurableState, IntentKind, NodeRecord, NodeStatus
 from state.machine.event import EventKind, Phase
-from state.nodes import isolation, reduction
-from state.nodes.benefit import NOT_EFFECTIVE, BenefitWatch, Evidence
-from state.nodes.isolation import AllowedActions, IsolationPolicy, ServicePolicies
+from state.nodes import guards, isolation, reduction
+from state.nodes.benefit import NOT_EFFECTIVE, BenefitWatch
+from state.nodes.candidate import ReturnCandidate, Turn
+from state.nodes.evidence import Evidence
+from state.nodes.guards import AllowedActions, Guard
+from state.nodes.intents import restore
+from state.nodes.isolation import RENEW_BEFORE_S, IsolationPolicy, ServicePolicies
 
 PROBATIONS_MAX = 2.0  # longest time on partial load, as a multiple of the shortest probation
-RENEW_BEFORE_S = 120.0  # a trial forbids renewals for some 70 s, and no isolation may expire meanwhile
+NO_OTHER = "no other node is in service"
 
 
 class ReadmissionCandidate(NamedTuple):
@@ -65,10 +70,6 @@ class Readmission:
         self._forgiven_s.clear()
         self._renewed_at.clear()
 
-    def ttl_s(self, backoff_s: float) -> float:
-        """The time limit of an isolation, which always outlasts its back-off."""
-        return max(self.policy.ttl_s, backoff_s + RENEW_BEFORE_S)
-
     @property
     def _probation_ticks(self) -> int:
         """For how many ticks a node must be clean."""
@@ -85,16 +86,20 @@ class Readmission:
             self._returned_s, self._problem_count = latest_s, problem_count
         per_second, _ = self.policy.rate(int(np.count_nonzero(part.of(~part.view.not_serving()))))
         since_s = math.inf if self._returned_s is None else draft.now_s - self._returned_s
-        # Whether there are more problems than when the latest node returned, and its probation is not over yet.
-        worse = since_s <= self._probation_ticks * self._evidence.tick_s and problem_count > self._problem_count
-        for position, candidate in enumerate(ready):
-            if position or since_s * per_second < 1.0 - isolation.ROUNDING:
-                self._postpone(draft, candidate.node, Guard.RETURN_RATE, position + 1, 1.0, allowed)
-            elif worse:
-                self._postpone(draft, candidate.node, Guard.WORSE, problem_count, self._problem_count, allowed)
+        is_due = since_s * per_second >= 1.0 - isolation.ROUNDING
+        is_on_probation = since_s <= self._probation_ticks * self._evidence.tick_s
+        for position, waiting in enumerate(ready):
+            node = waiting.node
+            turn = Turn(position, is_due, problem_count, self._problem_count if is_on_probation else None)
+            refusal = guards.forbid_return(replace(self._return_of(draft, node, allowed), turn=turn))
+            if refusal is None:
+                restore(draft, node, waiting.reason, actor=waiting.by, **self._benefit.share(draft, part, node))
             else:
-                share = self._benefit.share(draft, part, candidate.node)
-                restore(draft, candidate.node, candidate.reason, actor=candidate.by, **share)
+                self._postpone(draft, refusal, allowed)
+
+    def _return_of(self, draft: Draft, node: str, allowed: AllowedActions) -> ReturnCandidate:
+        """The return of a node that need not prove its health."""
+        return ReturnCandidate(node, draft.state.nodes[node], self.policy, draft.now_s, allowed.forbidden_by)
 
     def _candidates(self, draft: Draft, part: ServicePart, allowed: AllowedActions) -> Iterator[ReadmissionCandidate]:
         """The nodes that may return as soon as the rate allows it."""
@@ -109,7 +114,8 @@ class Readmission:
                 continue
             if detector.suspect[index]:
                 if record.status is NodeStatus.ISOLATED:
-                    self._postpone(draft, node, allowed.suspected_by or Guard.STORM, 0.0, 0.0, allowed)
+                    guard = allowed.suspected_by or Guard.STORM
+                    self._postpone(draft, Refusal("restore", guard, node, 0.0, 0.0, draft.now_s), allowed)
                 continue
             calm, waited_s = int(detector.nodes.calm[index]), draft.now_s - record.since_s
             clean = self._clean_ticks(index, waited_s)
@@ -145,43 +151,40 @@ class Readmission:
         trusted = policy.blind_when_out or bool(view.reading.trusted[index])
         # A new process may be healthy. If it is not, its second isolation lasts for the whole back-off.
         is_new = record.offences <= 1 and view.reading.has_restarted(index)
-        isolated_min_s = 0.0 if is_new else self._benefit.min_isolation_s(record, isolated_s)
-        not_clean = not policy.blind_when_out and (not trusted or clean_s < clean_min_s)
-        guards: tuple[tuple[bool, Guard, float, float], ...] = (
-            (record.flapping, Guard.FLAPPING, record.offences, policy.flap_offences),
-            (not_clean, Guard.NOT_CLEAN, clean_s, clean_min_s),
-            (isolated_s < isolated_min_s, Guard.BACKOFF, isolated_s, isolated_min_s),
+        candidate = replace(
+            self._return_of(draft, node, allowed),
+            isolated_min_s=0.0 if is_new else self._benefit.min_isolation_s(record, isolated_s),
+            is_clean=policy.blind_when_out or (trusted and clean_s >= clean_min_s),
+            clean_s=clean_s,
+            clean_min_s=clean_min_s,
         )
-        blocked = next((guard[1:] for guard in guards if guard[0]), None)
-        if blocked is None and allowed.forbidden_by is None:
+        refusal = guards.forbid_return(candidate)
+        if refusal is None:
             clean_for = "" if policy.blind_when_out else f"clean for {clean_s:g} s, "
             restarted = "its health check failed and passes again, " if is_new else ""
             return f"{clean_for}{restarted}was out for {isolated_s:g} s"
-        guard, observed, limit = blocked or (allowed.forbidden_by, clean_s, clean_min_s)
-        draft.refuse(Refusal("restore", str(guard), node, observed, limit, draft.now_s))
-        if blocked is not None or allowed.static:
+        draft.refuse(refusal)
+        if refusal.guard != allowed.forbidden_by or allowed.static:
             self._renew_if_due(draft, node, allowed, trusted=trusted)
         return None
 
     def _reduced_return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
         """The same for a reduced node. Without evidence it is not renewed, and returns at its time limit."""
-        record, group = draft.state.nodes[node], view.group_of(view.topology.index[node])
-        reduced_s, reason = draft.now_s - record.isolated_s, "it has recovered"
+        record, candidate = draft.state.nodes[node], self._return_of(draft, node, allowed)
         fault = reduction.fault_of(record)
-        refusal = reduction.forbid_return(draft, view, node, view.among([node]), group, fault)
-        has_evidence = refusal is None or refusal.guard is Guard.STILL_BAD
-        if not has_evidence and draft.now_s >= record.until_s:
-            refusal, reason = None, "its time limit has passed"
+        recovery = reduction.recovery(view, view.among([node]), view.group_of(view.topology.index[node]), fault)
+        if not recovery.has_evidence and draft.now_s >= record.until_s:
+            reason = "its time limit has passed"
         elif record.zone is not None and record.zone not in draft.state.zones:
-            refusal, reason = None, f"requests return to {record.zone}"
-        elif record.zone is not None and has_evidence:
-            refusal = Refusal("restore", Guard.ZONE_SHIFT, node, 0.0, 0.0, draft.now_s)
-        elif refusal is None and reduced_s < (least_s := max(record.backoff_s, reduction.window_s(view, fault))):
-            refusal = Refusal("restore", Guard.BACKOFF, node, reduced_s, least_s, draft.now_s)
-        if refusal is None and allowed.forbidden_by is None:
+            reason = f"requests return to {record.zone}"
+        else:
+            reason, isolated_min_s = "it has recovered", max(record.backoff_s, reduction.window_s(view, fault))
+            candidate = replace(candidate, recovery=recovery, isolated_min_s=isolated_min_s)
+        refusal = guards.forbid_return(candidate)
+        if refusal is None:
             return reason
-        draft.refuse(refusal or Refusal("restore", str(allowed.forbidden_by), node, 0.0, 0.0, draft.now_s))
-        self._renew_if_due(draft, node, allowed, trusted=has_evidence)
+        draft.refuse(refusal)
+        self._renew_if_due(draft, node, allowed, trusted=recovery.has_evidence)
         return None
 
     def _clean_ticks(self, index: int, waited_s: float) -> int:
@@ -200,16 +203,18 @@ class Readmission:
         left_s, plant_left_s = record.left_s(draft.now_s, draft.clock_s), record.until_s - draft.now_s
         grace_s = 0.0 if self.policy.blind_when_out else self.policy.verify_s  # for a cluster that enforces the limit
         if left_s <= -grace_s or (left_s <= 0 and plant_left_s > self.policy.verify_s):
-            return "its time limit has passed" if allowed.forbidden_by is None else None
-        if left_s > plant_left_s + self.policy.verify_s:
+            refusal = guards.forbid_return(self._return_of(draft, node, allowed))
+            if refusal is None:
+                return "its time limit has passed"
+            draft.note(refusal)
+        elif left_s > plant_left_s + self.policy.verify_s:
             self._renew_if_due(draft, node, allowed, trusted=True)
         return None
 
-    def _postpone(
-        self, draft: Draft, node: str, guard: Guard, observed: float, limit: float, allowed: AllowedActions
-    ) -> None:
+    def _postpone(self, draft: Draft, refusal: Refusal, allowed: AllowedActions) -> None:
         """Keep a node isolated, and renew its time limit, so that the plant does not restore all waiting nodes."""
-        draft.refuse(Refusal("restore", guard, node, observed, limit, draft.now_s))
+        draft.refuse(refusal)
+        node = refusal.subject
         if draft.state.nodes[node].by == POLICY or draft.state.nodes[node].flapping:
             self._renew_if_due(draft, node, allowed, trusted=True)
 
@@ -224,7 +229,7 @@ class Readmission:
         if guard is not None:
             draft.refuse(Refusal("renew", guard, node, draft.now_s, record.until_s, draft.now_s))
             return
-        key, ttl_s = f"renew-{draft.state.actions + 1}", self.ttl_s(record.backoff_s)
+        key, ttl_s = f"renew-{draft.state.actions + 1}", self.policy.time_limit_s(record.backoff_s)
         details = known(until_clock_s=record.until_clock_s, weight_share=record.weight_share)
         draft.record(EventKind.RENEWAL_INTENDED, key=key, node=node, until_s=draft.now_s + ttl_s, **details)
         draft.act(IsolateNode(key, node, ttl_s, weight_share=record.weight_share))
@@ -249,14 +254,6 @@ class Readmission:
             draft.record(EventKind.OFFENCE_FORGIVEN, node=node, offences=record.offences - 1)
             forgiven_s = calm_s
         self._forgiven_s[node] = forgiven_s
-
-
-def restore(draft: Draft, node: str, reason: str, actor: Actor = POLICY, **facts: object) -> None:
-    """Start the restoration of a node; `facts` are journaled: see `BenefitWatch.share` and `end_outage`."""
-    key = f"restore-{draft.state.actions + 1}"
-    facts |= draft.state.nodes[node].reduction
-    draft.record(EventKind.RESTORATION_INTENDED, key=key, node=node, reason=reason, by=actor, **facts)
-    draft.act(RestoreNode(key, node))
 
 
 def nodes_with_partial_load(
@@ -289,7 +286,7 @@ def nodes_with_partial_load(
                 index is None or not view.active[index]
             ):  # it fails its health check, and is on probation when it is back
                 coming.add(node)
-            elif isolation.forbid_isolation(policy, budget, index) is None:
+            elif guards.forbid_isolation(policy, budget, index) is None:
                 budget.add_isolated(index)
                 coming.add(node)
     return frozenset(coming)
@@ -308,18 +305,13 @@ def _latest_return_s(draft: Draft, part: ServicePart) -> float | None:
     return max(on_the_way + on_probation, default=None)
 
 
-# Restores isolated nodes when a service has no node in service, because slow servers are better than none.
-#
-# Back-off, rate limit and doubts about the evidence do not apply then. The best node returns immediately. It may be
-# down, so if there is still no node in service at the next tick, all others follow. Nodes isolated by an operator stay
-# isolated.
-
-
-NO_OTHER = "no other node is in service"
-
-
 def end_outage(draft: Draft, part: ServicePart) -> None:
-    """Start the restoration of isolated nodes of a service that has no node in service."""
+    """Start the restoration of isolated nodes of a service that has no node in service.
+
+    Slow servers are better than none, so back-off, rate limit and doubts about the evidence do not apply. The best node
+    returns immediately. It may be down, so if there is still no node in service at the next tick, all others follow.
+    Nodes isolated by an operator stay isolated.
+    """
     state, view, index = draft.state, part.view, part.view.topology.index
     records = part.nodes(state)
     returning = [intent for intent in part.intents(state) if intent.kind is IntentKind.RESTORE]

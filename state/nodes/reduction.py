@@ -19,11 +19,11 @@ import numpy as np
 from metrics.fleet.evidence import Bools, served
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Floats, NodeId, RequestCounts
-from state.action import Guard, Refusal
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import NodeRecord, ZoneShift
 from state.nodes import isolation
-from state.nodes.benefit import LAG_TICKS, LIKELY_NATS_MIN, Evidence, beyond_chance
+from state.nodes.benefit_verdict import LIKELY_NATS_MIN, beyond_chance
+from state.nodes.evidence import LAG_TICKS, Evidence
 from state.nodes.isolation import BudgetState, IsolationPolicy
 
 SHARE_MAX = 0.5  # of its requests; a node that would have to keep more is left as it is
@@ -58,6 +58,30 @@ class Reduction(NamedTuple):
     fault_share: float
     zone: str | None = None
     instead_of: str | None = None
+
+
+class Recovery(NamedTuple):
+    """What the requests of reduced nodes show in the longest window.
+
+    Attributes:
+        requests: their number.
+        share: of those that are bad.
+        limit: the share up to which the nodes have recovered.
+    """
+
+    requests: float
+    share: float
+    limit: float
+
+    @property
+    def has_evidence(self) -> bool:
+        """Whether there are enough requests to tell."""
+        return self.requests >= REQUESTS_MIN
+
+    @property
+    def is_proven(self) -> bool:
+        """Whether the nodes have recovered."""
+        return self.has_evidence and not self.share > self.limit
 
 
 class ReductionWatch:
@@ -190,16 +214,12 @@ def remaining_fault(draft: Draft, view: NodeView, node: NodeId) -> float | None:
     return share if share > RECOVERED * fault.share else None
 
 
-def forbid_return(
-    draft: Draft, view: NodeView, subject: str, nodes: Bools, peers: Bools, fault: Fault
-) -> Refusal | None:
-    """Refuse to give reduced nodes their requests back, unless those of the longest window show their recovery."""
+def recovery(view: NodeView, nodes: Bools, peers: Bools, fault: Fault) -> Recovery:
+    """How far reduced nodes have recovered from a fault, compared with their peers."""
     counts = _counts(view, fault.signal)
     share, requests = _share(view, counts, nodes & view.active, -1)
-    if requests < REQUESTS_MIN:
-        return Refusal("restore", Guard.EVIDENCE_TICKS, subject, requests, REQUESTS_MIN, draft.now_s)
-    limit = _share(view, counts, peers & view.active & ~view.reduced, -1)[0] + RECOVERED * fault.share
-    return Refusal("restore", Guard.STILL_BAD, subject, share, limit, draft.now_s) if share > limit else None
+    peers_share, _ = _share(view, counts, peers & view.active & ~view.reduced, -1)
+    return Recovery(requests, share, peers_share + RECOVERED * fault.share)
 
 
 def window_s(view: NodeView, fault: Fault) -> float:
@@ -242,13 +262,13 @@ def _share_for_load(policy: IsolationPolicy, budget: BudgetState, view: NodeView
     load = view.reading.load()
     if policy.load_max is None or load is None:
         return 0.0
-    refusal = isolation.forbid_overload(policy.load_max - LOAD_MARGIN, load, view.active, budget, index)
-    if refusal is None:
+    limit, remaining = policy.load_max - LOAD_MARGIN, isolation.remaining_load(load, view.active, budget, index)
+    if remaining is not None and remaining <= limit:
         return 0.0
-    if refusal.guard is Guard.LOAD_UNKNOWN or not load[index] > 0.0:
+    if remaining is None or not load[index] > 0.0:
         return 1.0
     staying = np.count_nonzero(view.active & ~budget.out & ~budget.reduced) - 1
-    return float((refusal.observed - refusal.limit) * staying / load[index])
+    return float((remaining - limit) * staying / load[index])
 
 
 def _counts(view: NodeView, signal: str) -> RequestCounts | None:

@@ -18,12 +18,12 @@ from state.governor_inputs import Draft, ServicePart
 from state.journal.records import POLICY, Actor
 from state.machine.event import EventKind
 from state.nodes import reduction
-from state.nodes.benefit import Evidence
+from state.nodes.evidence import Evidence
+from state.nodes.intents import APPROVAL_MAX_S
 from state.nodes.isolation import BudgetState, IsolationPolicy, Mode
 from state.nodes.reduction import Reduction
 
 STEPS = 4
-APPROVAL_MAX_S = 3600.0  # after which a request for approval expires; it is made again while the fault lasts
 LEFT_ALONE_S = 3600.0  # after an operator has changed weights or ended a shift, or if a shift did harm
 
 
@@ -81,9 +81,7 @@ class ZoneShifts:
             if shift.service != part.name:
                 continue
             members, fault = self._members(zone), reduction.fault_of(shift)
-            is_bad = members.any() and reduction.forbid_return(
-                draft, part.view, zone, members, part.of(~members), fault
-            )
+            is_bad = members.any() and not reduction.recovery(part.view, members, part.of(~members), fault).is_proven
             before = np.count_nonzero(members & budget.reduced)
             least_s = max(self.policy.backoff_base_s, reduction.window_s(part.view, fault))
             if not is_bad and draft.now_s - shift.since_s >= least_s:

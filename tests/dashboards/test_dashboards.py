@@ -29,10 +29,10 @@ from metrics.export.exporter import EXPORTED, KPI_METRICS
 from metrics.kpi import CATALOGUE, EVERY_KPI, Side
 from metrics.observation import PARAMETER_BOUNDS, SIGNAL_NAMES
 from metrics.store.line_protocol import EVENT, KPI, NODE
-from state.action import Guard
 from state.exit_codes import ExitCode, PhaseVerdict
 from state.journal.records import NodeStatus
 from state.machine.event import EventKind, Phase
+from state.nodes.guards import Guard
 
 SCHEMA = ROOT / "tests" / "data" / "grafana-dashboard.schema.json"
 PANELS = [(board, panel) for board in BOARDS for panel in board["panels"]]

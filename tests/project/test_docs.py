@@ -18,9 +18,9 @@ from repository import ROOT
 from waiting import until
 
 from controller.cli import _parser
-from state.action import Guard
 from state.exit_codes import PRECEDENCE, ExitCode
 from state.machine.event import Phase, mermaid
+from state.nodes.guards import Guard
 
 DOCS = ROOT / "docs"
 PARSER = _parser()

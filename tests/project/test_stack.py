@@ -24,7 +24,7 @@ from controller.views.api.auth import Role, TokenFile, TokenStatus
 from metrics.time_text import duration_s
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind
-from state.nodes.readmission import RENEW_BEFORE_S
+from state.nodes.isolation import RENEW_BEFORE_S
 
 COMPOSE = yaml.safe_load((ROOT / "docker-compose.yml").read_text(encoding="utf-8"))
 SERVICES = COMPOSE["services"]

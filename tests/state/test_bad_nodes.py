@@ -9,11 +9,12 @@ from governor_stage import Stage, governing as governed
 
 from metrics.observation import Capability, Topology
 from state import action as cmd, governor_inputs as inputs
-from state.action import ExemptionKind, Guard, IsolateNode, Reply, RestoreNode
+from state.action import ExemptionKind, IsolateNode, Reply, RestoreNode
 from state.exit_codes import CheckStatus
 from state.journal.records import NodeStatus
 from state.machine.event import EventKind as E, Phase
 from state.nodes.bad_nodes import PATIENCE_TICKS, Confirmation, suspect_nodes
+from state.nodes.guards import Guard
 from state.nodes.isolation import IsolationPolicy
 from state.tuner import HealingPolicy
 

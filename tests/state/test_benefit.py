@@ -10,11 +10,12 @@ from governed_fleet import FleetStage
 from metrics.errors import InvariantBreachError
 from metrics.fleet.peers import FleetAssessor
 from state import invariants
-from state.action import Guard, Isolate, Pause, Resume
+from state.action import Isolate, Pause, Resume
 from state.governor_inputs import ServicePart, view_nodes
 from state.journal.records import IneffectiveIsolation, NodeRecord, NodeStatus
 from state.machine.event import EventKind as E
-from state.nodes.benefit import ExpectedEffect, Share, healthy_share, is_cause, judge
+from state.nodes.benefit_verdict import ExpectedEffect, Share, healthy_share, is_cause, judge
+from state.nodes.guards import Guard
 
 FOREVER = 1e9
 BEGINS_S = 60
@@ -257,7 +258,7 @@ def test_an_isolation_is_judged_by_the_share_of_the_whole_fleet(case, effects, s
     verdicts = judge(effects, Share(share, requests, {}))
     assert {verdict.node: verdict.helped for verdict in verdicts} == helped, case
     if (effects, share) == ([BAD], 0.10) and verdicts:  # the fault, which causes 9.6 of 10 %, has ended below 5.2 %
-        assert verdicts[0].well_below == pytest.approx(0.052)
+        assert verdicts[0].cause_gone_below == pytest.approx(0.052)
 
 
 @pytest.mark.parametrize(

@@ -8,11 +8,11 @@ from queueing_servers import QueueingServers, Service
 
 from controller.views.report.event_text import sentence
 from controller.views.report.timeline import timeline
-from state.action import Guard
 from state.governor import Governor
 from state.governor_inputs import Restarted
 from state.journal.journal import restored
 from state.machine.event import EventKind
+from state.nodes.guards import Guard
 
 pytestmark = pytest.mark.proof
 

@@ -9,10 +9,11 @@ from governor_stage import Stage, governing
 from metrics.errors import InvariantBreachError
 from metrics.observation import Capability
 from state import action as cmd, governor_inputs as inputs
-from state.action import Guard, IsolateNode, Refusal, Reply, RestoreNode
+from state.action import IsolateNode, Refusal, Reply, RestoreNode
 from state.exit_codes import CheckStatus, ExitCode, Outcome
 from state.journal.records import NodeStatus
 from state.machine.event import EventKind as E, Phase
+from state.nodes.guards import Guard
 from state.nodes.isolation import IsolationPolicy
 
 QUICK = IsolationPolicy(probation_ticks=5, backoff_base_s=10.0, backoff_jitter=0.0, ttl_s=60.0, forgive_s=30.0)

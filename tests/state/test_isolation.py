@@ -8,10 +8,11 @@ import pytest
 from governed_fleet import FleetStage
 from governor_stage import governing, topology_of
 
-from state.action import Exempt, ExemptionKind, Guard, Isolate, Pause, Refusal, Resume
+from state.action import Exempt, ExemptionKind, Isolate, Pause, Refusal, Resume
 from state.governor_inputs import view_nodes
 from state.machine.event import EventKind as E, Phase
-from state.nodes.isolation import BudgetState, IsolationPolicy, forbid_cluster, forbid_isolation, forbid_overload
+from state.nodes.guards import Guard, forbid_cluster, forbid_isolation
+from state.nodes.isolation import BudgetState, IsolationPolicy, remaining_load
 from state.nodes.readmission import nodes_with_partial_load
 
 UNKNOWN = math.nan
@@ -117,23 +118,20 @@ def test_back_off_grows_by_offence_up_to_its_cap():
 @pytest.mark.parametrize(
     ("case", "load", "out", "expected"),
     [
-        ("three can take over the load of four", [0.5, 0.5, 0.5, 0.5], [], None),
-        ("three cannot", [0.7, 0.7, 0.7, 0.7], [], (Guard.LOAD, 2.8 / 3)),
-        ("exactly the limit is allowed", [0.6, 0.6, 0.6, 0.6], [], None),
-        ("another node is being isolated", [0.5, 0.5, 0.5, 0.5], [1], (Guard.LOAD, 1.0)),
-        ("a node without figures counts as the busiest", [0.4, 0.8, 0.4, UNKNOWN], [], None),
-        ("a node without figures may exceed the limit", [0.4, 0.9, 0.4, UNKNOWN], [], (Guard.LOAD, 2.6 / 3)),
-        ("figures of half of the nodes are too few", [0.1, 0.1, UNKNOWN, math.inf], [], (Guard.LOAD_UNKNOWN, 2)),
-        ("no node has figures", [UNKNOWN] * 4, [], (Guard.LOAD_UNKNOWN, 0)),
-        ("no node would remain", [0.1] * 4, [1, 2, 3], None),
+        ("three take over the load of four", [0.6, 0.6, 0.6, 0.6], [], 0.8),
+        ("another node is being isolated", [0.5, 0.5, 0.5, 0.5], [1], 1.0),
+        ("a node without figures counts as the busiest", [0.4, 0.9, 0.4, UNKNOWN], [], 2.6 / 3),
+        ("figures of half of the nodes are too few", [0.1, 0.1, UNKNOWN, math.inf], [], None),
+        ("no node has figures", [UNKNOWN] * 4, [], None),
+        ("no node would remain", [0.1] * 4, [1, 2, 3], 0.4),
     ],
 )
 def test_the_remaining_nodes_share_the_load(case, load, out, expected):
-    """Isolating the first of four nodes is allowed if the others stay within 80 % load, plus rounding."""
+    """After a drain of the first of four nodes, the others have the load of all, if enough of them report theirs."""
     nodes = topology_of(4, 1)
     current = BudgetState(nodes, np.isin(np.arange(4), out), assessed=4, tokens=5.0, at_s=1.0)
-    refusal = forbid_overload(0.8 + 1e-9, np.array(load), np.ones(4, dtype=np.bool_), current, 0)
-    assert (refusal and (refusal.guard, pytest.approx(refusal.observed))) == expected, case
+    remaining = remaining_load(np.array(load), np.ones(4, dtype=np.bool_), current, 0)
+    assert remaining == pytest.approx(expected), case
 
 
 @pytest.mark.parametrize(("load", "guard"), [(0.75, Guard.LOAD), (UNKNOWN, Guard.LOAD_UNKNOWN)])

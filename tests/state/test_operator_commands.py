@@ -6,13 +6,14 @@ import pytest
 from governor_stage import Stage, governing as governed
 
 from state import action as cmd, governor_inputs as inputs
-from state.action import ApplyParameters, ExemptionKind, Guard, IsolateNode, Reply, RestoreNode
+from state.action import ApplyParameters, ExemptionKind, IsolateNode, Reply, RestoreNode
 from state.exit_codes import CheckStatus, ExitCode, Outcome
 from state.governor_inputs import Answer
 from state.journal.journal import restored
 from state.journal.records import NodeStatus
 from state.journal.replay import COMMANDS_KEPT
 from state.machine.event import EventKind as E, Phase
+from state.nodes.guards import Guard
 from state.nodes.isolation import IsolationPolicy
 from state.tuner import HealingPolicy
 

@@ -16,9 +16,10 @@ from controller.fleet.balancers.kind import HeldByOthersError
 from controller.loop.executor import ActionExecutor
 from metrics.observation import Capability, Topology
 from qecs.faults import FaultKind
-from state.action import Guard, Isolate, IsolateNode, Pause, Reply, Restore, RestoreNode, Resume
+from state.action import Isolate, IsolateNode, Pause, Reply, Restore, RestoreNode, Resume
 from state.journal.records import NodeStatus
 from state.machine.event import EventKind as E, Phase
+from state.nodes.guards import Guard
 from state.nodes.isolation import IsolationPolicy
 
 FAULT_AT = 60

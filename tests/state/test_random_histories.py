@@ -17,11 +17,12 @@ from planted_bugs import BUGS, plant
 
 from metrics.errors import InvariantBreachError
 from state import action as cmd, governor_inputs as inputs
-from state.action import ApplyParameters, ExemptionKind, Guard, Reply
+from state.action import ApplyParameters, ExemptionKind, Reply
 from state.exit_codes import CheckStatus
+from state.governor import DOUBTS
 from state.journal.records import POLICY, NodeStatus
-from state.journal.replay import DOUBTS
 from state.machine.event import EventKind as E, Phase
+from state.nodes.guards import Guard
 from state.nodes.isolation import IsolationPolicy
 from state.tuner import HealingPolicy
 

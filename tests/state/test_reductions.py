@@ -7,9 +7,10 @@ from weighted_fleet import FAILING, LEARNED_S, SLOW, WeightedStage
 
 from controller.fleet.balancers.kind import Weight, WeightTable
 from controller.fleet.balancers.weights import planned_weights
-from state.action import Approve, Exempt, ExemptionKind, Guard, Pause, Restore, Resume, StartDeployment
+from state.action import Approve, Exempt, ExemptionKind, Pause, Restore, Resume, StartDeployment
 from state.machine.event import EventKind as E
 from state.nodes import reduction
+from state.nodes.guards import Guard
 from state.nodes.isolation import Mode
 
 pytestmark = pytest.mark.proof

@@ -7,10 +7,11 @@ from governor_stage import governing
 
 from metrics.haru.plant_model import Environment
 from metrics.observation import Capability, Parameters
-from state.action import ApplyParameters, Guard, Reply
+from state.action import ApplyParameters, Reply
 from state.exit_codes import ExitCode, Outcome
 from state.governor_inputs import CorrectionsOpened, Ended, InvariantBroken, WindowClosing, WindowEnded
 from state.machine.event import EventKind as E, Phase
+from state.nodes.guards import Guard
 from state.trials import Effect, Window, compare, t_quantile
 from state.tuner import HealingPolicy
 

@@ -1,18 +1,15 @@
 """Bugs that tests plant in the governor to check that they are found: each replaces a part by a faulty one."""
 
-from dataclasses import fields
-from types import SimpleNamespace
-
-from state.action import Guard
-from state.governor import Governor
+from state.governor import DOUBTS, Governor
 from state.governor_inputs import Draft
-from state.journal.replay import DOUBTS
 from state.nodes.bad_nodes import BadNodeDetector
-from state.nodes.isolation import BudgetState, forbid_isolation
+from state.nodes.guards import Guard
+from state.nodes.isolation import BudgetState
 from state.nodes.service_governance import ServiceGovernance
 
 real_forbids_actions, real_act = Governor._forbids_actions, Draft.act
 real_current_budget, real_count = ServiceGovernance.current_budget, BadNodeDetector.count
+real_removal = BudgetState.removal
 
 
 def plant(name, monkeypatch):
@@ -21,11 +18,9 @@ def plant(name, monkeypatch):
         monkeypatch.setattr(target, part)
 
 
-def forbid_before(policy, budget, node):
+def count_before(budget, policy, cluster, *, count):
     """Allows too many isolations, by checking the budget before the action."""
-    without_node = SimpleNamespace(**{field.name: getattr(budget, field.name) for field in fields(budget)})
-    without_node.count = lambda *cluster: (budget.count(*cluster)[0], budget.count(*cluster)[1] - 1)
-    return forbid_isolation(policy, without_node, node)
+    return real_removal(budget, policy, cluster, count=count - 1)
 
 
 def count_missing_as_bad(counters, value, _trusted, **_doubts):
@@ -72,7 +67,7 @@ def require_health_check(assessment, node):
 
 
 BUGS = {
-    "the budget is counted before the action": [("state.nodes.isolation.forbid_isolation", forbid_before)],
+    "the budget is counted before the action": [("state.nodes.isolation.BudgetState.removal", count_before)],
     "nan counts as bad": [("state.nodes.bad_nodes.Confirmation.update", count_missing_as_bad)],
     "a pause is ignored": [("state.governor.Governor._forbids_actions", ignore_pause)],
     "the policy overrules doubts": [
@@ -81,7 +76,7 @@ BUGS = {
     ],
     "storms are ignored": [("state.nodes.bad_nodes.suspect_nodes", lambda _policy, _nodes, bad, _: bad & ~bad)],
     "doubts are not reported": [("state.governor.Governor.evidence_doubted", property(lambda _: False))],
-    "failed actions stay in flight": [("state.nodes.node_governance.ActionVerification._fail", lambda *_: None)],
+    "failed actions stay in flight": [("state.nodes.verification.ActionVerification._fail", lambda *_: None)],
     "a rollback is not sent": [("state.governor_inputs.Draft.act", send_no_rollback)],
     "drained nodes are ignored": [("state.governor_inputs.NodeView.is_drained", lambda *_: False)],
     "a failed health check is a failure": [("state.governor_inputs.NodeView.is_admitted", require_health_check)],

@@ -26,8 +26,9 @@ from state.governor import Governor, GovernorSettings
 from state.governor_inputs import Assessed, Decision, Draft, NodeView, Replied, ServicePart, Stimulus
 from state.machine.event import EventKind, Phase
 from state.nodes.bad_nodes import BadNodeDetector
-from state.nodes.isolation import AllowedActions, IsolationPolicy
-from state.nodes.readmission import restore
+from state.nodes.guards import AllowedActions
+from state.nodes.intents import restore
+from state.nodes.isolation import IsolationPolicy
 from state.nodes.service_governance import ServiceGovernance
 
 

@@ -21,9 +21,9 @@ from controller.views.telemetry.counters import heaviest
 from metrics.haru import tuning
 from metrics.number_text import counted, quantity
 from metrics.observation import Parameters
-from state.action import Guard
 from state.journal.records import GRAY_BOX, POLICY
 from state.machine.event import EventKind
+from state.nodes.guards import Guard
 from state.tuner import DIGITS, TUNABLE_KPIS, Change, HealingPolicy, propose
 
 SHARE_MAX = 0.5  # with half of the nodes isolated, the others no longer outvote them

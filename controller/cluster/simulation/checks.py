@@ -19,12 +19,12 @@ from controller.cluster.simulation.messages import Effect, Message
 from metrics.gravity.node_comparison import DISAGREEMENT_MAX
 from metrics.haru.plant_model import Bias, Environment, predict
 from metrics.observation import PARAMETER_BOUNDS, Observation, Parameters
-from state.action import Guard
 from state.governor import Governor
 from state.journal.journal import restored
 from state.journal.records import OUT, POLICY, DurableState
 from state.journal.replay import apply
 from state.machine.event import Event, EventKind, Phase, PhaseMachine
+from state.nodes.guards import Guard
 from state.nodes.isolation import IsolationPolicy
 from state.tuner import HealingPolicy
 

@@ -31,7 +31,7 @@ from controller.cluster.simulation.process import KEY_PREFIX, Process, Row, Simu
 from controller.cluster.simulation.world import LightAssessor, LightWorld, command_of, routine_commands
 from metrics.assessment import Assessor
 from metrics.errors import StoreFailedError
-from state.action import Guard
+from state.nodes.guards import Guard
 
 if TYPE_CHECKING:
     from controller.cluster.simulation.checks import Core

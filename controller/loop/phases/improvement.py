@@ -24,13 +24,13 @@ from metrics.assessment import Assessment
 from metrics.kpi import KpiStatus
 from metrics.number_text import counted
 from metrics.observation import Capability, NodeId
-from state.action import Guard
 from state.exit_codes import CheckResult, CheckStatus, Facts, PhaseResult, PhaseVerdict, decide
 from state.governor import Governor
 from state.governor_inputs import CorrectionsClosed, CorrectionsOpened, SettingsBrought, view_nodes
 from state.journal.records import OPEN, DurableState, ProposalStatus
 from state.journal.replay import DOUBTS
 from state.machine.event import BEFORE_GOVERNING, EventKind, Phase
+from state.nodes.guards import Guard
 from state.tuner import contradicted
 
 CORRECTION_TICKS_MAX = 300

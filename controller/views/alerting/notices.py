@@ -15,9 +15,9 @@ from controller.views.report.event_text import headline, named, printable
 from metrics.export.snapshot import ProblemSample
 from metrics.shell_text import iace_command
 from metrics.time_text import duration
-from state.action import Guard
 from state.journal.records import OUT, POLICY
 from state.machine.event import BEFORE_GOVERNING
+from state.nodes.guards import Guard
 
 TOGETHER_S = 6.0  # servers that are isolated within this time share a message
 LASTING_S = 30.0  # other problems often end by themselves before

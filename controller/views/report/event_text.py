@@ -16,7 +16,7 @@ from metrics.number_text import counted, moment, percent, quantity
 from metrics.time_text import date_time, duration
 from state.journal.records import POLICY
 from state.machine.event import Event, Phase
-from state.nodes.node_governance import GONE
+from state.nodes.verification import GONE
 
 if TYPE_CHECKING:
     from controller.views.report.blocked import Blocked

@@ -29,11 +29,11 @@ from controller.views.report.timeline import SUPERSEDED, Isolation, TrialSummary
 from metrics.assessment import Anomaly
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, KpiStatus, Side
 from metrics.number_text import counted, percent, quantity
-from state.action import Guard
 from state.exit_codes import CheckStatus, ExitCode, Outcome, PhaseResult
 from state.governor import Refusal
 from state.journal.records import ALPHA, POLICY
 from state.machine.event import EventKind
+from state.nodes.guards import Guard
 from state.tuner import SUPPLY_KPI, HealingPolicy
 
 COUNTED = ("gravity_wells", "unseen_nodes")  # KPIs without a limit that count bad nodes

@@ -27,11 +27,11 @@ from metrics.fleet.failing_nodes import failing_nodes
 from metrics.kpi import critical_errors
 from metrics.observation import Parameters, ServiceId, Topology
 from metrics.store.writer import StoreAccounts
-from state.action import SAFETY_GUARDS
 from state.exit_codes import PhaseVerdict
 from state.governor_inputs import NodeView, view_nodes
 from state.journal.records import OUT, POLICY, DurableState, NodeStatus, ProposalStatus
 from state.machine.event import BEFORE_GOVERNING, EventKind, Phase
+from state.nodes.guards import SAFETY_GUARDS
 from state.nodes.isolation import Mode, ServicePolicies
 
 

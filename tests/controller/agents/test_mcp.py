@@ -26,10 +26,10 @@ from controller.views.api.client import ApiClient
 from controller.views.api.server import ApiServer
 from metrics.store.rollups import Point
 from metrics.store.sqlite import SqliteStore
-from state.action import Guard
 from state.governor_inputs import Answer
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind
+from state.nodes.guards import Guard
 
 READ = {"state", "kpis", "history", "nodes", "clusters", "explain", "proposals", "proposal", "verify_proposal"}
 READ |= {"journal", "backtest_change", "services", "service_report"}

@@ -32,9 +32,9 @@ from metrics.errors import NotPermittedError, StoreFailedError
 from metrics.store.rollups import Point, Retention
 from metrics.store.sqlite import SqliteStore
 from metrics.time_text import unix_time
-from state.action import Guard
 from state.governor_inputs import Answer
 from state.journal.records import NodeStatus, ProposalStatus
+from state.nodes.guards import Guard
 
 OPEN_ROUTES = ("/", "/docs", "/livez", "/openapi.json", "/readyz", "/runbooks/{alert}")
 QUERIES = {

@@ -22,10 +22,10 @@ from controller.views.api.client import ApiClient
 from controller.views.api.server import ApiServer
 from controller.views.api.telemetry import AmbiguousNameError
 from metrics.errors import NotPermittedError
-from state.action import Guard
 from state.governor_inputs import Answer
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind
+from state.nodes.guards import Guard
 
 pytestmark = pytest.mark.usefixtures("daemon")
 

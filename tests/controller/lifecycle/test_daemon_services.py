@@ -19,7 +19,7 @@ from metrics.errors import PlantRefusedError
 from metrics.fleet.reading import PeerReading
 from metrics.observation import Capability, ServiceRequests
 from state.action import Approve, Isolate, Pause, Restore, Resume, StartDeployment
-from state.nodes.benefit import ServingChanges
+from state.nodes.evidence import ServingChanges
 
 BAD = (60, 5000, "errors", ["shop/web-3", "api/web-2", "search/web-1"], 0.3)
 MODES = {"api": {"mode": "approve"}, "search": {"mode": "observe"}}

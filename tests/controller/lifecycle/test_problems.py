@@ -19,8 +19,9 @@ from metrics.gravity.node_comparison import SharedFault
 from metrics.kpi import CATALOGUE, KpiStatus, KpiVerdict
 from metrics.store.writer import StoreAccounts
 from state import action as cmd
-from state.action import ExemptionKind, Guard
+from state.action import ExemptionKind
 from state.exit_codes import ExitCode
+from state.nodes.guards import Guard
 
 NOON = 1_769_860_800.0  # 2026-01-31 12:00:00Z
 NONE = Durations((0.1,), (0, 0), 0.0)

@@ -23,10 +23,10 @@ from controller.views.report.run_record import KpiHistory
 from controller.views.status import daemon_status, servers
 from controller.views.telemetry.prometheus_snapshot import STATUSES, statuses
 from metrics.kpi import CATALOGUE
-from state.action import Guard
 from state.exit_codes import CheckResult, CheckStatus, ExitCode, PhaseResult, decide
 from state.governor_inputs import view_nodes
 from state.machine.event import Phase
+from state.nodes.guards import Guard
 
 NAN = math.nan
 

@@ -24,11 +24,11 @@ from metrics.fleet.peers import FleetAssessor
 from metrics.kpi import CATALOGUE
 from metrics.observation import NodeSignals, Observation, Parameters, Topology
 from metrics.store.writer import StoreAccounts
-from state.action import SAFETY_GUARDS
 from state.exit_codes import CheckResult, CheckStatus, ExitCode, Outcome, PhaseResult
 from state.governor_inputs import view_nodes
 from state.journal.records import DurableState, NodeRecord, NodeStatus, ProposalRecord, ProposalStatus
 from state.machine.event import Event, EventKind, Phase, PhaseMachine
+from state.nodes.guards import SAFETY_GUARDS
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
 
 E = EventKind

@@ -1,0 +1,86 @@
+"""Holds what is counted over several ticks for the nodes of all services together."""
+
+import math
+from dataclasses import dataclass, field
+
+import numpy as np
+
+from metrics.observation import NodeId, ServiceId
+from state.governor_inputs import NodeView
+from state.nodes.bad_nodes import BadNodeDetector, Bools
+from state.nodes.workload import Workload
+
+LAG_TICKS = 3  # by which the evidence may lag behind the balancer's state
+
+
+class ServingChanges:
+    """The latest change of each service, in plant time and by the controller's monotonic time of receipt.
+
+    Error rates of two periods are comparable only if the same nodes served in both. Changes in one service do not
+    affect the others.
+    """
+
+    def __init__(self) -> None:
+        self._view: NodeView | None = None
+        self._now = (0.0, 0.0)
+        self._serving: dict[ServiceId, set[NodeId]] = {}
+        self._changed: dict[ServiceId, tuple[float, float]] = {}
+        self._came_s: dict[ServiceId, dict[NodeId, float]] = {}  # when each node began to serve, if that was observed
+
+    def update(self, view: NodeView, now_s: float) -> None:
+        """Compare the nodes that serve at plant time `now_s` with those at the last call."""
+        if now_s < self._now[0]:  # the plant's time was reset
+            self._changed = {name: min(change, (now_s, view.received_s)) for name, change in self._changed.items()}
+        self._now, previous, self._view = (now_s, view.received_s), self._view, view
+        if (
+            previous is not None
+            and previous.topology.same_as(view.topology)
+            and np.array_equal(previous.active, view.active)
+            and previous.reading.signals.reduced == view.reading.signals.reduced
+        ):
+            return
+        before, self._serving = self._serving, {service: set() for service in view.topology.services}
+        for index in np.flatnonzero(view.active & ~view.reduced).tolist():
+            service = view.topology.services[view.topology.service_of[index]]
+            self._serving[service].add(view.topology.nodes[index])
+        for service, serving in self._serving.items():
+            served = before.get(service)
+            if serving != served:
+                self._changed[service] = self._now
+                came_s = {node: at_s for node, at_s in self._came_s.get(service, {}).items() if node in serving}
+                self._came_s[service] = came_s | dict.fromkeys(serving - served if served else (), now_s)
+
+    def quiet_s(self, service: ServiceId) -> float:
+        """For how long the same nodes have served."""
+        changed = self._changed.get(service, self._now)
+        # The ticks of a backlog span many plant seconds but arrive together, and show the present set of active nodes.
+        return min(self._now[0] - changed[0], self._now[1] - changed[1])
+
+    def latest_arrival_s(self, service: ServiceId) -> float:
+        """Plant time at which the latest node began to serve; -inf if that was never observed."""
+        return max(self._came_s.get(service, {}).values(), default=-math.inf)
+
+
+@dataclass(slots=True)
+class Evidence:
+    """What is counted for the nodes of all services together; volatile.
+
+    Attributes:
+        detector: which nodes look bad, and for how long.
+        changes: since when the same nodes serve.
+        workload: how much work the nodes of a fleet have.
+        renewals_due: isolated nodes whose remaining time is unknown.
+        unhealthy_kpis: how many KPIs were persistently outside their limits in the latest tick whose KPIs are known.
+        tick_s: length of a tick in plant time.
+    """
+
+    detector: BadNodeDetector
+    changes: ServingChanges = field(default_factory=ServingChanges)
+    workload: Workload = field(default_factory=Workload)
+    renewals_due: set[NodeId] = field(default_factory=set)
+    unhealthy_kpis: int = 0
+    tick_s: float = 1.0
+
+    def in_bad_cluster(self, view: NodeView) -> Bools:
+        """bool[N], the nodes of clusters that are confirmed to be bad as a whole."""
+        return np.isin(view.topology.cluster_of, self.detector.confirmed_clusters())

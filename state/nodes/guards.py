@@ -1,0 +1,566 @@
+"""Lists the guards: every reason not to isolate or readmit a server, in the order in which they are checked.
+
+    candidate -> Guard, row by row -> an action, or the first refusal -> ServerStatus -> terminal, API, metrics
+
+Every candidate passes the whole table, whatever its origin, unless a row exempts that origin. A new guard is a row of
+`Guard` with its check, and a text under `[reasons]` in `texts.toml`. Checks are pure functions. Their docstrings say
+when the guard refuses, and make up the table in docs/isolation.md.
+"""
+
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import KW_ONLY, dataclass
+from enum import StrEnum
+from typing import Self
+
+import numpy as np
+
+from metrics.assessment import Assessment
+from state.action import ExemptionKind, Refusal
+from state.journal.records import POLICY, DurableState, NodeStatus
+from state.machine.event import Phase
+from state.nodes import capacity_steps, isolation, reduction
+from state.nodes.bad_nodes import PULLED_MAX
+from state.nodes.benefit import bad_signals
+from state.nodes.candidate import Candidate, Origin, ReturnCandidate
+from state.nodes.isolation import ROUNDING, BudgetState, IsolationPolicy, Mode, Removal
+
+MINUTE_S = 60.0
+MINUTE_MIN = 10  # isolations in all services together that are always allowed within a minute
+
+
+class Kind(StrEnum):
+    """What follows from a guard's refusal to isolate a bad server."""
+
+    TEMPORARY = "temporary"  # the server waits
+    WATCHING = "watching"  # it is reported as one that would be isolated
+    SAFETY = "safety"  # it is journaled and reported as blocked, and `iace run` ends with exit code 51
+    LIMIT = "limit"  # it gets a lower weight instead of a drain; where that is impossible, as for SAFETY
+
+
+@dataclass(frozen=True, slots=True)
+class Figures:
+    """The value that a guard has checked, and its limit, for the guard's text.
+
+    Attributes:
+        observed, limit, servers: as in `Refusal`.
+        reported_as: another guard whose text fits this case; None for the row's own.
+    """
+
+    observed: float
+    limit: float
+    servers: int = 0
+    reported_as: str | None = None
+
+
+Objection = Figures | bool | None  # what a check returns: figures or True to refuse, None or False to agree
+
+
+@dataclass(frozen=True, slots=True)
+class Conditions:
+    """The controller as a whole, for the guards that forbid all new actions.
+
+    Attributes:
+        state: the durable state.
+        assessment: that of the latest tick; None while the governed system is not connected.
+        is_governing: whether the phase is one in which bad servers are isolated.
+        in_storm: whether all servers are in a storm.
+        is_stale: whether the latest tick is too old for decisions.
+        is_closing: whether a run is about to end.
+        can_isolate: whether the governed system supports isolations.
+        is_dry_run: whether nothing may be changed.
+    """
+
+    state: DurableState
+    assessment: Assessment | None
+    is_governing: bool
+    in_storm: bool
+    is_stale: bool
+    is_closing: bool
+    can_isolate: bool
+    is_dry_run: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """One guard. Most have a single check.
+
+    Attributes:
+        name: as in the API, metrics, the journal and `texts.toml`; it never changes.
+        isolation: checks a drain or a lower weight.
+        budget: checks how many servers are left after a drain.
+        readmission: checks a return.
+        all_actions: checks the controller as a whole; it forbids isolations, returns and parameter trials.
+        kind: what follows from its refusal.
+        exempt, because: the origins of isolations that it does not apply to, and why.
+        note: a further sentence for the documentation.
+    """
+
+    name: str
+    isolation: Callable[[Candidate], Objection] | None = None
+    _: KW_ONLY
+    budget: Callable[[Removal], Objection] | None = None
+    readmission: Callable[[ReturnCandidate], Objection] | None = None
+    all_actions: Callable[[Conditions], bool] | None = None
+    kind: Kind = Kind.TEMPORARY
+    exempt: Collection[Origin] = ()
+    because: str = ""
+    note: str = ""
+
+
+# Checks of an isolation.
+
+
+def _is_not_bad(candidate: Candidate) -> Objection:
+    """An isolation is approved, and the server is already out of service or does not look bad now."""
+    if candidate.origin is not Origin.APPROVAL:
+        return None
+    evidence, index = candidate.situation.evidence, candidate.index
+    is_bad_alone = candidate.has_backup and evidence.in_bad_cluster(candidate.view)[index]
+    is_bad = evidence.detector.confirmed()[index] or is_bad_alone
+    return not is_bad or _is_out(candidate) or candidate.server in candidate.state.in_flight()
+
+
+def _is_in_flight(candidate: Candidate) -> Objection:
+    """The last action on the server is not complete, or an operator isolates one that is already out."""
+    is_repeated = candidate.origin is Origin.OPERATOR and _is_out(candidate)
+    return is_repeated or candidate.server in candidate.state.in_flight()
+
+
+def _is_out(candidate: Candidate) -> bool:
+    return bool(candidate.situation.budget.out[candidate.index] or not candidate.view.active[candidate.index])
+
+
+def _is_vetoed(candidate: Candidate) -> Objection:
+    """The server is exempt from isolation."""
+    return _exemption(candidate) is ExemptionKind.VETO
+
+
+def _is_in_maintenance(candidate: Candidate) -> Objection:
+    """The server is under maintenance, or an operator has drained it."""
+    return _exemption(candidate) is ExemptionKind.MAINTENANCE
+
+
+def _exemption(candidate: Candidate) -> ExemptionKind | None:
+    exemption, draft = candidate.state.exemptions.get(candidate.server), candidate.situation.draft
+    return exemption.kind if exemption is not None and exemption.holds(draft.now_s, draft.clock_s) else None
+
+
+def _is_being_deployed(candidate: Candidate) -> Objection:
+    """An announced [deployment](services.md#deployments) has started the server."""
+    service = candidate.state.services.get(candidate.situation.part.name)
+    if service is None or service.deployment is None:
+        return None
+    running_s = candidate.now_s - service.deployment.since_s
+    return candidate.up_s < running_s and Figures(candidate.up_s, running_s)
+
+
+def _did_not_help(candidate: Candidate) -> Objection:
+    """An isolation [did not solve](#did-it-help) the same problem before."""
+    earlier = candidate.state.left_in.get(candidate.server)
+    if earlier is None:
+        return None
+    signals = bad_signals(candidate.view, candidate.index, candidate.policy.gravity_critical)
+    return set(signals) <= set(earlier.signals) and Figures(earlier.after, earlier.before)
+
+
+def _is_in_bad_cluster(candidate: Candidate) -> Objection:
+    """A QECS cluster is bad as a whole, so none of its nodes is the cause."""
+    deviates = candidate.situation.evidence.detector.clusters.bad[candidate.group]
+    return bool(deviates) and not candidate.policy.storm_by_cluster
+
+
+def _is_load_unknown(candidate: Candidate) -> Objection:
+    """A drain needs the [load](#load) of the servers, and half of them do not report it."""
+    load = candidate.view.reading.load()
+    if load is None or candidate.policy.load_max is None or not candidate.leaves_fewer:
+        return None
+    serving = candidate.view.active
+    figures = Figures(int(np.count_nonzero(serving & np.isfinite(load))), int(np.count_nonzero(serving)))
+    return isolation.remaining_load(load, serving, candidate.situation.budget, candidate.index) is None and figures
+
+
+def _overloads_others(candidate: Candidate) -> Objection:
+    """The other servers would be [too busy](#load) after a drain."""
+    load, limit = candidate.view.reading.load(), candidate.policy.load_max
+    if load is None or limit is None or not candidate.leaves_fewer:
+        return None
+    remaining = isolation.remaining_load(load, candidate.view.active, candidate.situation.budget, candidate.index)
+    return remaining is not None and remaining > limit and Figures(remaining, limit)
+
+
+def _follows_peer(candidate: Candidate) -> Objection:
+    """A peer is being isolated, and the server must be confirmed again unless it has twice the critical score."""
+    limit = PULLED_MAX * candidate.policy.gravity_critical
+    return candidate.follows_peer and candidate.score <= limit and Figures(candidate.score, limit)
+
+
+def _is_only_observed(candidate: Candidate) -> Objection:
+    """The server or its service is [only observed](services.md#trust-in-steps)."""
+    return candidate.mode is Mode.OBSERVE
+
+
+def _needs_approval(candidate: Candidate) -> Objection:
+    """The isolation waits for [approval](services.md#trust-in-steps)."""
+    earlier = candidate.state.nodes.get(candidate.server)
+    if candidate.origin is Origin.BACKUP and earlier is not None and earlier.to_backup and earlier.by == POLICY:
+        # The approval of a switch to the backup lasts until the server has passed its probation.
+        return candidate.mode is Mode.APPROVE and earlier.status is not NodeStatus.PROBATION
+    return candidate.mode is Mode.APPROVE
+
+
+def _exceeds_minute_rate(candidate: Candidate) -> Objection:
+    """More than 5 % of the servers of all services, and more than 10, would be isolated within a minute."""
+    topology = candidate.view.topology
+    if len(topology.services) == 1:
+        return None
+    records = candidate.state.nodes.values()
+    count = 1 + sum(record.by == POLICY and candidate.now_s - record.isolated_s < MINUTE_S for record in records)
+    limit = max(MINUTE_MIN, candidate.policy.minute_share_max * len(topology.nodes))
+    return count > limit and Figures(count, limit)
+
+
+def _lacks_capacity(candidate: Candidate) -> Objection:
+    """The other servers [cannot take](capacity.md) even a part of the server's requests."""
+    if capacity_steps.safe_step(candidate) is not None:
+        return None
+    if capacity_steps.awaits_peer(candidate):
+        return Figures(candidate.score, candidate.policy.gravity_critical, reported_as=Guard.LOOK_AGAIN)
+    return True
+
+
+# Checks of the servers that are left after a drain.
+
+
+def _exceeds_group_budget(removal: Removal) -> Objection:
+    """More than a third of a group would be drained."""
+    limit, size = removal.policy.cluster_fraction_max, removal.group_size
+    return removal.group_out > limit * size + ROUNDING and Figures(removal.group_out / size, limit, size)
+
+
+def _exceeds_service_budget(removal: Removal) -> Objection:
+    """More than 30 % of a service would be drained; one of three servers may be."""
+    limit, size = removal.policy.fraction_max, removal.service_size
+    return removal.service_out > limit * size + ROUNDING and Figures(removal.service_out / size, limit, size)
+
+
+def _exceeds_absolute_budget(removal: Removal) -> Objection:
+    """More than a fixed number of servers would be drained."""
+    limit = removal.policy.absolute_max
+    return limit is not None and removal.service_out > limit and Figures(removal.service_out, limit)
+
+
+def _breaks_quorum(removal: Removal) -> Objection:
+    """Fewer than 3 servers of a group would stay in service."""
+    remaining = removal.group_size - removal.group_out
+    return remaining < removal.policy.quorum and Figures(remaining, removal.policy.quorum)
+
+
+def _has_too_few_to_compare(removal: Removal) -> Objection:
+    """Fewer than 5 servers can be judged."""
+    limit = removal.policy.evidence_nodes_min
+    return removal.assessed < limit and Figures(removal.assessed, limit)
+
+
+def _exceeds_rate(removal: Removal) -> Objection:
+    """There would be more than 5 isolations a minute, in bursts of 5; for large fleets a quarter of the servers."""
+    return removal.tokens < 1 - ROUNDING and Figures(removal.tokens, 1.0)
+
+
+# Checks of a return.
+
+
+def _is_flapping(candidate: ReturnCandidate) -> Objection:
+    """The server was isolated so often that only an operator can readmit it."""
+    return candidate.record.flapping and Figures(candidate.record.offences, candidate.policy.flap_offences)
+
+
+def _is_not_clean(candidate: ReturnCandidate) -> Objection:
+    """An isolated QECS node has not been healthy for long enough."""
+    return not candidate.is_clean
+
+
+def _has_too_few_requests(candidate: ReturnCandidate) -> Objection:
+    """A server with a lower weight has too few requests to show its recovery."""
+    recovery = candidate.recovery
+    return recovery is not None and not recovery.has_evidence and Figures(recovery.requests, reduction.REQUESTS_MIN)
+
+
+def _is_in_shifted_zone(candidate: ReturnCandidate) -> Objection:
+    """Requests are moved away from the server's zone, which is still bad."""
+    return candidate.recovery is not None and candidate.record.zone is not None
+
+
+def _is_still_bad(candidate: ReturnCandidate) -> Objection:
+    """A server with a lower weight has not recovered."""
+    recovery = candidate.recovery
+    return recovery is not None and recovery.share > recovery.limit and Figures(recovery.share, recovery.limit)
+
+
+def _is_backing_off(candidate: ReturnCandidate) -> Objection:
+    """The server's back-off is not over."""
+    isolated_s = candidate.now_s - candidate.record.isolated_s
+    is_early = candidate.isolated_min_s > 0.0 and isolated_s < candidate.isolated_min_s
+    return is_early and Figures(isolated_s, candidate.isolated_min_s)
+
+
+def _exceeds_return_rate(candidate: ReturnCandidate) -> Objection:
+    """Another server returns first, or has only just returned."""
+    turn = candidate.turn
+    return turn is not None and (turn.position > 0 or not turn.is_due) and Figures(turn.position + 1, 1.0)
+
+
+def _is_worse_since_return(candidate: ReturnCandidate) -> Objection:
+    """The service is worse than before the last server returned."""
+    turn = candidate.turn
+    if turn is None or turn.problems_before is None:
+        return None
+    return turn.problems > turn.problems_before and Figures(turn.problems, turn.problems_before)
+
+
+# Checks of the controller as a whole.
+
+
+def _is_paused(conditions: Conditions) -> bool:
+    """IACE is paused."""
+    return conditions.state.pause is not None
+
+
+def _is_in_other_state(conditions: Conditions) -> bool:
+    """IACE is starting, ending, or in SAFE_MODE."""
+    return not conditions.is_governing and conditions.state.phase is not Phase.HEALING
+
+
+def _is_in_storm(conditions: Conditions) -> bool:
+    """55 % of the servers look bad at the same time."""
+    return conditions.in_storm
+
+
+def _doubts_sensors(conditions: Conditions) -> bool:
+    """The phase sensors of a QECS cluster contradict its work."""
+    return conditions.assessment is not None and conditions.assessment.sensors_doubted
+
+
+def _is_stale(conditions: Conditions) -> bool:
+    """The measurements are more than 10 s old."""
+    return conditions.is_stale
+
+
+def _has_open_trial(conditions: Conditions) -> bool:
+    """A parameter trial is open."""
+    return conditions.state.phase is Phase.HEALING and not conditions.is_dry_run
+
+
+def _is_closing(conditions: Conditions) -> bool:
+    """A run is about to end."""
+    return conditions.is_closing
+
+
+def _cannot_isolate(conditions: Conditions) -> bool:
+    """The governed system does not support the action."""
+    return not conditions.can_isolate
+
+
+def _is_dry_run(conditions: Conditions) -> bool:
+    """This is a dry run."""
+    return conditions.is_dry_run
+
+
+_BY_A_PERSON = (Origin.OPERATOR, Origin.APPROVAL)
+
+
+class Guard(StrEnum):
+    """The table of guards. The first that refuses is reported; each member equals its name as a string."""
+
+    row: Row
+
+    def __new__(cls, row: Row) -> Self:
+        """Make the member for a row."""
+        guard = str.__new__(cls, row.name)
+        guard._value_, guard.row = row.name, row
+        return guard
+
+    # The server itself.
+    NOT_BAD = Row("not_bad", _is_not_bad)
+    IN_FLIGHT = Row("action_in_flight", _is_in_flight)
+    VETO = Row("operator_veto", _is_vetoed)
+    MAINTENANCE = Row("maintenance", _is_in_maintenance)
+    DEPLOYMENT = Row("deployment", _is_being_deployed, exempt=_BY_A_PERSON, because="a person has decided")
+    NO_HELP = Row(
+        "no_help",
+        _did_not_help,
+        kind=Kind.SAFETY,
+        exempt=(*_BY_A_PERSON, Origin.ZONE, Origin.BACKUP),
+        because="a person has decided, or the requests go to another group",
+    )
+    CLUSTER_WELL = Row("cluster_well", _is_in_bad_cluster, exempt=(Origin.OPERATOR,), because="a person has decided")
+
+    # The rest of its service.
+    BUDGET_CLUSTER = Row("budget_cluster", budget=_exceeds_group_budget, kind=Kind.LIMIT)
+    BUDGET_FRACTION = Row("budget_fraction", budget=_exceeds_service_budget, kind=Kind.LIMIT)
+    BUDGET_ABSOLUTE = Row("budget_absolute", budget=_exceeds_absolute_budget, kind=Kind.LIMIT)
+    QUORUM = Row("quorum", budget=_breaks_quorum, kind=Kind.LIMIT)
+    # After the budgets, because every isolation also removes evidence: of five servers, four are left to compare.
+    EVIDENCE_NODES = Row("evidence_nodes", budget=_has_too_few_to_compare, kind=Kind.SAFETY)
+    RATE = Row("rate_limit", budget=_exceeds_rate)
+    LOAD_UNKNOWN = Row("load_unknown", _is_load_unknown, kind=Kind.SAFETY)
+    LOAD = Row("load", _overloads_others, kind=Kind.LIMIT)
+    LOOK_AGAIN = Row("look_again", _follows_peer)
+
+    # The health of a server that is to return.
+    FLAPPING = Row("flapping", readmission=_is_flapping)
+    NOT_CLEAN = Row("not_clean", readmission=_is_not_clean)
+    EVIDENCE_TICKS = Row(
+        "evidence_ticks",
+        readmission=_has_too_few_requests,
+        note="Nor is a server confirmed without a measurement in this interval, or a QECS node with fewer than 20.",
+    )
+    ZONE_SHIFT = Row("zone_shift", readmission=_is_in_shifted_zone)
+    STILL_BAD = Row("still_bad", readmission=_is_still_bad)
+    BACKOFF = Row("backoff", readmission=_is_backing_off)
+
+    # The controller, and the mode of the service. They follow the limits, so that a dry run reports these.
+    PAUSED = Row("paused", all_actions=_is_paused, note="The pause of one service stops the policy there.")
+    STATE = Row("state", all_actions=_is_in_other_state)
+    STORM = Row("storm", all_actions=_is_in_storm, note="In a fleet, this applies to each group.")
+    SENSORS = Row("sensors_doubted", all_actions=_doubts_sensors)
+    STALE = Row("stale_evidence", all_actions=_is_stale)
+    TRIAL_OPEN = Row("trial_open", all_actions=_has_open_trial)
+    CLOSING = Row("window_closing", all_actions=_is_closing)
+    CAPABILITY = Row("capability", all_actions=_cannot_isolate, kind=Kind.WATCHING)
+    OBSERVE_ONLY = Row(
+        "observe_only", _is_only_observed, kind=Kind.WATCHING, exempt=_BY_A_PERSON, because="a person has decided"
+    )
+    DRY_RUN = Row("dry_run", all_actions=_is_dry_run, kind=Kind.WATCHING)
+    APPROVAL = Row(
+        "needs_approval",
+        _needs_approval,
+        exempt=(*_BY_A_PERSON, Origin.ZONE, Origin.NEXT_STEP),
+        because="one approval covers a whole zone, and all steps of an isolation",
+    )
+
+    # Whether the action may start right now.
+    MINUTE_RATE = Row(
+        "minute_rate", _exceeds_minute_rate, exempt=(Origin.OPERATOR,), because="it limits the effect of errors in IACE"
+    )
+    CAPACITY = Row(
+        "capacity",
+        _lacks_capacity,
+        kind=Kind.SAFETY,
+        exempt=(Origin.OPERATOR, Origin.ZONE),
+        because="a person has decided; or the requests leave the group that this guard measures, a quarter at a time",
+    )
+    RETURN_RATE = Row("return_rate", readmission=_exceeds_return_rate)
+    WORSE = Row("worse_since_return", readmission=_is_worse_since_return)
+
+    # The detector applies this one, and proposes no candidate meanwhile.
+    DRIFT = Row(
+        "common_drift",
+        note="A QECS node is only out of phase while [all nodes drift apart](model.md#3-the-gravity-field), and has "
+        "looked bad for fewer than 90 ticks: [healing](healing.md) gets the first try.",
+    )
+
+
+# Where one of these forbids a drain, the server may get a lower weight.
+LIMIT_GUARDS = frozenset(guard for guard in Guard if guard.row.kind is Kind.LIMIT)
+# These count servers, so a worse one can take the place of a better one.
+BUDGET_GUARDS = frozenset(guard for guard in LIMIT_GUARDS if guard.row.budget is not None)
+# These are not temporary: a bad server that one of them keeps in service is reported as blocked.
+SAFETY_GUARDS = LIMIT_GUARDS | {guard for guard in Guard if guard.row.kind is Kind.SAFETY}
+# Without these the server would be isolated: the controller only watches it.
+WATCHING_GUARDS = frozenset(guard for guard in Guard if guard.row.kind is Kind.WATCHING)
+
+_TABLE = tuple((guard, guard.row) for guard in Guard)  # an enum is slow to iterate
+_OF_RETURNS = tuple((guard, row) for guard, row in _TABLE if row.readmission or row.all_actions)
+_OF_BUDGETS = tuple((guard, row.budget) for guard, row in _TABLE if row.budget)
+_OF_ALL_ACTIONS = tuple((guard, row.all_actions) for guard, row in _TABLE if row.all_actions)
+
+
+def stopping_guards(conditions: Conditions) -> tuple[Guard, ...]:
+    """Every guard that forbids all new actions."""
+    return tuple(guard for guard, check in _OF_ALL_ACTIONS if check(conditions))
+
+
+def refusals(candidate: Candidate, *, ignoring: Collection[Guard] = ()) -> Iterator[Refusal]:
+    """The refusals of an isolation, in the order of the table; each guard is checked only when it is reached."""
+    removal = candidate.removal()
+    for guard, row in _TABLE:
+        if candidate.origin in row.exempt or guard in ignoring:
+            continue
+        objection: Objection = guard == candidate.situation.stopped_by
+        if not objection and row.isolation is not None:
+            objection = row.isolation(candidate)
+        if not objection and row.budget is not None and removal is not None:
+            objection = row.budget(removal)
+        if objection:
+            yield refusal_by(guard, candidate, objection)
+
+
+def forbid(candidate: Candidate, *, ignoring: Collection[Guard] = ()) -> Refusal | None:
+    """The first refusal of an isolation; None if it may start."""
+    return next(refusals(candidate, ignoring=ignoring), None)
+
+
+def refusal_by(guard: Guard, candidate: Candidate, objection: Objection = None) -> Refusal:
+    """A guard's refusal of an isolation; without figures it has the server's score and the critical one."""
+    server, now_s = candidate.server, candidate.now_s
+    if guard in WATCHING_GUARDS and candidate.reduction is not None:
+        return Refusal("reduce", guard, server, candidate.reduction.weight_share, 1.0, now_s)
+    if not isinstance(objection, Figures):
+        objection = Figures(candidate.score, candidate.policy.gravity_critical)
+    return _refusal("isolate", guard, server, objection, now_s)
+
+
+def forbid_return(candidate: ReturnCandidate) -> Refusal | None:
+    """The first refusal of a return; None if it may start. Without figures it has the time that the server is clean."""
+    for guard, row in _OF_RETURNS:
+        objection = guard == candidate.stopped_by or (row.readmission is not None and row.readmission(candidate))
+        if objection:
+            figures = objection if isinstance(objection, Figures) else Figures(candidate.clean_s, candidate.clean_min_s)
+            return _refusal("restore", guard, candidate.server, figures, candidate.now_s)
+    return None
+
+
+def forbid_isolation(policy: IsolationPolicy, budget: BudgetState, node: int) -> Refusal | None:
+    """The first budget that forbids draining the node at this index; None if there is room for it."""
+    removal = budget.removal(policy, int(budget.topology.cluster_of[node]), count=1)
+    return _forbid_removal(removal, budget.topology.nodes[node], budget.at_s)
+
+
+def forbid_cluster(policy: IsolationPolicy, budget: BudgetState, cluster: int) -> Refusal | None:
+    """The first budget that forbids draining all remaining nodes of a cluster; None if there is room for them."""
+    size, out = budget.count(cluster)
+    removal = budget.removal(policy, cluster, count=size - out)
+    return _forbid_removal(removal, budget.topology.clusters[cluster], budget.at_s)
+
+
+def _forbid_removal(removal: Removal, subject: str, at_s: float) -> Refusal | None:
+    for guard, check in _OF_BUDGETS:
+        if objection := check(removal):
+            figures = objection if isinstance(objection, Figures) else Figures(0.0, 0.0)
+            return _refusal("isolate", guard, subject, figures, at_s)
+    return None
+
+
+def _refusal(rule: str, guard: Guard, subject: str, figures: Figures, at_s: float) -> Refusal:
+    return Refusal(rule, figures.reported_as or guard, subject, figures.observed, figures.limit, at_s, figures.servers)
+
+
+@dataclass(frozen=True, slots=True)
+class AllowedActions:
+    """The actions that the controller's state allows in this tick.
+
+    Attributes:
+        armed: bad nodes are confirmed and journaled.
+        forbidden_by: the guard that forbids every new action on nodes, or None.
+        static: isolated nodes stay isolated; their time limits are renewed regardless of the evidence.
+        suspected_by: the guard that distrusts all evidence of this tick, or None.
+        renewals_forbidden_by: the guard that forbids every action, even renewals, or None.
+        overruled: guards that forbid the action to the policy, but not to the operator who requests it.
+    """
+
+    armed: bool
+    forbidden_by: Guard | None = None
+    static: bool = False
+    suspected_by: Guard | None = None
+    renewals_forbidden_by: Guard | None = None
+    overruled: tuple[Guard, ...] = ()

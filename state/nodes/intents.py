@@ -1,0 +1,105 @@
+"""Starts isolations and restorations that the guards have allowed: records the intent, and adds the action."""
+
+import math
+
+from state.action import IsolateNode, RestoreNode
+from state.governor_inputs import Draft, known
+from state.journal.records import POLICY, Actor
+from state.machine.event import EventKind
+from state.nodes import isolation, reduction
+from state.nodes.benefit import BenefitWatch
+from state.nodes.candidate import Candidate, Origin
+
+APPROVAL_MAX_S = 3600.0  # after which a request for approval expires; it is made again while the fault lasts
+
+
+def isolate(candidate: Candidate, benefit: BenefitWatch) -> None:
+    """Start a drain or a lower weight; `benefit` judges later whether it has helped."""
+    situation, view, index, node = candidate.situation, candidate.view, candidate.index, candidate.server
+    draft, order, planned = situation.draft, candidate.order, candidate.reduction
+    is_next_step = candidate.origin is Origin.NEXT_STEP  # all steps together are one isolation
+    situation.budget.add_isolated(index, is_reduced=planned is not None)
+    if is_next_step:
+        situation.budget.tokens += 1
+    situation.evidence.renewals_due.discard(node)
+    situation.capacity.begin(draft, view, index, candidate.target_share)
+    record = draft.state.nodes.get(node)
+    offence = record.offences if record else 0
+    if order.actor == POLICY and not is_next_step:
+        offence += 1
+    backoff_s = candidate.policy.backoff_s(node, offence, _window_s(candidate) if planned is None else 0.0)
+    ttl_s = candidate.policy.time_limit_s(backoff_s) if order.for_s is None else order.for_s
+    score = candidate.score if math.isfinite(candidate.score) else 0.0  # the journal holds finite numbers only
+    key, reason = f"isolate-{draft.state.actions + 1}", order.reason or _fault_text(candidate)
+    if not reason:
+        ticks = int(situation.evidence.detector.nodes.bad[index])
+        reason = f"|g| {score:.2f} above {candidate.policy.gravity_critical:g} for {ticks} ticks"
+    draft.record(
+        EventKind.ISOLATION_INTENDED,
+        key=key,
+        node=node,
+        cluster=view.topology.clusters[candidate.group],
+        gravity=score,
+        components=view.reading.parts(index),
+        until_s=draft.now_s + ttl_s,
+        offence=offence,
+        backoff_s=backoff_s,
+        by=order.actor,
+        tokens=situation.budget.tokens,
+        reason=reason,
+        **known(service=situation.part.name or None, approved_by=order.approver),
+        **({} if planned is None else known(**planned._asdict())),
+        **known(to_backup=candidate.has_backup or None),
+        **({} if order.for_s is None else draft.on_clock(until=order.for_s)),
+        **_figures_to_judge(candidate, benefit),
+    )
+    draft.act(IsolateNode(key, node, ttl_s, reason, None if planned is None else planned.weight_share))
+
+
+def request_approval(candidate: Candidate) -> None:
+    """Request approval of an isolation, unless it is already requested."""
+    if candidate.server in candidate.state.requests:
+        return
+    candidate.situation.draft.record(
+        EventKind.ISOLATION_REQUESTED,
+        node=candidate.server,
+        service=candidate.situation.part.name,
+        cluster=candidate.view.topology.clusters[candidate.group],
+        reason=_fault_text(candidate) or "",
+        until_s=candidate.now_s + APPROVAL_MAX_S,
+        **known(weight_share=None if candidate.reduction is None else candidate.reduction.weight_share),
+        **known(to_backup=candidate.has_backup or None),
+    )
+
+
+def restore(draft: Draft, node: str, reason: str, actor: Actor = POLICY, **facts: object) -> None:
+    """Start the restoration of a node; `facts` are journaled: see `BenefitWatch.share` and `end_outage`."""
+    key = f"restore-{draft.state.actions + 1}"
+    facts |= draft.state.nodes[node].reduction
+    draft.record(EventKind.RESTORATION_INTENDED, key=key, node=node, reason=reason, by=actor, **facts)
+    draft.act(RestoreNode(key, node))
+
+
+def _window_s(candidate: Candidate) -> float:
+    """The longest window of the evidence against a node."""
+    parts = candidate.view.reading.parts(candidate.index)
+    worst = reduction.Fault(max(parts, key=parts.__getitem__, default=""), 0.0)
+    return max(reduction.window_s(candidate.view, worst), isolation.WINDOW_TICKS * candidate.situation.evidence.tick_s)
+
+
+def _figures_to_judge(candidate: Candidate, benefit: BenefitWatch) -> dict[str, object]:
+    """What is journaled to judge an isolation by the policy; a next step keeps the figures of the first one."""
+    if candidate.origin is Origin.NEXT_STEP:
+        first = candidate.state.nodes[candidate.server]
+        shares = known(share_before=first.share_before, share_without=first.share_without)
+        return {**known(harm=first.harm, signals=first.signals), **shares, "is_next_step": True}
+    if candidate.order.actor != POLICY:
+        return {}
+    figures = benefit.figures(candidate.situation.draft, candidate.situation.part, candidate.index)
+    return {**known(harm=isolation.harm(candidate.view.reading, candidate.index)), **figures}
+
+
+def _fault_text(candidate: Candidate) -> str | None:
+    """What is wrong with a node; one that serves alone is judged as its group."""
+    reading = candidate.view.reading
+    return reading.cluster_reason(candidate.group) if candidate.has_backup else reading.reason(candidate.index)
