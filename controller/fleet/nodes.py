@@ -47,7 +47,7 @@ class NodeIndex:
         self._hosts: dict[str, int] = {}
         self._processes: dict[int, list[int]] = {}  # the nodes of each process in several services, by the first node
         for position, member in enumerate(members or ()):
-            addresses = [_normalised(address) for address in (member.address, member.alias) if address is not None]
+            addresses = [normalised_address(address) for address in (member.address, member.alias) if address is not None]
             first = self._places.get(addresses[0], position) if addresses else position
             if first != position:
                 self._processes.setdefault(first, [first]).append(position)
@@ -92,7 +92,7 @@ class NodeIndex:
         return [name for name, position in zip(names, self.places(names), strict=True) if position == NO_NODE]
 
     def _search(self, text: str, hosts: Mapping[str, int], *, add: bool) -> int:
-        plain = _normalised(text)
+        plain = normalised_address(text)
         position = self._places.get(plain, NO_NODE)
         if position == NO_NODE and hosts[_host(plain)] == 1:
             position = self._hosts.get(_host(plain), NO_NODE)
@@ -125,11 +125,11 @@ def with_unique_nodes(
 
 def host_of(address: str) -> str:
     """The host of an address, normalised."""
-    return _host(_normalised(address))
+    return _host(normalised_address(address))
 
 
 @lru_cache(maxsize=65_536)
-def _normalised(address: str) -> str:
+def normalised_address(address: str) -> str:
     """Normalise an address: the host in lower case, an IPv6 address in its short form and in brackets."""
     host, colon, port = address.rpartition(":")
     if not colon or not port.isdecimal() or (":" in host and not host.startswith("[")):

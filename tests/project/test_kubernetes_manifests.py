@@ -258,6 +258,23 @@ def test_configuration_governs_the_services_that_opt_in(render, tmp_path):
     assert (config.schedule.interval_s, config.api.host) == (5, "0.0.0.0")  # noqa: S104 - of a pod
 
 
+def test_chart_follows_the_log_of_an_ingress_controller(render, tmp_path):
+    """That needs no Prometheus, and the right to read logs ends at that controller's namespace."""
+    objects = render(prometheus="", config="", **{"ingress.namespace": "edge", "ingress.selector": "app=ingress"})
+    (tmp_path / "iace.toml").write_text(objects["ConfigMap"]["data"]["iace.toml"])
+    config = configuration.load(tmp_path / "iace.toml", {}, {})
+    assert (config.plant.url, config.fleet.log.sources) == (None, ("pods:edge/app=ingress",))
+    assert config.schedule.interval_s == 1
+    role, binding = objects["Role"], objects["RoleBinding"]
+    assert role["metadata"]["namespace"] == binding["metadata"]["namespace"] == "edge"
+    assert [(rule["verbs"], rule["resources"]) for rule in role["rules"]] == [
+        (["list"], ["pods"]),
+        (["get"], ["pods/log"]),
+    ]
+    for document in (role, binding):
+        assert problems(definition_of(document["apiVersion"], document["kind"]), document) == []
+
+
 def test_chart_has_the_rights_and_the_policy_of_the_other_manifests(render):
     """They differ only in the names."""
     objects, manifests = render(), ROOT / "deploy" / "kubernetes"

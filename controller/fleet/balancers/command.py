@@ -220,6 +220,7 @@ def _parse(line: str) -> _Node:
         held=state == "held",
         drained=state == "isolated",
         has_weight="weight" in options,
+        weight=float(options.get("weight", 1)),
     )
     weight = Weight(int(options.get("weight", 1)), WeightNote.read(options.get("note", "")), serves=member.serving)
     return _Node(member, next(iter(marks), None), weight if member.has_weight else None)

@@ -8,7 +8,9 @@ data:
   iace.toml: |
     [plant]
     kind = "fleet"
-    url = {{ .Values.prometheus | quote }}
+    {{- with .Values.prometheus }}
+    url = {{ . | quote }}
+    {{- end }}
 
     [schedule]
     interval_s = {{ .Values.interval }}
@@ -19,6 +21,11 @@ data:
     isolate = {{ .Values.isolate | quote }}
     {{- with .Values.namespace }}
     namespace = {{ . | quote }}
+    {{- end }}
+    {{- with .Values.ingress.namespace }}
+
+    [fleet.log]
+    sources = [{{ printf "pods:%s/%s" . $.Values.ingress.selector | quote }}]
     {{- end }}
 
     [api]
