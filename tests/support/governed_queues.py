@@ -42,8 +42,14 @@ class GovernedQueues:
         events, refusals: all so far; their times count from the start of the service.
     """
 
-    def __init__(self, service: Service, source: MakeSource = by_counters, from_s: float = 1.0) -> None:
-        self.servers, self._length_s = QueueingServers(service), service.length_s
+    def __init__(
+        self,
+        service: Service,
+        source: MakeSource = by_counters,
+        from_s: float = 1.0,
+        simulate: Callable[[Service], QueueingServers] = QueueingServers,
+    ) -> None:
+        self.servers, self._length_s = simulate(service), service.length_s
         self.events: list[Event] = []
         self.refusals: list[Refusal] = []
         self.servers.advance_to(from_s)
@@ -92,6 +98,11 @@ class GovernedQueues:
             else:
                 self._plant.reduce(action.node, action.weight_share, key=action.key, epoch=1, ttl_s=action.ttl_s)
             self.submit(Replied(action.key, Reply.APPLIED, "", self.servers.now_s))
+
+    @property
+    def latest(self):
+        """The assessment of the latest tick."""
+        return self._latest
 
     def of(self, kind: EventKind) -> list[Event]:
         """The events of a kind so far."""
