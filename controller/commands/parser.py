@@ -7,6 +7,7 @@ import argparse
 import re
 import sys
 import textwrap
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -41,6 +42,16 @@ def duration(text: str) -> float:
 
     try:
         return duration_s(text)
+    except ValueError as wrong:
+        raise argparse.ArgumentTypeError(str(wrong)) from None
+
+
+def period(text: str) -> object:
+    """A type for `add_argument` that takes a past time such as 03:12 or '2h ago'; returns a `Period`."""
+    from controller.views.past.period import parse_period
+
+    try:
+        return parse_period(text, time.time())
     except ValueError as wrong:
         raise argparse.ArgumentTypeError(str(wrong)) from None
 

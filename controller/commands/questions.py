@@ -57,6 +57,9 @@ def add_commands(commands: cli.Commands) -> None:
     )
     cli.suggest(cli.add_argument(explain, "subject SUBJECT", names, type=cli.name), tuple(EVERY_KPI))
     cli.add_argument(explain, "words WORD", "further words of a term", nargs="*")
+    at = "explain a server at this time, without a daemon: 03:12 (UTC), 03:12+01:00, 'yesterday 23:40', '2h ago'"
+    cli.add_argument(explain, "--at TIME", at, type=cli.period)
+    cli.add_argument(explain, "--run", "with --at: the number of an `iace run`, or govern (default by the time)")
     cli.add_options(explain, *cli.API_OPTIONS, "--data-dir")
 
 
@@ -120,14 +123,29 @@ def _explain(options: argparse.Namespace) -> int:
     what to do now; what a proposal waits for; or why an event happened. For a term of QECS: what it is, its values and
     limits now, and what IACE last did about it.
 
+    With --at, explain from the data directory what IACE did with a server at a past time: why, what refused, and what
+    followed.
+
     Examples:
       iace explain shop/web3
+      iace explain web3 --at 03:12
       iace explain shop
       iace explain HARU
     """
+    options.subject = " ".join([options.subject, *options.words])
+    if options.at is not None:
+        from controller.commands.past import explain_past
+
+        return explain_past(options)
+    if options.run is not None:
+        return cli.usage_error("explain", "--run needs --at TIME")
+    return _explain_present(options)
+
+
+def _explain_present(options: argparse.Namespace) -> int:
+    """Ask the daemon about the subject."""
     from controller.views.api.client import ApiRefusedError
 
-    options.subject = " ".join([options.subject, *options.words])
     if options.subject == RUN_FAILED and _print_run(options):
         return 0
     client = client_of(options)

@@ -25,8 +25,10 @@ from controller.system.data_dir import (
 )
 from controller.system.terminal import wrapped
 from metrics.errors import BadDataError, IaceError
+from metrics.shell_text import harmless
 
 if TYPE_CHECKING:
+    from controller.views.past.events import PastEvent
     from controller.views.report.timeline import PlantCalendar
     from metrics.store.rollups import Reader
     from state.journal.journal import Entry, Journal
@@ -55,8 +57,12 @@ def add_commands(commands: cli.Commands) -> None:
 
     description = "Read the journal: every decision of IACE in order, protected against changes by a hash chain."
     actions = cli.add_group(commands, "journal", "show, export or verify the record of all decisions", description)
-    for name, function in (("verify", _verify), ("show", _show), ("export", _export)):
-        cli.add_command(actions, name, function, "--run", "--data-dir")
+    cli.add_command(actions, "verify", _verify, "--run", "--data-dir")
+    show = cli.add_command(actions, "show", _show, "--run", "--data-dir")
+    cli.add_argument(show, "--server SERVER", "only events about this server")
+    cli.add_argument(show, "--since TIME", "only from this time on: 03:00 (UTC), yesterday, '2h ago'", type=cli.period)
+    cli.add_argument(show, "--until TIME", "only up to this time, which is included", type=cli.period)
+    cli.add_command(actions, "export", _export, "--run", "--data-dir")
     copy = cli.add_command(actions, "copy", _copy)
     cli.add_argument(copy, "direction {to-database,to-file}", "direction of the copy")
     cli.add_argument(copy, "--config", "configuration file that names the database (default iace.toml)")
@@ -192,17 +198,45 @@ def _verify(options: argparse.Namespace) -> int:
 
 
 def _show(options: argparse.Namespace) -> int:
-    """Print the events as text, of the daemon or the run that was active last."""
+    """Print the events as text, of the daemon or the run that was active last.
+
+    Print the events as text, of the daemon or the run that was active last.
+
+    Example:
+      iace journal show --server web3 --since 03:00 --until 04:00
+    """
+    since, until = options.since, options.until
+    if since and until and since.since_start == until.since_start and since.start_s >= until.end_s:
+        return cli.usage_error("journal show", f"--since {since} is after --until {until}: add a date to both")
     _choose_latest(options)
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 0
     with _opened(options) as journal:
-        for entry, calendar in _dated(journal):
+        for past in _selected(journal, options):
+            entry, calendar = past.entry, past.calendar
             kind = "" if calendar.system == "fleet" else f" ({entry.event.kind})"  # their names are those of QECS
             line = f"{entry.seq:5d}  {_written(entry, calendar)}  {calendar.sentence(entry.event)}{kind}"
             if 0 < width < len(line):
                 line = textwrap.fill(line, max(width, _WIDTH_MIN), subsequent_indent=" " * 7, break_on_hyphens=False)
             sys.stdout.write(f"{line}\n")
     return 0
+
+
+def _selected(journal: Journal, options: argparse.Namespace) -> Iterator[PastEvent]:
+    """The events that match --server, --since and --until."""
+    from controller.system.text import did_you_mean, nearest
+    from controller.views.past.events import full_name, past_events
+
+    server, since, until = options.server, options.since, options.until
+    if server is not None:
+        named = {past.server for past in past_events(journal)}
+        server = full_name(server, named)
+        if server not in named:
+            sys.stderr.write(harmless(f"iace: no event names {server}{did_you_mean(nearest(server, named))}") + "\n")
+    for past in past_events(journal):
+        is_early = since is not None and past.time_for(since) < since.start_s
+        is_late = until is not None and past.time_for(until) >= until.end_s
+        if server in (None, past.server) and not is_early and not is_late:
+            yield past
 
 
 def _export(options: argparse.Namespace) -> int:

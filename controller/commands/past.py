@@ -1,0 +1,105 @@
+"""`iace explain SERVER --at TIME` answers from the data directory alone, whether a daemon runs or not."""
+
+import argparse
+import json
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+
+from controller.commands import parser as cli
+from controller.loop.leadership.journal_access import open_stored
+from controller.system.data_dir import DAEMON, SERVERS, has_journal, journal_path, run_numbers
+from controller.system.terminal import wrapped
+from controller.system.text import did_you_mean, nearest, suggestion
+from controller.views.past.episodes import Episode, closest, episodes_of
+from controller.views.past.events import PastEvent, full_name, past_events
+from controller.views.past.explanation import as_text, explanation
+from controller.views.past.period import Period
+from controller.views.report.event_text import printable
+from metrics.errors import BadDataError, IaceError
+from metrics.store.activity_store import ActivityStore
+from metrics.time_text import date_time
+
+NOT_FOUND = 1  # as `iace explain` without --at
+
+
+@dataclass(frozen=True, slots=True)
+class ServerPast:
+    """What one journal has about a server."""
+
+    run: int | str
+    server: str  # its full name
+    events: list[PastEvent]  # all of the journal
+    episodes: list[Episode]
+
+
+def explain_past(options: argparse.Namespace) -> int:
+    """Print what IACE did with a server at the time of `--at`; returns the exit code."""
+    period: Period = options.at
+    if not period.since_start and period.start_s > time.time():
+        return cli.usage_error("explain", f"--at: {period} is in the future; it is {date_time(time.time())} now")
+    counted = _counted_servers(options.data_dir, period)
+    past = _best(list(_pasts(options, period, counted)), period)
+    if not past.episodes:
+        named = {own.server for own in past.events}
+        if counted and past.server not in counted | named:
+            sys.stderr.write(
+                printable(f"iace: there was no server {past.server}{suggestion(past.server, counted)}") + "\n"
+            )
+            return NOT_FOUND
+        if past.server not in counted | named:  # a healthy server leaves no trace in the journal
+            hint = did_you_mean(nearest(past.server, named))
+            sys.stderr.write(printable(f"iace: no event names {past.server}, so check its spelling{hint}") + "\n")
+    document = {**explanation(past.server, period, past.events, past.episodes), "run": past.run}
+    if options.format == "json":
+        return cli.output(json.dumps(document, ensure_ascii=False) + "\n")
+    if not document["is_at_that_time"] and time.localtime().tm_gmtoff and not period.since_start:
+        sys.stderr.write(f"iace: times are in UTC; for this machine's time zone append {time.strftime('%z')}\n")
+    return cli.output(wrapped(as_text(document)))
+
+
+def _counted_servers(data_dir: Path, period: Period) -> set[str]:
+    """The servers whose counts are stored for that time; empty if there are none, or if they cannot be read."""
+    store = ActivityStore(data_dir / SERVERS, retention_s=0.0)
+    try:
+        return {name for step in store.totals(period.start_s, period.end_s, 86_400.0) for name in step.servers}
+    except IaceError:
+        return set()
+
+
+def _pasts(options: argparse.Namespace, period: Period, counted: set[str]) -> Iterator[ServerPast]:
+    """The server's past in the journal of `--run`; or else in the daemon's, and in those of the runs since `period`."""
+    if options.run is not None:
+        yield _read(options, options.run, counted)
+        return
+    runs = [run for run in run_numbers(options.data_dir) if has_journal(journal_path(options.data_dir, run))]
+    if has_journal(journal_path(options.data_dir, DAEMON)) and not (period.since_start and runs):
+        yield _read(options, DAEMON, counted)
+    elif not runs:
+        raise BadDataError(f"no journal in {options.data_dir}: name the directory of `iace govern` with --data-dir")
+    for run in reversed(runs):
+        past = _read(options, run, counted)
+        yield past
+        if past.events and past.events[0].time_for(period) <= period.start_s:
+            return
+
+
+def _read(options: argparse.Namespace, run: int | str, counted: set[str]) -> ServerPast:
+    with closing(open_stored(journal_path(options.data_dir, run))) as journal:
+        events = list(past_events(journal))
+    server = full_name(options.subject, counted | {past.server for past in events})
+    return ServerPast(run, server, events, episodes_of(server, events, daemon=run == DAEMON))
+
+
+def _best(pasts: list[ServerPast], period: Period) -> ServerPast:
+    """The journal with the closest episode; without one, the first that had begun by that time."""
+
+    def rank(past: ServerPast) -> tuple[float, bool]:
+        episode = closest(past.episodes, period)
+        has_begun = bool(past.events) and past.events[0].time_for(period) < period.end_s
+        return float("inf") if episode is None else episode.distance_s(period), not has_begun
+
+    return min(pasts, key=rank)

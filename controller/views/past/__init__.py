@@ -1,0 +1,1 @@
+"""Answers questions about the past from the journal alone, without a daemon."""

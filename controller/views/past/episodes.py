@@ -1,0 +1,139 @@
+"""Divides the past of one server into episodes: from when it looked bad or was isolated, until that was over."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from controller.views.past.events import PastEvent
+from controller.views.past.period import Period
+from state.journal.journal import restored
+from state.journal.records import DurableState
+from state.journal.replay import apply
+from state.machine.event import Event, EventKind, PhaseMachine
+
+NEARBY_S = 900.0  # users remember a time roughly; an episode this close is explained if none covers it
+
+E = EventKind
+# Conditions that forbid isolations: the event that begins each, and the one that ends it.
+_ENDED_BY = {
+    E.PAUSE_REQUESTED: E.RESUMED,
+    E.SERVICE_PAUSED: E.SERVICE_RESUMED,
+    E.DEPLOYMENT_STARTED: E.DEPLOYMENT_ENDED,
+    E.NODE_EXEMPTED: E.EXEMPTION_ENDED,
+}
+_REFUSALS = {E.ISOLATION_BLOCKED, E.ACTION_REFUSED, E.ISOLATION_FAILED, E.COMMAND_REFUSED, E.STORM_DETECTED, *_ENDED_BY}
+# Events that name no server, but concern every server of their service.
+_SHARED = {E.RESTARTED, E.STOPPED, E.RUN_ENDED, E.PLANT_LOST, E.CONFIG_RELOADED, E.SAFE_MODE_LEFT, E.STORM_DETECTED}
+_SHARED |= {*_ENDED_BY, *_ENDED_BY.values()}
+_ROUTINE = {E.ACTION_APPLIED, E.RENEWAL_INTENDED, E.RENEWAL_VERIFIED, E.GRAVITY_WELL_GONE}
+
+
+class Decision(StrEnum):
+    """What IACE decided about a server."""
+
+    DRAIN = "drain"
+    LOWER_WEIGHT = "lower_weight"
+    KEPT_IN_SERVICE = "kept_in_service"  # although it was bad
+    NONE = "none"
+
+
+def decision_in(event: Event) -> Decision:
+    """The decision that an event about a server records."""
+    if event.kind is E.ISOLATION_INTENDED:
+        return Decision.DRAIN if event.data.get("weight_share") is None else Decision.LOWER_WEIGHT
+    is_bad = event.kind in (E.GRAVITY_WELL_CONFIRMED, E.ISOLATION_REQUESTED, E.ISOLATION_BLOCKED)
+    return Decision.KEPT_IN_SERVICE if is_bad else Decision.NONE
+
+
+@dataclass(slots=True)
+class Episode:
+    """A time in which a server was bad or isolated.
+
+    Attributes:
+        events: from the first one about it, with later ones such as the end of its probation.
+        conditions: the events that had begun a pause, a deployment or an exemption before.
+        dry_run: whether IACE was only reporting.
+        safe_mode: why IACE changed nothing at its start; "" if it was not in SAFE_MODE.
+        end: the event with which it was over; None if the journal ends before.
+    """
+
+    events: list[PastEvent]
+    conditions: Sequence[PastEvent] = ()
+    dry_run: bool = False
+    safe_mode: str = ""
+    end: PastEvent | None = None
+    _isolations: list[PastEvent] = field(default_factory=list)
+
+    def add(self, past: PastEvent) -> None:
+        """Add the next event."""
+        self.events.append(past)
+        if past.event.kind is E.ISOLATION_INTENDED:
+            self._isolations.append(past)
+
+    def decisive(self, period: Period) -> PastEvent:
+        """The isolation that began in `period`, or else held then, or else came next; without any, the first event."""
+        begun = [past for past in self._isolations if past.time_for(period) < period.end_s]
+        within = [past for past in begun if past.time_for(period) >= period.start_s]
+        return (within or begun[-1:] or self._isolations or self.events)[0]
+
+    def refusals(self) -> list[PastEvent]:
+        """What forbade or refused a change of the server."""
+        end = self.end or self.events[-1]
+        during = [past for past in self.events if past.event.kind in _REFUSALS and past.entry.seq <= end.entry.seq]
+        return [*self.conditions, *during]
+
+    def distance_s(self, period: Period) -> float:
+        """How far it is from `period`; 0 if they overlap."""
+        start_s = self.events[0].time_for(period)
+        end_s = period.end_s if self.end is None else self.end.time_for(period)
+        return max(0.0, start_s - period.end_s, period.start_s - end_s)
+
+
+def with_state(events: Iterable[PastEvent], *, daemon: bool) -> Iterator[tuple[PastEvent, DurableState]]:
+    """Each event with the state after it, which the next one changes; `BadDataError` if they do not fit together."""
+    state = DurableState(PhaseMachine(daemon=daemon))
+    for past in events:
+        if past.event.kind is E.SNAPSHOT:
+            state = restored(past.event.data.get("state", {}), daemon=daemon)
+        else:
+            apply(state, past.event)
+        yield past, state
+
+
+def episodes_of(server: str, events: Sequence[PastEvent], *, daemon: bool) -> list[Episode]:
+    """The episodes of a server, oldest first; errors as for `with_state`."""
+    episodes: list[Episode] = []
+    conditions: dict[EventKind, PastEvent] = {}  # by the kind of event that ends them
+    service, dry_run = _service_of(server, events), False
+    for past, state in with_state(events, daemon=daemon):
+        kind, data = past.event.kind, past.event.data
+        dry_run = bool(data.get("dry_run", dry_run))
+        is_shared = kind in _SHARED and not past.server and data.get("service", "") in ("", service)
+        is_open = bool(episodes) and episodes[-1].end is None
+        is_affected = server in state.wells or server in state.requests or server in state.out_of_service()
+        if is_affected and not is_open:  # also at a snapshot, before which the events were dropped
+            episodes.append(Episode([], list(conditions.values()), dry_run, state.safe_mode or ""))
+            episodes[-1].add(past)
+        elif is_open and not is_affected:
+            episodes[-1].end = past
+            episodes[-1].add(past)
+        elif (past.server == server and episodes and kind not in _ROUTINE) or (is_shared and is_open):
+            episodes[-1].add(past)
+        if is_shared or past.server == server:
+            conditions.pop(kind, None)
+            if kind in _ENDED_BY:
+                conditions[_ENDED_BY[kind]] = past
+    return episodes
+
+
+def closest(episodes: Sequence[Episode], period: Period) -> Episode | None:
+    """The first episode that begins in `period`, or else the one that covers it or is nearby."""
+    beginning = (own for own in episodes if period.start_s <= own.events[0].time_for(period) < period.end_s)
+    nearby = [episode for episode in episodes if episode.distance_s(period) <= NEARBY_S]
+    return next(beginning, None) or min(nearby, key=lambda episode: episode.distance_s(period), default=None)
+
+
+def _service_of(server: str, events: Iterable[PastEvent]) -> str:
+    """The service of a server, as far as its events or its name show it."""
+    named = (past.event.data.get("service") for past in events if past.server == server)
+    return str(next(filter(None, named), server.rpartition("/")[0]))

@@ -1,0 +1,82 @@
+"""Reads the events of a journal, each with its time of day and the server that it is about."""
+
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from controller.views.past.period import Period
+from controller.views.report.timeline import PlantCalendar
+from metrics.errors import BadDataError
+from metrics.time_text import iso_time, unix_time
+from state.journal.journal import Entry, Journal
+from state.machine.event import Event
+
+
+@dataclass(frozen=True, slots=True)
+class PastEvent:
+    """An event of a journal.
+
+    Attributes:
+        entry: as it is stored.
+        unix_s: its time of day; in a simulated run, when it was written. None if that is unreadable.
+        server: the server, group or zone that it is about; "" if there is none.
+        calendar: that of the journal, which words it.
+    """
+
+    entry: Entry
+    unix_s: float | None
+    server: str
+    calendar: PlantCalendar
+
+    @property
+    def event(self) -> Event:
+        """What happened."""
+        return self.entry.event
+
+    def time_for(self, period: Period) -> float:
+        """Its time on the clock that `period` is measured by; 0 if it is unknown."""
+        return self.event.at_s if period.since_start else self.unix_s or 0.0
+
+    def to_json(self) -> dict[str, Any]:
+        """The event with its number, times and sentence."""
+        return {
+            "seq": self.entry.seq,
+            "at": None if self.unix_s is None else iso_time(self.unix_s),
+            "at_s": self.event.at_s,
+            "time": self.calendar.event_text(self.event, self.entry.wall_time),
+            "kind": self.event.kind.value,
+            "text": self.calendar.sentence(self.event),
+            "data": dict(self.event.data),
+        }
+
+
+def past_events(journal: Journal) -> Iterator[PastEvent]:
+    """All events in order; raises `BadDataError` if the journal is damaged."""
+    calendar = PlantCalendar()
+    server_of_action: dict[str, str] = {}  # the result of an action has only its key
+    for entry in journal.entries():
+        event, data = entry.event, entry.event.data
+        calendar.add(event, entry.wall_time)
+        unix_s = calendar.written_s(event, entry.wall_time)
+        if unix_s is None:
+            with suppress(ValueError):  # the time is not part of the hash, so it may have been changed
+                unix_s = unix_time(entry.wall_time)
+        command = data["asked"] if isinstance(data.get("asked"), dict) else {}
+        server = str(data.get("node") or data.get("subject") or data.get("zone") or command.get("node") or "")
+        if key := data.get("key"):
+            server = server or server_of_action.get(key, "")
+            server_of_action[key] = server
+        yield PastEvent(entry, unix_s, server, calendar)
+
+
+def full_name(name: str, known: Collection[str]) -> str:
+    """The server that `name` means: "web3" may stand for "shop/web3". An unknown name is returned as it is.
+
+    Raises:
+        BadDataError: several services have a server of this name.
+    """
+    matches = [name] if name in known else sorted(server for server in known if server.endswith(f"/{name}"))
+    if len(matches) > 1:
+        raise BadDataError(f"several services have a server {name}: name one of {', '.join(matches)}")
+    return matches[0] if matches else name
