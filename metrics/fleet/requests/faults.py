@@ -72,7 +72,8 @@ class MoreBad:
         lasts_s: for how long the fault must last.
         times, more: a healthy server has at most `times` its peers' share of bad requests, plus `more`.
         answer: the class of a bad request; None if that is a slow one.
-        slower: a request is slow if it takes this multiple of what nine in ten take at the peers; one of `TIMES`.
+        slower: a request is slow if it takes this multiple of the peers' median, and for a slow tail of what nine in
+            ten take; one of `TIMES`.
     """
 
     kind: FaultKind
@@ -107,13 +108,15 @@ HYPOTHESES: tuple[Hypothesis, ...] = (
     MoreBad(FaultKind.ERRORS, added=0.5, lasts_s=1.25, times=1.25, more=0.01, answer=Answer.ERROR),
     MoreBad(FaultKind.ERRORS, added=0.04, lasts_s=15.0, times=1.25, more=0.006, answer=Answer.ERROR),
     *(
-        MoreBad(kind, added=0.3, lasts_s=3.0, times=1.5, more=0.03, answer=answer)
+        MoreBad(kind, added=0.4, lasts_s=3.0, times=1.5, more=0.03, answer=answer)
         for answer, kind in BAD_ANSWERS.items()
         if answer is not Answer.ERROR
     ),
     Slower(2.5, power=5.0, lasts_s=3.0),
     Slower(1.6, power=2.5, lasts_s=30.0),
     Slower(1.25, power=2.0, lasts_s=200.0),
+    # Where durations differ widely, or some routes are too quick to matter, ranks hardly rise above the middle.
+    MoreBad(FaultKind.SLOW, added=0.25, lasts_s=200.0, times=1.3, more=0.06, slower=1.6),
     MoreBad(FaultKind.SLOW_TAIL, added=0.06, lasts_s=30.0, times=2.0, more=0.008, slower=5.0),
     MoreBad(FaultKind.SLOW_TAIL, added=0.15, lasts_s=120.0, times=2.0, more=0.02, slower=1.6),
 )

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 
 import numpy as np
 
-from metrics.fleet.requests.comparison import CLIENTS_MIN, Comparison, Rows
+from metrics.fleet.requests.comparison import CLIENTS_MIN, WINDOW, Comparison, Rows
 from metrics.fleet.requests.faults import Fault, FaultKind
-from metrics.fleet.requests.table import UNKNOWN_CLIENT, Indices, Integers, run_starts, stable_order
+from metrics.fleet.requests.table import Indices, Integers, run_starts, stable_order
 
 KNOWN_REQUESTS = 32  # latest requests of a server, which show how often it gets one
 MISSED_REQUESTS = 24.0  # that it would have got in the silence
@@ -21,12 +21,12 @@ WAITED = 0.5  # part of a silence for which one of the next requests must have w
 
 def ended_silences(comparison: Comparison) -> Iterator[Fault]:
     """The silences that a new request has ended, after waiting for much of it."""
-    rows = comparison.rows
-    pause_s = np.diff(rows.at_s)
-    is_long = (pause_s >= SILENT_MIN_S) & (rows.took_ms[1:] >= 1000.0 * WAITED * pause_s) & comparison.is_new[1:]
+    pause_s, position = np.diff(comparison.at_s), comparison.position
+    is_long = (pause_s >= SILENT_MIN_S) & comparison.is_new[1:]
     lasts = np.flatnonzero(is_long[KNOWN_REQUESTS:]) + KNOWN_REQUESTS
-    lasts = lasts[rows.server[lasts - KNOWN_REQUESTS] == rows.server[lasts + 1]]
-    return _silences(rows, lasts, lasts + 1)
+    lasts = lasts[comparison.table.took_ms[position[lasts + 1]] >= 1000.0 * WAITED * pause_s[lasts]]
+    lasts = lasts[comparison.server[lasts - KNOWN_REQUESTS] == comparison.server[lasts + 1]]
+    return _silences(comparison.table, position, lasts, position[lasts + 1])
 
 
 def lasting_silences(rows: Rows, service_of: Integers) -> Iterator[Fault]:
@@ -42,12 +42,13 @@ def lasting_silences(rows: Rows, service_of: Integers) -> Iterator[Fault]:
     is_long = rows.at_s[end] - rows.at_s[position[lasts]] >= SILENT_MIN_S
     if not is_long.any():
         return iter(())
-    return _silences(rows[position], lasts[is_long], np.argsort(position)[end[is_long]])
+    return _silences(rows, position, lasts[is_long], end[is_long])
 
 
-def _silences(rows: Rows, lasts: Indices, ends: Indices) -> Iterator[Fault]:
-    """The silences after the rows `lasts` that chance does not explain; they last until the rows `ends`."""
-    known, until_s = lasts[:, None] + np.arange(-KNOWN_REQUESTS, 1), rows.at_s[ends]
+def _silences(rows: Rows, position: Indices, lasts: Indices, ends: Indices) -> Iterator[Fault]:
+    """The silences after `position[lasts]` that chance does not explain; they last until the positions `ends`."""
+    known, until_s = position[lasts[:, None] + np.arange(-KNOWN_REQUESTS, 1)], rows.at_s[ends]
+    lasts = position[lasts]
     silent_s, pauses_s = until_s - rows.at_s[lasts], np.diff(rows.at_s[known], axis=1)
     longest_s = np.fmax(pauses_s.max(axis=1), np.fmax.reduce(rows.took_ms[known], axis=1) / 1000.0)
     needed_s = np.maximum(np.maximum(MISSED_REQUESTS * pauses_s.mean(axis=1), LONGEST_TIMES * longest_s), SILENT_MIN_S)
@@ -60,7 +61,7 @@ def _silences(rows: Rows, lasts: Indices, ends: Indices) -> Iterator[Fault]:
         server, since_s = int(rows.server[lasts[index]]), float(rows.at_s[lasts[index]])
         clients = np.unique(rows.client[known[index]])
         # A few clients that stay with one server may just have left.
-        is_shared = np.isin(rows.client[rows.server != server], clients).any() if len(clients) < CLIENTS_MIN else True
-        if is_shared or clients.tolist() == [UNKNOWN_CLIENT]:
+        meanwhile = rows.client[max(lasts[index] + 1, ends[index] - WINDOW + 1) : ends[index]]
+        if len(clients) >= CLIENTS_MIN or np.isin(meanwhile, clients).any():
             proven_s = since_s + float(part[index] * silent_s[index])
             yield Fault(server, FaultKind.SILENT, since_s, proven_s, float(until_s[index]))

@@ -121,3 +121,9 @@ def run_starts(*columns: NDArray[Any]) -> Indices:
     for column in columns:
         is_first[1:] |= column[1:] != column[:-1]
     return np.flatnonzero(is_first)
+
+
+def spans(firsts: Indices, ends: Indices) -> Indices:
+    """The rows from each of `firsts` to before its end, one span after the other."""
+    lengths = ends - firsts
+    return np.asarray(np.arange(lengths.sum()) + np.repeat(firsts - (np.cumsum(lengths) - lengths), lengths))

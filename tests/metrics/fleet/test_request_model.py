@@ -50,7 +50,7 @@ def test_a_fault_on_one_route_is_named(change):
 
 def test_a_service_has_its_own_scale():
     """Durations of microseconds and of seconds give the same verdict."""
-    requests = healthy()
+    requests = healthy(length_s=450)
     slow = changed(requests, hit(requests), times=2.5)
     for scale in (0.001, 400.0):
         scaled = replace(slow, took_ms=slow.took_ms * scale, resolution_ms=scale)
