@@ -58,6 +58,8 @@ class Hints:
     totals: str | None = _hint("keep")  # if a server is called Total, All or Sum
     worse: str | None = _hint("METRIC")  # a metric of which higher is worse
     service: str | None = _hint("LABEL")  # the label or column that names the service or the version of a server
+    format: str | None = _hint("NAME or TEMPLATE")  # of an access log
+    nginx: str | None = _hint("FILE")  # the nginx.conf with the formats of an access log
     texts: frozenset[str] = frozenset()  # columns that hold names, which the first rows do not show
 
 

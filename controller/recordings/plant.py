@@ -8,10 +8,8 @@ recording is a gap here. `controller/backtest/backtest.py` shows what a controll
 
 import logging
 import re
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, nullcontext, suppress
-from io import BufferedReader
 from itertools import islice
 from pathlib import Path
 from tempfile import SpooledTemporaryFile
@@ -27,6 +25,7 @@ from controller.recordings.recording import EmptyRecordingError, Recording, reco
 from controller.recordings.samples import GRAVITY, Intake, Series
 from controller.system.clock import VirtualClock
 from controller.system.data_dir import DAEMON, TELEMETRY, journal_path
+from controller.system.pipes import STANDARD_INPUT, opened
 from controller.system.text import NotTextError, OtherEncodingError, did_you_mean, nearest
 from metrics.errors import BadDataError, ConfigInvalidError, NotPermittedError, RecordingEndedError, StoreFailedError
 from metrics.observation import SIGNAL_NAMES, Capability, NodeSignals, Observation, Topology
@@ -118,7 +117,6 @@ def recorded(store: Reader, source: str, *, last_s: float | None = None, signals
 
 HELD_BYTES = 1 << 26  # more goes to the disk
 FILES_COMPARED = 1000  # with the name of a missing one
-STANDARD_INPUT = Path("-")
 SQLITE_HEADER = b"SQLite format 3\x00"
 
 
@@ -138,7 +136,7 @@ def load(
     is_input = path == STANDARD_INPUT
     source = "standard input" if is_input else str(path)
     try:
-        with nullcontext(cast("BufferedReader", sys.stdin.buffer)) if is_input else path.open("rb") as file:
+        with opened(path) as file:
             if file.peek(len(SQLITE_HEADER)).startswith(SQLITE_HEADER):
                 with closing(SqliteStore(path)) as store:
                     recording = recorded(store, source, last_s=last_s)

@@ -49,7 +49,7 @@ class OtherEncodingError(NotTextError):
 
 def decoded(raw: bytes) -> str:
     """Decode a whole file, without its byte-order mark, each line end as one newline; raises `NotTextError`."""
-    encoding, mark = _encoding(raw)
+    encoding, mark = encoding_of(raw)
     try:
         text = raw[mark:].decode(encoding).lstrip(_MARK)  # a further mark may have been converted with the text
     except UnicodeDecodeError as error:
@@ -78,7 +78,7 @@ class TextInput:
         is_packed = buffered.peek().startswith(_GZIP)
         self._file = gzip.GzipFile(fileobj=buffered) if is_packed else buffered
         head = self._read(HEAD_BYTES)
-        detected, mark = _encoding(head)
+        detected, mark = encoding_of(head)
         if detected == "utf-8" and (2 * head.count(0) > len(head) or _CONTROL.search(head)):
             raise NotTextError(_BINARY)
         self._encoding = detected if mark or encoding is None else encoding
@@ -141,7 +141,7 @@ class TextInput:
         return raw
 
 
-def _encoding(head: bytes) -> tuple[str, int]:
+def encoding_of(head: bytes) -> tuple[str, int]:
     """The encoding of a file with this start, and the length of its mark."""
     for mark, encoding in _MARKS:
         if head.startswith(mark):

@@ -76,7 +76,7 @@ class Requests:
         return len(self.end_s)
 
     def proof(self, row: int) -> str:
-        """The line of the log behind a row, without personal data and control characters; takes about 50 µs."""
+        """The line of the log behind a row, without personal data and control characters."""
         return self.masked_line(int(self.line[row]))
 
     def take(self, rows: NDArray[np.bool_] | NDArray[np.intp]) -> Self:

@@ -1,0 +1,231 @@
+"""Finds what the columns of an unknown log or table mean, by their names and by a sample of their values."""
+
+import math
+import re
+import statistics
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import lru_cache
+from itertools import pairwise
+
+from controller.fleet.logs.formats import TABLE, LogOptions
+from controller.fleet.logs.layouts import Field
+from controller.fleet.logs.values import BAD_STATUS, EARLIEST_S, Times, duration_ms, status_in
+
+FITTING_SHARE_MIN = 0.8  # of the values of a column
+NANOSECONDS_MIN = 200_000  # a usual duration without a unit that is larger is not in milliseconds
+MISSING = frozenset({"", "-"})
+
+Samples = Mapping[str, Sequence[str]]  # some values of each column
+
+_WORDS = TABLE["words"]
+_UNIT = re.compile(r"(?:(.*)_)?(?:(n)(?:s|anos(?:econds)?)|([uµ])(?:s|sec)|(m)(?:s|illis(?:econds)?)|s|secs?|seconds)")
+_ADDRESS = re.compile(r"(?:(?:\d+\.){3}\d+|\[[\da-f:.]+\]):\d+|unix:\S+")
+_IP = re.compile(r"(?:\d+\.){3}\d+|[\da-f]*:[\da-f]*:[\da-f:.]*")
+_PATTERNS = {
+    "request": r"[A-Z]+ \S.*|<BADREQ>|- - -.*",
+    "method": r"[A-Za-z]+",
+    "flags": r"[-A-Za-z][-\w,]*",
+    "forwarded": rf"(?:{_IP.pattern}|unknown)",
+    "server": r"(?!Mozilla|true$|false$)(?!\w+/\d[\d.]*$)\S+(?: \S+)?",
+    "service": r"\S+(?: \S+){0,3}",
+    "host": r"\S+",
+}
+_NO_NAMES = frozenset({"http", "https", "on", "off", "gzip", "p", "unknown", "localhost"})
+
+
+@lru_cache(4096)
+def plain_name(name: str) -> tuple[str, str]:
+    """A name in lower case with _ between its words, and apart from it the unit at its end."""
+    words = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name[:200])
+    words = re.sub(r"[\W_]+", "_", words).strip("_").lower().replace("microseconds", "us").replace("micros", "us")
+    match = _UNIT.fullmatch(words)
+    if match is None or words == "us":
+        return words, ""
+    return match[1] or "", f"{match[2] or match[3] or match[4] or ''}s".replace("µ", "u")
+
+
+def first_try(value: str) -> str:
+    """The first value of one of nginx' lists."""
+    return re.split(", | : ", value, maxsplit=1)[0].strip()
+
+
+def is_usual_name(name: str) -> bool:
+    """Whether a name is known for any field."""
+    return any(re.fullmatch(pattern, plain_name(name)[0]) for own in TABLE["names"].values() for pattern in own)
+
+
+def has_nginx_names(names: Collection[str]) -> bool:
+    """Whether some of the names are typical variables of nginx."""
+    return any(re.fullmatch(_WORDS["nginx_names"], plain_name(name)[0]) for name in names)
+
+
+def fits(name: str, values: Sequence[str], times: Times) -> bool:
+    """Whether values can be those of the field with this name. Missing ones always can."""
+    present = [value for value in dict.fromkeys(values) if value not in MISSING]
+    if name in {"time", "start"}:
+        return _are(present[:10], lambda value: not math.isnan(times.time(value)))
+    if name in {"status", "server_status"}:
+        return _are(present, lambda value: status_in(first_try(value)) != BAD_STATUS)
+    if name in {"server_time", "total_time"}:
+        numbers = [first for value in present if (first := first_try(value)) not in {"-", "-1"}]
+        return _are(numbers, lambda value: duration_ms(value) >= 0)
+    return name not in _PATTERNS or _are(present, lambda value: re.fullmatch(_PATTERNS[name], first_try(value)))
+
+
+def _are(values: Sequence[str], test: Callable[[str], object]) -> bool:
+    return sum(bool(test(value)) for value in values) >= FITTING_SHARE_MIN * len(values)
+
+
+class Meanings:
+    """The field of each column that has one.
+
+    Attributes:
+        columns: the column of each field, by the field's name.
+        fields: the field of each column.
+        notes: the units that were guessed.
+    """
+
+    def __init__(self, samples: Samples, options: LogOptions) -> None:
+        self._samples = samples
+        self._options = options
+        self._times = Times(options.timezone, options.other_time)
+        self.columns: dict[str, str] = {}
+        self.fields: dict[str, Field] = {}
+        self.notes: list[str] = []
+
+    def assign(self, column: str, field: Field) -> None:
+        """Give a column a field, unless either is taken."""
+        if column not in self.fields and field.name not in self.columns:
+            self.columns[field.name], self.fields[column] = column, field
+
+    def by_names(self) -> None:
+        """Assign the columns with usual names; that of a nested key counts also without its first part."""
+        for name, column in self._options.columns.items():
+            for own in self._samples:
+                if own.casefold() == column.casefold():
+                    self.assign(own, Field(name))
+        is_nginx = has_nginx_names(self._samples)
+        for skipped in (0, 1):
+            names = {
+                column: plain_name(short)
+                for column in self._samples
+                if (short := ".".join(column.split(".")[skipped:]))
+            }
+            for name, patterns in TABLE["names"].items():
+                for pattern in patterns:
+                    self._assign_named(name, pattern, names, is_nginx=is_nginx)
+        if not {"time", "start"} & self.columns.keys():  # seconds since the beginning of a test
+            pattern = "|".join(TABLE["names"]["time"])
+            for column, values in self._samples.items():
+                if re.fullmatch(pattern, plain_name(column)[0]) and fits("time", values, self._times):
+                    self.fields.pop(column, None)
+                    self.columns = {name: own for name, own in self.columns.items() if own != column}
+                    self.assign(column, Field("time"))
+            self._assign_named("total_time", "time", {own: plain_name(own) for own in self._samples}, is_nginx=is_nginx)
+
+    def _assign_named(self, name: str, pattern: str, names: Mapping[str, tuple[str, str]], *, is_nginx: bool) -> None:
+        is_duration = name.endswith("_time")
+        for column, (words, unit) in names.items():
+            if name in self.columns or column in self.fields:
+                continue
+            if is_duration and unit:  # "ms" and "server_ms" are durations too
+                is_named = any(re.fullmatch(pattern, own) for own in (words, f"{words}_time".lstrip("_")))
+            else:
+                is_named = bool(re.fullmatch(pattern, words)) and (not unit or name in {"time", "start"})
+            if not is_named or (is_nginx and name == "server" and re.fullmatch(_WORDS["host_names"], words)):
+                continue
+            values = self._samples[column]
+            if name in {"time", "start"} and not any(self._times.time(own) > EARLIEST_S for own in values[:10]):
+                continue
+            if fits(name, values, self._times):
+                self.assign(column, Field(name, (unit or self._unit(column, words)) if is_duration else ""))
+
+    def _unit(self, column: str, words: str) -> str:
+        """The unit of a column of durations whose name has none."""
+        values = [first for value in self._samples[column] if duration_ms(first := first_try(value)) >= 0]
+        usual = statistics.median(map(duration_ms, values)) if values else 0
+        has_decimals = any(re.search("[.,]", value) for value in values)
+        if any(value.endswith("s") for value in values):
+            return "ms"
+        if re.fullmatch(_WORDS["in_seconds"], words) and (has_decimals or not usual):
+            return "s"
+        unit = "s" if has_decimals and usual < 1 else "ns" if usual > NANOSECONDS_MIN else "ms"
+        self.notes.append(f"{words} is taken to be in {unit}; a name such as {words}_ms or {words}_s states the unit")
+        return unit
+
+    def by_values(self) -> None:
+        """Assign the other columns of a line of nginx by what their values look like, and by their order."""
+        for column in self._having(lambda value: len(value) > 9 and self._times.time(value) > EARLIEST_S):  # noqa: PLR2004
+            self.assign(column, Field("time"))
+        for name, pattern in (("request", r"[A-Z]+ \S.*"), ("method", "GET|POST|PUT|HEAD|DELETE"), ("path", "/.*")):
+            for column in self._having(re.compile(pattern).fullmatch):
+                self.assign(column, Field(name))
+        order = list(self._samples)
+        for column in reversed(self._having(_ADDRESS.fullmatch)):
+            self.assign(column, Field("server" if order.index(column) else "client"))
+        for column in self._having(_IP.fullmatch):
+            self.assign(column, Field("client"))
+        for column in self._having(re.compile(r"[1-5]\d\d").fullmatch):
+            statuses = self._samples[self.columns.get("status", column)]
+            same = [own[-3:] in {"-", status} for own, status in zip(self._samples[column], statuses, strict=False)]
+            if sum(same) >= FITTING_SHARE_MIN * len(same):
+                self.assign(column, Field("server_status" if "status" in self.columns else "status"))
+        self._assign_seconds(self._having(re.compile(r"\d{1,6}\.\d{3}").fullmatch))
+        for column in self._having(re.compile(r"[a-z][\w.-]*(?::\d+)?").fullmatch):
+            if "service" not in self.columns and self._groups_servers(column, order):
+                self.assign(column, Field("host"))
+
+    def _having(self, test: Callable[[str], object]) -> list[str]:
+        """The columns without a field whose values pass a test."""
+        present = {
+            column: [first for value in values if (first := first_try(value)) not in MISSING]
+            for column, values in self._samples.items()
+            if column not in self.fields
+        }
+        return [column for column, values in present.items() if values and _are(values[:30], test)]
+
+    def _assign_seconds(self, columns: list[str]) -> None:
+        """The whole request takes longest, and has one value in each line. Of the server's times the longest counts."""
+
+        def total_s(column: str) -> float:
+            return sum(float(part) for value in self._samples[column] for part in re.findall(r"\d+\.\d+", value))
+
+        longest_s = max(map(total_s, columns), default=0)
+        for column in columns:
+            is_single = all(duration_ms(value) >= 0 for value in self._samples[column])
+            if is_single and total_s(column) >= FITTING_SHARE_MIN * longest_s:
+                self.assign(column, Field("total_time", "s"))
+        for column in sorted(columns, key=lambda own: (total_s(own), columns.index(own)), reverse=True):
+            if total_s(column) >= longest_s / 4:  # else it is the time to connect
+                self.assign(column, Field("server_time", "s"))
+
+    def _groups_servers(self, column: str, order: list[str]) -> bool:
+        """Whether each server has one value of this column, as it has of $host; the name of a user comes earlier."""
+        servers, values = self._samples.get(self.columns.get("server", ""), ()), self._samples[column]
+        is_user = order.index(column) == 2 and set(self._samples[order[1]]) == {"-"}  # noqa: PLR2004
+        own: dict[str, set[str]] = defaultdict(set)
+        for server, value in zip(servers, values, strict=False):
+            if _ADDRESS.fullmatch(server):
+                own[server].add(value)
+        return bool(own) and not is_user and _NO_NAMES.isdisjoint(values) and all(len(v) == 1 for v in own.values())
+
+    def is_of_requests(self) -> bool:
+        """Whether there is a row for each request, and not one for each interval or for each reading of a gauge."""
+        time = self.columns.get("time") or self.columns.get("start")
+        names = [plain_name(column)[0] for column in self._samples if column not in self.fields and "." not in column]
+        is_summary = any(
+            re.fullmatch(_WORDS["summaries"], name) and not re.fullmatch(_WORDS["not_summaries"], name)
+            for name in names
+        )
+        if time is None or is_summary or not {"server", "request", "path"} & self.columns.keys():
+            return False
+        statuses = self._samples.get(self.columns.get("status", ""), ())
+        has_duration = bool({"server_time", "total_time"} & self.columns.keys())
+        if any(status[:3].isdecimal() and status_in(status) > 0 for status in statuses):
+            return True
+        # Without statuses of HTTP, only routes and times that are closer than those of any poll show requests.
+        times_s = sorted({self._times.time(stamp) for stamp in self._samples[time]})
+        gaps_s = [later - earlier for earlier, later in pairwise(times_s)]
+        has_routes = bool({"request", "path", "method"} & self.columns.keys())
+        return has_duration and has_routes and any(gap_s < 1 for gap_s in gaps_s)

@@ -1,0 +1,245 @@
+"""Reads saved access logs: files, folders and pipes, packed or not, the oldest first."""
+
+import bz2
+import codecs
+import gzip
+import json
+import lzma
+import math
+import os
+import re
+import zlib
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from io import BufferedIOBase, BufferedReader, BytesIO
+from itertools import chain, islice
+from pathlib import Path
+from typing import IO, cast
+
+from controller.fleet.logs.formats import TABLE, LogOptions
+from controller.fleet.logs.masking import printable
+from controller.fleet.logs.parser import LogParser
+from controller.fleet.logs.requests import Requests
+from controller.fleet.logs.streams import LINE_BYTES_MAX
+from controller.system import pipes
+from controller.system.text import UNPACKED_FREE_BYTES, UNPACKED_TIMES_MAX, encoding_of
+from metrics.errors import BadDataError, NotPermittedError
+
+BLOCK_BYTES = 1 << 21
+SCOUTED_BYTES = 1 << 15  # at a time, in search of the first request
+FILES_MAX = 100_000
+UNREAD_MAX = 200_000  # lines of a file before its first request
+
+_UNPACKERS: dict[bytes, Callable[[IO[bytes]], BufferedIOBase]] = {
+    b"\x1f\x8b": lambda file: gzip.GzipFile(fileobj=file),
+    b"BZh": bz2.BZ2File,
+    b"\xfd7zXZ": lzma.LZMAFile,
+}
+_OTHER_PACKERS = {b"\x28\xb5\x2f\xfd": "zstd -dc", b"PK\x03\x04": "unzip -p", b"LPKSHHRH": "journalctl --file"}
+_DAMAGE = (EOFError, zlib.error, gzip.BadGzipFile, lzma.LZMAError)
+# A list of records, also as the only value of an object, or records that are spread over lines.
+_JSON_DOCUMENT = re.compile(rb'\s*(?:(?:\{\s*"\w+"\s*:\s*)?\[\s*(?=\{)|(?=\{\s*\n))')
+_LINE_BREAK = re.compile(r"[\r\n]\s*")
+_BETWEEN_RECORDS = re.compile(r"[\s,\[\]]*")
+
+
+@dataclass(frozen=True, slots=True)
+class _File:
+    path: Path
+    size_bytes: int | None
+    first_s: float = math.inf  # the time of its first request, if there is one near the beginning
+    problem: str = ""  # why it is not read, if it is a log of another kind
+    doubt: str = ""  # what to do about a log in an unknown format, whose lines count as unread
+    is_other: bool = False  # it is no log, and only happens to be in the folder
+
+
+class LogFiles:
+    """Some files with their first lines examined; "-" is standard input.
+
+    Attributes:
+        source: for a title.
+        size_bytes: of all files as they are stored; None if one is a pipe.
+        names: as for `LogParser`.
+        counts: the same.
+
+    Raises:
+        BadDataError: a file cannot be read, or the format in the options is not valid.
+        NotPermittedError: a file may not be read.
+    """
+
+    def __init__(self, paths: Sequence[Path], options: LogOptions | None = None, encoding: str | None = None) -> None:
+        self._options, self._encoding = options or LogOptions(), encoding
+        self._parser = LogParser(self._options)
+        self.names, self.counts = self._parser.names, self._parser.counts
+        self.source = _title(paths[0]) + (f" and {len(paths) - 1} more" if paths[1:] else "")
+        scout = LogParser(self._options)
+        self._files = sorted((self._examine(*own, scout) for own in _listed(paths)), key=lambda file: file.first_s)
+        sizes = [file.size_bytes for file in self._files if not (file.problem or file.is_other)]
+        self.size_bytes = None if None in sizes else sum(filter(None, sizes))
+
+    @property
+    def has_requests(self) -> bool:
+        """Whether any file has requests near its beginning. A table with a row for each interval has none."""
+        return any(file.first_s < math.inf for file in self._files)
+
+    @property
+    def problem(self) -> str:
+        """Why no file can be read, if one is known to be a log of another kind; else ""."""
+        problems = (f"{_title(own.path)} {own.problem or own.doubt}" for own in self._files if own.problem or own.doubt)
+        return "" if self.has_requests else next(problems, "")
+
+    def blocks(self, progress: Callable[[int], None] = lambda _bytes: None) -> Iterator[Requests]:
+        """The requests, once. Files follow one another, even if their times overlap. `progress` gets the bytes read.
+
+        Raises the errors of the class, and BadDataError if there was no request.
+        """
+        done_bytes = 0
+        for file in self._files:
+            name = _title(file.path)
+            if file.problem or file.is_other:
+                self._parser.note(f"{name} is left out: it {file.problem or 'is no access log'}")
+                continue
+            with _opened(file.path) as stored:
+                yield from filter(len, self._requests(file, stored, lambda own: progress(done_bytes + own)))  # noqa: B023
+            done_bytes += file.size_bytes or 0
+        if not self.counts.read:
+            example = "".join(f"; line {own.number} is like: {own.text}" for own in self.counts.unread_samples[:1])
+            raise BadDataError(self.problem or f"{self.source} has no requests in a known format{example}")
+
+    def _requests(self, file: _File, stored: BufferedReader, progress: Callable[[int], None]) -> Iterator[Requests]:
+        name, read, unread = _title(file.path), self.counts.read, self.counts.unread
+        try:
+            for data in _lines(stored, self._encoding, BLOCK_BYTES):
+                yield self._parser.feed(data, name)
+                progress(stored.tell())
+                if self.counts.read == read and self.counts.unread - unread > UNREAD_MAX:
+                    self._parser.note(f"{name} is left out: its first {UNREAD_MAX:,} lines have no request")
+                    break
+        except _DAMAGE:
+            if self.counts.read == read:
+                raise BadDataError(f"{name} is packed, and damaged or cut off: copy it again") from None
+            self._parser.note(f"{name} is packed, and damaged or cut off: only its beginning is read")
+            self.counts.unread += 1
+        yield self._parser.finish(name)
+
+    def _examine(self, path: Path, is_named: bool, scout: LogParser) -> _File:  # noqa: FBT001 - a pair of `_listed`
+        with _opened(path) as stored:
+            size_bytes = os.fstat(stored.fileno()).st_size if stored.seekable() else None
+            start = stored.peek(pipes.HEAD_BYTES)
+        for mark, command in _OTHER_PACKERS.items():
+            if start.startswith(mark):
+                return _File(path, size_bytes, problem=f"is no text: try `{command} FILE | iace backtest --from -`")
+        head, first_s, unread = b"", math.inf, scout.counts.unread
+        with suppress(*_DAMAGE, BadDataError, OSError):  # its beginning alone may look damaged
+            for data in _lines(BufferedReader(BytesIO(start)), self._encoding, SCOUTED_BYTES):
+                head += data
+                first_s = scout.feed(data).end_s.min(initial=math.inf)
+                if first_s < math.inf or len(head) >= pipes.HEAD_BYTES:
+                    break
+        first_s = scout.finish().end_s.min(initial=first_s)
+        if first_s < math.inf:
+            return _File(path, size_bytes, float(first_s))
+        text = head[:SCOUTED_BYTES].decode(errors="replace")
+        cause = next((cause for pattern, cause in TABLE["causes"].items() if re.search(pattern, text)), "")
+        if not cause and re.search(TABLE["unknown"]["pattern"], text):
+            return _File(path, size_bytes, doubt=TABLE["unknown"]["cause"])
+        is_other = not is_named and not cause and scout.counts.unread > unread
+        return _File(path, size_bytes, problem=cause, is_other=is_other)
+
+
+def _title(path: Path) -> str:
+    return "standard input" if path == pipes.STANDARD_INPUT else printable(str(path), 300)
+
+
+def _listed(paths: Sequence[Path]) -> list[tuple[Path, bool]]:
+    """Each file once, and whether it was named itself. Of `x.1` and `x.1.gz`, which is being written, the first."""
+    files: dict[str, tuple[Path, bool]] = {}
+    for path in paths:
+        if not path.is_dir():
+            files[os.path.realpath(path)] = (path, True)
+            continue
+        within = (Path(folder, name) for folder, _, names in os.walk(path) for name in names)
+        for own in sorted(islice(within, FILES_MAX + 1)):
+            is_hidden = any(part.startswith(".") for part in own.relative_to(path).parts)
+            if (
+                own.is_file()
+                and not is_hidden
+                and not (own.suffix == ".gz" and own.with_suffix("").exists() and own.stem[-1:].isdecimal())
+            ):
+                files.setdefault(os.path.realpath(own), (own, False))
+        if len(files) > FILES_MAX:
+            raise BadDataError(f"{_title(path)} has more than {FILES_MAX:,} files: name a folder within it")
+    return list(files.values())
+
+
+@contextmanager
+def _opened(path: Path) -> Iterator[BufferedReader]:
+    try:
+        with pipes.opened(path) as file:
+            yield file
+    except PermissionError as error:
+        remedy = "run IACE as a member of its group (often `adm`), or copy it"
+        raise NotPermittedError(f"{_title(path)} may not be read: {error.strerror}; {remedy}") from error
+    except OSError as error:
+        raise BadDataError(f"{_title(path)} cannot be read: {error.strerror or error}") from error
+
+
+def _lines(stored: BufferedReader, encoding: str | None, size: int) -> Iterator[bytes]:
+    """The content in pieces: unpacked, in UTF-8, and with a line for each record of a document in JSON."""
+    pieces = _unpacked(stored, size)
+    head = next(pieces, b"")
+    detected, mark = encoding_of(head[:SCOUTED_BYTES])
+    encoding = detected if mark or encoding is None else encoding
+    pieces = chain([head[mark:]], pieces)
+    if encoding != "utf-8":
+        pieces = (text.encode(errors="replace") for text in codecs.iterdecode(pieces, encoding, "replace"))
+    head = next(pieces, b"")
+    if document := _JSON_DOCUMENT.match(head):
+        return _records(chain([head[document.end() :]], pieces))
+    if b"\r" in head and b"\n" not in head:
+        return (piece.replace(b"\r", b"\n") for piece in chain([head], pieces))
+    return chain([head], pieces)
+
+
+def _unpacked(stored: BufferedReader, size: int) -> Iterator[bytes]:
+    start = stored.peek(8)
+    unpack = next((unpack for mark, unpack in _UNPACKERS.items() if start.startswith(mark)), None)
+    if unpack is None:
+        yield from iter(lambda: stored.read(size), b"")
+        return
+    file, total_bytes = unpack(stored), 0
+    while True:
+        piece = bytearray()
+        try:
+            while len(piece) < size and (part := file.read1(size)):
+                piece += part
+        except _DAMAGE:
+            yield bytes(piece)  # what stands before the damage
+            raise
+        total_bytes += len(piece)
+        if total_bytes > max(UNPACKED_FREE_BYTES, UNPACKED_TIMES_MAX * stored.tell()):
+            raise OSError(
+                f"it unpacks to more than {UNPACKED_TIMES_MAX} times its size; if that is right, unpack it first"
+            )
+        if not piece:
+            return
+        yield bytes(piece)
+
+
+def _records(pieces: Iterator[bytes]) -> Iterator[bytes]:
+    """A line for each record of a document. From the first damaged record on, its lines stay as they are."""
+    decoder, text = json.JSONDecoder(parse_int=str, parse_float=str), ""
+    for piece in codecs.iterdecode(pieces, "utf-8", "replace"):
+        text, position, lines = text + piece, 0, []
+        with suppress(ValueError, RecursionError):  # the record goes on in the next piece
+            while True:
+                start = cast("re.Match[str]", _BETWEEN_RECORDS.match(text, position)).end()
+                position = decoder.raw_decode(text, start)[1]
+                lines.append(_LINE_BREAK.sub("", text[start:position]) + "\n")
+        yield "".join(lines).encode()
+        text = text[position:]
+        if len(text) > LINE_BYTES_MAX:
+            yield from chain([text.encode()], pieces)
+            return
+    yield text.strip(" \t\r\n,]}").encode()

@@ -1,0 +1,228 @@
+"""Cuts lines into their fields: text by a template with $fields, and JSON by its keys."""
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import numpy as np
+
+from controller.fleet.logs.spans import COMMA, QUOTE, SPACE, Flags, Indices, Spans, key_code
+
+VARIABLE = re.compile(r"\$(?:\{(\w+)(?::(\d+))?\}|(\w+))")
+LISTS = frozenset({"server", "server_status", "server_time", "list", "forwarded"})  # nginx has a value for each try
+FREE_TEXTS = frozenset({"any", "user"})  # these may contain the first character of what follows them
+ROUNDS_MAX = 64  # values of a list, or characters that only seem to end a field
+
+_UNIT = re.compile(r"(.+)_([num]?s)")
+
+
+class Field(NamedTuple):
+    """What a value means, and the unit of a duration."""
+
+    name: str
+    unit: str = ""
+
+    @classmethod
+    def parse(cls, name: str) -> "Field":
+        """From a name such as `status` or `server_time_ms`."""
+        match = _UNIT.fullmatch(name)
+        return cls(match[1], match[2]) if match else cls(name)
+
+
+class Piece(NamedTuple):
+    """One field of all lines, with the texts that surround it when a line is shown."""
+
+    field: Field
+    spans: Spans
+    before: str = ""
+    after: str = ""
+
+
+class Cut(NamedTuple):
+    """The fields of some lines; they are meaningless where a line does not fit."""
+
+    fits: Flags
+    pieces: list[Piece]
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """A field, and the literal that ends it; the search for that begins after `length_min` bytes."""
+
+    field: Field
+    literal: bytes
+    length_min: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class TextLayout:
+    """Lines with their fields in a fixed order.
+
+    Attributes:
+        start: the literal before the first field.
+        steps: the fields. A last one without a literal takes the rest of the line.
+        prefix: what syslog or a container runtime writes before the line.
+        is_table: fields may stand in quotes.
+    """
+
+    start: bytes
+    steps: tuple[Step, ...]
+    prefix: tuple[Step, ...] = ()
+    is_table: bool = False
+
+    @classmethod
+    def parse(cls, template: str, *, is_table: bool = False) -> "TextLayout":
+        """From a text with $field, or ${field:N} for a field with at least N bytes."""
+        start, *parts = VARIABLE.split(template.rstrip(" "))
+        steps: list[Step] = []
+        for braced, length, name, literal in zip(*[iter(parts)] * 4, strict=True):
+            step = Step(Field.parse(braced or name), literal.encode(), int(length or 0))
+            if steps and not steps[-1].literal:  # nothing separates them, as in $uri$is_args$args
+                previous = steps.pop()
+                step = Step(step.field if previous.field.name == "any" else previous.field, step.literal)
+            steps.append(step)
+        return cls(start.encode(), tuple(steps), is_table=is_table)
+
+    @property
+    def fields(self) -> list[Field]:
+        """In the order of a line."""
+        return [step.field for step in self.steps]
+
+    def cut(self, lines: Spans) -> Cut:
+        """The fields of all lines."""
+        text, position, fits = lines.text, lines.starts, np.ones(len(lines), np.bool_)
+        for step in self.prefix:
+            position = self._advance(step, lines, self._end(step, lines, position), fits)
+        if self.start:
+            fits &= text.has(position, self.start)
+            position = np.minimum(position + len(self.start), lines.ends)
+        pieces: list[Piece] = []
+        for step in self.steps:
+            if not fits.any():
+                return Cut(fits, [])
+            if self.is_table:
+                spans, end = _cell(step, lines, position)
+            else:
+                spans = Spans(text, position, end := self._end(step, lines, position))
+            pieces.append(Piece(step.field, spans, "" if pieces else self.start.decode(), step.literal.decode()))
+            position = self._advance(step, lines, end, fits)
+        return Cut(fits & (position == lines.ends), pieces)
+
+    @staticmethod
+    def _advance(step: Step, lines: Spans, ends: Indices, fits: Flags) -> Indices:
+        """The position after the step's literal; clears `fits` where that is missing."""
+        position = ends + len(step.literal)
+        fits &= position <= lines.ends
+        if len(step.literal) > 1:
+            fits &= lines.text.has(ends, step.literal)
+        return np.minimum(position, lines.ends, out=position)
+
+    @staticmethod
+    def _end(step: Step, lines: Spans, starts: Indices) -> Indices:
+        text, name = lines.text, step.field.name
+        if not step.literal and name == "any":
+            return lines.ends
+        wanted = step.literal[:1] or b" "  # a last field is one word, so that a line with more fields does not fit
+        if step.length_min:
+            starts = np.minimum(starts + step.length_min, lines.ends)
+            if step.literal and text.has(starts, wanted).all():
+                return starts
+        middle = len(starts) // 2
+        usual = text.data.find(wanted, starts[middle], lines.ends[middle]) - starts[middle]
+        ends = text.find(starts, lines.ends, wanted, 16 if usual < 8 else 64 if usual < 40 else 192)  # noqa: PLR2004
+        is_list = name in LISTS and wanted == b" "
+        if not is_list and not (len(step.literal) > 1 and (name in FREE_TEXTS or wanted in b'",')):
+            return ends
+
+        def goes_on(candidates: Indices) -> Flags:
+            if is_list:
+                is_colon = text.has(candidates + 1, b": ") & (not step.literal.startswith(b" :"))
+                return np.asarray(is_colon | (text.bytes.take(candidates - 1) == COMMA))
+            return ~text.has(candidates, step.literal)
+
+        rows = np.flatnonzero(goes_on(ends))
+        for _ in range(ROUNDS_MAX):
+            if not (rows := rows[ends[rows] < lines.ends[rows]]).size:
+                break
+            skipped = 1 + 2 * (is_list & text.has(ends[rows], b" : "))
+            ends[rows] = text.find(ends[rows] + skipped, lines.ends[rows], wanted)
+            rows = rows[goes_on(ends[rows])]
+        return ends
+
+
+def _cell(step: Step, lines: Spans, starts: Indices) -> tuple[Spans, Indices]:
+    """A cell of a table without its quotes and leading space, and the position of the separator after it."""
+    text = lines.text
+    starts = np.minimum(starts + (text.bytes.take(starts) == SPACE), lines.ends)
+    is_quoted = (text.bytes.take(starts) == QUOTE) & (starts < lines.ends)
+    earliest = np.minimum(starts + step.length_min, lines.ends)
+    ends = text.find(earliest, lines.ends, step.literal) if step.literal else lines.ends.copy()
+    rows = np.flatnonzero(is_quoted)
+    ends[rows] = starts[rows] - 1
+    for _ in range(ROUNDS_MAX):
+        if not rows.size:
+            break
+        ends[rows] = text.find(ends[rows] + 2, lines.ends[rows], b'"')
+        rows = rows[text.has(ends[rows], b'""') & (ends[rows] < lines.ends[rows])]
+    starts = starts + is_quoted
+    return Spans(text, starts, np.maximum(ends, starts)), np.minimum(ends + is_quoted, lines.ends)
+
+
+class Key(NamedTuple):
+    """A key of JSON at any depth; `occurrence` counts from 0 where several objects of a record have it."""
+
+    name: str
+    occurrence: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class JsonLayout:
+    """Lines that end with an object of JSON, with its keys in any order. A missing key or null gives an empty field."""
+
+    keys: tuple[tuple[Field, Key], ...]
+
+    @property
+    def fields(self) -> list[Field]:
+        """In the order in which they are shown."""
+        return [field for field, _ in self.keys]
+
+    def cut(self, lines: Spans) -> Cut:
+        """The fields of all lines."""
+        fits = lines.text.bytes.take(lines.ends - 1) == ord("}")
+        if not fits.any():
+            return Cut(fits, [])
+        pieces = [Piece(field, _values(key, lines), f', "{key.name}": "', '"') for field, key in self.keys]
+        pieces[0] = pieces[0]._replace(before="{" + pieces[0].before.removeprefix(", "))
+        pieces[-1] = pieces[-1]._replace(after='", …}')
+        return Cut(fits, pieces)
+
+
+def _values(key: Key, lines: Spans) -> Spans:
+    text, name = lines.text, key.name.encode()
+    quotes, codes = text.key_ends
+    quotes = quotes[np.flatnonzero(codes == key_code(name))]
+    quotes = quotes[text.has(quotes - len(name) - 1, b'"' + name)]
+    if key.occurrence or len(quotes) != len(lines) or ((quotes < lines.starts) | (quotes > lines.ends)).any():
+        quotes = np.append(quotes, len(text.data)).take(quotes.searchsorted(lines.starts) + key.occurrence, mode="clip")
+    starts = np.minimum(quotes + 2, lines.ends)
+    for skipped in b" [":
+        starts += text.bytes.take(starts) == skipped
+    first = text.bytes.take(starts)
+    is_string = first == QUOTE
+    starts = np.minimum(starts + is_string, lines.ends)
+    ends = starts.copy()
+    for rows, wanted in ((is_string, b'"'), (~is_string & (first != ord("n")), b",}")):
+        if rows.all():
+            ends = text.find(starts, lines.ends, wanted, 64 if wanted == b'"' else 32)
+        elif rows.any():
+            ends[rows] = text.find(starts[rows], lines.ends[rows], wanted)
+    return Spans(text, starts, ends)
+
+
+Layout = TextLayout | JsonLayout
+
+
+def by_name(pieces: Iterable[Piece]) -> dict[str, Piece]:
+    """The first piece of each field."""
+    return {piece.field.name: piece for piece in reversed(list(pieces))}

@@ -1,0 +1,75 @@
+"""Makes text from a log safe to show: without personal data, and without control characters.
+
+Masking keeps only what is known to be harmless. So it also hides personal data in a form that nobody has foreseen.
+"""
+
+import re
+from collections.abc import Iterable
+
+from controller.fleet.logs import columns
+from controller.fleet.logs.formats import TABLE
+from controller.fleet.logs.layouts import Piece
+from controller.fleet.logs.requests import Route
+
+HIDDEN = "*"
+NAME_MAX, LINE_MAX = 120, 400  # characters
+
+_NAMES = frozenset({"service", "alternative", "server"})
+_SHOWN = {  # if their values look like that
+    **dict.fromkeys(("time", "start", "status", "flags"), r".*"),
+    **dict.fromkeys(("server_status", "server_time", "total_time"), r"(?:[-+, :]|\d+(?:\.\d+)?+(?!\.)|[nuµm]?s)*+"),
+    **dict.fromkeys(("retries", "retries_elsewhere", "_"), r"[-+\d/]{1,24}|\d+\.\d+"),
+}
+_HARMLESS = re.compile(TABLE["words"]["harmless"])
+_STAMP = (
+    r"\d\d/\w{3}/\d{4}:[\d:.]{8,12}(?: [-+]\d{4})?"
+    r"|\d{4}[-/]\d\d[-/]\d\d[T ]\d\d:\d\d:\d\d(?:[.,]\d+)?(?:Z|[-+]\d\d:?\d\d)?"
+    r"|(?:Jan|Feb|Ma[ry]|Apr|Ju[nl]|Aug|Sep|Oct|Nov|Dec) +\d\d? \d\d:\d\d:\d\d"
+)
+_TOKEN = re.compile(rf"(?P<stamp>{_STAMP})|(?P<query>\?[^\s\"]*)|(?P<word>(?:[\w%+@~$!]|[.:-]++(?=\w))++)")
+_SMALL_NUMBER = re.compile(r"[:+-]?\d{1,3}(?:\.\d{1,6})?")
+_PROSE = re.compile(r"(?:[A-Za-z]{1,12}[,.:;!]? +|\d{1,6} +)*+(?:[A-Za-z]{1,12}|\d{1,6})?[.!]? *")
+_ABOUT_PEOPLE = re.compile(
+    r"user|log(?:ged|in|out)|pass|token|secret|key|session|cookie|bearer|auth|name", re.IGNORECASE
+)
+
+
+def printable(text: str, length_max: int = NAME_MAX) -> str:
+    """A text with a question mark for each control character, and cut to a length."""
+    text = text if len(text) <= length_max else text[: length_max - 1] + "…"
+    return text if text.isprintable() else "".join(c if c.isprintable() else " " if c == "\t" else "?" for c in text)
+
+
+def masked_text(line: str) -> str:
+    """A line in an unknown format: its punctuation, times, small numbers, and the words that every log has.
+
+    A sentence of plain words stays as it is, unless it may be about a person.
+    """
+    line = line[: 4 * LINE_MAX]
+    if _PROSE.fullmatch(line) and line.count(" ") > 1 and not _ABOUT_PEOPLE.search(line):
+        return printable(line, LINE_MAX)
+
+    def shown(match: re.Match[str]) -> str:
+        word, following = match[0], line[match.end() : match.end() + 2]
+        is_key = following.startswith(("=", '":')) and columns.is_usual_name(word)
+        is_number = _SMALL_NUMBER.fullmatch(word) and not line.endswith(".", 0, match.start())
+        if match["stamp"] or is_key or is_number or _HARMLESS.fullmatch(word):
+            return word
+        return "?" + HIDDEN if match["query"] else HIDDEN
+
+    return printable(_TOKEN.sub(shown, line), LINE_MAX)
+
+
+def masked_line(pieces: Iterable[Piece], row: int, route: Route) -> str:
+    """A line that was read, without its prefix: the fields that a verdict rests on, and the route for its path."""
+    parts = []
+    for piece in pieces:
+        name, value = piece.field.name, piece.spans.raw(row)[:LINE_MAX].decode(errors="replace")
+        if name in {"request", "path", "method"}:
+            value = {"request": str(route), "path": route.path, "method": route.method}[name] or "-"
+        elif name in _NAMES:
+            value = re.sub(r"//[^/@]*@", "//", value)
+        elif not (value in {"", "-"} or (name in _SHOWN and re.fullmatch(_SHOWN[name], value))):
+            value = HIDDEN
+        parts += [piece.before, value, piece.after]
+    return printable("".join(parts), LINE_MAX)

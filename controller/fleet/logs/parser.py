@@ -1,0 +1,222 @@
+"""Reads the bytes of access logs as they arrive, and recognises their formats on the way."""
+
+import re
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+import numpy as np
+
+from controller.fleet.logs import recognition
+from controller.fleet.logs.formats import TABLE, LogOptions, Recognised, format_problem
+from controller.fleet.logs.layouts import JsonLayout, Piece
+from controller.fleet.logs.masking import masked_line, masked_text, printable
+from controller.fleet.logs.requests import COLUMNS, LineCounts, Names, Requests, UnreadLine
+from controller.fleet.logs.routes import Routes
+from controller.fleet.logs.rows import Columns, LineReader, Numbering
+from controller.fleet.logs.servers import SERVERS_MAX, SERVICES_MAX, Places
+from controller.fleet.logs.spans import Indices, Spans, Text
+from controller.fleet.logs.streams import Stream
+from metrics.errors import BadDataError
+
+__all__ = ["LogOptions", "LogParser"]
+
+READERS_MAX = 12  # layouts at a time
+SAMPLE_LINES = 100  # from which a format is recognised
+SAMPLE_BYTES_MAX = 20_000  # of such a line
+ATTEMPTS_MAX = 12  # to recognise a format, in one block
+GUESS_LINES_MIN = 3  # of an unknown format beside a known one; a single line is rather a damaged one
+HEADER_WITHIN = 10  # lines
+UNREAD_SAMPLES_MAX, NOTES_MAX, SHAPES_MAX = 5, 20, 2000
+
+_IGNORED = re.compile("|".join(f"(?:{pattern})" for pattern in TABLE["lines"]["ignored"]))
+_HAS_TIME = re.compile(r"\d:\d\d|\d{10}|\{")
+
+
+@dataclass(slots=True)
+class _Source:
+    stream: Stream = field(default_factory=Stream)
+    lines: int = 0
+    table: LineReader | None = None
+    header: str = ""
+    first_lines: list[str] = field(default_factory=list)  # among which a header may be
+
+
+class LogParser:
+    """Turns bytes into requests. Its memory is bounded, and no content makes it raise an error. Not thread-safe.
+
+    Attributes:
+        names: the services, servers and routes so far.
+        counts: what became of the lines so far.
+
+    Raises:
+        BadDataError: `options.format` is not valid.
+    """
+
+    def __init__(self, options: LogOptions | None = None) -> None:
+        self._options = options or LogOptions()
+        if problem := format_problem(self._options):
+            raise BadDataError(f"the log format {printable(self._options.format, 60)!r} cannot be used: {problem}")
+        self.names = Names()
+        self.counts = LineCounts()
+        self._numbering = Numbering(self.names, Places(self.names, self._options.services), Routes(self.names.routes))
+        self._sources: dict[str, _Source] = {}
+        self._readers: list[LineReader] = []
+        self._unknown_shapes: dict[str, int] = {}  # how often each was examined in vain
+        self._recent_unread: deque[str] = deque(maxlen=2 * GUESS_LINES_MIN)
+
+    def feed(self, data: bytes, source: str = "") -> Requests:
+        """The requests of the lines that end in these bytes. Each `source` has its own cut line and header."""
+        if source not in self._sources:
+            self._sources[source] = _Source()
+        return self._read(self._sources[source].stream.lines(data), source)
+
+    def finish(self, source: str = "") -> Requests:
+        """The request in a last line without an end, if there is one. The source is forgotten."""
+        requests = self._read(self._sources.setdefault(source, _Source()).stream.rest(), source)
+        del self._sources[source]
+        return requests
+
+    def note(self, text: str) -> None:
+        """Add a sentence to `counts.notes`, once."""
+        if text not in self.counts.notes and len(self.counts.notes) < NOTES_MAX:
+            self.counts.notes.append(text)
+
+    def _read(self, parts: Sequence[bytes | memoryview], name: str) -> Requests:
+        source, block = self._sources[name], _Block(Text(*parts).lines(), self.counts)
+        if source.table is None and source.lines < HEADER_WITHIN and block.left.size:
+            self._find_header(source, block)
+        self._improve_readers(block)
+        for reader in filter(None, (source.table, *self._readers)):
+            block.read_with(reader)
+        if block.left.size:
+            self._read_others(block, source, name)
+        if block.has_too_many:
+            self.note(f"lines with more than {SERVERS_MAX:,} servers or {SERVICES_MAX:,} services are not read")
+        # A layout without a request is a last resort, which would also take the lines that a better one can read.
+        self._readers = [own for own in self._readers if own.format.name != "haproxy" or _has_route(own)]
+        self._readers = sorted(self._readers, key=lambda own: -own.lines_read)[:READERS_MAX]
+        source.lines += len(block.lines)
+        return block.requests(self.names)
+
+    def _reader(self, recognised: Recognised) -> LineReader:
+        for note in recognised.notes:
+            self.note(printable(note, 600))
+        return LineReader(recognised, self._numbering, self._options)
+
+    def _find_header(self, source: _Source, block: "_Block") -> None:
+        lines = [line[:SAMPLE_BYTES_MAX] for line in block.lines.take(block.left[:SAMPLE_LINES]).strings()]
+        earlier = [self._options.header] if self._options.header else source.first_lines
+        for index, header in enumerate([*earlier, *lines[:HEADER_WITHIN]], start=1 - len(earlier)):
+            if recognised := recognition.table_with(header, lines[max(index, 0) :], self._options):
+                source.table, source.header = self._reader(recognised), header
+                titles = block.left[: max(index, 0)]
+                block.left, self.counts.ignored = block.left[len(titles) :], self.counts.ignored + len(titles)
+                return
+        source.first_lines = lines[-1:]
+
+    def _improve_readers(self, block: "_Block") -> None:
+        """Records of JSON without a key fit as well as those with it, so a key that appears late must be looked for."""
+        for index, reader in enumerate(self._readers):
+            if isinstance(reader.layout, JsonLayout) and reader.format.remedy and block.left.size:
+                lines = recognition.sample_of(block.lines.take(block.left), GUESS_LINES_MIN)[::-1]
+                better = recognition.recognise([own[:SAMPLE_BYTES_MAX] for own in lines], self._options, 0)
+                if better and set(better.layout.fields) > set(reader.layout.fields):
+                    self._readers[index] = self._reader(better)
+
+    def _read_others(self, block: "_Block", source: _Source, name: str) -> None:
+        """Recognise the formats of the lines that no reader has taken, and count those that remain."""
+        texts = dict(zip(block.left.tolist(), block.lines.take(block.left).strings(), strict=True))
+        examined: set[str] = set()
+        for index in list(texts) if source.table is None else ():
+            if len(examined) == ATTEMPTS_MAX:
+                break
+            if index not in texts or not _HAS_TIME.search(line := texts[index][:SAMPLE_BYTES_MAX]):
+                continue
+            shape = re.sub(r"[\w.:%-]+", "", line)[:200]
+            if shape in examined or self._unknown_shapes.get(shape, 0) > 2 * GUESS_LINES_MIN or _IGNORED.search(line):
+                continue
+            examined.add(shape)
+            if self._try_to_recognise(line, block):
+                texts = {own: texts[own] for own in block.left.tolist()}
+            else:
+                if len(self._unknown_shapes) >= SHAPES_MAX:
+                    self._unknown_shapes.clear()
+                self._unknown_shapes[shape] = self._unknown_shapes.get(shape, 0) + 1
+        for index, line in texts.items():
+            if line == source.header or _IGNORED.search(line[:SAMPLE_BYTES_MAX]):
+                self.counts.ignored += 1
+                continue
+            self.counts.unread += 1
+            self._recent_unread.append(line[:SAMPLE_BYTES_MAX])
+            if len(self.counts.unread_samples) < UNREAD_SAMPLES_MAX:
+                self.counts.unread_samples.append(
+                    UnreadLine(printable(name), source.lines + index + 1, masked_text(line))
+                )
+
+    def _try_to_recognise(self, line: str, block: "_Block") -> bool:
+        """Whether a new reader for this line has read any."""
+        others = recognition.sample_of(block.lines.take(block.left), SAMPLE_LINES)
+        lines = [line, *(own for own in others if own != line and len(own) < SAMPLE_BYTES_MAX), *self._recent_unread]
+        recognised = recognition.recognise(lines, self._options, GUESS_LINES_MIN if self.counts.read else 1)
+        if recognised is None or any(own.layout == recognised.layout for own in self._readers):
+            return False
+        left = len(block.left)
+        block.read_with(reader := self._reader(recognised))
+        if len(block.left) < left:
+            self._readers.append(reader)
+        return len(block.left) < left
+
+
+def _has_route(reader: LineReader) -> bool:
+    return any(own.name in {"request", "path"} for own in reader.layout.fields)
+
+
+class _Block:
+    """The lines of one call, while readers take them; `left` has the indices of the others."""
+
+    def __init__(self, lines: Spans, counts: LineCounts) -> None:
+        self.lines = lines
+        self.left = np.flatnonzero(lines.lengths)
+        self.has_too_many = False
+        self._counts = counts
+        self._columns: list[Columns] = []
+        self._pieces: list[tuple[Indices, list[Piece]]] = []  # of the lines that each reader was given
+
+    def read_with(self, reader: LineReader) -> None:
+        if not self.left.size:
+            return
+        given, counts = self.left, self._counts
+        rows = reader.read(self.lines if len(given) == len(self.lines) else self.lines.take(given))
+        self.left = given[rows.is_unread]
+        if not rows.columns:
+            return
+        read = len(given) - len(self.left) - rows.ignored - rows.duplicates - rows.too_many
+        reader.lines_read += read
+        counts.formats[reader.format] = counts.formats.get(reader.format, 0) + read
+        counts.read += read
+        counts.ignored += rows.ignored
+        counts.duplicates += rows.duplicates
+        counts.unread += rows.too_many
+        self.has_too_many |= bool(rows.too_many)
+        self._columns.append(rows.columns | {"line": given[rows.columns["line"]]})
+        self._pieces.append((given, rows.pieces))
+
+    def requests(self, names: Names) -> Requests:
+        """All rows, in the order of their lines."""
+        if len(self._columns) == 1:
+            columns = self._columns[0]
+        else:
+            columns = {
+                name: np.concatenate([np.empty(0, dtype), *(own[name] for own in self._columns)])
+                for name, dtype in COLUMNS.items()
+            }
+            order = np.argsort(columns["line"], kind="stable")
+            columns = {name: column[order] for name, column in columns.items()}
+
+        def masked(line: int) -> str:
+            given, pieces = next(own for own in reversed(self._pieces) if line in own[0])  # the last one took it
+            route = names.routes[columns["route"][np.searchsorted(columns["line"], line)]]
+            return masked_line(pieces, int(np.searchsorted(given, line)), route)
+
+        return Requests(names, masked_line=masked, **columns)

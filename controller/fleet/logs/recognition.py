@@ -1,0 +1,247 @@
+"""Recognises how some lines are to be read: by the table of formats, else by their own names and values."""
+
+import csv
+import json
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from functools import lru_cache
+from itertools import pairwise
+from typing import Any
+
+import numpy as np
+
+from controller.fleet.logs import columns
+from controller.fleet.logs.columns import Meanings
+from controller.fleet.logs.formats import TABLE, Dialect, LogOptions, Recognised, template_of
+from controller.fleet.logs.layouts import Field, JsonLayout, Key, Step, TextLayout
+from controller.fleet.logs.spans import Spans, Text
+from controller.fleet.logs.values import Times
+
+PREFIXES_MAX = 4
+COLUMNS_MAX = 200  # of a table, keys of a record, or words of an unknown line
+KEY_DEPTH_MAX = 3
+
+_PREFIXES = [(re.compile(prefix["pattern"]), prefix["end"]) for prefix in TABLE["prefixes"]]
+_LIST = r"(?:(?:[-\d.:\[\]a-f]++|unix:[^ ,]++)(?:, | : )(?=[-\d\[]|unix:))*+"
+_WORD = re.compile(
+    rf"""( *+(?:([A-Za-z_][\w.-]*+)=)?)(?:(")([^"]*+)(")|(\[)([^]]*+)(\])(?!:\d)"""
+    rf"""|()([\d\w/:]{{20}} [-+]\d{{4}}|{_LIST}[^ ]*?)())([,;:]?(?: |$))"""
+)
+_CELL = re.compile(r"""( *(?:([A-Za-z_][\w.-]*)(?:=|:(?!//|\d+$)|:(?=\d{1,3}$)) ?)?["\[]?)(.*?)(["\]]? *)""")
+
+_layout_of = lru_cache(256)(TextLayout.parse)
+
+
+def recognise(lines: Sequence[str], options: LogOptions, alike_min: int) -> Recognised | None:
+    """How to read the first of these lines; the others show what varies.
+
+    An unknown format of text is guessed if at least `alike_min` lines have it; 0 forbids that.
+    """
+    starts = _prefixes(lines[0])
+    for length, prefix in starts:
+        if recognised := _by_template(lines, prefix, options, _own_templates(options)):
+            return recognised
+        if lines[0].startswith("{", length):
+            return _by_keys(lines, options)
+    for _, prefix in starts:
+        known = [(dialect, line) for dialect in _allowed(options) for line in dialect.lines]
+        if recognised := _by_template(lines, prefix, options, known):
+            return recognised
+    for length, prefix in starts if alike_min else ():
+        bare = [line[own[0] :] for line in lines for own in _prefixes(line) if len(own[1]) == len(prefix)]
+        if length < len(lines[0]) and (recognised := _by_words(bare, prefix, options, alike_min)):
+            return recognised
+    return None
+
+
+def _allowed(options: LogOptions) -> list[Dialect]:
+    return [options.dialects[options.format]] if options.format in options.dialects else list(options.dialects.values())
+
+
+def _own_templates(options: LogOptions) -> list[tuple[Dialect, str]]:
+    texts = [options.format] if "$" in options.format else []
+    return [(options.dialects["nginx"], template_of(text)) for text in (*texts, *options.nginx_formats)]
+
+
+def _prefixes(line: str) -> list[tuple[int, tuple[Step, ...]]]:
+    """Where the line itself may begin, the latest place first, each with the steps that lead there."""
+    starts: list[tuple[int, tuple[Step, ...]]] = [(0, ())]
+    for _ in range(PREFIXES_MAX):
+        length, steps = starts[0]
+        match, end = next(
+            ((own, end) for pattern, end in _PREFIXES if (own := pattern.match(line, length))), (None, "")
+        )
+        if match is None:
+            break
+        text = match[0].encode()
+        if len(end) == 1:
+            steps += (Step(Field("_"), end.encode()),) * match[0].count(end)
+        else:  # the search begins behind the colons of a time
+            steps += (Step(Field("any"), end.encode(), text.rfind(end[0].encode(), 0, -len(end)) + 1),)
+        starts.insert(0, (match.end(), steps))
+    return starts
+
+
+def spans_of(lines: Sequence[str]) -> Spans:
+    """Some lines as a text of their own."""
+    return Text("\n".join(lines).encode(errors="replace"), b"\n").lines()
+
+
+def _by_template(
+    lines: Sequence[str], prefix: tuple[Step, ...], options: LogOptions, templates: Sequence[tuple[Dialect, str]]
+) -> Recognised | None:
+    times, first = Times(options.timezone), spans_of(lines[:1])
+    for dialect, template in templates:
+        layout = replace(_layout_of(template), prefix=prefix)
+        names = {field.name for field in layout.fields}
+        if "status" not in names or names.isdisjoint({"time", "start"}) or not layout.cut(first).fits[0]:
+            continue
+        cut = layout.cut(spans_of(lines))
+        samples = [(piece.field.name, piece.spans.take(cut.fits).strings()) for piece in cut.pieces]
+        has_time = any(name in {"time", "start"} and times.time(values[0]) > 0 for name, values in samples)
+        if has_time and all(columns.fits(name, values, times) for name, values in samples if name != "request"):
+            return Recognised(dialect, layout)
+    return None
+
+
+def _by_keys(lines: Sequence[str], options: LogOptions) -> Recognised | None:
+    samples: dict[str, list[str]] = defaultdict(list)
+    keys: dict[str, Key] = {}
+    for line in lines:
+        seen: Counter[str] = Counter()
+        for path, name, value in _leaves(record_in(line)):
+            if value is not None and (path in samples or len(samples) < COLUMNS_MAX):
+                samples[path].append(value)
+                keys.setdefault(path, Key(name, seen[name]))
+            seen[name] += 1
+    meanings = Meanings(dict(samples), options)
+    dialect = next((own for own in _allowed(options) if own.sign and samples.keys() >= set(own.sign)), None)
+    for name, paths in dialect.keys.items() if dialect else ():
+        path = next((own for own in paths if own in samples), paths[0])
+        if path in samples or name not in {"start", "time"}:
+            keys.setdefault(path, Key(path.rpartition(".")[2]))
+            meanings.assign(path, Field.parse(name))
+    if dialect is None or "server" not in dialect.keys or not {"time", "start"} & meanings.columns.keys():
+        meanings.by_names()
+    if not (meanings.is_of_requests() if dialect is None else {"time", "start"} & meanings.columns.keys()):
+        return None
+    dialect = dialect or options.dialects["nginx" if columns.has_nginx_names(samples) else "table"]
+    layout = JsonLayout(tuple((field, keys[path]) for path, field in meanings.fields.items()))
+    return Recognised(dialect, layout, tuple(meanings.notes))
+
+
+def record_in(line: str) -> dict[str, Any]:
+    """The object of JSON at the end of a line, with numbers as they are written; empty if there is none."""
+    try:
+        record: dict[str, Any] = json.loads(line[line.index("{") :], parse_float=str, parse_int=str, strict=False)
+    except (ValueError, RecursionError):
+        return {}
+    return record
+
+
+def _leaves(record: dict[str, Any], parent: str = "", depth: int = 1) -> Iterator[tuple[str, str, str | None]]:
+    """The path, the name and the value of each key in the order of the text; None for what is no single value."""
+    for name, value in record.items():
+        is_plain = name.isascii() and name.isprintable() and 0 < len(name) < COLUMNS_MAX and depth <= KEY_DEPTH_MAX
+        yield (
+            parent + name,
+            name,
+            ("" if value is None else value) if is_plain and isinstance(value, str | None) else None,
+        )
+        if isinstance(value, dict) and depth <= KEY_DEPTH_MAX:
+            yield from _leaves(value, f"{parent}{name}.", depth + 1)
+
+
+def _by_words(lines: Sequence[str], prefix: tuple[Step, ...], options: LogOptions, alike_min: int) -> Recognised | None:
+    """An unknown format of text, such as a `log_format` of one's own, or pairs of key=value."""
+    separator = next((mark for mark in "\t|;" if lines[0].count(mark) > 3 and (mark != ";" or '"' not in lines[0])), "")  # noqa: PLR2004
+    first, *others = (_words(line, separator) for line in lines)
+    if not 3 < len(first) <= COLUMNS_MAX:  # noqa: PLR2004 - a time, a status and more
+        return None
+    shape = [(before, after) for before, _, _, after in first]
+    rows = [first, *(row for row in others if [(before, after) for before, _, _, after in row] == shape)]
+    if len(rows) < alike_min:
+        return None
+    samples: dict[str, list[str]] = {}
+    for index, (_, key, _, _) in enumerate(first):
+        label = {row[index - 1][2] for row in rows} if index else set()  # as in "upstream_addr: 10.0.0.1:80"
+        word = label.pop() if len(label) == 1 and len(rows) > 1 else ""
+        name = key or (word if "_" in word and columns.is_usual_name(word) else "")
+        samples[name if name and name not in samples else f"({index}.)"] = [row[index][2] for row in rows]
+    meanings = Meanings(samples, replace(options, other_time=None))
+    meanings.by_names()
+    if separator == "\t" and meanings.columns.get("server") == "host":  # in LTSV that is the client
+        meanings = Meanings(samples, replace(options, other_time=None, columns={"client": "host"}))
+        meanings.by_names()
+    meanings.by_values()
+    if "status" not in meanings.columns or not meanings.is_of_requests():
+        return None
+    steps = []
+    for index, (name, values) in enumerate(samples.items()):
+        literal = shape[index][1] + (shape[index + 1][0] if index + 1 < len(shape) else "")
+        field = meanings.fields.get(name, Field("list"))
+        has_zone = field.name in {"time", "start", "list"} and re.fullmatch(r"\S{20} [-+]\d{4}", values[0])
+        steps.append(Step(field, literal.encode(), len(values[0]) if has_zone else 0))
+    layout = TextLayout(shape[0][0].encode(), tuple(steps), prefix)
+    template = shape[0][0] + "".join(
+        ("$any" if step.field.name == "list" else f"${'_'.join(filter(None, step.field))}") + step.literal.decode()
+        for step in steps
+    )
+    note = f"the format is taken to be '{template}'; if that is wrong, name the nginx.conf with --as nginx=FILE"
+    return Recognised(options.dialects["nginx"], layout, (note, *meanings.notes))
+
+
+def _words(line: str, separator: str) -> list[tuple[str, str, str, str]]:
+    """The values of a line, each with the text before it, its key, and the text after it."""
+    if separator:
+        cells = [_CELL.fullmatch(cell[:2000]) for cell in line.split(separator)[: COLUMNS_MAX + 1]]
+        last = len(cells) - 1
+        return [(own[1], own[2] or "", own[3], own[4] + separator * (n < last)) for n, own in enumerate(cells) if own]
+    words: list[tuple[str, str, str, str]] = []
+    position = 0
+    while position < len(line) and len(words) <= COLUMNS_MAX and (match := _WORD.match(line, position)):
+        opening, value, closing = next(match.group(n, n + 1, n + 2) for n in (3, 6, 9) if match[n] is not None)
+        words.append((match[1] + opening, match[2] or "", value, closing + match[12]))
+        position = match.end()
+    return words
+
+
+def table_with(header: str, rows: Sequence[str], options: LogOptions) -> Recognised | None:
+    """How to read the rows below this line, if it is the header of a table of requests."""
+    separator = "," if options.header else max(",;\t|", key=header.count)
+    if not 2 <= header.count(separator) < COLUMNS_MAX or "{" in header:  # noqa: PLR2004 - time, server and status
+        return None
+    try:
+        names = [name.strip(" #") for name in next(csv.reader([header], delimiter=separator, skipinitialspace=True))]
+        if options.header and rows:
+            separator = max(",;\t|", key=rows[0].count)
+        cells = [row for row in csv.reader(rows, delimiter=separator, skipinitialspace=True) if len(row) == len(names)]
+    except csv.Error:
+        return None
+    if not cells or not any(map(columns.is_usual_name, names)):
+        return None
+    names = [name if name and names.index(name) == index else f"({index}.)" for index, name in enumerate(names)]
+    samples = {name: [row[index].strip() for row in cells] for index, name in enumerate(names)}
+    joined = ""
+    for date, clock in pairwise(names):
+        if re.fullmatch(r"[\d./-]{10}", samples[date][0]) and re.fullmatch(r"\d\d?:\d\d:[\d.]+", samples[clock][0]):
+            samples[date] = [f"{day} {time}" for day, time in zip(samples[date], samples.pop(clock), strict=True)]
+            joined = date
+            break
+    meanings = Meanings(samples, options)
+    meanings.by_names()
+    if not meanings.is_of_requests():
+        return None
+    steps = [
+        Step(meanings.fields.get(name, Field("any")), separator.encode(), 11 * (name == joined)) for name in samples
+    ]
+    steps[-1] = replace(steps[-1], literal=b"")
+    dialect = options.dialects["nginx" if columns.has_nginx_names(samples) else "table"]
+    return Recognised(dialect, TextLayout(b"", tuple(steps), is_table=True), tuple(meanings.notes))
+
+
+def sample_of(lines: Spans, size: int) -> list[str]:
+    """Some lines from all parts of a block, the first one first."""
+    return lines.take(np.unique(np.linspace(0, len(lines) - 1, size).astype(np.intp))).strings()

@@ -1,0 +1,124 @@
+"""Turns the paths of requests into a bounded number of routes, without identifiers, names of users and queries."""
+
+import re
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from controller.fleet.logs.requests import Route
+from controller.fleet.logs.spans import ZERO, Cache, Indices, Spans, combined, hashes_of
+
+ROUTES_MAX = 2000
+CHILDREN_MAX = 100  # different words after the same beginning of a path; further ones are taken for identifiers
+DEPTH_MAX = 6  # segments
+PATH_BYTES = 64  # that are looked at: one bit for each in a word
+ANY = "*"
+OTHER = Route("", "(other)")
+METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE", "PROPFIND"})
+
+_WORD = re.compile(r"[A-Za-z_.][\w.-]{0,39}", re.ASCII)
+_TOKEN = re.compile(r"(?:\D*\d){3}|(?=.*\d)[a-fA-F\d-]{6,}$|(?:.*?[a-z\d][A-Z]){5}|.*[A-Za-z\d]{25}|(?=.*\d)\w{13}")
+_BEFORE_NAME = re.compile(
+    r"u|~|(?:user|member|profile|account|customer|author|session|token|key|invite)s?(?:name)?|people|"
+    r".*(?:reset|verify|confirm|unsubscribe|activate).*",
+    re.IGNORECASE,
+)
+_ACTION = re.compile(r"me|new|list|search|settings|profile|register|(?:log|sign)[-_]?(?:in|out|up)", re.IGNORECASE)
+_FILE = re.compile(r".+(\.(?:js|css|png|jpe?g|gif|svg|ico|webp|woff2?|pdf|mp4|zip))")
+
+
+class Routes:
+    """Finds the route of each request, and appends new routes to `names`."""
+
+    def __init__(self, names: list[Route]) -> None:
+        self._names = names
+        self._indices: dict[Route, int] = {}
+        self._children: dict[str, set[str]] = {}
+        self._cache = Cache(np.int32)
+
+    def __call__(self, methods: Spans, targets: Spans) -> NDArray[np.int32]:
+        """The index of each route; a target is a path or a URL, and anything may follow a space."""
+        paths = _without_origin(targets).before(b"? ", PATH_BYTES)
+        blanked = _blanked(paths)
+
+        def indices(rows: Indices) -> list[int]:
+            texts = blanked[rows].view(f"S{blanked.shape[1]}")[:, 0].tolist()
+            pairs = zip(methods.take(rows).strings(), texts, strict=True)
+            return [self._index(method, path.decode(errors="replace")) for method, path in pairs]
+
+        return self._cache.values(combined(methods.hashes(), hashes_of(blanked)), indices)
+
+    def _index(self, method: str, path: str) -> int:
+        route = Route(method if method in METHODS else "", self._pattern(path))
+        if route not in self._indices and len(self._names) >= ROUTES_MAX - 1:
+            route = OTHER
+        if route not in self._indices:
+            self._indices[route] = len(self._names)
+            self._names.append(route)
+        return self._indices[route]
+
+    def _pattern(self, path: str) -> str:
+        if path in {"", "-"}:
+            return ""
+        segments = re.split(r"[;#]", path.replace("\\/", "/"), maxsplit=1)[0].split("/")
+        if len(path) == PATH_BYTES:
+            segments[-1] = ANY  # it is cut
+        pattern, previous = "", ""
+        for depth, segment in enumerate(segments[: DEPTH_MAX + 1]):
+            is_name = _BEFORE_NAME.fullmatch(previous) and not _ACTION.fullmatch(segment)
+            word = segment and (ANY if is_name else self._word(pattern, segment))
+            pattern, previous = f"{pattern}/{word}" if depth else word, segment
+        return pattern
+
+    def _word(self, parent: str, segment: str) -> str:
+        """The segment if it names a kind of request, else a wildcard."""
+        if _WORD.fullmatch(segment) and not _TOKEN.match(segment):
+            if parent not in self._children and len(self._names) < ROUTES_MAX:
+                self._children[parent] = set()
+            children = self._children.get(parent, set())
+            if segment in children or len(children) < CHILDREN_MAX:
+                children.add(segment)
+                return segment
+        return ANY + (file[1] if (file := _FILE.fullmatch(segment)) else "")
+
+
+def _without_origin(targets: Spans) -> Spans:
+    """Without the http://host:port that a proxy's clients and AWS write."""
+    text = targets.text
+    is_url = text.has(targets.starts, b"http") & (targets.lengths > len("http://"))
+    if not is_url.any():
+        return targets
+    is_url &= text.has(targets.starts + 4, b"://") | text.has(targets.starts + 4, b"s://")
+    paths = text.find(np.minimum(targets.starts + len("https://"), targets.ends), targets.ends, b"/? ")
+    return Spans(text, np.where(is_url, paths, targets.starts), targets.ends)
+
+
+def _blanked(paths: Spans) -> NDArray[np.uint8]:
+    """The paths as rows, with zeros for the characters of each identifier, so that Python sees few different ones.
+
+    Here an identifier is a run between slashes and dots that begins with a digit, or has three.
+    """
+    width = PATH_BYTES if paths.lengths.max() > PATH_BYTES // 2 else PATH_BYTES // 2
+    padded = paths.padded(width)
+
+    def bits(flags: NDArray[np.bool_]) -> NDArray[Any]:
+        return np.packbits(flags.ravel(), bitorder="little").view(f"<u{width // 8}")
+
+    digits = bits(padded - np.uint8(ZERO) < 10)  # noqa: PLR2004 - digits
+    if not digits.any():
+        return padded
+    inside = bits((padded > 0) & (padded | np.uint8(1) != ord("/")))  # the dot is the byte before the slash
+
+    def to_end(marks: NDArray[Any]) -> NDArray[Any]:
+        """From each mark to the end of its run, by the carry of an addition."""
+        return np.asarray((((inside + marks) ^ inside) | marks) & inside)
+
+    third = digits & (to_end(digits & (to_end(digits) << 1)) << 1)
+    blank, reach = to_end(third | (digits & ~(inside << 1))), inside
+    for shift in (1, 2, 4, 8, 16, 32)[: width.bit_length() - 1]:  # back to the beginning of the run
+        blank |= (blank >> shift) & reach
+        reach = reach & (reach >> shift)
+    is_blank = np.unpackbits(blank.view(np.uint8), bitorder="little").reshape(-1, width)
+    padded ^= (padded ^ np.uint8(ZERO)) * is_blank
+    return padded

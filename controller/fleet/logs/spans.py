@@ -1,0 +1,211 @@
+"""Searches, compares and converts one field of all lines of a block at once, with numpy on the block's bytes.
+
+A regular expression takes several times as long for a line as all of this together. Python sees a value only the first
+time that it occurs (`Cache`). docs/measurements.md has the figures.
+"""
+
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import cache, cached_property
+from typing import Any, Self
+
+import numpy as np
+from numpy.typing import DTypeLike, NDArray
+
+Indices = NDArray[np.intp]
+Flags = NDArray[np.bool_]
+Floats = NDArray[np.float64]
+Hashes = NDArray[np.uint64]
+
+WORD = 8  # bytes
+WIDTH_MAX = 256  # bytes of a value that are compared
+MARGIN = bytes(2 * WIDTH_MAX)  # around a text, so that a window may reach beyond it
+QUOTE, SPACE, NEWLINE, DASH, COMMA, COLON, ZERO = b'" \n-,:0'
+
+_KEYS = np.frombuffer(os.urandom(WIDTH_MAX), np.uint64) | np.uint64(1)
+_MIXER = np.uint64(0x9E3779B97F4A7C15)
+_SLOT_BITS = 16
+
+
+class Text:
+    """Whole lines, each with its newline. All positions are indices into `data`, which begins with a margin."""
+
+    def __init__(self, *parts: bytes | memoryview) -> None:
+        self.data = b"".join((MARGIN, *parts, MARGIN))
+        if b"\\" in self.data:  # of the same length, and no quote within a value is left
+            self.data = self.data.replace(b"\\\\", b"__").replace(b'\\"', b"\\'")
+        self.bytes = np.frombuffer(self.data, np.uint8)
+
+    def lines(self) -> "Spans":
+        """All lines, without their ends and the spaces before these."""
+        ends = np.flatnonzero(self.bytes == NEWLINE)
+        starts = np.append(len(MARGIN), ends + 1)[:-1]
+        for _ in range(4):
+            last = self.bytes.take(ends - 1)
+            is_padded = ((last == SPACE) | (last == ord("\r"))) & (ends > starts)
+            if not is_padded.any():
+                break
+            ends = ends - is_padded
+        return Spans(self, starts, ends)
+
+    def windows(self, starts: Indices, width: int) -> NDArray[np.uint8]:
+        """A copy of the `width` bytes from each start, as rows."""
+        every: NDArray[Any] = np.ndarray((len(self.data) - width + 1,), f"V{width}", self.data, 0, (1,))
+        return every[starts].view(np.uint8).reshape(-1, width)
+
+    def has(self, starts: Indices, literal: bytes) -> Flags:
+        """Whether a literal stands at each start."""
+        if len(literal) > WORD // 2:
+            literal = literal[:WIDTH_MAX]
+            return np.asarray(self.windows(starts, len(literal)).view(f"S{len(literal)}")[:, 0] == literal)
+        matches = np.ones(len(starts), np.bool_)
+        for offset, byte in enumerate(literal):
+            matches &= self.bytes[offset:].take(starts) == byte
+        return matches
+
+    def find(self, starts: Indices, ends: Indices, wanted: bytes, width: int = 32) -> Indices:
+        """The first of any of the `wanted` bytes from each start; its end if there is none before that."""
+        positions = starts + self._offsets(starts, wanted, width)
+        rows = np.flatnonzero(positions - starts == width - 1)
+        while (rows := rows[positions[rows] < ends[rows]]).size:
+            offsets = self._offsets(positions[rows], wanted, WIDTH_MAX)
+            positions[rows] += offsets
+            rows = rows[offsets == WIDTH_MAX - 1]
+        return np.asarray(np.minimum(positions, ends, out=positions))
+
+    def _offsets(self, starts: Indices, wanted: bytes, width: int) -> Indices:
+        windows = self.windows(starts, width)
+        hits = windows == wanted[0]
+        for byte in wanted[1:]:
+            hits |= windows == byte
+        hits[:, -1] = True
+        return np.asarray(hits.argmax(axis=1))
+
+    @cached_property
+    def key_ends(self) -> tuple[Indices, NDArray[np.uint8]]:
+        """The closing quote of each key of JSON, and the `key_code` of the key."""
+        colons = self.bytes[1:] == COLON
+        colons &= self.bytes[:-1] == QUOTE
+        quotes = np.flatnonzero(colons)
+        before = quotes - 2
+        return quotes, self.bytes.take(before) * np.uint8(31) + self.bytes[1:].take(before)
+
+
+def key_code(key: bytes) -> int:
+    """A byte that tells most keys of JSON apart, by their last two letters."""
+    return ((b'"' + key)[-2] * 31 + key[-1]) % 256
+
+
+@dataclass(frozen=True)
+class Spans:
+    """A piece of the text for each row."""
+
+    text: Text
+    starts: Indices
+    ends: Indices
+
+    def __len__(self) -> int:
+        return len(self.starts)
+
+    @cached_property
+    def lengths(self) -> Indices:
+        """In bytes."""
+        return self.ends - self.starts
+
+    def take(self, rows: Indices | Flags) -> Self:
+        """Some of the rows."""
+        return type(self)(self.text, self.starts[rows], self.ends[rows])
+
+    def where(self, condition: Flags, other: "Spans") -> Self:
+        """These spans where the condition holds, else the other ones."""
+        starts, ends = np.where(condition, self.starts, other.starts), np.where(condition, self.ends, other.ends)
+        return type(self)(self.text, starts, ends)
+
+    def raw(self, row: int) -> bytes:
+        """The bytes of one row."""
+        return self.text.data[self.starts[row] : self.ends[row]]
+
+    def strings(self) -> list[str]:
+        """All rows as text."""
+        data, pairs = self.text.data, zip(self.starts.tolist(), self.ends.tolist(), strict=True)
+        return [data[start:end].decode(errors="replace") for start, end in pairs]
+
+    def is_missing(self) -> Flags:
+        """Whether each is empty or a dash."""
+        return np.asarray(self.lengths <= (self.text.bytes.take(self.starts) == DASH))
+
+    def before(self, wanted: bytes, width: int = 32) -> Self:
+        """Each up to the first of the `wanted` bytes."""
+        return type(self)(self.text, self.starts, self.text.find(self.starts, self.ends, wanted, width))
+
+    def after(self, head: "Spans", gap: int | Indices = 1) -> Self:
+        """What follows a `head` and a gap of some bytes."""
+        return type(self)(self.text, np.minimum(head.ends + gap, self.ends), self.ends)
+
+    def padded(self, width: int | None = None) -> NDArray[np.uint8]:
+        """The bytes as rows, filled up with zeros or cut; by default as wide as the longest, in whole words."""
+        if width is None:
+            width = min(WIDTH_MAX, max(WORD, -(-int(self.lengths.max(initial=0)) // WORD) * WORD))
+        windows = self.text.windows(self.starts, width)
+        windows &= _masks(width).take(self.lengths, axis=0, mode="clip")
+        return windows
+
+    def hashes(self) -> Hashes:
+        """A number for each text, 0 for an empty one. It depends on a random key of this process."""
+        return hashes_of(self.padded())
+
+
+def hashes_of(padded: NDArray[np.uint8]) -> Hashes:
+    """The hash of each row, whatever the number of zeros at its end."""
+    words = padded.view(np.uint64) * _MIXER
+    words ^= words >> np.uint64(29)
+    if words.shape[1] == 1:
+        return np.asarray(words[:, 0] * _KEYS[0])
+    return np.asarray(words @ _KEYS[: words.shape[1]])
+
+
+def combined(first: Hashes, second: Hashes) -> Hashes:
+    """The hash of a pair."""
+    return first * _MIXER + second
+
+
+@cache
+def _masks(width: int) -> NDArray[np.uint8]:
+    return np.tri(width + 1, width, -1, np.uint8) * np.uint8(255)
+
+
+class Cache:
+    """Remembers a value for each of the latest hashes, in a table of fixed size."""
+
+    def __init__(self, dtype: DTypeLike) -> None:
+        self._hashes = np.zeros(1 << _SLOT_BITS, np.uint64)
+        self._hashes[0] = 1 << 63  # no slot begins with a hash that leads to it
+        self._values = np.zeros(1 << _SLOT_BITS, dtype)
+
+    def values(self, hashes: Hashes, compute: Callable[[Indices], Sequence[Any] | NDArray[Any]]) -> NDArray[Any]:
+        """The value of each hash. `compute` gets the first row of each unknown hash, in the order of the rows."""
+        slots = (hashes >> np.uint64(64 - _SLOT_BITS)).view(np.intp)
+        values = self._values.take(slots)
+        unknown = np.flatnonzero(self._hashes.take(slots) != hashes)
+        if unknown.size:
+            distinct, inverse = np.unique(hashes[unknown], return_inverse=True)
+            first = np.empty(len(distinct), np.intp)
+            first[inverse[::-1]] = unknown[::-1]
+            rows = np.sort(first)
+            values[rows] = compute(rows)
+            values[unknown] = values[first][inverse]
+            self._hashes[slots[rows]], self._values[slots[rows]] = hashes[rows], values[rows]
+        return values
+
+
+class Converter:
+    """Applies a function of a text to spans, once for each distinct text."""
+
+    def __init__(self, convert: Callable[[str], float], dtype: DTypeLike) -> None:
+        self._convert = convert
+        self._cache = Cache(dtype)
+
+    def __call__(self, spans: Spans) -> NDArray[Any]:
+        """The value of each span."""
+        return self._cache.values(spans.hashes(), lambda rows: list(map(self._convert, spans.take(rows).strings())))

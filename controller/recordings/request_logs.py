@@ -1,0 +1,100 @@
+"""Tells logs of requests from recordings of intervals, and opens them with the user's hints and nginx.conf."""
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from zoneinfo import ZoneInfo
+
+from controller.fleet.logs.files import LogFiles
+from controller.fleet.logs.formats import LogOptions
+from controller.fleet.logs.requests import Requests
+from controller.fleet.nginx_config import read_configuration
+from controller.recordings.notation import NO_HINTS, Hints, ReadAgainError, Times
+from controller.recordings.samples import Intake
+from controller.system.documents import DocumentError
+from controller.system.pipes import STANDARD_INPUT
+from metrics.errors import BadDataError
+
+# Where nginx.conf is, seen from the folder of a log; the last is for /var/log/nginx.
+NGINX_PLACES = (
+    "nginx.conf",
+    "../nginx.conf",
+    "../conf/nginx.conf",
+    "../nginx/nginx.conf",
+    "../../../etc/nginx/nginx.conf",
+)
+
+
+def find_logs(paths: Sequence[Path], hints: Hints = NO_HINTS) -> LogFiles | None:
+    """The access logs or tables of requests in these files and folders; "-" is standard input.
+
+    Returns None if they are something else, such as a table with a row for each interval. `plant.load` can then read
+    one of them, even a pipe. Raises BadDataError with the cause for a log that cannot be read, and NotPermittedError.
+    """
+    is_log = bool(hints.format or hints.nginx)
+    is_missing = len(paths) == 1 and paths[0] != STANDARD_INPUT and not paths[0].exists()
+    if is_missing or (not is_log and (hints.columns or hints.compare or hints.worse)):
+        return None
+    try:
+        logs = _NotatedLogs(paths, hints)
+    except ReadAgainError as again:
+        logs = _NotatedLogs(paths, again.hints)
+    if logs.problem:
+        raise BadDataError(logs.problem)
+    return logs if logs.has_requests or is_log else None
+
+
+class _NotatedLogs(LogFiles):
+    """Logs whose times may be in any notation of recordings, as those of a table from a spreadsheet are."""
+
+    def __init__(self, paths: Sequence[Path], hints: Hints) -> None:
+        self._times = Times(hints)
+        columns = {name: column for name, column in (("server", hints.node), ("service", hints.service)) if column}
+        options = LogOptions(
+            format=hints.format or "",
+            timezone=ZoneInfo(hints.timezone) if hints.timezone else None,
+            columns=columns,
+            header=hints.header or "",
+            other_time=self._times.time,
+        )
+        super().__init__(paths, _with_nginx(options, paths, hints), hints.encoding)
+        if self.has_requests and hints.dates is None:
+            self._times.finish(Intake())
+
+    def blocks(self, progress: Callable[[int], None] = lambda _bytes: None) -> Iterator[Requests]:
+        yield from super().blocks(progress)
+        try:
+            self._times.finish(intake := Intake())
+        except ReadAgainError as again:
+            problem = "later rows show that the order of day and month was misread"
+            raise BadDataError(f"{self.source}: {problem}: say --as dates={again.hints.dates}") from None
+        self.counts.notes += intake.notes
+
+
+def _with_nginx(options: LogOptions, paths: Sequence[Path], hints: Hints) -> LogOptions:
+    """With the formats and upstreams of the nginx.conf that the user names, or of one near the first log."""
+    if hints.nginx:
+        try:
+            return _configured(options, Path(hints.nginx))
+        except (OSError, DocumentError) as error:
+            raise BadDataError(f"--as nginx={hints.nginx}: {getattr(error, 'strerror', None) or error}") from error
+    folder = paths[0].resolve() if paths[0].is_dir() else paths[0].resolve().parent
+    for place in NGINX_PLACES if paths[0] != STANDARD_INPUT else ():
+        with suppress(OSError, DocumentError):
+            if (folder / place).is_file():
+                return _configured(options, folder / place)
+    return options
+
+
+def _configured(options: LogOptions, path: Path) -> LogOptions:
+    configuration = read_configuration(path, skip_missing=True)
+    upstreams: dict[str, set[str]] = {}
+    for directive, _ in configuration.walk():
+        for server in directive.children("server") if directive.name == "upstream" and directive.arguments else ():
+            for address in server.arguments[:1]:
+                upstreams.setdefault(address if ":" in address else f"{address}:80", set()).add(directive.arguments[0])
+    # The longest first, because a format may be the beginning of another one.
+    formats = [own.text for own in configuration.log_formats().values() if own.name != "combined"]
+    services = {address: min(names) for address, names in upstreams.items()}
+    return replace(options, nginx_formats=sorted(formats, key=len, reverse=True), services=services)
