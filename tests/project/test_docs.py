@@ -18,6 +18,7 @@ from repository import ROOT
 from waiting import until
 
 from controller.cli import _parser
+from controller.views.report.guard_reference import with_guards
 from state.exit_codes import PRECEDENCE, ExitCode
 from state.machine.event import Phase, mermaid
 from state.nodes.guards import Guard
@@ -112,8 +113,9 @@ def test_the_states_keep_their_numbers():
 
 
 def test_every_guard_of_an_isolation_is_explained():
-    """docs/isolation.md names each guard."""
+    """The table in docs/isolation.md is the one that the rows of the guards generate."""
     page = text("docs/isolation.md")
+    assert page == with_guards(page), "run: python -m controller.views.report.guard_reference docs/isolation.md"
     assert not {guard for guard in Guard if f"`{guard}`" not in page}
 
 

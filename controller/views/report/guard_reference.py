@@ -1,0 +1,46 @@
+"""Generates the table of guards in `docs/isolation.md` from the rows in `state/nodes/guards.py`.
+
+After a change run `python -m controller.views.report.guard_reference docs/isolation.md`; a test compares them.
+"""
+
+import sys
+from inspect import getdoc
+from pathlib import Path
+
+from state.nodes.guards import Guard, Row
+
+_HEAD = """\
+<!-- Generated from state/nodes/guards.py by controller/views/report/guard_reference.py. -->
+
+| guard | kind | forbids | when | exempt |
+|---|---|---|---|---|
+"""
+
+
+def with_guards(page: str) -> str:
+    """The page with a current table in place of its generated one."""
+    before, head, rest = page.partition(_HEAD)
+    if not head:
+        raise ValueError(f"expected a page with these lines, got one without them:\n{_HEAD}")
+    _, _, after = rest.partition("\n\n")
+    rows = "\n".join(_table_row(guard.row) for guard in Guard)
+    return f"{before}{head}{rows}\n\n{after}"
+
+
+def _table_row(row: Row) -> str:
+    checks = (
+        ("isolation", row.isolation),
+        ("drain", row.budget),
+        ("return", row.readmission),
+        ("all actions", row.all_actions),
+    )
+    forbids = ", ".join(action for action, check in checks if check) or "isolation"
+    summaries = [(getdoc(check) or "").partition("\n\n")[0] for _, check in checks if check]
+    when = " ".join(" ".join([*summaries, row.note]).split()).removesuffix(".")
+    exempt = f"{', '.join(row.exempt)}: {row.because}" if row.exempt else ""
+    return f"| `{row.name}` | {row.kind} | {forbids} | {when} | {exempt} |"
+
+
+if __name__ == "__main__":
+    for path in map(Path, sys.argv[1:]):
+        path.write_text(with_guards(path.read_text(encoding="utf-8")), encoding="utf-8")
