@@ -221,7 +221,8 @@ class Persistence:
     def __init__(self, kpi: Kpi, window: int) -> None:
         self._kpi = kpi
         self._window = window
-        self._recent: deque[tuple[int, KpiStatus]] = deque(maxlen=window)
+        self._recent: deque[tuple[int, KpiStatus]] = deque()
+        self._counts = dict.fromkeys(KpiStatus, 0)  # in `_recent`
         self._updates = 0
 
     def update(self, value: float) -> KpiVerdict:
@@ -234,12 +235,14 @@ class Persistence:
         status = limit.status(value)
         if status is not KpiStatus.UNKNOWN:
             self._recent.append((self._updates, status))
+            self._counts[status] += 1
+            if len(self._recent) > self._window:
+                self._counts[self._recent.popleft()[1]] -= 1
         return KpiVerdict(self._kpi.name, value, status, self._lasting())
 
     def _lasting(self) -> KpiStatus:
         if len(self._recent) < self._window or self._recent[0][0] <= self._updates - 2 * self._window:
             return KpiStatus.UNKNOWN
-        statuses = [status for _, status in self._recent]
-        if 2 * statuses.count(KpiStatus.CRITICAL) > self._window:
+        if 2 * self._counts[KpiStatus.CRITICAL] > self._window:
             return KpiStatus.CRITICAL
-        return KpiStatus.HEALTHY if 2 * statuses.count(KpiStatus.HEALTHY) >= self._window else KpiStatus.WARNING
+        return KpiStatus.HEALTHY if 2 * self._counts[KpiStatus.HEALTHY] >= self._window else KpiStatus.WARNING

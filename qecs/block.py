@@ -11,7 +11,7 @@ docs/ledger.md defines the bytes over which they are hashed.
 
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from enum import StrEnum
 from hashlib import sha256
 from itertools import pairwise
@@ -196,7 +196,7 @@ class CommitEntry:
 
     def to_bytes(self) -> bytes:
         """Return the canonical JSON text that is hashed as the block's leaf."""
-        return canonical_json(asdict(self)).encode()
+        return canonical_json({name: getattr(self, name) for name in self.__dataclass_fields__}).encode()
 
 
 def verified(blocks: Iterable[Block]) -> Iterator[Block]:

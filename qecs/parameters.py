@@ -5,7 +5,7 @@ environment (demand, prices, noise) is not included, because it cannot be govern
 """
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, fields
+from dataclasses import dataclass, fields
 from typing import Any, Self
 
 from qecs.errors import InvalidRequestError
@@ -43,7 +43,7 @@ class Parameters:
 
     def to_dict(self) -> dict[str, float]:
         """The parameters as a JSON object."""
-        return asdict(self)
+        return {name: getattr(self, name) for name in self.__dataclass_fields__}
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> Self:

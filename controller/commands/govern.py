@@ -7,7 +7,6 @@ import sys
 
 from controller.commands import parser as cli
 from controller.commands.plant_options import add_governing_options, add_plant_options, configured, release_command
-from controller.system.processes import ReloadSignals, end_at_sigterm, set_up_log
 from metrics.shell_text import shell_command
 
 
@@ -36,6 +35,8 @@ def _govern(options: argparse.Namespace) -> int:
       iace status; iace explain shop/web3              # ask it, from another terminal
       iace govern --nodes 50                           # a simulated QECS cluster
     """
+    from controller.system.processes import ReloadSignals, end_at_sigterm, set_up_log
+
     end_at_sigterm()  # before the imports, which take more than a second
     hangups = ReloadSignals()
     from controller.loop.lifecycle.daemon import GovernJob

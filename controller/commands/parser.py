@@ -8,13 +8,12 @@ import re
 import sys
 import textwrap
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from controller.fleet.balancer_flags import BALANCER_FLAGS
 from controller.system.data_dir import DATA_DIR, REPORT_DIR
-from controller.system.text import did_you_mean, nearest
 from state.exit_codes import ExitCode
 
 Command = Callable[[argparse.Namespace], int]  # returns the exit code
@@ -159,7 +158,7 @@ class Parser(argparse.ArgumentParser):
         options, rest = super().parse_known_args(args, namespace)
         if rest:
             flags = [flag for action in self._actions for flag in action.option_strings]
-            meant = next((text for word in rest if (text := did_you_mean(nearest(word.partition("=")[0], flags)))), "")
+            meant = next((text for word in rest if (text := _suggestion(word.partition("=")[0], flags))), "")
             self.error(f"unrecognized arguments: {' '.join(rest)}{meant}")
         return options, rest
 
@@ -167,10 +166,17 @@ class Parser(argparse.ArgumentParser):
         try:
             super()._check_value(action, value)
         except argparse.ArgumentError:
-            meant = did_you_mean(nearest(str(value), map(str, action.choices or ())))
+            meant = _suggestion(str(value), map(str, action.choices or ()))
             if not meant:
                 raise
             raise argparse.ArgumentError(action, f"invalid choice: {value!r}{meant}") from None
+
+
+def _suggestion(misspelt: str, existing: Iterable[str]) -> str:
+    """The end of a sentence that suggests similar names; "" without any."""
+    from controller.system.text import did_you_mean, nearest
+
+    return did_you_mean(nearest(misspelt, existing))
 
 
 class Once(argparse.Action):
@@ -337,7 +343,7 @@ def leaf(parser: argparse.ArgumentParser, path: Sequence[str]) -> argparse.Argum
     for word in path:
         below = {name: command for name, _, command in commands_of(parser)}
         if word not in below:
-            parser.error(f"there is no command {word!r}{did_you_mean(nearest(word, below))}")
+            parser.error(f"there is no command {word!r}{_suggestion(word, below)}")
         parser = below[word]
     return parser
 

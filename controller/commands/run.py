@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import atexit
 import gc
-import glob
 import json
 import os
 import sys
@@ -16,7 +15,6 @@ from typing import TYPE_CHECKING
 
 from controller.commands import parser as cli
 from controller.commands.plant_options import add_governing_options, add_plant_options, configured, release_command
-from controller.system.processes import end_at_sigterm, set_up_log
 from metrics.errors import IaceError
 from metrics.shell_text import shell_command
 
@@ -52,6 +50,8 @@ def add_commands(commands: cli.Commands) -> None:
 
 def _scenarios(prefix: str, **_context: object) -> list[str]:
     """The completions of --scenario."""
+    import glob
+
     from controller.cluster.plants.embedded import scenario  # type: ignore[attr-defined] # only it may import qecs
 
     paths = glob.glob(f"{glob.escape(prefix)}*")  # noqa: PTH207 - Path would drop a "./" that was typed
@@ -94,6 +94,8 @@ def _run(options: argparse.Namespace) -> int:
       iace run --dry-run --ticks 60 --format json     # the servers of iace.toml
       iace run --plant replay --from recorded.csv
     """
+    from controller.system.processes import end_at_sigterm, set_up_log
+
     end_at_sigterm()  # before the imports, and until the run takes its signals itself
     gc.set_threshold(cli.GARBAGE_OBJECTS)
     atexit.register(gc.freeze)  # or else Python searches all that the run leaves for garbage before the process ends

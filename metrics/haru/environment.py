@@ -16,11 +16,12 @@ Left out: the response to the environment (`tuning.py`). Source: docs/model.md s
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, astuple, dataclass, replace
+from functools import lru_cache
 from typing import NamedTuple
 
 import numpy as np
 
-from metrics.averages import gap_weight
+from metrics.averages import gap_weight, median
 from metrics.haru import plant_model
 from metrics.observation import Floats, NodeSignals, Observation, Parameters, Topology, columns_of
 
@@ -261,7 +262,7 @@ def _estimated(ticks: Sequence[_Tick]) -> plant_model.Environment | None:
     drift, _, system_noise = _level(of_system, DRIFT_SHARPNESS / nodes, 1.0)
     noise, noise_of_clusters, noise_of_system = map(_latest, (node_noise, cluster_noise, system_noise))
     phase_noise, sensing_noise = _split(node_noise, ticks[1:], nodes - clusters)
-    typical = (MAD_OF_NORMAL * float(np.median(np.abs(frequencies)))) ** 2
+    typical = (MAD_OF_NORMAL * median(np.abs(frequencies))) ** 2
 
     demand, demand_left = _average(np.array([tick.arrivals for tick in ticks]), DEMAND_TICKS)
     load = float(demand.mean()) if demand.size else 0.0
@@ -286,10 +287,12 @@ def _estimated(ticks: Sequence[_Tick]) -> plant_model.Environment | None:
     )
 
 
+@lru_cache(maxsize=64)
 def _weights(count: int, tau_ticks: float) -> Floats:
     """The weight of each tick in an exponential average; the latest is last."""
     weights: Floats = (1.0 - 1.0 / tau_ticks) ** np.arange(float(count))[::-1]
     weights /= weights.sum()
+    weights.flags.writeable = False  # callers share it
     return weights
 
 
@@ -318,9 +321,10 @@ def _price(ticks: Sequence[_Tick], spent: float, effort: float, *, error: float)
 def _average(rows: Floats, tau_ticks: float) -> tuple[Floats, float]:
     """The average of each column whose last value is known, and the share of the noise that it still contains."""
     rows = rows[:, np.isfinite(rows[-1])]
-    weights = _weights(len(rows), tau_ticks)[:, np.newaxis] * np.isfinite(rows)
+    is_known = np.isfinite(rows)
+    weights = _weights(len(rows), tau_ticks)[:, np.newaxis] * is_known
     weights /= weights.sum(axis=0)
-    return (weights * np.nan_to_num(rows)).sum(axis=0), float(np.square(weights).sum(axis=0).mean())
+    return (weights * np.where(is_known, rows, 0.0)).sum(axis=0), float(np.square(weights).sum(axis=0).mean())
 
 
 def _level(surplus: Floats, tau_ticks: float, scale: float) -> tuple[Floats, float, Floats]:
@@ -330,8 +334,10 @@ def _level(surplus: Floats, tau_ticks: float, scale: float) -> tuple[Floats, flo
     """
     means, left = _average(surplus, min(TAU_MAX_TICKS, max(TAU_MIN_TICKS, tau_ticks)))
     changes = np.diff(surplus, axis=0)
-    value_count = np.maximum(np.isfinite(changes).sum(axis=1), 1)
-    return means * math.sqrt(scale), left, 0.5 * scale * np.square(np.nan_to_num(changes)).sum(axis=1) / value_count
+    is_known = np.isfinite(changes)
+    value_count = np.maximum(is_known.sum(axis=1), 1)
+    squares = np.square(np.where(is_known, changes, 0.0)).sum(axis=1)
+    return means * math.sqrt(scale), left, 0.5 * scale * squares / value_count
 
 
 def _split(variance: Floats, ticks: Sequence[_Tick], freedom: int) -> Floats:

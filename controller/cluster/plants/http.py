@@ -17,6 +17,7 @@ from datetime import UTC, datetime
 from urllib.parse import quote
 
 from controller.cluster.plants import wire
+from controller.cluster.plants.client import Client, PermissionRefusedError
 from controller.loop.leadership.plant_lease import Claim, LeaseKeeper, PlantHeldError
 from controller.loop.plants.plant import CommitAnswer, LedgerState, Plant, PlantInfo
 from controller.system.endpoint import Headers, Token
@@ -63,7 +64,7 @@ class HttpPlant(Plant):
     ) -> None:
         self._deadline_s = deadline_s
         self._monotonic_s = monotonic_s
-        self._client = wire.Client(url, token, headers)
+        self._client = Client(url, token, headers)
         self._info: PlantInfo | None = None
         self._has_trials = False
         self._feed: NodeFeed | FigureFeed = FigureFeed(self._client, monotonic_s)
@@ -92,7 +93,7 @@ class HttpPlant(Plant):
             self._info = self._connect(
                 self._client.find("/capabilities", ends_s) or wire.Fields(self._client.url, v15), ends_s
             )
-        except wire.PermissionRefusedError as error:
+        except PermissionRefusedError as error:
             raise NotPermittedError(f"{error}; configure a token that {self._client.url} accepts") from error
         return self._info
 
@@ -227,7 +228,7 @@ class HttpLeaseKeeper(LeaseKeeper):
     """
 
     def __init__(self, url: str, token: Token | None = None, headers: Headers = dict) -> None:
-        self._client = wire.Client(url, token, headers)
+        self._client = Client(url, token, headers)
 
     def hold(self, claim: Claim, deadline_s: float, *, take_over: bool = False) -> None:
         """Take, renew or give up the lease."""
@@ -295,7 +296,7 @@ class NodeFeed:
         topology: nodes and clusters as of the latest answer.
     """
 
-    def __init__(self, client: wire.Client, monotonic_s: Callable[[], float]) -> None:
+    def __init__(self, client: Client, monotonic_s: Callable[[], float]) -> None:
         self._client = client
         self._monotonic_s = monotonic_s
         self.topology: Topology | None = None
@@ -410,7 +411,7 @@ class FigureFeed:
 
     topology = None
 
-    def __init__(self, client: wire.Client, monotonic_s: Callable[[], float]) -> None:
+    def __init__(self, client: Client, monotonic_s: Callable[[], float]) -> None:
         self._client = client
         self._monotonic_s = monotonic_s
         self._clock = Count()

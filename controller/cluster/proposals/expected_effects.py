@@ -9,15 +9,16 @@ that time. The model's recent error may vanish with the change, persist, or anyt
 the model's error is large, for the same plant back in lock it is small.
 """
 
+from __future__ import annotations
+
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
 
 from controller.config.settings import Config
-from controller.recordings.recording import Recording
 from controller.views.report.run_record import RunRecord
 from metrics.averages import median
 from metrics.errors import IaceError
@@ -27,6 +28,9 @@ from metrics.haru.tuning import outlook, regretted
 from metrics.number_text import counted
 from metrics.observation import Parameters
 from state.tuner import SMOOTHING_TICKS
+
+if TYPE_CHECKING:
+    from controller.recordings.recording import Recording
 
 Z_90 = 1.645  # quantile of a normal distribution, for an interval that contains 90 %
 LATE_TICKS = 30  # a KPI outside its limits for as long is considered persistently outside

@@ -3,11 +3,13 @@
 Also derives what the present state contributes to the outcome, for the end of a run and for each report of a daemon.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -17,7 +19,6 @@ from controller.cluster.proposals.findings import RELOAD, TRIAL, Finding, Situat
 from controller.config.settings import Config
 from controller.loop.loop import Loop
 from controller.loop.phases.session import Session, Ticking
-from controller.recordings.recording import Recording
 from controller.views.report.event_text import named, vocabulary
 from controller.views.report.run_record import RunRecord
 from metrics.assessment import Assessment
@@ -32,6 +33,9 @@ from state.journal.replay import DOUBTS
 from state.machine.event import BEFORE_GOVERNING, EventKind, Phase
 from state.nodes.guards import Guard
 from state.tuner import contradicted
+
+if TYPE_CHECKING:
+    from controller.recordings.recording import Recording
 
 CORRECTION_TICKS_MAX = 300
 _OUTSIDE = (KpiStatus.WARNING, KpiStatus.CRITICAL)

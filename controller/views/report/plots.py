@@ -178,7 +178,8 @@ class Canvas:
     def png(self) -> bytes:
         """The picture as PNG; equal pictures are equal bytes on one machine."""
         file = io.BytesIO()
-        self._image.save(file, "PNG", compress_level=_COMPRESSION, dpi=(DPI, DPI))
+        file.name = "picture.png"  # given the format instead, Pillow would load its plugins for five formats
+        self._image.save(file, compress_level=_COMPRESSION, dpi=(DPI, DPI))
         return file.getvalue()
 
 

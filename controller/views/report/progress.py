@@ -14,10 +14,9 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import IO, Any, Self, cast
+from typing import IO, TYPE_CHECKING, Any, Self, cast
 
 from rich.console import Console, Group, RenderableType
-from rich.live import Live
 from rich.text import Text
 
 from controller.views.report import run_summary
@@ -39,6 +38,9 @@ from metrics.kpi import Kpi, KpiStatus, shown
 from metrics.time_text import date_time
 from state.exit_codes import CheckStatus, PhaseResult, PhaseVerdict
 from state.machine.event import BEFORE_GOVERNING, Event, EventKind, Phase
+
+if TYPE_CHECKING:
+    from rich.live import Live
 
 REDRAW_S = 1 / 8
 SIGN_OF_LIFE_S = 30.0
@@ -77,6 +79,8 @@ class RunConsole:
 
     def __enter__(self) -> Self:
         if self._console.is_terminal and not self._console.is_dumb_terminal:
+            from rich.live import Live  # noqa: PLC0415 - only terminals need it
+
             self._live = Live(
                 console=self._console, auto_refresh=False, transient=True, redirect_stdout=False, redirect_stderr=False
             )
