@@ -184,7 +184,7 @@ def _named_balancers(options: argparse.Namespace) -> list[BalancerKind]:
     balancers: list[BalancerKind] = []
     for kind in BALANCER_FLAGS:
         targets = getattr(options, kind)
-        if targets and KINDS[kind].has_counters:
+        if targets and (KINDS[kind].has_counters or KINDS[kind].has_log):
             balancers.append(KINDS[kind].model_validate(KINDS[kind].govern_all(targets, {})))
         elif targets:
             balancers += [backend.balancer for backend in KINDS[kind].find_backends(targets, _DEADLINE_S)]

@@ -16,7 +16,7 @@ class BalancerFlag:
     metavar: str
     help: str
     example: str
-    suffices: bool = False  # whether it can replace the configuration, because such a balancer counts requests itself
+    suffices: bool = False  # whether it can replace the configuration, because such a balancer counts or logs requests
     limit: str = ""  # which of its servers IACE can drain, if not all
 
 
@@ -39,6 +39,16 @@ BALANCER_FLAGS: Mapping[str, BalancerFlag] = {
         suffices=True,
         limit="IACE drains only servers that Envoy reads from a file of endpoints (EDS), and watches all others: see "
         "docs/balancers/envoy.md",
+    ),
+    "nginx": BalancerFlag(
+        flag="--nginx",
+        metavar="FILE",
+        help="main file of the nginx on this machine, so that IACE can read its access logs, and isolate the servers "
+        "of its upstreams",
+        example="/etc/nginx/nginx.conf",
+        suffices=True,
+        limit="With nginx, name one only; each drain changes its configuration and reloads it: see "
+        "docs/balancers/nginx.md",
     ),
     "kubernetes": BalancerFlag(
         flag="--pods",

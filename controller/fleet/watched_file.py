@@ -1,4 +1,4 @@
-"""Changes a YAML or JSON file that a balancer watches, and that operators and other programs also write.
+"""Changes a file that a balancer reads, and that operators and other programs also write.
 
 The file is replaced by a rename, so the balancer never reads a part of it. It is exchanged with the new file in one
 step, and then compared with what was read: if an operator has saved it meanwhile, that version is put back. On file
@@ -8,6 +8,7 @@ systems that cannot exchange files, an edit in the last millisecond before the r
 import ctypes
 import fcntl
 import os
+from contextlib import suppress
 from pathlib import Path
 
 import yaml
@@ -27,10 +28,12 @@ class FileChangedError(Exception):
 class WatchedFile:
     """The content of a file at one time; `OSError` if it cannot be read, `ValueError` if it is no UTF-8 or too long."""
 
+    errors = "strict"  # how bytes that are no UTF-8 are handled
+
     def __init__(self, path: Path) -> None:
         self._path = path.resolve()
         self._content = read_file(self._path)
-        self._text = self._content.decode()
+        self._text = self._content.decode(errors=self.errors)
 
     def is_current(self) -> bool:
         """Whether the file still has the same content."""
@@ -42,7 +45,7 @@ class WatchedFile:
         folder = os.open(self._path.parent, os.O_RDONLY)
         try:
             fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)  # `iace release` uses the same temporary file
-            self._replace_locked(text.encode())
+            self._replace_locked(text.encode(errors=self.errors))
         except BlockingIOError as error:
             raise FileChangedError from error
         finally:
@@ -53,6 +56,7 @@ class WatchedFile:
         new = write_atomically(self._path.with_name(f".{self._path.name}.iace"), content, 0o600)
         try:
             os.chown(new, status.st_uid, status.st_gid)  # with the same permissions, for the balancer and for operators
+            _copy_attributes(self._path, new)
             new.chmod(status.st_mode & 0o7777)
             if not self.is_current():
                 raise FileChangedError
@@ -64,6 +68,14 @@ class WatchedFile:
                 raise FileChangedError
         finally:
             new.unlink(missing_ok=True)
+
+
+def _copy_attributes(source: Path, target: Path) -> None:
+    """Copy the extended attributes, such as an access control list or SELinux' label, as far as that is possible."""
+    with suppress(OSError, AttributeError):
+        for name in os.listxattr(source):
+            with suppress(OSError):
+                os.setxattr(target, name, os.getxattr(source, name))
 
 
 def _exchange(first: Path, second: Path) -> bool:

@@ -1,0 +1,266 @@
+"""Isolates and restores the servers of nginx' upstreams, and sets their weights, in its configuration.
+
+The marks are comments there, so they outlast restarts of nginx and of IACE, and a renewal needs no reload.
+"""
+
+import logging
+import time
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+from controller.fleet.balancers.backends import GovernedBackends
+from controller.fleet.balancers.kind import (
+    Actuator,
+    BalancerRefusedError,
+    HeldByOthersError,
+    Mark,
+    Member,
+    Weight,
+    WeightNote,
+    WeightTable,
+)
+from controller.fleet.balancers.nginx.addresses import Addresses
+from controller.fleet.balancers.nginx.loaded import LoadedConfiguration, State
+from controller.fleet.balancers.nginx.members import drain_problem, members_of, weights_problem
+from controller.fleet.balancers.nginx.reload import Reloads
+from controller.fleet.balancers.nginx.upstreams import Edit, Server, ServerKey, Upstream, governed_upstreams
+from controller.system.doctor_findings import listed
+from metrics.errors import PlantError, PlantUnavailableError
+
+WEIGHT_MAX = 1000  # up to which weights are multiplied
+RETRY_S = 10.0  # after a change has failed that IACE repeats by itself
+_RETURN = Edit(sets_state=True)
+
+_log = logging.getLogger(f"iace.{__name__}")
+
+
+class Nginx(Actuator):
+    """The servers of some upstreams of the nginx with this main file; the limits are those of `Reloads`."""
+
+    def __init__(self, config: Path, governed: GovernedBackends, reloads_max: int, old_generations_max: int) -> None:
+        self._governed = governed
+        self._loaded = LoadedConfiguration(config)
+        self._reloads = Reloads(self._loaded, reloads_max, old_generations_max)
+        self._addresses = Addresses()
+        self._ours: frozenset[str] = frozenset()
+        self._state: State | None = None  # at the latest reading
+        self._isolating: frozenset[str] = frozenset()  # see `expect`
+        self._restoring: frozenset[str] = frozenset()
+        # Servers that return as soon as nginx can be reloaded: their restoration has failed, or they were drained
+        # together with another one, and their own isolation has not followed.
+        self._due: set[str] = set()
+        self._retry_at_s = 0.0  # monotonic time
+
+    def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
+        """The servers as nginx has loaded them, in the order of its configuration."""
+        self._ours = ours
+        state = self.read(deadline_s)
+        blocked = state.master.access_problem() or state.problem or self._reloads.limit(state)
+        return [
+            member
+            for upstream in self.upstreams(state)
+            for member in members_of(upstream, self._governed, self._addresses, ours | self._due, blocked)
+        ]
+
+    def expect(self, isolating: Collection[str], restoring: Collection[str]) -> None:
+        """Let the first of these calls change all of the servers with one reload."""
+        self._isolating, self._restoring = frozenset(isolating), frozenset(restoring)
+
+    def isolate(self, node: str, mark: Mark, deadline_s: float) -> None:
+        """Write `down` into the server's line. Its open requests continue in the old workers."""
+        request, ends_s = f"to isolate {node!r}", time.monotonic() + deadline_s
+        self._find(self.read(deadline_s), node, request)
+        with self._reloads.exclusive(request, ends_s) as state:
+            key, server = self._find(state, node, request)
+            if server.is_isolated and node not in self._ours | self._due:
+                raise self._held(request)
+            if server.is_isolated:
+                self._due -= self._isolating & {node}
+                self._edit_comments(request, state, {key: Edit(sets_state=True, mark=mark)}, ends_s)
+            elif problem := drain_problem(server, self._addresses):
+                raise BalancerRefusedError(request, problem)
+            else:
+                self._ours |= {node}
+                self._due.discard(node)
+                self._drain(request, state, node, mark, ends_s)
+            self._ours |= {node}
+            self._isolating -= {node}
+
+    def restore(self, node: str, mark: Mark, deadline_s: float) -> None:
+        """Remove our `down`. If nginx cannot be reloaded now, `keep` does it as soon as it can."""
+        del mark
+        request, ends_s = f"to restore {node!r}", time.monotonic() + deadline_s
+        if self._find(self.read(deadline_s), node, request)[1].is_isolated:
+            self._due.add(node)
+        with self._reloads.exclusive(request, ends_s) as state:
+            key, server = self._find(state, node, request)
+            if server.is_isolated:
+                self._edit(request, state, self._returns(state, {node, *self._restoring}), ends_s)
+            elif server.mark:
+                self._edit_comments(request, state, {key: _RETURN}, ends_s)
+        self._due.discard(node)
+        self._ours -= {node}
+
+    def keep(self, ours: frozenset[str], deadline_s: float) -> None:
+        """Return the servers whose restoration is still due."""
+        del ours
+        self.expect((), ())
+        if self._due:
+            self._repeat("to restore servers", lambda state: self._returns(state, self._due), deadline_s)
+
+    def complete(self, on_probation: frozenset[str], deadline_s: float, *, renew: bool = True) -> None:
+        """Finish an interrupted change, and share what nginx has loaded with other processes.
+
+        It also removes the mark of a server that a person has readmitted, whose next `down` must not look like ours.
+        """
+        del on_probation, renew
+
+        def stale_marks(state: State) -> dict[ServerKey, Edit]:
+            return {key: _RETURN for _, key, server in self._servers(state) if server.mark and not server.is_down}
+
+        self._repeat("to remove marks", stale_marks, deadline_s)
+
+    def marks(self, deadline_s: float) -> Mapping[str, Mark]:
+        """The marks in the configuration, including those of a change that nginx has not loaded yet."""
+        state = self.read(deadline_s)
+        written = governed_upstreams(state.disk.upstreams.by_name, self._governed) if state.disk else []
+        return {
+            self._governed.node(upstream.name, server.address): mark
+            for upstream in (*self.upstreams(state), *written)
+            for server in upstream.servers
+            if (mark := Mark.read(server.mark))
+        }
+
+    def weights(self, nodes: Collection[str], deadline_s: float) -> Sequence[WeightTable]:
+        """The weights of each upstream, without its backups."""
+        state = self.read(deadline_s) if nodes or self._state is None else self._state
+        tables = []
+        for upstream in self.upstreams(state):
+            if nodes or any(server.note for server in upstream.servers):
+                weights = {
+                    self._governed.node(upstream.name, own.address): _weight(own)
+                    for own in upstream.servers
+                    if not own.is_backup
+                }
+                tables.append(WeightTable(weights, WEIGHT_MAX, partial(self._set_weights, upstream)))
+        return tables
+
+    def read(self, deadline_s: float) -> State:
+        """The state of nginx now; `PlantUnavailableError` if it does not run."""
+        self._state = state = self._loaded.read()
+        servers = [server for upstream in self.upstreams(state) for server in upstream.servers]
+        self._addresses.refresh(servers, state.workers.keys, deadline_s)
+        return state
+
+    def upstreams(self, state: State) -> list[Upstream]:
+        """The governed upstreams."""
+        return governed_upstreams(state.upstreams, self._governed)
+
+    def problems(self, upstream: Upstream) -> tuple[list[str], str]:
+        """Why some of its servers can never be drained, and why its weights cannot be lowered, or ""."""
+        problems = dict.fromkeys(drain_problem(server, self._addresses) for server in upstream.servers)
+        return [*filter(None, problems)], weights_problem(upstream, self._addresses)
+
+    def _drain(self, request: str, state: State, node: str, mark: Mark, ends_s: float) -> None:
+        """Drain a server, and make the expected changes of others with the same reload."""
+        edits, wanted = self._returns(state, self._restoring), {node, *self._isolating}
+        for name, key, server in self._servers(state):
+            if name in wanted and not server.is_down and not drain_problem(server, self._addresses):
+                edits[key] = Edit(sets_state=True, mark=mark)
+                self._due |= {name} - {node}
+        self._edit(request, state, edits, ends_s, is_limited=True)
+
+    def _set_weights(self, upstream: Upstream, weights: Mapping[str, Weight], ends_s: float) -> None:
+        request = f"to set weights in {upstream.name}"
+        if time.monotonic() < self._retry_at_s:
+            raise PlantUnavailableError(f"a change of nginx has just failed; IACE tries again within {RETRY_S:g} s")
+        with self._reloads.exclusive(request, ends_s) as state:
+            if state.upstreams.get(upstream.name) != upstream:
+                raise PlantUnavailableError(f"the upstream {upstream.name} has just been changed by others")
+            servers = {name: (key, server) for name, key, server in self._servers(state) if name in weights}
+            lowers = any(_share(weights[name]) < _share(_weight(server)) for name, (_, server) in servers.items())
+            if lowers and (problem := weights_problem(upstream, self._addresses)):
+                raise BalancerRefusedError(request, problem)
+            edits = {key: Edit(weight=weights[name]) for name, (key, _) in servers.items()}
+            if all(weights[name].value == server.weight for name, (_, server) in servers.items()):
+                self._edit_comments(request, state, edits, ends_s)
+            else:
+                self._edit(request, state, edits, ends_s, is_limited=lowers)
+
+    def _repeat(self, request: str, edits_of: Callable[[State], Mapping[ServerKey, Edit]], deadline_s: float) -> None:
+        """Make a change that nobody waits for, if it is needed and possible; a failure is repeated later."""
+        ends_s = time.monotonic() + deadline_s
+        with suppress(PlantError):
+            state = self.read(deadline_s)
+            self._due &= {name for name, _, server in self._servers(state) if server.is_isolated}
+            if state.record is None or time.monotonic() < self._retry_at_s or state.master.access_problem():
+                return
+            if (
+                state.record.change
+                or not self._loaded.is_saved(state.record)
+                or (edits_of(state) and not state.problem)
+            ):
+                with self._reloads.exclusive(request, ends_s) as state:
+                    if not state.problem and (edits := edits_of(state)):
+                        self._edit(request, state, edits, ends_s)
+
+    def _edit(
+        self, request: str, state: State, edits: Mapping[ServerKey, Edit], ends_s: float, *, is_limited: bool = False
+    ) -> None:
+        if state.disk is None or state.problem:
+            raise BalancerRefusedError(request, state.problem)
+        try:
+            self._reloads.apply(request, state, state.disk.upstreams.edited(edits), ends_s, is_limited=is_limited)
+        except (BalancerRefusedError, OSError) as error:
+            if not (is_limited and self._reloads.limit(state)):
+                self._retry_at_s = time.monotonic() + RETRY_S
+                _log.warning("nginx was not changed: %s", error)
+            raise
+        self._retry_at_s = 0.0
+        with suppress(PlantError):
+            self._state = self._loaded.read()
+
+    def _edit_comments(self, request: str, state: State, edits: Mapping[ServerKey, Edit], ends_s: float) -> None:
+        """Change marks or notes, except in files that somebody is editing: an old time limit does no harm."""
+        if state.disk is not None and state.record is not None:
+            upstreams = state.disk.upstreams
+            possible = {key: edit for key, edit in edits.items() if state.unloaded.isdisjoint(upstreams.files_of(key))}
+            self._reloads.apply(request, state, upstreams.edited(possible), ends_s, is_limited=False)
+            self._state = self._loaded.read()
+
+    def _returns(self, state: State, nodes: Collection[str]) -> dict[ServerKey, Edit]:
+        return {key: _RETURN for name, key, server in self._servers(state) if name in nodes and server.is_isolated}
+
+    def _servers(self, state: State) -> Iterator[tuple[str, ServerKey, Server]]:
+        """Each governed server with its name as a node."""
+        for upstream in self.upstreams(state):
+            for server in upstream.servers:
+                yield self._governed.node(upstream.name, server.address), (upstream.name, server.address), server
+
+    def _find(self, state: State, node: str, request: str) -> tuple[ServerKey, Server]:
+        """A server that no person has taken out."""
+        servers = {name: (key, server) for name, key, server in self._servers(state)}
+        if node in servers and servers[node][1].is_held:
+            raise self._held(request)
+        if node in servers:
+            return servers[node]
+        for (upstream, _), server in servers.values():
+            if node in (self._governed.node(upstream, address) for address in self._addresses.of(server)):
+                problem = drain_problem(server, self._addresses) or f"nginx knows it as {server.address}"
+                raise BalancerRefusedError(request, problem)
+        raise BalancerRefusedError(request, f"nginx has no such server: there are {listed(servers) or 'none'}")
+
+    @staticmethod
+    def _held(request: str) -> HeldByOthersError:
+        reason = "it is marked `down` in nginx' configuration, not by this IACE; to readmit it, remove that and reload"
+        return HeldByOthersError(request, reason)
+
+
+def _weight(server: Server) -> Weight:
+    return Weight(server.weight, WeightNote.read(server.note), serves=not server.is_down)
+
+
+def _share(weight: Weight) -> float:
+    return weight.note.share if weight.note else 1.0
