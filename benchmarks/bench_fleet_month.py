@@ -37,7 +37,7 @@ from controller.loop.lifecycle import daemon as daemon_module, plant_connection 
 from controller.loop.lifecycle.daemon import Daemon, GovernJob
 from controller.loop.plants.plant import Plant, PlantInfo
 from controller.views.report.progress import RunConsole
-from metrics.observation import Capability, FleetSignals, NodeId, Observation, RequestCounts, Topology
+from metrics.observation import Capability, Counts, Fleet, NodeId, Observation, RequestCounts, Servers, Topology
 from state.exit_codes import ExitCode
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind, Phase
@@ -207,13 +207,9 @@ class SimulatedFleet(Plant):
             received_s=time.monotonic(),
             kpis={},
             topology=Topology(tuple(self._servers), ("all",), np.zeros(len(servers), np.int32)),
-            fleet=FleetSignals(
-                counts=(errors,),
-                gauges=(),
-                admitted=~drained & ~held,
-                serving=~drained & ~held,
-                held=held,
-                evidence_s=np.array([now_s - server.since_s for server in servers]),
+            fleet=Fleet(
+                Servers(admitted=~drained & ~held, serving=~drained & ~held, held=held),
+                Counts((errors,), gauges=(), evidence_s=np.array([now_s - server.since_s for server in servers])),
             ),
         )
 

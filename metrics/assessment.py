@@ -14,7 +14,7 @@ import math
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from types import MappingProxyType
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -30,7 +30,7 @@ from metrics.haru.autoregression import KpiAhead, KpiForecast
 from metrics.haru.environment import CostShares, EnvironmentIdentifier
 from metrics.haru.plant_model import Environment
 from metrics.kpi import CATALOGUE, Kpi, KpiStatus, KpiVerdict, Persistence
-from metrics.observation import ClusterId, Floats, NodeSignals, Observation, Topology
+from metrics.observation import NO_SERVERS, ClusterId, Floats, NodeSignals, Observation, Servers, Topology, in_both
 
 __all__ = ["Anomaly", "Assessment", "Assessor", "KpiVerdict"]
 
@@ -50,7 +50,7 @@ class Assessment:
         received_s: the controller's monotonic time of receipt, s.
         kpis: a verdict for each KPI of the catalogue; none if only the nodes have been assessed.
         topology: None for a plant without nodes, and so for `reading` and `active`.
-        reading: the gravity field.
+        reading: what the producer has found out about the nodes.
         active: bool[N], nodes that the plant does not hold isolated.
         disagreement: D, the disagreement between service and phase sensors; NaN while unknown.
         sensors_doubted: D exceeds 0.03: the gravity wells may be sensor errors.
@@ -64,6 +64,7 @@ class Assessment:
         held: bool[N], nodes drained by another party; None for plants where that is impossible.
         replaced: names that refer to another machine than before, so all earlier data on them is invalid.
         drifting: bool[N], nodes that are at most out of phase, while all nodes drift apart; None without such a drift.
+        servers: what the balancers say of the nodes of a fleet.
     """
 
     tick: int
@@ -71,7 +72,7 @@ class Assessment:
     received_s: float
     kpis: Mapping[str, KpiVerdict]
     topology: Topology | None
-    reading: FieldReading | None
+    reading: Findings | None
     active: NDArray[np.bool_] | None
     disagreement: float = math.nan
     sensors_doubted: bool = False
@@ -85,6 +86,7 @@ class Assessment:
     held: NDArray[np.bool_] | None = None
     replaced: frozenset[str] = frozenset()
     drifting: NDArray[np.bool_] | None = None
+    servers: Servers = NO_SERVERS
 
     @property
     def findings(self) -> Findings | None:
@@ -208,7 +210,7 @@ class _Run:
     def assess_rest(self, observation: Observation, nodes: Assessment) -> Assessment:
         """The KPIs, anomalies and forecasts."""
         gap_ticks = 1 if self.last is None else observation.tick - self.last.tick
-        values = self._values(observation, nodes.reading, gap_ticks)
+        values = self._values(observation, cast("FieldReading | None", nodes.reading), gap_ticks)
         verdicts = {name: self._persistence[name].update(value) for name, value in values.items()}
         scores = self._detector.update(observation.plant_time_s, np.array(list(values.values())))
         self._identifier.update(observation)
@@ -226,7 +228,7 @@ class _Run:
     def _anomalies(
         self, observation: Observation, assessed: Assessment, scores: DetectorScores, gap_ticks: int
     ) -> Iterator[Anomaly]:
-        watch, at_s, reading = self._watch, observation.plant_time_s, assessed.reading
+        watch, at_s, reading = self._watch, observation.plant_time_s, cast("FieldReading | None", assessed.reading)
         yield from watch.of_kpis(assessed.kpis, scores, at_s)
         yield from watch.of_sensors(assessed.disagreement, at_s)
         if reading is not None and assessed.topology is not None and assessed.active is not None:
@@ -251,7 +253,7 @@ class _Run:
         orders = reading.cluster_order
         if clusters != self._clusters:
             same_clusters = np.full(orders.shape, math.nan)
-            source, target = gravity.in_both(self._clusters, clusters)
+            source, target = in_both(self._clusters, clusters)
             same_clusters[target] = self._orders[source]
             self._clusters, self._orders = clusters, same_clusters
         step = gap_weight(gap_ticks, STABLE_TAU_TICKS) * (orders - self._orders)
@@ -270,7 +272,5 @@ def _repeated(last: Assessment, observation: Observation) -> Assessment:
     """The last assessment again, marked as no new evidence: no trusted nodes, no anomalies."""
     reading = last.reading
     if reading is not None:
-        nobody = np.zeros_like(reading.trusted)
-        nobody.setflags(write=False)
-        reading = replace(reading, trusted=nobody)
+        reading = reading.without_new_evidence()
     return replace(last, received_s=observation.received_s, reading=reading, anomalies=())

@@ -8,6 +8,8 @@ import math
 import numpy as np
 from numpy.typing import NDArray
 
+NORMAL_MAD = 1.4826  # from median absolute deviation to standard deviation, for a normal distribution
+
 
 def gap_weight(gap_ticks: int, tau_ticks: float) -> float:
     """Weight of a value after a gap of `gap_ticks`: as much as if every tick of the gap had had this value."""

@@ -4,6 +4,9 @@ There are two producers. `gravity/` computes the gravity field of a QECS cluster
 their peers. Each returns `Findings`, which keep all nodes in arrays. The `Finding` of one node is only made on demand,
 so healthy nodes cost nothing.
 
+Each producer scores nodes in its own unit. Settings, events, the API and metrics have one scale for both, on which
+`SHOWN_CRITICAL` is critical. Only `Findings` converts between the two.
+
 A producer judges one tick, and so calls a node suspect at most. `state/nodes/bad_nodes.py` confirms that it is bad.
 """
 
@@ -11,12 +14,32 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from enum import StrEnum
-from typing import Any
+from typing import TYPE_CHECKING, Any, ClassVar, Self
+
+import numpy as np
 
 from metrics.errors import BadDataError
+from metrics.excuses import Excuse as Excuse  # noqa: PLC0414 - the type of a field of `Finding`
+from metrics.figures import FleetFigure, NodeFigure, SharedFault
+from metrics.observation import (
+    NO_COUNTS,
+    NO_SERVERS,
+    BalancerNote,
+    Bools,
+    Counted,
+    Counts,
+    Fleet,
+    Floats,
+    MissingData,
+    NodeId,
+    ServiceRequests,
+)
+
+SHOWN_CRITICAL = 1.5  # the critical score on the scale that users see: the default of the setting `gravity.critical`
+SILENT_TICKS = 10  # without evidence before a node counts as silent: the last value stays valid over a few missed ticks
 
 
 class Verdict(StrEnum):
@@ -38,18 +61,6 @@ class Check(StrEnum):
     FAR_SLOWER = "far_slower"  # its share of requests that are too slow for a slower machine
     GAUGE = "gauge"  # a gauge, against the median of its peers
     GRAVITY = "gravity"  # the gravity field of a QECS cluster
-
-
-class Excuse(StrEnum):
-    """Why a node may look bad without a fault."""
-
-    WARMING_UP = "warming_up"
-    ALWAYS_SLOWER = "always_slower"
-    COLD_CACHE = "cold_cache"
-    OVERTAKEN = "overtaken"  # it is as fast as before, and its peers have become quicker
-    ALWAYS_REJECTING = "always_rejecting"  # it has always answered with other statuses
-    ONE_CLIENT = "one_client"  # a single client may cause its bad requests
-    DRIFT = "drift"  # it is only out of phase, while all nodes of a QECS cluster drift apart
 
 
 class Unjudged(StrEnum):
@@ -89,7 +100,7 @@ class Finding:
         signal: the name of the worst signal, such as "errors"; "" without data.
         test: the test that gave the score; None without data.
         own, peers: what that test measured; None without data, and in a QECS cluster.
-        counted: what their counts are of, "requests" or "seconds"; "" without counts.
+        counted: what their counts are of; None without counts.
         window_s: the time over which they were counted; None without counts.
         route: the route that has most of the bad requests; "" if there is none.
         since_s: the plant time since which the node has looked bad without a break; None if it does not.
@@ -104,7 +115,7 @@ class Finding:
     test: Check | None = None
     own: Measured | None = None
     peers: Measured | None = None
-    counted: str = ""
+    counted: Counted | None = None
     window_s: float | None = None
     route: str = ""
     since_s: float | None = None
@@ -157,7 +168,7 @@ _READERS: Mapping[str, Any] = {
     "test": Check,
     "own": _measured,
     "peers": _measured,
-    "counted": str,
+    "counted": Counted,
     "window_s": _finite,
     "route": str,
     "since_s": _finite,
@@ -168,10 +179,242 @@ _READERS: Mapping[str, Any] = {
 
 
 class Findings(ABC):
-    """The findings of one producer about all nodes at one tick."""
+    """The findings of one producer about all nodes at one tick.
+
+    A producer supplies the abstract members. The others describe requests, and have the answers of a plant that counts
+    none.
+
+    Attributes:
+        critical: the score above which a node looks bad by default, in the producer's unit.
+        sees_isolated: whether an isolated node still has evidence. A drained server gets no requests, and has none: its
+            back-off alone decides when it returns, and it is judged on probation.
+        separates_clusters: whether the nodes of a cluster are judged only by each other, and a bad one does not raise
+            the scores of the others. Then a storm concerns a single cluster.
+        tick: the plant's tick.
+        trusted: bool[N], new evidence in this tick, and enough of it in total.
+        names: of the signals, which are the columns of `signal_scores`.
+    """
 
     __slots__ = ()
+
+    critical: ClassVar[float]
+    sees_isolated: ClassVar[bool]
+    separates_clusters: ClassVar[bool]
+
+    if TYPE_CHECKING:  # fields of each producer's dataclass
+
+        @property
+        def tick(self) -> int: ...  # noqa: D102 - see above
+        @property
+        def trusted(self) -> Bools: ...  # noqa: D102 - see above
+        @property
+        def names(self) -> tuple[str, ...]: ...  # noqa: D102 - see above
+
+    @property
+    @abstractmethod
+    def score(self) -> Floats:
+        """float64[N], how bad each node looks, in the producer's unit; meaningless where it is `unseen`."""
+
+    @property
+    @abstractmethod
+    def cluster_score(self) -> Floats:
+        """float64[M], the same for each cluster as a whole."""
+
+    @property
+    @abstractmethod
+    def signal_scores(self) -> Floats:
+        """float64[N, K], the same by each signal; NaN where it has no evidence."""
+
+    @abstractmethod
+    def unseen(self) -> Bools:
+        """bool[N], nodes without enough evidence: their score shows neither health nor a fault."""
 
     @abstractmethod
     def finding(self, node: int, critical: float, /) -> Finding:
         """The finding of the node at this index: suspect above `critical`, the setting `gravity.critical`."""
+
+    def without_new_evidence(self) -> Self:
+        """The same findings for a tick that is repeated: no node is trusted."""
+        trusted = np.zeros_like(self.trusted)
+        trusted.setflags(write=False)
+        return replace(self, trusted=trusted)  # type: ignore[type-var]  # each producer's findings are a dataclass
+
+    def limit(self, setting: float) -> float:
+        """A setting such as `gravity.critical`, in the producer's unit."""
+        return setting / (SHOWN_CRITICAL / self.critical)
+
+    def shown(self, score: float) -> float:
+        """A score on the scale that users see."""
+        return float(score) * (SHOWN_CRITICAL / self.critical)
+
+    def above(self, setting: float) -> Bools:
+        """bool[N], the nodes with a score above a setting such as `gravity.critical`."""
+        return self.score > self.limit(setting)
+
+    def shown_score(self, node: int) -> float:
+        """The score of the node at this index, on the scale that users see."""
+        return self.shown(self.score[node])
+
+    def shown_cluster_score(self, cluster: int) -> float:
+        """The score of the cluster at this index, on the scale that users see."""
+        return self.shown(self.cluster_score[cluster])
+
+    def shown_scores(self) -> Floats:
+        """float64[N], all scores on the scale that users see; NaN where a node is unseen."""
+        return np.where(self.unseen(), np.nan, self.score * self.shown(1.0))
+
+    def parts(self, node: int) -> dict[str, float]:
+        """The known scores of the node at this index by signal, on the scale that users see."""
+        scores = zip(self.names, self.signal_scores[node].tolist(), strict=True)
+        return {name: self.shown(score) for name, score in scores if math.isfinite(score)}
+
+    @property
+    def spread(self) -> float:
+        """How much all nodes differ from each other, as a multiple of the usual; it grows in a drift of all."""
+        return 1.0
+
+    def proven_nodes(self) -> Bools | None:
+        """bool[N], nodes whose fault is known to last, so that no further tick must confirm it; None for no node."""
+        return None
+
+    def judged_clusters(self) -> Bools | None:
+        """bool[M], clusters about which this tick has evidence; None if that follows from their nodes."""
+        return None
+
+    def reason(self, _node: int, /) -> str | None:
+        """Describe the problem of the node at this index; None if its score says everything."""
+        return None
+
+    def cluster_reason(self, _cluster: int, /) -> str | None:
+        """Describe the problem of the cluster at this index; None if its score says everything."""
+        return None
+
+    def cluster_signal(self, _cluster: int, /) -> str:
+        """The signal by which the cluster at this index is worse than usual; "" if another measure is its worst."""
+        return ""
+
+    def watched_because(self, _node: int, /) -> str:
+        """Why only operators may isolate the node at this index; "" if the controller may."""
+        return ""
+
+    def unjudged(self, _node: int, /) -> Unjudged | None:
+        """Why the node at this index has no evidence; None if it has, or if that is not known."""
+        return None
+
+    def not_judged(self, _node: int, /) -> BalancerNote | None:
+        """The faults of the node at this index that no signal shows, and which one would; None if there are none."""
+        return None
+
+    def incomparable(self) -> Bools:
+        """bool[N], nodes without evidence because there is nothing to compare them with."""
+        return np.zeros(len(self.score), np.bool_)
+
+    def unmeasured(self) -> Bools:
+        """bool[N], nodes without evidence that should have some."""
+        return self.unseen() & ~self.incomparable()
+
+    def is_quiet(self) -> bool:
+        """Whether the nodes get so few requests that there is nothing to assess."""
+        return False
+
+    def missing_sources(self) -> Sequence[str]:
+        """The sources of evidence that do not answer while others do, each with the reason."""
+        return self.counts.missing
+
+    def missing_data(self) -> list[MissingData]:
+        """The data that is missing of all nodes, or of some that have no evidence without it."""
+        return []
+
+    def missing_data_of(self, node: NodeId) -> MissingData | None:
+        """The data that is missing of a node without evidence, if the reason is known."""
+        return next((item for item in self.counts.missing_data if node in item.nodes), None)
+
+    @property
+    def counts(self) -> Counts:
+        """The counts on which the findings rest. They show the effect of an action, and how busy the nodes are."""
+        return NO_COUNTS
+
+    def up_s(self, node: int) -> float:
+        """For how long the node at this index has run; infinite where that is unknown."""
+        return math.inf if self.counts.up_s is None else float(self.counts.up_s[node])
+
+    def load(self) -> Floats | None:
+        """float64[N], how busy each node is, NaN where unknown; None if it is not measured."""
+        return self.counts.load
+
+    def figures(self, _node: int, /) -> tuple[NodeFigure, ...]:
+        """The signals of the node at this index, beside its peers'; empty if there is nothing to add to its score."""
+        return ()
+
+    def own_values(self, _signal: str, /) -> Floats:
+        """float64[N], each node's share of bad requests by a signal, or its gauge value; NaN without evidence."""
+        return np.full(len(self.score), np.nan)
+
+    def failing_nodes(self) -> Mapping[int, float]:
+        """The serving nodes that fail most of their requests, whatever their peers do; by index, with the share."""
+        return {}
+
+    def requests(self, signal: str, /, window: int | None = None) -> tuple[Floats, Floats]:
+        """float64[N] each: bad and all requests of the serving nodes, in the middle window or the one at this index.
+
+        Raises:
+            KeyError: there is no such signal that counts requests.
+        """
+        del window
+        raise KeyError(signal)
+
+    def latest_rates(self, signal: str) -> tuple[Floats, Floats]:
+        """float64[N] each: bad and all requests a second in the shortest window; raises as `requests`."""
+        bad, total = self.requests(signal, 0)
+        window_s = next(counts.windows_s[0] for counts in self.counts.requests if counts.name == signal)
+        return bad / window_s, total / window_s
+
+    def totals(self, service: int = 0) -> dict[str, FleetFigure]:
+        """The requests of the serving nodes of a service together in the middle window, by signal."""
+        del service
+        return {}
+
+    def shares(self) -> dict[tuple[str, str], float]:
+        """The share of bad requests of all serving nodes together, by KPI and signal."""
+        return {}
+
+    def service_shares(self) -> dict[str, Floats] | None:
+        """float64[S] by KPI: the share of bad requests of each service by its worst signal; None without a fleet."""
+        return None
+
+    def service_requests(self) -> ServiceRequests | None:
+        """What the clients of each service got; None if nothing counts failed requests."""
+        return None
+
+    def releases(self) -> Sequence[SharedFault]:
+        """The latest release of each service whose new servers fail more than the older ones."""
+        return ()
+
+    def outages(self, _share_max: float, /) -> Sequence[SharedFault]:
+        """The services of which most servers fail more than this share of their requests."""
+        return ()
+
+    # TRANSITION from here on
+
+    @property
+    def signals(self) -> Fleet:  # noqa: D102
+        return Fleet(NO_SERVERS, NO_COUNTS)
+
+    if TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Any: ...  # noqa: ANN401
+
+    def known_gravity(self) -> Floats:  # noqa: D102
+        return self.shown_scores()
+
+    def gets_part(self, node: int) -> bool:  # noqa: D102
+        return self.signals.servers.gets_part(node)
+
+    def has_restarted(self, node: int) -> bool:  # noqa: D102
+        return bool(self.signals.servers.restarted) and self.topology.nodes[node] in self.signals.servers.restarted
+
+    def balancer_note(self, node: int) -> BalancerNote | None:  # noqa: D102
+        return self.signals.servers.notes.get(self.topology.nodes[node]) if self.signals.servers.notes else None
+
+    def unused(self) -> Mapping[NodeId, BalancerNote]:  # noqa: D102
+        return self.signals.servers.unused

@@ -7,8 +7,8 @@ and a plant without nodes has no signals at all. `assessment.py` judges it.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
-from dataclasses import dataclass, field, fields
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, fields, replace
 from enum import IntEnum, StrEnum
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
@@ -16,8 +16,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.errors import BadDataError
+from metrics.excuses import Excused
 
 Floats = NDArray[np.float64]
+Bools = NDArray[np.bool_]
+Indices = NDArray[np.intp]
 
 NodeId: TypeAlias = str
 ClusterId: TypeAlias = str
@@ -191,6 +194,22 @@ class RouteCounts:
     like_slower_machine: NDArray[np.bool_] | None = None
 
 
+class Counted(StrEnum):
+    """What the bad and total counts of a signal are of, worded to follow a share."""
+
+    REQUESTS = "requests"
+    TIME = "the time"  # periods of a second or more
+
+
+class ComparedCounts(NamedTuple):
+    """The bad and total counts of each node, and those of its peers in the same time; float64[N] each."""
+
+    bad: Floats
+    total: Floats
+    peers_bad: Floats
+    peers_total: Floats
+
+
 class ProvenFaults(NamedTuple):
     """The faults that sequential tests have found, float64[N] each; 0 for a node without one."""
 
@@ -199,6 +218,16 @@ class ProvenFaults(NamedTuple):
     share: Floats  # of the node's requests since then that were bad
     peers_share: Floats
     age_s: Floats
+    counts: ComparedCounts | None = None  # behind the shares; None if the test does not report them
+    counted: Counted = Counted.REQUESTS
+
+
+class ResponseTimes(NamedTuple):
+    """Mean durations of requests, float64[N] each; NaN where unknown."""
+
+    limit_ms: Floats  # above which a period is bad
+    own_ms: Floats  # the latest one of each node; only for messages
+    peers_ms: Floats  # that of its healthy peers
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -216,13 +245,15 @@ class RequestCounts:
         by_route: the same requests by route, for each service in which some node looks bad without that.
         warms_up: whether a node that has just been started may look bad without a fault.
         unknown: why nothing is known of any node, where that is so.
-        above_ms: float64[N], where periods of time are counted instead of requests: the mean duration above which a
-            period is bad. A node with few requests has none of them, and is judged by its other signals.
-        response_ms: float64[2, N] with `above_ms`: the latest mean duration of each node, and that of its healthy
-            peers; NaN where unknown. Only for messages.
+        counted: requests, or periods of time. A node with few requests has no periods, and is judged by its other
+            signals.
+        response_times: the durations behind counts of periods.
         meanings: what makes a request bad in services where that is another duration than in others.
         proven: what tests of each single reading have found; None without a fault, or without such tests.
         is_waiting: whether its errors are requests that have waited for long, which a queue explains as well.
+        excess_max: float64[N], the most that the windows can say against each node, where only `proven` may convict it.
+        descriptions: sentences that describe the faults of some nodes better than their shares do, by index.
+        bounds_s: the duration above which a request is slow, by service, where that is known.
     """
 
     name: str
@@ -235,16 +266,24 @@ class RequestCounts:
     by_route: tuple[RouteCounts, ...] = ()
     warms_up: bool = False
     unknown: str = ""
-    above_ms: Floats | None = None
-    response_ms: Floats | None = None
+    counted: Counted = Counted.REQUESTS
+    response_times: ResponseTimes | None = None
     meanings: Mapping[ServiceId, str] = field(default_factory=dict)
     proven: ProvenFaults | None = None
     is_waiting: bool = False
+    excess_max: Floats | None = None
+    descriptions: Mapping[int, str] = field(default_factory=dict)
+    bounds_s: Mapping[ServiceId, float] = field(default_factory=dict)
 
     @property
-    def counted(self) -> str:
-        """What `bad` and `of` count, worded to follow a share."""
-        return "requests" if self.above_ms is None else "the time"
+    def counts_requests(self) -> bool:
+        """Whether `bad` and `of` are requests, and not periods of time."""
+        return self.counted is Counted.REQUESTS
+
+    @property
+    def above_ms(self) -> Floats | None:  # TRANSITION
+        """The limit of `response_times`."""
+        return None if self.response_times is None else self.response_times.limit_ms
 
     def meaning_in(self, service: ServiceId) -> str:
         """What makes a request of this service bad."""
@@ -335,10 +374,14 @@ class BalancerNote:
     Attributes:
         text: continues a sentence that begins with the node: "in maintenance at HAProxy, not by IACE".
         to_do: what to do about it, without a full stop.
+        fails_check: whether the node is out of service because its health check fails.
+        needs_action: whether an operator should do something about it.
     """
 
     text: str
     to_do: str
+    fails_check: bool = False
+    needs_action: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -359,36 +402,21 @@ class MissingData:
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class FleetSignals:
-    """Signals of a fleet, whose nodes do the same work; one entry for each node (length N).
+class Servers:
+    """What the balancers say of the nodes of a fleet. The governor gets it unchanged.
 
     Attributes:
-        counts, gauges: the signals.
         admitted: bool[N], configured to take part, by an administrator or by this controller, which verifies its
             actions with it.
         serving: bool[N], receives requests; an admitted node that fails its health check does not.
         held: bool[N], drained by another party than this controller.
-        evidence_s: float64[N], time since the node was started or re-admitted; longer windows are no evidence, as they
-            include requests from before.
-        wider: int32[N], a larger group that contains the node's own, used for nodes without peers; None if there is
-            none.
-        bad_min: fewest bad requests in a window that can be critical; equal for all nodes of a service.
         partly: bool[N], receives only a part of its share of requests, as on probation; None for no node.
-        load: float64[N], how busy each node is as a share of its capacity, NaN if unknown; None if it is not measured.
-        up_s: float64[N], time since a node was started, or enabled by another party than this controller; infinite if
-            unknown, None for all.
-        warm_up_s: for how long after that slowness is no fault; equal for all nodes of a service.
-        repeated: bool[N], has the same requests as at the last tick, because the node is scraped less often than most;
-            None for no node.
         notes: the balancers' status of nodes that are out of service, or about to be.
         unused: servers that are no nodes at present, such as a waiting backup or a free slot, each with the reason.
         replaced: names that refer to another machine than at the last observation.
         restarted: nodes that have been down since this controller isolated them, and are up again.
-        watched_only: nodes that only operators may isolate, each with the reason.
+        watched_only: nodes that only operators may drain, because of their balancer; each with the reason.
         not_drainable: those of them that their balancer does not let IACE drain, not even for an operator.
-        not_judged: faults that no signal of a node shows, and which signal would.
-        missing: sources of evidence that do not answer, each with the reason, while others do.
-        missing_data: what sources that answer lack.
         rollbacks: for the nodes of a recent rollout, the command that undoes it.
         disposable: isolated nodes that others replace, and that are deleted when their isolation ends.
         adjustable: nodes whose weight IACE can lower.
@@ -396,41 +424,136 @@ class FleetSignals:
         reweighted: nodes that it had reduced, until an operator changed one of the weights.
         has_backup: nodes that serve alone, and whose requests a healthy backup would get if they were drained.
         attributes: what else is known of each node, such as its zone, by the names in `common_causes.Attribute`.
-        service_requests: what clients got, by the balancers' own counters; None without these.
-        traffic: the work of each node; None if no source measures durations.
     """
 
-    counts: tuple[RequestCounts, ...]
-    gauges: tuple[GaugeValues, ...]
-    admitted: NDArray[np.bool_]
-    serving: NDArray[np.bool_]
-    held: NDArray[np.bool_]
-    evidence_s: Floats
-    wider: NDArray[np.int32] | None = None
-    bad_min: PerNode = 5.0
-    partly: NDArray[np.bool_] | None = None
-    load: Floats | None = None
-    up_s: Floats | None = None
-    warm_up_s: PerNode = 0.0
-    repeated: NDArray[np.bool_] | None = None
+    admitted: Bools
+    serving: Bools
+    held: Bools
+    partly: Bools | None = None
     notes: Mapping[NodeId, BalancerNote] = field(default_factory=dict)
+    unused: Mapping[NodeId, BalancerNote] = field(default_factory=dict)
     replaced: frozenset[NodeId] = frozenset()
     restarted: frozenset[NodeId] = frozenset()
     watched_only: Mapping[NodeId, str] = field(default_factory=dict)
-    not_judged: Mapping[NodeId, BalancerNote] = field(default_factory=dict)
-    missing: tuple[str, ...] = ()
-    missing_data: tuple[MissingData, ...] = ()
-    unused: Mapping[NodeId, BalancerNote] = field(default_factory=dict)
+    not_drainable: frozenset[NodeId] = frozenset()
     rollbacks: Mapping[NodeId, str] = field(default_factory=dict)
     disposable: frozenset[NodeId] = frozenset()
     adjustable: frozenset[NodeId] = frozenset()
     reduced: frozenset[NodeId] = frozenset()
     reweighted: frozenset[NodeId] = frozenset()
     has_backup: frozenset[NodeId] = frozenset()
-    not_drainable: frozenset[NodeId] = frozenset()
     attributes: Mapping[NodeId, Mapping[str, str]] = field(default_factory=dict)
+
+    @classmethod
+    def all_serving(cls, count: int) -> Servers:
+        """So many nodes, all of which are in service."""
+        return cls(np.ones(count, np.bool_), np.ones(count, np.bool_), np.zeros(count, np.bool_))
+
+    def active(self) -> Bools:
+        """bool[N], the nodes that take part: admitted, serving and not held."""
+        return self.admitted & self.serving & ~self.held
+
+    def gets_part(self, node: int) -> bool:
+        """Whether the node at this index gets only a part of its share of requests."""
+        return self.partly is not None and bool(self.partly[node])
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Counts:
+    """What the sources have counted of the nodes of a fleet; the detector judges it.
+
+    Attributes:
+        requests, gauges: the signals.
+        evidence_s: float64[N], time since the node was started or re-admitted; longer windows are no evidence, as they
+            include requests from before.
+        wider: int32[N], a larger group that contains the node's own, used for nodes without peers; None if there is
+            none.
+        bad_min: fewest bad requests in a window that can be critical; equal for all nodes of a service.
+        load: float64[N], how busy each node is as a share of its capacity, NaN if unknown; None if it is not measured.
+        up_s: float64[N], time since a node was started, or enabled by another party than this controller; infinite if
+            unknown, None for all.
+        warm_up_s: for how long after that slowness is no fault; equal for all nodes of a service.
+        repeated: bool[N], has the same requests as at the last tick, because the node is scraped less often than most;
+            None for no node.
+        not_comparable: nodes that these counts cannot compare well enough to isolate one, each with the reason.
+        not_judged: faults that no signal of a node shows, and which signal would.
+        missing: sources of evidence that do not answer, each with the reason, while others do.
+        missing_data: what sources that answer lack.
+        service_requests: what clients got, by the balancers' own counters; None without these.
+        traffic: the work of each node; None if no source measures durations.
+    """
+
+    requests: tuple[RequestCounts, ...]
+    gauges: tuple[GaugeValues, ...]
+    evidence_s: Floats
+    wider: NDArray[np.int32] | None = None
+    bad_min: PerNode = 5.0
+    load: Floats | None = None
+    up_s: Floats | None = None
+    warm_up_s: PerNode = 0.0
+    repeated: Bools | None = None
+    not_comparable: Mapping[NodeId, str] = field(default_factory=dict)
+    not_judged: Mapping[NodeId, BalancerNote] = field(default_factory=dict)
+    missing: tuple[str, ...] = ()
+    missing_data: tuple[MissingData, ...] = ()
     service_requests: ServiceRequests | None = None
     traffic: Traffic | None = None
+
+    def named(self, signal: str) -> RequestCounts | None:
+        """The counts of the signal with this name; None if there is none, or if it is a gauge."""
+        return next((counts for counts in self.requests if counts.name == signal), None)
+
+    def __iter__(self) -> Iterator[RequestCounts]:  # TRANSITION
+        return iter(self.requests)
+
+    def __len__(self) -> int:  # TRANSITION
+        return len(self.requests)
+
+    def __getitem__(self, index: int) -> RequestCounts:  # TRANSITION
+        return self.requests[index]
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Fleet:
+    """Servers that do the same work, at one tick.
+
+    Attributes:
+        servers: what the balancers say.
+        counts: what the sources have counted.
+        excuses: what the detector has learned from the past of the servers that may look bad without a fault.
+    """
+
+    servers: Servers
+    counts: Counts
+    excuses: Mapping[NodeId, Excused] = field(default_factory=dict)
+
+    def with_servers(self, **changes: Any) -> Fleet:  # noqa: ANN401 - fields of `Servers`
+        """The same with other values in `servers`."""
+        return Fleet(replace(self.servers, **changes), self.counts, self.excuses)
+
+    def with_counts(self, **changes: Any) -> Fleet:  # noqa: ANN401 - fields of `Counts`
+        """The same with other values in `counts`."""
+        return Fleet(self.servers, replace(self.counts, **changes), self.excuses)
+
+    def with_excuses(self, further: Mapping[NodeId, Excused]) -> Fleet:
+        """The same with further excuses, which replace those of the same servers."""
+        return Fleet(self.servers, self.counts, {**self.excuses, **further})
+
+    def watched_because(self, node: NodeId) -> str:
+        """Why only operators may isolate this node; "" if the controller may."""
+        reason = self.servers.watched_only.get(node) or self.counts.not_comparable.get(node)
+        return reason or (self.excuses[node].text if node in self.excuses else "")
+
+    def __getattr__(self, name: str) -> Any:  # noqa: ANN401 - TRANSITION
+        if name.startswith("_") or name in {"servers", "counts", "excuses", "watched_only"}:
+            raise AttributeError(name)
+        return getattr(self.servers if hasattr(self.servers, name) else self.counts, name)
+
+
+FleetSignals = Fleet  # TRANSITION
+
+NO_SERVERS = Servers.all_serving(0)  # of a plant without a balancer
+NO_COUNTS = Counts((), (), np.zeros(0))  # of a plant that counts no requests
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -458,11 +581,15 @@ class Observation:
     signals: NodeSignals | None = None
     parameters: Parameters | None = None
     safe_mode: bool | None = None
-    fleet: FleetSignals | None = None
+    fleet: Fleet | None = None
     doubted: bool = False
 
 
-# Defines what a balancer counted of each server between two readings: the input of evidence, and what is stored.
+def fleet_of(observation: Observation) -> tuple[Fleet, Topology]:
+    """The fleet and the nodes of an observation; `BadDataError` if it is not that of a fleet."""
+    if observation.fleet is None or observation.topology is None:
+        raise BadDataError(f"tick {observation.tick}: expected the signals of a fleet, got none")
+    return observation.fleet, observation.topology
 
 
 class Count(IntEnum):
@@ -491,6 +618,16 @@ LEVELS = (Count.WAITING, Count.SERVICE_QUEUED)  # the rows that are not added up
 AnyFloat = TypeVar("AnyFloat", bound=np.floating[Any])
 
 
+def in_both(before: Sequence[Hashable], now: Sequence[Hashable]) -> tuple[Indices, Indices]:
+    """Indices in `before` and in `now` of the names that are in both."""
+    if before == now:  # as at nearly every tick
+        return np.arange(len(now)), np.arange(len(now))
+    position = {name: i for i, name in enumerate(before)}
+    pairs = [(position[name], i) for i, name in enumerate(now) if name in position]
+    source, target = np.array(pairs, dtype=np.intp).reshape(-1, 2).T
+    return source, target
+
+
 def columns_of(values: NDArray[AnyFloat], names: tuple[str, ...], servers: tuple[str, ...]) -> NDArray[AnyFloat]:
     """The columns of these `servers`, in their order; NaN for a server that is missing in `names`."""
     if names == servers:
@@ -502,7 +639,7 @@ def columns_of(values: NDArray[AnyFloat], names: tuple[str, ...], servers: tuple
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Activity:
-    """What each server did since the reading before."""
+    """What each server did since the reading before: what a source counts, and what is stored."""
 
     at_s: float  # time of day at the end, s
     length_s: float

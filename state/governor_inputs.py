@@ -11,8 +11,8 @@ from numpy.typing import NDArray
 
 from metrics.assessment import Assessment
 from metrics.errors import BadDataError, InvariantBreachError
-from metrics.gravity.node_comparison import FieldReading
-from metrics.observation import Capability, NodeId, Parameters, ServiceId, Topology
+from metrics.findings import Findings
+from metrics.observation import NO_SERVERS, BalancerNote, Capability, NodeId, Parameters, Servers, ServiceId, Topology
 from state.action import RESTART, Action, Command, Refusal, Reply
 from state.exit_codes import Outcome, PhaseResult
 from state.journal.records import Actor, DurableState, IneffectiveIsolation, Intent, NodeRecord, operator
@@ -246,41 +246,50 @@ class Ended(Stimulus):
     outcome: Outcome
 
 
-# Selects what node governance needs from a tick: the nodes, and those of one service.
-
-
 @dataclass(frozen=True, slots=True, eq=False)
 class NodeView:
     """The state of the nodes in one tick.
 
     Attributes:
         topology: the nodes, clusters and services.
-        reading: the gravity field.
+        findings: how bad each node looks, and why.
         active: bool[N], nodes that serve.
         received_s: the controller's monotonic time of receipt.
         admitted: bool[N], nodes that are enabled, whether or not they pass their health check; None if equal to
             `active`.
         held: bool[N], nodes that were drained by others; None if only the controller can isolate nodes.
         replaced: names that now belong to another machine.
+        servers: what else the balancers say of a fleet's nodes.
     """
 
     topology: Topology
-    reading: FieldReading
+    findings: Findings
     active: NDArray[np.bool_]
     received_s: float
     admitted: NDArray[np.bool_] | None = None
     held: NDArray[np.bool_] | None = None
     replaced: frozenset[str] = frozenset()
+    servers: Servers = NO_SERVERS
+
+    @property
+    def reading(self) -> Findings:  # TRANSITION
+        """The findings."""
+        return self.findings
+
+    @property
+    def has_balancer(self) -> bool:
+        """Whether the nodes are behind a balancer, where others can drain them too, and no time limit is enforced."""
+        return self.held is not None
 
     def assessed(self) -> NDArray[np.bool_]:
         """bool[N], active nodes with trusted evidence in this tick."""
-        assessed: NDArray[np.bool_] = self.active & self.reading.trusted
+        assessed: NDArray[np.bool_] = self.active & self.findings.trusted
         return assessed
 
     @property
     def reduced(self) -> NDArray[np.bool_]:
         """bool[N], nodes that the plant shows with a weight that this controller has lowered."""
-        return self.among(self.reading.signals.reduced)
+        return self.among(self.servers.reduced)
 
     def among(self, nodes: Iterable[NodeId]) -> NDArray[np.bool_]:
         """bool[N], the nodes with these names."""
@@ -313,7 +322,15 @@ class NodeView:
 
     def is_reduced(self, node: str) -> bool:
         """Whether the plant shows `node` with a weight that this controller has lowered."""
-        return node in self.reading.signals.reduced
+        return node in self.servers.reduced
+
+    def has_restarted(self, index: int) -> bool:
+        """Whether the node at this index has been down since this controller isolated it, and is up again."""
+        return self.topology.nodes[index] in self.servers.restarted
+
+    def balancer_note(self, index: int) -> BalancerNote | None:
+        """The balancer's note on the node at this index, if it is out of service."""
+        return self.servers.notes.get(self.topology.nodes[index])
 
     def is_drained(self, node: str) -> bool:
         """Whether `node` was drained by others."""
@@ -333,6 +350,7 @@ def view_nodes(assessment: Assessment) -> NodeView | None:
         assessment.admitted,
         assessment.held,
         assessment.replaced,
+        assessment.servers,
     )
 
 

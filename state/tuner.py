@@ -235,7 +235,7 @@ def _worst(assessment: Assessment) -> float:
     reading, active = assessment.reading, assessment.active
     if reading is None or active is None:
         return 0.0
-    return float(reading.gravity.max(initial=0.0, where=active & reading.trusted & np.isfinite(reading.gravity)))
+    return reading.shown(reading.score.max(initial=0.0, where=active & reading.trusted & np.isfinite(reading.score)))
 
 
 # Chooses the couplings: by the model, or else by the fixed-step rule.
@@ -584,8 +584,8 @@ class TrialGate:
         """Whether a confirmed well is not explained by a drift; a missing node never is, nor one that skips work."""
         if not self._drifted or assessment.reading is None or assessment.topology is None:
             return bool(state.wells)
-        gravity, index = assessment.reading.gravity, assessment.topology.index
-        at_tail = gravity <= TAIL * self._gravity_critical
+        findings, index = assessment.reading, assessment.topology.index
+        at_tail = findings.score <= findings.limit(TAIL * self._gravity_critical)
         if assessment.drifting is not None:
             at_tail &= assessment.drifting
         return any(well not in index or not at_tail[index[well]] for well in state.wells)

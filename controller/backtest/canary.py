@@ -32,7 +32,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from controller.backtest.canary_work import Answers, differences
-from metrics.fleet.evidence import ROUTE_WORSE_BY
+from metrics.fleet.routes import ROUTE_WORSE_BY
 from metrics.number_text import percent, quantity
 from metrics.observation import Floats
 from metrics.time_text import duration

@@ -15,8 +15,8 @@ from controller.backtest.canary_work import Answers
 from controller.backtest.recorded_fleet import Meaning, columns_by_name, counts_in, labels_of, meaning_of, signals_in
 from controller.fleet.request_labels import METHOD_LABELS, ROUTES_MAX, Answer, answer_of, is_probe, route_labels
 from controller.recordings.recording import Recording
-from metrics.fleet.evidence import RARE, Bools
-from metrics.observation import Floats
+from metrics.fleet.routes import RARE
+from metrics.observation import Bools, Floats
 
 WEIGHTS = (0.05, 10.0)  # the least and the most by which the old version's requests on a route are multiplied
 _CLASS_NAME = re.compile(r"(?:^|[\W_])([1-5]xx|(?<=status.|..code.|..http.)[1-5]\d\d)(?:[\W_]|$)", re.IGNORECASE)

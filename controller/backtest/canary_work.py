@@ -13,10 +13,11 @@ from numpy.typing import NDArray
 
 from controller.fleet.request_labels import Answer
 from controller.views.report.event_text import named
-from metrics.fleet.evidence import ROUTE_WORSE_BY, Bools, compare_counts, worst_route
+from metrics.fleet.evidence import compare_counts
+from metrics.fleet.routes import ROUTE_WORSE_BY, worst_route
 from metrics.kpi import ERROR_RATIO
 from metrics.number_text import percent
-from metrics.observation import Floats, RequestCounts, RouteCounts
+from metrics.observation import Bools, Floats, RequestCounts, RouteCounts
 
 DOUBT = 0.5  # of the excess that makes a version worse, from which on it does not pass
 EXPECTED_MIN = 15.0  # requests that the new version should have had on a route, for their absence to be no chance
@@ -128,7 +129,7 @@ def _excess(counts: RouteCounts, shift: _Shift) -> float:
     by_route = (counts,) if len(counts.routes) > 1 else ()
     signal = RequestCounts(shift.text, shift.text, ERROR_RATIO, (1.0,), bad, total, shift.worse_by, by_route)
     group: NDArray[np.intp] = np.zeros(2, np.intp)
-    return float(np.nan_to_num(compare_counts(signal, group, group == 0, np.ones(2), bad_min=1.0)[0, 1]))
+    return float(np.nan_to_num(compare_counts(signal, group, group == 0, np.ones(2), bad_min=1.0).excess[1]))
 
 
 def _missing_routes(answers: Answers, counts: Floats, is_new: Bools) -> Iterator[Difference]:

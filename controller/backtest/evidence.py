@@ -43,7 +43,7 @@ from metrics.anomaly.detector import (
 )
 from metrics.anomaly.watch import Reason, strangeness, strength, verdict
 from metrics.errors import BadDataError
-from metrics.gravity.node_comparison import SILENT_TICKS
+from metrics.findings import SILENT_TICKS
 from metrics.number_text import moment as as_text
 from metrics.observation import NodeId, Topology
 

@@ -25,19 +25,22 @@ from controller.config.settings import Config
 from controller.system.text import suggestion
 from metrics.assessment import Assessment
 from metrics.errors import BadDataError
-from metrics.fleet.evidence import Bools, may_fail_on_a_route
-from metrics.fleet.peers import SUSPICIOUS, PeerField, PeerReading, fleet_of
-from metrics.gravity.node_comparison import GRAVITY_CRITICAL
+from metrics.findings import SHOWN_CRITICAL
+from metrics.fleet.peers import SUSPICIOUS, PeerField
+from metrics.fleet.reading import PeerReading
+from metrics.fleet.routes import may_fail_on_a_route
 from metrics.observation import (
     ONE_SERVICE,
-    FleetSignals,
+    Bools,
+    Fleet,
     NodeId,
     Observation,
     PerNode,
     RouteCounts,
     ServiceId,
+    ServiceRequests,
     Topology,
-    Traffic,
+    fleet_of,
 )
 from state.nodes.isolation import ROUNDING
 
@@ -142,7 +145,7 @@ class FleetReplay:
         now_s = observation.plant_time_s
         assessed = [candidate.assess(observation) for candidate in self._candidates]
         reading = self._without_isolations(observation, next((own for _, own in assessed if own), None))
-        gravity = np.where(reading.trusted, reading.gravity, np.nan)
+        gravity = np.where(reading.trusted, reading.shown_scores(), np.nan)
         moment = Moment(
             now_s, reading.topology, gravity, reading.trusted, lambda node: [{"text": reading.reason(node)}]
         )
@@ -169,8 +172,8 @@ class FleetReplay:
     def describe(self, source: str) -> Outcome:
         """Describe the past, and the parts of the policy that cannot be applied to it; errors as for `outcomes`."""
         last = self._latest()
-        names = [counts.name for counts in last.fleet.counts] if last.fleet else []
-        names += [gauge.name for gauge in last.fleet.gauges] if last.fleet else []
+        names = [counts.name for counts in last.fleet.counts.requests] if last.fleet else []
+        names += [gauge.name for gauge in last.fleet.counts.gauges] if last.fleet else []
         return {
             "recording": {
                 "source": source,
@@ -190,12 +193,12 @@ class FleetReplay:
 
     def _without_isolations(self, observation: Observation, known: PeerReading | None) -> PeerReading:
         """How the nodes compare if none is out, unless that is `known`."""
-        (signals, topology), now_s = fleet_of(observation), observation.plant_time_s
+        (fleet, topology), now_s = fleet_of(observation), observation.plant_time_s
         if known is None and self._skips_quiet and self._unaffected is not None:
             at_s, latest = self._unaffected
             if now_s - at_s < QUIET_MAX_S and topology.same_as(latest.topology):
-                is_over = np.any([own[0] for own in _over_limits(signals, 1.0)], axis=0)
-                if np.array_equal(is_over, latest.gravity > GRAVITY_CRITICAL):
+                is_over = np.any([own[0] for own in _over_limits(fleet, 1.0)], axis=0)
+                if np.array_equal(is_over, latest.score > 1.0):
                     return latest
         self._unaffected = now_s, known or self._field.update(observation)
         return self._unaffected[1]
@@ -209,12 +212,12 @@ class FleetReplay:
         return self._last
 
 
-def _over_limits(signals: FleetSignals, part: PerNode) -> Iterator[Bools]:
+def _over_limits(fleet: Fleet, part: PerNode) -> Iterator[Bools]:
     """bool[W, N] for each signal: where a node exceeds even perfect peers by this part of what is tolerated."""
-    for counts in signals.counts:
-        is_over = counts.bad >= part * np.maximum(counts.worse_by * counts.of, signals.bad_min)
-        yield is_over & (signals.evidence_s >= np.array(counts.windows_s)[:, None])
-    for gauge in signals.gauges:
+    for counts in fleet.counts.requests:
+        is_over = counts.bad >= part * np.maximum(counts.worse_by * counts.of, fleet.counts.bad_min)
+        yield is_over & (fleet.counts.evidence_s >= np.array(counts.windows_s)[:, None])
+    for gauge in fleet.counts.gauges:
         yield np.array([gauge.value - np.nanmin(gauge.value, initial=0.0) >= part * gauge.worse_by])
 
 
@@ -240,9 +243,9 @@ class _Candidate:
 
     def assess(self, observation: Observation) -> tuple[Assessment, PeerReading | None]:
         """Compare the nodes of a tick; BadDataError without fleet signals. No reading if our isolations affect it."""
-        (signals, topology), now_s = fleet_of(observation), observation.plant_time_s
+        (fleet, topology), now_s = fleet_of(observation), observation.plant_time_s
         self._last_s, self._tick_s = now_s, min(self._tick_s, now_s - self._last_s)
-        drained = self._drained(topology, signals, now_s)
+        drained = self._drained(topology, fleet, now_s)
         state = self._quiet_state(topology, drained) if self._skips_quiet else None
         # The receipt time is the recorded time; otherwise the assessor would never see an action take effect.
         if self._quiet and state == self._quiet[0] and now_s - self._quiet[1].plant_time_s < QUIET_MAX_S:
@@ -251,53 +254,63 @@ class _Candidate:
         else:
             assessment = self._assessor.assess(replace(observation, fleet=drained, received_s=now_s))
             self._quiet = (state, assessment) if state else None
-        return assessment, cast("PeerReading", assessment.reading) if drained is signals else None
+        return assessment, cast("PeerReading", assessment.reading) if drained is fleet else None
 
-    def _quiet_state(self, topology: Topology, signals: FleetSignals) -> object:
+    def _quiet_state(self, topology: Topology, fleet: Fleet) -> object:
         """The nodes and groups, which nodes serve, and which have evidence; None if one that serves may look bad."""
-        is_proven = any(counts.proven is not None for counts in signals.counts)
-        if is_proven or signals.repeated is not None or signals.missing_data or signals.reduced:
+        is_proven = any(counts.proven is not None for counts in fleet.counts.requests)
+        if is_proven or fleet.counts.repeated is not None or fleet.counts.missing_data or fleet.servers.reduced:
             return None
-        has_routes, group = any(counts.by_route for counts in signals.counts), topology.cluster_of.astype(np.intp)
+        has_routes, group = (
+            any(counts.by_route for counts in fleet.counts.requests),
+            topology.cluster_of.astype(np.intp),
+        )
         # A live controller reads the routes of a service only while a server in it is suspicious.
-        limits = np.full(len(group), min(self._bad_g / GRAVITY_CRITICAL, SUSPICIOUS if has_routes else math.inf))
+        limits = np.full(len(group), min(self._bad_g / SHOWN_CRITICAL, SUSPICIOUS if has_routes else math.inf))
         readmitted = [topology.index[node] for node in self.governor.readmitted_s if node in topology.index]
-        limits[readmitted] = np.minimum(limits[readmitted], self._clean_g / GRAVITY_CRITICAL)
-        over, known = list(_over_limits(signals, limits)), [np.isfinite(gauge.value) for gauge in signals.gauges]
-        for counts in signals.counts:
-            over += [may_fail_on_a_route(counts, group, signals.serving, signals.bad_min)] if counts.by_route else []
-            known.append((counts.of > 0.0) & (signals.evidence_s >= np.array(counts.windows_s)[:, None]))
-        if any((own & signals.serving).any() for own in over):
+        limits[readmitted] = np.minimum(limits[readmitted], self._clean_g / SHOWN_CRITICAL)
+        over, known = list(_over_limits(fleet, limits)), [np.isfinite(gauge.value) for gauge in fleet.counts.gauges]
+        for counts in fleet.counts.requests:
+            over += (
+                [may_fail_on_a_route(counts, group, fleet.servers.serving, fleet.counts.bad_min)]
+                if counts.by_route
+                else []
+            )
+            known.append((counts.of > 0.0) & (fleet.counts.evidence_s >= np.array(counts.windows_s)[:, None]))
+        if any((own & fleet.servers.serving).any() for own in over):
             return None
-        return topology.nodes, group.tobytes(), (np.vstack([signals.serving, *known]) & signals.serving).tobytes()
+        return (
+            topology.nodes,
+            group.tobytes(),
+            (np.vstack([fleet.servers.serving, *known]) & fleet.servers.serving).tobytes(),
+        )
 
-    def _drained(self, topology: Topology, signals: FleetSignals, now_s: float) -> FleetSignals:
+    def _drained(self, topology: Topology, fleet: Fleet, now_s: float) -> Fleet:
         """The signals as they would have been for a balancer that sends nothing to the nodes that are out.
 
         They are the same object if no node is out, or came back within the longest window.
         """
-        window_s = max((counts.windows_s[-1] for counts in signals.counts), default=math.inf)
+        window_s = max((counts.windows_s[-1] for counts in fleet.counts.requests), default=math.inf)
         back = {node: at_s + EVIDENCE_LAG_TICKS * self._tick_s for node, at_s in self.governor.readmitted_s.items()}
         returned = {node: at_s for node, at_s in back.items() if now_s - at_s < window_s}
         if not self.governor.isolated and not returned:
-            return signals
+            return fleet
         kept, shares = np.ones(len(topology.nodes)), self.governor.shares
         for node in self.governor.isolated.keys() & topology.index.keys():
             kept[topology.index[node]] = shares.get(node, 0.0)
         is_in = kept > 0.0
         if shares:  # so that the lower weights show their effect
             fewer = (
-                own if own.above_ms is not None else replace(own, of=own.of * kept, bad=own.bad * kept)
-                for own in signals.counts
+                replace(own, of=own.of * kept, bad=own.bad * kept) if own.counts_requests else own
+                for own in fleet.counts.requests
             )
-            signals = replace(signals, counts=tuple(fewer), reduced=frozenset(shares))
-        evidence_s = signals.evidence_s.copy()
+            fleet = fleet.with_counts(requests=tuple(fewer)).with_servers(reduced=frozenset(shares))
+        evidence_s = fleet.counts.evidence_s.copy()
         for node in returned.keys() & topology.index.keys():
             index = topology.index[node]
             evidence_s[index] = min(evidence_s[index], max(0.0, now_s - returned[node]))
-        return replace(
-            signals, admitted=signals.admitted & is_in, serving=signals.serving & is_in, evidence_s=evidence_s
-        )
+        in_service = fleet.with_servers(admitted=fleet.servers.admitted & is_in, serving=fleet.servers.serving & is_in)
+        return in_service.with_counts(evidence_s=evidence_s)
 
 
 def select_service(observation: Observation, service: str | None, only_service: str = "") -> Observation:
@@ -325,23 +338,23 @@ def select_service(observation: Observation, service: str | None, only_service: 
     return replace(observation, topology=part, fleet=_of_nodes(fleet, chosen, len(topology.nodes)))
 
 
-def _of_nodes(signals: Any, chosen: NDArray[np.intp], nodes: int) -> Any:  # noqa: ANN401 - any dataclass of signals
-    """The signals of the chosen ones out of so many nodes."""
-    if isinstance(signals, RouteCounts):  # which has some of the nodes, each by its index
-        is_chosen = np.isin(signals.nodes, chosen)
-        parts = {name: getattr(signals, name)[:, is_chosen] for name in ("of", "bad", "bad_of_peer")}
-        return replace(signals, nodes=np.searchsorted(chosen, signals.nodes[is_chosen]), **parts)
-    changes: dict[str, Any] = {}
-    for name in (item.name for item in fields(signals)):
-        value = getattr(signals, name)
-        if isinstance(value, np.ndarray) and value.shape[-1:] == (nodes,):
-            changes[name] = value[..., chosen]
-        elif isinstance(value, Traffic):
-            changes[name] = _of_nodes(value, chosen, nodes)
-        elif isinstance(value, tuple) and value and is_dataclass(value[0]):
-            inner = [_of_nodes(item, chosen, nodes) for item in value]
-            changes[name] = tuple(item for item in inner if not isinstance(item, RouteCounts) or len(item.nodes))
-    return replace(signals, **changes)
+def _of_nodes(value: Any, chosen: NDArray[np.intp], nodes: int) -> Any:  # noqa: ANN401 - a fleet, or any of its parts
+    """The same with only the chosen ones out of so many nodes."""
+    if isinstance(value, np.ndarray):
+        return value[..., chosen] if value.shape[-1:] == (nodes,) else value
+    if isinstance(value, RouteCounts):  # which has some of the nodes, each by its index
+        is_chosen = np.isin(value.nodes, chosen)
+        parts = {name: getattr(value, name)[:, is_chosen] for name in ("of", "bad", "bad_of_peer")}
+        return replace(value, nodes=np.searchsorted(chosen, value.nodes[is_chosen]), **parts)
+    if isinstance(value, tuple):
+        items = [_of_nodes(item, chosen, nodes) for item in value]
+        if type(value) is not tuple:  # a named one
+            return type(value)(*items)
+        return tuple(item for item in items if not isinstance(item, RouteCounts) or len(item.nodes))
+    if is_dataclass(value) and not isinstance(value, type | ServiceRequests):  # which are by service
+        changes = {item.name: _of_nodes(getattr(value, item.name), chosen, nodes) for item in fields(value)}
+        return replace(value, **changes)
+    return value
 
 
 DIFFERENT_SHARE_MAX = 0.10  # of a service's nodes that may look different for long
@@ -382,7 +395,7 @@ def judge_past(
     times = BadNodes(config.gravity.critical)
     replay = FleetReplay([config], times)
     for row, observation in enumerate(past):  # without weights, which would make more servers count as different
-        replay.take(replace(observation, fleet=replace(fleet_of(observation)[0], adjustable=frozenset())))
+        replay.take(replace(observation, fleet=fleet_of(observation)[0].with_servers(adjustable=frozenset())))
         progress(row + 1)
     isolated = would_be_isolated(replay.outcomes()[0])
     different = {

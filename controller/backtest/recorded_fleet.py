@@ -28,10 +28,21 @@ from controller.recordings.notation import WORDS, Hints
 from controller.recordings.recording import Recording
 from controller.recordings.tables import HAPROXY_STATUSES
 from controller.views.report.event_text import named
-from metrics.fleet.evidence import LONGER_MAX, NATS_MIN
+from metrics.fleet.evidence import LONGER_MAX
+from metrics.fleet.statistics import NATS_MIN
 from metrics.kpi import ERROR_RATIO
 from metrics.number_text import moment
-from metrics.observation import SIGNAL_NAMES, FleetSignals, Floats, GaugeValues, Observation, RequestCounts, Topology
+from metrics.observation import (
+    SIGNAL_NAMES,
+    Counts,
+    Fleet,
+    Floats,
+    GaugeValues,
+    Observation,
+    RequestCounts,
+    Servers,
+    Topology,
+)
 from metrics.time_text import duration
 
 SHARE_MAX = 2.0  # a higher share is in percent; those of rates may exceed 1 a little
@@ -321,7 +332,7 @@ class RecordedFleet:
                 is_known = self._has_data[begins[0] : end].any(axis=0)
                 gauges.append(GaugeValues("rows", np.where(is_known, 0.0, np.nan), 1.0, 1.0))
             evidence_s = np.full(len(all_nodes), max(now_s - times_s[0] + self._step_s, self._windows_s[0]))
-            fleet = FleetSignals(tuple(counts), tuple(gauges), all_nodes, all_nodes, ~all_nodes, evidence_s)
+            fleet = Fleet(Servers(all_nodes, all_nodes, ~all_nodes), Counts(tuple(counts), tuple(gauges), evidence_s))
             yield Observation(end, now_s, now_s, {}, self._topology, fleet=fleet)
 
     def requests_and_errors(self) -> tuple[Floats, Floats]:

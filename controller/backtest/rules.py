@@ -14,7 +14,6 @@ its `outlier_detection_impl.cc`; nginx' `ngx_http_upstream_round_robin.c`; docs/
 
 import heapq
 import math
-import re
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -28,11 +27,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.errors import BadDataError
-from metrics.fleet.peers import PeerReading, fleet_of
-from metrics.gravity.node_comparison import GRAVITY_CRITICAL, Bools, Indices
+from metrics.fleet.reading import PeerReading
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.number_text import percent
-from metrics.observation import Floats, Observation, RequestCounts, Topology
+from metrics.observation import Bools, Floats, Indices, Observation, Topology, fleet_of
 from metrics.time_text import duration
 
 WINDOW_S = 180.0  # around a step, in which a server is compared; bad steps that are closer belong to one period
@@ -187,7 +185,6 @@ class TrafficLog:
         self._servers: dict[str, int] = {}  # the position of each
         self._services: dict[str, str] = {}
         self._slow_s: dict[str, float] = {}  # by service
-        self._meanings: object = None  # from which these were last read
         self._topology: Topology | None = None
         self._positions: Indices = np.zeros(0, np.intp)
         self._edges_s: list[float] = []
@@ -196,9 +193,9 @@ class TrafficLog:
 
     def add(self, observation: Observation, reading: PeerReading, row: tuple[float, Floats] | None = None) -> None:
         """Add a tick; `row` has the length of a recording's row, and its requests and errors, float64[2, N]."""
-        (signals, topology), now_s = fleet_of(observation), observation.plant_time_s
+        (fleet, topology), now_s = fleet_of(observation), observation.plant_time_s
         errors, slow = (
-            next((own for own in signals.counts if own.kpi == kpi), None) for kpi in (ERROR_RATIO, SLOW_RATIO)
+            next((own for own in fleet.counts.requests if own.kpi == kpi), None) for kpi in (ERROR_RATIO, SLOW_RATIO)
         )
         passed_s = now_s - self._edges_s[-1] if self._edges_s else math.inf
         counts = np.zeros((3, len(topology.nodes)), np.float32)
@@ -212,10 +209,10 @@ class TrafficLog:
             return
         if slow is not None:
             counts[2] = counts[0] * share_of(slow.bad[0], slow.of[0])
-            self._note_bounds(slow, topology)
+            self._slow_s |= slow.bounds_s
         count_names = [own.name for own in (errors, slow) if own is not None]
         is_other = [name not in count_names for name in reading.names]
-        is_bad = np.asarray((reading.components[:, is_other] > GRAVITY_CRITICAL).any(axis=1))
+        is_bad = np.asarray((reading.signal_scores[:, is_other] > reading.critical).any(axis=1))
         counts = np.minimum(np.fmax(counts, 0.0), np.nan_to_num(counts[0]).clip(0.0))
         self._steps.append((len(self._edges_s) - 2, self._positions_of(topology), counts, is_bad))
 
@@ -258,14 +255,6 @@ class TrafficLog:
                 topology.nodes, np.array(topology.services)[topology.service_of].tolist(), strict=True
             )
         return self._positions
-
-    def _note_bounds(self, slow: RequestCounts, topology: Topology) -> None:
-        if (meanings := (slow.meaning, slow.meanings, topology.services)) == self._meanings:
-            return
-        self._meanings = meanings
-        for service in topology.services:
-            if match := re.fullmatch(r"over (\S+) (m?)s", slow.meaning_in(service)):
-                self._slow_s[service] = float(match[1]) / (1000 if match[2] else 1)
 
 
 CHANCE_MIN = 1e-5  # of a run of failures in one step; less likely ones are not drawn

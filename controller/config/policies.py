@@ -26,8 +26,6 @@ def governor_settings(
     is_fleet = config.plant.kind == "fleet"
     common = IsolationPolicy(
         gravity_critical=config.gravity.critical,
-        blind_when_out=is_fleet,  # a drained node gets no requests, so there is no evidence about it
-        storm_by_cluster=is_fleet,
         judges_benefit=is_fleet,
         load_max=config.fleet.load.limit if config.fleet.load.gauge is not None else None,
         **config.isolation.model_dump(),

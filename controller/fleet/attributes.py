@@ -19,8 +19,7 @@ from controller.fleet.prometheus_client import Moment
 from controller.fleet.signal_kinds import LOOK_S, Labels
 from metrics.errors import PlantError
 from metrics.fleet.common_causes import Attribute, Attributes
-from metrics.fleet.peers import fleet_of
-from metrics.observation import NodeId, Observation
+from metrics.observation import NodeId, Observation, fleet_of
 
 READ_EVERY_S = 60.0
 NEW_EVERY_S = 10.0  # while servers come and go
@@ -57,12 +56,12 @@ class LabelAttributes:
 
     def added_to(self, observation: Observation, scrape: Scrape, moment: Moment) -> Observation:
         """The latest observation with the attributes; the earlier ones if Prometheus does not answer in time."""
-        signals, topology = fleet_of(observation)
+        fleet, topology = fleet_of(observation)
         if abs(moment.now_s - self._read_s) >= (READ_EVERY_S if topology.nodes == self._nodes else NEW_EVERY_S):
             self._read_s, self._nodes = moment.now_s, topology.nodes
             with suppress(PlantError):
                 self._latest = _unambiguous(self._read(scrape, moment))
-        return replace(observation, fleet=replace(signals, attributes=self._latest))
+        return replace(observation, fleet=fleet.with_servers(attributes=self._latest))
 
     def _read(self, scrape: Scrape, moment: Moment) -> Iterator[_Fact]:
         signal, jobs = scrape.signals[0], promql.one_of(scrape.survey.jobs)
@@ -115,21 +114,25 @@ class ServerAttributes:
 
     def of(self, observation: Observation, members: Sequence[Member]) -> Attributes:
         """The attributes of each server of an observation; `members` is empty without balancers."""
-        (signals, topology), now_s = fleet_of(observation), observation.plant_time_s
-        sources = topology.nodes, signals.attributes, signals.serving.tobytes()
+        (fleet, topology), now_s = fleet_of(observation), observation.plant_time_s
+        sources = topology.nodes, fleet.servers.attributes, fleet.servers.serving.tobytes()
         if sources == self._sources and abs(now_s - self._joined_s) < NEW_EVERY_S:
             return self._latest
         by_name, started_s, joined = {member.name: member for member in members}, {}, {}
         for index, server in enumerate(topology.nodes):
             # The age of a server that is out of service is that of its drain, which says nothing about a cause.
-            age_s = math.inf if signals.up_s is None or not signals.serving[index] else float(signals.up_s[index])
+            age_s = (
+                math.inf
+                if fleet.counts.up_s is None or not fleet.servers.serving[index]
+                else float(fleet.counts.up_s[index])
+            )
             started_s[server] = now_s - age_s if math.isfinite(age_s) else self._started_s.get(server, -math.inf)
             member = by_name.get(server)
             address = server if member is None else member.address or ""
             own: dict[str, str] = {Attribute.ADDRESS: address, Attribute.HOST: host_of(address)}
             if math.isfinite(started_s[server]):
                 own[Attribute.STARTED] = f"{started_s[server]:.0f}"
-            for source in (signals.attributes.get(server, {}), {} if member is None else member.attributes):
+            for source in (fleet.servers.attributes.get(server, {}), {} if member is None else member.attributes):
                 own |= {name: value for name, value in source.items() if value}
             joined[server] = own
         self._started_s, self._latest, self._sources, self._joined_s = started_s, joined, sources, now_s

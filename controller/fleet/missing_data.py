@@ -25,9 +25,8 @@ from controller.fleet.promql import parse_selector
 from controller.fleet.signal_kinds import TOO_FEW, Signal
 from controller.fleet.survey import Survey
 from metrics.errors import PlantError
-from metrics.fleet.evidence import NATS_MIN, Bools
-from metrics.fleet.peers import fleet_of
-from metrics.observation import FleetSignals, Floats, MissingData, NodeId, Observation, Topology
+from metrics.fleet.statistics import NATS_MIN
+from metrics.observation import Bools, Fleet, Floats, MissingData, NodeId, Observation, Topology, fleet_of
 from metrics.shell_text import iace_command
 from metrics.time_text import duration
 
@@ -73,10 +72,10 @@ def _is_even(requests: Floats, usual: Floats) -> Bools:
     return np.asarray((requests >= EVEN * usual) & (requests * EVEN <= usual) & (usual > 0.0))
 
 
-def signals_with_data(signals: FleetSignals) -> dict[str, Bools]:
+def signals_with_data(fleet: Fleet) -> dict[str, Bools]:
     """For each signal bool[N], of which servers it has data."""
-    has_data = {counts.name: np.isfinite(counts.of[counts.middle]) for counts in signals.counts}
-    return has_data | {gauge.name: np.isfinite(gauge.value) for gauge in signals.gauges}
+    has_data = {counts.name: np.isfinite(counts.of[counts.middle]) for counts in fleet.counts.requests}
+    return has_data | {gauge.name: np.isfinite(gauge.value) for gauge in fleet.counts.gauges}
 
 
 class Scrape(NamedTuple):
@@ -99,29 +98,29 @@ class MissingDataFinder:
 
     def added_to(self, observation: Observation, scrape: Scrape, moment: Moment) -> Observation:
         """The latest observation with what is missing in it; what Prometheus does not answer in time is left out."""
-        signals, topology = fleet_of(observation)
+        fleet, topology = fleet_of(observation)
         if not self._next_s - LOOK_EVERY_S <= observation.plant_time_s < self._next_s:
             self._next_s = observation.plant_time_s + LOOK_EVERY_S
             with suppress(PlantError):
-                self._latest = tuple(self._find(signals, topology, scrape, moment))
-        return replace(observation, fleet=replace(signals, missing_data=self._latest)) if self._latest else observation
+                self._latest = tuple(self._find(fleet, topology, scrape, moment))
+        return replace(observation, fleet=fleet.with_counts(missing_data=self._latest)) if self._latest else observation
 
-    def _find(self, signals: FleetSignals, topology: Topology, scrape: Scrape, moment: Moment) -> Iterator[MissingData]:
-        longest_s = max((counts.windows_s[-1] for counts in signals.counts), default=0.0)
-        watched = signals.admitted & signals.serving & ~signals.held & (signals.evidence_s >= longest_s)
-        if signals.partly is not None:
-            watched &= ~signals.partly
-        yield from _without_data(signals, topology, watched, scrape, moment)
-        yield from self._silent(signals, topology, watched, scrape, moment)
+    def _find(self, fleet: Fleet, topology: Topology, scrape: Scrape, moment: Moment) -> Iterator[MissingData]:
+        longest_s = max((counts.windows_s[-1] for counts in fleet.counts.requests), default=0.0)
+        watched = fleet.servers.active() & (fleet.counts.evidence_s >= longest_s)
+        if fleet.servers.partly is not None:
+            watched &= ~fleet.servers.partly
+        yield from _without_data(fleet, topology, watched, scrape, moment)
+        yield from self._silent(fleet, topology, watched, scrape, moment)
 
     def _silent(
-        self, signals: FleetSignals, topology: Topology, watched: Bools, scrape: Scrape, moment: Moment
+        self, fleet: Fleet, topology: Topology, watched: Bools, scrape: Scrape, moment: Moment
     ) -> Iterator[MissingData]:
         """The servers that have stopped answering requests, each in a separate record."""
         signal = next((signal for signal in scrape.signals if signal.counts_requests), None)
         if signal is None:
             return
-        counts, group_of = signals.counts[0], topology.cluster_of
+        counts, group_of = fleet.counts.requests[0], topology.cluster_of
         requests = np.where(watched, counts.of[counts.middle], np.nan)
         is_known = np.isfinite(requests)
         totals, servers = np.bincount(group_of, np.nan_to_num(requests)), np.bincount(group_of, is_known)
@@ -138,7 +137,7 @@ class MissingDataFinder:
             answered = _answered(names, signal, period_s, scrape, moment)
             for number, node in enumerate(own[:NODES_MAX]):
                 periods = silent_periods(answered, number)
-                if periods is None or periods * period_s > signals.evidence_s[node]:
+                if periods is None or periods * period_s > fleet.counts.evidence_s[node]:
                     idle_until_s[names[number]] = moment.now_s + IDLE_S
                 elif periods:
                     rate = of_a_peer[node] / counts.windows_s[counts.middle]
@@ -173,15 +172,15 @@ def _by_node(table: Table, signal: Signal, index: NodeIndex) -> Floats:
 
 
 def _without_data(
-    signals: FleetSignals, topology: Topology, watched: Bools, scrape: Scrape, moment: Moment
+    fleet: Fleet, topology: Topology, watched: Bools, scrape: Scrape, moment: Moment
 ) -> Iterator[MissingData]:
     """The servers without data by some signal, or by any, with the reason."""
-    nodes, has_data = np.array(topology.nodes), signals_with_data(signals)
+    nodes, has_data = np.array(topology.nodes), signals_with_data(fleet)
     has_any = np.any([*has_data.values()], axis=0)
     if (lost := watched & ~has_any).any():
         yield from _not_scraped(nodes[lost].tolist(), scrape, moment)
-    reasons = {counts.name: counts.unknown for counts in signals.counts}
-    requests = [np.nan_to_num(counts.of[counts.middle]) > 0.0 for counts in signals.counts]
+    reasons = {counts.name: counts.unknown for counts in fleet.counts.requests}
+    requests = [np.nan_to_num(counts.of[counts.middle]) > 0.0 for counts in fleet.counts.requests]
     is_busy = np.any([np.zeros_like(watched), *requests], axis=0)
     for signal in scrape.signals:
         has_peer = np.bincount(topology.cluster_of, has_data[signal.name])[topology.cluster_of] > 0.0

@@ -47,7 +47,9 @@ class NodeIndex:
         self._hosts: dict[str, int] = {}
         self._processes: dict[int, list[int]] = {}  # the nodes of each process in several services, by the first node
         for position, member in enumerate(members or ()):
-            addresses = [normalised_address(address) for address in (member.address, member.alias) if address is not None]
+            addresses = [
+                normalised_address(address) for address in (member.address, member.alias) if address is not None
+            ]
             first = self._places.get(addresses[0], position) if addresses else position
             if first != position:
                 self._processes.setdefault(first, [first]).append(position)

@@ -1,4 +1,6 @@
-"""Gets the measurements by which servers are judged from Prometheus, for the latest tick or for past ones.
+"""Reads the counts of all servers from Prometheus, for the latest tick or for past ones, and judges nothing.
+
+`detection/by_metrics.py` decides what else is read: the routes of a service, or its past.
 
 All queries of a reading use the same times. Each node has one position in every array, whichever signal it comes from.
 Nodes may join and leave: without balancers, the nodes of a tick are those for which a signal has data.
@@ -17,33 +19,31 @@ import numpy as np
 from controller.fleet import promql, quiet_services
 from controller.fleet.attributes import LabelAttributes
 from controller.fleet.balancers.kind import BalancerKind, Member
+from controller.fleet.evidence_source import Pace, observe
 from controller.fleet.missing_data import MissingDataFinder, Scrape
 from controller.fleet.nodes import Admission, NodeIndex, NodeSeries, NodesOfSeries, Services, all_admitted
-from controller.fleet.normal_slowness import ColdCaches, UsuallySlow, WarmUpTimes, only_slow_nodes
-from controller.fleet.other_statuses import with_other_statuses
 from controller.fleet.prometheus_client import Moment, Prometheus, Span, Table, TokenRefusedError, scrape_interval_s
 from controller.fleet.prometheus_traffic import with_traffic
 from controller.fleet.quiet_services import QuietServices
 from controller.fleet.role_finder import RoleFinder
 from controller.fleet.server_notes import ServerNotes
 from controller.fleet.settings import FleetSettings
-from controller.fleet.signal_kinds import READ_EVERY_S, Labels, RouteCube, Signal, Slow
-from controller.fleet.sources import EvidenceSource, Pace, observe
-from controller.fleet.survey import Restarts, Survey, falling_counters, survey
-from metrics.errors import NotPermittedError, PlantError, PlantUnavailableError
-from metrics.fleet.peers import fleet_of, suspicious_services
-from metrics.gravity.node_comparison import Bools
+from controller.fleet.signal_kinds import READ_EVERY_S, RouteCube, Signal
+from controller.fleet.survey import Survey, falling_counters, survey
+from metrics.errors import NotPermittedError, PlantError
 from metrics.observation import (
+    Bools,
     Floats,
     GaugeValues,
     NodeId,
     Observation,
+    PerNode,
     RequestCounts,
     ServiceId,
     Topology,
+    fleet_of,
 )
 
-WARM_UP_MAX_S = 1.0  # for measuring a service's warm-up time, since a tick waits for it
 PART_S = 60.0  # for a part of the past, which is up to 600 ticks, and again for its details
 VALUES_MAX = 200_000  # in one answer, some 5 MB
 CHECK_EVERY_S = 15.0  # for another scrape interval
@@ -52,22 +52,28 @@ CHANGE_MIN = 1.4  # a change from 15 s to 10 s, or back, counts; a late scrape d
 _log = logging.getLogger(f"iace.{__name__}")
 
 
-class PrometheusEvidence(EvidenceSource):
-    """The configured signals of a fleet.
+class PrometheusCounts:
+    """The configured signals of a fleet. A tick is read one scrape interval late, when every target has been scraped.
 
-    A tick is read one scrape interval late, when every target has been scraped.
+    Methods raise `PlantError` if Prometheus does not answer as expected by `ends_s` of `time.monotonic()`.
+
+    Args:
+        prometheus: answers the queries.
+        fleet: has the signals.
+        services: has the groups and limits of each service.
+        warm_up_s: returns for how long after a start slowness is normal, which each observation carries.
     """
 
-    def __init__(self, prometheus: Prometheus, fleet: FleetSettings, services: Services | None = None) -> None:
+    def __init__(
+        self, prometheus: Prometheus, fleet: FleetSettings, services: Services, warm_up_s: Callable[[Topology], PerNode]
+    ) -> None:
         self.name = prometheus.name
         self._prometheus = prometheus
         self._fleet = fleet
-        self._services = services or Services(fleet)
+        self._services = services
+        self._warm_up_s = warm_up_s
         self._survey: Survey  # the latest one; there is none before the connection
         self._next_check_s = math.inf  # of the scrape interval
-        self._warm_ups = WarmUpTimes(self._services, Restarts())
-        self._usually_slow = UsuallySlow()
-        self._cold_caches = ColdCaches()
         self._roles = RoleFinder(self._services)
         self._missing_data = MissingDataFinder(can_isolate=fleet.actuator.balancer is not None)
         self._notes = ServerNotes()
@@ -79,9 +85,9 @@ class PrometheusEvidence(EvidenceSource):
         self._series: Mapping[str, NodeSeries] = {}
 
     @property
-    def past_interval_s(self) -> float:
-        """The scrape interval of most servers, s."""
-        return self._survey.interval_s
+    def scrape(self) -> Scrape:
+        """The signals and series of the part that was read last; requires a connection."""
+        return Scrape(self._survey, self._signals, self._series, self._nodes.index)
 
     def connect(self, members: Sequence[Member] | None, ends_s: float) -> Pace:
         """Find the nodes and their scrape interval, and check that every selector matches.
@@ -120,59 +126,58 @@ class PrometheusEvidence(EvidenceSource):
     def _follow(self, latest: Survey, members: Sequence[Member] | None) -> Pace:
         """Read the signals that a survey has found."""
         self._survey, self._nodes, self._next_check_s = latest, NodesOfSeries(), 0.0
-        self._warm_ups = WarmUpTimes(self._services, latest.restarts)
         for node, labels in latest.node_labels.items():
             self._services.learn(node, labels)
         self._services.follow(latest.nodes, self._services.topology(latest.nodes.names, _services(members))[0])
         return Pace(latest.interval_s, latest.delay_s + latest.interval_s, len(latest.nodes.names))
 
-    def now_s(self, ends_s: float) -> float:
-        """The time of day by Prometheus' clock, s."""
-        return self._prometheus.now_s(ends_s)
-
-    def latest(self, span: Span, admission: Admission | None, ends_s: float) -> Sequence[Observation]:
-        """Read every tick of the span; ticks at which no node had been scraped lately are left out.
-
-        If a server has recently returned to service, it also measures how long servers are slow after a start.
-        """
-        observations: list[Observation] = []
+    def latest(self, span: Span, admission: Admission | None, ends_s: float) -> Iterator[Sequence[Observation]]:
+        """Read every tick of the span, part by part; ticks at which no node had been scraped lately are left out."""
         for part in self._parts(span):
-            observations += self._with_routes(self._read_by_role(part, admission, ends_s), span.step_s, ends_s)
-        if not observations:
-            raise PlantUnavailableError(
-                f"{self._prometheus.url} has scraped no node of the fleet lately: see its page /targets for the reason"
-            )
-        ends_s = min(ends_s, time.monotonic() + WARM_UP_MAX_S)
-        moment = Moment(self._prometheus, observations[-1].plant_time_s, ends_s)
-        observations = self._with_habits(observations, observations[-1:], moment)
-        scrape = Scrape(self._survey, self._signals, self._series, self._nodes.index)
+            yield self._read_by_role(part, admission, ends_s)
+
+    def described(self, latest: Observation, moment: Moment, *, has_balancer: bool) -> Observation:
+        """The latest tick with what only it needs: missing data, notes, attributes, and the work of each server."""
         for addition in (self._missing_data, self._notes, self._attributes):
-            observations[-1] = addition.added_to(observations[-1], scrape, moment)
-        if admission is not None and not self._fleet.has_counters:
-            observations[-1] = with_traffic(observations[-1], scrape, moment)
-        return observations
+            latest = addition.added_to(latest, self.scrape, moment)
+        return with_traffic(latest, self.scrape, moment) if has_balancer and not self._fleet.has_counters else latest
 
-    def past(self, span: Span, members: Sequence[Member] | None, ends_s: float) -> Iterator[Observation]:
-        """Read every tick of a past span, including former nodes that the balancer recognises by name.
+    def skips_quiet(self, span: Span) -> bool:
+        """Whether `past` reads less of the quiet services in this span, as the fleet is large."""
+        usual, *rare = self._survey.scraped
+        return (
+            len(self._survey.nodes.names) >= quiet_services.NODES_MIN and span.step_s == usual.interval_s and not rare
+        )
 
-        Warm-up times are measured from all starts until today, and servers that are slower by design in the last day.
-        """
-        balancer, (usual, *rare), quiet = self._fleet.actuator.balancer, self._survey.scraped, None
-        parts = list(self._parts(span))
-        if len(self._survey.nodes.names) >= quiet_services.NODES_MIN and span.step_s == usual.interval_s and not rare:
-            blocks = quiet_services.in_blocks(parts, self._ticks_max)
-            quiet = QuietServices(self._prometheus, self._services, usual.windows_s, blocks, ends_s)
+    def past(self, span: Span, members: Sequence[Member] | None, ends_s: float) -> Iterator[Sequence[Observation]]:
+        """Read every tick of a past span, part by part; with former nodes that the balancer recognises by name."""
+        balancer, parts, quiet = self._fleet.actuator.balancer, list(self._parts(span)), None
+        if self.skips_quiet(span):
+            blocks, windows_s = quiet_services.in_blocks(parts, self._ticks_max), self._survey.scraped[0].windows_s
+            quiet = QuietServices(self._prometheus, self._services, windows_s, blocks, ends_s)
         for part in parts:
             part_ends_s = min(time.monotonic() + PART_S, ends_s)
             nodes = [*(members or ())]
             if members and balancer is not None:
                 nodes += self._former_members(balancer, members, part, part_ends_s)
-            admission = None if members is None else all_admitted(nodes)
-            observations = self._read_by_role(part, admission, part_ends_s, quiet)
-            part_ends_s = min(time.monotonic() + PART_S, ends_s)
-            observations = self._with_routes(observations, span.step_s, part_ends_s)
-            moment = Moment(self._prometheus, self.now_s(part_ends_s), part_ends_s)
-            yield from self._with_habits(observations, observations, moment, is_large=quiet is not None)
+            yield self._read_by_role(part, None if members is None else all_admitted(nodes), part_ends_s, quiet)
+
+    def with_routes(
+        self, run: Sequence[Observation], signal: Signal, services: Collection[ServiceId], step_s: float, ends_s: float
+    ) -> list[Observation]:
+        """Add a signal's requests by route, for these services, to consecutive ticks of the part that was read last."""
+        index, start_s, refined = self._nodes.index, run[0].plant_time_s, list(run)
+        ticks = [round((own.plant_time_s - start_s) / step_s) for own in run]
+        nodes = np.unique(index.places([node for own in run for node in _nodes_of(fleet_of(own)[1], services)]))
+        narrowed = signal.among(self._series[signal.name].of(nodes)) if len(nodes) < len(index.names) else signal
+        for scraped in self._survey.scraped:
+            queries = scraped.select(narrowed).route_queries(scraped.windows_s)
+            tables = self._prometheus.ask(queries, Span(start_s, step_s, ticks[-1] + 1), ends_s)
+            answers = RouteAnswers(tables, signal, index)
+            refined = [
+                answers.added_to(own, tick, services, self._services) for own, tick in zip(refined, ticks, strict=True)
+            ]
+        return refined
 
     def _former_members(
         self, balancer: BalancerKind, members: Sequence[Member], part: Span, ends_s: float
@@ -183,10 +188,6 @@ class PrometheusEvidence(EvidenceSource):
         tables = self._prometheus.ask(queries, Span(part.end_s, part.step_s), ends_s)
         answers = [(table.labels, signal.node) for signal, table in zip(signals, tables, strict=True)]
         return balancer.former_members(NodeIndex(members).unknown(answers), members)
-
-    def close(self) -> None:
-        """Close the connection."""
-        self._prometheus.close()
 
     @property
     def _ticks_max(self) -> int:
@@ -221,7 +222,7 @@ class PrometheusEvidence(EvidenceSource):
     ) -> Sequence[Observation]:
         """Read every tick of a part; ticks at which no node had been scraped lately are left out.
 
-        The arguments are those of `EvidenceSource.latest`; with `quiet`, less is read of quiet services.
+        With `quiet`, less is read of quiet services.
         """
         fleet_survey, members = self._survey, None if admission is None else admission.members
         classes, windows_s = len(fleet_survey.scraped), fleet_survey.scraped[0].windows_s
@@ -272,7 +273,7 @@ class PrometheusEvidence(EvidenceSource):
                 nodes = [names[position] for position in np.flatnonzero(present).tolist()]
                 topology, wider = self._services.topology(nodes, _services(members))
                 self._services.follow(self._nodes.index, topology)
-                bad_min, warm_up_s = self._services.bad_min(topology), self._warm_ups.limits(topology)
+                bad_min, warm_up_s = self._services.bad_min(topology), self._warm_up_s(topology)
                 limits = [self._services.worse_by(signal, topology) for signal in signals]
             rows = rows.compress(present, axis=1)  # an index would order them by column, which slows every comparison
             values = [
@@ -288,7 +289,7 @@ class PrometheusEvidence(EvidenceSource):
                     admission,
                     evidence_s[tick, present],
                     stretch[present],
-                    counts=tuple(value for value in values if isinstance(value, RequestCounts)),
+                    requests=tuple(value for value in values if isinstance(value, RequestCounts)),
                     gauges=tuple(value for value in values if isinstance(value, GaugeValues)),
                     wider=wider,
                     repeated=is_old[class_of[present]] if is_old[1:].any() else None,
@@ -311,98 +312,10 @@ class PrometheusEvidence(EvidenceSource):
             for position, number in zip(series.positions[pairs].tolist(), series.series[pairs].tolist(), strict=True):
                 self._services.learn(self._nodes.index.names[position], series.labels[number])
 
-    def _with_habits(
-        self,
-        observations: Sequence[Observation],
-        measured: Sequence[Observation],
-        moment: Moment,
-        *,
-        is_large: bool = False,
-    ) -> list[Observation]:
-        """Add for how long slowness after a start is normal, and which servers have always been slower.
-
-        The former is measured for servers that have recently returned in one of the `measured` ticks. In a past that
-        `is_large`, the latter is only looked for among suspicious servers.
-        """
-        slow = next((signal for signal in self._signals if isinstance(signal, Slow)), None)
-        if slow is None:
-            return [*observations]
-        series = self._series[slow.name]
-
-        def series_of(nodes: Sequence[NodeId]) -> Sequence[Labels]:
-            return series.of(self._nodes.index.places(nodes))
-
-        for observation in measured:
-            self._warm_ups.measure_next(observation, slow, series_of, moment)
-        completed = []
-        for observation in observations:
-            signals, topology = fleet_of(observation)
-            signals = replace(signals, warm_up_s=self._warm_ups.limits(topology))
-            counts = next(counts for counts in signals.counts if counts.name == slow.name)
-            # Routes are read whenever a node may look bad.
-            is_due = counts.by_route and (not is_large or self._usually_slow.may_be_normal(observation, counts))
-            only_slow = only_slow_nodes(signals, topology, counts) if is_due else []
-            watched_only = {
-                **signals.watched_only,
-                **self._cold_caches.among(observation, counts, only_slow),
-                **self._usually_slow.among(observation, counts, only_slow, slow, series_of, moment),
-            }
-            signals = replace(signals, watched_only=watched_only)
-            completed.append(replace(observation, fleet=signals))
-        return completed
-
-    def _with_routes(self, observations: Sequence[Observation], step_s: float, ends_s: float) -> Sequence[Observation]:
-        """Add the requests by route of the services in which some node looks bad, or nearly so.
-
-        A node that serves more requests of slow routes than its peers looks slow if only the totals are compared. These
-        queries cost several times as much as the usual ones, so they and those for statuses are sent only if needed.
-
-        Args:
-            observations: the ticks of one part, the oldest first.
-            step_s: the time between two of them, s.
-            ends_s: when queries time out, `time.monotonic()`.
-        """
-        fleet_survey, index, refined = self._survey, self._nodes.index, list(observations)
-        signals = [signal for signal in fleet_survey.signals if signal.route_queries(fleet_survey.scraped[0].windows_s)]
-        for signal in signals:
-            suspicious = [suspicious_services(observation, signal.name) for observation in observations]
-            for first, last in _runs([bool(services) for services in suspicious]):
-                start_s = observations[first].plant_time_s
-                run = observations[first : last + 1]
-                ticks = [round((own.plant_time_s - start_s) / step_s) for own in run]
-                services = frozenset[ServiceId]().union(*suspicious[first : last + 1])
-                nodes = np.unique(index.places([node for own in run for node in _nodes_of(fleet_of(own)[1], services)]))
-                narrowed = signal
-                if len(nodes) < len(index.names):
-                    narrowed = signal.among(self._series[signal.name].of(nodes))
-                for scraped in fleet_survey.scraped:
-                    queries = scraped.select(narrowed).route_queries(scraped.windows_s)
-                    tables = self._prometheus.ask(queries, Span(start_s, step_s, ticks[-1] + 1), ends_s)
-                    answers = RouteAnswers(tables, signal, index)
-                    for number, tick in enumerate(ticks, first):
-                        refined[number] = answers.added_to(refined[number], tick, services, self._services)
-        scrape = Scrape(fleet_survey, self._signals, self._series, index)
-        return with_other_statuses(refined, scrape, step_s, self._prometheus, ends_s)
-
 
 def _services(members: Sequence[Member] | None) -> list[ServiceId] | None:
     """The service of each node at its balancer."""
     return None if members is None else [member.service for member in members]
-
-
-TICKS_MAX = 20  # in one answer by route, which has a value for each bucket of each route
-GAP_MAX = 4  # ticks without a suspicious node that may lie between two with one in the same query
-
-
-def _runs(flags: Sequence[bool]) -> list[tuple[int, int]]:
-    """First and last index of each run of flags, over small gaps; no run is longer than `TICKS_MAX`."""
-    runs: list[tuple[int, int]] = []
-    for number in np.flatnonzero(flags).tolist():
-        if runs and number - runs[-1][1] <= GAP_MAX and number - runs[-1][0] < TICKS_MAX:
-            runs[-1] = runs[-1][0], number
-        else:
-            runs.append((number, number))
-    return runs
 
 
 def _nodes_of(topology: Topology, services: Collection[ServiceId]) -> Iterator[NodeId]:
@@ -438,7 +351,7 @@ class RouteAnswers:
         self, observation: Observation, tick: int, names: Collection[ServiceId], services: Services
     ) -> Observation:
         """The observation of a tick with the signal's requests by route, for the services with these names."""
-        signals, topology = fleet_of(observation)
+        fleet, topology = fleet_of(observation)
         positions, by_route = self._index.places(topology.nodes), []
         for number, service in enumerate(topology.services):
             if service not in names:
@@ -457,6 +370,6 @@ class RouteAnswers:
                 by_route.append(self._signal.read_routes(cube, nodes, settings))
         counts = tuple(
             replace(total, by_route=(*total.by_route, *by_route)) if total.name == self._signal.name else total
-            for total in signals.counts
+            for total in fleet.counts.requests
         )
-        return replace(observation, fleet=replace(signals, counts=counts))
+        return replace(observation, fleet=fleet.with_counts(requests=counts))

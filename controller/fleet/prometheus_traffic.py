@@ -13,18 +13,17 @@ from controller.fleet.missing_data import Scrape
 from controller.fleet.prometheus_client import Moment
 from controller.fleet.signal_kinds import Slow
 from metrics.errors import PlantError
-from metrics.fleet.peers import fleet_of
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import Observation, Traffic
+from metrics.observation import Observation, Traffic, fleet_of
 
 
 def with_traffic(observation: Observation, scrape: Scrape, moment: Moment) -> Observation:
     """The observation with the work of each node; unchanged without a histogram, or if the query fails."""
-    signals, topology = fleet_of(observation)
+    fleet, topology = fleet_of(observation)
     slow = next((signal for signal in scrape.signals if isinstance(signal, Slow)), None)
     if slow is None:
         return observation
-    durations = next(counts for counts in signals.counts if counts.name == slow.name)
+    durations = next(counts for counts in fleet.counts.requests if counts.name == slow.name)
     window_s = durations.windows_s[0]
     total = replace(slow.measure, name=f"{slow.measure.name.removesuffix('_count')}_sum")
     try:
@@ -34,7 +33,7 @@ def with_traffic(observation: Observation, scrape: Scrape, moment: Moment) -> Ob
     took = scrape.nodes.series(table.labels, slow.node).by_node(table.values, len(scrape.nodes.names))
     took_s = took[0, scrape.nodes.places(topology.nodes)] * slow.unit_s
     rate, error_share = durations.of[0] / window_s, np.zeros(len(topology.nodes))
-    for counts in (counts for counts in signals.counts if counts.kpi == ERROR_RATIO):
+    for counts in (counts for counts in fleet.counts.requests if counts.kpi == ERROR_RATIO):
         error_share = np.fmax(error_share, counts.bad[0] / np.maximum(counts.of[0], 1.0))
     traffic = Traffic(window_s, rate, rate, rate * np.minimum(error_share, 1.0), took_s / window_s)
-    return replace(observation, fleet=replace(signals, traffic=traffic))
+    return replace(observation, fleet=fleet.with_counts(traffic=traffic))

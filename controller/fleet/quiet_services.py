@@ -21,9 +21,9 @@ from controller.fleet.prometheus_client import Prometheus, Span, Table
 from controller.fleet.request_labels import failed_calls
 from controller.fleet.signal_kinds import Errors, Queried, Signal, Slow
 from controller.fleet.survey import Restarts
-from metrics.fleet.evidence import route_surplus_min, sum_of_others
-from metrics.gravity.node_comparison import Bools, in_both
-from metrics.observation import Floats, Topology
+from metrics.fleet.routes import route_surplus_min
+from metrics.fleet.statistics import sum_of_others
+from metrics.observation import Bools, Floats, Topology, in_both
 
 NODES_MIN = 100  # with fewer, a second round of queries takes longer than it saves
 MARGIN = 0.7  # part of the limits in `evidence.py` from which a server is not quiet, as estimates are not exact

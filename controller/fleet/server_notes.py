@@ -12,8 +12,7 @@ from controller.fleet.missing_data import LOOK_EVERY_S, Scrape
 from controller.fleet.prometheus_client import Moment
 from controller.fleet.signal_kinds import Labels
 from metrics.errors import PlantError
-from metrics.fleet.peers import fleet_of
-from metrics.observation import BalancerNote, NodeId, Observation
+from metrics.observation import BalancerNote, NodeId, Observation, fleet_of
 
 _INFERENCE = ("vllm", "sglang", "tgi_", "nv_", "llamacpp", "ollama_")  # how the names of metrics begin
 _MESH = ("istio_", "envoy_")
@@ -45,8 +44,8 @@ class ServerNotes:
             self._read_s, self._latest = moment.now_s, {}
             with suppress(PlantError):
                 self._latest = dict(_read_notes(scrape, moment))
-        signals, _ = fleet_of(observation)
-        return replace(observation, fleet=replace(signals, notes={**self._latest, **signals.notes}))
+        fleet, _ = fleet_of(observation)
+        return replace(observation, fleet=fleet.with_servers(notes={**self._latest, **fleet.servers.notes}))
 
 
 def _read_notes(scrape: Scrape, moment: Moment) -> Iterator[tuple[NodeId, BalancerNote]]:

@@ -6,12 +6,15 @@ each other. Every command that reads the configuration imports this module, so i
 
 import re
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
-from pydantic import Field
+from pydantic import Field, create_model
 
 from controller.fleet.balancers.settings import ActuatorSettings, balancer_problems
 from controller.fleet.live_log.settings import AccessLogSettings
 from controller.fleet.signal_settings import SignalSettings, selector_problems
+from controller.fleet.sources.kind import SourceKind
+from controller.fleet.sources.registry import SOURCE_KINDS
 from controller.system.settings_section import Section, number
 from metrics.kpi import ERROR_RATIO
 
@@ -82,10 +85,19 @@ class FleetSettings(Section):
     actuator: ActuatorSettings = Field(default=ActuatorSettings(), description="A separate table.")
 
     @property
-    def has_counters(self) -> bool:
-        """Whether the balancer itself counts requests, so that no Prometheus is needed."""
+    def sources(self) -> list[SourceKind]:
+        """The sources in use that count each second; a valid configuration has one at most."""
         balancer = self.actuator.balancer
-        return balancer is not None and balancer.uses_counters
+        kinds = (
+            getattr(self, name) if kind.model_fields else kind.model_construct() for name, kind in SOURCE_KINDS.items()
+        )
+        used = [source for source in kinds if source.is_used(balancer)]
+        return [source for source in used if not source.is_fallback] or used
+
+    @property
+    def has_counters(self) -> bool:
+        """Whether the balancer or another source counts requests, so that no Prometheus is needed."""
+        return bool(self.sources)
 
     @property
     def has_log(self) -> bool:
@@ -109,6 +121,18 @@ class FleetSettings(Section):
         """The labels that identify the service of a node, set or derived; empty for a single service."""
         names = [number for number, label in enumerate(self.group, 1) if label in _SERVICE_LABELS]
         return self.service or self.group[: min(names, default=0)]
+
+
+# The settings of each kind of source are a further table.
+_SOURCE_TABLES = {
+    name: (kind, Field(default_factory=kind, description="A separate table."))
+    for name, kind in SOURCE_KINDS.items()
+    if kind.model_fields and name not in FleetSettings.model_fields
+}
+if _SOURCE_TABLES and not TYPE_CHECKING:
+    FleetSettings = create_model(
+        "FleetSettings", __base__=FleetSettings, __module__=__name__, __doc__=FleetSettings.__doc__, **_SOURCE_TABLES
+    )
 
 
 def fleet_problems(fleet: FleetSettings, *, needs_signal: bool) -> Iterator[tuple[str, str]]:
@@ -137,4 +161,16 @@ def fleet_problems(fleet: FleetSettings, *, needs_signal: bool) -> Iterator[tupl
     if fleet.log.sources and fleet.actuator.balancer is None:
         flags = "name it in [fleet.actuator], or with a flag such as --haproxy"
         yield "fleet.log.sources", f"needs the balancer that writes it: {flags}. `iace backtest --from FILE` needs none"
+    yield from _source_problems(fleet)
     yield from balancer_problems(fleet.actuator)
+
+
+def _source_problems(fleet: FleetSettings) -> Iterator[tuple[str, str]]:
+    """Yield the problems of the sources that count each second."""
+    for source in fleet.sources:
+        path = f"fleet.{source.kind}"
+        yield from ((f"{path}.{key}", problem) for key, problem in source.problems())
+        if fleet.actuator.balancer is None:
+            yield path, "needs a balancer, which names the servers: set it in [fleet.actuator]"
+        if source.kind != fleet.sources[0].kind:
+            yield path, f"counts the same requests as [fleet.{fleet.sources[0].kind}]: remove one of them"

@@ -477,6 +477,7 @@ class Slow(Signal):
             warms_up=True,
             unknown="" if upto else next(iter(reasons), TOO_FEW),
             meanings=meanings,
+            bounds_s={service: bound.seconds for service, bound in self.bounds.items() if isinstance(bound, SlowBound)},
         )
 
     def route_queries(self, windows_s: Sequence[float]) -> list[str]:

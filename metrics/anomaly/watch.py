@@ -19,6 +19,7 @@ from numpy.typing import NDArray
 
 from metrics.anomaly.detector import CLEAR_EVIDENCE, EVIDENCE_MAX, DetectorScores, Scores, StreamingDetector, View
 from metrics.averages import Ewma
+from metrics.findings import Findings
 from metrics.gravity.node_comparison import COUNT_MAX, DISAGREEMENT_MAX, SENSOR_TAU_TICKS, FieldReading
 from metrics.kpi import Kpi, KpiStatus, KpiVerdict, Limit
 from metrics.number_text import moment
@@ -136,9 +137,7 @@ class AnomalyWatch:
         self._reported_s[worst.kpi] = at_s
         yield worst
 
-    def of_wells(
-        self, topology: Topology, reading: FieldReading, bad: NDArray[np.bool_], at_s: float
-    ) -> Iterator[Anomaly]:
+    def of_wells(self, topology: Topology, reading: Findings, bad: NDArray[np.bool_], at_s: float) -> Iterator[Anomaly]:
         """Nodes that are new in the event and have been `bad` for `BAD_TICKS`; none while all sensors are suspect.
 
         Args:
@@ -149,7 +148,7 @@ class AnomalyWatch:
         """
         self._has_nodes = True
         (worst,) = bad.nonzero()
-        worst = worst[np.argsort(-reading.gravity[worst], kind="stable")]
+        worst = worst[np.argsort(-reading.score[worst], kind="stable")]
         index = {topology.nodes[i]: int(i) for i in worst}
         self._bad_since = {node: self._bad_since.get(node, (self._tick, at_s)) for node in index}
         if self._bad_since and self._severity:
@@ -164,7 +163,7 @@ class AnomalyWatch:
         self._reported_nodes.update(new)
         self._reported_count += len(new)
         self._extend_event(_Severity.WARNING, at_s)
-        first, gravity = new[0], float(reading.gravity[index[new[0]]])
+        first, gravity = new[0], reading.shown_score(index[new[0]])
         description = reading.reason(index[first]) or f"|g| {gravity:.2f}"
         reason = f"{first} is far worse than its peers since {moment(self._bad_since[first][1])}: {description}"
         if len(new) > 1:

@@ -25,12 +25,24 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.fleet.evidence import best_quarter, ended_faults, group_quantile, sum_of_others
 from metrics.fleet.sequential import Hypothesis, SequentialTest, clearest
+from metrics.fleet.short_faults import ended_faults
 from metrics.fleet.single_clients import is_steadily_slow
+from metrics.fleet.statistics import best_quarter, group_quantile, sum_of_others
 from metrics.fleet.statuses import Statuses, answered_errors
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
-from metrics.observation import Activity, Count, Floats, PerNode, ProvenFaults, RequestCounts, ServiceRequests, Traffic
+from metrics.observation import (
+    Activity,
+    Count,
+    Counted,
+    Floats,
+    PerNode,
+    ProvenFaults,
+    RequestCounts,
+    ResponseTimes,
+    ServiceRequests,
+    Traffic,
+)
 
 # Learns which mean durations are usual for the servers of a service, from the last ten minutes.
 #
@@ -160,7 +172,6 @@ RESTART_S = 2.5  # after the first reading with refused connections, in which th
 MOST_UNANSWERED, NEARLY_ALL = 0.5, 0.9  # shares of unanswered and of rejected requests that no single client explains
 PATIENCE_MS = 10_000.0  # after which clients are taken to have left, where the balancer does not see that
 PATIENCE_TIMES = 5.0  # the usual duration of a service, for which they wait in any case
-TOOK_ERROR_MS = 512.0  # by which a sum of durations may be too high, as HAProxy rounds its averages
 
 BACKLOG_RISE_S, BACKLOG_FALL_S = 5.0, 120.0  # time constants with which a backlog follows the durations
 LONG_PART = 0.2  # of the readings, which single long requests may rule
@@ -232,9 +243,14 @@ class _Rows:
 
 
 class ActivityEvidence:
-    """Collects what the servers did, and compares them by the signals of the module's table."""
+    """Collects what the servers did, and compares them by the signals of the module's table.
 
-    def __init__(self) -> None:
+    Args:
+        took_error_ms: by how much the source's sums of durations may be too high.
+    """
+
+    def __init__(self, took_error_ms: float) -> None:
+        self._took_error_ms = took_error_ms
         self.slower_by_ms: PerNode = 0.0  # that is tolerated above the median in any case; set before `add`
         self._servers: tuple[str, ...] = ()
         self._service_of = np.zeros(0, np.int32)
@@ -371,8 +387,8 @@ class ActivityEvidence:
         usual_ms = np.fmax(group_quantile(mean_ms, group_of, 0.5)[group_of], self._usual[_PERIODS[-1]].median_ms)
         self._tolerated_ms = usual_ms + np.maximum(np.maximum(SLOWER_MS, self.slower_by_ms), usual_ms)
         surplus_ms = counts[Count.TOOK_MS] - answered * self._tolerated_ms
-        self._surplus_ms = np.clip(self._surplus_ms, 0.0, TOOK_ERROR_MS) + surplus_ms
-        is_slow = (surplus_ms > TOOK_ERROR_MS / 4.0) & (self._surplus_ms > TOOK_ERROR_MS)
+        self._surplus_ms = np.clip(self._surplus_ms, 0.0, self._took_error_ms) + surplus_ms
+        is_slow = (surplus_ms > self._took_error_ms / 4.0) & (self._surplus_ms > self._took_error_ms)
         is_counted = ~self._statuses.is_other_kind | (is_slow & self._statuses.looks_quicker)
         self._far_slower.add(at_s, length_s, answered * is_slow * is_counted, answered * is_counted, group_of)
 
@@ -603,8 +619,8 @@ class ActivityEvidence:
             measured,
             SLOW_WORSE_BY,
             warms_up=True,
-            above_ms=limit_ms,
-            response_ms=self._response_ms(periods.windows_s[0], limit_ms, proven),
+            counted=Counted.TIME,
+            response_times=ResponseTimes(limit_ms, *self._response_ms(periods.windows_s[0], limit_ms, proven)),
             proven=proven,
         )
 
@@ -672,8 +688,8 @@ class ActivityEvidence:
         surplus_ms = np.sort(surplus_ms, axis=0)[::-1]
         rank = np.arange(len(times_s))[:, None]
         readings = (is_recent & (answered > 0.0)).sum(axis=0)  # a server on trial has no answer in most seconds
-        is_long = (rank == 0) | ((rank < LONG_PART * readings) & (surplus_ms > 2.0 * TOOK_ERROR_MS))
-        return np.asarray(is_known & (surplus_ms.sum(axis=0, where=~is_long) > TOOK_ERROR_MS))
+        is_long = (rank == 0) | ((rank < LONG_PART * readings) & (surplus_ms > 2.0 * self._took_error_ms))
+        return np.asarray(is_known & (surplus_ms.sum(axis=0, where=~is_long) > self._took_error_ms))
 
 
 # Measures how long servers are slow after a start, from what their balancer counted.

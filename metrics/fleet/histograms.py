@@ -15,8 +15,9 @@ import math
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.fleet.evidence import Bools, group_quantile, usual_on_routes
-from metrics.observation import Floats, RouteCounts
+from metrics.fleet.routes import usual_on_routes
+from metrics.fleet.statistics import group_quantile
+from metrics.observation import Bools, Floats, RouteCounts
 
 TIMES_SLOWER = 1.3
 TIMES_FAR_SLOWER = 1.5

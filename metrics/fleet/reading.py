@@ -1,144 +1,342 @@
-"""Describes a fleet at one tick: each node beside its peers, and the groups, releases and services that fail together.
+"""Holds the findings of a fleet at one tick: each server beside its peers, and what fails together.
 
-`PeerReading` keeps the arrays and forms the text for one node on demand, so thousands of nodes cost nothing until then.
+`PeerReading` keeps the arrays and forms the finding of one server on demand, so thousands cost nothing until then.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-from functools import lru_cache, partial
-from typing import NamedTuple
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import lru_cache
+from typing import ClassVar, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.findings import Unjudged
-from metrics.fleet import evidence
-from metrics.fleet.evidence import Bools, Indices
-from metrics.gravity.node_comparison import GRAVITY_CRITICAL, FieldReading, NodeFigure, SharedFault, in_both
+from metrics.excuses import Excuse
+from metrics.figures import FleetFigure, NodeFigure, SharedFault
+from metrics.findings import Finding, Findings, Unjudged, Verdict
+from metrics.fleet import coverage
+from metrics.fleet.comparison import SignalComparison
+from metrics.fleet.failing_nodes import failing_nodes
+from metrics.fleet.group_failures import GroupFigures
+from metrics.fleet.routes import BadRoute, worst_route
+from metrics.fleet.service_totals import ServiceTotals
+from metrics.fleet.shared_faults import failing_releases, outages
+from metrics.kpi import ERROR_RATIO
 from metrics.number_text import percent
-from metrics.observation import FleetSignals, Floats, PerNode, RequestCounts, Topology
+from metrics.observation import (
+    BalancerNote,
+    Bools,
+    Counts,
+    Fleet,
+    Floats,
+    MissingData,
+    PerNode,
+    ResponseTimes,
+    ServiceRequests,
+    Topology,
+)
 
 CLEAR_EFFECT = 0.001  # smallest effect of a node on the share of all requests that is mentioned
 
 
-@dataclass(frozen=True, slots=True, eq=False, kw_only=True)
-class PeerReading(FieldReading):
-    """Comparison of a fleet's nodes at one tick.
+class ComparedNodes(NamedTuple):
+    """Each node beside its peers, by all signals."""
 
-    `components` has a column for each signal, counts first, and `gravity` is the worst of them; NaN without evidence.
-    `samples` counts a node's ticks with evidence.
+    excess: Floats  # float64[N], by the worst signal; 1 is critical, and NaN means no evidence
+    by_signal: Floats  # float64[N, K], the excess by each signal, counts of requests first; NaN without evidence
+    comparisons: Sequence[SignalComparison]  # of each signal
+    widely: Bools  # bool[N], compared with the wider group, because the node has no peers in its own
+
+
+@dataclass(frozen=True, slots=True, eq=False, kw_only=True)
+class PeerReading(Findings):
+    """The findings of a fleet. A score is the excess of a server over its peers, and 1 is critical.
 
     Attributes:
-        own: float64[N, K], the node's share of bad requests for each signal, or its gauge value.
-        peers: float64[N, K], the share of the node's peers, or their median.
-        widely: bool[N], compared with the wider group, because the node has no peers in its own.
-        groups: the state of each group as a whole.
-        without: float64[N, C], share of bad requests of the node's service without the node.
+        samples: int32[N], the ticks in which each server had new evidence.
+        topology: the servers and their groups.
+        fleet: what was compared.
+        nodes: the result for each server.
+        proven: bool[N], servers that look bad, and whose fault is known to last.
+        groups: the result for each group as a whole.
+        groups_judged: bool[M], groups about which this tick has evidence.
+        by_service: the requests of each service.
     """
 
-    own: Floats
-    peers: Floats
-    widely: Bools
+    critical: ClassVar[float] = 1.0
+    sees_isolated: ClassVar[bool] = False
+    separates_clusters: ClassVar[bool] = True
+
+    tick: int
+    trusted: Bools
+    samples: NDArray[np.int32]
+    names: tuple[str, ...]
+    topology: Topology
+    fleet: Fleet
+    nodes: ComparedNodes
+    proven: Bools
     groups: GroupFigures
-    without: Floats
+    groups_judged: Bools
+    by_service: ServiceTotals
+
+    @property
+    def score(self) -> Floats:
+        """float64[N], the excess of each server by its worst signal; NaN without evidence."""
+        return self.nodes.excess
+
+    @property
+    def cluster_score(self) -> Floats:
+        """float64[M], the excess of each group by its worst measure."""
+        return self.groups.excess
+
+    @property
+    def signal_scores(self) -> Floats:
+        """float64[N, K], the excess by each signal."""
+        return self.nodes.by_signal
+
+    @property
+    def counts(self) -> Counts:
+        """The counts that were compared."""
+        return self.fleet.counts
+
+    def finding(self, node: int, critical: float, /) -> Finding:
+        """The finding of the server at this index, by its worst signal."""
+        if not math.isfinite(self.score[node]):
+            code, text = self._why_unknown(node)
+            is_warming_up = code is Unjudged.STARTING and bool(self._warm_up(node))
+            excuse = Excuse.WARMING_UP if is_warming_up else None
+            return Finding(verdict=Verdict.NO_DATA, no_data=code, excuse=excuse, text=text)
+        signal, looks_bad = self._worst_signal(node), self.score[node] > self.limit(critical)
+        basis, excused = self.nodes.comparisons[signal].basis(node), self.fleet.excuses.get(self.topology.nodes[node])
+        return Finding(
+            verdict=Verdict.SUSPECT if looks_bad else Verdict.HEALTHY,
+            score=self.shown_score(node),
+            signal=self.names[signal],
+            test=basis.test,
+            own=basis.own,
+            peers=basis.peers,
+            counted=basis.counted,
+            window_s=basis.window_s,
+            route=basis.route or next((route.name for route in self._worst_routes(node, signal)), ""),
+            excuse=excused.excuse if looks_bad and excused else None,
+            text=self.reason(node),
+        )
+
+    def unseen(self) -> Bools:
+        """bool[N], servers that have no score, or have never had new evidence."""
+        return np.asarray((~self.trusted & (self.samples == 0)) | ~np.isfinite(self.score))
+
+    def proven_nodes(self) -> Bools:
+        """bool[N], servers whose fault a sequential test has proven."""
+        return self.proven
+
+    def judged_clusters(self) -> Bools:
+        """bool[M], groups in which some server is to take part; none if the tick is repeated."""
+        return self.groups_judged
+
+    def reason(self, node: int) -> str:
+        """Describe the worst signal of the node at this index, or why there is no evidence."""
+        if math.isnan(self.score[node]):
+            return self._why_unknown(node)[1]
+        worst = self._figure(node, self._worst_signal(node))
+        return f"{worst.signal}: {worst.text}{' (compared with other groups)' if self.nodes.widely[node] else ''}"
 
     def cluster_reason(self, cluster: int) -> str:
         """Describe what is wrong with the group at this index."""
         return self.groups.text(cluster)
 
-    def reason(self, node: int) -> str:
-        """Describe the worst signal of the node at this index, or why there is no evidence."""
-        if math.isnan(self.gravity[node]):
-            return self._why_unknown(node)[1]
-        worst = self._figure(node, int(np.nanargmax(self.components[node])))
-        return f"{worst.signal}: {worst.text}{' (compared with other groups)' if self.widely[node] else ''}"
+    def cluster_signal(self, cluster: int) -> str:
+        """The signal by which the group at this index is worse than usual; "" if another measure is its worst."""
+        return self.groups.signal(cluster)
+
+    def watched_because(self, node: int) -> str:
+        """Why only operators may isolate the node at this index; "" if the controller may."""
+        return self.fleet.watched_because(self.topology.nodes[node])
 
     def unjudged(self, node: int) -> Unjudged | None:
         """Why the node at this index has no evidence; None if it has."""
-        return self._why_unknown(node)[0] if math.isnan(self.gravity[node]) else None
+        return self._why_unknown(node)[0] if math.isnan(self.score[node]) else None
 
-    def figures(self, node: int) -> tuple[NodeFigure, ...]:
-        """The figures of the node at this index, one for each signal with evidence."""
-        return tuple(
-            self._figure(node, signal) for signal in np.flatnonzero(np.isfinite(self.components[node])).tolist()
-        )
-
-    def requests(self, signal: str) -> tuple[Floats, Floats]:
-        """float64[N] each: bad and all requests of the nodes in the middle window; 0 for those that do not serve."""
-        return evidence.served(self.signals, {counts.name: counts for counts in self.signals.counts}[signal])
-
-    def latest_rates(self, signal: str) -> tuple[Floats, Floats]:
-        """float64[N] each: bad and all requests a second in the shortest window; 0 for those that do not serve."""
-        counts = {counts.name: counts for counts in self.signals.counts}[signal]
-        bad, total = evidence.served(self.signals, counts, window=0)
-        return bad / counts.windows_s[0], total / counts.windows_s[0]
+    def not_judged(self, node: int) -> BalancerNote | None:
+        """The faults of the node at this index that no signal shows, and which one would; None if there are none."""
+        return self.counts.not_judged.get(self.topology.nodes[node])
 
     def incomparable(self) -> Bools:
         """bool[N], nodes of idle services and of those with a single node, where several are governed."""
-        return evidence.incomparable(self.signals, self.topology)
+        return coverage.incomparable(self.fleet, self.topology)
 
     def unmeasured(self) -> Bools:
         """bool[N], nodes without evidence that should have some, unless they got no requests by chance."""
-        return FieldReading.unmeasured(self) & ~evidence.idle_by_chance(self.signals, self.topology)
+        return self.unseen() & ~self.incomparable() & ~coverage.idle_by_chance(self.fleet, self.topology)
 
     def is_quiet(self) -> bool:
         """Whether each serving node gets too few requests to be bad, even if all of them failed."""
-        return evidence.quiet(self.signals)
+        return coverage.quiet(self.fleet)
+
+    def missing_data(self) -> list[MissingData]:
+        """The data that is missing of all nodes, or of some that have no evidence without it."""
+        if not self.counts.missing_data:
+            return []
+        unseen = {self.topology.nodes[index] for index in np.flatnonzero(self.unseen()).tolist()}
+        items = [(item, item.nodes & unseen) for item in self.counts.missing_data]
+        return [replace(item, nodes=nodes) for item, nodes in items if nodes or not item.nodes]
+
+    def figures(self, node: int) -> tuple[NodeFigure, ...]:
+        """The figures of the node at this index, one for each signal with evidence."""
+        signals = np.flatnonzero(np.isfinite(self.signal_scores[node])).tolist()
+        return tuple(self._figure(node, signal) for signal in signals)
+
+    def own_values(self, signal: str, /) -> Floats:
+        """float64[N], each node's share of bad requests by a signal, or its gauge value; NaN without evidence."""
+        return np.where(np.isnan(self.score), np.nan, self.nodes.comparisons[self.names.index(signal)].own)
+
+    def failing_nodes(self) -> Mapping[int, float]:
+        """The serving nodes that fail most of their requests, whatever their peers do; by index, with the share."""
+        return failing_nodes(self.fleet)
+
+    def requests(self, signal: str, /, window: int | None = None) -> tuple[Floats, Floats]:
+        """float64[N] each: bad and all requests in the middle window or another; 0 for nodes that do not serve."""
+        counts = self.counts.named(signal)
+        if counts is None:
+            raise KeyError(signal)
+        return coverage.served(self.fleet, counts, window)
+
+    def totals(self, service: int = 0) -> dict[str, FleetFigure]:
+        """The requests of the serving nodes of a service together in the middle window, by signal."""
+        all_bad, all_total = self.by_service.bad[service].tolist(), self.by_service.total[service].tolist()
+        return {
+            counts.name: FleetFigure(bad / total, total, counts.windows_s[counts.middle])
+            for counts, bad, total in zip(self.counts.requests, all_bad, all_total, strict=True)
+            if total > 0.0
+        }
+
+    def shares(self) -> dict[tuple[str, str], float]:
+        """The share of bad requests of all serving nodes together, by KPI and signal."""
+        bad, total = self.by_service.bad.sum(axis=0), self.by_service.total.sum(axis=0)
+        return {
+            (counts.kpi, counts.name): float(bad[signal] / total[signal])
+            for signal, counts in enumerate(self.counts.requests)
+            if total[signal] > 0.0
+        }
+
+    def service_shares(self) -> dict[str, Floats]:
+        """float64[S] by KPI: the share of bad requests of each service by its worst signal."""
+        shares: dict[str, Floats] = {}
+        with np.errstate(invalid="ignore", divide="ignore"):
+            by_signal = (self.by_service.bad / self.by_service.total).T
+        for counts, share in zip(self.counts.requests, by_signal, strict=True):
+            shares[counts.kpi] = np.fmax(shares.get(counts.kpi, share), share)
+        if (of_clients := self.counts.service_requests) is not None:
+            failed, requests = of_clients.present(self.fleet.servers.serving, self.topology.service_of)
+            share = failed / np.where(requests > 0.0, requests, np.nan)
+            shares[ERROR_RATIO] = np.fmax(shares.get(ERROR_RATIO, share), share)
+        return shares
+
+    def service_requests(self) -> ServiceRequests | None:
+        """What the clients of each service got; None if nothing counts failed requests.
+
+        Without a balancer's counters it is what the first signal of errors shows, and the queue is unknown.
+        """
+        counts = next((counts for counts in self.counts.requests if counts.kpi == ERROR_RATIO), None)
+        if self.counts.service_requests is not None or counts is None:
+            return self.counts.service_requests
+        service_of, services = self.topology.service_of, len(self.topology.services)
+        total = np.nan_to_num(counts.of, posinf=0.0).clip(min=0.0)
+        requests, failed = (
+            np.array([np.bincount(service_of, window, services) for window in values], np.float64)
+            for values in (total, np.clip(np.nan_to_num(counts.bad), 0.0, total))
+        )
+        return ServiceRequests(counts.windows_s, requests, failed, np.full(services, np.nan), failed)
 
     def releases(self) -> Sequence[SharedFault]:
         """The latest release of each service whose new servers fail more than the older ones."""
-        return failing_releases(self.signals, self.topology)
+        return failing_releases(self.fleet, self.topology)
 
     def outages(self, share_max: float) -> Sequence[SharedFault]:
         """The services of which most servers fail more than this share of their requests."""
-        return outages(self.signals, self.topology, share_max)
+        return outages(self.fleet, self.topology, share_max)
+
+    # TRANSITION from here
+    @property
+    def signals(self) -> Fleet:  # noqa: D102
+        return self.fleet
+
+    @property
+    def gravity(self) -> Floats:  # noqa: D102
+        return self.score * self.shown(1.0)
+
+    @property
+    def cluster_gravity(self) -> Floats:  # noqa: D102
+        return self.cluster_score * self.shown(1.0)
+
+    @property
+    def components(self) -> Floats:  # noqa: D102
+        return self.signal_scores * self.shown(1.0)
+
+    # TRANSITION until here
+
+    def _worst_signal(self, node: int) -> int:
+        return int(np.nanargmax(self.signal_scores[node]))
+
+    def _worst_routes(self, node: int, signal: int) -> list[BadRoute]:
+        """The route with most of a node's unexpected bad requests, if there is one."""
+        by_route = self.counts.requests[signal].by_route if signal < len(self.counts.requests) else ()
+        return [route for routes in by_route if (route := worst_route(routes, node))]
 
     def _figure(self, node: int, signal: int) -> NodeFigure:
-        own, peers, counts = float(self.own[node, signal]), float(self.peers[node, signal]), self.signals.counts
-        if (share := signal < len(counts)) and (above_ms := counts[signal].above_ms) is not None:
-            text = _response_time(counts[signal], node, float(above_ms[node]), own, peers)
-        elif share:
-            meaning = counts[signal].meaning_in(self.topology.services[self.topology.service_of[node]])
-            text = f"{percent(own)} of requests {meaning}, peers {percent(peers)}"
-            for route in filter(None, (evidence.worst_route(routes, node) for routes in counts[signal].by_route)):
-                text += f", most of them on {route.name} ({percent(route.share)}, peers {percent(route.peers_share)})"
+        name, comparison = self.names[signal], self.nodes.comparisons[signal]
+        own, peers = float(comparison.own[node]), float(comparison.peers[node])
+        if signal >= len(self.counts.requests):
+            return NodeFigure(name, own, peers, share=False, text=f"{_number(own)}, peers {_number(peers)}")
+        counts, service = self.counts.requests[signal], self.topology.service_of[node]
+        if node in counts.descriptions:
+            text = counts.descriptions[node]
+        elif counts.response_times is not None:
+            text = _response_time(counts.response_times, counts.worse_by, node, own, peers)
         else:
-            text = f"{_number(own)}, peers {_number(peers)}"
-        if not share:
-            return NodeFigure(self.names[signal], own, peers, share, text)
-        bad, total = self.requests_of[:, self.topology.service_of[node], signal].tolist()
-        everyone, without = bad / total if total else math.nan, float(self.without[node, signal])
-        clear = everyone - without >= CLEAR_EFFECT and counts[signal].above_ms is None
-        effect = f"{percent(everyone)} of all requests, and {percent(without)} without it" if clear else ""
-        return NodeFigure(self.names[signal], own, peers, share, text, everyone, without, counts[signal].kpi, effect)
+            meaning = counts.meaning_in(self.topology.services[service])
+            text = f"{percent(own)} of requests {meaning}, peers {percent(peers)}"
+            for route in self._worst_routes(node, signal):
+                text += f", most of them on {route.name} ({percent(route.share)}, peers {percent(route.peers_share)})"
+        bad, total = float(self.by_service.bad[service, signal]), float(self.by_service.total[service, signal])
+        everyone, without = bad / total if total else math.nan, float(self.by_service.without[node, signal])
+        is_clear = everyone - without >= CLEAR_EFFECT and counts.counts_requests
+        effect = f"{percent(everyone)} of all requests, and {percent(without)} without it" if is_clear else ""
+        return NodeFigure(
+            name, own, peers, share=True, text=text, everyone=everyone, without=without, kpi=counts.kpi, effect=effect
+        )
 
     def _why_unknown(self, node: int) -> tuple[Unjudged, str]:
-        if note := self.balancer_note(node):
-            return Unjudged.LEAVING if self.signals.serving[node] else Unjudged.OUT, note.text
-        signals, evidence_s = self.signals, float(self.signals.evidence_s[node])
-        is_active = signals.admitted[node] and signals.serving[node] and not signals.held[node]
-        if is_active and (lacks := self.missing_data_of(self.topology.nodes[node])):
+        name, servers, counts = self.topology.nodes[node], self.fleet.servers, self.counts
+        if note := servers.notes.get(name):
+            return Unjudged.LEAVING if servers.serving[node] else Unjudged.OUT, note.text
+        is_active = servers.admitted[node] and servers.serving[node] and not servers.held[node]
+        if is_active and (lacks := self.missing_data_of(name)):
             return Unjudged.NO_ANSWERS if lacks.may_hang else Unjudged.NO_DATA, lacks.text
-        has_requests, is_starved, servers = _known_of(signals, self.topology)
-        is_young, is_alone = evidence_s < evidence.evidence_min_s(signals), servers[self.topology.service_of[node]] == 1
+        has_requests, is_starved, sizes = _coverage_of(self.fleet, self.topology)
+        evidence_s = float(counts.evidence_s[node])
+        is_young, is_alone = (
+            evidence_s < coverage.evidence_min_s(self.fleet),
+            sizes[self.topology.service_of[node]] == 1,
+        )
         reasons = (
-            (signals.held[node], Unjudged.OUT, "drained, not by IACE"),
-            (not signals.admitted[node], Unjudged.OUT, "drained"),
-            (not signals.serving[node], Unjudged.OUT, "down: its health check fails"),
+            (servers.held[node], Unjudged.OUT, "drained, not by IACE"),
+            (not servers.admitted[node], Unjudged.OUT, "drained"),
+            (not servers.serving[node], Unjudged.OUT, "down: its health check fails"),
             (math.isnan(evidence_s), Unjudged.NO_DATA, "its start time is unknown"),
             (is_young, Unjudged.STARTING, f"its measurements started {evidence_s:.0f} s ago"),
-            (signals.counts and not has_requests[:, node].any(), Unjudged.NO_REQUESTS, "no requests"),
+            (counts.requests and not has_requests[:, node].any(), Unjudged.NO_REQUESTS, "no requests"),
             (is_alone, Unjudged.ONLY_SERVER, "the only server of its service, so there is no other to compare it with"),
             (is_starved[node], Unjudged.FEW_REQUESTS, "too few requests, as it gets a part of them"),
         )
         for holds, code, reason in reasons:
             if holds:
                 return code, reason
-        has_data = [*has_requests[:, node], *(math.isfinite(gauge.value[node]) for gauge in signals.gauges)]
-        can_lack = {counts.name for counts in signals.counts if counts.above_ms is not None}
+        has_data = [*has_requests[:, node], *(math.isfinite(gauge.value[node]) for gauge in counts.gauges)]
+        can_lack = {signal.name for signal in counts.requests if not signal.counts_requests}
         missing = [name for name, has in zip(self.names, has_data, strict=True) if not has and name not in can_lack]
         if not missing and (warm_up := self._warm_up(node)):
             return Unjudged.STARTING, warm_up
@@ -146,24 +344,24 @@ class PeerReading(FieldReading):
 
     def _warm_up(self, node: int) -> str:
         """Explain that slowness after a start is no fault yet; "" if the node's warm-up is over."""
-        longest_s = max((counts.windows_s[-1] for counts in self.signals.counts if counts.warms_up), default=0.0)
+        longest_s = max((counts.windows_s[-1] for counts in self.counts.requests if counts.warms_up), default=0.0)
         up_s = self.up_s(node)
-        warm_up_s = float(np.broadcast_to(self.signals.warm_up_s, len(self.gravity))[node])
+        warm_up_s = float(np.broadcast_to(self.counts.warm_up_s, len(self.score))[node])
         if up_s >= warm_up_s + longest_s:
             return ""
         return f"started {up_s:.0f} s ago, and slowness does not count in the first {warm_up_s:.0f} s"
 
 
 @lru_cache(maxsize=1)
-def _known_of(signals: FleetSignals, topology: Topology) -> tuple[Bools, Bools, NDArray[np.int64]]:
+def _coverage_of(fleet: Fleet, topology: Topology) -> tuple[Bools, Bools, NDArray[np.int64]]:
     """`requested` and `starved`, and the number of servers of each service; the same for each node of a tick."""
-    return evidence.requested(signals), evidence.starved(signals), np.bincount(topology.service_of)
+    return coverage.requested(fleet), coverage.starved(fleet), np.bincount(topology.service_of)
 
 
-def _response_time(counts: RequestCounts, node: int, limit_ms: float, share: float, peers_share: float) -> str:
+def _response_time(times: ResponseTimes, worse_by: PerNode, node: int, share: float, peers_share: float) -> str:
     """A node's response time beside its peers'; how often it was slow if that is unknown, or usual at the moment."""
-    own_ms, peers_ms = (math.nan, math.nan) if counts.response_ms is None else counts.response_ms[:, node].tolist()
-    if own_ms >= 0.0 and peers_ms >= 0.0 and (own_ms > limit_ms or share <= np.max(counts.worse_by)):
+    limit_ms, own_ms, peers_ms = (float(values[node]) for values in times)
+    if own_ms >= 0.0 and peers_ms >= 0.0 and (own_ms > limit_ms or share <= np.max(worse_by)):
         return f"response time {own_ms:.0f} ms, peers {peers_ms:.0f} ms"
     # Beside slow peers, `peers_share` is about a higher limit.
     peers = f"take {peers_ms:.0f} ms" if peers_ms > limit_ms else percent(peers_share)
@@ -172,206 +370,3 @@ def _response_time(counts: RequestCounts, node: int, limit_ms: float, share: flo
 
 def _number(value: float) -> str:
     return f"{value:,.0f}" if abs(value) >= 1000.0 else f"{value:.3g}"  # noqa: PLR2004 - from there on no fractions
-
-
-# Finds groups that fail as a whole, which a comparison of their nodes with each other cannot show.
-#
-# A group fails if most of its nodes look bad compared with the best, if most fail their health checks, or if even its
-# better half serves clearly worse than the group usually does. Until its usual share of bad requests is known, the
-# limit is half of all requests, or fewer errors if another zone of the service has far fewer. The result is on the
-# scale of |g|: 1.5 is critical.
-#
-# The usual share follows changes within an hour. A failure becomes normal only after it has lasted that long.
-
-
-USUAL_S = 3600.0  # time constant of a group's usual share, and how long a failure lasts before it counts as usual
-KNOWN_AFTER_S = 600.0  # of evidence before its usual share counts
-UNUSUAL = 0.5  # share of bad requests that is critical before the usual share is known
-OTHER_ZONE_TIMES, OTHER_ZONE_MORE = 4.0, 0.1  # the same for errors: so many times those of the best zone, plus this
-EXCESS_MAX = 10.0
-_TINY = 1e-300  # prevents the logarithm of 0
-
-
-class GroupFigures(NamedTuple):
-    """The state of each group by one measure."""
-
-    excess: Floats  # float64[M], by how much it is worse than it should be; 1 is critical
-    text: Callable[[int], str]  # describes the group at an index
-
-
-class GroupFailures:
-    """Watches the groups of one fleet, tick after tick."""
-
-    def __init__(self) -> None:
-        self._groups: tuple[str, ...] = ()
-        # By signal, float64[3, M]: the usual share of bad requests of each group; for how long it was learned, s, which
-        # is negative before the first request; and for how long the group has been failing, s.
-        self._usual: dict[str, Floats] = {}
-        self._at_s: float | None = None
-
-    def update(self, signals: FleetSignals, topology: Topology, gravity: Floats, at_s: float) -> GroupFigures:
-        """Judge every group at plant time `at_s` by its worst measure; `gravity`, float64[N], compares its nodes."""
-        passed_s = 0.0 if self._at_s is None else max(0.0, at_s - self._at_s)
-        source, target = in_both(self._groups, topology.clusters)
-        self._at_s, self._groups, previous, self._usual = at_s, topology.clusters, self._usual, {}
-        measures = [_compare_nodes(gravity, topology), _check_health(signals, topology)]
-        for counts in signals.counts:
-            usual = np.repeat([[0.0], [-1.0], [0.0]], len(topology.clusters), axis=1)
-            if counts.name in previous:
-                usual[:, target] = previous[counts.name][:, source]
-            self._usual[counts.name] = usual
-        measures += [self._compare_with_past(counts, signals, topology, passed_s) for counts in signals.counts]
-        excess = np.array([measure.excess for measure in measures])
-        worst = excess.argmax(axis=0)
-        return GroupFigures(excess.max(axis=0), lambda group: measures[worst[group]].text(group))
-
-    def _compare_with_past(
-        self, counts: RequestCounts, signals: FleetSignals, topology: Topology, passed_s: float
-    ) -> GroupFigures:
-        """Compare the better half of each group with its usual share, so that a few bad nodes do not count.
-
-        The excess is limited by the evidence as for single nodes. A group that has just begun to fail teaches nothing.
-        """
-        bad, total = counts.bad[counts.middle], counts.of[counts.middle]
-        able = np.flatnonzero(signals.admitted & signals.serving & ~signals.held & evidence.has_requests(bad, total))
-        bad, total = np.minimum(np.fmax(bad[able], 0.0), total[able]), total[able]
-        groups, group = len(topology.clusters), topology.cluster_of[able].astype(np.intp)
-        order, rank, sizes = _ranked(bad / total, group, groups)
-        better = order[rank < (sizes[group[order]] + 1) // 2]
-        bad, total = (np.bincount(group[better], values[better], groups) for values in (bad, total))
-        total, has_data = np.maximum(total, _TINY), sizes > 0
-        share, good = bad / total, total - bad
-
-        usual_share, known_s, failing_s = self._usual[counts.name]
-        is_known = known_s >= KNOWN_AFTER_S
-        worse_by, bad_min = (_limits(limit, topology.cluster_of) for limit in (counts.worse_by, signals.bad_min))
-        unusual = np.full(groups, UNUSUAL)
-        if signals.wider is not None and not counts.warms_up:  # a distant zone may be slower by design
-            best = evidence.group_quantile(((bad + 1.0) / (total + 2.0))[group], signals.wider[able], 0.0)
-            unusual[group] = np.minimum(UNUSUAL, OTHER_ZONE_TIMES * best[signals.wider[able]] + OTHER_ZONE_MORE)
-        usual, tolerated = np.where(is_known, usual_share, 0.0), np.where(is_known, worse_by, unusual)
-        expected = np.maximum(usual, 1.0 / (total + 2.0))
-        nats = bad * np.log(share / expected + _TINY)
-        nats += good * np.log((1.0 - share) / np.maximum(1.0 - expected, _TINY) + _TINY) * (expected < 1.0)
-        known_count = sum(np.count_nonzero(own[1] >= 0.0) for own in self._usual.values())
-        chance = evidence.NATS_MIN + math.log(max(known_count, np.count_nonzero(has_data), 1))
-        limits = (share - usual) / tolerated, np.abs(nats) / chance, bad / bad_min
-        excess = np.clip(np.minimum.reduce(limits), 0.0, EXCESS_MAX)
-
-        failing_s = np.where(has_data, np.where(excess > 1.0, failing_s + passed_s, 0.0), failing_s)
-        learning = has_data & ~((excess > 1.0) & (failing_s < USUAL_S))
-        known_s = np.where(has_data, np.maximum(known_s, 0.0), known_s) + passed_s * learning
-        weight = np.minimum(1.0, passed_s / np.maximum(np.minimum(known_s, USUAL_S), max(passed_s, 1e-9)))
-        learned = usual_share + weight * learning * (share - usual_share)
-        self._usual[counts.name] = np.array([learned, known_s, failing_s])
-
-        def text(group: int) -> str:
-            service = topology.services[topology.service_of[np.argmax(topology.cluster_of == group)]]
-            share_text = f"{percent(share[group])} of requests {counts.meaning_in(service)}"
-            if counts.above_ms is not None:
-                share_text = f"responses are {counts.meaning} {percent(share[group])} of the time"
-            usually = f", usually {percent(usual_share[group])}" if is_known[group] else ""
-            where = " on more than half of its servers" if sizes[group] > 1 else ""
-            return f"{counts.name}: {share_text}{where}{usually}"
-
-        return GroupFigures(excess, text)
-
-
-def _compare_nodes(gravity: Floats, topology: Topology) -> GroupFigures:
-    """How bad the least bad node of the worse majority of each group is; a single node is no majority."""
-    judged_nodes = np.flatnonzero(np.isfinite(gravity))
-    groups, group, worst_first = (
-        len(topology.clusters),
-        topology.cluster_of[judged_nodes].astype(np.intp),
-        -gravity[judged_nodes],
-    )
-    order, rank, sizes = _ranked(worst_first, group, groups)
-    middle = order[(rank == sizes[group[order]] // 2) & (sizes[group[order]] > 1)]
-    excess = np.zeros(groups)
-    excess[group[middle]] = np.minimum(-worst_first[middle] / GRAVITY_CRITICAL, EXCESS_MAX)
-    bad = np.bincount(group[-worst_first > GRAVITY_CRITICAL], minlength=groups)
-    return GroupFigures(excess, lambda group: f"{bad[group]} of {sizes[group]} servers are clearly worse than the best")
-
-
-def _check_health(signals: FleetSignals, topology: Topology) -> GroupFigures:
-    """The share of admitted nodes that fail their health checks; half of them is critical."""
-    admitted = signals.admitted & ~signals.held
-    count, down = (
-        np.bincount(topology.cluster_of[nodes], minlength=len(topology.clusters))
-        for nodes in (admitted, admitted & ~signals.serving)
-    )
-    excess = 2.0 * down / np.maximum(count, 1)
-    return GroupFigures(excess, lambda group: f"{down[group]} of {count[group]} servers fail their health checks")
-
-
-def _ranked(values: Floats, group: Indices, groups: int) -> tuple[Indices, Indices, Indices]:
-    """The nodes ordered by group and value, the rank of each of these within its group, and the groups' sizes."""
-    order, sizes = np.lexsort((values, group)), np.bincount(group, minlength=groups)
-    return order, np.arange(len(order)) - (np.cumsum(sizes) - sizes)[group[order]], sizes
-
-
-# Finds faults of several servers that draining single ones cannot solve: an outage, or a bad release.
-#
-# Both are judged by the errors of the middle window, for each service. In an outage, most servers fail. In a bad
-# release, most of the servers that were started last fail, clearly more often than the older ones. A single failing
-# server is neither, unless its service has no other.
-
-
-NEW_S = 3600.0  # a server that was started more recently belongs to the latest release
-SERVERS_MIN = 2
-MOST = 0.75  # share of the servers that must fail
-
-
-def failing_releases(signals: FleetSignals, topology: Topology) -> list[SharedFault]:
-    """The latest release of each service whose servers fail; a service without older servers has none."""
-    if signals.up_s is None:
-        return []
-    faults: dict[int, SharedFault] = {}
-    by_service = partial(np.bincount, topology.service_of, minlength=len(topology.services))
-    for counts in signals.counts:
-        if counts.warms_up:
-            continue  # new servers are slow for a while
-        bad, total = evidence.served(signals, counts)
-        new, older = (total > 0.0) & (signals.up_s < NEW_S), (total > 0.0) & (signals.up_s >= NEW_S)
-        with np.errstate(invalid="ignore", divide="ignore"):
-            share, usual = (by_service(bad * nodes) / by_service(total * nodes) for nodes in (new, older))
-            worse = new & (bad / total - usual[topology.service_of] > counts.worse_by)
-        count = by_service(new)
-        failing = (
-            (count >= SERVERS_MIN)
-            & (by_service(older) > 0)
-            & (by_service(bad * new) >= _limits(signals.bad_min, topology.service_of))
-            & (by_service(worse) >= MOST * count)
-        )
-        for service in np.flatnonzero(failing).tolist():
-            age_s = float(signals.up_s[new & (topology.service_of == service)].max())
-            figures = int(count[service]), float(share[service]), counts.meaning, age_s, float(usual[service])
-            faults.setdefault(service, SharedFault(*figures, service=topology.services[service]))
-    return [faults[service] for service in sorted(faults)]
-
-
-def outages(signals: FleetSignals, topology: Topology, share_max: float) -> list[SharedFault]:
-    """The servers of each service in which most servers fail more than this share of their requests."""
-    faults: dict[int, SharedFault] = {}
-    by_service = partial(np.bincount, topology.service_of, minlength=len(topology.services))
-    servers = np.bincount(topology.service_of, minlength=len(topology.services))
-    servers_min = np.clip(servers, 1, SERVERS_MIN)  # the only one may fail as well
-    for counts in signals.counts:
-        if counts.warms_up:
-            continue
-        bad, total = evidence.served(signals, counts)
-        count, failing, failed = (by_service(values) for values in (total > 0.0, bad > share_max * total, bad))
-        is_outage = (count >= servers_min) & (failed >= _limits(signals.bad_min, topology.service_of))
-        for service in np.flatnonzero(is_outage & (failing >= MOST * count)).tolist():
-            share = float(failed[service] / by_service(total)[service])
-            figures = int(failing[service]), share, counts.meaning
-            fault = SharedFault(*figures, service=topology.services[service], busy=int(count[service]))
-            faults.setdefault(service, fault)
-    return [faults[service] for service in sorted(faults)]
-
-
-def _limits(limit: PerNode, group_of: NDArray[np.int32]) -> Floats:
-    """float64[groups], a limit that is equal for all nodes of a group."""
-    limits = np.ones(int(group_of.max(initial=0)) + 1)
-    limits[group_of] = limit
-    return limits

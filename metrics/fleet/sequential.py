@@ -11,14 +11,16 @@ minutes". A bad request raises the score and a good one lowers it; at 0 the test
 The error rate assumes that readings are independent. Real ones are not, which is what the last condition is for.
 """
 
+from __future__ import annotations
+
 import math
 from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.fleet.evidence import nats_between, sum_of_others
-from metrics.observation import Floats, ProvenFaults
+from metrics.fleet.statistics import nats_between, sum_of_others
+from metrics.observation import Bools, ComparedCounts, Counted, Floats, Indices, ProvenFaults
 
 CHANCE_EVERY_S = 1000 * 3600.0
 MEMORY_S = 600.0  # time constant of the usual share of bad requests
@@ -44,27 +46,6 @@ class Hypothesis(NamedTuple):
     by_seconds: bool = False  # whether whole readings are counted instead of requests
 
 
-class _State(NamedTuple):
-    """What a test knows of each server, float64[N] each; the fields before `began_s` are reset when a test begins."""
-
-    score: Floats
-    bad: Floats
-    total: Floats
-    peers_bad: Floats
-    peers_total: Floats
-    requests: Floats  # bad ones, also where `bad` counts seconds
-    readings: Floats  # with a bad request
-    lasted_s: Floats
-    began_s: Floats
-    last_bad_s: Floats
-    last_request_s: Floats
-    usual_bad: Floats  # fading sums of the last ten minutes
-    usual_total: Floats
-
-
-_SINCE_BEGIN = slice(_State._fields.index("began_s"))
-
-
 class SequentialTest:
     """Tests all servers for one kind of fault.
 
@@ -75,97 +56,203 @@ class SequentialTest:
 
     def __init__(self, hypothesis: Hypothesis) -> None:
         self._hypothesis = hypothesis
-        self._values = np.zeros((len(_State._fields), 0))
+        self._attempt = _Attempt()
+        self._usual = _UsualShare()
+        self._last_bad_s = np.zeros(0)  # the end of each server's latest reading with a bad request
+        self._last_request_s = np.zeros(0)  # and with any request
         self.faults: ProvenFaults | None = None
         self.may_be_proven_soon = np.zeros(0, np.bool_)
 
-    def rearrange(self, positions: NDArray[np.intp]) -> None:
+    def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
-        self._values = np.pad(self._values, ((0, 0), (0, 1)))[:, positions]
+        self._attempt.rearrange(positions)
+        self._usual.rearrange(positions)
+        self._last_bad_s = _rearranged(self._last_bad_s, positions)
+        self._last_request_s = _rearranged(self._last_request_s, positions)
 
-    def forget(self, servers: NDArray[np.bool_]) -> None:
+    def forget(self, servers: Bools) -> None:
         """Leave the past of these servers out of the usual share, since they were found to be bad; bool[N]."""
-        state = _State(*self._values)
-        state.usual_bad[servers] = state.usual_total[servers] = 0.0
+        self._usual.forget(servers)
 
-    def begin_again(self, servers: NDArray[np.bool_]) -> None:
+    def begin_again(self, servers: Bools) -> None:
         """Drop the evidence against these servers, since it has another explanation; bool[N]."""
-        _State(*self._values).score[servers] = 0.0
+        self._attempt.score[servers] = 0.0
 
     def add(self, at_s: float, length_s: float, bad: Floats, total: Floats, group: NDArray[np.int32]) -> None:
         """Take in a reading that ends at `at_s`: bad and all requests, float64[N] each. Equal groups are peers."""
-        hypothesis, state = self._hypothesis, _State(*self._values)
-        self._values[_SINCE_BEGIN, (state.score <= 0.0) | (at_s - state.last_bad_s > STALE_S)] = 0.0
-        is_bad, is_first = bad > 0.0, state.readings == 0.0
-        state.requests[:] += bad
+        hypothesis, attempt = self._hypothesis, self._attempt
+        attempt.reset((attempt.score <= 0.0) | (at_s - self._last_bad_s > STALE_S))
+        is_bad, is_first = bad > 0.0, attempt.readings == 0.0
+        attempt.bad_requests += bad
         if hypothesis.by_seconds:
             bad, total = is_bad.astype(np.float64), (total > 0.0).astype(np.float64)
-        bad_count = np.where(bad > PAIR, 1.0, np.minimum(bad, PAIR_COUNTS)) if hypothesis.once_a_reading else bad
-        usual = self._usual_share(state, group)
+        reading = _Reading(at_s, length_s, bad, total, group, is_first)
+
+        usual = self._usual.share(attempt.counts, group)
         nats_of_bad = np.log1p(hypothesis.added_share * (1.0 - usual) / usual)
-        gain = bad_count * nats_of_bad + (total - bad) * math.log1p(-hypothesis.added_share)
-        if hypothesis.once_a_reading:  # the fault begins with its first bad request
-            gain = np.where(is_first, bad_count * nats_of_bad, gain)
-        state.score[:] = np.minimum(state.score + gain, SCORE_MAX)
-        state.began_s[is_first] = at_s - length_s
+        attempt.score = np.minimum(attempt.score + self._gain(reading, nats_of_bad), SCORE_MAX)
+        attempt.began_s[is_first] = at_s - length_s
+        attempt.lasted_s += self._bad_time_s(reading)
+        attempt.readings += is_bad
+        attempt.count(reading)
+        self._usual.add(reading)
+        self._last_bad_s[is_bad], self._last_request_s[total > 0.0] = at_s, at_s
+
+        required = self._required_score(at_s, usual, nats_of_bad)
+        self.faults = self._proven(reading, is_bad & (usual < USUAL_MAX), required)
+        goes_on = (at_s - self._last_bad_s < GAP_MAX_S) & ((bad == total) | is_first)
+        self.may_be_proven_soon = goes_on & (2.0 * attempt.score > required) & (attempt.lasted_s < hypothesis.lasts_s)
+
+    def _gain(self, reading: _Reading, nats_of_bad: Floats) -> Floats:
+        """float64[N], by how much a reading raises each score, if a bad request is worth `nats_of_bad`."""
+        of_good = (reading.total - reading.bad) * math.log1p(-self._hypothesis.added_share)
+        if not self._hypothesis.once_a_reading:
+            return reading.bad * nats_of_bad + of_good
+        of_bad = np.where(reading.bad > PAIR, 1.0, np.minimum(reading.bad, PAIR_COUNTS)) * nats_of_bad
+        return np.where(reading.is_first, of_bad, of_bad + of_good)  # the fault begins with its first bad request
+
+    def _bad_time_s(self, reading: _Reading) -> Floats:
+        """float64[N], for how long all requests of each server were bad in a reading."""
+        bad, total, group = reading.bad, reading.total, reading.group
         # A fault begins somewhere within its first reading, which few requests show only roughly.
         mean_total = np.bincount(group, total)[group] / np.bincount(group)[group]
-        first_s = length_s * bad / (np.maximum(total, mean_total) + 1.0)
-        further_s = np.minimum(at_s - state.last_request_s, GAP_MAX_S) * bad / np.maximum(total, 1.0)
-        state.lasted_s[:] += np.where(is_first, first_s, further_s)
-        state.last_bad_s[is_bad], state.last_request_s[total > 0.0] = at_s, at_s
-        state.readings[:] += is_bad
-        for own, peers, usual_sum, values in (
-            (state.bad, state.peers_bad, state.usual_bad, bad),
-            (state.total, state.peers_total, state.usual_total, total),
-        ):
-            own[:] += values
-            peers[:] += sum_of_others(values, group)
-            usual_sum[:] = usual_sum * math.exp(-length_s / MEMORY_S) + values
+        first_s = reading.length_s * bad / (np.maximum(total, mean_total) + 1.0)
+        further_s = np.minimum(reading.at_s - self._last_request_s, GAP_MAX_S) * bad / np.maximum(total, 1.0)
+        return np.where(reading.is_first, first_s, further_s)
 
+    def _required_score(self, at_s: float, usual: Floats, nats_of_bad: Floats) -> Floats:
+        """float64[N], the score that a healthy server reaches once in `CHANCE_EVERY_S`."""
         # The first bad request only starts a test. That happens `usual` times as often as a request comes.
-        rate = state.total / np.maximum(at_s - state.began_s, GAP_MAX_S)
-        required = np.log1p(CHANCE_EVERY_S * usual * rate) + nats_of_bad
-        if hypothesis.once_a_reading:  # rare, large steps of the score overshoot the limit, which Wald's bound ignores
+        rate = self._attempt.counts.total / np.maximum(at_s - self._attempt.began_s, GAP_MAX_S)
+        required: Floats = np.log1p(CHANCE_EVERY_S * usual * rate) + nats_of_bad
+        if self._hypothesis.once_a_reading:  # rare, large steps overshoot the limit, which Wald's bound ignores
             required -= np.log1p(nats_of_bad)
-        self._conclude(state, at_s, np.flatnonzero(is_bad & (usual < USUAL_MAX)), required, group)
-        goes_on = (at_s - state.last_bad_s < GAP_MAX_S) & ((bad == total) | is_first)
-        self.may_be_proven_soon = goes_on & (2.0 * state.score > required) & (state.lasted_s < hypothesis.lasts_s)
+        return required
 
-    @staticmethod
-    def _usual_share(state: _State, group: NDArray[np.int32]) -> Floats:
-        """float64[N], the peers' usual share of bad requests, or the server's own before this test if that is more."""
-        of_peers = (sum_of_others(state.usual_bad, group) + 1.0) / (sum_of_others(state.usual_total, group) + 2.0)
-        own = (state.usual_bad - state.bad - OWN_BY_CHANCE) / np.maximum(state.usual_total - state.total, 1.0)
-        return np.asarray(np.clip(own, of_peers, None).clip(max=USUAL_MAX))
-
-    def _conclude(
-        self, state: _State, at_s: float, bad_now: NDArray[np.intp], required: Floats, group: NDArray[np.int32]
-    ) -> None:
-        """Find out which of the servers `bad_now` have a proven fault; `required` is the score that each needs."""
-        hypothesis, self.faults = self._hypothesis, None
-        has_lasted = (state.lasted_s >= hypothesis.lasts_s) & (state.readings >= hypothesis.readings_min)
-        at = bad_now[(has_lasted & (state.score > required) & (state.peers_total > 0.0))[bad_now]]
-        if not at.size:
-            return
-        own = _State(*self._values[:, at])
-        share, peers_share = own.bad / own.total, own.peers_bad / own.peers_total
-        nats = nats_between(own.bad, own.total, own.peers_bad, own.peers_total)
-        peers_fail = own.peers_bad > PEERS_FAIL_SHARE * own.peers_total + PEERS_BY_CHANCE
+    def _proven(self, reading: _Reading, bad_now: Bools, required: Floats) -> ProvenFaults | None:
+        """The faults of the servers `bad_now` that have lasted, and have the `required` score; None without any."""
+        hypothesis, attempt, group = self._hypothesis, self._attempt, reading.group
+        has_lasted = (attempt.lasted_s >= hypothesis.lasts_s) & (attempt.readings >= hypothesis.readings_min)
+        accused = bad_now & has_lasted & (attempt.score > required) & (attempt.counts.peers_total > 0.0)
+        if not accused.any():
+            return None
+        counts = ComparedCounts(*(values[accused] for values in attempt.counts))
+        share, peers_share = counts.bad / counts.total, counts.peers_bad / counts.peers_total
+        peers_fail = counts.peers_bad > PEERS_FAIL_SHARE * counts.peers_total + PEERS_BY_CHANCE
         nats_min = SAME_TIME_NATS + PEERS_FAIL_NATS * (peers_fail & (not hypothesis.by_seconds))
         limits = (
-            own.score / required[at],
-            nats / (nats_min + np.log(np.bincount(group)[group[at]])),
+            attempt.score[accused] / required[accused],
+            nats_between(*counts) / (nats_min + np.log(np.bincount(group)[group[accused]])),
             (share - peers_share) / hypothesis.worse_by,
         )
-        rows = np.zeros((len(ProvenFaults._fields), len(group)))
-        rows[:, at] = np.minimum.reduce(limits), own.requests, share, peers_share, at_s - own.began_s
-        self.faults = ProvenFaults(*rows)
+
+        def of_all_servers(of_accused: Floats) -> Floats:
+            values = np.zeros(len(group))
+            values[accused] = of_accused
+            return values
+
+        return ProvenFaults(
+            excess=of_all_servers(np.minimum.reduce(limits)),
+            bad=attempt.bad_requests * accused,
+            share=of_all_servers(share),
+            peers_share=of_all_servers(peers_share),
+            age_s=(reading.at_s - attempt.began_s) * accused,
+            counts=ComparedCounts(*map(of_all_servers, counts)),
+            counted=Counted.TIME if hypothesis.by_seconds else Counted.REQUESTS,
+        )
 
 
-def clearest(*results: ProvenFaults | None) -> ProvenFaults | None:
-    """For each server, the result with the largest excess; None if no test has one."""
-    rows = np.array([faults for faults in results if faults is not None])
-    if not rows.size:
-        return None
-    return ProvenFaults(*np.take_along_axis(rows, rows[:, :1].argmax(axis=0)[None], axis=0)[0])
+def clearest(first: ProvenFaults | None, second: ProvenFaults | None) -> ProvenFaults | None:
+    """For each server, the result with the larger excess, of two tests that count alike; None if neither has one."""
+    if first is None or second is None:
+        return first or second
+    is_first = first.excess >= second.excess
+
+    def chosen(of_first: Floats, of_second: Floats) -> Floats:
+        return np.where(is_first, of_first, of_second)
+
+    return ProvenFaults(
+        excess=chosen(first.excess, second.excess),
+        bad=chosen(first.bad, second.bad),
+        share=chosen(first.share, second.share),
+        peers_share=chosen(first.peers_share, second.peers_share),
+        age_s=chosen(first.age_s, second.age_s),
+        counts=first.counts and second.counts and ComparedCounts(*map(chosen, first.counts, second.counts)),
+        counted=first.counted,
+    )
+
+
+class _Reading(NamedTuple):
+    """One reading as a test counts it, in requests or in seconds."""
+
+    at_s: float  # its end
+    length_s: float
+    bad: Floats
+    total: Floats
+    group: NDArray[np.int32]
+    is_first: Bools  # the servers that have had no bad reading in their current attempt
+
+
+class _Attempt:
+    """The current attempt to prove a fault of each server, which ends when its score falls to 0; float64[N] each."""
+
+    def __init__(self) -> None:
+        self.score: Floats = np.zeros(0)
+        self.counts = ComparedCounts(*np.zeros((len(ComparedCounts._fields), 0)))
+        self.bad_requests: Floats = np.zeros(0)  # also where `counts` are of seconds
+        self.readings: Floats = np.zeros(0)  # with a bad request
+        self.lasted_s: Floats = np.zeros(0)  # for how long all requests were bad, in sum
+        self.began_s: Floats = np.zeros(0)
+
+    def reset(self, servers: Bools) -> None:
+        """Begin a new attempt for these servers; its first reading sets `began_s`."""
+        for values in (self.score, *self.counts, self.bad_requests, self.readings, self.lasted_s):
+            values[servers] = 0.0
+
+    def count(self, reading: _Reading) -> None:
+        """Add the counts of a reading, of each server and of its peers."""
+        bad, total, peers_bad, peers_total = self.counts
+        bad += reading.bad
+        total += reading.total
+        peers_bad += sum_of_others(reading.bad, reading.group)
+        peers_total += sum_of_others(reading.total, reading.group)
+
+    def rearrange(self, positions: Indices) -> None:
+        """Reorder the servers by their previous positions; -1 is a new server."""
+        self.counts = ComparedCounts(*(_rearranged(values, positions) for values in self.counts))
+        self.score, self.bad_requests, self.readings, self.lasted_s, self.began_s = (
+            _rearranged(values, positions)
+            for values in (self.score, self.bad_requests, self.readings, self.lasted_s, self.began_s)
+        )
+
+
+class _UsualShare:
+    """Fading sums of each server's bad and total counts, over the last `MEMORY_S`."""
+
+    def __init__(self) -> None:
+        self._bad: Floats = np.zeros(0)
+        self._total: Floats = np.zeros(0)
+
+    def add(self, reading: _Reading) -> None:
+        """Take in a reading."""
+        fading = math.exp(-reading.length_s / MEMORY_S)
+        self._bad, self._total = self._bad * fading + reading.bad, self._total * fading + reading.total
+
+    def share(self, attempt: ComparedCounts, group: NDArray[np.int32]) -> Floats:
+        """float64[N], the peers' usual share of bad requests, or the server's own before the attempt if higher."""
+        of_peers = (sum_of_others(self._bad, group) + 1.0) / (sum_of_others(self._total, group) + 2.0)
+        own = (self._bad - attempt.bad - OWN_BY_CHANCE) / np.maximum(self._total - attempt.total, 1.0)
+        return np.minimum(np.maximum(own, of_peers), USUAL_MAX)
+
+    def forget(self, servers: Bools) -> None:
+        """Drop the past of these servers."""
+        self._bad[servers] = self._total[servers] = 0.0
+
+    def rearrange(self, positions: Indices) -> None:
+        """Reorder the servers by their previous positions; -1 is a new server."""
+        self._bad, self._total = _rearranged(self._bad, positions), _rearranged(self._total, positions)
+
+
+def _rearranged(values: Floats, positions: Indices) -> Floats:
+    """The values of the servers that had these positions; 0 for the position -1."""
+    return np.append(values, 0.0)[positions]

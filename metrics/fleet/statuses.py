@@ -14,8 +14,8 @@ from collections.abc import Sequence
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.fleet.evidence import Bools, group_quantile, sum_of_others
-from metrics.observation import Count, Floats
+from metrics.fleet.statistics import group_quantile, sum_of_others
+from metrics.observation import Bools, Count, Floats
 
 MEMORY_S = 600.0  # time constant of a server's past
 PAST_MIN = 20.0  # answers, from which on its past is known

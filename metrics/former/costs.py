@@ -14,10 +14,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.averages import Ewma, gap_weight
-from metrics.gravity.node_comparison import in_both
 from metrics.haru.environment import COUNT_MAX, DEMAND_TICKS, SETTLED_TICKS, CostShares
 from metrics.haru.plant_model import EFFORT_LAMBDA1, EFFORT_LAMBDA2, GENESIS_BALANCE, RETRY_COST
-from metrics.observation import Observation, Topology
+from metrics.observation import Observation, Topology, in_both
 
 SMOOTHING_TICKS = 15.0
 COUNTED = ("arrivals", "commits", "retries", "shed", "invalid")

@@ -6,18 +6,19 @@ The figures come from `metrics.fleet`.
 import math
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, replace
 from itertools import takewhile
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import numpy as np
 
 from metrics.anomaly.detector import Bools, Floats, Indices
-from metrics.fleet import evidence, peers, reading
-from metrics.fleet.evidence import evidence_min_s, requested, served, starved
-from metrics.gravity.node_comparison import FieldReading, FleetFigure, NodeFigure
+from metrics.figures import FleetFigure, NodeFigure
+from metrics.fleet import coverage, evidence, gauges, group_failures, peers, service_totals, statistics
+from metrics.former.fleet_signals import FleetSignals
+from metrics.gravity.node_comparison import GRAVITY_CRITICAL, FieldReading
 from metrics.number_text import percent
-from metrics.observation import FleetSignals, GaugeValues, Observation, RequestCounts, Topology
+from metrics.observation import GaugeValues, Observation, RequestCounts, Topology
 
 CLEAR_EFFECT = 0.001  # difference that a node makes to the share of all requests, from which on it is worth a word
 
@@ -39,7 +40,27 @@ class Comparison:
 
 def has_requests(bad: Floats, of: Floats) -> Bools:
     """Where there were requests and both counts are valid. A missing count of bad requests (NaN) means none."""
-    return evidence.has_requests(bad, of)
+    return statistics.has_requests(bad, of)
+
+
+def served(signals: FleetSignals, counts: RequestCounts) -> tuple[Floats, Floats]:
+    """float64[N] each: bad and all requests of the nodes that serve, in the middle window."""
+    return coverage.served(signals.split(), counts)
+
+
+def requested(signals: FleetSignals) -> Bools:
+    """bool[K, N], which nodes had requests in the shortest window, for each signal that counts them."""
+    return coverage.requested(signals.split())
+
+
+def starved(signals: FleetSignals) -> Bools:
+    """bool[N], nodes with a part of their requests only, and so few that they could not look bad if all were."""
+    return coverage.starved(signals.split())
+
+
+def evidence_min_s(signals: FleetSignals) -> float:
+    """Seconds that a node must have run to be judged."""
+    return coverage.evidence_min_s(signals.split())
 
 
 def compare_counts(
@@ -50,8 +71,14 @@ def compare_counts(
 
 
 def compare_gauge(gauge: GaugeValues, group: Indices, able: Bools, busy: Bools) -> Comparison:
-    """Compare each node's value with the median of the others; see `metrics.fleet.evidence.compare_gauge`."""
-    return Comparison(*evidence.compare_gauge(gauge, group, able, busy)[:3])
+    """Compare each node's value with the median of the others; see `metrics.fleet.gauges.compare_gauge`."""
+    return Comparison(*gauges.compare_gauge(gauge, group, able, busy)[:3])
+
+
+def fleet_shares(signals: FleetSignals, topology: Topology) -> dict[str, float]:
+    """Share of bad requests for each KPI; see `metrics.fleet.service_totals.fleet_shares`."""
+    fleet = signals.split()
+    return service_totals.fleet_shares(fleet, topology)
 
 
 def shares_without(signals: FleetSignals) -> tuple[Floats, Floats]:
@@ -83,13 +110,13 @@ class GroupFailures:
     """Watches the groups of one fleet, tick after tick."""
 
     def __init__(self) -> None:
-        self._groups = reading.GroupFailures()
+        self._groups = group_failures.GroupFailures()
 
     def update(
         self, signals: FleetSignals, topology: Topology, gravity: Floats, at_s: float
     ) -> tuple[GroupFigure, ...]:
         """Judge every group at plant time `at_s`; `gravity`, float64[N], says how its nodes compare with each other."""
-        return _each_group(self._groups.update(signals, topology, gravity, at_s))
+        return _each_group(self._groups.update(signals.split(), topology, gravity / GRAVITY_CRITICAL, at_s))
 
 
 def judged(signals: FleetSignals, topology: Topology) -> Bools:
@@ -116,12 +143,19 @@ class PeerReading(FieldReading):
         without: float64[N, C], the same without the node.
     """
 
+    clusters_judged: Bools | None = field(default=None, kw_only=False)
     own: Floats
     peers: Floats
     widely: Bools
+    topology: Topology
+    signals: FleetSignals  # type: ignore[assignment]  # TRANSITION
     groups: tuple[GroupFigure, ...] = ()
     everyone: Floats | None = None
     without: Floats | None = None
+
+    def known_gravity(self) -> Floats:
+        """float64[N], the scores for display: NaN where a node is unseen."""
+        return self.shown_scores()
 
     def cluster_reason(self, cluster: int) -> str | None:
         """Describe what is wrong with the group at this index."""
@@ -213,20 +247,35 @@ class PeerField:
 
     def update(self, observation: Observation) -> PeerReading:
         """Compare the nodes of one observation; see `metrics.fleet.peers.PeerField.update`."""
-        result = self._field.update(observation)
-        everyone, without = shares_without(result.signals)
+        signals = cast("FleetSignals | None", observation.fleet)
+        result = self._field.update(replace(observation, fleet=None if signals is None else signals.split()))
+        assert signals is not None  # noqa: S101 - the comparison has refused any other observation
+        everyone, without = shares_without(signals)
+        scale, comparisons = result.shown(1.0), result.nodes.comparisons
+        has_evidence = ~np.isnan(result.score)[:, None]
+        shape = len(comparisons), len(result.score)
         return PeerReading(
-            **{field.name: getattr(result, field.name) for field in fields(FieldReading) if field.init},
-            own=result.own,
-            peers=result.peers,
-            widely=result.widely,
+            tick=result.tick,
+            gravity=result.score * scale,
+            components=result.signal_scores * scale,
+            samples=result.samples,
+            trusted=result.trusted,
+            cluster_gravity=result.cluster_score * scale,
+            cluster_order=np.full(len(result.cluster_score), np.nan),
+            names=result.names,
+            clusters_judged=result.groups_judged,
+            own=np.where(has_evidence, np.reshape([one.own for one in comparisons], shape).T, np.nan),
+            peers=np.where(has_evidence, np.reshape([one.peers for one in comparisons], shape).T, np.nan),
+            widely=result.nodes.widely,
+            topology=result.topology,
+            signals=signals,
             groups=_each_group(result.groups),
             everyone=everyone,
             without=without,
         )
 
 
-def _each_group(groups: reading.GroupFigures) -> tuple[GroupFigure, ...]:
+def _each_group(groups: group_failures.GroupFigures) -> tuple[GroupFigure, ...]:
     return tuple(GroupFigure(excess, groups.text(group)) for group, excess in enumerate(groups.excess.tolist()))
 
 

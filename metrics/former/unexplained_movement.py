@@ -20,9 +20,8 @@ from numpy.typing import NDArray
 from metrics.averages import median
 from metrics.former.noise_split import NoiseSplit
 from metrics.former_names import former_arguments, former_fields
-from metrics.gravity.node_comparison import in_both
 from metrics.haru.plant_model import REPORT_NOISE, Gains
-from metrics.observation import Floats, NodeSignals, Topology
+from metrics.observation import Floats, NodeSignals, Topology, in_both
 
 TAU_MIN_TICKS, TAU_MAX_TICKS = 8.0, 30.0
 NOISE_TICKS = 20.0  # smoothing of the noise of clusters and system

@@ -13,8 +13,8 @@ import math
 
 import numpy as np
 
-from metrics.gravity.node_comparison import Bools, FieldReading
-from metrics.observation import Floats, NodeSignals, Observation, Topology
+from metrics.gravity.node_comparison import FieldReading
+from metrics.observation import Bools, Floats, NodeSignals, Observation, Topology
 
 TAU_TICKS = np.array([5.0, 20.0, 300.0])  # of the present, the recent and the usual dispersion
 DISTANCE_MAX = 0.6  # of one node in the mean, so that a few bad nodes do not look like a drift

@@ -21,39 +21,29 @@ Source: docs/model.md section 3.
 """
 
 import math
-from collections.abc import Hashable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass
+from typing import ClassVar
 
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.averages import gap_weight, median
-from metrics.findings import Check, Finding, Findings, Unjudged, Verdict
-from metrics.kpi import ERROR_RATIO
-from metrics.observation import (
-    BalancerNote,
-    FleetSignals,
-    Floats,
-    MissingData,
-    NodeId,
-    NodeSignals,
-    Observation,
-    ServiceRequests,
-    Topology,
+from metrics.averages import NORMAL_MAD, gap_weight, median
+from metrics.figures import (
+    FleetFigure as FleetFigure,  # noqa: PLC0414 - TRANSITION
+    NodeFigure as NodeFigure,  # noqa: PLC0414 - TRANSITION
+    SharedFault as SharedFault,  # noqa: PLC0414 - TRANSITION
 )
+from metrics.findings import SILENT_TICKS, Check, Finding, Findings, Verdict
+from metrics.observation import Bools, Floats, Indices, NodeSignals, Observation, Topology, in_both
 
-Bools = NDArray[np.bool_]
-Indices = NDArray[np.intp]
 Vectors = NDArray[np.complex128]
 
 GRAVITY_CRITICAL = 1.5  # G_CRIT: no healthy node-tick of 7 million exceeded 1.35
 GRAVITY_UNIT = 0.40  # g0 in a healthy environment
-SILENT_TICKS = 10  # without evidence before a node counts as silent: the last value stays valid over a few missed ticks
 EVIDENCE_TICKS = 20  # the time constant of the averages, which start at 0 and are too low before
 PRIOR_SPREAD = 0.12  # spread of q in a healthy system, towards which a small sample is shrunk
 PRIOR_NODES = 20.0  # weight of that prior in nodes: the raw MAD of 5 nodes is useless
 REFERENCE_SPREAD = 0.18  # spread of q up to which the unit g0 stays at its base
-NORMAL_MAD = 1.4826  # from median absolute deviation to standard deviation, for a normal distribution
 SHORTFALL_SHARE = 2.0 / 3.0  # of S, counted as k: keeps healthy nodes as far below the critical |g| as without S
 FAILING_MIN = 0.3  # S or k from which a node is left out of the common spread
 SETTLED_SPREAD_MAX = 0.16  # spread of q above which the environment may be drifting: healthy in 99 ticks of 100
@@ -66,82 +56,6 @@ SHORTFALL_MAX = 3.0  # cap of the CUSUM, so that it falls soon after a node has 
 _TINY = float(np.finfo(np.float64).tiny)  # keeps 0/0 at 0 where a node has no peers
 
 COMPONENTS = ("h", "q", "k")
-
-
-@dataclass(frozen=True, slots=True)
-class NodeFigure:
-    """One signal of a node, compared with its peers.
-
-    Attributes:
-        signal: its name.
-        own, peers: the node's value and that of its peers.
-        share: whether these are shares of bad requests, 0 to 1; otherwise they are in the gauge's unit.
-        text: both values in words.
-        everyone: share of bad requests of all serving nodes of the service; NaN for a gauge.
-        without: the same without this node: what clients would meet if it were out.
-        kpi: the KPI that this share belongs to; "" for a gauge.
-        effect: both in words, where the node makes a difference; else "".
-    """
-
-    signal: str
-    own: float
-    peers: float
-    share: bool
-    text: str
-    everyone: float = math.nan
-    without: float = math.nan
-    kpi: str = ""
-    effect: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class SharedFault:
-    """Servers of a fleet that fail together.
-
-    Attributes:
-        servers: how many.
-        share: the share of their requests that are bad.
-        meaning: what makes a request bad, worded to follow a share.
-        age_s: time since the first of them was started, s; infinite where it is no release.
-        older_share: the share of the older servers; NaN where it is no release.
-        service: the service that they belong to; "" where there is a single one.
-        busy: how many servers of the service get requests; 0 where it is a release.
-    """
-
-    servers: int
-    share: float
-    meaning: str
-    age_s: float = math.inf
-    older_share: float = math.nan
-    service: str = ""
-    busy: int = 0
-
-    @property
-    def extent(self) -> str:
-        """The failing servers of an outage: "all 8 servers", "7 of 8 servers" or "the only server"."""
-        if self.busy == 1:
-            return "the only server"
-        return f"{f'all {self.busy}' if self.servers == self.busy else f'{self.servers} of {self.busy}'} servers"
-
-
-@dataclass(frozen=True, slots=True)
-class FleetFigure:
-    """What the clients of a service met by one signal.
-
-    Attributes:
-        share: the share of bad requests of all serving nodes together.
-        requests: how many there were.
-        window_s: the time in which they were counted, s.
-    """
-
-    share: float
-    requests: float
-    window_s: float
-
-
-_NONE = np.zeros(0, np.bool_)
-NO_FLEET = FleetSignals((), (), _NONE, _NONE, _NONE, np.zeros(0))
-NO_NODES = Topology((), (), np.zeros(0, np.int32))
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -164,13 +78,11 @@ class FieldReading(Findings):
         names: names of the columns of `components`.
         silent: bool[N], no evidence for more than `SILENT_TICKS`, or too little in total; None if that is not
             tracked, and then nodes without any evidence count as silent.
-        clusters_judged: bool[M], clusters about which this tick has evidence; None if that follows from their nodes.
-        proven: bool[N], nodes whose fault is known to last, so that no further tick must confirm it; None for no node.
-        signals: the signals of a fleet that were compared.
-        topology: the fleet's nodes and their groups.
-        requests_of: float64[2, S, C], bad and all requests of the serving nodes of each service, for each signal of a
-            fleet that counts requests, in the middle window.
     """
+
+    critical: ClassVar[float] = GRAVITY_CRITICAL
+    sees_isolated: ClassVar[bool] = True
+    separates_clusters: ClassVar[bool] = False
 
     tick: int
     gravity: Floats
@@ -184,186 +96,38 @@ class FieldReading(Findings):
     spread: float = 1.0
     names: tuple[str, ...] = COMPONENTS
     silent: Bools | None = None
-    clusters_judged: Bools | None = None
-    proven: Bools | None = None
-    signals: FleetSignals = NO_FLEET
-    topology: Topology = NO_NODES
-    requests_of: Floats = field(default_factory=lambda: np.zeros((2, 1, 0)))
 
-    def finding(self, node: int, critical: float, /) -> Finding:
-        """The finding of the node at this index; its signal is the largest component of g."""
-        if self.unseen()[node]:
-            return Finding(verdict=Verdict.NO_DATA, no_data=self.unjudged(node), text=self.reason(node) or "")
-        gravity, parts = float(self.gravity[node]), self.parts(node)
-        return Finding(
-            verdict=Verdict.SUSPECT if gravity > critical else Verdict.HEALTHY,
-            score=gravity,
-            signal=max(parts, key=lambda name: abs(parts[name]), default=""),
-            test=Check.GRAVITY,
-            text=self.reason(node) or "",
-        )
+    @property
+    def score(self) -> Floats:
+        """float64[N], |g|."""
+        return self.gravity
+
+    @property
+    def cluster_score(self) -> Floats:
+        """float64[M], |g_c|."""
+        return self.cluster_gravity
+
+    @property
+    def signal_scores(self) -> Floats:
+        """float64[N, K], the components of g."""
+        return self.components
 
     def unseen(self) -> Bools:
         """bool[N], nodes without enough evidence: their |g| shows neither health nor a fault."""
         unseen: Bools = ~self.trusted & (self.samples == 0) if self.silent is None else self.silent
         return unseen | ~np.isfinite(self.gravity)
 
-    def known_gravity(self) -> Floats:
-        """float64[N], |g| for display: NaN where a node is unseen."""
-        return np.where(self.unseen(), np.nan, self.gravity)
-
-    def parts(self, node: int) -> dict[str, float]:
-        """The known components of the node at this index, by name."""
-        values = self.components[node].tolist()
-        return {name: value for name, value in zip(self.names, values, strict=True) if math.isfinite(value)}
-
-    def reason(self, _node: int, /) -> str | None:
-        """Describe the problem of the node; None if |g| says everything."""
-        return None
-
-    def unjudged(self, _node: int, /) -> Unjudged | None:
-        """Why the node at this index has no evidence; None if it has, or if that is not known."""
-        return None
-
-    def balancer_note(self, node: int) -> BalancerNote | None:
-        """The balancer's note on the node at this index, if it is out of service."""
-        return self.signals.notes.get(self.topology.nodes[node]) if self.signals.notes else None
-
-    def missing_data(self) -> list[MissingData]:
-        """The data that is missing of all nodes, or of some that have no evidence without it."""
-        if not self.signals.missing_data:
-            return []
-        unseen = {self.topology.nodes[index] for index in np.flatnonzero(self.unseen()).tolist()}
-        items = [(item, item.nodes & unseen) for item in self.signals.missing_data]
-        return [replace(item, nodes=nodes) for item, nodes in items if nodes or not item.nodes]
-
-    def missing_data_of(self, node: NodeId) -> MissingData | None:
-        """The data that is missing of a node without evidence, if the reason is known."""
-        return next((item for item in self.signals.missing_data if node in item.nodes), None)
-
-    def unused(self) -> Mapping[NodeId, BalancerNote]:
-        """Servers that the balancers know but do not use at present, each with the reason."""
-        return self.signals.unused
-
-    def cluster_reason(self, _cluster: int, /) -> str | None:
-        """Describe the problem of the cluster at this index; None if |g| says everything."""
-        return None
-
-    def figures(self, _node: int, /) -> tuple[NodeFigure, ...]:
-        """The signals of the node at this index, beside its peers'; empty where there is nothing to add to |g|."""
-        return ()
-
-    def gets_part(self, node: int) -> bool:
-        """Whether the node at this index gets only a part of its share of requests."""
-        return self.signals.partly is not None and bool(self.signals.partly[node])
-
-    def shares(self) -> dict[tuple[str, str], float]:
-        """The share of bad requests of all serving nodes together, by KPI and signal."""
-        bad, total = self.requests_of.sum(axis=1)
-        return {
-            (counts.kpi, counts.name): float(bad[signal] / total[signal])
-            for signal, counts in enumerate(self.signals.counts)
-            if total[signal] > 0.0
-        }
-
-    def service_shares(self) -> dict[str, Floats] | None:
-        """float64[S] by KPI: the share of bad requests of each service by its worst signal; None without a fleet."""
-        if self.signals is NO_FLEET:
-            return None
-        shares: dict[str, Floats] = {}
-        with np.errstate(invalid="ignore", divide="ignore"):
-            by_signal = (self.requests_of[0] / self.requests_of[1]).T
-        for counts, share in zip(self.signals.counts, by_signal, strict=True):
-            shares[counts.kpi] = np.fmax(shares.get(counts.kpi, share), share)
-        if (of_clients := self.signals.service_requests) is not None:
-            failed, requests = of_clients.present(self.signals.serving, self.topology.service_of)
-            share = failed / np.where(requests > 0.0, requests, np.nan)
-            shares[ERROR_RATIO] = np.fmax(shares.get(ERROR_RATIO, share), share)
-        return shares
-
-    def service_requests(self) -> ServiceRequests | None:
-        """What the clients of each service got; None if nothing counts failed requests.
-
-        Without a balancer's counters it is what the first signal of errors shows, and the queue is unknown.
-        """
-        counts = next((counts for counts in self.signals.counts if counts.kpi == ERROR_RATIO), None)
-        if self.signals.service_requests is not None or counts is None:
-            return self.signals.service_requests
-        service_of, services = self.topology.service_of, len(self.topology.services)
-        total = np.nan_to_num(counts.of, posinf=0.0).clip(min=0.0)
-        requests, failed = (
-            np.array([np.bincount(service_of, window, services) for window in values], np.float64)
-            for values in (total, np.clip(np.nan_to_num(counts.bad), 0.0, total))
+    def finding(self, node: int, critical: float, /) -> Finding:
+        """The finding of the node at this index; its signal is the largest component of g."""
+        if self.unseen()[node]:
+            return Finding(verdict=Verdict.NO_DATA)
+        gravity, parts = float(self.gravity[node]), self.parts(node)
+        return Finding(
+            verdict=Verdict.SUSPECT if gravity > critical else Verdict.HEALTHY,
+            score=gravity,
+            signal=max(parts, key=lambda name: abs(parts[name]), default=""),
+            test=Check.GRAVITY,
         )
-        return ServiceRequests(counts.windows_s, requests, failed, np.full(services, np.nan), failed)
-
-    def totals(self, service: int = 0) -> dict[str, FleetFigure]:
-        """The requests of the serving nodes of a service together in the middle window, by signal."""
-        return {
-            counts.name: FleetFigure(bad / total, total, counts.windows_s[counts.middle])
-            for counts, bad, total in zip(self.signals.counts, *self.requests_of[:, service].tolist(), strict=True)
-            if total > 0.0
-        }
-
-    def requests(self, signal: str) -> tuple[Floats, Floats]:
-        """float64[N] each: bad and all requests of the nodes by a signal that counts them.
-
-        Raises:
-            KeyError: there is no such signal.
-        """
-        raise KeyError(signal)
-
-    def latest_rates(self, signal: str) -> tuple[Floats, Floats]:
-        """float64[N] each: bad and all requests a second in the last few seconds, as in `requests`.
-
-        Raises:
-            KeyError: there is no such signal.
-        """
-        raise KeyError(signal)
-
-    def up_s(self, node: int) -> float:
-        """For how long the node at this index has run; infinite where that is unknown."""
-        return math.inf if self.signals.up_s is None else float(self.signals.up_s[node])
-
-    def has_restarted(self, node: int) -> bool:
-        """Whether the node at this index has been down since this controller isolated it, and is up again."""
-        return bool(self.signals.restarted) and self.topology.nodes[node] in self.signals.restarted
-
-    def watched_because(self, node: int) -> str:
-        """Why only operators may isolate the node at this index; "" if the controller may."""
-        return self.signals.watched_only.get(self.topology.nodes[node], "") if self.signals.watched_only else ""
-
-    def not_judged(self, node: int) -> BalancerNote | None:
-        """The faults of the node at this index that no signal shows, and which one would; None if there are none."""
-        return self.signals.not_judged.get(self.topology.nodes[node]) if self.signals.not_judged else None
-
-    def incomparable(self) -> Bools:
-        """bool[N], nodes without evidence because there is nothing to compare them with."""
-        return np.zeros(len(self.gravity), np.bool_)
-
-    def unmeasured(self) -> Bools:
-        """bool[N], nodes without evidence that should have some."""
-        return self.unseen() & ~self.incomparable()
-
-    def is_quiet(self) -> bool:
-        """Whether the nodes get so few requests that there is nothing to assess."""
-        return False
-
-    def missing_sources(self) -> Sequence[str]:
-        """The sources of evidence that do not answer while others do, each with the reason."""
-        return self.signals.missing
-
-    def releases(self) -> Sequence[SharedFault]:
-        """The latest release of each service whose new servers fail more than the older ones."""
-        return ()
-
-    def outages(self, _share_max: float, /) -> Sequence[SharedFault]:
-        """The services of which most servers fail more than this share of their requests."""
-        return ()
-
-    def load(self) -> Floats | None:
-        """float64[N], how busy each node is, NaN where unknown."""
-        return self.signals.load
 
 
 class GravityField:
@@ -547,16 +311,6 @@ def _spread(q: Floats, included: Bools, failing: Bools) -> float:
     n = len(spread)
     m = NORMAL_MAD * median(spread) if n else 0.0
     return math.sqrt((n * m**2 + PRIOR_NODES * PRIOR_SPREAD**2) / (n + PRIOR_NODES))
-
-
-def in_both(before: Sequence[Hashable], now: Sequence[Hashable]) -> tuple[Indices, Indices]:
-    """Indices in `before` and in `now` of the names that are in both."""
-    if before == now:  # as at nearly every tick
-        return np.arange(len(now)), np.arange(len(now))
-    position = {name: i for i, name in enumerate(before)}
-    pairs = [(position[name], i) for i, name in enumerate(now) if name in position]
-    source, target = np.array(pairs, dtype=np.intp).reshape(-1, 2).T
-    return source, target
 
 
 # Checks the phase sensors by comparing the phases that nodes report with the service that they achieve.

@@ -25,7 +25,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.gravity.node_comparison import FleetFigure
+from metrics.figures import FleetFigure
 from metrics.observation import NodeId, ServiceId
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, IneffectiveIsolation, IntentKind, NodeRecord, NodeStatus
@@ -59,8 +59,8 @@ class _Before(NamedTuple):
 
 def bad_signals(view: NodeView, index: int, critical: float) -> list[str]:
     """The signals by which a node is far worse than its peers, the worst first, and gauges last."""
-    parts = view.reading.parts(index)
-    figures = [figure for figure in view.reading.figures(index) if parts.get(figure.signal, 0.0) > critical]
+    parts = view.findings.parts(index)
+    figures = [figure for figure in view.findings.figures(index) if parts.get(figure.signal, 0.0) > critical]
     return [figure.signal for figure in sorted(figures, key=lambda item: (not item.share, -parts[item.signal]))]
 
 
@@ -72,10 +72,11 @@ def _ineffective(node: str, record: NodeRecord) -> Verdict:
 
 def _total_share(part: ServicePart, signal: str, total: FleetFigure) -> Share:
     """The service's share of bad requests; without reduced nodes if the signal counts time, since theirs is as long."""
-    reading = part.view.reading
-    if not any(counts.name == signal and counts.above_ms is not None for counts in reading.signals.counts):
+    findings = part.view.findings
+    counts = findings.counts.named(signal)
+    if counts is None or counts.counts_requests:
         return Share(total.share, total.requests, {})
-    bad, periods = (float(values[part.of(~part.view.reduced)].sum()) for values in reading.requests(signal))
+    bad, periods = (float(values[part.of(~part.view.reduced)].sum()) for values in findings.requests(signal))
     return Share(bad / periods if periods else math.nan, periods, {})
 
 
@@ -108,7 +109,7 @@ class BenefitWatch:
         self._before = {node: before for node, before in self._before.items() if node in waiting}
         if not waiting and not part.left_in(draft.state):
             return
-        totals = part.view.reading.totals(part.index)
+        totals = part.view.findings.totals(part.index)
         window_s = max((total.window_s for total in totals.values()), default=0.0)
         self._wait_s = window_s + LAG_TICKS * self._evidence.tick_s
         for index in np.flatnonzero(part.of(self._evidence.detector.confirmed() & part.view.active)).tolist():
@@ -129,11 +130,11 @@ class BenefitWatch:
         left = draft.state.left_in.get(view.topology.nodes[index])
         excluded = () if left is None else left.signals
         signals = sorted(self._signals(view, index), key=lambda signal: signal in excluded)  # judged by what is new
-        worst = next((figure for figure in view.reading.figures(index) if signals[:1] == [figure.signal]), None)
+        worst = next((figure for figure in view.findings.figures(index) if signals[:1] == [figure.signal]), None)
         if worst is None or not np.isfinite([worst.everyone, worst.without]).all():
             return {}
         healthy = healthy_share(part, worst.signal, self.policy.readmit_gravity)
-        bad, requests = (by_node(view, rates) for rates in view.reading.latest_rates(worst.signal))
+        bad, requests = (by_node(view, rates) for rates in view.findings.latest_rates(worst.signal))
         self._before[view.topology.nodes[index]] = _Before(worst.signal, healthy, bad, requests)
         return {"signals": signals, "share_before": worst.everyone, "share_without": worst.without}
 
@@ -152,9 +153,9 @@ class BenefitWatch:
     def notice_others_bad(self, draft: Draft, part: ServicePart, node: str) -> None:
         """Record that a reduction did not help since the other nodes have become bad right after it."""
         record, view = draft.state.nodes[node], part.view
-        if record.signals and record.signals[0] in view.reading.totals(part.index):
+        if record.signals and record.signals[0] in view.findings.totals(part.index):
             signal, members = record.signals[0], part.of(view.active)
-            bad, requests = (float(rates[members].sum()) for rates in view.reading.latest_rates(signal))
+            bad, requests = (float(rates[members].sum()) for rates in view.findings.latest_rates(signal))
             after = bad / requests if requests else 0.0
             if after >= ENOUGH * (record.share_before or 0.0):
                 self._record_verdict(draft, view, _ineffective(node, record), view.topology.index[node], signal, after)
@@ -170,7 +171,7 @@ class BenefitWatch:
     def share(self, draft: Draft, part: ServicePart, node: str) -> dict[str, float]:
         """The service's share of bad requests before a node returns whose isolation did not help; may be empty."""
         left = draft.state.left_in.get(node)
-        total = None if left is None else part.view.reading.totals(part.index).get(left.signals[0])
+        total = None if left is None else part.view.findings.totals(part.index).get(left.signals[0])
         return {} if total is None else {"share": total.share}
 
     def _signals(self, view: NodeView, index: int) -> list[str]:
@@ -202,7 +203,7 @@ class BenefitWatch:
     ) -> bool:
         """Whether the errors of an isolated node, `source`, are now those of the node at this index."""
         node = view.topology.nodes[index]
-        bad, requests = (float(rates[index]) for rates in view.reading.latest_rates(before.signal))
+        bad, requests = (float(rates[index]) for rates in view.findings.latest_rates(before.signal))
         bad_before, requests_before = before.bad.get(node, 0.0), before.requests.get(node, 0.0)
         moved, lost = bad - bad_before, before.bad.get(source, 0.0)
         lowest, highest = MOVED_RATIO
@@ -210,7 +211,7 @@ class BenefitWatch:
         if isolated_for_s > total.window_s or not lowest * lost <= moved <= highest * lost or not was_healthy:
             return False
         has_own_fault = requests - bad + moved / 2 < requests_before - bad_before
-        present_s = float(view.reading.requests(before.signal)[0][index]) / bad
+        present_s = float(view.findings.requests(before.signal)[0][index]) / bad
         return not has_own_fault and present_s >= PRESENT_SHARE * isolated_for_s
 
     def _judge(self, draft: Draft, part: ServicePart, signal: str, total: FleetFigure) -> None:
@@ -305,16 +306,16 @@ class BenefitWatch:
         self, part: ServicePart, left_in: Mapping[NodeId, IneffectiveIsolation], now_s: float
     ) -> Iterator[tuple[str, str]]:
         """The nodes whose errors have not moved between them after all, each with the reason."""
-        index, reading = part.view.topology.index, part.view.reading
+        index, findings = part.view.topology.index, part.view.findings
         looking_bad = self._evidence.detector.looking_bad
         for node, left in left_in.items():
             source = left.moved_from
             if source is None or source not in left_in or source not in index or node not in index:
                 continue
             back_s, signal = left_in[source].back_s, left.signals[0]
-            if back_s is None or signal not in reading.names or not looking_bad[index[node]]:
+            if back_s is None or signal not in findings.names or not looking_bad[index[node]]:
                 continue
-            own, of_source = (float(reading.latest_rates(signal)[0][index[name]]) for name in (node, source))
+            own, of_source = (float(findings.latest_rates(signal)[0][index[name]]) for name in (node, source))
             if looking_bad[index[source]]:
                 if own + of_source >= BOTH_MORE * self._moved_rates.get(source, 0.0):
                     yield from ((name, f"{source} and {node} fail at the same time") for name in (source, node))
@@ -330,7 +331,7 @@ class BenefitWatch:
         index = view.topology.index.get(node)
         if total is None or index is None or left.back_s is None or now_s - left.back_s > LOOKS * self._wait_s:
             return False
-        figure = next((item for item in view.reading.figures(index) if item.signal == left.signals[0]), None)
+        figure = next((item for item in view.findings.figures(index) if item.signal == left.signals[0]), None)
         return figure is not None and is_cause(
             left.after, ExpectedEffect(node, figure.everyone, figure.without), total.requests
         )

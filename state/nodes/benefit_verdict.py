@@ -147,14 +147,14 @@ def healthy_share(part: ServicePart, signal: str, clean_below: float, before: Sh
         clean_below: value up to which a node counts as healthy.
         before: the same at an earlier time, to detect nodes that have taken over requests since; None if unknown.
     """
-    reading, nodes = part.view.reading, part.view.topology.nodes
-    bad, requests = reading.requests(signal)
+    findings, nodes = part.view.findings, part.view.topology.nodes
+    bad, requests = findings.requests(signal)
     if part.members is not None:
         bad, requests = bad * part.members, requests * part.members
-    component, cluster_of = reading.components[:, reading.names.index(signal)], part.view.topology.cluster_of
+    score, cluster_of = findings.signal_scores[:, findings.names.index(signal)], part.view.topology.cluster_of
     in_service = np.bincount(cluster_of, part.view.active & ~part.view.reduced)[cluster_of]
-    has_data = np.isfinite(component) | (part.view.active & (in_service == 1))
-    unhealthy = ~has_data | (component > clean_below)
+    has_data = np.isfinite(score) | (part.view.active & (in_service == 1))
+    unhealthy = ~has_data | (score > findings.limit(clean_below))
     if before is not None:
         earlier = np.array([before.by_node.get(node, 0.0) for node in nodes])
         comparable = ~unhealthy & (earlier > 0.0)

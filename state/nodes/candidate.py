@@ -133,22 +133,22 @@ class Candidate:
     @property
     def score(self) -> float:
         """How much worse it is than its peers, on the scale of `policy.gravity_critical`."""
-        return float(self.view.reading.gravity[self.index])
+        return self.view.findings.shown_score(self.index)
 
     @property
     def up_s(self) -> float:
         """For how long it has been up; infinite if that is unknown."""
-        return self.view.reading.up_s(self.index)
+        return self.view.findings.up_s(self.index)
 
     @property
     def has_backup(self) -> bool:
         """Whether it serves alone, and a backup takes over if it is drained."""
-        return self.server in self.view.reading.signals.has_backup
+        return self.server in self.view.servers.has_backup
 
     @property
     def mode(self) -> Mode:
         """What the policy may do about it."""
-        if self.view.reading.watched_because(self.index):
+        if self.view.findings.watched_because(self.index):
             return Mode.OBSERVE
         modes = {self.policy.mode, Mode(self.policy.backup_mode) if self.origin is Origin.BACKUP else Mode.ACT}
         return next(mode for mode in (Mode.OBSERVE, Mode.APPROVE, Mode.ACT) if mode in modes)

@@ -22,9 +22,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.fleet.evidence import Bools
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import Floats, NodeId
+from metrics.observation import Bools, Floats, NodeId
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, NodeRecord, NodeStatus
 from state.nodes.evidence import Evidence
@@ -133,13 +132,13 @@ class CapacityWatch:
         """The share of its requests that a node keeps for now, if it is to keep `target`; None if no step is safe."""
         if not self._applies:
             return target
-        node, signals = view.topology.nodes[index], view.reading.signals
+        node, servers = view.topology.nodes[index], view.servers
         usual, present = self._workload.usual(_peers(view, index)), _share(draft, view, index)
         fault = None if usual is None else self._fault(view, index, usual)
-        if usual is None or fault is None or node in signals.has_backup:
+        if usual is None or fault is None or node in servers.has_backup:
             return target
         load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
-        is_adjustable = node in signals.adjustable and self.policy.reduced_share <= FIRST_SHARE
+        is_adjustable = node in servers.adjustable and self.policy.reduced_share <= FIRST_SHARE
         limits = [target]
         if is_adjustable and present == 1.0 and usual.open >= MAY_QUEUE and not fault.is_errors:
             limits.append(SHARE_MIN if fault.is_total else FIRST_SHARE)
@@ -222,7 +221,7 @@ class CapacityWatch:
         for node, record in sorted(records.items()):
             index = view.topology.index[node]
             peers = self._workload.typical(_peers(view, index))
-            is_withheld = not view.active[index] or view.reading.gets_part(index) or view.is_reduced(node)
+            is_withheld = not view.active[index] or view.servers.gets_part(index) or view.is_reduced(node)
             if peers is None or not is_withheld or node in in_flight or view.is_drained(node) or record.to_backup:
                 continue
             isolation = self._isolations.setdefault(node, _after_restart(record, peers, view, index))
@@ -236,7 +235,7 @@ class CapacityWatch:
 
     def is_settling(self, draft: Draft, view: NodeView, index: int) -> bool:
         """Whether the latest action against another node of this one's group has not shown its effect yet."""
-        traffic, group, own = view.reading.signals.traffic, view.group_of(index), view.topology.nodes[index]
+        traffic, group, own = view.findings.counts.traffic, view.group_of(index), view.topology.nodes[index]
         settling_s = (traffic.window_s if traffic else 0.0) + self._evidence.tick_s
         return any(
             group[view.topology.index[node]] and draft.now_s - draft.state.nodes[node].isolated_s < settling_s
@@ -280,7 +279,7 @@ class CapacityWatch:
 
     def _count(self, draft: Draft, view: NodeView, index: int, isolation: _Isolation, peers: Work) -> bool:
         """Add a tick to an isolation; returns whether it has cost more than it saves, beyond chance."""
-        tick_s, traffic, own = self._evidence.tick_s, view.reading.signals.traffic, self._workload.of(index)
+        tick_s, traffic, own = self._evidence.tick_s, view.findings.counts.traffic, self._workload.of(index)
         gain_s = isolation.gain_s * (1.0 - _share(draft, view, index))
         tolerated_s = (1.0 + NOISE) * isolation.before_s + NOISE_MIN_S + gain_s
         if view.reduced[index] and np.count_nonzero(_peers(view, index)) == 1:
@@ -308,9 +307,9 @@ class CapacityWatch:
             is_total = isolation.fault.is_total and own.ended < (1.0 - HANGING) * own.started
             return isolation.fault if is_total else _Fault(own.harm_s, is_errors=False, is_total=False)
         # The shares by which it was judged, since a new fault fills only a part of the latest window.
-        shares = {figure.signal: figure.own for figure in view.reading.figures(index)}
+        shares = {figure.signal: figure.own for figure in view.findings.figures(index)}
         errors = [
-            counts for counts in view.reading.signals.counts if counts.kpi == ERROR_RATIO and counts.name in shares
+            counts for counts in view.findings.counts.requests if counts.kpi == ERROR_RATIO and counts.name in shares
         ]
         failed = max([work.error_share, *(shares[counts.name] for counts in errors if not counts.is_waiting)])
         failed *= noticed_share(view, index)
@@ -363,7 +362,7 @@ def _after_restart(record: NodeRecord, peers: Work, view: NodeView, index: int) 
 
 def _peers(view: NodeView, index: int) -> Bools:
     """bool[N], the other nodes of a node's group that get their full share of requests."""
-    partly = view.reading.signals.partly
+    partly = view.servers.partly
     peers = view.active & view.group_of(index) & ~view.reduced & (True if partly is None else ~partly)
     peers[index] = False
     return np.asarray(peers)
@@ -374,7 +373,7 @@ def _share(draft: Draft, view: NodeView, index: int) -> float:
     record = draft.state.nodes.get(view.topology.nodes[index])
     if record is not None and record.is_reduced:
         return record.weight_share or 0.0
-    return 0.0 if not view.active[index] else SHARE_MIN if view.reading.gets_part(index) else 1.0
+    return 0.0 if not view.active[index] else SHARE_MIN if view.servers.gets_part(index) else 1.0
 
 
 def _group(view: NodeView, index: int) -> str:

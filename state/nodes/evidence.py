@@ -5,9 +5,9 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from metrics.observation import NodeId, ServiceId
+from metrics.observation import Bools, NodeId, ServiceId
 from state.governor_inputs import NodeView
-from state.nodes.bad_nodes import BadNodeDetector, Bools
+from state.nodes.bad_nodes import BadNodeDetector
 from state.nodes.workload import Workload
 
 LAG_TICKS = 3  # by which the evidence may lag behind the balancer's state
@@ -36,7 +36,7 @@ class ServingChanges:
             previous is not None
             and previous.topology.same_as(view.topology)
             and np.array_equal(previous.active, view.active)
-            and previous.reading.signals.reduced == view.reading.signals.reduced
+            and previous.servers.reduced == view.servers.reduced
         ):
             return
         before, self._serving = self._serving, {service: set() for service in view.topology.services}

@@ -166,12 +166,12 @@ def _did_not_help(candidate: Candidate) -> Objection:
 def _is_in_bad_cluster(candidate: Candidate) -> Objection:
     """A QECS cluster is bad as a whole, so none of its nodes is the cause."""
     deviates = candidate.situation.evidence.detector.clusters.bad[candidate.group]
-    return bool(deviates) and not candidate.policy.storm_by_cluster
+    return bool(deviates) and not candidate.view.findings.separates_clusters
 
 
 def _is_load_unknown(candidate: Candidate) -> Objection:
     """A drain needs the [load](#load) of the servers, and half of them do not report it."""
-    load = candidate.view.reading.load()
+    load = candidate.view.findings.load()
     if load is None or candidate.policy.load_max is None or not candidate.leaves_fewer:
         return None
     serving = candidate.view.active
@@ -181,7 +181,7 @@ def _is_load_unknown(candidate: Candidate) -> Objection:
 
 def _overloads_others(candidate: Candidate) -> Objection:
     """The other servers would be [too busy](#load) after a drain."""
-    load, limit = candidate.view.reading.load(), candidate.policy.load_max
+    load, limit = candidate.view.findings.load(), candidate.policy.load_max
     if load is None or limit is None or not candidate.leaves_fewer:
         return None
     remaining = isolation.remaining_load(load, candidate.view.active, candidate.situation.budget, candidate.index)

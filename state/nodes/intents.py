@@ -40,7 +40,7 @@ def isolate(candidate: Candidate, benefit: BenefitWatch) -> None:
         node=node,
         cluster=view.topology.clusters[candidate.group],
         gravity=score,
-        components=view.reading.parts(index),
+        components=view.findings.parts(index),
         until_s=draft.now_s + ttl_s,
         offence=offence,
         backoff_s=backoff_s,
@@ -82,7 +82,7 @@ def restore(draft: Draft, node: str, reason: str, actor: Actor = POLICY, **facts
 
 def _window_s(candidate: Candidate) -> float:
     """The longest window of the evidence against a node."""
-    parts = candidate.view.reading.parts(candidate.index)
+    parts = candidate.view.findings.parts(candidate.index)
     worst = reduction.Fault(max(parts, key=parts.__getitem__, default=""), 0.0)
     return max(reduction.window_s(candidate.view, worst), isolation.WINDOW_TICKS * candidate.situation.evidence.tick_s)
 
@@ -96,10 +96,10 @@ def _figures_to_judge(candidate: Candidate, benefit: BenefitWatch) -> dict[str, 
     if candidate.order.actor != POLICY:
         return {}
     figures = benefit.figures(candidate.situation.draft, candidate.situation.part, candidate.index)
-    return {**known(harm=isolation.harm(candidate.view.reading, candidate.index)), **figures}
+    return {**known(harm=isolation.harm(candidate.view.findings, candidate.index)), **figures}
 
 
 def _fault_text(candidate: Candidate) -> str | None:
     """What is wrong with a node; one that serves alone is judged as its group."""
-    reading = candidate.view.reading
-    return reading.cluster_reason(candidate.group) if candidate.has_backup else reading.reason(candidate.index)
+    findings = candidate.view.findings
+    return findings.cluster_reason(candidate.group) if candidate.has_backup else findings.reason(candidate.index)

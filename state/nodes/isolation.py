@@ -26,7 +26,7 @@ from enum import StrEnum
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.gravity.node_comparison import FieldReading
+from metrics.findings import Findings
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Floats, ServiceId, Topology
 from state.governor_inputs import ServicePart
@@ -76,9 +76,6 @@ class IsolationPolicy:
         storm_cooldown_s: time without new problems before SAFE_MODE ends automatically.
         doubt_ticks: ticks of contradicted sensors before SAFE_MODE.
         safe_mode_auto_clear: whether SAFE_MODE may end automatically.
-        blind_when_out: True if an isolated node gets no requests and so has no evidence: its back-off alone decides
-            when it returns, and it is judged on probation.
-        storm_by_cluster: True if nodes are compared only within their cluster, so that a storm concerns one cluster.
         judges_benefit: True if isolations that do not reduce the fleet's share of bad requests are reverted.
         load_max: highest average utilisation of the remaining nodes, as a share of their capacity; None for no limit.
         minute_share_max: share of the nodes of all services together that may be isolated within a minute, if there are
@@ -111,8 +108,6 @@ class IsolationPolicy:
     storm_cooldown_s: float = 60.0
     doubt_ticks: int = 30
     safe_mode_auto_clear: bool = True
-    blind_when_out: bool = False
-    storm_by_cluster: bool = False
     judges_benefit: bool = False
     load_max: float | None = None
     minute_share_max: float = 0.05
@@ -121,6 +116,11 @@ class IsolationPolicy:
     zone_mode: str = Mode.APPROVE
     backup_mode: str = Mode.APPROVE
     checks_capacity: bool = True
+
+    @property
+    def blind_when_out(self) -> bool:  # TRANSITION
+        """For node_governance.py."""
+        return self.judges_benefit
 
     def rate(self, nodes: int) -> tuple[float, float]:
         """Tokens a second, and the size of the bucket, for a plant of `nodes`."""
@@ -134,7 +134,7 @@ class IsolationPolicy:
         a node that is still bad serves after its return, and it takes the place of the base. A base below
         `USUAL_WINDOW_S` was lowered on purpose, and stays.
         """
-        is_slow = self.blind_when_out and min(window_s - ROUNDING, self.backoff_base_s) >= USUAL_WINDOW_S
+        is_slow = min(window_s - ROUNDING, self.backoff_base_s) >= USUAL_WINDOW_S
         base_s = max(self.backoff_base_s, window_s) if is_slow else self.backoff_base_s
         random_share = int.from_bytes(hashlib.sha256(f"{node}/{offences}".encode()).digest()[:8], "big") / 2**64
         return min(self.backoff_max_s, base_s * max(1, offences) * (1 + self.backoff_jitter * random_share))
@@ -241,15 +241,15 @@ def budget_state(
     return budget
 
 
-def harm(reading: FieldReading, node: int) -> float | None:
+def harm(findings: Findings, node: int) -> float | None:
     """How much the requests of the node at this index suffer now, 0 to 1; None if requests are not counted.
 
     It is the share that fails. Slow requests do less harm, and so does a bad gauge.
     """
     harms = []
-    for figure in reading.figures(node):
+    for figure in findings.figures(node):
         if figure.kpi:
-            bad, requests = (float(rates[node]) for rates in reading.latest_rates(figure.signal))
+            bad, requests = (float(rates[node]) for rates in findings.latest_rates(figure.signal))
             share = bad / requests if requests else 0.0
             harms.append(share if figure.kpi == ERROR_RATIO else SLOW_HARM * share)
     return max(harms, default=None)

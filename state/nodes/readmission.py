@@ -119,10 +119,10 @@ class Readmission:
                 continue
             calm, waited_s = int(detector.nodes.calm[index]), draft.now_s - record.since_s
             clean = self._clean_ticks(index, waited_s)
-            if node in part.view.reading.signals.has_backup:  # it serves alone, and is judged as its group
+            if node in part.view.servers.has_backup:  # it serves alone, and is judged as its group
                 calm = int(detector.clusters.calm[part.view.topology.cluster_of[index]])
                 calm = min(calm, int(waited_s / self._evidence.tick_s))
-                clean = calm if part.view.reading.requests_of[1, part.view.topology.service_of[index]].any() else 0
+                clean = calm if part.view.findings.totals(int(part.view.topology.service_of[index])) else 0
             self._forgive(draft, node, record, calm)
             if record.status is NodeStatus.PROBATION:
                 if clean >= self._probation_ticks:
@@ -138,9 +138,9 @@ class Readmission:
 
     def _return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
         """Why an isolated node may return; None if it stays isolated, which is recorded and renewed if necessary."""
-        policy, record, index = self.policy, draft.state.nodes[node], view.topology.index[node]
+        record, index = draft.state.nodes[node], view.topology.index[node]
         if record.by != POLICY and not record.flapping:
-            return self._manual_return_reason(draft, node, record, allowed)
+            return self._manual_return_reason(draft, node, view, allowed)
         reason_in_vain = self._benefit.was_ineffective(draft, node, record)
         if reason_in_vain is not None and allowed.forbidden_by is None:
             return reason_in_vain
@@ -148,19 +148,20 @@ class Readmission:
             return self._reduced_return_reason(draft, node, view, allowed)
         clean_min_s, isolated_s = self._probation_ticks * self._evidence.tick_s, draft.now_s - record.isolated_s
         clean_s = self._clean_ticks(index, isolated_s) * self._evidence.tick_s
-        trusted = policy.blind_when_out or bool(view.reading.trusted[index])
+        is_blind = not view.findings.sees_isolated
+        trusted = is_blind or bool(view.findings.trusted[index])
         # A new process may be healthy. If it is not, its second isolation lasts for the whole back-off.
-        is_new = record.offences <= 1 and view.reading.has_restarted(index)
+        is_new = record.offences <= 1 and view.has_restarted(index)
         candidate = replace(
             self._return_of(draft, node, allowed),
             isolated_min_s=0.0 if is_new else self._benefit.min_isolation_s(record, isolated_s),
-            is_clean=policy.blind_when_out or (trusted and clean_s >= clean_min_s),
+            is_clean=is_blind or (trusted and clean_s >= clean_min_s),
             clean_s=clean_s,
             clean_min_s=clean_min_s,
         )
         refusal = guards.forbid_return(candidate)
         if refusal is None:
-            clean_for = "" if policy.blind_when_out else f"clean for {clean_s:g} s, "
+            clean_for = "" if is_blind else f"clean for {clean_s:g} s, "
             restarted = "its health check failed and passes again, " if is_new else ""
             return f"{clean_for}{restarted}was out for {isolated_s:g} s"
         draft.refuse(refusal)
@@ -195,13 +196,14 @@ class Readmission:
         counters = self._evidence.detector.nodes
         return int((counters.clean if waited_s < self.policy.backoff_max_s else counters.calm)[index])
 
-    def _manual_return_reason(self, draft: Draft, node: str, record: NodeRecord, allowed: AllowedActions) -> str | None:
+    def _manual_return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
         """Why a node that an operator has isolated may return: its time limit has passed; None before that.
 
         Load balancers do not enforce the time limit, and a plant whose clock is fast or slow ends it too early or late.
         """
+        record = draft.state.nodes[node]
         left_s, plant_left_s = record.left_s(draft.now_s, draft.clock_s), record.until_s - draft.now_s
-        grace_s = 0.0 if self.policy.blind_when_out else self.policy.verify_s  # for a cluster that enforces the limit
+        grace_s = 0.0 if view.has_balancer else self.policy.verify_s  # for a cluster that enforces the limit
         if left_s <= -grace_s or (left_s <= 0 and plant_left_s > self.policy.verify_s):
             refusal = guards.forbid_return(self._return_of(draft, node, allowed))
             if refusal is None:
@@ -328,5 +330,5 @@ def end_outage(draft: Draft, part: ServicePart) -> None:
 
 
 def _gravity(view: NodeView, node: int) -> float:
-    gravity = float(view.reading.gravity[node])
+    gravity = view.findings.shown_score(node)
     return gravity if math.isfinite(gravity) else math.inf

@@ -16,9 +16,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.fleet.evidence import Bools, served
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import Floats, NodeId, RequestCounts
+from metrics.observation import Bools, Floats, NodeId, RequestCounts
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import NodeRecord, ZoneShift
 from state.nodes import isolation
@@ -132,14 +131,14 @@ class ReductionWatch:
             not_healthy = reduced | is_bad | self._evidence.in_bad_cluster(view)
         if np.count_nonzero(in_service & ~not_healthy & ~is_bad) < np.count_nonzero(in_service & not_healthy):
             return OTHERS_BAD
-        load = view.reading.load()
+        load = view.findings.load()
         loads = np.zeros(0) if load is None else load[in_service & ~reduced & np.isfinite(load)]
         return OTHERS_BUSY if loads.size and loads.mean() > (self.policy.load_max or math.inf) else None
 
 
 def find_fault(view: NodeView, nodes: Bools, peers: Bools) -> Fault | None:
     """The worst signal by which these nodes are clearly worse than their peers now; None without one."""
-    signals, faults = view.reading.signals.counts, []
+    signals, faults = view.findings.counts.requests, []
     for counts in signals:
         latest = _share(view, counts, nodes, 0)
         share, requests = max(latest, _share(view, counts, nodes))
@@ -155,8 +154,8 @@ def find_fault(view: NodeView, nodes: Bools, peers: Bools) -> Fault | None:
 
 def worst_fault(view: NodeView, index: int) -> Fault | None:
     """The signal by which the node at this index looks worst, of those that count requests; None without one."""
-    parts = view.reading.parts(index)
-    figures = [figure for figure in view.reading.figures(index) if figure.share and figure.own > 0.0]
+    parts = view.findings.parts(index)
+    figures = [figure for figure in view.findings.figures(index) if figure.share and figure.own > 0.0]
     worst = max(figures, key=lambda figure: parts[figure.signal], default=None)
     return None if worst is None else Fault(worst.signal, worst.own)
 
@@ -170,10 +169,10 @@ def plan_reduction(
     recovery could not be seen otherwise, or if the others would be too busy.
     """
     requests = float(_all_requests(view)[index])
-    is_adjustable = view.topology.nodes[index] in view.reading.signals.adjustable
+    is_adjustable = view.topology.nodes[index] in view.servers.adjustable
     if policy.absolute_max == 0 or not is_adjustable or not requests or budget.tokens < 1 - isolation.ROUNDING:
         return None
-    harm = max(isolation.harm(view.reading, index) or 0.0, isolation.SLOW_HARM)
+    harm = max(isolation.harm(view.findings, index) or 0.0, isolation.SLOW_HARM)
     deserved = policy.reduced_share * isolation.SLOW_HARM / harm
     share = max(deserved, REQUESTS_MIN / requests, _share_for_load(policy, budget, view, index))
     if share > SHARE_MAX or policy.reduced_share > SHARE_MAX:
@@ -188,7 +187,7 @@ def bad_too(view: NodeView, fault: Fault) -> Bools:
     if counts is None:
         return is_bad
     for window in (0, counts.middle):
-        bad, total = served(view.reading.signals, counts, window)
+        bad, total = view.findings.requests(counts.name, window)
         for index in np.flatnonzero((bad > 0.0) & (bad >= BAD_TOO * fault.share * total)).tolist():
             share, expected = float(bad[index] / total[index]), RECOVERED * fault.share
             is_bad[index] |= beyond_chance(share, float(total[index]), expected=expected, nats_min=LIKELY_NATS_MIN)
@@ -197,7 +196,7 @@ def bad_too(view: NodeView, fault: Fault) -> Bools:
 
 def _only_slow(draft: Draft, view: NodeView, fault: Fault) -> Bools:
     """bool[N], the reduced and the blocked nodes whose requests do not fail, if those with this fault do."""
-    errors = [counts.name for counts in view.reading.signals.counts if counts.kpi == ERROR_RATIO]
+    errors = [counts.name for counts in view.findings.counts.requests if counts.kpi == ERROR_RATIO]
     if fault.signal not in errors:
         return np.zeros_like(view.active)
     reduced = draft.state.reduced()
@@ -230,7 +229,7 @@ def window_s(view: NodeView, fault: Fault) -> float:
 
 def settling_s(view: NodeView, tick_s: float) -> float:
     """How long it takes until the middle window has only requests from after a change."""
-    windows_s = (counts.windows_s[counts.middle] for counts in view.reading.signals.counts if counts.above_ms is None)
+    windows_s = (counts.windows_s[counts.middle] for counts in view.findings.counts.requests if counts.counts_requests)
     return max(windows_s, default=math.inf) + LAG_TICKS * tick_s
 
 
@@ -253,13 +252,13 @@ def _part_of_requests(view: NodeView, index: int) -> float:
 
 def _all_requests(view: NodeView) -> Floats:
     """float64[N], the requests of each node in the middle window; 0 if no signal counts them."""
-    counted = [served(view.reading.signals, own)[1] for own in view.reading.signals.counts if own.above_ms is None]
+    counted = [view.findings.requests(own.name)[1] for own in view.findings.counts.requests if own.counts_requests]
     return np.asarray(np.max([np.zeros(len(view.active)), *counted], axis=0))
 
 
 def _share_for_load(policy: IsolationPolicy, budget: BudgetState, view: NodeView, index: int) -> float:
     """The share of its requests that a node must keep so that the others are not too busy; 1 if that is unknown."""
-    load = view.reading.load()
+    load = view.findings.load()
     if policy.load_max is None or load is None:
         return 0.0
     limit, remaining = policy.load_max - LOAD_MARGIN, isolation.remaining_load(load, view.active, budget, index)
@@ -272,7 +271,7 @@ def _share_for_load(policy: IsolationPolicy, budget: BudgetState, view: NodeView
 
 
 def _counts(view: NodeView, signal: str) -> RequestCounts | None:
-    return next((counts for counts in view.reading.signals.counts if counts.name == signal), None)
+    return next((counts for counts in view.findings.counts.requests if counts.name == signal), None)
 
 
 def _share(
@@ -281,5 +280,5 @@ def _share(
     """The share of bad requests of these nodes together, 0 without any, and the number of their requests."""
     if counts is None:
         return 0.0, 0.0
-    bad, total = (float(values[nodes].sum()) for values in served(view.reading.signals, counts, window))
+    bad, total = (float(values[nodes].sum()) for values in view.findings.requests(counts.name, window))
     return bad / total if total else 0.0, total

@@ -182,9 +182,9 @@ class ServiceGovernance:
         confirmed = part.of(self._detector.confirmed() & view.active & ~budget.out & ~budget.reduced)
         waiting = {intent.node for intent in part.intents(draft.state)} | draft.state.requests.keys()
         busy_groups = {int(topology.cluster_of[topology.index[node]]) for node in waiting if node in topology.index}
-        for index in worst_first(np.flatnonzero(confirmed), view.reading.gravity):
+        for index in worst_first(np.flatnonzero(confirmed), view.findings.score):
             group = int(topology.cluster_of[index])
-            own_harm = isolation.harm(view.reading, index) if on_trial else None
+            own_harm = isolation.harm(view.findings, index) if on_trial else None
             worse = tuple(node for node, harm in on_trial.items() if _is_far_worse(harm, than=own_harm))
             drain = Candidate(
                 situation,
@@ -209,7 +209,7 @@ class ServiceGovernance:
             self._start(candidate)
             return True
         _refuse(draft, refusal, drain.score)
-        if drain.view.reading.watched_because(drain.index):
+        if drain.view.findings.watched_because(drain.index):
             return False  # it stays in service in any mode, and must not keep others from being isolated
         if refusal.guard in WATCHING_GUARDS:
             drain.situation.budget.add_isolated(drain.index, is_reduced=candidate.change is Change.LOWER_WEIGHT)
@@ -225,7 +225,7 @@ class ServiceGovernance:
         situation, view = drain.situation, drain.view
         if refusal is None or refusal.guard not in LIMIT_GUARDS or situation.stopped_by not in (None, *WATCHING_GUARDS):
             return None
-        if situation.part.intents(drain.state) or view.reading.watched_because(drain.index):
+        if situation.part.intents(drain.state) or view.findings.watched_because(drain.index):
             return None
         planned = self._reductions.plan(situation.draft, situation.budget, view, drain.index)
         if planned is None:
@@ -240,7 +240,7 @@ class ServiceGovernance:
         situation, view, part = drain.situation, drain.view, drain.situation.part
         if any(intent.kind is IntentKind.RESTORE for intent in part.intents(drain.state)):
             return False
-        own_harm = isolation.harm(view.reading, drain.index)
+        own_harm = isolation.harm(view.findings, drain.index)
         better = sorted(
             (record.harm, node)
             for node, record in drain.state.settled_isolations().items()
@@ -267,7 +267,7 @@ class ServiceGovernance:
                 continue
             if any(record.status is NodeStatus.PROBATION for record in records.values()):  # it may need the place
                 continue
-            is_bad = view.assessed()[index] and view.reading.gravity[index] > self.policy.gravity_critical
+            is_bad = view.assessed()[index] and view.findings.shown_score(index) > self.policy.gravity_critical
             if is_bad and records[node].zone is None and node not in draft.state.left_in:
                 self._propose(Candidate(self._situation(draft, part), index, Origin.LOWER_WEIGHT))
 
@@ -299,7 +299,7 @@ class ServiceGovernance:
             if record.to_backup and record.by == POLICY and has_settled and np.count_nonzero(is_bad & view.active):
                 intents.restore(draft, node, BACKUP_BAD)
                 zones.leave_alone(draft, node, BACKUP_BAD)
-        for index in np.flatnonzero(is_bad & view.among(view.reading.signals.has_backup)).tolist():
+        for index in np.flatnonzero(is_bad & view.among(view.servers.has_backup)).tolist():
             candidate = Candidate(self._situation(draft, part), index, Origin.BACKUP)
             refusal = self._propose(candidate)
             if refusal is not None and refusal.guard is Guard.APPROVAL:
@@ -340,7 +340,7 @@ class ServiceGovernance:
                 continue
             refusal = guards.forbid_cluster(self.policy, situation.budget, cluster)
             if refusal is not None and refusal.subject not in draft.state.zones:
-                _refuse(draft, refusal, float(view.reading.cluster_gravity[cluster]))
+                _refuse(draft, refusal, view.findings.shown_cluster_score(cluster))
 
 
 def allowed_in_service(draft: Draft, service: ServiceId, allowed: AllowedActions) -> AllowedActions:

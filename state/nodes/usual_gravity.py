@@ -14,8 +14,7 @@ from collections.abc import Sequence
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.gravity.node_comparison import in_both
-from metrics.observation import Floats
+from metrics.observation import Floats, in_both
 from state.nodes.isolation import IsolationPolicy
 
 TYPICAL_GRAVITY = 0.25  # of a healthy node, for which the common limit is meant

@@ -100,7 +100,7 @@ class ActionVerification:
         returned = [node for node in isolated if view.is_admitted(node)]
         for node, record in isolated.items():
             admitted = view.is_admitted(node)
-            if node in view.reading.signals.reweighted:
+            if node in view.servers.reweighted:
                 draft.record(EventKind.NODE_TAKEN_OVER, node=node, reason=REWEIGHTED, **record.reduction)
                 zones.leave_alone(draft, node, REWEIGHTED)
             elif admitted:
@@ -124,7 +124,7 @@ class ActionVerification:
         is_shown = admitted is is_restoration and (is_restoration or view.is_reduced(intent.node) == record.is_reduced)
         if view.is_drained(intent.node):
             self._abandon(draft, intent, DRAINED_BY_OTHERS)  # a change by others is not a failure of the plant
-        elif record.is_reduced and not is_restoration and intent.node in view.reading.signals.reweighted:
+        elif record.is_reduced and not is_restoration and intent.node in view.servers.reweighted:
             self._abandon(draft, intent, REWEIGHTED)
             zones.leave_alone(draft, intent.node, REWEIGHTED)
         elif intent.reply is Reply.REFUSED and isolates and record.is_reduced:  # some balancers show only now that

@@ -16,10 +16,8 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.fleet.evidence import Bools
-from metrics.fleet.reading import PeerReading
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import Floats, NodeId, PerNode, columns_of
+from metrics.observation import Bools, Floats, NodeId, PerNode, columns_of
 from state.governor_inputs import NodeView
 
 PATIENCE_S = 10.0  # a failed request does as much harm as waiting for so long
@@ -76,7 +74,7 @@ class Workload:
 
     def update(self, view: NodeView, tick_s: float) -> None:
         """Take in a tick. A few without any measurement leave the latest one in force."""
-        self._missed = self._missed + 1 if view.reading.signals.traffic is None else 0
+        self._missed = self._missed + 1 if view.findings.counts.traffic is None else 0
         if 0 < self._missed <= MISSED_MAX and view.topology.nodes == self._nodes:
             return
         if view.topology.nodes != self._nodes:
@@ -86,8 +84,8 @@ class Workload:
             self._history = deque((columns_of(row, before, self._nodes) for row in self._history), HISTORY_TICKS)
         self._latest, waiting = _latest_work(view)
         latest, self._has_instants = self._latest, waiting is not None
-        if view.reading.signals.traffic is not None:
-            self._window_s = view.reading.signals.traffic.window_s
+        if view.findings.counts.traffic is not None:
+            self._window_s = view.findings.counts.traffic.window_s
         self._history.append(np.array([latest[_STARTED], latest[_OPEN] if waiting is None else waiting], np.float32))
         age_s, quiet_s = np.nan_to_num(self._quiet[0]) + tick_s * np.isfinite(latest[_OPEN]), self._quiet[1]
         learned = self._usual + tick_s / np.clip(age_s, tick_s, max(USUAL_S, tick_s)) * (latest - self._usual)
@@ -133,7 +131,7 @@ class Workload:
 
     def chance_s(self, view: NodeView, suspects: Bools, critical: float) -> Floats:
         """float64[N], for how long the `suspects` may look bad by chance; 0 where no queue would explain a fault."""
-        chance_s, partly = np.zeros(len(suspects)), view.reading.signals.partly
+        chance_s, partly = np.zeros(len(suspects)), view.servers.partly
         suspects = suspects & ~self.fails(view, critical)
         if partly is not None:  # with a part of its requests a node has no queue by chance
             suspects &= ~partly
@@ -151,9 +149,9 @@ class Workload:
 
     def fails(self, view: NodeView, critical: float) -> Bools:
         """bool[N], the nodes that are bad by their errors, unless these are timeouts in their queue."""
-        signals = view.reading.signals.counts
+        signals = view.findings.counts.requests
         errors = [number for number, own in enumerate(signals) if own.kpi == ERROR_RATIO and not own.is_waiting]
-        is_failing = (view.reading.components[:, errors] > critical).any(axis=1)
+        is_failing = (view.findings.signal_scores[:, errors] > view.findings.limit(critical)).any(axis=1)
         return np.asarray(is_failing & ~(_duration_s(self._latest) >= PATIENCE_S / 2.0))
 
     def _sensitivity_by_history(self, nodes: Bools) -> float:
@@ -182,22 +180,22 @@ class Workload:
 
 def noticed_share(view: NodeView, index: int) -> float:
     """The share of the errors in the service of this node that reach its users; the balancer retries the others."""
-    signals, service_of = view.reading.signals, view.topology.service_of
-    if signals.service_requests is None:
+    counts, service_of = view.findings.counts, view.topology.service_of
+    if counts.service_requests is None:
         return 1.0
-    longest_s, members = signals.service_requests.windows_s[-1], service_of == service_of[index]
-    counted = (own for own in signals.counts if own.kpi == ERROR_RATIO and not own.is_waiting)
+    longest_s, members = counts.service_requests.windows_s[-1], service_of == service_of[index]
+    counted = (own for own in counts.requests if own.kpi == ERROR_RATIO and not own.is_waiting)
     errors = max((np.nansum(own.bad[-1, members]) for own in counted if own.windows_s[-1] == longest_s), default=0.0)
-    return min(1.0, float(signals.service_requests.failed[-1, service_of[index]] + 1.0) / float(errors + 1.0))
+    return min(1.0, float(counts.service_requests.failed[-1, service_of[index]] + 1.0) / float(errors + 1.0))
 
 
 def hanging(view: NodeView) -> Bools:
     """bool[N], the nodes that answer hardly any request."""
-    reading = view.reading
-    waiting = [number for number, counts in enumerate(reading.signals.counts) if counts.is_waiting]
-    if not isinstance(reading, PeerReading) or not waiting:
-        return np.zeros_like(view.active)
-    return np.asarray((reading.own[:, waiting] >= HANGING).any(axis=1))
+    hangs = np.zeros_like(view.active)
+    for counts in view.findings.counts.requests:
+        if counts.is_waiting:
+            hangs |= view.findings.own_values(counts.name) >= HANGING
+    return hangs
 
 
 def busy_period_s(duration_s: PerNode) -> PerNode:
@@ -210,7 +208,7 @@ def _latest_work(view: NodeView) -> tuple[Floats, Floats | None]:
 
     The requests that wait in the balancer, or that it refuses, are shared out among the nodes.
     """
-    traffic, service = view.reading.signals.traffic, view.reading.signals.service_requests
+    traffic, service = view.findings.counts.traffic, view.findings.counts.service_requests
     if traffic is None:
         return np.full((len(Work._fields), len(view.active)), np.nan), None
     work = np.array([traffic.started, traffic.ended, traffic.errors, traffic.open])

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from metrics.fleet.evidence import Bools
+from metrics.observation import Bools
 from state.action import ExemptionKind
 from state.governor_inputs import Draft, ServicePart
 from state.journal.records import POLICY, Actor
@@ -52,7 +52,7 @@ class ZoneShifts:
                     node=zone,
                     service=self.part.name,
                     cluster=zone,
-                    reason=view.reading.cluster_reason(cluster) or "",
+                    reason=view.findings.cluster_reason(cluster) or "",
                     until_s=self.draft.now_s + APPROVAL_MAX_S,
                     weight_share=first[1].weight_share,
                     servers=[view.topology.nodes[index] for index in np.flatnonzero(self._members(zone))],
@@ -67,7 +67,7 @@ class ZoneShifts:
                 zone=zone,
                 service=self.part.name,
                 by=actor,
-                reason=view.reading.cluster_reason(view.topology.clusters.index(zone)) or "",
+                reason=view.findings.cluster_reason(view.topology.clusters.index(zone)) or "",
                 fault_signal=first[1].fault_signal,
                 fault_share=first[1].fault_share,
             )
@@ -104,7 +104,7 @@ class ZoneShifts:
             return
         for index in np.flatnonzero(members & ~budget.reduced).tolist():
             planned = reduction.plan_reduction(self.policy, budget, view, index, fault)
-            if planned is not None and not view.reading.watched_because(index):
+            if planned is not None and not view.findings.watched_because(index):
                 yield index, planned._replace(zone=zone)
 
     def _members(self, zone: str) -> Bools:

@@ -1,10 +1,13 @@
 """The parts that earlier releases offered give their results at their old import paths."""
 
+from dataclasses import replace
 from importlib import import_module
 
 import numpy as np
 import pytest
 from fleet_nodes import errors, seen
+
+from metrics.former.fleet_signals import FleetSignals
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
 
@@ -92,7 +95,9 @@ def test_events_remember_the_day_before():
 def test_peers_are_compared_with_the_former_results():
     """One of four servers fails: the reading, the comparison and the shares have their old form."""
     counts = errors([50, 0, 0, 0], [100] * 4)
-    observation = seen(counts)
+    serving = np.ones(4, np.bool_)
+    fleet = FleetSignals((counts,), (), serving, serving, ~serving, np.full(4, 1e6))
+    observation = replace(seen(counts), fleet=fleet)
     signals, topology = observation.fleet, observation.topology
     reading = old("anomaly.peers").PeerField().update(observation)
     assert isinstance(reading, old("anomaly.peers").PeerReading)

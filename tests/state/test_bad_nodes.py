@@ -13,7 +13,8 @@ from state.action import ExemptionKind, IsolateNode, Reply, RestoreNode
 from state.exit_codes import CheckStatus
 from state.journal.records import NodeStatus
 from state.machine.event import EventKind as E, Phase
-from state.nodes.bad_nodes import PATIENCE_TICKS, Confirmation, suspect_nodes
+from state.nodes.confirmation import PATIENCE_TICKS, Confirmation
+from state.nodes.doubts import suspect_nodes
 from state.nodes.guards import Guard
 from state.nodes.isolation import IsolationPolicy
 from state.tuner import HealingPolicy
@@ -430,20 +431,21 @@ NAN, INF = float("nan"), float("inf")
 def test_bad_calm_and_clean_ticks_in_a_row(ticks, counts):
     """Each tick is the |g| of one subject, or None for an untrusted 9.0."""
     assert PATIENCE_TICKS == 10
-    counters = Confirmation(1, critical=1.5, clean_below=0.75)
+    counters = Confirmation(1)
     for value in ticks:
-        counters.update(np.array([9.0 if value is None else value]), np.array([value is not None]))
+        score, trusted = np.array([9.0 if value is None else value]), np.array([value is not None])
+        counters.update(score, trusted, critical=1.5, clean_below=0.75)
     assert (counters.bad[0], counters.calm[0], counters.clean[0]) == counts
 
 
 # --- storms in groups
 
-FLEET = IsolationPolicy(blind_when_out=True, storm_by_cluster=True, backoff_base_s=30.0, quorum=2)
+FLEET = IsolationPolicy(backoff_base_s=30.0, quorum=2)
 
 
 def test_a_storm_in_one_group_does_not_affect_others():
     """A deployment breaks all servers of one group; a bad server of another group is still isolated."""
-    stage = governing(20, 2, policy=FLEET)
+    stage = governing(20, 2, policy=FLEET, fleet=True)
     stage.make_bad(*stage.topology.nodes[:9], "n15")
     stage.tick(30)
     assert (stage.isolated(), stage.phase) == (["n15"], Phase.GOVERNING)
@@ -470,4 +472,5 @@ def test_suspect_nodes(clusters, bad, suspect):
     names = tuple(f"c{index}" for index in range(max(clusters) + 1))
     topology = Topology(tuple(f"n{index}" for index in range(10)), names, np.array(clusters, dtype=np.int32))
     looking_bad = np.isin(np.arange(10), list(bad))
-    assert np.flatnonzero(suspect_nodes(FLEET, topology, looking_bad, np.ones(10, bool))).tolist() == list(suspect)
+    in_storm = suspect_nodes(FLEET, topology, looking_bad, np.ones(10, bool), by_cluster=True)
+    assert np.flatnonzero(in_storm).tolist() == list(suspect)

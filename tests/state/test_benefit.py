@@ -192,9 +192,9 @@ def test_no_isolation_is_judged_while_the_fleet_changes():
 
     def flickering(*_):
         (observation,) = serving()
-        mask = observation.fleet.serving.copy()
+        mask = observation.fleet.servers.serving.copy()
         mask[9] = observation.tick % 10 < 5
-        np.copyto(observation.fleet.serving, mask)
+        np.copyto(observation.fleet.servers.serving, mask)
         return [observation]
 
     stage.plant.observe = flickering

@@ -151,7 +151,7 @@ def test_a_bad_node_stays_in_service_while_the_others_are_busy(load, guard):
 
 VETO = Exempt("n46", ExemptionKind.VETO, 3600.0)
 POLICY = IsolationPolicy(probation_ticks=20, backoff_base_s=30.0, backoff_jitter=0.0)
-BLIND = IsolationPolicy(blind_when_out=True, backoff_base_s=20.0, backoff_jitter=0.0, probation_ticks=20)
+BLIND = IsolationPolicy(backoff_base_s=20.0, backoff_jitter=0.0, probation_ticks=20)
 
 
 def with_five_isolated(policy=POLICY):
@@ -231,7 +231,7 @@ def partly(stage):
 
 def with_one_returning(nodes=10):
     """The first node was isolated, and is being restored."""
-    stage = governing(nodes, policy=BLIND, daemon=True).isolate()
+    stage = governing(nodes, policy=BLIND, fleet=True, daemon=True).isolate()
     assert partly(stage) == set()
     stage.make_good("n0")
     stage.until(E.RESTORATION_INTENDED)
@@ -291,8 +291,8 @@ def test_a_node_that_fails_its_health_check_keeps_its_partial_load():
 @pytest.mark.parametrize(("tick_s", "probation_s"), [(1.0, 60), (15.0, 900), (30.0, 900), (60.0, 900), (600.0, 1800)])
 def test_a_probation_takes_no_longer_with_rare_scrapes(tick_s, probation_s):
     """For ticks above 15 s the time counts, and at least three ticks of evidence are needed."""
-    policy = IsolationPolicy(blind_when_out=True, backoff_jitter=0.0)
-    stage = governing(10, policy=policy, tick_s=tick_s, daemon=True).isolate("n1")
+    policy = IsolationPolicy(backoff_jitter=0.0)
+    stage = governing(10, policy=policy, tick_s=tick_s, fleet=True, daemon=True).isolate("n1")
     stage.make_good()
     stage.until(E.RESTORATION_VERIFIED)
     began_s = stage.now_s

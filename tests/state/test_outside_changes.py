@@ -118,14 +118,14 @@ def test_peers_of_a_bad_node_that_leaves_are_confirmed_again(left, gravity, own_
 
 # --- what operators do at the balancer
 
-FLEET = IsolationPolicy(blind_when_out=True, backoff_base_s=60.0, backoff_jitter=0.0)
+FLEET = IsolationPolicy(backoff_base_s=60.0, backoff_jitter=0.0)
 ON_NODES = frozenset({Capability.NODES, Capability.ISOLATE})
 
 
 @pytest.fixture
 def stage():
     """Ten governed nodes, of which one has just been isolated and has no evidence any more."""
-    stage = governing(10, policy=FLEET, capabilities=ON_NODES, daemon=True).isolate("n3")
+    stage = governing(10, policy=FLEET, fleet=True, capabilities=ON_NODES, daemon=True).isolate("n3")
     stage.trusted[3] = False
     return stage
 
@@ -186,7 +186,7 @@ def test_maintenance_during_a_restoration_is_no_failure(stage, reply):
 @pytest.mark.parametrize(("others_out", "isolated"), [(0, 6), (10, 3), (14, 1), (16, 0)])
 def test_budgets_are_shares_of_the_servers_that_could_serve(reason, others_out, isolated):
     """Free slots, servers in maintenance and those that are down count neither as isolated nor in the total."""
-    stage = governing(20, policy=replace(FLEET, storm_fraction=0.99, burst=20.0), daemon=True)
+    stage = governing(20, policy=replace(FLEET, storm_fraction=0.99, burst=20.0), fleet=True, daemon=True)
     getattr(stage, reason).update(f"n{number}" for number in range(20 - others_out, 20))
     stage.trusted[20 - others_out :] = False
     stage.make_bad(*(f"n{number}" for number in range((20 - others_out) // 2)), gravity=4.0)
@@ -225,7 +225,7 @@ def test_a_node_restored_before_its_verification_is_no_failure(stage):
 
 def test_a_node_is_confirmed_again_after_maintenance():
     """A node that was bad before its maintenance is not isolated at its first bad tick after it."""
-    stage = governing(10, policy=FLEET, daemon=True)
+    stage = governing(10, policy=FLEET, fleet=True, daemon=True)
     stage.make_bad("n5")
     stage.tick(2)
     stage.held.add("n5")
@@ -326,9 +326,9 @@ def test_a_void_action_on_a_drained_node_is_no_failure():
 NODES = [f"n{number}" for number in range(10)]
 
 
-def with_isolated(*isolated, policy=IsolationPolicy(blind_when_out=True, storm_by_cluster=True)):  # noqa: B008 - frozen
+def with_isolated(*isolated, policy=None):
     """Ten servers of which the policy has isolated some."""
-    stage = governing(10, policy=policy, daemon=True)
+    stage = governing(10, policy=policy, fleet=True, daemon=True)
     stage.make_bad(*isolated, gravity=4.0)
     stage.tick(10)
     assert set(stage.plant.out) == set(isolated)

@@ -6,7 +6,6 @@ must return to service.
 """
 
 import os
-from dataclasses import replace
 
 import hypothesis
 import numpy as np
@@ -83,8 +82,7 @@ class Histories(stateful.RuleBasedStateMachine):
 
     @stateful.initialize(shape=st.sampled_from([(4, 1), (5, 1), (6, 2)]), fleet=st.booleans(), in_phase=RARELY)
     def begin(self, shape, fleet, in_phase):
-        policy = replace(HASTY, blind_when_out=fleet)
-        self.stage = Stage(*shape, policy=policy, healing=HEALING, daemon=True)
+        self.stage = Stage(*shape, policy=HASTY, healing=HEALING, fleet=fleet, daemon=True)
         self.stage.reach(Phase.PHASE_III if in_phase else Phase.GOVERNING)
         self.fleet, self.suspect, self.failed, self.good_parameters = fleet, False, False, None
         self.bad_ticks = dict.fromkeys(self.stage.topology.nodes, 0)

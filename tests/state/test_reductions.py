@@ -157,7 +157,7 @@ def test_more_requests_than_by_the_weight_are_noted(is_followed):
     stage = reduced_pair()
     stage.plant.ignores_weights = not is_followed
     stage.suffer(10, web2=FAILING)
-    notes = stage.plant.observe()[-1].fleet.notes
+    notes = stage.plant.observe()[-1].fleet.servers.notes
     assert ["it still gets" in note.text for note in notes.values()] == ([] if is_followed else [True])
 
 

@@ -170,7 +170,7 @@ def with_weights(fleet, servers):
 
     def observed(*_):
         weights = {"adjustable": frozenset(servers), "reduced": frozenset(reduced)}
-        return [replace(own, fleet=replace(own.fleet, **weights)) for own in observe()]
+        return [replace(own, fleet=own.fleet.with_servers(**weights)) for own in observe()]
 
     fleet.observe = observed
     fleet.reduce = lambda node, *_, **__: reduced.add(node)

@@ -12,7 +12,7 @@ import contextlib
 import http.server
 import json
 import time
-from dataclasses import replace
+from dataclasses import fields, replace
 from types import MappingProxyType
 
 import numpy as np
@@ -21,7 +21,7 @@ from haproxy_server import HAProxyServer
 from served import ServedHttp
 from waiting import until
 
-from metrics.observation import FleetSignals, GaugeValues, Observation, RequestCounts, Topology
+from metrics.observation import Counts, Fleet, GaugeValues, Observation, RequestCounts, Servers, Topology
 
 BUCKETS_S = (0.05, 0.1, 0.25)
 _CONFIG = {"global": {"scrape_interval": "1s", "scrape_timeout": "900ms"}}
@@ -126,6 +126,23 @@ def in_flight(value):
     return GaugeValues("in flight", np.asarray(value, dtype=float), worse_by=5.0, times=3.0)
 
 
+def serving(requests, evidence_s, gauges=(), **counts):
+    """A fleet with these counts, all of whose servers are in service."""
+    return Fleet(Servers.all_serving(len(evidence_s)), Counts(tuple(requests), gauges, evidence_s, **counts))
+
+
+def changed(fleet, **changes):
+    """The fleet with other values in its servers or its counts."""
+    of_servers = {item.name: changes.pop(item.name) for item in fields(Servers) if item.name in changes}
+    return fleet.with_servers(**of_servers).with_counts(**changes)
+
+
+def with_servers(assessment, **changes):
+    """The assessment of a fleet whose balancers say something else."""
+    fleet = assessment.reading.fleet.with_servers(**changes)
+    return replace(assessment, reading=replace(assessment.reading, fleet=fleet), servers=fleet.servers)
+
+
 def seen(*signals, tick=1, groups=None, clusters=None, nodes=None, services=None, **changes):
     """An observation of nodes that all serve and were not restarted recently, with these changes."""
     counts = tuple(signal for signal in signals if isinstance(signal, RequestCounts))
@@ -133,15 +150,13 @@ def seen(*signals, tick=1, groups=None, clusters=None, nodes=None, services=None
     n = counts[0].of.shape[1] if counts else len(gauges[0].value)
     cluster_of = np.zeros(n, dtype=np.int32) if groups is None else np.array(groups, dtype=np.int32)
     names = tuple(clusters or (f"group-{i}" for i in range(int(cluster_of.max()) + 1)))
-    everybody = np.ones(n, dtype=np.bool_)
-    masks = {"admitted": everybody, "serving": everybody, "held": ~everybody, "evidence_s": np.full(n, 1e6)}
-    masks |= {name: np.array(value) for name, value in changes.items()}
+    fleet = changed(serving(counts, np.full(n, 1e6), gauges), **{name: np.array(own) for name, own in changes.items()})
     topology = Topology(tuple(nodes or (f"s{i}" for i in range(n))), names, cluster_of)
     if services is not None:
         service_of = np.array(services, dtype=np.int32)
         service_names = tuple(f"service-{i}" for i in range(int(service_of.max()) + 1))
         topology = replace(topology, services=service_names, service_of=service_of)
-    return Observation(tick, float(tick), 0.0, {}, topology, fleet=FleetSignals(counts, gauges, **masks))
+    return Observation(tick, float(tick), 0.0, {}, topology, fleet=fleet)
 
 
 ODD_JOB = 'it\'s "odd" \\ # [x]\n\x1b[31m{y}='

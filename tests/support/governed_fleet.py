@@ -271,9 +271,7 @@ class FleetStage:
     """
 
     def __init__(self, size, *, policy=None, own=None, dry_run=False, services=None, plant=None, **fleet):
-        self.policy = IsolationPolicy(
-            **{"blind_when_out": True, "storm_by_cluster": True, "judges_benefit": True, **(policy or {})}
-        )
+        self.policy = IsolationPolicy(**{"judges_benefit": True, **(policy or {})})
         own_policy = None if own is None else lambda name, _: replace(self.policy, **own.get(name, {}))
         self._settings = GovernorSettings(
             self.policy, HealingPolicy(enabled=False), dry_run=dry_run, daemon=True, own_isolation=own_policy

@@ -9,6 +9,7 @@ import math
 
 import numpy as np
 
+from controller.cluster.simulation.world import SimulatedServers
 from metrics.assessment import Assessment
 from metrics.errors import InvariantBreachError
 from metrics.gravity.node_comparison import FieldReading
@@ -86,6 +87,7 @@ class Stage:
     """A governor under test.
 
     Attributes:
+        fleet: whether the nodes are servers behind a balancer.
         gravity, trusted: float64[N] and bool[N], the state of the nodes in the next ticks.
         cluster_gravity: float64[M], the same for the clusters.
         held, down: nodes of a fleet that a person has drained, and those that fail their health check.
@@ -102,8 +104,10 @@ class Stage:
         healing=None,
         capabilities=frozenset(Capability),
         tick_s=1.0,
+        fleet=False,
         **settings,
     ):
+        self.fleet = fleet
         self.policy = policy or IsolationPolicy()
         self.settings = GovernorSettings(self.policy, healing or HealingPolicy(), **settings)
         self.governor = Governor(self.settings)
@@ -190,7 +194,7 @@ class Stage:
         admitted = np.array([node not in self.plant.out for node in nodes]) & ~drained
         active = admitted & np.array([node not in self.down for node in nodes])
         count = len(self.topology.nodes)
-        reading = FieldReading(
+        reading = (SimulatedServers if self.fleet else FieldReading)(
             tick=self.ticks,
             gravity=self.gravity.copy(),
             components=np.stack([np.zeros(count), self.gravity, np.zeros(count)], axis=1),
@@ -227,8 +231,8 @@ class Stage:
             environment=self.environment,
             costs=self.costs,
             forecasts=self.forecasts,
-            admitted=admitted if self.policy.blind_when_out else None,
-            held=drained if self.policy.blind_when_out else None,
+            admitted=admitted if self.fleet else None,
+            held=drained if self.fleet else None,
             replaced=frozenset(self.replaced),
         )
 

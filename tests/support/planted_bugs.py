@@ -68,13 +68,13 @@ def require_health_check(assessment, node):
 
 BUGS = {
     "the budget is counted before the action": [("state.nodes.isolation.BudgetState.removal", count_before)],
-    "nan counts as bad": [("state.nodes.bad_nodes.Confirmation.update", count_missing_as_bad)],
+    "nan counts as bad": [("state.nodes.confirmation.Confirmation.update", count_missing_as_bad)],
     "a pause is ignored": [("state.governor.Governor._forbids_actions", ignore_pause)],
     "the policy overrules doubts": [
         ("state.governor.Governor._forbids_actions", overrule_doubts),
         ("state.nodes.bad_nodes.BadNodeDetector.count", count_despite_doubts),
     ],
-    "storms are ignored": [("state.nodes.bad_nodes.suspect_nodes", lambda _policy, _nodes, bad, _: bad & ~bad)],
+    "storms are ignored": [("state.nodes.bad_nodes.suspect_nodes", lambda _policy, _nodes, bad, _, **_by: bad & ~bad)],
     "doubts are not reported": [("state.governor.Governor.evidence_doubted", property(lambda _: False))],
     "failed actions stay in flight": [("state.nodes.verification.ActionVerification._fail", lambda *_: None)],
     "a rollback is not sent": [("state.governor_inputs.Draft.act", send_no_rollback)],

@@ -29,9 +29,9 @@ from weighted_fleet import WeightedFleet
 from controller.commands.screens.explanation import explanation as explanation_screen
 from controller.commands.screens.status import status as status_screen
 from controller.config import loader
+from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.nodes import Services
 from controller.fleet.settings import FleetSettings
-from controller.fleet.sources import BalancerEvidence
 from controller.loop.lifecycle import cleanup, daemon, plant_connection
 from controller.loop.plants.fleet_plant import FleetPlant
 from controller.system.clock import SystemClock

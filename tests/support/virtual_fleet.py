@@ -17,7 +17,7 @@ from real_servers import Prometheus
 
 from controller.cli import main
 from controller.loop.plants.plant import Plant, PlantInfo
-from metrics.observation import BalancerNote, Capability, FleetSignals, Observation, RequestCounts, Topology
+from metrics.observation import BalancerNote, Capability, Counts, Fleet, Observation, RequestCounts, Servers, Topology
 
 RATE = 10.0
 WINDOWS_S = (5.0, 15.0, 60.0)
@@ -140,22 +140,19 @@ class VirtualFleet(Plant):
         evidence_s = np.minimum(after_s + 60.0, self._now_s - self._in_since_s)
         started_s = dict(zip(nodes, self._started_s, strict=True))
         load = None if self._load is None else np.array(self._load(after_s), dtype=float)
-        signals = FleetSignals(
-            counts,
-            (),
+        servers = Servers(
             admitted,
             serving,
             held,
-            evidence_s,
-            load=load,
             watched_only=self._watched_only,
             not_drainable=self._not_drainable,
             unused=self._unused,
-            up_s=np.where(self._started_s <= after_s, after_s - self._started_s, np.inf),
             restarted=frozenset(node for node, out_s in self._out.items() if out_s < started_s[node] <= after_s),
         )
+        up_s = np.where(self._started_s <= after_s, after_s - self._started_s, np.inf)
+        fleet = Fleet(servers, Counts(counts, (), evidence_s, load=load, up_s=up_s))
         received_s = self._clock.monotonic_s()
-        return [Observation(round(self._now_s), self._now_s, received_s, {}, self._topology, fleet=signals)]
+        return [Observation(round(self._now_s), self._now_s, received_s, {}, self._topology, fleet=fleet)]
 
     def _windows(self, seconds):
         return np.array([np.sum(seconds[-int(window_s) :], axis=0) for window_s in WINDOWS_S])

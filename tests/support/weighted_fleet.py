@@ -8,9 +8,9 @@ from governed_fleet import FleetStage
 
 from controller.config.settings import for_size
 from controller.fleet.balancers.kind import Weight, WeightTable
+from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.nodes import Services
 from controller.fleet.settings import FleetSettings
-from controller.fleet.sources import BalancerEvidence
 from controller.loop.plants.fleet_plant import FleetPlant
 
 LEARNED_S = 75
@@ -54,7 +54,7 @@ class WeightedFleet(CountedFleet):
 
     def observe(self):
         load = np.array([self._load(name) for name in self.servers]) if self.capacity and not self.overload else None
-        return [replace(own, fleet=replace(own.fleet, load=load)) for own in super().observe()]
+        return [replace(own, fleet=own.fleet.with_counts(load=load)) for own in super().observe()]
 
     def nodes(self, ours, deadline_s):
         waits = self._backup is not None and self._backup not in self._serving()

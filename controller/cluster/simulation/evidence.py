@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from controller.cluster.simulation.faults import SimClock
-from metrics.gravity.node_comparison import FieldReading
+from metrics.findings import Findings
 from metrics.observation import Topology
 from state.machine.event import Event, EventKind
 from state.nodes.isolation import IsolationPolicy
@@ -34,7 +34,7 @@ class TickView:
     tick: int
     received_s: float
     topology: Topology
-    reading: FieldReading
+    reading: Findings
     active: NDArray[np.bool_]
     held: NDArray[np.bool_] | None = None
     coherence: float = math.nan
@@ -127,7 +127,7 @@ def _evidence(view: TickView, node: str) -> float | None:
     index = view.topology.index.get(node)
     if index is None:
         return None
-    value = float(view.reading.gravity[index])
+    value = view.reading.shown_score(index)
     return value if bool(view.reading.trusted[index]) and math.isfinite(value) else None
 
 
@@ -143,14 +143,14 @@ def _assessed(view: TickView, excluded: Collection[str]) -> list[str]:
 
 def _in_storms(view: TickView, excluded: Collection[str], policy: IsolationPolicy) -> frozenset[str]:
     """All nodes in a storm: those of the clusters that have one, if clusters are judged separately, or all nodes."""
-    topology, gravity = view.topology, view.reading.gravity
+    topology, gravity = view.topology, view.reading.shown_score
     cluster = {node: int(topology.cluster_of[index]) for node, index in topology.index.items()}
     assessed = _assessed(view, excluded)
-    bad = {node for node in assessed if policy.gravity_critical < float(gravity[topology.index[node]]) < math.inf}
+    bad = {node for node in assessed if policy.gravity_critical < gravity(topology.index[node]) < math.inf}
     if len(bad) < 2:  # noqa: PLR2004 - a single node is no storm
         return frozenset()
     stormy = set()
-    for number in set(cluster.values()) if policy.storm_by_cluster else ():
+    for number in set(cluster.values()) if view.reading.separates_clusters else ():
         members = [node for node in assessed if cluster[node] == number]
         bad_count = len(bad.intersection(members))
         if bad_count >= 2 and bad_count >= policy.storm_fraction * len(members) - 1e-9:  # noqa: PLR2004 - as above

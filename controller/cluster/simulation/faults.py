@@ -112,7 +112,7 @@ class Schedule:
     def isolation_policy(self, seed: int | None = None) -> IsolationPolicy:
         """The isolation policy at the start, or the one of a seed."""
         settings = self.policy if seed is None else policy(seed, self.world, self.nodes)
-        return IsolationPolicy(**settings, blind_when_out=self.fleet, storm_by_cluster=self.fleet)
+        return IsolationPolicy(**settings)
 
     def to_json(self) -> str:
         """The schedule as JSON."""

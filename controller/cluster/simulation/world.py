@@ -56,11 +56,22 @@ class LightObservation(Observation):
     held: NDArray[np.bool_] | None = None
 
 
-def reading_of(tick: int, gravity: Floats, trusted: NDArray[np.bool_], clusters: int) -> FieldReading:
+class SimulatedServers(FieldReading):
+    """Given scores, which the governor has to treat like the findings of a fleet."""
+
+    __slots__ = ()
+
+    sees_isolated = False
+    separates_clusters = True
+
+
+def reading_of(
+    tick: int, gravity: Floats, trusted: NDArray[np.bool_], clusters: int, *, is_fleet: bool = False
+) -> FieldReading:
     """A reading with |g| along its second component, in a healthy environment."""
     components = np.zeros((len(gravity), 3))
     components[:, 1] = gravity
-    return FieldReading(
+    return (SimulatedServers if is_fleet else FieldReading)(
         tick=tick,
         gravity=gravity,
         components=components,
@@ -315,7 +326,9 @@ class LightWorld:
                 topology=self._topology,
                 parameters=self.parameters,
                 safe_mode=False,
-                reading=reading_of(self._tick, gravity, trusted, len(self._clusters)),
+                reading=reading_of(
+                    self._tick, gravity, trusted, len(self._clusters), is_fleet=self._balancer is not None
+                ),
                 active=active,
                 disagreement=0.1 if active_faults(FaultKind.SENSORS) else 0.0,
                 admitted=admitted,

@@ -11,9 +11,9 @@ from controller.config.secrets import plant_headers
 from controller.config.settings import Config
 from controller.fleet import promql
 from controller.fleet.balancers.kind import BalancerKind, Member
+from controller.fleet.detection.by_metrics import PrometheusEvidence
 from controller.fleet.nodes import Services
 from controller.fleet.prometheus_client import Moment, Prometheus
-from controller.fleet.prometheus_source import PrometheusEvidence
 from controller.fleet.survey import Survey, survey
 from controller.loop.plants.factory import make_actuator
 from controller.loop.plants.fleet_plant import FleetPlant
@@ -21,7 +21,7 @@ from controller.system.doctor_findings import NotApplicableError, remedy
 from controller.views.api.client import ApiClient
 from metrics.errors import PlantError
 from metrics.fleet.common_causes import Attribute
-from metrics.observation import FleetSignals, Topology
+from metrics.observation import Fleet, Topology
 
 SKEW_MAX_S = 5.0
 _NEW_POD_SCRAPES = 12  # until a pod is found by Prometheus, and has had enough requests
@@ -86,12 +86,12 @@ class Doctor(ExitStack):
         return self.enter_context(connected(self.config, self.options.data_dir))
 
     @cached_property
-    def latest(self) -> tuple[Topology, FleetSignals]:
+    def latest(self) -> tuple[Topology, Fleet]:
         """The servers and their signals, as they would be compared now."""
         return self._observe(self.plant)
 
     @cached_property
-    def scraped(self) -> tuple[Topology, FleetSignals]:
+    def scraped(self) -> tuple[Topology, Fleet]:
         """The servers and their signals, as Prometheus alone has them."""
         config = self.config
         if not config.fleet.has_counters:
@@ -101,7 +101,7 @@ class Doctor(ExitStack):
         plant.connect(config.plant.connect_s)
         return self._observe(plant)
 
-    def _observe(self, plant: FleetPlant) -> tuple[Topology, FleetSignals]:
+    def _observe(self, plant: FleetPlant) -> tuple[Topology, Fleet]:
         latest = plant.observe(self.config.plant.connect_s)[-1]
         assert latest.topology is not None  # noqa: S101 - every observation of a fleet has both
         assert latest.fleet is not None  # noqa: S101 - the same

@@ -281,12 +281,15 @@ class Actuator(Protocol):
 
 
 class ServerCounters(Protocol):
-    """The balancers' own counters of each server's requests."""
+    """Counts each server's requests between two readings, and judges nothing: a balancer, or another source."""
 
     name: str  # the address of the source
     # The balancers that did not answer the latest reading, while others did, each with the reason.
     missing: tuple[str, ...] = ()
     sees_clients_leave: bool = False  # whether it counts every request that a client gives up before the answer
+    counts_open_requests: bool = True  # False if it only sees requests that have ended: no `STARTED`, no `WAITING`
+    # By how much a sum of durations may be too high. Smaller differences between servers prove nothing.
+    took_error_ms: float = 512.0
 
     @property
     def other_names(self) -> frozenset[str]:
@@ -296,6 +299,7 @@ class ServerCounters(Protocol):
     @property
     def watched_only(self) -> Mapping[str, str]:
         """The servers that cannot be compared well enough to isolate one, each with the reason."""
+        return {}
 
     @property
     def not_judged(self) -> Mapping[str, BalancerNote]:

@@ -24,7 +24,7 @@ from controller.fleet.balancers.kind import (
     WeightTable,
 )
 from metrics.errors import PlantError, PlantRefusedError
-from metrics.fleet.peers import DEVIATIONS
+from metrics.fleet.service_totals import DEVIATIONS
 from metrics.number_text import percent
 from metrics.observation import BalancerNote, RequestCounts, Topology
 
@@ -62,7 +62,7 @@ class Reductions:
         """A note for each server in `shown` that gets far more requests than by its weight, at the time `at_s`."""
         tables = {node: table for table in self._tables for node in _reduced(table) if node in topology.index}
         self._since_s = {node: self._since_s.get(node, at_s) for node in tables}
-        counts, notes = next((counts for counts in signals if counts.above_ms is None), None), {}
+        counts, notes = next((counts for counts in signals if counts.counts_requests), None), {}
         for node, table in tables.items():
             weights = {name: own.value for name, own in table.weights.items() if own.serves and name in topology.index}
             if counts is None or not weights.get(node) or at_s - self._since_s[node] < counts.windows_s[counts.middle]:

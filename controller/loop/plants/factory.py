@@ -19,7 +19,7 @@ from metrics.observation import NodeId
 from metrics.store.sqlite import BYTES_A_MIB
 
 if TYPE_CHECKING:
-    from controller.fleet.sources import EvidenceSource
+    from controller.fleet.evidence_source import EvidenceSource
 
 
 def make_plant(
@@ -73,19 +73,20 @@ def make_plant(
 
 def make_evidence(config: Config, data_dir: Path | None) -> EvidenceSource:
     """Create the source of the metrics of a fleet's servers; errors as for `make_plant`."""
+    from controller.fleet.detection.by_counters import BalancerEvidence  # noqa: PLC0415 - the same
+    from controller.fleet.detection.by_metrics import PrometheusEvidence  # noqa: PLC0415 - the same
+    from controller.fleet.detection.combined import CombinedEvidence  # noqa: PLC0415 - the same
     from controller.fleet.nodes import Services  # noqa: PLC0415 - the same
     from controller.fleet.prometheus_client import Prometheus  # noqa: PLC0415 - the same
-    from controller.fleet.prometheus_source import PrometheusEvidence  # noqa: PLC0415 - the same
-    from controller.fleet.sources import BalancerEvidence, CombinedEvidence  # noqa: PLC0415 - the same
     from metrics.store.activity_store import ActivityStore  # noqa: PLC0415 - the same
 
     plant, fleet = config.plant, config.fleet
     services = Services(fleet, config.fleet_of)
     counters = metrics = None
-    if fleet.has_counters and fleet.actuator.balancer is not None:
+    if fleet.sources and fleet.actuator.balancer is not None:
         free_min_bytes = config.store.free_min_mib * BYTES_A_MIB
         store = ActivityStore(data_dir / SERVERS, config.store.retention_s, free_min_bytes) if data_dir else None
-        counters = BalancerEvidence(fleet.actuator.balancer.make_counters(), services, store)
+        counters = BalancerEvidence(fleet.sources[0].make_counters(fleet.actuator.balancer), services, store)
     if plant.url is not None:
         metrics = PrometheusEvidence(Prometheus(plant.url, headers=plant_headers(plant)), fleet, services)
     if metrics is not None and counters is not None:

@@ -17,18 +17,28 @@ import numpy as np
 from controller.fleet.attributes import ServerAttributes
 from controller.fleet.balancers.kind import Actuator, Mark, Member
 from controller.fleet.balancers.weights import Reductions
-from controller.fleet.nodes import Admission, Admissions, all_admitted, remaining_requests
+from controller.fleet.detection.by_metrics import PrometheusEvidence
+from controller.fleet.evidence_source import EvidenceSource, Pace
+from controller.fleet.nodes import Admission, Admissions, remaining_requests
 from controller.fleet.prometheus_client import Prometheus, Span
-from controller.fleet.prometheus_source import PrometheusEvidence
 from controller.fleet.release import LeftIsolations
 from controller.fleet.settings import FleetSettings
-from controller.fleet.sources import EvidenceSource, Pace
 from controller.loop.plants.plant import Plant, PlantInfo
 from metrics.errors import PlantUnavailableError, UnsupportedError
 from metrics.fleet.failing_nodes import failing_nodes
-from metrics.fleet.peers import fleet_of
 from metrics.number_text import percent
-from metrics.observation import BalancerNote, Capability, FleetSignals, NodeId, Observation, ServiceId, Topology
+from metrics.observation import (
+    NO_COUNTS,
+    NO_SERVERS,
+    BalancerNote,
+    Capability,
+    Fleet,
+    NodeId,
+    Observation,
+    ServiceId,
+    Topology,
+    fleet_of,
+)
 
 CATCH_UP_TICKS = 60  # the longest window at a scrape a second; what lies further back decides nothing any more
 CATCH_UP_VALUES = 5000  # in each answer, as reading more would make a busy machine late again
@@ -68,7 +78,7 @@ class FleetPlant(Plant):
         self._actuator = actuator
         self._left = None if actuator is None else LeftIsolations(actuator)
         self._reductions = None if actuator is None else Reductions(actuator)
-        # The fields of `FleetSignals` that the balancers report: for any tick, and for the present only.
+        # The fields of `Servers` that the balancers report: for any tick, and for the present only.
         self._reported: Mapping[str, Any] = {}
         self._present: Mapping[str, Any] = {}
         self._left_notes: Mapping[NodeId, BalancerNote] = {}
@@ -302,7 +312,6 @@ class FleetPlant(Plant):
 
     def _empty_observation(self, tick: int) -> Observation:
         """The tick of a fleet that has no node at the moment."""
-        none = all_admitted(0)
         self._latest_tick = tick + self._renumbered
         return Observation(
             tick=self._latest_tick,
@@ -310,26 +319,25 @@ class FleetPlant(Plant):
             received_s=self._monotonic_s(),
             kpis={},
             topology=Topology((), ("all",), np.zeros(0, np.int32)),
-            fleet=FleetSignals((), (), none.admitted, none.serving, none.held, none.since_s, **self._reported),
+            fleet=Fleet(replace(NO_SERVERS, **self._reported), NO_COUNTS),
         )
 
     def _completed(self, observation: Observation, standing: Admission | None, *, is_past: bool = False) -> Observation:
         """An observation of the source, with its tick and with what the balancers report."""
-        (signals, topology), at_s = fleet_of(observation), observation.plant_time_s
-        remaining = remaining_requests(signals.counts, topology, standing, at_s) if standing else {}
-        excess = self._weighted().notes(signals.counts, topology, at_s) if standing else {}
-        failing = failing_nodes(signals, WORTH_MOVING) if self._moving_clients else {}
+        (fleet, topology), at_s = fleet_of(observation), observation.plant_time_s
+        remaining = remaining_requests(fleet.counts.requests, topology, standing, at_s) if standing else {}
+        excess = self._weighted().notes(fleet.counts.requests, topology, at_s) if standing else {}
+        failing = failing_nodes(fleet, WORTH_MOVING) if self._moving_clients else {}
         not_worth_it = self._moving_clients.difference(topology.nodes[index] for index in failing)
-        watched_only = {**dict.fromkeys(not_worth_it, MOVES_CLIENTS), **signals.watched_only, **self._drain_problems}
+        watched_only = {node: MOVES_CLIENTS for node in not_worth_it if not fleet.watched_because(node)}
         return replace(
             observation,
             tick=round(at_s / self.info.interval_s) + self._renumbered,
             received_s=self._monotonic_s(),
-            fleet=replace(
-                signals,
-                notes={**remaining, **excess, **signals.notes, **self._left_notes},
+            fleet=fleet.with_servers(
+                notes={**remaining, **excess, **fleet.servers.notes, **self._left_notes},
                 attributes={} if is_past else self._attributes.of(observation, standing.members if standing else ()),
-                watched_only=watched_only,
+                watched_only={**watched_only, **self._drain_problems},
                 not_drainable=frozenset(self._drain_problems),
                 **self._reported,
                 **(self._present if standing else {}),

@@ -8,12 +8,12 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.fleet.evidence import nats_between
 from metrics.fleet.requests.comparison import Comparison
 from metrics.fleet.requests.faults import ALL_ROUTES, TIMES, Fault, FaultKind, Hypothesis, MoreBad, Slower
 from metrics.fleet.requests.ranks import NEIGHBOURS
 from metrics.fleet.requests.scores import LIMIT, NAT, USUAL_NEEDS, Evidence, Nats, Needs, NewRequests
 from metrics.fleet.requests.table import Answer, Bools, Indices, Integers, run_starts
+from metrics.fleet.statistics import nats_between
 from metrics.observation import Floats
 
 STEP_S = 0.25

@@ -248,7 +248,9 @@ def with_attributes(fleet, **attributes):
     observe, values = fleet.fleet.observe, {}
     for server in BOTH:
         values[server] = {name: value(server) for name, value in attributes.items()}
-    fleet.fleet.observe = lambda *_: [replace(own, fleet=replace(own.fleet, attributes=values)) for own in observe()]
+    fleet.fleet.observe = lambda *_: [
+        replace(own, fleet=own.fleet.with_servers(attributes=values)) for own in observe()
+    ]
     return fleet
 
 

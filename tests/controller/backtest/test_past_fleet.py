@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from fleet_nodes import errors, seen
+from fleet_nodes import errors, seen, serving
 from virtual_fleet import VirtualFleet
 
 from controller.backtest.backtest import text
@@ -13,7 +13,7 @@ from controller.config.settings import Config
 from controller.system.clock import VirtualClock
 from metrics.errors import BadDataError
 from metrics.fleet.peers import PeerField
-from metrics.observation import FleetSignals, Observation, RequestCounts, RouteCounts, Topology
+from metrics.observation import Observation, RequestCounts, RouteCounts, Topology
 
 PLANT = {"kind": "fleet", "url": "http://127.0.0.1:9090"}
 SIGNALS = {"errors": {"bad": "e", "of": "r"}}
@@ -101,9 +101,8 @@ def tick(number, fault_ticks=FAULT_TICKS):
     bad[:, 3] = [
         10.0 * sum(second in fault_ticks for second in range(number - int(w) + 1, number + 1)) for w in WINDOWS_S
     ]
-    everybody = np.ones(len(NODES), np.bool_)
     counts = RequestCounts("errors", "answered with an error", "error_ratio", WINDOWS_S, bad, requests, 0.02)
-    signals = FleetSignals((counts,), (), everybody, everybody, ~everybody, np.full(len(NODES), 1e6))
+    signals = serving([counts], np.full(len(NODES), 1e6))
     topology = Topology(NODES, ("all",), np.zeros(len(NODES), np.int32))
     return Observation(number, float(START_S + number), 5.0, {}, topology, fleet=signals)
 
@@ -191,7 +190,7 @@ def test_a_selected_service_gives_the_same_verdicts():
     observation = two_services()
     part = select_service(observation, "service-1")
     assert part.topology.nodes == ("s1", "s3", "s5", "s7")
-    assert part.fleet.counts[0].by_route[0].nodes.tolist() == [0, 1, 2]
+    assert part.fleet.counts.requests[0].by_route[0].nodes.tolist() == [0, 1, 2]
     all_services, one_service = PeerField().update(observation), PeerField().update(part)
     np.testing.assert_allclose(one_service.gravity, all_services.gravity[1::2], rtol=0.1)
     assert (one_service.gravity > 1.5).tolist() == [False, True, False, False]
@@ -200,7 +199,7 @@ def test_a_selected_service_gives_the_same_verdicts():
 def test_routes_of_other_services_are_left_out():
     """Without them, a healthy service beside a bad one can be judged."""
     part = select_service(two_services(), "service-0")
-    assert part.fleet.counts[0].by_route == ()
+    assert part.fleet.counts.requests[0].by_route == ()
     assert (PeerField().update(part).gravity < 1.5).all()
 
 

@@ -39,7 +39,7 @@ def test_attributes_come_from_labels_and_from_other_exporters(fleet):
         fleet.series("shop_build_info", {**own, "version": f"2.{name}"}, ones)
         fleet.series("node_exporter_build_info", {**exporter, "version": "1.8"}, ones)
         fleet.series("node_cpu_info", {**exporter, "model_name": f"EPYC {name}"}, ones)
-    attributes = dict(observed(fleet, group=["tier"]).fleet.attributes["b:8000"])
+    attributes = dict(observed(fleet, group=["tier"]).fleet.servers.attributes["b:8000"])
     assert float(attributes.pop("start_time")) == pytest.approx(fleet.times_s[0] - 86_400.0, abs=5.0)
     expected = {"zone": "eu-b", "host": "vm-b", "tier": "gold", "version": "2.b", "cpu_model": "EPYC b"}
     assert attributes == {**expected, "address": "b:8000"}
@@ -52,4 +52,4 @@ def test_servers_of_the_same_name_in_two_services_stay_apart(fleet):
     observation = observed(fleet, node=["name_"], service=["app"])
     assert observation.topology.nodes == ("api/w1", "api/w2", "shop/w1", "shop/w2")
     assert observation.topology.services == ("api", "shop")
-    assert (observation.fleet.counts[0].bad[-1] > 0).tolist() == [True, False, False, False]
+    assert (observation.fleet.counts.requests[0].bad[-1] > 0).tolist() == [True, False, False, False]

@@ -84,7 +84,7 @@ def test_bad_requests_are_counted_for_each_node(fleet):
     """Errors and slow requests are counted in three windows, and an idle node has no requests."""
     with connected(fleet.prometheus) as plant:
         observation = latest(plant)
-    errors, slow = observation.fleet.counts
+    errors, slow = observation.fleet.counts.requests
     assert errors.windows_s == (5.0, 15.0, 60.0)
     assert bad_share(observation, fleet.failing, errors) == pytest.approx(0.2, rel=0.01)
     assert bad_share(observation, fleet.slow, slow) == pytest.approx(0.5, rel=0.01)
@@ -92,10 +92,10 @@ def test_bad_requests_are_counted_for_each_node(fleet):
     assert np.isnan(value_of(observation, fleet.healthy, errors.bad)).all()
     assert (value_of(observation, fleet.healthy, errors.of) > 0).all()
     assert value_of(observation, fleet.idle, errors.of)[0] == 0
-    assert value_of(observation, fleet.healthy, observation.fleet.gauges[0].value) == 2
-    assert observation.fleet.admitted.all()
-    assert observation.fleet.serving.all()
-    assert not observation.fleet.held.any()
+    assert value_of(observation, fleet.healthy, observation.fleet.counts.gauges[0].value) == 2
+    assert observation.fleet.servers.admitted.all()
+    assert observation.fleet.servers.serving.all()
+    assert not observation.fleet.servers.held.any()
 
 
 def test_ticks_follow_the_clock_of_prometheus(fleet, monkeypatch):
@@ -131,11 +131,11 @@ def test_history_equals_the_live_observations(fleet):
     assert [observation.tick for observation in span] == [live.tick - 2, live.tick - 1, live.tick]
     assert (past.tick, past.plant_time_s) == (live.tick, live.plant_time_s)
     assert past.topology.same_as(live.topology)
-    for before, after in zip(live.fleet.counts, past.fleet.counts, strict=True):
+    for before, after in zip(live.fleet.counts.requests, past.fleet.counts.requests, strict=True):
         np.testing.assert_array_equal(before.bad, after.bad)
         np.testing.assert_array_equal(before.of, after.of)
         assert before.meaning == after.meaning
-    np.testing.assert_array_equal(live.fleet.evidence_s, past.fleet.evidence_s)
+    np.testing.assert_array_equal(live.fleet.counts.evidence_s, past.fleet.counts.evidence_s)
 
 
 @pytest.mark.parametrize(
@@ -187,7 +187,7 @@ def test_nodes_appear_restart_and_disappear(tmp_path):
 
         def start_time_s(observation):
             """When the evidence of the restarting node begins."""
-            return observation.plant_time_s - value_of(observation, restarting, observation.fleet.evidence_s)
+            return observation.plant_time_s - value_of(observation, restarting, observation.fleet.counts.evidence_s)
 
         before_s = start_time_s(latest(plant))
         restarting.restart()
@@ -198,16 +198,16 @@ def test_nodes_appear_restart_and_disappear(tmp_path):
 
         observation = until(observation_after_restart)
         assert start_time_s(observation) == pytest.approx(restarting.started_s, abs=0.01)
-        assert (value_of(observation, restarting, observation.fleet.counts[0].of) >= 0).all()
+        assert (value_of(observation, restarting, observation.fleet.counts.requests[0].of) >= 0).all()
 
         leaving.silent = True
 
         def observation_without_requests():
             observation = latest(plant)
-            return np.isnan(value_of(observation, leaving, observation.fleet.counts[0].of)[0]) and observation
+            return np.isnan(value_of(observation, leaving, observation.fleet.counts.requests[0].of)[0]) and observation
 
         observation = until(observation_without_requests)
-        assert np.isnan(value_of(observation, leaving, observation.fleet.gauges[0].value))
+        assert np.isnan(value_of(observation, leaving, observation.fleet.counts.gauges[0].value))
 
 
 def test_ticks_continue_after_an_outage_of_prometheus(tmp_path):
@@ -255,7 +255,7 @@ def test_change_of_the_scrape_interval_is_detected(tmp_path):
         until(has_new_interval)
         observation = latest(plant)
     assert observation.tick > last.tick
-    assert observation.fleet.counts[0].windows_s == (7.0, 15.0, 60.0)
+    assert observation.fleet.counts.requests[0].windows_s == (7.0, 15.0, 60.0)
 
 
 def test_servers_of_a_balancer_are_joined_with_their_metrics(tmp_path):
@@ -281,28 +281,28 @@ def test_servers_of_a_balancer_are_joined_with_their_metrics(tmp_path):
             for _ in range(30):
                 urllib.request.urlopen(balancer.fronts["shop"], timeout=DEADLINE_S).close()
             observation = latest(plant)
-            return observation.fleet.counts[0].of[0].sum() > 20 and observation
+            return observation.fleet.counts.requests[0].of[0].sum() > 20 and observation
 
         observation = until(observation_with_requests)
         assert (observation.topology.nodes, observation.topology.clusters) == (("s1", "s2", "s3"), ("shop",))
-        assert (observation.fleet.counts[1].of[0] > 0).all()
-        assert observation.fleet.load.tolist() == [1.0, 1.0, 1.0]
-        assert observation.fleet.gauges == ()  # the load is not a signal
+        assert (observation.fleet.counts.requests[1].of[0] > 0).all()
+        assert observation.fleet.counts.load.tolist() == [1.0, 1.0, 1.0]
+        assert observation.fleet.counts.gauges == ()  # the load is not a signal
 
         plant.isolate("s2", key="run/1", epoch=7, ttl_s=900)
         assert plant.epoch_seen(DEADLINE_S) == 7
         assert plant.isolated() == {"s2"}
         isolated = latest(plant)
-        assert isolated.fleet.admitted.tolist() == [True, False, True]
-        assert not isolated.fleet.held.any()
+        assert isolated.fleet.servers.admitted.tolist() == [True, False, True]
+        assert not isolated.fleet.servers.held.any()
         for journal, held in ((None, True), (lambda: frozenset({"s2"}), False)):
             again = HAProxy([balancer.socket], "shop")
             with connected(prometheus, balancer=again, ours=journal, **settings) as successor:
-                assert latest(successor).fleet.held[1] == held
+                assert latest(successor).fleet.servers.held[1] == held
         plant.restore("s2", key="run/2", epoch=1)
         restored = latest(plant)
-        assert restored.fleet.admitted.all()
-        evidence_from_s = restored.plant_time_s - restored.fleet.evidence_s
+        assert restored.fleet.servers.admitted.all()
+        evidence_from_s = restored.plant_time_s - restored.fleet.counts.evidence_s
         assert evidence_from_s[0] < isolated.plant_time_s <= evidence_from_s[1]
         balancer.ask("set server shop/s3 state maint")
         manual = latest(plant).fleet
@@ -310,7 +310,7 @@ def test_servers_of_a_balancer_are_joined_with_their_metrics(tmp_path):
         for act in (plant.isolate, plant.restore):
             with pytest.raises(HeldByOthersError):
                 act("s3", key="run/3", epoch=1, **({"ttl_s": 900} if act == plant.isolate else {}))
-        assert latest(plant).fleet.held[2]
+        assert latest(plant).fleet.servers.held[2]
 
 
 def test_rarely_scraped_service_does_not_delay_others(tmp_path):
@@ -327,12 +327,12 @@ def test_rarely_scraped_service_does_not_delay_others(tmp_path):
         observations = [latest(plant)]
         while observations[-1].tick < observations[0].tick + 6:
             observations += plant.observe(DEADLINE_S)
-    errors = observations[-1].fleet.counts[0]
+    errors = observations[-1].fleet.counts.requests[0]
     assert bad_share(observations[-1], reports[1], errors) > 0.1
     for observation in observations:
-        is_repeated = observation.fleet.repeated is not None
+        is_repeated = observation.fleet.counts.repeated is not None
         assert is_repeated == (observation.tick % 3 > 0)
         assert not is_repeated or (
-            value_of(observation, reports[1], observation.fleet.repeated)
-            and not value_of(observation, shop[0], observation.fleet.repeated)
+            value_of(observation, reports[1], observation.fleet.counts.repeated)
+            and not value_of(observation, shop[0], observation.fleet.counts.repeated)
         )

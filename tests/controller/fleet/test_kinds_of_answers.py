@@ -6,7 +6,7 @@ import pytest
 from counted_servers import CountedFleet
 from governed_fleet import FleetStage
 
-from controller.fleet.sources import ALWAYS_REJECTING, ONE_CLIENT, OVERTAKEN
+from controller.fleet.detection.by_counters import ALWAYS_REJECTING, ONE_CLIENT, OVERTAKEN
 from state.machine.event import EventKind as E
 
 BEGIN_S = 80
@@ -28,7 +28,7 @@ def acted_on(stage):
 
 
 def watched(stage):
-    return dict(stage.seen.reading.signals.watched_only)
+    return dict(stage.seen.reading.fleet.excuses)
 
 
 @pytest.mark.proof

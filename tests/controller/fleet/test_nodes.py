@@ -10,8 +10,8 @@ from fleet_nodes import seen, slow
 from controller.fleet.balancers.kind import Member
 from controller.fleet.balancers.kubernetes import KubernetesKind
 from controller.fleet.balancers.kubernetes.pod_series import by_pod, of_namespace
+from controller.fleet.detection.normal_slowness import WarmUpTimes
 from controller.fleet.nodes import NO_NODE, WARM_UP_S, Admission, Admissions, NodeIndex, Services, remaining_requests
-from controller.fleet.normal_slowness import WarmUpTimes
 from controller.fleet.prometheus_client import Moment, Table
 from controller.fleet.promql import Selector, parse_selector
 from controller.fleet.settings import FleetSettings

@@ -356,7 +356,7 @@ def test_llama_cpp_that_stops_answering_its_metrics_is_reported(tmp_path, capsys
         balancer = {"kind": "command", "command": [sys.executable, "-c", f"print({listing!r})"]}
         with contextlib.closing(make_plant(load(config, {"fleet": {"actuator": balancer}}, {}), None)) as plant:
             plant.connect(60.0)
-            (missing,) = plant.observe(60.0)[-1].fleet.missing_data
+            (missing,) = plant.observe(60.0)[-1].fleet.counts.missing_data
     assert (missing.nodes, "may hang" in missing.to_do) == ({STOPPED}, True)
 
 
@@ -364,7 +364,7 @@ def latest_notes(config):
     """What `iace explain` adds about each server."""
     with contextlib.closing(make_plant(load(config, environ={}), None)) as plant:
         plant.connect(60.0)
-        return {node: note.text for node, note in plant.observe(60.0)[-1].fleet.notes.items()}
+        return {node: note.text for node, note in plant.observe(60.0)[-1].fleet.servers.notes.items()}
 
 
 def test_state_of_gpus_is_added_to_their_servers(tmp_path, capsys):

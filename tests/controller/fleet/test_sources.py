@@ -8,12 +8,14 @@ import numpy as np
 import pytest
 from counted_servers import CountedServers
 
-from controller.fleet import sources
 from controller.fleet.balancers.kind import Actuator, Member, ServerCounters
+from controller.fleet.detection.by_counters import DIFFERENT, BalancerEvidence
+from controller.fleet.detection.combined import READINGS_REQUIRED, RETRY_S, CombinedEvidence
+from controller.fleet.detection.normal_slowness import ALWAYS_SLOWER
+from controller.fleet.evidence_source import EvidenceSource, Pace, observe
 from controller.fleet.nodes import WARM_UP_S, Admissions, Services, all_admitted
 from controller.fleet.prometheus_client import Span
 from controller.fleet.settings import FleetSettings
-from controller.fleet.sources import READINGS_REQUIRED, RETRY_S, BalancerEvidence, CombinedEvidence, EvidenceSource
 from controller.loop.plants.fleet_plant import FleetPlant
 from controller.loop.plants.plant import PlantInfo
 from metrics.errors import PlantUnavailableError
@@ -105,7 +107,7 @@ def test_a_closer_look_tells_a_fault_from_a_pause_within_two_seconds(begins_s, l
         if reading.proven is not None and reading.proven[0] and reading.gravity[0] > GRAVITY_CRITICAL:
             proven_after_s.append(counters.now_s - begins_s)
     assert (1.5 <= proven_after_s[0] < 2.0) if is_proven else not proven_after_s
-    assert observation.fleet.counts[0].of[1].tolist() == [300.0] * 5
+    assert observation.fleet.counts.requests[0].of[1].tolist() == [300.0] * 5
 
 
 def test_groups_by_labels_are_kept_without_metrics(source):
@@ -120,13 +122,13 @@ def test_groups_by_labels_are_kept_without_metrics(source):
 def test_history_equals_the_live_readings(source, store):
     """A backtest reads the same counts as the live run, and a run of a few seconds stores nothing."""
     evidence, members = source
-    signals = watch(evidence, members, 5).fleet
-    assert (set(signals.watched_only), signals.warm_up_s, signals.bad_min) == ({"s4"}, WARM_UP_S, 5.0)
+    counted = watch(evidence, members, 5).fleet.counts
+    assert (set(counted.not_comparable), counted.warm_up_s, counted.bad_min) == ({"s4"}, WARM_UP_S, 5.0)
     evidence.close()
     assert not store.path.exists()
     live = watch(evidence, members, 90, 1005.0)
     (past,) = evidence.past(Span(live.plant_time_s, 1.0), members, np.inf)
-    for then, now in zip(past.fleet.counts[:2], live.fleet.counts[:2], strict=True):
+    for then, now in zip(past.fleet.counts.requests[:2], live.fleet.counts.requests[:2], strict=True):
         np.testing.assert_allclose(then.of, now.of)
         np.testing.assert_allclose(then.bad, now.bad)
 
@@ -134,13 +136,15 @@ def test_history_equals_the_live_readings(source, store):
 def test_baseline_survives_a_restart(source, store):
     """After a restart, slowness is judged from the first tick on."""
     evidence, members = source
-    limits = watch(evidence, members, 90).fleet.counts[2].above_ms
+    limits = watch(evidence, members, 90).fleet.counts.requests[2].response_times.limit_ms
     evidence.close()
     counters = Counters(CountedServers(seed=2, count=5))
     again = BalancerEvidence(counters, Services(FleetSettings()), store, now_s=lambda: 1100.5)
     again.connect(members, time.monotonic() + 60.0)
     assert np.isfinite(limits).all()
-    np.testing.assert_allclose(watch(again, members, 1, 1100.0).fleet.counts[2].above_ms, limits, rtol=0.2)
+    np.testing.assert_allclose(
+        watch(again, members, 1, 1100.0).fleet.counts.requests[2].response_times.limit_ms, limits, rtol=0.2
+    )
 
 
 def test_new_server_has_no_history(source):
@@ -149,7 +153,7 @@ def test_new_server_has_no_history(source):
     watch(evidence, members[:4], 20)
     live = watch(evidence, members, 20, 1020.0)
     *_, last = evidence.past(Span(live.plant_time_s - 30.0, 1.0, 31), members, np.inf)
-    assert last.fleet.evidence_s[0] > last.fleet.evidence_s[4]
+    assert last.fleet.counts.evidence_s[0] > last.fleet.counts.evidence_s[4]
 
 
 def test_late_readings_leave_no_gap(source):
@@ -183,13 +187,13 @@ class Source(EvidenceSource):
 
     def __init__(self, clock, interval_s, *signals, nodes=5):
         self.clock, self.interval_s, self.signals, self.problem = clock, interval_s, signals, ""
-        self.nodes, self.watched_only, self.not_judged = nodes, {}, {}
+        self.nodes, self.not_comparable, self.not_judged, self.excuses = nodes, {}, {}, {}
 
     past_interval_s = property(lambda self: self.interval_s)
 
     def connect(self, _members, ends_s):
         self.now_s(ends_s)
-        return sources.Pace(self.interval_s, 0.0, self.nodes)
+        return Pace(self.interval_s, 0.0, self.nodes)
 
     def now_s(self, _ends_s):
         if self.problem:
@@ -198,10 +202,11 @@ class Source(EvidenceSource):
 
     def latest(self, span, admission, ends_s):
         self.now_s(ends_s)
-        signals = {"counts": self.signals, "gauges": (), "watched_only": self.watched_only}
+        signals = {"requests": self.signals, "gauges": (), "not_comparable": self.not_comparable}
         signals["not_judged"] = self.not_judged
         times_s = (span.start_s + span.step_s * np.arange(span.count)).tolist()
-        return [sources.observe(at_s, TOPOLOGY, admission, np.inf, **signals) for at_s in times_s]
+        observations = [observe(at_s, TOPOLOGY, admission, np.inf, **signals) for at_s in times_s]
+        return [replace(own, fleet=own.fleet.with_excuses(self.excuses)) for own in observations]
 
     def close(self):
         """Nothing is open."""
@@ -233,7 +238,7 @@ class Both:
 def test_failures_are_never_added_up():
     """Both count the same requests, so each source keeps its own signal."""
     both = Both(metrics=[counts("errors", ERROR_RATIO, 0.1)], counters=[counts("errors", ERROR_RATIO, 0.5)])
-    signals = {signal.name: signal for signal in both.tick().counts}
+    signals = {signal.name: signal for signal in both.tick().counts.requests}
     assert signals["errors at the balancer"].bad[0, 2] == 50.0
     assert signals["errors"].of[0, 0] == 100.0
 
@@ -242,7 +247,7 @@ def test_slowness_is_judged_by_metrics_where_there_are_some():
     """The counters are used for a server without a histogram."""
     slow = counts("slow", SLOW_RATIO, 0.0)
     without_s5 = replace(slow, of=np.where(np.array(NODES) == "s5", np.nan, slow.of))
-    by_metrics, by_counters = Both(metrics=[without_s5], counters=[slow]).tick().counts
+    by_metrics, by_counters = Both(metrics=[without_s5], counters=[slow]).tick().counts.requests
     assert np.isfinite(by_metrics.of[0]).tolist() == [True, True, True, True, False]
     assert np.isfinite(by_counters.of[0]).tolist() == [False, False, False, False, True]
 
@@ -251,7 +256,7 @@ def test_metrics_decide_alone_where_the_counters_compare_no_server():
     """In such a backend each server gets other requests."""
     both = Both(interval_s=1.0, metrics=[counts("a", ERROR_RATIO, 0.0)], counters=[counts("b", ERROR_RATIO, 0.5)])
     for watched_only, expected in (((), ["s3"]), (NODES[:1], ["s3"]), (NODES, [])):
-        both.counters.watched_only = dict.fromkeys(watched_only, "each gets other requests")
+        both.counters.not_comparable = dict.fromkeys(watched_only, "each gets other requests")
         assert both.bad(1) == [expected]
 
 
@@ -265,15 +270,16 @@ def test_errors_in_metrics_are_judged_although_the_balancer_cannot_see_them(name
     without_s5 = replace(by_metrics, of=np.where(np.array(NODES) == "s5", np.nan, by_metrics.of))
     both = Both(metrics=[without_s5], counters=[counts("b", ERROR_RATIO, 0.0)])
     both.counters.not_judged = dict.fromkeys(NODES, BalancerNote("gRPC errors", "Add a signal"))
-    assert set(both.tick().not_judged) == expected
+    assert set(both.tick().counts.not_judged) == expected
 
 
 def test_servers_that_are_slower_by_design_are_only_watched():
     """Either source may know that; what the counters cannot compare is judged by the metrics."""
     both = Both(interval_s=1.0, metrics=[counts("a", SLOW_RATIO, 0.5)], counters=[counts("b", SLOW_RATIO, 0.5)])
-    both.metrics.watched_only = {"s3": "always slower"}
-    both.counters.watched_only = {"s1": "each gets other requests", "s2": sources.DIFFERENT}
-    assert both.tick().watched_only == {"s3": "always slower", "s2": sources.DIFFERENT}
+    both.metrics.excuses = {"s3": ALWAYS_SLOWER}
+    both.counters.not_comparable, both.counters.excuses = {"s1": "each gets other requests"}, {"s2": DIFFERENT}
+    fleet = both.tick()
+    assert (fleet.excuses, fleet.counts.not_comparable) == ({"s3": ALWAYS_SLOWER, "s2": DIFFERENT}, {})
 
 
 def test_one_reading_of_metrics_confirms_nothing():
@@ -293,7 +299,7 @@ def test_metrics_from_before_a_return_do_not_count():
     """Requests from before a server's readmission do not count against it."""
     both = Both(interval_s=1.0, metrics=[counts("errors", ERROR_RATIO, 0.5)])
     members = [replace(member, unchanged_s=20.0 if member.name == "s3" else np.inf) for member in MEMBERS]
-    (signal,) = both.tick(members).counts
+    (signal,) = both.tick(members).counts.requests
     assert np.isfinite(signal.of[:, 2]).tolist() == [True, True, False]
 
 
@@ -301,7 +307,7 @@ def test_metrics_from_before_a_return_do_not_count():
 def test_remaining_source_is_used_alone(fails):
     """If one source fails, the reading names its problem until the source is back."""
     both = Both(metrics=[counts("a", ERROR_RATIO, 0.0)], counters=[counts("b", ERROR_RATIO, 0.0)])
-    assert both.tick().missing == ()
+    assert both.tick().counts.missing == ()
     getattr(both, fails).problem = "it is away"
     signals = [both.tick() for _ in range(60)][-1]
     assert {signal.name for signal in signals.counts} == ({"b"} if fails == "metrics" else {"a"})
@@ -327,7 +333,7 @@ def test_metrics_may_come_later():
     assert both.pace.interval_s == both.source.past_interval_s == 1.0
     both.metrics.problem = ""
     both.clock[0] += RETRY_S
-    assert [signal.name for signal in both.tick().counts] == ["a", "b"]
+    assert [signal.name for signal in both.tick().counts.requests] == ["a", "b"]
 
 
 @pytest.mark.parametrize(("nodes", "read"), [(100, 4), (2_000, 2), (5_000, 1), (50_000, 1)])

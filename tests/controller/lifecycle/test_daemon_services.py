@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+from fleet_nodes import changed
 from governed_fleet import SIGNALS, GoverningFleet
 from rich.console import Console
 from virtual_fleet import WINDOWS_S, VirtualFleet
@@ -117,10 +118,10 @@ def change_signals(monkeypatch, changes):
     """Let the fleet show what `changes` returns for its signals."""
     observe = VirtualFleet.observe
 
-    def changed(fleet, *arguments):
-        return [replace(own, fleet=replace(own.fleet, **changes(own.fleet))) for own in observe(fleet, *arguments)]
+    def observe_changed(fleet, *arguments):
+        return [replace(own, fleet=changed(own.fleet, **changes(own.fleet))) for own in observe(fleet, *arguments)]
 
-    monkeypatch.setattr(VirtualFleet, "observe", changed)
+    monkeypatch.setattr(VirtualFleet, "observe", observe_changed)
 
 
 @pytest.mark.parametrize(("failing", "share", "is_named"), [([2], 0.6, True), (range(1, 9), 0.06, False)])
@@ -535,8 +536,10 @@ def test_a_status_names_the_servers_that_a_storm_keeps_in_service(governing, mon
 
     def with_signal(fleet, *_):
         (observation,) = observe(fleet)
-        errors, slow = observation.fleet.counts
-        return [replace(observation, fleet=replace(observation.fleet, counts=(replace(errors, name=signal), slow)))]
+        errors, slow = observation.fleet.counts.requests
+        return [
+            replace(observation, fleet=observation.fleet.with_counts(requests=(replace(errors, name=signal), slow)))
+        ]
 
     monkeypatch.setattr(VirtualFleet, "observe", with_signal)
     servers = [f"web-{number + 2}" for number in range(bad)]

@@ -5,14 +5,14 @@ import re
 import numpy as np
 import pytest
 from counted_servers import CountedServers, heavy_tail, steady, two_routes
-from fleet_nodes import errors, seen
+from fleet_nodes import errors, seen, serving
 
 from metrics.fleet.activity import GAP_MAX_S, ActivityEvidence
-from metrics.fleet.evidence import idle_by_chance, incomparable
-from metrics.fleet.peers import PeerField, fleet_shares
-from metrics.gravity.node_comparison import GRAVITY_CRITICAL
-from metrics.observation import Activity, Count, FleetSignals, Observation, Topology
-from state.nodes.bad_nodes import Confirmation
+from metrics.fleet.coverage import idle_by_chance, incomparable
+from metrics.fleet.peers import PeerField
+from metrics.fleet.service_totals import fleet_shares
+from metrics.observation import Activity, Count, Observation, Topology
+from state.nodes.confirmation import Confirmation
 
 CONFIRM_TICKS = 3
 
@@ -22,22 +22,23 @@ class Watch:
 
     def __init__(self, servers):
         self.servers = servers
-        self.evidence = ActivityEvidence()
+        self.evidence = ActivityEvidence(took_error_ms=512.0)
         self.field = PeerField()
         self.topology = Topology(servers.names, ("all",), np.zeros(len(servers.names), np.int32))
-        self.confirmation = Confirmation(len(servers.names), critical=GRAVITY_CRITICAL, clean_below=0.75)
+        self.confirmation = Confirmation(len(servers.names))
         self.found = {}  # server to the second at which it was confirmed, and the reason
         self.reading = None
 
     def take(self, activities):
         for activity in activities:
             self.evidence.add(activity, self.topology.service_of)
-            yes = np.ones(len(self.servers.names), np.bool_)
-            signals = FleetSignals(self.evidence.signals(), (), yes, yes, ~yes, self.evidence.evidence_s)
+            signals = serving(self.evidence.signals(), self.evidence.evidence_s)
             tick = round(activity.at_s)
             observation = Observation(tick, activity.at_s, activity.at_s, {}, self.topology, fleet=signals)
             self.reading = self.field.update(observation)
-            self.confirmation.update(self.reading.gravity, self.reading.trusted, proven=self.reading.proven)
+            self.confirmation.update(
+                self.reading.score, self.reading.trusted, critical=1.0, clean_below=0.5, proven=self.reading.proven
+            )
             for node in np.flatnonzero(self.confirmation.confirmed(CONFIRM_TICKS)).tolist():
                 self.found.setdefault(node, (activity.at_s, self.reading.reason(node)))
         return self
@@ -228,7 +229,7 @@ def test_a_long_gap_is_no_evidence():
     (after,) = servers.seconds(1, errors={3: 1.0})
     watch.take([Activity(after.at_s + 30.0, GAP_MAX_S + 1.0, after.servers, after.counts)])
     assert watch.evidence.evidence_s.tolist() == [0.0] * 10
-    assert np.isnan(watch.reading.gravity).all()
+    assert np.isnan(watch.reading.score).all()
 
 
 def with_few_requests(servers, seconds, chance, bad=slice(0)):
@@ -264,7 +265,7 @@ def test_a_server_that_was_out_begins_anew():
 def test_servers_keep_their_evidence_when_others_join():
     """A new server begins with nothing, whatever its place in the list, and the others go on."""
     servers = CountedServers(seed=7)
-    evidence = ActivityEvidence()
+    evidence = ActivityEvidence(took_error_ms=512.0)
     service_of = np.zeros(11, np.int32)
     for activity in servers.seconds(70):
         evidence.add(activity, service_of[:10])
@@ -322,15 +323,13 @@ def test_answers_that_no_client_waits_for_are_failures(sees_clients_leave, share
 
 def test_requests_that_the_balancer_refuses_are_failures():
     """No server has an error, and the share of failed requests is that of the whole service all the same."""
-    servers, evidence, everyone = CountedServers(seed=1, count=4), ActivityEvidence(), np.ones(4, np.bool_)
+    servers, evidence = CountedServers(seed=1, count=4), ActivityEvidence(took_error_ms=512.0)
     topology = Topology(servers.names, ("all",), np.zeros(4, np.int32))
     for activity in servers.seconds(20):
         activity.counts[[Count.SERVICE_REQUESTS, Count.SERVICE_FAILED, Count.SERVICE_QUEUED], 2] = 100, 19, 7
         evidence.add(activity, topology.service_of)
     clients = evidence.service_requests(1, sees_clients_leave=True)
-    signals = FleetSignals(
-        evidence.signals(), (), everyone, everyone, ~everyone, evidence.evidence_s, service_requests=clients
-    )
+    signals = serving(evidence.signals(), evidence.evidence_s, service_requests=clients)
     reading = PeerField().update(Observation(1, 1.0, 1.0, {}, topology, fleet=signals))
     assert reading.service_shares()["error_ratio"].tolist() == [0.19]
     assert fleet_shares(signals, topology)["error_ratio"] == 0.19
@@ -350,8 +349,8 @@ def test_exports_of_one_user_are_never_taken_for_a_slow_server(share):
     servers = CountedServers(seed=2, count=6, rate=90.0)
     watch = Watch(servers).take(servers.seconds(75))
     for activity in servers.seconds(90, long_requests={3: share}):
-        if watch.take([activity]).reading.gravity[3] > GRAVITY_CRITICAL:
-            assert watch.evidence.bad_for_few(watch.reading.signals.counts, servers.names) == ["s3"]
+        if watch.take([activity]).reading.score[3] > 1.0:
+            assert watch.evidence.bad_for_few(watch.reading.counts.requests, servers.names) == ["s3"]
     assert list(watch.found) == [3]
 
 

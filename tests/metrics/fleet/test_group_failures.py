@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 from fleet_nodes import errors, seen, slow
 
-from metrics.fleet.evidence import compare_counts, worst_route
+from metrics.fleet.evidence import compare_counts
 from metrics.fleet.peers import FleetAssessor, PeerField, suspicious_services
-from metrics.fleet.reading import failing_releases, outages
-from metrics.gravity.node_comparison import GRAVITY_CRITICAL
+from metrics.fleet.routes import worst_route
+from metrics.fleet.shared_faults import failing_releases, outages
 from metrics.observation import RouteCounts
 
 TWO = [0] * 5 + [1] * 5
@@ -29,14 +29,14 @@ def after(calm_ticks, shares, *, groups=TWO, usual=0.0, ticks=5, **changes):
 
 
 def ill(reading):
-    return np.flatnonzero(reading.clusters_judged & (reading.cluster_gravity > GRAVITY_CRITICAL)).tolist()
+    return np.flatnonzero(reading.groups_judged & (reading.cluster_score > 1.0)).tolist()
 
 
 def test_a_group_whose_nodes_all_fail_alike_is_named_by_its_past():
     """If all nodes are equally bad, the group is reported by comparison with its past, and no node is."""
     reading = after(70, [0.2] * 5 + [0.0] * 5)
     assert ill(reading) == [0]
-    assert (reading.gravity < GRAVITY_CRITICAL).all()
+    assert (reading.score < 1.0).all()
     assert reading.cluster_reason(0) == (
         "errors: 20 % of requests answered with an error on more than half of its servers, usually 0 %"
     )
@@ -80,7 +80,7 @@ def test_whom_somebody_holds_out_is_no_evidence():
     out = [True] * 5 + [False] * 5
     reading = after(3, [0.0] * 10, held=out, serving=[not held for held in out])
     assert ill(reading) == []
-    assert reading.clusters_judged.tolist() == [False, True]
+    assert reading.groups_judged.tolist() == [False, True]
 
 
 def test_an_illness_is_learnt_after_an_hour():
@@ -163,7 +163,7 @@ def excess(total, bad, *, worse_by=0.1, by_route=True):
     counts = errors([bad.sum(axis=1)], [total.sum(axis=1)], windows_s=(60.0,), worse_by=worse_by)
     counts = replace(counts, by_route=(routes,) if by_route else ())
     able = np.ones(len(total), dtype=bool)
-    return compare_counts(counts, np.zeros(len(total), np.intp), able, np.full(len(total), np.inf), bad_min=5.0)[0]
+    return compare_counts(counts, np.zeros(len(total), np.intp), able, np.full(len(total), np.inf), bad_min=5.0).excess
 
 
 def test_more_of_a_slow_route_is_no_fault():

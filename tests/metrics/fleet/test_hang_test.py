@@ -11,7 +11,12 @@ SERVERS = ("sparse", "s1", "s2", "s3")
 
 def proven_hangs(*, answers):
     """Whether a hang is ever proven of a server that gets a request just before every second reading."""
-    evidence, group, is_proven, waiting = ActivityEvidence(), np.zeros(len(SERVERS), np.int32), False, 0.0
+    evidence, group, is_proven, waiting = (
+        ActivityEvidence(took_error_ms=512.0),
+        np.zeros(len(SERVERS), np.int32),
+        False,
+        0.0,
+    )
     for second in range(160):
         counts = np.zeros((len(Count), len(SERVERS)), np.float32)
         counts[[Count.STARTED, Count.ENDED, Count.ANSWERED]] = 5.0

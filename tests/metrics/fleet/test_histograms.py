@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 from fleet_nodes import seen
 
-from controller.fleet.normal_slowness import CACHE_WAIT_S, ColdCaches, only_slow_nodes
+from controller.fleet.detection.normal_slowness import CACHE_WAIT_S, ColdCaches, only_slow_nodes
 from metrics.fleet.histograms import slow_requests
 from metrics.kpi import SLOW_RATIO
 from metrics.observation import RequestCounts
@@ -34,11 +34,11 @@ def observed(times, shares=(1.0, 1.0, 1.0), routes=tuple(ROUTES), at_s=0.0):
     total, quick = upto.sum(axis=2)[..., -1], upto.sum(axis=2)[..., 4]
     counts = RequestCounts("slow", "over 100 ms", SLOW_RATIO, WINDOWS_S, total - quick, total, 0.1, (by_route,))
     observation = seen(replace(counts, warms_up=True))
-    return replace(observation, plant_time_s=at_s, fleet=replace(observation.fleet, warm_up_s=180.0))
+    return replace(observation, plant_time_s=at_s, fleet=observation.fleet.with_counts(warm_up_s=180.0))
 
 
 def bad_nodes(observation):
-    return only_slow_nodes(observation.fleet, observation.topology, observation.fleet.counts[0])
+    return only_slow_nodes(observation.fleet, observation.topology, observation.fleet.counts.requests[0])
 
 
 @pytest.mark.parametrize(
@@ -74,5 +74,5 @@ def test_a_server_that_may_have_a_cold_cache_gets_time(fault, is_watched):
     for at_s in (0.0, CACHE_WAIT_S / 2, CACHE_WAIT_S):
         observation = observed(**fault, at_s=at_s)
         assert bad_nodes(observation) == [0]
-        watched.append(bool(caches.among(observation, observation.fleet.counts[0], [0])))
+        watched.append(bool(caches.among(observation, observation.fleet.counts.requests[0], [0])))
     assert watched == is_watched

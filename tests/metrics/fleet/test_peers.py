@@ -11,8 +11,8 @@ from fleet_nodes import WINDOWS_S, errors, in_flight, seen, slow
 
 from metrics.errors import BadDataError
 from metrics.fleet.evidence import compare_counts
-from metrics.fleet.peers import PeerField, fleet_shares
-from metrics.gravity.node_comparison import GRAVITY_CRITICAL
+from metrics.fleet.peers import PeerField
+from metrics.fleet.service_totals import fleet_shares
 from metrics.observation import Observation
 
 
@@ -22,7 +22,7 @@ def read(*signals, **changes):
 
 def ill(reading):
     """Positions of the nodes above the critical value."""
-    return np.flatnonzero(reading.trusted & (reading.gravity > GRAVITY_CRITICAL)).tolist()
+    return np.flatnonzero(reading.trusted & (reading.score > 1.0)).tolist()
 
 
 def drawn(rng, share, rate):
@@ -48,7 +48,7 @@ def test_nobody_stands_out_where_all_are_equally_slow():
     """If all nodes have 90 % slow requests, none is an outlier; the fleet's KPI shows the problem."""
     observation = seen(slow([450] * 10, [500] * 10))
     reading = PeerField().update(observation)
-    assert reading.gravity.max() < 0.001
+    assert reading.score.max() < 0.001
     assert reading.trusted.all()
     assert fleet_shares(observation.fleet, observation.topology) == {"slow_ratio": pytest.approx(0.9)}
 
@@ -97,7 +97,7 @@ def test_a_quiet_node_with_three_errors_in_eight_requests_is_no_outlier():
     many = [[8.0] + [30.0] * 9, [8.0] + [90.0] * 9, [8.0] + [360.0] * 9]
     reading = read(errors(few, many))
     assert ill(reading) == []
-    assert reading.gravity[0] == pytest.approx(GRAVITY_CRITICAL * 3 / 5)
+    assert reading.score[0] == pytest.approx(3 / 5)
 
 
 def test_a_slight_fault_is_found_by_the_long_window_alone():
@@ -114,8 +114,8 @@ def test_the_worst_signal_counts():
     """|g| is the worst signal's value, and its column is where the reason comes from."""
     reading = read(errors([0, 0, 0], [100] * 3), slow([98, 0, 0], [100] * 3), in_flight([4, 3, 3]))
     assert reading.names == ("errors", "slow", "in flight")
-    assert reading.components.shape == (3, 3)
-    assert reading.gravity[0] == reading.components[0, 1] > GRAVITY_CRITICAL
+    assert reading.signal_scores.shape == (3, 3)
+    assert reading.score[0] == reading.signal_scores[0, 1] > 1.0
     assert reading.reason(0) == "slow: 98 % of requests longer than 100 ms, peers 0 %"
 
 
@@ -138,10 +138,10 @@ def test_the_spread_of_the_peers_widens_what_a_gauge_tolerates():
 def test_an_idle_node_is_neither_healthy_nor_a_standard():
     """Nodes without requests are not healthy because nothing is in flight, and do not make busy nodes look worse."""
     reading = read(errors([0] * 5, [100, 100, 0, 0, 0]), in_flight([10, 10, 0, 0, 0]))
-    assert np.isnan(reading.gravity[2:]).all()
-    assert np.isnan(reading.components[2:]).all()
+    assert np.isnan(reading.score[2:]).all()
+    assert np.isnan(reading.signal_scores[2:]).all()
     assert reading.trusted.tolist() == [True, True, False, False, False]
-    assert reading.gravity[:2].tolist() == [0.0, 0.0]
+    assert reading.score[:2].tolist() == [0.0, 0.0]
     assert reading.reason(2) == "no requests"
 
 
@@ -153,7 +153,7 @@ def test_a_canary_is_compared_with_the_wider_group():
     canary = errors([50, 0, 0, 0], [100] * 4)
     groups, clusters = [0, 1, 1, 1], ("shop/v2", "shop/v1")
     lonely = read(canary, groups=groups, clusters=clusters)
-    assert math.isnan(lonely.gravity[0])
+    assert math.isnan(lonely.score[0])
     assert lonely.reason(0) == "no peers"
     reading = read(canary, groups=groups, clusters=clusters, wider=np.zeros(4, dtype=np.int32))
     assert ill(reading) == [0]
@@ -166,12 +166,12 @@ def test_a_node_with_a_part_of_its_requests_is_not_well_for_want_of_them():
     """A node on probation with too few requests is not healthy, but a gauge can show that it is bad."""
     some = errors([[0.0] * 4] * 3, [[1.0, 1, 1, 9], [3.0, 3, 3, 27], [5.0, 6, 5, 108]])
     reading = read(some, in_flight([2, 2, 40, 2]), partly=[True, True, True, False])
-    assert np.isnan(reading.gravity).tolist() == [True, False, False, False]
+    assert np.isnan(reading.score).tolist() == [True, False, False, False]
     assert ill(reading) == [2]
     assert reading.reason(0) == "too few requests, as it gets a part of them"
     assert [reading.gets_part(node) for node in (1, 3)] == [True, False]
     early = read(some, in_flight([2, 2, 2, 2]), partly=[True, True, False, False], evidence_s=[1e6, 30.0, 1e6, 1e6])
-    assert np.isnan(early.gravity).tolist() == [True, True, False, False]  # a window from before its return is none
+    assert np.isnan(early.score).tolist() == [True, True, False, False]  # a window from before its return is none
     complete = read(some, in_flight([2, 2, 40, 2]))
     assert complete.trusted.all()
     assert not complete.gets_part(0)
@@ -181,7 +181,7 @@ def test_a_restarted_node_gives_no_evidence_before_its_shortest_window():
     """What was counted before the start says nothing of the node as it is."""
     counts = errors([90, 0, 0, 0], [100] * 4, windows_s=(35.0, 60.0, 180.0))
     reading = read(counts, evidence_s=[12.4, 1e6, 1e6, 1e6])
-    assert math.isnan(reading.gravity[0])
+    assert math.isnan(reading.score[0])
     assert not reading.trusted[0]
     assert reading.reason(0) == "its measurements started 12 s ago"
 
@@ -207,32 +207,32 @@ def test_a_window_longer_than_a_nodes_evidence_says_nothing_of_it():
 def test_who_does_not_take_part_gives_no_evidence(change, reason):
     """A node that is out, held or not serving is neither judged nor a standard for others."""
     reading = read(errors([0, 2, 2, 90], [100] * 4), in_flight([0, 3, 3, 3]), **change)
-    assert np.isnan(reading.gravity).tolist() == [True, False, False, False]
+    assert np.isnan(reading.score).tolist() == [True, False, False, False]
     assert reading.reason(0) == reason
     assert ill(reading) == [3]
-    assert reading.peers[3, 0] == pytest.approx(0.02)
+    assert reading.figures(3)[0].peers == pytest.approx(0.02)
 
 
 def test_no_series_of_errors_means_none_where_there_are_requests():
     """Clients create the series with the first error; without requests nothing is known."""
     reading = read(errors([math.nan, 0, 90, math.nan], [100, 100, 100, math.nan]))
-    assert reading.gravity[0] == 0.0
+    assert reading.score[0] == 0.0
     assert ill(reading) == [2]
-    assert math.isnan(reading.gravity[3])
+    assert math.isnan(reading.score[3])
     assert reading.reason(3) == "no requests"
 
 
 def test_counts_that_cannot_be_counts_are_no_evidence():
     """Negative and infinite counts neither accuse nor clear a node."""
     reading = read(errors([-1, math.inf, 0, 0, 0], [100, 100, math.inf, 100, 100]))
-    assert np.isnan(reading.gravity).tolist() == [True, True, True, False, False]
+    assert np.isnan(reading.score).tolist() == [True, True, True, False, False]
 
 
 def test_a_missing_signal_keeps_a_node_from_being_cleared():
     """Without the latencies that its peers have, a node may be accused of errors and is never called healthy."""
     latencies = slow([0] * 4, [0, 0, 100, 100])
     reading = read(errors([0, 90, 0, 0], [100] * 4), latencies)
-    assert math.isnan(reading.gravity[0])
+    assert math.isnan(reading.score[0])
     assert reading.reason(0) == "slow: no data"
     assert ill(reading) == [1]
     assert reading.trusted.tolist() == [False, True, True, True]
@@ -249,7 +249,7 @@ def test_a_silent_fleet_is_unknown():
     """Without any requests no node is trusted, and the KPIs are unknown."""
     observation = seen(errors([0] * 3, [0] * 3), in_flight([0] * 3))
     reading = PeerField().update(observation)
-    assert np.isnan(reading.gravity).all()
+    assert np.isnan(reading.score).all()
     assert not reading.trusted.any()
     assert math.isnan(fleet_shares(observation.fleet, observation.topology)["error_ratio"])
 
@@ -346,7 +346,7 @@ def test_what_is_left_without_a_node_is_what_the_others_do():
     assert [figures["errors"] for figures in without] == pytest.approx([2 / 300, 0.1, 0.16])
     alone = read(errors([5, 0], [10, 10], name="errors"), serving=[True, False])
     assert alone.totals()["errors"].share == 0.5
-    assert math.isnan(alone.without[0, 0])
+    assert math.isnan(alone.by_service.without[0, 0])
 
 
 # --- accuracy ---
@@ -384,7 +384,7 @@ def test_nodes_are_compared_within_their_group(seed):
     changed = replace(
         counts, bad=np.where(others, counts.of, counts.bad), of=np.where(others, 9.0 * counts.of, counts.of)
     )
-    excesses = [compare_counts(own, group, able, evidence_s, bad_min=5.0)[0] for own in (counts, changed)]
+    excesses = [compare_counts(own, group, able, evidence_s, bad_min=5.0).excess for own in (counts, changed)]
     np.testing.assert_array_equal(*(excess[group == 0] for excess in excesses))
 
 

@@ -96,6 +96,8 @@ class HAProxyCounters(ServerCounters):
         backends: the governed backends.
     """
 
+    took_error_ms = 512.0  # it keeps averages over 512 requests, in whole milliseconds
+
     def __init__(self, sockets: Sequence[str], backends: GovernedBackends) -> None:
         self._balancers = [_Balancer(StatsSocket(address), backends) for address in sockets]
         self._last_s: float | None = None

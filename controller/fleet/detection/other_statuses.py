@@ -12,15 +12,16 @@ from dataclasses import replace
 import numpy as np
 
 from controller.fleet import promql
+from controller.fleet.detection.normal_slowness import only_slow_nodes
 from controller.fleet.missing_data import Scrape
-from controller.fleet.normal_slowness import only_slow_nodes
 from controller.fleet.prometheus_client import Prometheus, Span
 from controller.fleet.promql import Selector
 from controller.fleet.signal_kinds import Errors, Slow
 from controller.system.doctor_findings import listed
-from metrics.fleet.peers import fleet_of, look_bad
+from metrics.excuses import Excuse, Excused
+from metrics.fleet.peers import look_bad
 from metrics.fleet.statuses import OTHER_KIND, of_same_kind
-from metrics.observation import Floats, NodeId, Observation, RequestCounts
+from metrics.observation import Floats, NodeId, Observation, RequestCounts, fleet_of
 
 _CLASSES = ("3..", "4..", "5..")  # these match "404" and "4xx"
 _SERVER_ERROR = re.compile(r".[(^]*5([.x\[\\]|\d\d)", re.IGNORECASE)  # in quotes: 5.., 5xx, 5\d\d or 500|503
@@ -46,7 +47,7 @@ def with_other_statuses(
     suspicious = [
         (number, counts)
         for number, observation in enumerate(observations)
-        for counts in fleet_of(observation)[0].counts
+        for counts in fleet_of(observation)[0].counts.requests
         if counts.name in slow_names and counts.by_route
     ]
     completed = [*observations]
@@ -62,28 +63,29 @@ def with_other_statuses(
     errors = errors.among(scrape.series[errors.name].of(scrape.nodes.places(sorted(names))))
     answers = _read(errors, scrape, Span(first_s, step_s, round((last_s - first_s) / step_s) + 1), prometheus, ends_s)
     for number, counts in suspicious:
-        (signals, topology), tick = fleet_of(completed[number]), (completed[number].plant_time_s - first_s) / step_s
+        (fleet, topology), tick = fleet_of(completed[number]), (completed[number].plant_time_s - first_s) / step_s
         windows = answers[:, :, round(tick)][..., scrape.nodes.places(topology.nodes)]
-        watched_only = {**signals.watched_only, **_without_measure(observations[number], counts, windows)}
-        completed[number] = replace(completed[number], fleet=replace(signals, watched_only=watched_only))
+        excuses = _without_measure(observations[number], counts, windows)
+        completed[number] = replace(completed[number], fleet=fleet.with_excuses(excuses))
     return completed
 
 
-def _without_measure(observation: Observation, counts: RequestCounts, windows: Floats) -> Mapping[NodeId, str]:
+def _without_measure(observation: Observation, counts: RequestCounts, windows: Floats) -> Mapping[NodeId, Excused]:
     """The servers that are not slow beside peers of their own kind, each with the reason; see `_read` for `windows`."""
-    signals, topology = fleet_of(observation)
+    fleet, topology = fleet_of(observation)
     if (windows[:, :-1].sum(axis=1) <= OTHER_KIND / 2.0 * windows[:, -1]).all():
         return {}
     watched = {}
-    for number in only_slow_nodes(signals, topology, counts):
+    for number in only_slow_nodes(fleet, topology, counts):
         is_other = ~np.all([of_same_kind(answers, number) for answers in windows], axis=0)
         is_other &= topology.service_of == topology.service_of[number]
-        alike = replace(signals, counts=(counts,), gauges=(), serving=signals.serving & ~is_other)
+        alike = fleet.with_counts(requests=(counts,), gauges=()).with_servers(serving=fleet.servers.serving & ~is_other)
         if is_other.any() and not look_bad(alike, topology)[number]:
             others = listed(topology.nodes[peer] for peer in np.flatnonzero(is_other).tolist())
-            watched[topology.nodes[number]] = (
+            watched[topology.nodes[number]] = Excused(
+                Excuse.OTHER_STATUSES,
                 f"it is only slower than servers that answer with other statuses ({others}); "
-                "check whether those redirect or reject requests"
+                "check whether those redirect or reject requests",
             )
     return watched
 

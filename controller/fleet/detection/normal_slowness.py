@@ -3,7 +3,7 @@
 import math
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import NamedTuple
 
 import numpy as np
@@ -14,10 +14,21 @@ from controller.fleet.prometheus_client import Moment, Span
 from controller.fleet.signal_kinds import READ_EVERY_S, Labels, Slow, SlowBound
 from controller.fleet.survey import Restarts
 from metrics.errors import PlantError
+from metrics.excuses import Excuse, Excused
 from metrics.fleet.activity import LONGEST_S, STARTS_MAX, STEP_S, longest_warm_up_s
-from metrics.fleet.evidence import BEST_QUARTER
-from metrics.fleet.peers import fleet_of, look_bad, possible_faults
-from metrics.observation import FleetSignals, Floats, NodeId, Observation, PerNode, RequestCounts, ServiceId, Topology
+from metrics.fleet.peers import look_bad, possible_faults
+from metrics.fleet.statistics import BEST_QUARTER
+from metrics.observation import (
+    Fleet,
+    Floats,
+    NodeId,
+    Observation,
+    PerNode,
+    RequestCounts,
+    ServiceId,
+    Topology,
+    fleet_of,
+)
 
 SeriesOf = Callable[[Sequence[NodeId]], Sequence[Labels]]
 """Returns the labels of the series that a signal has of some nodes."""
@@ -43,6 +54,10 @@ class WarmUpTimes:
         self._restarts = restarts
         self._measured_s: dict[ServiceId, float | None] = {}  # None if no start has shown it
 
+    def start_again(self, restarts: Restarts) -> None:
+        """Forget what was measured, since the servers were surveyed again."""
+        self._restarts, self._measured_s = restarts, {}
+
     def limits(self, topology: Topology) -> PerNode:
         """The time for each node, s: the configured or measured one, or `nodes.WARM_UP_S`."""
         return self._services.warm_up_s(topology, self._measured_s)
@@ -56,8 +71,8 @@ class WarmUpTimes:
             series_of: returns its series.
             moment: when, and until when.
         """
-        signals, topology = fleet_of(observation)
-        is_new = np.zeros(0, np.bool_) if signals.up_s is None else signals.up_s < LONGEST_S
+        fleet, topology = fleet_of(observation)
+        is_new = np.zeros(0, np.bool_) if fleet.counts.up_s is None else fleet.counts.up_s < LONGEST_S
         for number in np.unique(topology.service_of[is_new]).tolist():
             service = topology.services[number]
             bound, is_set = slow.bounds.get(service), self._services.settings(service).warm_up_s is not None
@@ -98,7 +113,10 @@ KNOWN_SHARE = 0.9  # and the part of those in which its peers are known, unless 
 ALWAYS = 0.95  # part of the known ones in which it must have been slower
 CHANCE_DEVIATIONS = 3.0
 FEW = 0.02  # share of slow requests below which differences mean nothing
-ALWAYS_SLOWER = "it has been slower than the others for as long as Prometheus shows, which may be normal for it"
+ALWAYS_SLOWER = Excused(
+    Excuse.ALWAYS_SLOWER,
+    "it has been slower than the others for as long as Prometheus shows, which may be normal for it",
+)
 
 
 class _SlowPast(NamedTuple):
@@ -128,7 +146,7 @@ class UsuallySlow:
         slow: Slow,
         series_of: SeriesOf,
         moment: Moment,
-    ) -> Mapping[NodeId, str]:
+    ) -> Mapping[NodeId, Excused]:
         """Such servers among those that are `only_slow` by the `counts` of an observation, each with the reason."""
         topology, usual = fleet_of(observation)[1], {}
         # No machine is slow in this way. If it has always had more slow requests, it gets more of a slow route.
@@ -153,8 +171,8 @@ class UsuallySlow:
 
     def may_be_normal(self, observation: Observation, counts: RequestCounts) -> bool:
         """Whether a server that is suspicious by these counts may have always been slower, or may have a cold cache."""
-        signals, topology = fleet_of(observation)
-        is_suspicious = np.logical_or(*possible_faults(signals, topology, counts))
+        fleet, topology = fleet_of(observation)
+        is_suspicious = np.logical_or(*possible_faults(fleet, topology, counts))
         nodes = [topology.nodes[number] for number in np.flatnonzero(is_suspicious).tolist()]
         has_cold_cache = any((routes.like_cold_cache & is_suspicious[routes.nodes]).any() for routes in counts.by_route)
         return has_cold_cache or any(
@@ -187,7 +205,10 @@ class UsuallySlow:
 
 CACHE_WAIT_S = 180.0
 FILLING = 0.93  # of the earlier surplus of slow requests, below which the latest one shows that a cache fills
-COLD_CACHE = "only some of its requests are slower, as after its cache was emptied; IACE waits as long as it improves"
+COLD_CACHE = Excused(
+    Excuse.COLD_CACHE,
+    "only some of its requests are slower, as after its cache was emptied; IACE waits as long as it improves",
+)
 
 
 class ColdCaches:
@@ -200,12 +221,14 @@ class ColdCaches:
     def __init__(self) -> None:
         self._waits: dict[NodeId, _Wait] = {}
 
-    def among(self, observation: Observation, counts: RequestCounts, only_slow: Sequence[int]) -> Mapping[NodeId, str]:
+    def among(
+        self, observation: Observation, counts: RequestCounts, only_slow: Sequence[int]
+    ) -> Mapping[NodeId, Excused]:
         """Such servers among those that are `only_slow` by the `counts` of an observation, each with the reason."""
-        (signals, topology), now_s = fleet_of(observation), observation.plant_time_s
+        (fleet, topology), now_s = fleet_of(observation), observation.plant_time_s
         self._waits = {node: wait for node, wait in self._waits.items() if 0 <= now_s - wait.slow_s < CACHE_WAIT_S}
         alike = {number for routes in counts.by_route for number in routes.nodes[routes.like_cold_cache].tolist()}
-        warm_up_s, watched = np.broadcast_to(signals.warm_up_s, len(topology.nodes)), {}
+        warm_up_s, watched = np.broadcast_to(fleet.counts.warm_up_s, len(topology.nodes)), {}
         for number in alike.intersection(only_slow):
             node = topology.nodes[number]
             wait = self._waits.setdefault(node, _Wait(now_s + CACHE_WAIT_S))
@@ -236,13 +259,13 @@ def _surplus(counts: RequestCounts, topology: Topology, number: int, window: int
     return float(share - _peers_share(counts, topology, number, window))
 
 
-def only_slow_nodes(signals: FleetSignals, topology: Topology, counts: RequestCounts) -> list[int]:
+def only_slow_nodes(fleet: Fleet, topology: Topology, counts: RequestCounts) -> list[int]:
     """The nodes that look bad by these counts of slow requests, and by no other signal."""
-    other_signals = replace(signals, counts=tuple(own for own in signals.counts if own is not counts))
-    is_bad = look_bad(replace(signals, counts=(counts,), gauges=()), topology)
-    may_fail = any(own.by_route or np.any(is_bad & (own.bad > own.worse_by * own.of)) for own in other_signals.counts)
-    if is_bad.any() and (may_fail or other_signals.gauges):
-        is_bad &= ~look_bad(other_signals, topology)
+    others = tuple(own for own in fleet.counts.requests if own is not counts)
+    is_bad = look_bad(fleet.with_counts(requests=(counts,), gauges=()), topology)
+    may_fail = any(own.by_route or np.any(is_bad & (own.bad > own.worse_by * own.of)) for own in others)
+    if is_bad.any() and (may_fail or fleet.counts.gauges):
+        is_bad &= ~look_bad(fleet.with_counts(requests=others), topology)
     return list(np.flatnonzero(is_bad).tolist())
 
 

@@ -1,0 +1,266 @@
+"""Follows a source that counts each second, such as a balancer: keeps its past, and reads again when a fault begins."""
+
+import logging
+import math
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from itertools import takewhile
+
+import numpy as np
+from numpy.typing import NDArray
+
+from controller.fleet.balancers.kind import Member, ServerCounters
+from controller.fleet.evidence_source import EvidenceSource, Pace, observe
+from controller.fleet.nodes import Admission, Services
+from controller.fleet.prometheus_client import Span
+from controller.system.clock import SteadyClock
+from metrics.errors import IaceError, PlantError, PlantUnavailableError, UnsupportedError
+from metrics.excuses import Excuse, Excused
+from metrics.fleet.activity import MEMORY_S, STEP_S, ActivityEvidence, learned_warm_up_s
+from metrics.observation import LEVELS, Activity, Capability, Count, Observation, ServiceId, columns_of, fleet_of
+from metrics.store.activity_store import ROW_S, ActivityStore
+
+_log = logging.getLogger(f"iace.{__name__}")
+
+
+INTERVAL_S = 1.0
+CLOSER_S = (0.25, 0.5, 0.75)  # after a reading, for a closer look at a server that has begun to fail
+KEPT_MIN = 10  # seconds; shorter histories, such as those of read-only commands, are not stored
+FLUSH_S = 60.0  # interval of writes; a killed process loses at most this much
+DIFFERENT = Excused(
+    Excuse.ALWAYS_SLOWER, "it has been slower than the others since IACE first saw it, which may be normal for it"
+)
+OVERTAKEN = Excused(
+    Excuse.OVERTAKEN,
+    "it is as fast as before, and the others have become quicker; "
+    "check whether they reject requests or send error pages",
+)
+ALWAYS_REJECTING = Excused(
+    Excuse.ALWAYS_REJECTING, "it has answered with other statuses since IACE first saw it, which may be normal for it"
+)
+ONE_CLIENT = Excused(
+    Excuse.ONE_CLIENT,
+    "clients stay with their server, and only some of its requests are bad, which one client may cause; the access "
+    "log shows whether they are of one client or route, and a histogram by route in Prometheus lets IACE decide",
+)
+WARM_UPS_S = 86_400.0  # how far back it searches for starts
+
+
+class BalancerEvidence(EvidenceSource):
+    """The errors, unanswered requests and durations that balancers see.
+
+    Counters only cover the time between two readings, so the past is known only for times in which IACE was running.
+
+    Args:
+        counters: reads the counters.
+        services: has the limits of each service.
+        store: stores the counts; None to store nothing.
+        now_s: the clock, time of day in s; the default ignores clock changes.
+        wait: waits for so many seconds; None to take no closer looks, as in virtual time.
+    """
+
+    past_interval_s = INTERVAL_S
+
+    def __init__(
+        self,
+        counters: ServerCounters,
+        services: Services,
+        store: ActivityStore | None = None,
+        now_s: Callable[[], float] | None = None,
+        wait: Callable[[float], None] | None = None,
+    ) -> None:
+        self.name = counters.name
+        self._counters = counters
+        self._services = services
+        self._warm_up_s: float | None = None  # for how long slowness is normal after a start; None if none was seen
+        self._store = store
+        self._clock_s = now_s or SteadyClock().now_s
+        self._wait = wait or (time.sleep if now_s is None else None)
+        self._evidence = self._new_evidence()
+        self._parts: list[Activity] = []  # of this second, which closer looks have read
+        self._unsaved: list[Activity] = []
+        self._saved_s = 0.0
+
+    @property
+    def other_names(self) -> frozenset[str]:
+        """Further addresses of the same balancers."""
+        return self._counters.other_names
+
+    def connect(self, members: Sequence[Member] | None, ends_s: float) -> Pace:
+        """Read the counters for the first time, and learn the usual values from the last minutes."""
+        if members is None:
+            raise UnsupportedError(Capability.NODES)
+        now_s, begun_s = math.floor(self._clock_s()), time.monotonic()
+        # The history of many servers takes long to read, and must not delay the first tick.
+        third_s = (ends_s - begun_s) / 3.0
+        if self._store is not None:
+            topology, _ = self._services.of_members(members)
+            totals = _in_order(self._store.totals(now_s - WARM_UPS_S, now_s, STEP_S), topology.nodes)
+            self._warm_up_s = learned_warm_up_s(_until(begun_s + third_s, totals), topology.service_of)
+        self._evidence = self._new_evidence()
+        for activity in _until(begun_s + 2.0 * third_s, self._stored(now_s - MEMORY_S, now_s, members)):
+            self._add(self._evidence, activity, members)
+        self._add(self._evidence, self._read(_names(members), now_s, ends_s), members)
+        return Pace(INTERVAL_S, 0.0, len(members), is_live=True)
+
+    def now_s(self, ends_s: float) -> float:
+        """The time of day, s."""
+        del ends_s
+        return self._clock_s()
+
+    def latest(self, span: Span, admission: Admission | None, ends_s: float) -> Sequence[Observation]:
+        """Read the counters now, for the last tick of the span; earlier ticks cannot be read any more."""
+        members = () if admission is None else admission.members
+        read_s, group_of = self._clock_s(), self._services.of_members(members)[0].cluster_of
+        parts, self._parts = self._parts, []
+        activity = self._read(_names(members), span.end_s, ends_s)
+        if parts and parts[0].servers == activity.servers:
+            self._evidence.look_closer(activity, group_of)
+            activity = _joined([*parts, activity])
+        self._keep(activity)
+        self._add(self._evidence, activity, members)
+        self._evidence.note_trials(
+            drained=np.array([member.drained and not member.held for member in members], np.bool_),
+            partly=np.array([member.partly for member in members], np.bool_),
+        )
+        with suppress(PlantError):  # the next tick reports it
+            self._look_closer(activity, read_s, group_of, ends_s)
+        return [self._observation(self._evidence, activity.at_s, members, admission)]
+
+    def _look_closer(self, latest: Activity, read_s: float, group_of: NDArray[np.int32], ends_s: float) -> None:
+        """Read the counters again within the second after `read_s`, until a new fault is proven or over."""
+        for after_s in CLOSER_S:
+            pause_s = read_s + after_s - self._clock_s()
+            has_time = pause_s > 0.0 and time.monotonic() + pause_s + CLOSER_S[0] < ends_s
+            if self._wait is None or not has_time or not self._evidence.needs_closer_look:
+                return
+            self._wait(pause_s)
+            self._parts.append(self._read(latest.servers, latest.at_s + after_s, ends_s))
+            self._evidence.look_closer(self._parts[-1], group_of)
+
+    def past(self, span: Span, members: Sequence[Member] | None, ends_s: float) -> Iterator[Observation]:
+        """Read the stored counts of these servers; the usual values are learned from the time before."""
+        members, evidence = members or (), self._new_evidence()
+        for activity in self._stored(span.start_s - MEMORY_S, span.end_s, members):
+            if time.monotonic() > ends_s:
+                raise PlantUnavailableError(f"{self.name}: the past of its servers takes too long to read")
+            self._add(evidence, activity, members)
+            if activity.at_s >= span.start_s and (activity.at_s - span.start_s) % span.step_s < INTERVAL_S:
+                yield self._observation(evidence, activity.at_s, members, None)
+
+    def close(self) -> None:
+        """Store the latest counts."""
+        self._save()
+
+    def _new_evidence(self) -> ActivityEvidence:
+        return ActivityEvidence(took_error_ms=self._counters.took_error_ms)
+
+    def _read(self, servers: Sequence[str], at_s: float, ends_s: float) -> Activity:
+        """Read the counters. For a source that only sees requests end, each of them has started in the same second."""
+        activity = self._counters.read(servers, at_s, ends_s)
+        if self._counters.counts_open_requests:
+            return activity
+        counts = activity.counts.copy()
+        counts[Count.STARTED], counts[Count.WAITING] = counts[Count.ENDED] + counts[Count.GIVEN_UP], 0.0
+        return replace(activity, counts=counts)
+
+    def _add(self, evidence: ActivityEvidence, activity: Activity, members: Sequence[Member]) -> None:
+        """Add counts of these servers to the evidence."""
+        topology, _ = self._services.of_members(members)
+        evidence.slower_by_ms = self._services.limits(topology, self._slower_by_ms)
+        evidence.add(activity, topology.service_of, topology.cluster_of)
+
+    def _slower_by_ms(self, service: ServiceId) -> float:
+        """What a service tolerates above its median duration, if its signal `slow` means the counters."""
+        slow = self._services.settings(service).signals.get("slow")
+        return 0.0 if slow is None or slow.kind is not None else 1000.0 * slow.slower_by_s
+
+    def _observation(
+        self, evidence: ActivityEvidence, at_s: float, members: Sequence[Member], admission: Admission | None
+    ) -> Observation:
+        """The observation at the time of the latest counts."""
+        errors, *other_signals = evidence.signals()
+        counts = (replace(errors, meanings=self._counters.failures), *other_signals)
+        topology, wider = self._services.of_members(members)
+        traffic = evidence.traffic()
+        observation = observe(
+            at_s,
+            topology,
+            admission,
+            evidence.evidence_s,
+            requests=counts,
+            gauges=(),
+            wider=wider,
+            bad_min=self._services.bad_min(topology),
+            warm_up_s=self._services.warm_up_s(topology, dict.fromkeys(topology.services, self._warm_up_s)),
+            missing=self._counters.missing,
+            not_comparable=self._counters.watched_only,
+            up_s=evidence.up_s,
+            not_judged=self._counters.not_judged,
+            traffic=traffic if self._counters.counts_open_requests else replace(traffic, waiting=None),
+            service_requests=evidence.service_requests(
+                len(topology.services), sees_clients_leave=self._counters.sees_clients_leave
+            ),
+        )
+        excuses = {
+            **dict.fromkeys(evidence.bad_for_few(counts, self._counters.with_own_clients), ONE_CLIENT),
+            **dict.fromkeys(evidence.overtaken(counts), OVERTAKEN),
+            **dict.fromkeys(evidence.always_rejecting(counts), ALWAYS_REJECTING),
+            **dict.fromkeys(evidence.different(counts), DIFFERENT),
+        }
+        return replace(observation, fleet=fleet_of(observation)[0].with_excuses(excuses)) if excuses else observation
+
+    def _stored(self, from_s: float, to_s: float, members: Sequence[Member]) -> Iterator[Activity]:
+        """The stored counts of these servers, in their order."""
+        latest_s = from_s
+        for activity in _in_order(() if self._store is None else self._store.read(from_s, to_s), _names(members)):
+            yield activity
+            latest_s = activity.at_s
+        unsaved = (activity for activity in self._unsaved if latest_s < activity.at_s <= to_s)
+        yield from _in_order(unsaved, _names(members))
+
+    def _keep(self, activity: Activity) -> None:
+        """Store the counts every minute, or when the servers change."""
+        if self._store is None:
+            return
+        first = next(iter(self._unsaved), activity)
+        if first.servers != activity.servers or activity.at_s - first.at_s >= ROW_S:
+            self._save()
+            self._unsaved.clear()
+        self._unsaved.append(activity)
+        if activity.at_s - self._saved_s >= FLUSH_S:
+            self._save()
+            self._saved_s = activity.at_s
+
+    def _save(self) -> None:
+        """Write the counts to disk; a failure is logged, and observation continues."""
+        if self._store is None or len(self._unsaved) < KEPT_MIN:
+            return
+        try:
+            self._store.write(self._unsaved)
+        except IaceError as error:
+            _log.warning("the counts of the last minutes are not stored: %s", error)
+
+
+def _names(members: Sequence[Member]) -> tuple[str, ...]:
+    return tuple(member.name for member in members)
+
+
+def _joined(parts: Sequence[Activity]) -> Activity:
+    """The counts of consecutive readings of the same servers together."""
+    counts = np.sum([part.counts for part in parts], axis=0)
+    counts[[*LEVELS]] = parts[-1].counts[[*LEVELS]]
+    return replace(parts[-1], length_s=sum(part.length_s for part in parts), counts=counts)
+
+
+def _until(ends_s: float, activities: Iterable[Activity]) -> Iterator[Activity]:
+    """The activities that can be read by `ends_s` of `time.monotonic()`."""
+    return takewhile(lambda _: time.monotonic() < ends_s, activities)
+
+
+def _in_order(activities: Iterable[Activity], names: tuple[str, ...]) -> Iterator[Activity]:
+    """The counts of these servers, in their order; NaN for a missing server."""
+    for own in activities:
+        yield Activity(own.at_s, own.length_s, names, columns_of(own.counts, own.servers, names))

@@ -1,0 +1,19 @@
+"""Declares the balancer's own counters as a source; the balancer's module reads them."""
+
+from controller.fleet.balancers.kind import BalancerKind, ServerCounters
+from controller.fleet.sources.kind import SourceKind
+
+
+class BalancerCounters(SourceKind):
+    """The counters that HAProxy and Envoy keep of each server."""
+
+    kind = "counters"
+    is_fallback = True
+
+    def is_used(self, balancer: BalancerKind | None) -> bool:
+        """Whether the balancer has counters, and they are not switched off."""
+        return balancer is not None and balancer.uses_counters
+
+    def make_counters(self, balancer: BalancerKind) -> ServerCounters:
+        """Create what reads them."""
+        return balancer.make_counters()

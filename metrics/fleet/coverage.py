@@ -1,0 +1,81 @@
+"""Tells which servers have enough requests to be judged, and where a lack of them is to be expected."""
+
+import numpy as np
+
+from metrics.fleet.statistics import has_requests
+from metrics.observation import Bools, Fleet, Floats, RequestCounts, Topology
+
+RECENT_MIN = 3.0  # requests in the shortest window that a node gets on average, so that none of them is no chance
+
+
+def served(fleet: Fleet, counts: RequestCounts, window: int | None = None) -> tuple[Floats, Floats]:
+    """float64[N] each: bad and all requests of the nodes that serve, in the middle window or another one.
+
+    Nodes without valid counts have 0.
+    """
+    window = counts.middle if window is None else window
+    bad, total = counts.bad[window], counts.of[window]
+    valid = fleet.servers.serving & has_requests(bad, total)
+    return np.where(valid, np.fmin(np.fmax(bad, 0.0), total), 0.0), np.where(valid, total, 0.0)
+
+
+def requested(fleet: Fleet) -> Bools:
+    """bool[K, N], which nodes had requests in the shortest window, for each signal that counts them."""
+    has_data = [has_requests(counts.bad[0], counts.of[0]) for counts in fleet.counts.requests]
+    return np.array(has_data, dtype=np.bool_).reshape(len(has_data), len(fleet.servers.serving))
+
+
+def _has_few_requests(fleet: Fleet) -> Bools:
+    """bool[N], nodes that cannot look bad, even if all requests of the longest window fail; False without a count."""
+    requests = [counts.of[-1] for counts in fleet.counts.requests if counts.counts_requests]
+    return np.asarray(np.fmax.reduce([np.full(len(fleet.servers.serving), np.nan), *requests]) < fleet.counts.bad_min)
+
+
+def incomparable(fleet: Fleet, topology: Topology) -> Bools:
+    """bool[N], nodes of services with a single node, or with too few requests for any of them to look bad.
+
+    No evidence is missing there. Where there is only one service, it is expected to be comparable.
+    """
+    service_of, services = topology.service_of, len(topology.services)
+    is_busy = fleet.servers.serving & ~_has_few_requests(fleet)
+    has_peers = np.bincount(service_of, minlength=services) > 1
+    return np.asarray(~(has_peers & (np.bincount(service_of, is_busy, services) > 0))[service_of] & (services > 1))
+
+
+def idle_by_chance(fleet: Fleet, topology: Topology) -> Bools:
+    """bool[N], nodes that had requests in the longest window, but usually get too few for one in the shortest."""
+    counts = next((counts for counts in fleet.counts.requests if counts.counts_requests), None)
+    if counts is None:
+        return np.zeros(len(fleet.servers.serving), np.bool_)
+    services = len(topology.services)
+    requests = (
+        np.where(fleet.servers.serving, np.nan_to_num(counts.of[-1]), 0.0) * counts.windows_s[0] / counts.windows_s[-1]
+    )
+    serving = np.bincount(topology.service_of[fleet.servers.serving], minlength=services)
+    expected = np.bincount(topology.service_of, requests, services) / np.maximum(serving, 1)
+    return np.asarray(np.isfinite(counts.of[0]) & (counts.of[-1] > 0.0) & (expected < RECENT_MIN)[topology.service_of])
+
+
+def quiet(fleet: Fleet) -> bool:
+    """Whether no serving node gets `bad_min` requests in the longest window; False if their number is unknown."""
+    serving = fleet.servers.active()
+    return bool(serving.any() and _has_few_requests(fleet)[serving].all())
+
+
+def starved(fleet: Fleet) -> Bools:
+    """bool[N], nodes with a part of their requests only, and so few that they could not look bad if all were."""
+    if fleet.servers.partly is None or not fleet.counts.requests:
+        return np.zeros(len(fleet.servers.serving), np.bool_)
+    most = np.zeros(len(fleet.servers.serving))
+    for counts in fleet.counts.requests:
+        for window_s, total in zip(counts.windows_s, counts.of, strict=True):
+            most = np.fmax(most, np.where(fleet.counts.evidence_s >= window_s, total, 0.0))
+    return np.asarray(fleet.servers.partly & (most <= fleet.counts.bad_min))
+
+
+def evidence_min_s(fleet: Fleet) -> float:
+    """Seconds that a node must have run to be judged: the shortest window of every signal must lie within them.
+
+    Signals that count periods of time do not matter, as a node can be judged without them.
+    """
+    return max((counts.windows_s[0] for counts in fleet.counts.requests if counts.counts_requests), default=0.0)

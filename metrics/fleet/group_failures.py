@@ -1,0 +1,159 @@
+"""Finds groups that fail as a whole, which a comparison of their nodes with each other cannot show.
+
+A group fails if most of its nodes look bad compared with the best, if most fail their health checks, or if even its
+better half serves clearly worse than the group usually does. Until its usual share of bad requests is known, the
+limit is half of all requests, or fewer errors if another zone of the service has far fewer. An excess of 1 is
+critical.
+
+The usual share follows changes within an hour. A failure becomes normal only after it has lasted that long.
+"""
+
+import math
+from collections.abc import Callable
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.fleet.statistics import NATS_MIN, TINY, group_limits, group_quantile, has_requests
+from metrics.number_text import percent
+from metrics.observation import Fleet, Floats, Indices, RequestCounts, Topology, in_both
+
+USUAL_S = 3600.0  # time constant of a group's usual share, and how long a failure lasts before it counts as usual
+KNOWN_AFTER_S = 600.0  # of evidence before its usual share counts
+UNUSUAL = 0.5  # share of bad requests that is critical before the usual share is known
+OTHER_ZONE_TIMES, OTHER_ZONE_MORE = 4.0, 0.1  # the same for errors: so many times those of the best zone, plus this
+EXCESS_MAX = 10.0
+
+
+class GroupFigures(NamedTuple):
+    """The state of each group by one measure."""
+
+    excess: Floats  # float64[M], by how much it is worse than it should be; 1 is critical
+    text: Callable[[int], str]  # describes the group at an index
+    signal: Callable[[int], str] = lambda _group: ""  # by which it is worse than usual; "" if that is not the measure
+
+
+class _Past(NamedTuple):
+    """What is known of the past of each group by one signal, float64[M] each."""
+
+    usual_share: Floats  # of bad requests
+    known_s: Floats  # for how long that was learned; negative before the first request
+    failing_s: Floats  # for how long the group has been failing
+
+
+class GroupFailures:
+    """Watches the groups of one fleet, tick after tick."""
+
+    def __init__(self) -> None:
+        self._groups: tuple[str, ...] = ()
+        self._pasts: dict[str, _Past] = {}  # by signal
+        self._at_s: float | None = None
+
+    def update(self, fleet: Fleet, topology: Topology, node_excess: Floats, at_s: float) -> GroupFigures:
+        """Judge every group at plant time `at_s` by its worst measure; `node_excess` is float64[N]."""
+        passed_s = 0.0 if self._at_s is None else max(0.0, at_s - self._at_s)
+        self._pasts = {counts.name: self._past_of(counts.name, topology) for counts in fleet.counts.requests}
+        self._at_s, self._groups = at_s, topology.clusters
+        measures = [_compare_nodes(node_excess, topology), _check_health(fleet, topology)]
+        measures += [self._compare_with_past(counts, fleet, topology, passed_s) for counts in fleet.counts.requests]
+        excess = np.array([measure.excess for measure in measures])
+        worst = excess.argmax(axis=0)
+        return GroupFigures(
+            excess.max(axis=0),
+            text=lambda group: measures[worst[group]].text(group),
+            signal=lambda group: measures[worst[group]].signal(group),
+        )
+
+    def _past_of(self, signal: str, topology: Topology) -> _Past:
+        """The past of the groups of this topology; new groups have none."""
+        previous, groups = self._pasts.get(signal), len(topology.clusters)
+        if previous is not None and self._groups == topology.clusters:
+            return previous
+        past = _Past(usual_share=np.zeros(groups), known_s=np.full(groups, -1.0), failing_s=np.zeros(groups))
+        if previous is not None:
+            source, target = in_both(self._groups, topology.clusters)
+            for values, previous_values in zip(past, previous, strict=True):
+                values[target] = previous_values[source]
+        return past
+
+    def _compare_with_past(
+        self, counts: RequestCounts, fleet: Fleet, topology: Topology, passed_s: float
+    ) -> GroupFigures:
+        """Compare the better half of each group with its usual share, so that a few bad nodes do not count.
+
+        The excess is limited by the evidence as for single nodes. A group that has just begun to fail teaches nothing.
+        """
+        bad, total = counts.bad[counts.middle], counts.of[counts.middle]
+        able = np.flatnonzero(fleet.servers.active() & has_requests(bad, total))
+        bad, total = np.minimum(np.fmax(bad[able], 0.0), total[able]), total[able]
+        groups, group = len(topology.clusters), topology.cluster_of[able].astype(np.intp)
+        order, rank, sizes = _ranked(bad / total, group, groups)
+        better = order[rank < (sizes[group[order]] + 1) // 2]
+        bad, total = (np.bincount(group[better], values[better], groups) for values in (bad, total))
+        total, has_data = np.maximum(total, TINY), sizes > 0
+        share, good = bad / total, total - bad
+
+        usual_share, known_s, failing_s = self._pasts[counts.name]
+        is_known = known_s >= KNOWN_AFTER_S
+        worse_by, bad_min = (
+            group_limits(limit, topology.cluster_of) for limit in (counts.worse_by, fleet.counts.bad_min)
+        )
+        unusual = np.full(groups, UNUSUAL)
+        if fleet.counts.wider is not None and not counts.warms_up:  # a distant zone may be slower by design
+            best = group_quantile(((bad + 1.0) / (total + 2.0))[group], fleet.counts.wider[able], 0.0)
+            unusual[group] = np.minimum(UNUSUAL, OTHER_ZONE_TIMES * best[fleet.counts.wider[able]] + OTHER_ZONE_MORE)
+        usual, tolerated = np.where(is_known, usual_share, 0.0), np.where(is_known, worse_by, unusual)
+        expected = np.maximum(usual, 1.0 / (total + 2.0))
+        nats = bad * np.log(share / expected + TINY)
+        nats += good * np.log((1.0 - share) / np.maximum(1.0 - expected, TINY) + TINY) * (expected < 1.0)
+        known_count = sum(np.count_nonzero(past.known_s >= 0.0) for past in self._pasts.values())
+        chance = NATS_MIN + math.log(max(known_count, np.count_nonzero(has_data), 1))
+        limits = (share - usual) / tolerated, np.abs(nats) / chance, bad / bad_min
+        excess = np.clip(np.minimum.reduce(limits), 0.0, EXCESS_MAX)
+
+        failing_s = np.where(has_data, np.where(excess > 1.0, failing_s + passed_s, 0.0), failing_s)
+        learning = has_data & ~((excess > 1.0) & (failing_s < USUAL_S))
+        known_s = np.where(has_data, np.maximum(known_s, 0.0), known_s) + passed_s * learning
+        weight = np.minimum(1.0, passed_s / np.maximum(np.minimum(known_s, USUAL_S), max(passed_s, 1e-9)))
+        learned = usual_share + weight * learning * (share - usual_share)
+        self._pasts[counts.name] = _Past(learned, known_s, failing_s)
+
+        def text(group: int) -> str:
+            service = topology.services[topology.service_of[np.argmax(topology.cluster_of == group)]]
+            share_text = f"{percent(share[group])} of requests {counts.meaning_in(service)}"
+            if not counts.counts_requests:
+                share_text = f"responses are {counts.meaning} {percent(share[group])} of the time"
+            usually = f", usually {percent(usual_share[group])}" if is_known[group] else ""
+            where = " on more than half of its servers" if sizes[group] > 1 else ""
+            return f"{counts.name}: {share_text}{where}{usually}"
+
+        return GroupFigures(excess, text, lambda _group: counts.name)
+
+
+def _compare_nodes(node_excess: Floats, topology: Topology) -> GroupFigures:
+    """How bad the least bad node of the worse majority of each group is; a single node is no majority."""
+    is_judged, groups = np.isfinite(node_excess), len(topology.clusters)
+    group, judged = topology.cluster_of[is_judged].astype(np.intp), node_excess[is_judged]
+    order, rank, sizes = _ranked(-judged, group, groups)  # the worst first
+    middle = order[(rank == sizes[group[order]] // 2) & (sizes[group[order]] > 1)]
+    excess = np.zeros(groups)
+    excess[group[middle]] = np.minimum(judged[middle], EXCESS_MAX)
+    bad = np.bincount(group[judged > 1.0], minlength=groups)
+    return GroupFigures(excess, lambda group: f"{bad[group]} of {sizes[group]} servers are clearly worse than the best")
+
+
+def _check_health(fleet: Fleet, topology: Topology) -> GroupFigures:
+    """The share of admitted nodes that fail their health checks; half of them is critical."""
+    admitted = fleet.servers.admitted & ~fleet.servers.held
+    count, down = (
+        np.bincount(topology.cluster_of[nodes], minlength=len(topology.clusters))
+        for nodes in (admitted, admitted & ~fleet.servers.serving)
+    )
+    excess = 2.0 * down / np.maximum(count, 1)
+    return GroupFigures(excess, lambda group: f"{down[group]} of {count[group]} servers fail their health checks")
+
+
+def _ranked(values: Floats, group: Indices, groups: int) -> tuple[Indices, Indices, Indices]:
+    """The nodes ordered by group and value, the rank of each of these within its group, and the groups' sizes."""
+    order, sizes = np.lexsort((values, group)), np.bincount(group, minlength=groups)
+    return order, np.arange(len(order)) - (np.cumsum(sizes) - sizes)[group[order]], sizes

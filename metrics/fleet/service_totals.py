@@ -1,0 +1,69 @@
+"""Adds up the requests of the serving nodes of each service: what its clients meet, and what an isolation changes."""
+
+import math
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.fleet.coverage import served
+from metrics.kpi import ERROR_RATIO
+from metrics.observation import Fleet, Floats, Topology
+
+DEVIATIONS = 3.0  # by which a service is better than its share of bad requests, in doubt
+
+
+class ServiceTotals(NamedTuple):
+    """The requests in the middle window, with a column for each of the C signals that count them."""
+
+    bad: Floats  # float64[S, C]
+    total: Floats  # float64[S, C]
+    without: Floats  # float64[N, C], the share of bad requests of a node's service without it; NaN without requests
+
+
+def service_totals(fleet: Fleet, topology: Topology) -> ServiceTotals:
+    """Add up the requests of each service."""
+    service_of, services, signals = topology.service_of, len(topology.services), len(fleet.counts.requests)
+    totals = ServiceTotals(
+        np.zeros((services, signals)), np.zeros((services, signals)), np.full((len(service_of), signals), np.nan)
+    )
+    reduced = reduced_nodes(fleet, topology)
+    for column, counts in enumerate(fleet.counts.requests):
+        bad, total = served(fleet, counts)
+        if reduced and not counts.counts_requests:  # their seconds would count in full, although they get few requests
+            bad[reduced] = total[reduced] = 0.0
+        totals.bad[:, column] = all_bad = np.bincount(service_of, bad, services)
+        totals.total[:, column] = all_total = np.bincount(service_of, total, services)
+        others_bad, others_total = np.maximum(all_bad[service_of] - bad, 0.0), all_total[service_of] - total
+        np.divide(others_bad, others_total, out=totals.without[:, column], where=others_total > 0.0)
+    return totals
+
+
+def fleet_shares(fleet: Fleet, topology: Topology, totals: ServiceTotals | None = None) -> dict[str, float]:
+    """Share of bad requests for each KPI, over all serving nodes of a service and the middle window.
+
+    Of several services the worst counts, because the average would hide a failing one. To exclude chance, its share
+    is reduced by three standard deviations. If several signals belong to a KPI, the worst counts as well. NaN
+    without requests. What the balancer has counted of whole services is a further signal of failed requests.
+
+    `totals` saves adding up the requests again.
+    """
+    totals = totals or service_totals(fleet, topology)
+    by_signal = [
+        (counts.kpi, totals.bad[:, column], totals.total[:, column])
+        for column, counts in enumerate(fleet.counts.requests)
+    ]
+    if (of_clients := fleet.counts.service_requests) is not None:
+        by_signal.append((ERROR_RATIO, *of_clients.present(fleet.servers.serving, topology.service_of)))
+    shares: dict[str, float] = {}
+    for kpi, bad, total in by_signal:
+        share = math.nan
+        if total.any():
+            least = (bad - DEVIATIONS * np.sqrt(bad)) / np.maximum(total, 1.0)
+            share = max(float(bad.sum() / total.sum()), float(least.max()))
+        shares[kpi] = float(np.fmax(shares.get(kpi, math.nan), share))
+    return shares
+
+
+def reduced_nodes(fleet: Fleet, topology: Topology) -> list[int]:
+    """The indices of the nodes whose weight IACE has lowered."""
+    return [topology.index[node] for node in fleet.servers.reduced if node in topology.index]
