@@ -6,22 +6,14 @@ time, so it is compared only after the same nodes have served for a whole window
 A node whose isolation did not help returns without waiting for its back-off. The others follow one at a time, because
 the first return shows whether the verdict was right: if the share grows by the node's part, the node was the cause
 after all. Otherwise these nodes, and those of their group with the same problem, are not isolated for it again until
-the cause has been gone for long enough, or the longest back-off is over.
+the cause has been gone for long enough, or the longest back-off is over. The same holds for errors that only
+move from node to node: see `moved_errors.py`.
 
 Only fleets count the requests of all nodes together; for other plants this module does nothing.
-
-If the balancer sends all requests of a client to the same server, one broken client makes this server look bad. After
-the drain its requests make another server look bad: a healthy one, immediately, and with as many bad requests a
-second as before. Its good requests do not become fewer, as they would if it were faulty itself.
-
-Two servers may fail in the same way within seconds. So the first one returns, and if both are bad then, both are
-isolated. If the first one is healthy on its return and the other one still bad, the other one is isolated once: the
-errors move again if they are a client's.
 """
 
 import math
 from collections.abc import Iterator, Mapping
-from typing import NamedTuple
 
 import numpy as np
 
@@ -30,31 +22,13 @@ from metrics.observation import NodeId, ServiceId
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, IneffectiveIsolation, IntentKind, NodeRecord, NodeStatus
 from state.machine.event import EventKind
-from state.nodes.benefit_verdict import ENOUGH, ExpectedEffect, Share, Verdict, by_node, healthy_share, is_cause, judge
+from state.nodes.benefit_verdict import ENOUGH, ExpectedEffect, Share, Verdict, healthy_share, is_cause, judge
 from state.nodes.evidence import LAG_TICKS, Evidence
 from state.nodes.isolation import IsolationPolicy
+from state.nodes.moved_errors import MovedErrors
 
 NOT_EFFECTIVE = "isolating it did not help"
 LOOKS = 3  # number of windows after a return in which it still shows whether the node is the cause
-MOVED_RATIO = (0.5, 2.0)  # bad requests a second after they have moved, relative to those before
-PRESENT_SHARE = 0.7  # of the time since the drain, in which errors that have moved were at their new node
-BOTH_MORE = 1.5  # bad requests of two nodes that both fail, relative to the errors that seemed to move
-MOVES_MAX = 2  # after so many, no node of the group is isolated for these errors
-
-
-class _Before(NamedTuple):
-    """The service when a node was isolated.
-
-    Attributes:
-        signal: by which the isolation is judged.
-        healthy: the share of bad requests at healthy nodes.
-        bad, requests: bad and all requests a second of each node, by name.
-    """
-
-    signal: str
-    healthy: Share
-    bad: Mapping[NodeId, float]
-    requests: Mapping[NodeId, float]
 
 
 def bad_signals(view: NodeView, index: int, critical: float) -> list[str]:
@@ -96,8 +70,8 @@ class BenefitWatch:
         self._wait_s = 0.0  # for how long the same nodes must have served
         self._has_price = False
         self._recovered_since_s: dict[str, float] = {}  # of nodes that are kept in service
-        self._before: dict[str, _Before] = {}  # of each isolation that is not judged yet
-        self._moved_rates: dict[str, float] = {}  # bad requests a second that have moved away, by the node they left
+        self._healthy_before: dict[NodeId, Share] = {}  # at healthy nodes, before each isolation that is not judged yet
+        self._moved_errors = MovedErrors(evidence)
 
     def advance(self, draft: Draft, part: ServicePart, *, has_price: bool = False) -> None:
         """Judge the isolations that can be judged, and end the protection of nodes that need none any more.
@@ -106,7 +80,8 @@ class BenefitWatch:
         """
         self._has_price = has_price
         waiting = [node for node, record in part.nodes(draft.state).items() if record.signals]
-        self._before = {node: before for node, before in self._before.items() if node in waiting}
+        self._healthy_before = {node: share for node, share in self._healthy_before.items() if node in waiting}
+        self._moved_errors.keep_only(waiting)
         if not waiting and not part.left_in(draft.state):
             return
         totals = part.view.findings.totals(part.index)
@@ -126,16 +101,15 @@ class BenefitWatch:
         """The figures to journal with the isolation of the node at this index, to judge it later; may be empty."""
         if not self.policy.judges_benefit:
             return {}
-        view = part.view
-        left = draft.state.left_in.get(view.topology.nodes[index])
+        view, node = part.view, part.view.topology.nodes[index]
+        left = draft.state.left_in.get(node)
         excluded = () if left is None else left.signals
         signals = sorted(self._signals(view, index), key=lambda signal: signal in excluded)  # judged by what is new
         worst = next((figure for figure in view.findings.figures(index) if signals[:1] == [figure.signal]), None)
         if worst is None or not np.isfinite([worst.everyone, worst.without]).all():
             return {}
-        healthy = healthy_share(part, worst.signal, self.policy.readmit_gravity)
-        bad, requests = (by_node(view, rates) for rates in view.findings.latest_rates(worst.signal))
-        self._before[view.topology.nodes[index]] = _Before(worst.signal, healthy, bad, requests)
+        self._healthy_before[node] = healthy_share(part, worst.signal, self.policy.readmit_gravity)
+        self._moved_errors.begin(view, node, worst.signal)
         return {"signals": signals, "share_before": worst.everyone, "share_without": worst.without}
 
     def was_ineffective(self, draft: Draft, node: str, record: NodeRecord) -> str | None:
@@ -147,7 +121,8 @@ class BenefitWatch:
         recently_returned = any(
             item.back_s is not None and draft.now_s - item.back_s < self._wait_s for item in group.values()
         )
-        restoring = any(i.kind is IntentKind.RESTORE and i.node in group for i in draft.state.intents.values())
+        intents = draft.state.intents.values()
+        restoring = any(intent.kind is IntentKind.RESTORE and intent.node in group for intent in intents)
         return None if recently_returned or restoring else NOT_EFFECTIVE
 
     def notice_others_bad(self, draft: Draft, part: ServicePart, node: str) -> None:
@@ -183,36 +158,12 @@ class BenefitWatch:
         """Record that isolating a node did not help if its errors have moved to the node at this index."""
         view, node = part.view, part.view.topology.nodes[index]
         signal = next(iter(self._signals(view, index)), "")
-        own_record = draft.state.nodes.get(node)
-        on_probation = own_record is not None and own_record.status is NodeStatus.PROBATION  # it was bad before
-        if on_probation or node in draft.state.left_in or signal not in totals:
+        if signal not in totals:
             return
-        for source, before in self._before.items():
-            record = draft.state.nodes[source]
-            if record.status is not NodeStatus.ISOLATED or before.signal != signal or source not in view.topology.index:
-                continue
-            if not self._have_moved(view, index, before, source, draft.now_s - record.isolated_s, totals[signal]):
-                continue
-            verdict = _ineffective(source, record)
+        source = self._moved_errors.find_source(draft, view, index, signal, totals[signal].window_s)
+        if source is not None:
+            verdict = _ineffective(source, draft.state.nodes[source])
             self._record_verdict(draft, view, verdict, index, signal, totals[signal].share, moved_to=node)
-            self._moved_rates[source] = before.bad.get(source, 0.0)
-            return
-
-    def _have_moved(
-        self, view: NodeView, index: int, before: _Before, source: str, isolated_for_s: float, total: FleetFigure
-    ) -> bool:
-        """Whether the errors of an isolated node, `source`, are now those of the node at this index."""
-        node = view.topology.nodes[index]
-        bad, requests = (float(rates[index]) for rates in view.findings.latest_rates(before.signal))
-        bad_before, requests_before = before.bad.get(node, 0.0), before.requests.get(node, 0.0)
-        moved, lost = bad - bad_before, before.bad.get(source, 0.0)
-        lowest, highest = MOVED_RATIO
-        was_healthy = requests_before > 0.0 and bad_before <= moved / 4
-        if isolated_for_s > total.window_s or not lowest * lost <= moved <= highest * lost or not was_healthy:
-            return False
-        has_own_fault = requests - bad + moved / 2 < requests_before - bad_before
-        present_s = float(view.findings.requests(before.signal)[0][index]) / bad
-        return not has_own_fault and present_s >= PRESENT_SHARE * isolated_for_s
 
     def _judge(self, draft: Draft, part: ServicePart, signal: str, total: FleetFigure) -> None:
         view = part.view
@@ -231,8 +182,7 @@ class BenefitWatch:
             and without is not None
             and latest_return_s <= isolated_s - self._wait_s
         ]
-        first = self._before.get(effects[0].node) if effects else None
-        before = None if first is None else first.healthy
+        before = self._healthy_before.get(effects[0].node) if effects else None
         healthy = healthy_share(part, signal, self.policy.readmit_gravity, before)
         since = _total_share(part, signal, total)
         for verdict in judge(effects, since, healthy, None if before is None else before.share):
@@ -284,7 +234,7 @@ class BenefitWatch:
             and node not in sources
             and self._is_cause(view, node, left, totals.get(left.signals[0]), now_s)
         ]
-        own_faults = dict(self._own_faults(part, left_in, now_s))
+        own_faults = dict(self._moved_errors.own_faults(draft, part, LOOKS * self._wait_s))
         groups = {(left_in[node].cluster, left_in[node].signals[0]): node for node in causes}
         for node, left in sorted(left_in.items()):
             total = totals.get(left.signals[0])
@@ -301,28 +251,6 @@ class BenefitWatch:
                 yield node, "the longest back-off is over"
             elif recovered_for_s >= self.policy.forgive_s:
                 yield node, "the cause has gone"
-
-    def _own_faults(
-        self, part: ServicePart, left_in: Mapping[NodeId, IneffectiveIsolation], now_s: float
-    ) -> Iterator[tuple[str, str]]:
-        """The nodes whose errors have not moved between them after all, each with the reason."""
-        index, findings = part.view.topology.index, part.view.findings
-        looking_bad = self._evidence.detector.looking_bad
-        for node, left in left_in.items():
-            source = left.moved_from
-            if source is None or source not in left_in or source not in index or node not in index:
-                continue
-            back_s, signal = left_in[source].back_s, left.signals[0]
-            if back_s is None or signal not in findings.names or not looking_bad[index[node]]:
-                continue
-            own, of_source = (float(findings.latest_rates(signal)[0][index[name]]) for name in (node, source))
-            if looking_bad[index[source]]:
-                if own + of_source >= BOTH_MORE * self._moved_rates.get(source, 0.0):
-                    yield from ((name, f"{source} and {node} fail at the same time") for name in (source, node))
-            elif now_s - back_s > LOOKS * self._wait_s and left.back_s is None:
-                moves = sum(item.moved_from is not None for item in left_in.values() if item.cluster == left.cluster)
-                if moves < MOVES_MAX:
-                    yield node, f"{source} is healthy again, and {node} still fails"
 
     def _is_cause(
         self, view: NodeView, node: str, left: IneffectiveIsolation, total: FleetFigure | None, now_s: float

@@ -1,0 +1,107 @@
+"""Notices that the errors of a drained node have moved to another one, so that a client causes them.
+
+If the balancer sends all requests of a client to the same server, one broken client makes this server look bad. After
+the drain its requests make another server look bad: a healthy one, immediately, and with as many bad requests a
+second as before. Its good requests do not become fewer, as they would if it were faulty itself.
+
+Two servers may fail in the same way within seconds. So the first one returns, and if both are bad then, both are
+isolated. If the first one is healthy on its return and the other one still bad, the other one is isolated once: the
+errors move again if they are a client's.
+"""
+
+from collections.abc import Collection, Iterator, Mapping
+from typing import NamedTuple
+
+from metrics.observation import NodeId
+from state.governor_inputs import Draft, NodeView, ServicePart
+from state.journal.records import NodeStatus
+from state.nodes.benefit_verdict import by_node
+from state.nodes.evidence import Evidence
+
+MOVED_RATIO = (0.5, 2.0)  # bad requests a second after they have moved, relative to those before
+PRESENT_SHARE = 0.7  # of the time since the drain, in which errors that have moved were at their new node
+BOTH_MORE = 1.5  # bad requests of two nodes that both fail, relative to the errors that seemed to move
+MOVES_MAX = 2  # after so many, no node of the group is isolated for these errors
+
+
+class _Rates(NamedTuple):
+    """The bad and all requests a second of each node by one signal, when a node was isolated."""
+
+    signal: str
+    bad: Mapping[NodeId, float]
+    requests: Mapping[NodeId, float]
+
+
+class MovedErrors:
+    """The errors of the isolated nodes of one service; volatile."""
+
+    def __init__(self, evidence: Evidence) -> None:
+        self._evidence = evidence
+        self._before: dict[NodeId, _Rates] = {}  # of each isolation that is not judged yet
+        self._moved: dict[NodeId, float] = {}  # bad requests a second that have moved away, by the node they left
+
+    def begin(self, view: NodeView, node: NodeId, signal: str) -> None:
+        """Note where the errors are before a node is isolated for this signal."""
+        bad, requests = view.findings.latest_rates(signal)
+        self._before[node] = _Rates(signal, by_node(view, bad), by_node(view, requests))
+
+    def keep_only(self, nodes: Collection[NodeId]) -> None:
+        """Forget the isolations of all other nodes."""
+        self._before = {node: rates for node, rates in self._before.items() if node in nodes}
+
+    def find_source(self, draft: Draft, view: NodeView, index: int, signal: str, window_s: float) -> NodeId | None:
+        """The node whose errors have moved to the one at this index within `window_s` of its drain; else None."""
+        node = view.topology.nodes[index]
+        record = draft.state.nodes.get(node)
+        was_bad_before = node in draft.state.left_in or (record is not None and record.status is NodeStatus.PROBATION)
+        if was_bad_before:
+            return None
+        for source, before in self._before.items():
+            isolation = draft.state.nodes[source]
+            isolated_for_s = draft.now_s - isolation.isolated_s
+            is_recent = isolation.status is NodeStatus.ISOLATED and isolated_for_s <= window_s
+            if not is_recent or before.signal != signal or source not in view.topology.index:
+                continue
+            if _have_moved(view, index, before, source, isolated_for_s):
+                self._moved[source] = before.bad.get(source, 0.0)
+                return source
+        return None
+
+    def own_faults(self, draft: Draft, part: ServicePart, proof_s: float) -> Iterator[tuple[NodeId, str]]:
+        """The nodes whose errors have not moved between them after all, each with the reason.
+
+        A node that has looked healthy until `proof_s` after its return has no fault any more.
+        """
+        left_in, index, findings = part.left_in(draft.state), part.view.topology.index, part.view.findings
+        looking_bad = self._evidence.detector.looking_bad
+        for node, left in left_in.items():
+            source = left.moved_from
+            if source is None or source not in left_in or source not in index or node not in index:
+                continue
+            back_s, signal = left_in[source].back_s, left.signals[0]
+            if back_s is None or signal not in findings.names or not looking_bad[index[node]]:
+                continue
+            if looking_bad[index[source]]:
+                bad, _ = findings.latest_rates(signal)
+                if bad[index[node]] + bad[index[source]] >= BOTH_MORE * self._moved.get(source, 0.0):
+                    yield from ((name, f"{source} and {node} fail at the same time") for name in (source, node))
+            elif draft.now_s - back_s > proof_s and left.back_s is None:
+                moves = sum(item.moved_from is not None for item in left_in.values() if item.cluster == left.cluster)
+                if moves < MOVES_MAX:
+                    yield node, f"{source} is healthy again, and {node} still fails"
+
+
+def _have_moved(view: NodeView, index: int, before: _Rates, source: NodeId, isolated_for_s: float) -> bool:
+    """Whether the errors of an isolated node, `source`, are now those of the node at this index."""
+    node = view.topology.nodes[index]
+    bad, requests = (float(rates[index]) for rates in view.findings.latest_rates(before.signal))
+    bad_before, requests_before = before.bad.get(node, 0.0), before.requests.get(node, 0.0)
+    gained, lost = bad - bad_before, before.bad.get(source, 0.0)
+    lowest, highest = MOVED_RATIO
+    was_healthy = requests_before > 0.0 and bad_before <= gained / 4
+    if not was_healthy or not lowest * lost <= gained <= highest * lost:
+        return False
+    good, good_before = requests - bad, requests_before - bad_before
+    has_own_fault = good + gained / 2 < good_before
+    present_s = float(view.findings.requests(before.signal)[0][index]) / bad
+    return not has_own_fault and present_s >= PRESENT_SHARE * isolated_for_s
