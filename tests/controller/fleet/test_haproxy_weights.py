@@ -11,8 +11,9 @@ from haproxy_stage import CutRelay
 from waiting import until
 
 from controller.cli import main
-from controller.fleet.balancers.haproxy import HAProxyKind, weights as weights_module
+from controller.fleet.balancers.haproxy import HAProxyKind
 from controller.fleet.balancers.haproxy.drain import HAProxy
+from controller.fleet.balancers.haproxy.probations import RENEWED_FOR_S
 from controller.fleet.balancers.kind import BalancerRefusedError, Mark
 from controller.fleet.balancers.weights import Reductions
 from metrics.errors import PlantUnavailableError
@@ -197,9 +198,9 @@ def test_release_restores_the_full_weight(balancer, tmp_path, monkeypatch, capsy
     assert main(["release"]) == 0
     assert weight(balancer) == 10
 
-    overdue_s = time.time() - 400 - weights_module.RENEWED_FOR_S
+    overdue_s = time.time() - 400 - RENEWED_FOR_S
     with monkeypatch.context() as earlier:
-        earlier.setattr(weights_module.time, "time", lambda: overdue_s)
+        earlier.setattr(time, "time", lambda: overdue_s)
         isolate_and_restore(shop, "s2")
     assert main(["release", "--dry-run"]) == 0
     assert weight(balancer, "s2") == 10
@@ -219,12 +220,12 @@ def test_release_restores_the_full_weight(balancer, tmp_path, monkeypatch, capsy
 def test_running_controller_renews_the_probation(shop, monkeypatch):
     """A running controller renews the time limit of a probation before it expires."""
     now_s = time.time()
-    monkeypatch.setattr(weights_module.time, "time", lambda: now_s)
+    monkeypatch.setattr(time, "time", lambda: now_s)
     isolate_and_restore(shop)
     for _ in range(5):
         shop.complete(S1, DEADLINE_S)
-        assert shop.partly_in(DEADLINE_S)["s1"] > now_s + weights_module.RENEWED_FOR_S / 3
-        now_s += weights_module.RENEWED_FOR_S / 3
+        assert shop.partly_in(DEADLINE_S)["s1"] > now_s + RENEWED_FOR_S / 3
+        now_s += RENEWED_FOR_S / 3
 
 
 def reducing(directory, *balancers):

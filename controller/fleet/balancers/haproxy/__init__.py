@@ -156,7 +156,7 @@ class HAProxyKind(BalancerKind):
 
 def _advice(servers: Sequence[Server], unweighted: Collection[str], readmit_share: float) -> Iterator[str]:
     """Possible improvements for some servers, with the remedy; `unweighted` backends ignore weights."""
-    from controller.fleet.balancers.haproxy.weights import part_of
+    from controller.fleet.balancers.haproxy.probations import part_of
 
     undivided = dict.fromkeys(
         server.name

@@ -28,6 +28,7 @@ from pathlib import Path
 
 from controller.fleet.balancers.backends import EVERY_BACKEND, GovernedBackends
 from controller.fleet.balancers.haproxy import servers as answers
+from controller.fleet.balancers.haproxy.probations import Probations
 from controller.fleet.balancers.haproxy.routing import BY_RULES, Routing
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket, ask_each
 from controller.fleet.balancers.haproxy.servers import CheckStatus, Server, ServerStatistics
@@ -61,7 +62,8 @@ class Balancer:
     def __init__(self, address: str, backends: GovernedBackends, readmit_share: float) -> None:
         self.socket = StatsSocket(address)
         self.saved = SavedNotes()
-        self.weights = ServerWeights(self.socket, backends, readmit_share, self.saved)
+        self.probations = Probations(self.socket, backends, readmit_share)
+        self.weights = ServerWeights(self.socket, backends, self.probations, self.saved)
         self.servers: Mapping[str, Server] = {}  # as it had them when it last answered
         self.is_away = False  # it did not answer when it was last asked
         # The latest change of each server that it has missed: the mark of an isolation, or None for a return.
@@ -139,7 +141,7 @@ class Balancer:
                 held=is_held,
                 drained=server.drained,
                 unchanged_s=server.unchanged_s,
-                partly=name in self.weights.lowered and server.weight < server.configured,
+                partly=name in self.probations.lowered and server.weight < server.configured,
                 waiting=name in waiting,
                 note=_BACKUP if name in backups else self._still_served(server) if is_ours else self.note(name),
                 service=self._backends.service(server.backend),
@@ -246,7 +248,7 @@ class Balancer:
                 if mark is not None:
                     self.write_mark(node, mark, ends_s)
                 elif server.drained:
-                    self.weights.begin_probation(server, ends_s)
+                    self.probations.begin(server, ends_s)
                 is_due = server.drained if mark is None else server.admitted
                 if is_due and self.set_state(node, "ready" if mark is None else "drain", ends_s):
                     continue  # refused, and repeated next time
@@ -257,7 +259,7 @@ class Balancer:
     def unfinished(self) -> AbstractSet[str]:
         """The servers that `complete` may have to change."""
         changed = {name for name, server in self.servers.items() if server.weight != server.configured}
-        return changed | self.weights.lowered | (self._old_drains & self._once_ours)
+        return changed | self.probations.lowered | (self._old_drains & self._once_ours)
 
     def complete(self, on_probation: Collection[str], ours: frozenset[str], ends_s: float, *, renew: bool) -> None:
         """Give servers their full weight, and end the drains that IACE had ended before, except those of `ours`."""
@@ -268,7 +270,7 @@ class Balancer:
                     "before each reload, as docs/balancers/haproxy.md shows",
                     self._backends.path(server),
                 )
-        self.weights.end_probations(self.servers, on_probation, ends_s, renew=renew)
+        self.probations.end(self.servers, on_probation, ends_s, renew=renew)
 
     def _read_servers(self, request: str, ends_s: float, nodes: AbstractSet[str] | None) -> None:
         """Read all governed servers, or only the backend of these if they have a common one."""
@@ -462,7 +464,7 @@ class HAProxy(Actuator):
         for balancer in self._balancers:
             balancer.missed[node] = None
         for balancer in drained:
-            balancer.weights.begin_probation(servers[balancer], ends_s)
+            balancer.probations.begin(servers[balancer], ends_s)
         self._set(node, "ready", drained, request, ends_s)
         for balancer in servers:
             balancer.write_mark(node, None, ends_s)
@@ -513,7 +515,7 @@ class HAProxy(Actuator):
         ends_s = time.monotonic() + deadline_s
         latest: dict[str, float] = {}
         for balancer in self._look(f"to list {self._backends}", ends_s):
-            for name, until_s in balancer.weights.probations(balancer.servers.values(), (), ends_s).items():
+            for name, until_s in balancer.probations.time_limits(balancer.servers.values(), (), ends_s).items():
                 latest[name] = max(until_s, latest.get(name, until_s))
         return latest
 
