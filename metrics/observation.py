@@ -612,6 +612,7 @@ class Count(IntEnum):
     SERVICE_REJECTED = 13  # answers with 3xx or 4xx whose server is unknown
 
 
+ANSWER_S = 2.0  # a request that waits for longer counts as unanswered
 LEVELS = (Count.WAITING, Count.SERVICE_QUEUED)  # the rows that are not added up over time
 
 

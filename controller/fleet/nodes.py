@@ -23,8 +23,7 @@ from numpy.typing import NDArray
 from controller.fleet.balancers.kind import Member
 from controller.fleet.settings import FleetSettings
 from controller.fleet.signal_kinds import Labels, Signal
-from metrics.fleet.activity import ANSWER_S
-from metrics.observation import BalancerNote, Floats, NodeId, PerNode, RequestCounts, ServiceId, Topology
+from metrics.observation import ANSWER_S, BalancerNote, Floats, NodeId, PerNode, RequestCounts, ServiceId, Topology
 
 """The labels of a series, with their values."""
 

@@ -17,8 +17,10 @@ from controller.fleet.nodes import Admission, Services
 from controller.fleet.prometheus_client import Span
 from controller.system.clock import SteadyClock
 from metrics.errors import IaceError, PlantError, PlantUnavailableError, UnsupportedError
-from metrics.excuses import Excuse, Excused
-from metrics.fleet.activity import MEMORY_S, STEP_S, ActivityEvidence, learned_warm_up_s
+from metrics.fleet.activity import ActivityEvidence
+from metrics.fleet.activity_excuses import excuses
+from metrics.fleet.usual_durations import MEMORY_S
+from metrics.fleet.warm_up import STEP_S, learned_warm_up_s
 from metrics.observation import LEVELS, Activity, Capability, Count, Observation, ServiceId, columns_of, fleet_of
 from metrics.store.activity_store import ROW_S, ActivityStore
 
@@ -29,22 +31,6 @@ INTERVAL_S = 1.0
 CLOSER_S = (0.25, 0.5, 0.75)  # after a reading, for a closer look at a server that has begun to fail
 KEPT_MIN = 10  # seconds; shorter histories, such as those of read-only commands, are not stored
 FLUSH_S = 60.0  # interval of writes; a killed process loses at most this much
-DIFFERENT = Excused(
-    Excuse.ALWAYS_SLOWER, "it has been slower than the others since IACE first saw it, which may be normal for it"
-)
-OVERTAKEN = Excused(
-    Excuse.OVERTAKEN,
-    "it is as fast as before, and the others have become quicker; "
-    "check whether they reject requests or send error pages",
-)
-ALWAYS_REJECTING = Excused(
-    Excuse.ALWAYS_REJECTING, "it has answered with other statuses since IACE first saw it, which may be normal for it"
-)
-ONE_CLIENT = Excused(
-    Excuse.ONE_CLIENT,
-    "clients stay with their server, and only some of its requests are bad, which one client may cause; the access "
-    "log shows whether they are of one client or route, and a histogram by route in Prometheus lets IACE decide",
-)
 WARM_UPS_S = 86_400.0  # how far back it searches for starts
 
 
@@ -169,7 +155,7 @@ class BalancerEvidence(EvidenceSource):
     def _add(self, evidence: ActivityEvidence, activity: Activity, members: Sequence[Member]) -> None:
         """Add counts of these servers to the evidence."""
         topology, _ = self._services.of_members(members)
-        evidence.slower_by_ms = self._services.limits(topology, self._slower_by_ms)
+        evidence.slowness.slower_by_ms = self._services.limits(topology, self._slower_by_ms)
         evidence.add(activity, topology.service_of, topology.cluster_of)
 
     def _slower_by_ms(self, service: ServiceId) -> float:
@@ -204,13 +190,8 @@ class BalancerEvidence(EvidenceSource):
                 len(topology.services), sees_clients_leave=self._counters.sees_clients_leave
             ),
         )
-        excuses = {
-            **dict.fromkeys(evidence.bad_for_few(counts, self._counters.with_own_clients), ONE_CLIENT),
-            **dict.fromkeys(evidence.overtaken(counts), OVERTAKEN),
-            **dict.fromkeys(evidence.always_rejecting(counts), ALWAYS_REJECTING),
-            **dict.fromkeys(evidence.different(counts), DIFFERENT),
-        }
-        return replace(observation, fleet=fleet_of(observation)[0].with_excuses(excuses)) if excuses else observation
+        excused = excuses(evidence, counts, self._counters.with_own_clients)
+        return replace(observation, fleet=fleet_of(observation)[0].with_excuses(excused)) if excused else observation
 
     def _stored(self, from_s: float, to_s: float, members: Sequence[Member]) -> Iterator[Activity]:
         """The stored counts of these servers, in their order."""

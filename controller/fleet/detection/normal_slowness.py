@@ -15,9 +15,9 @@ from controller.fleet.signal_kinds import READ_EVERY_S, Labels, Slow, SlowBound
 from controller.fleet.survey import Restarts
 from metrics.errors import PlantError
 from metrics.excuses import Excuse, Excused
-from metrics.fleet.activity import LONGEST_S, STARTS_MAX, STEP_S, longest_warm_up_s
 from metrics.fleet.peers import look_bad, possible_faults
 from metrics.fleet.statistics import BEST_QUARTER
+from metrics.fleet.warm_up import LONGEST_S, STARTS_MAX, STEP_S, longest_warm_up_s
 from metrics.observation import (
     Fleet,
     Floats,

@@ -6,7 +6,7 @@ import pytest
 from counted_servers import CountedFleet
 from governed_fleet import FleetStage
 
-from controller.fleet.detection.by_counters import ALWAYS_REJECTING, ONE_CLIENT, OVERTAKEN
+from metrics.fleet.activity_excuses import ALWAYS_REJECTING, ONE_CLIENT, OVERTAKEN
 from state.machine.event import EventKind as E
 
 BEGIN_S = 80

@@ -9,7 +9,7 @@ import pytest
 from counted_servers import CountedServers
 
 from controller.fleet.balancers.kind import Actuator, Member, ServerCounters
-from controller.fleet.detection.by_counters import DIFFERENT, BalancerEvidence
+from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.detection.combined import READINGS_REQUIRED, RETRY_S, CombinedEvidence
 from controller.fleet.detection.normal_slowness import ALWAYS_SLOWER
 from controller.fleet.evidence_source import EvidenceSource, Pace, observe
@@ -19,6 +19,7 @@ from controller.fleet.settings import FleetSettings
 from controller.loop.plants.fleet_plant import FleetPlant
 from controller.loop.plants.plant import PlantInfo
 from metrics.errors import PlantUnavailableError
+from metrics.fleet.activity_excuses import DIFFERENT
 from metrics.fleet.peers import PeerField, look_bad
 from metrics.gravity.node_comparison import GRAVITY_CRITICAL
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO

@@ -8,6 +8,7 @@ from counted_servers import CountedServers, heavy_tail, steady, two_routes
 from fleet_nodes import errors, seen, serving
 
 from metrics.fleet.activity import GAP_MAX_S, ActivityEvidence
+from metrics.fleet.activity_excuses import DIFFERENT, ONE_CLIENT, excuses
 from metrics.fleet.coverage import idle_by_chance, incomparable
 from metrics.fleet.peers import PeerField
 from metrics.fleet.service_totals import fleet_shares
@@ -144,15 +145,15 @@ def test_a_server_that_was_always_slower_is_left_to_people():
     """Older hardware and servers for reports are no fault. One that became slower, or that fails, is a fault."""
     servers = CountedServers(seed=11)
     watch = Watch(servers).take(servers.seconds(120, slower_ms={3: 60.0}))
-    assert watch.evidence.different(watch.evidence.signals()) == ["s3"]
+    assert excuses(watch.evidence, watch.evidence.signals()) == {"s3": DIFFERENT}
     watch.take(servers.seconds(30, slower_ms={3: 60.0, 5: 60.0}))
-    assert watch.evidence.different(watch.evidence.signals()) == ["s3"]
+    assert excuses(watch.evidence, watch.evidence.signals()) == {"s3": DIFFERENT}
     assert 5 in watch.found
     watch.take(servers.seconds(10, slower_ms={3: 60.0}, errors={3: 0.5}))
-    assert watch.evidence.different(watch.evidence.signals()) == []
+    assert excuses(watch.evidence, watch.evidence.signals()) == {}
     watch.take(servers.seconds(400))
     watch.take(servers.seconds(60, slower_ms={3: 60.0}))
-    assert watch.evidence.different(watch.evidence.signals()) == []
+    assert excuses(watch.evidence, watch.evidence.signals()) == {}
 
 
 def test_a_slow_database_does_not_change_what_is_usual():
@@ -210,7 +211,7 @@ def test_a_service_may_tolerate_slower_servers(slower_ms, is_bad):
     """With `slower_by_s = 0.3`, only a server that is slower by more than that is bad."""
     servers = CountedServers(seed=4)
     watch = Watch(servers)
-    watch.evidence.slower_by_ms = 300.0
+    watch.evidence.slowness.slower_by_ms = 300.0
     watch.take(servers.seconds(120)).take(servers.seconds(40, slower_ms={3: slower_ms}))
     assert set(watch.found) == ({3} if is_bad else set())
 
@@ -350,7 +351,7 @@ def test_exports_of_one_user_are_never_taken_for_a_slow_server(share):
     watch = Watch(servers).take(servers.seconds(75))
     for activity in servers.seconds(90, long_requests={3: share}):
         if watch.take([activity]).reading.score[3] > 1.0:
-            assert watch.evidence.bad_for_few(watch.reading.counts.requests, servers.names) == ["s3"]
+            assert excuses(watch.evidence, watch.reading.counts.requests, servers.names) == {"s3": ONE_CLIENT}
     assert list(watch.found) == [3]
 
 

@@ -9,7 +9,7 @@ import pytest
 from counted_servers import CountedServers
 
 from metrics.errors import StoreFailedError
-from metrics.fleet.activity import STEP_S, learned_warm_up_s
+from metrics.fleet.warm_up import STEP_S, learned_warm_up_s
 from metrics.store.activity_store import ActivityStore
 
 WEEK_S = 604_800.0

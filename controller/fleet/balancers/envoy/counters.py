@@ -30,9 +30,9 @@ from controller.fleet.balancers.haproxy.runtime_api import ask_each
 from controller.fleet.balancers.kind import ServerCounters
 from controller.system.doctor_findings import listed
 from metrics.errors import PlantError, PlantUnavailableError
-from metrics.fleet.activity import ANSWER_S, LEARN_S
+from metrics.fleet.usual_durations import LEARN_S
 from metrics.number_text import counted
-from metrics.observation import Activity, BalancerNote, Count, Floats
+from metrics.observation import ANSWER_S, Activity, BalancerNote, Count, Floats
 
 SAMPLE_S = 0.2
 BUSY_SHARE = 0.1  # of the time that Envoy's main thread may spend on samples; with many servers there are fewer

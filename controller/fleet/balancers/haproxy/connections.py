@@ -27,8 +27,7 @@ import numpy as np
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.haproxy.runtime_api import in_batches
 from metrics.errors import PlantError
-from metrics.fleet.activity import ANSWER_S
-from metrics.observation import Count, Floats
+from metrics.observation import ANSWER_S, Count, Floats
 
 if TYPE_CHECKING:
     from controller.fleet.balancers.haproxy.runtime_api import StatsSocket

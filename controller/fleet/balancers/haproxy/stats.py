@@ -31,9 +31,8 @@ from controller.fleet.balancers.kind import ServerCounters
 from controller.system.doctor_findings import listed
 from controller.system.documents import expecting
 from metrics.errors import PlantError, PlantUnavailableError
-from metrics.fleet.activity import ANSWER_S
 from metrics.number_text import counted
-from metrics.observation import Activity, BalancerNote, Count, Floats, ServiceId, columns_of
+from metrics.observation import ANSWER_S, Activity, BalancerNote, Count, Floats, ServiceId, columns_of
 
 # `req_tot` also counts answers, but HAProxy before 2.2 lacks it.
 _ANSWERS = ("hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx", "hrsp_5xx", "hrsp_other")
