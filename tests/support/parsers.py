@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
 
+import log_lines
 import numpy as np
 
 from controller.cluster.plants import wire
@@ -27,6 +28,7 @@ from controller.fleet.prometheus_client import FORMAT_ERRORS, Span, read_data, r
 from controller.fleet.promql import parse_selector
 from controller.recordings import notation
 from controller.recordings.plant import load
+from controller.recordings.request_logs import find_logs
 from controller.system import documents
 from controller.system.endpoint import parse_endpoint, parse_webhook
 from controller.system.http_client import Answer
@@ -70,6 +72,15 @@ def recording(path):
     assert result.values.shape == (len(result.times_s), len(result.nodes), len(result.metrics))
     assert not np.isinf(result.values).any()
     assert 0 < result.share <= 1
+
+
+def access_log(path):
+    logs = find_logs([path])
+    for block in logs.blocks() if logs else ():
+        assert np.isfinite(block.end_s).all()
+        assert not (np.isinf(block.duration_ms) | (block.duration_ms < 0)).any()
+        assert block.server.max() < len(logs.names.servers)
+        assert all(block.proof(row).isprintable() for row in range(len(block)))
 
 
 def cells(text):
@@ -215,11 +226,19 @@ TIMES_AND_NUMBERS = (
     "2026-12-03T08:00:00+01:00\n03/Dec/2026:08:00:00 +0000\nThu Dec  3 08:00:00 CET 2026\n261203_0800\n1,766,000,010",
     "1.234,5 ms\n1m34.2s\n−5 %\n1.9Gi\n950m\n1,2E+03",
 )
+_REQUESTS = list(log_lines.traffic(2))
+ACCESS_LOGS = (
+    *(log_lines.log_text(name, _REQUESTS) for name in ("nginx_pairs", "nginx_ltsv", "istio", "caddy", "alb", "table")),
+    log_lines.log_text("haproxy_captures", _REQUESTS, "Docker, cut"),
+    log_lines.log_text("istio_json", _REQUESTS, "CRI, cut"),
+    f"{log_lines.combined(_REQUESTS[0])} 89 1.005 [shop] [] 10.0.0.1:80, [::1]:80 0, 9 1.000, 0.005 504, 200 0a1b\n",
+)
 DOCUMENT = (documents.DocumentError,)
 
 PARSERS = {
     "tables": Parser(of_file("recording", recording), (BadDataError,), TABLES),
     "records": Parser(of_file("recording", recording), (BadDataError,), RECORDS),
+    "access logs": Parser(of_file("access.log", access_log), (BadDataError,), ACCESS_LOGS),
     "cells": Parser(of_text(cells), (), TIMES_AND_NUMBERS),
     "moments": Parser(of_text(moment), (ValueError,), ("2026-01-31 12:00:00+01:00 (3 min ago)", "12:00Z", "in 5 min")),
     "durations": Parser(of_text(duration), (ValueError,), ("1h30m", "2 d 1.5 min")),

@@ -30,6 +30,7 @@ class Dialect:
     outcomes: Mapping[str, str] = field(default_factory=dict)  # patterns of `$flags`: abandoned, failed, unserved
     abandoned_status: int = 499
     no_servers: str = ""  # a pattern of what stands in place of a server
+    other_events: str = ""  # a pattern of `$event` in lines that repeat a request
     has_lists: bool = False  # as nginx: a server for each try, and the name of the service if no server was left
     remedy: str = ""
     lines_to_add: Sequence[str] = ()

@@ -12,6 +12,7 @@ from controller.fleet.logs.spans import COMMA, QUOTE, SPACE, Flags, Indices, Spa
 VARIABLE = re.compile(r"\$(?:\{(\w+)(?::(\d+))?\}|(\w+))")
 LISTS = frozenset({"server", "server_status", "server_time", "list", "forwarded"})  # nginx has a value for each try
 FREE_TEXTS = frozenset({"any", "user"})  # these may contain the first character of what follows them
+FALSE_ENDS_MAX = 4
 ROUNDS_MAX = 64  # values of a list, or characters that only seem to end a field
 
 _UNIT = re.compile(r"(.+)_([num]?s)")
@@ -91,6 +92,19 @@ class TextLayout:
 
     def cut(self, lines: Spans) -> Cut:
         """The fields of all lines."""
+        fits, pieces = self._cut(lines, 0)
+        for false_ends in range(1, FALSE_ENDS_MAX + 1) if Field("agent") in self.fields and pieces else ():
+            if not (rows := np.flatnonzero(~fits)).size:
+                break
+            fits[rows], others = self._cut(lines.take(rows), false_ends)
+            for index, other in enumerate(others):
+                spans = Spans(lines.text, pieces[index].spans.starts.copy(), pieces[index].spans.ends.copy())
+                spans.starts[rows], spans.ends[rows] = other.spans.starts, other.spans.ends
+                pieces[index] = other._replace(spans=spans)
+        return Cut(fits, pieces)
+
+    def _cut(self, lines: Spans, false_ends: int) -> Cut:
+        """`$agent` may have quotes that are not escaped; this many of them look like its end."""
         text, position, fits = lines.text, lines.starts, np.ones(len(lines), np.bool_)
         for step in self.prefix:
             position = self._advance(step, lines, self._end(step, lines, position), fits)
@@ -99,12 +113,15 @@ class TextLayout:
             position = np.minimum(position + len(self.start), lines.ends)
         pieces: list[Piece] = []
         for step in self.steps:
-            if not fits.any():
+            if not fits.any() and all(piece.field.name != "agent" for piece in pieces):
                 return Cut(fits, [])
             if self.is_table:
                 spans, end = _cell(step, lines, position)
             else:
-                spans = Spans(text, position, end := self._end(step, lines, position))
+                end = self._end(step, lines, position)
+                for _ in range(false_ends if step.field.name == "agent" else 0):
+                    end = self._end(step, lines, np.minimum(end + 1, lines.ends))
+                spans = Spans(text, position, end)
             pieces.append(Piece(step.field, spans, "" if pieces else self.start.decode(), step.literal.decode()))
             position = self._advance(step, lines, end, fits)
         return Cut(fits & (position == lines.ends), pieces)

@@ -16,7 +16,7 @@ NAME_MAX, LINE_MAX = 120, 400  # characters
 
 _NAMES = frozenset({"service", "alternative", "server"})
 _SHOWN = {  # if their values look like that
-    **dict.fromkeys(("time", "start", "status", "flags"), r".*"),
+    **dict.fromkeys(("time", "start", "status", "flags", "event"), r".*"),
     **dict.fromkeys(("server_status", "server_time", "total_time"), r"(?:[-+, :]|\d+(?:\.\d+)?+(?!\.)|[nuµm]?s)*+"),
     **dict.fromkeys(("retries", "retries_elsewhere", "_"), r"[-+\d/]{1,24}|\d+\.\d+"),
 }

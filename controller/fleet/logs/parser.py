@@ -9,7 +9,7 @@ import numpy as np
 
 from controller.fleet.logs import recognition
 from controller.fleet.logs.formats import TABLE, LogOptions, Recognised, format_problem
-from controller.fleet.logs.layouts import JsonLayout, Piece
+from controller.fleet.logs.layouts import Field, JsonLayout, Piece
 from controller.fleet.logs.masking import masked_line, masked_text, printable
 from controller.fleet.logs.requests import COLUMNS, LineCounts, Names, Requests, UnreadLine
 from controller.fleet.logs.routes import Routes
@@ -126,6 +126,10 @@ class LogParser:
 
     def _read_others(self, block: "_Block", source: _Source, name: str) -> None:
         """Recognise the formats of the lines that no reader has taken, and count those that remain."""
+        if source.table is None and not self._readers and not self._unknown_shapes:  # saves decoding all lines
+            line = block.lines.raw(block.left[0])[:SAMPLE_BYTES_MAX].decode(errors="replace")
+            if not _IGNORED.search(line):
+                self._try_to_recognise(line, block)
         texts = dict(zip(block.left.tolist(), block.lines.take(block.left).strings(), strict=True))
         examined: set[str] = set()
         for index in list(texts) if source.table is None else ():
@@ -160,6 +164,11 @@ class LogParser:
         lines = [line, *(own for own in others if own != line and len(own) < SAMPLE_BYTES_MAX), *self._recent_unread]
         recognised = recognition.recognise(lines, self._options, GUESS_LINES_MIN if self.counts.read else 1)
         if recognised is None or any(own.layout == recognised.layout for own in self._readers):
+            return False
+        is_poorer = (
+            any(own.names_servers for own in self.counts.formats) and Field("server") not in recognised.layout.fields
+        )
+        if is_poorer and recognised.notes:  # rather damaged lines of the known format than a new one
             return False
         left = len(block.left)
         block.read_with(reader := self._reader(recognised))

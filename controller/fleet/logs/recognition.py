@@ -171,10 +171,9 @@ def _by_words(lines: Sequence[str], prefix: tuple[Step, ...], options: LogOption
         name = key or (word if "_" in word and columns.is_usual_name(word) else "")
         samples[name if name and name not in samples else f"({index}.)"] = [row[index][2] for row in rows]
     meanings = Meanings(samples, replace(options, other_time=None))
+    if separator == "\t" and "host" in samples and columns.fits("forwarded", samples["host"], Times(None)):
+        meanings.assign("host", Field("client"))  # as LTSV calls it
     meanings.by_names()
-    if separator == "\t" and meanings.columns.get("server") == "host":  # in LTSV that is the client
-        meanings = Meanings(samples, replace(options, other_time=None, columns={"client": "host"}))
-        meanings.by_names()
     meanings.by_values()
     if "status" not in meanings.columns or not meanings.is_of_requests():
         return None

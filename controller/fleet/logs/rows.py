@@ -66,6 +66,9 @@ class LineReader:
         self._times = Times(options.timezone, options.other_time if is_foreign else None)
         self._statuses = Converter(status_in, np.int16)
         self._outcomes = Converter(self._outcome_of, np.uint8)
+        self._is_other_event = Converter(
+            lambda text: bool(re.fullmatch(self._dialect.other_events or "(?!)", text)), bool
+        )
         self._retries = Converter(_retries_in, np.int16)
         self._durations = {field.name: Durations(field.unit) for field in self.layout.fields if field.unit}
 
@@ -74,7 +77,9 @@ class LineReader:
         fits, pieces = self.layout.cut(lines)
         if not fits.any():
             return Rows(~fits, {}, [])
-        fields = {name: piece.spans for name, piece in by_name(pieces).items() if name not in {"_", "any", "list"}}
+        fields = {
+            name: piece.spans for name, piece in by_name(pieces).items() if name not in {"_", "any", "agent", "list"}
+        }
         line = np.flatnonzero(fits)
         fields = fields if fits.all() else _taken(fields, line)
         stamps_s = self._times(fields["time" if "time" in fields else "start"])
@@ -105,14 +110,16 @@ class LineReader:
             "outcome": self._outcomes(fields["flags"]) if "flags" in fields else np.zeros(len(line), np.uint8),
             "is_retried": np.zeros(len(line), np.bool_),
         }
-        is_connection = (status == NO_STATUS) & methods.is_missing() & ("flags" in fields)  # of TCP, at Envoy
+        is_other = (status == NO_STATUS) & methods.is_missing() & ("flags" in fields)  # a connection of TCP, at Envoy
+        if "event" in fields:
+            is_other |= self._is_other_event(fields["event"])
         columns, kinds, of_try = self._tries(columns, fields)
         if "time" not in fields:
             elapsed_ms = total_ms[of_try] if "total_time" in fields else columns["duration_ms"]
             columns["end_s"] = columns["end_s"] + np.fmax(elapsed_ms, 0) / 1000
         columns["retries"] = self._retry_counts(fields, len(line))[of_try]
 
-        kinds = np.where(is_connection[of_try], Kind.IGNORED, kinds)
+        kinds = np.where(is_other[of_try], Kind.IGNORED, kinds)
         is_duplicate = np.zeros(len(kinds), np.bool_)
         if "request_id" in fields and kinds.any():
             requests = combined(fields["request_id"].hashes(), self._addresses(fields).hashes())[of_try]

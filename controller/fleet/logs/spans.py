@@ -26,6 +26,9 @@ QUOTE, SPACE, NEWLINE, DASH, COMMA, COLON, ZERO = b'" \n-,:0'
 _KEYS = np.frombuffer(os.urandom(WIDTH_MAX), np.uint64) | np.uint64(1)
 _MIXER = np.uint64(0x9E3779B97F4A7C15)
 _SLOT_BITS = 16
+_BITS = 56  # of a word that may begin anywhere within a byte
+_FREQUENT = (b" ", b'"', b"/")  # these end several fields of a line
+_LINE_BYTES_USUAL = 1500  # at most; a search in fewer rows does not pay for a pass over the whole text
 
 
 class Text:
@@ -34,8 +37,9 @@ class Text:
     def __init__(self, *parts: bytes | memoryview) -> None:
         self.data = b"".join((MARGIN, *parts, MARGIN))
         if b"\\" in self.data:  # of the same length, and no quote within a value is left
-            self.data = self.data.replace(b"\\\\", b"__").replace(b'\\"', b"\\'")
+            self.data = self.data.replace(b"\\\\", b"__").replace(b'\\"', b"_'")
         self.bytes = np.frombuffer(self.data, np.uint8)
+        self._bits: dict[int, Indices] = {}
 
     def lines(self) -> "Spans":
         """All lines, without their ends and the spaces before these."""
@@ -56,23 +60,45 @@ class Text:
 
     def has(self, starts: Indices, literal: bytes) -> Flags:
         """Whether a literal stands at each start."""
-        if len(literal) > WORD // 2:
-            literal = literal[:WIDTH_MAX]
-            return np.asarray(self.windows(starts, len(literal)).view(f"S{len(literal)}")[:, 0] == literal)
-        matches = np.ones(len(starts), np.bool_)
-        for offset, byte in enumerate(literal):
-            matches &= self.bytes[offset:].take(starts) == byte
+        matches, literal = np.ones(len(starts), np.bool_), literal[:WIDTH_MAX]
+        if len(literal) < WORD // 2:
+            for offset, byte in enumerate(literal):
+                matches &= self.bytes[offset:].take(starts) == byte
+            return matches
+        words = self.windows(starts, -(-len(literal) // WORD) * WORD).view("<u8")
+        for column, offset in enumerate(range(0, len(literal), WORD)):
+            part = literal[offset : offset + WORD]
+            matches &= words[:, column] & np.uint64((1 << 8 * len(part)) - 1) == int.from_bytes(part, "little")
         return matches
 
     def find(self, starts: Indices, ends: Indices, wanted: bytes, width: int = 32) -> Indices:
-        """The first of any of the `wanted` bytes from each start; its end if there is none before that."""
-        positions = starts + self._offsets(starts, wanted, width)
-        rows = np.flatnonzero(positions - starts == width - 1)
-        while (rows := rows[positions[rows] < ends[rows]]).size:
+        """The first of any of the `wanted` bytes from each start; its end if there is none before that.
+
+        `width` is the distance within which it usually is.
+        """
+        if wanted in _FREQUENT and width <= 2 * _BITS and len(starts) * _LINE_BYTES_USUAL > len(self.data):
+            offsets, width = self._offsets_by_bits(starts, wanted[0]), _BITS
+        else:
+            offsets = self._offsets(starts, wanted, width)
+        positions = starts + offsets
+        rows = np.flatnonzero(offsets == width - 1)
+        while rows.size and (rows := rows[positions[rows] < ends[rows]]).size:
             offsets = self._offsets(positions[rows], wanted, WIDTH_MAX)
             positions[rows] += offsets
             rows = rows[offsets == WIDTH_MAX - 1]
         return np.asarray(np.minimum(positions, ends, out=positions))
+
+    def _offsets_by_bits(self, starts: Indices, byte: int) -> Indices:
+        """As `_offsets`, by a bit for each byte of the text: an eighth of the memory, which stays in the cache."""
+        if byte not in self._bits:
+            bits = np.packbits(self.bytes == byte, bitorder="little")
+            self._bits[byte] = np.ndarray((len(bits) - WORD + 1,), "<i8", bits.data, 0, (1,))
+        words = self._bits[byte][starts >> 3]
+        words >>= starts & 7
+        words |= 1 << (_BITS - 1)
+        words &= -words  # the lowest bit
+        words -= 1
+        return np.bitwise_count(words).astype(np.intp)
 
     def _offsets(self, starts: Indices, wanted: bytes, width: int) -> Indices:
         windows = self.windows(starts, width)

@@ -13,6 +13,7 @@ from controller.fleet.logs.spans import (
     COLON,
     DASH,
     SPACE,
+    WORD,
     ZERO,
     Cache,
     Converter,
@@ -81,6 +82,22 @@ def _plain_numbers(spans: Spans) -> Floats:
         return padded.view(f"S{padded.shape[1]}")[:, 0].astype(np.float64)
 
 
+def _decimals(spans: Spans) -> Floats:
+    """The numbers that have up to 16 digits on each side of their point; NaN for all others."""
+    width, whole = 2 * WORD, spans.before(b".", 2 * WORD)
+    kept = np.tri(width + 1, width, -1, np.uint8)
+    numbers = np.where((whole.lengths > 0) & (whole.lengths <= width), 0.0, np.nan)
+    parts = [(whole.ends - width, kept[:, ::-1].copy(), whole.lengths, width - 1)]
+    if (decimals := spans.after(whole)).lengths.any():
+        numbers[decimals.lengths > width] = np.nan  # an exponent may follow
+        parts.append((decimals.starts, kept, decimals.lengths, -1))
+    for starts, masks, lengths, power in parts:
+        digits = (spans.text.windows(starts, width) - np.uint8(ZERO)) * masks.take(lengths, axis=0, mode="clip")
+        numbers += np.einsum("ij,j->i", digits, 10.0 ** np.arange(power, power - width, -1))
+        numbers[np.packbits(digits.ravel() > 9).view(np.uint16) > 0] = np.nan  # noqa: PLR2004 - digits
+    return numbers
+
+
 class Times:
     """Converts stamps to Unix times, NaN for none.
 
@@ -112,12 +129,13 @@ class Times:
                 if (others := np.flatnonzero(~((times_s > EARLIEST_S) & (times_s < LATEST_S)))).size:
                     times_s[others] = self._whole(stamps.take(others))
                 return times_s
-        with suppress(ValueError):
-            numbers = _plain_numbers(stamps)
-            if self._other_time is not None and ((numbers >= 0) & (numbers < EARLIEST_S)).all():
-                return numbers
-            if not np.isnan(times_s := _unix_times(numbers)).any():
-                return times_s
+        if sample[:1].isdigit() and sample.replace(b".", b"", 1).isdigit():
+            with suppress(ValueError):
+                numbers = _decimals(stamps) if len(sample) <= 2 * WORD else _plain_numbers(stamps)
+                if self._other_time is not None and (numbers < EARLIEST_S).all():
+                    return numbers
+                if not np.isnan(times_s := _unix_times(numbers)).any():
+                    return times_s
         return self._whole(stamps)
 
     def _by_minute(self, stamps: Spans, head_length: int, seconds_at: int) -> Floats:
@@ -181,6 +199,14 @@ class Durations:
 
     def __call__(self, spans: Spans) -> Floats:
         """All durations."""
+        if spans.lengths.max(initial=0) >= WORD - 1:  # so exact that few occur twice
+            durations_ms = _decimals(spans) * MS_IN_UNIT[self._unit]
+            others = np.flatnonzero(~(durations_ms < DURATION_MS_MAX))
+            durations_ms[others] = self._remembered(spans.take(others))
+            return durations_ms
+        return self._remembered(spans)
+
+    def _remembered(self, spans: Spans) -> Floats:
         return self._cache.values(spans.hashes(), lambda rows: self._convert(spans.take(rows)))
 
     def _convert(self, spans: Spans) -> Floats:

@@ -1,0 +1,112 @@
+"""What a verdict on an access log costs: CPU time beside GoAccess and halog on the same file, and memory.
+
+    python benchmarks/bench_logs.py [--lines 1000000] [--memory-lines 10000000] [--formats haproxy nginx_json]
+
+The traffic is generated: 8 servers, 100 requests a second, 60,000 clients, identifiers in the paths. CPU time is user
+and system time of the whole process, with its start. GoAccess runs as installed, and with only the three panels that
+are nearest to IACE's question. The lines for the memory come through a pipe, each with a new path and a new client.
+"""
+
+import argparse
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).parents[1] / "tests" / "support"))
+
+from log_lines import ZERO_S, log_text, stamp, traffic
+
+PART_LINES = 30_000  # five minutes, which are repeated with later times
+CLF_TIME = ("--date-format=%d/%b/%Y", "--time-format=%T")
+ISO_TIME = ("--date-format=%Y-%m-%d", "--time-format=%T")
+GOACCESS = {
+    "haproxy": ('%^]: %h:%^ [%d:%t.%^] %^ %v %^/%^/%^/%^/%L %s %b %^"%r"', CLF_TIME),
+    "ingress_nginx": ('%h - %^ [%d:%t %^] "%r" %s %b "%^" "%^" %^ %T [%^] [%^ %v %^', CLF_TIME),
+    "nginx_json": (
+        '{"time":"%dT%t+%^","remote_addr":"%h","request":"%r","status":"%s","request_time":"%T","upstream_addr":"%v"}',
+        ISO_TIME,
+    ),
+}
+OTHER_PANELS = (
+    "VISITORS REQUESTS_STATIC NOT_FOUND HOSTS OS BROWSERS VISIT_TIMES REFERRERS REFERRING_SITES KEYPHRASES "
+    "REMOTE_USER CACHE_STATUS GEO_LOCATION ASN MIME_TYPE TLS_TYPE"
+)
+IACE = (sys.executable, "-m", "controller", "backtest", "--from")
+
+
+def parts(name: str, lines: int) -> Iterator[bytes]:
+    """A log of about so many lines. Repeating an hour's first minutes is much quicker than writing each line."""
+    text = log_text(name, traffic(PART_LINES - 1000), "syslog" if name == "haproxy" else None).encode()
+    for number in range(-(-lines // (PART_LINES - 1000))):
+        part = text
+        for minute in range(4, -1, -1) if number else ():
+            for form in ("%d/%b/%Y:%H:%M:", "%FT%H:%M:"):
+                old_s = ZERO_S + 60 * minute
+                part = part.replace(stamp(form, old_s).encode(), stamp(form, old_s + 300 * number).encode())
+        yield part
+
+
+def ever_new(log: Iterable[bytes]) -> Iterator[bytes]:
+    """With other clients and other words in the paths of each part."""
+    for number, part in enumerate(log):
+        word = bytes(ord("g") + int(digit) for digit in str(number))
+        clients = b"%d.%d." % (11 + number // 250, number % 250)
+        yield part.replace(b"198.51.", clients).replace(b"/items/", b"/items/%b/" % word)
+
+
+def cost(command: Iterable[str], feed: Iterable[bytes] = (), source: Path | None = None) -> tuple[float, float]:
+    """The CPU seconds and the most megabytes of a command."""
+    with open(source or os.devnull, "rb") as file:  # noqa: PTH123
+        process = subprocess.Popen(
+            list(command), stdin=file if source else subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE
+        )
+    with process:
+        if process.stdin:
+            process.stdin.writelines(feed)
+            process.stdin.close()
+        errors = process.stderr.read() if process.stderr else b""
+        _, status, usage = os.wait4(process.pid, 0)
+    if os.waitstatus_to_exitcode(status):
+        sys.exit(f"{process.args} failed: {errors.decode()[-500:]}")
+    return usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1000
+
+
+def compare(name: str, lines: int, folder: Path) -> None:
+    """Print a row of the table."""
+    path = folder / "access.log"
+    with path.open("wb") as file:
+        file.writelines(parts(name, lines))
+    iace_s, megabytes = cost((*IACE, str(path)))
+    row = f"{name:15}{path.stat().st_size / 1e6:6.0f} MB  IACE {iace_s:5.1f} s, {megabytes:.0f} MB"
+    if shutil.which("goaccess"):
+        log_format, times = GOACCESS[name]
+        command = ("goaccess", str(path), f"--log-format={log_format}", *times, "-q", "-o", str(folder / "out.json"))
+        fewest = (*command, *(f"--ignore-panel={panel}" for panel in OTHER_PANELS.split()))
+        row += f"  GoAccess takes {cost(command)[0] / iace_s:.1f} times as long"
+        row += f", with three panels {cost(fewest)[0] / iace_s:.1f}"
+    if name == "haproxy" and shutil.which("halog"):
+        row += f"  IACE takes {iace_s / cost(('halog', '-srv'), source=path)[0]:.0f} times as long as halog -srv"
+    print(row, flush=True)
+
+
+def main() -> None:
+    """Print the figures."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--lines", type=int, default=300_000)
+    parser.add_argument("--memory-lines", type=int, default=1_000_000)
+    parser.add_argument("--formats", nargs="*", choices=GOACCESS, default=list(GOACCESS))
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory() as folder:
+        for name in options.formats:
+            compare(name, options.lines, Path(folder))
+    if options.memory_lines:
+        cpu_s, megabytes = cost((*IACE, "-"), ever_new(parts("haproxy", options.memory_lines)))
+        print(f"{options.memory_lines:,} lines with ever new paths and clients: {megabytes:.0f} MB, {cpu_s:.0f} s")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,219 @@
+import bz2
+import gzip
+import io
+import json
+import lzma
+
+import log_lines
+import pytest
+from log_lines import ZERO_S, log_text, traffic
+from repository import ROOT
+
+from controller.recordings.notation import Hints
+from controller.recordings.plant import load
+from controller.recordings.request_logs import find_logs
+from controller.system.pipes import STANDARD_INPUT
+from metrics.errors import BadDataError
+
+REQUESTS = list(traffic(120, per_second=2))
+EXPECTED = [(r.server, r.status, r.ms) for r in REQUESTS]
+SAMPLES = ROOT.parent / "shared" / "bench" / "data" / "logs"
+
+
+def read(*paths, **hints):
+    logs = find_logs(paths, Hints(**hints))
+    rows = [
+        (logs.names.servers[server].name, status, round(ms))
+        for block in logs.blocks()
+        for server, status, ms in zip(block.server, block.status, block.duration_ms, strict=True)
+    ]
+    return rows, logs
+
+
+def saved(folder, content, name="access.log"):
+    (folder / name).write_bytes(content if isinstance(content, bytes) else content.encode())
+    return folder / name
+
+
+def as_input(monkeypatch, text):
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BufferedReader(io.BytesIO(text))))
+
+
+SAVED = {
+    "CRLF": lambda text: text.replace("\n", "\r\n").encode(),
+    "CR": lambda text: text.replace("\n", "\r").encode(),
+    "a mark": lambda text: text.encode("utf-8-sig"),
+    "UTF-16": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
+    "Latin-1": lambda text: text.replace("mallory", "málloÿ").encode("latin-1"),
+    "no last end": lambda text: text.rstrip().encode(),
+    "blank lines": lambda text: b"\n" + text.replace("\n", " \n\n").encode(),
+    "a hole": lambda text: bytes(100_000) + text.encode(),
+    "gzip": lambda text: gzip.compress(text[:999].encode()) + gzip.compress(text[999:].encode()),
+    "bzip2": lambda text: bz2.compress(text.encode()),
+    "xz": lambda text: lzma.compress(text.encode(), preset=0),
+}
+
+
+@pytest.mark.parametrize("how", SAVED)
+@pytest.mark.parametrize("name", ["haproxy", "nginx_json", "table"])
+def test_a_log_is_read_however_it_was_saved(tmp_path, name, how):
+    """Line ends, encodings and packing change nothing."""
+    rows, logs = read(saved(tmp_path, SAVED[how](log_text(name, REQUESTS))))
+    assert (rows, logs.counts.unread) == (EXPECTED, 0)
+
+
+@pytest.mark.parametrize("name", ["nginx_words", "nginx_json", "ingress_nginx", "traefik"])
+def test_cut_lines_at_both_ends_are_counted(tmp_path, name):
+    """A part of a line is neither a request nor the model for a format."""
+    rows, logs = read(saved(tmp_path, log_text(name, REQUESTS)[70:-70]))
+    assert (rows, logs.counts.unread) == (EXPECTED[1:-1], 2)
+
+
+def test_a_folder_is_read_oldest_first(tmp_path):
+    """Rotated files are sorted by their content, each counts once, and other files are named in the notes."""
+    (tmp_path / "old").mkdir()
+    saved(tmp_path, log_text("nginx", REQUESTS[80:]), "access.log")
+    saved(tmp_path, log_text("nginx", REQUESTS[40:80]), "access.log.1")
+    saved(tmp_path, gzip.compress(log_text("nginx", REQUESTS[:40]).encode()), "old/access.log.2.gz")
+    saved(tmp_path, "2026/12/03 08:00:00 [error] 7#7: *1 connect() failed, client: 198.51.100.7\n", "error.log")
+    saved(tmp_path, "Logs of the shop\n", "README")
+    saved(tmp_path, "", "empty.log")
+    (tmp_path / "current").symlink_to("access.log")
+    rows, logs = read(tmp_path, tmp_path / "access.log")
+    assert (rows, logs.counts.unread, len(logs.counts.notes)) == (EXPECTED, 0, 2)
+    progress = []
+    again = find_logs([tmp_path])
+    list(again.blocks(progress.append))
+    assert (progress, progress[-1]) == (sorted(progress), again.size_bytes)
+
+
+def test_a_cut_archive_gives_its_beginning(tmp_path):
+    """The loss is counted and named."""
+    rows, logs = read(saved(tmp_path, gzip.compress(log_text("nginx", REQUESTS).encode())[:-400]))
+    assert len(rows) > 50
+    assert rows == EXPECTED[: len(rows)]
+    assert logs.counts.unread
+    assert "cut off" in logs.counts.notes[0]
+
+
+def test_an_archive_that_unpacks_without_bounds_is_refused(tmp_path):
+    """The message states the limit."""
+    with pytest.raises(BadDataError, match="200 times"):
+        read(saved(tmp_path, gzip.compress(log_text("nginx", REQUESTS[:1]).encode() + bytes(20_000_000))))
+
+
+def test_standard_input_is_a_log_or_goes_on_to_the_other_reader(monkeypatch):
+    """A look at the beginning of a pipe takes nothing from it."""
+    as_input(monkeypatch, gzip.compress(log_text("alb", REQUESTS).encode()))
+    assert read(STANDARD_INPUT)[0] == EXPECTED
+    rows = "".join(f"{ZERO_S + 60 * minute},web{n},100,1\n" for minute in range(5) for n in (1, 2))
+    as_input(monkeypatch, f"time,node,requests,errors\n{rows}".encode())
+    assert find_logs([STANDARD_INPUT]) is None
+    assert len(load(STANDARD_INPUT).times_s) == 5
+
+
+def stamp(form):
+    return lambda r: log_lines.stamp(form, r.end_s)
+
+
+@pytest.mark.parametrize(
+    ("header", "time", "rest"),
+    [
+        ("time,server,status,latency", stamp("%F %T"), ",{server},{status},{ms}"),
+        ("ts,instance,status_code,duration", lambda r: r.end_s, ",{server},{status},{seconds}"),
+        ("second,backend,code,ms", lambda r: r.end_s - ZERO_S, ",{server},{status}.0,{ms}"),
+        ("Zeit;Host;Status;Dauer (s)", stamp("%d.%m.%Y %T"), ";{server};{status};{comma}"),
+        ("Date\tTime\tPod\tHTTP Status\tResponse Time", stamp("%F\t%T"), "\t{server}\t{status} OK\t{ms} ms"),
+        (
+            "Requests\n\n@timestamp, upstream_addr, status, duration_us",
+            stamp("%FT%TZ"),
+            ", {server}, {status}, {ms}000",
+        ),
+        ('"created_at","node","status","elapsed"', stamp('"%b %d, %Y @ %T.%f"'), ',"{server}","{status}","{ms}"'),
+    ],
+)
+def test_a_table_of_requests_is_read_by_usual_names(tmp_path, header, time, rest):
+    """Separators, notations and units are those of spreadsheets and databases."""
+    rows = (
+        f"{time(r)}{rest.format(**r._asdict(), seconds=r.seconds, comma=r.seconds.replace('.', ','))}\n"
+        for r in REQUESTS
+    )
+    path = saved(tmp_path, f"{header}\n{''.join(rows)}")
+    assert read(path)[0] == EXPECTED
+    (block,) = find_logs([path]).blocks()
+    assert block.end_s[-1] - block.end_s[0] == pytest.approx(59.5, abs=1)
+
+
+@pytest.mark.parametrize("form", [lambda own: own, lambda own: {"requests": own}])
+@pytest.mark.parametrize("indent", [None, 2])
+def test_a_list_in_json_is_read(tmp_path, form, indent):
+    """Its records may be on one line, or each on many."""
+    records = [json.loads(log_lines.records(r)) for r in REQUESTS]
+    rows, logs = read(saved(tmp_path, json.dumps(form(records), indent=indent)))
+    assert (rows, logs.counts.unread) == (EXPECTED, 0)
+
+
+def test_hints_name_the_columns(tmp_path):
+    """`--as header=` and `--as node=` work as for other tables."""
+    path = saved(tmp_path, "".join(f"{r.end_s},{r.server},{r.status},{r.ms}\n" for r in REQUESTS))
+    assert read(path, header="time,box,status,ms", node="box")[0] == EXPECTED
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "time,node,latency_ms\n{at},web1,20\n{at},web2,21\n",
+        "time,node,status,count\n{at},web1,200,90\n{at},web1,500,1\n",
+        "time,node,route,latency_ms\n{at},web1,/a,20\n{at},web2,/a,21\n",
+        "time,node,status,latency_ms\n{at},web1,ok,20\n{at},web2,ok,21\n",
+        '{{"time": {at}, "host": "web1", "status": 200, "requests": 17}}\n',
+        "time={at} host=web1 errors=1 status=200\n",
+        "",
+    ],
+)
+def test_a_table_of_intervals_is_no_log(tmp_path, text):
+    """Counts and polled values go to the reader of recordings."""
+    assert find_logs([saved(tmp_path, text.format(at=ZERO_S))]) is None
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("10.0.0.9:1 [03/Dec/2026:08:00:00.000] db db/db1 0/0/5 212 -- 1/1/1/1/0 0/0\n", "option httplog"),
+        ("2026/12/03 08:00:00 [error] 7#7: *1 connect() failed\n", "error log"),
+        ("GET /cart HTTP/1.1 took long\n", "--as format="),
+        (b"\x28\xb5\x2f\xfd", "zstd -dc"),
+    ],
+)
+def test_a_log_that_cannot_be_read_names_the_cause(tmp_path, text, cause):
+    """The message has the remedy."""
+    with pytest.raises(BadDataError, match=cause):
+        find_logs([saved(tmp_path, text)])
+
+
+def test_the_format_and_the_services_come_from_nginx_conf(tmp_path):
+    """It is found near the log or named, and its includes are followed."""
+    for folder in ("conf/conf.d", "logs", "far/away"):
+        (tmp_path / folder).mkdir(parents=True)
+    servers = "".join(f"server 10.0.0.{number}:8080;" for number in range(1, 5))
+    configuration = saved(
+        tmp_path, f"http {{ upstream shop {{ {servers} }} include conf.d/*.conf; }}", "conf/nginx.conf"
+    )
+    saved(tmp_path, "log_format own '$msec~$upstream_addr~' '$status~$upstream_response_time';", "conf/conf.d/a.conf")
+    text = "".join(f"{r.end_s:.3f}~{r.server}~{r.status}~{r.seconds}\n" for r in REQUESTS)
+    rows, logs = read(saved(tmp_path, text, "logs/access.log"))
+    assert rows == EXPECTED
+    assert {own.name[:6] for own in logs.names.servers if logs.names.services[own.service] == "shop"} == {"10.0.0"}
+    assert read(saved(tmp_path, text, "far/away/a.log"), nginx=str(configuration))[0] == EXPECTED
+    with pytest.raises(BadDataError, match="--as nginx="):
+        read(tmp_path / "far/away/a.log", nginx=str(tmp_path / "none.conf"))
+
+
+@pytest.mark.skipif(not SAMPLES.is_dir(), reason="the logs of other people are not part of the project")
+def test_logs_of_other_people_are_read_completely():
+    """Each of their lines is a request or a known message, and servers and durations are found."""
+    for path in SAMPLES.iterdir():
+        logs = find_logs([path])
+        assert sum(map(len, logs.blocks())) >= logs.counts.read > 0, path
+        assert (logs.counts.unread, logs.counts.total) == (0, len(path.read_bytes().splitlines())), path
+        assert not any(own.remedy for own in logs.counts.formats), path

@@ -1,0 +1,340 @@
+import json
+import tomllib
+from datetime import UTC
+from pathlib import Path
+from zoneinfo import ZoneInfo
+
+import log_lines
+import numpy as np
+import pytest
+from log_lines import WRAPPERS, WRITERS, ZERO_S, Request, log_text, traffic
+
+from controller.fleet.logs import formats, routes, servers
+from controller.fleet.logs.parser import LogOptions, LogParser
+from controller.fleet.logs.requests import NO_SERVER, Outcome
+from controller.fleet.logs.streams import LINE_BYTES_MAX
+from metrics.errors import BadDataError
+
+REQUESTS = list(traffic(300, per_second=7))
+ROUTES = {"/": "/", "/ite": "/items/*", "/sea": "/search", "/api": "/api/v1/orders/*/pay", "/sta": "/static/app.js"}
+EXPECTED = [(r.service, r.server, f"{r.method} {ROUTES[r.path[:4]]}", r.status, r.ms) for r in REQUESTS]
+ONE = Request(ZERO_S + 10, "shop", "10.0.0.1:80")
+ANSWERED, FAILED, ABANDONED, REFUSED, LOCAL = Outcome
+
+
+def parsed(text, **options):
+    parser = LogParser(LogOptions(**{"timezone": UTC} | options))
+    return parser.feed(text.encode()), parser.counts
+
+
+def server_of(block, row):
+    return None if block.server[row] == NO_SERVER else block.names.servers[block.server[row]].name
+
+
+def rows_of(block):
+    names = block.names
+    return [
+        (names.services[service], server_of(block, row), str(names.routes[route]), status, round(ms))
+        for row, (service, route, status, ms) in enumerate(
+            zip(block.service, block.route, block.status.tolist(), block.duration_ms, strict=True)
+        )
+    ]
+
+
+def tries_of(block):
+    return [(server_of(block, n), block.status[n], block.outcome[n], block.is_retried[n]) for n in range(len(block))]
+
+
+@pytest.mark.parametrize("name", WRITERS)
+def test_the_same_traffic_gives_the_same_requests_in_every_format(name):
+    """Times, services, servers, routes, statuses, durations and clients do not depend on the format."""
+    block, counts = parsed(log_text(name, REQUESTS))
+    assert rows_of(block) == EXPECTED
+    assert (counts.read, counts.unread) == (len(REQUESTS), 0)
+    has_ms = ".123" in WRITERS[name](ONE._replace(end_s=ZERO_S + 0.123, ms=0)) and name != "haproxy_clf"
+    assert block.end_s == pytest.approx([r.end_s for r in REQUESTS], abs=0.002 if has_ms else 1.0, rel=0)
+    clients = [r.client for r in REQUESTS]
+    assert len(set(zip(clients, block.client, strict=True))) == len(set(clients)) == len(set(block.client))
+    assert set(block.outcome) == {ANSWERED}
+
+
+@pytest.mark.parametrize("wrapper", WRAPPERS)
+@pytest.mark.parametrize("name", ["haproxy", "nginx_words", "istio_json", "elb"])
+def test_prefixes_and_envelopes_change_nothing(name, wrapper):
+    """Lines are found behind syslog, journald and container runtimes, wherever the bytes are cut."""
+    data, parser = log_text(name, REQUESTS, wrapper).encode(), LogParser(LogOptions(timezone=UTC))
+    blocks = [parser.feed(data[start : start + 30_011]) for start in range(0, len(data), 30_011)]
+    assert [row for block in blocks for row in rows_of(block)] == EXPECTED
+    assert parser.counts.unread == 0
+
+
+def test_formats_may_be_mixed_and_may_change():
+    """Once the recommended fields are added to a format, the new lines name their servers."""
+    names = ["haproxy", "nginx", "traefik_json", "envoy", "alb"]
+    block, _ = parsed("".join(log_text(names[r.number % 5], [r]) for r in REQUESTS))
+    assert rows_of(block) == EXPECTED
+    parser = LogParser()
+    parser.feed("".join(f"{log_lines.combined(r)}\n" for r in REQUESTS).encode())
+    assert rows_of(parser.feed(log_text("nginx_pairs", REQUESTS).encode())) == EXPECTED
+
+
+@pytest.mark.parametrize("name", WRITERS)
+def test_lines_may_arrive_one_by_one(name):
+    """A live log is recognised from its first line."""
+    parser = LogParser(LogOptions(timezone=UTC))
+    blocks = [parser.feed(line.encode()) for line in log_text(name, REQUESTS[:6]).splitlines(keepends=True)]
+    assert [row[1:] for block in blocks for row in rows_of(block)] == [row[1:] for row in EXPECTED[:6]]
+
+
+@pytest.mark.parametrize(
+    ("end", "expected"),
+    [
+        ("s/a 0/0/0/5/5 500 9 - - ---- 1/1/1/1/0", [("a", 500, ANSWERED, False)]),
+        ("s/a 0/0/0/5/+5 200 +9 - - ---- 1/1/1/1/0", [("a", 200, ANSWERED, False)]),
+        ("s/a 0/0/0/5/5 200 9 - - CD-- 1/1/1/1/0", [("a", 200, ANSWERED, False)]),
+        ("s/a 0/0/0/-1/900 504 9 - - sH-- 1/1/1/1/0", [("a", 504, FAILED, False)]),
+        ("s/a 0/0/0/-1/900 -1 0 - - SH-- 1/1/1/1/0", [("a", 502, FAILED, False)]),
+        ("s/a 0/0/0/-1/900 400 0 - - CH-- 1/1/1/1/0", [("a", 499, ABANDONED, False)]),
+        ("s/a 0/0/-1/-1/9 503 9 - - SC-- 1/1/1/1/2", [("a", 503, FAILED, True)] * 2 + [("a", 503, FAILED, False)]),
+        ("s/a 0/0/0/5/5 200 9 - - ---- 1/1/1/1/+1", [(None, 503, FAILED, True), ("a", 200, ANSWERED, False)]),
+        ("s/a 0/900/-1/-1/900 503 9 - - sQ-- 1/1/1/1/0", [(None, 503, REFUSED, False)]),
+        ("s/<NOSRV> 0/-1/-1/-1/0 503 9 - - SC-- 1/1/1/1/0", [(None, 503, REFUSED, False)]),
+        ("s/<NOSRV> -1/-1/-1/-1/0 403 9 - - PR-- 1/1/1/1/0", [(None, 403, LOCAL, False)]),
+        ("s/<STATS> 0/0/0/0/0 200 9 - - LR-- 1/1/1/1/0", [(None, 200, LOCAL, False)]),
+    ],
+)
+def test_haproxy_tells_how_a_request_ended(end, expected):
+    """The state and the count of retries become outcomes and rows of failed tries."""
+    block, _ = parsed(f'2001:db8::1:4711 [03/Dec/2026:08:00:00.000] web {end} 0/0 "GET / HTTP/1.1"\n')
+    assert tries_of(block) == expected
+    assert block.duration_ms[-1] >= 0
+
+
+A, B = "10.0.0.1:80", "[::1]:80"
+
+
+@pytest.mark.parametrize(
+    ("status", "upstream", "expected"),
+    [
+        (200, f"{A}, {B} 0, 9 1.000, 0.005 504, 200", [(A, 504, FAILED, True), (B, 200, ANSWERED, False)]),
+        (200, f"{A} : {B} 0 : 9 1.000 : 0.005 404 : 200", [(A, 404, ANSWERED, True), (B, 200, ANSWERED, False)]),
+        (502, f"{A}, shop 0, 0 1.000, 0.000 502, 502", [(A, 502, FAILED, True), (None, 502, REFUSED, False)]),
+        (499, f"{A}, {B} 0, 0 1.000, 0.005 502, -", [(A, 502, FAILED, True), (B, 499, ABANDONED, False)]),
+        (502, "shop 0 0.000 502", [(None, 502, REFUSED, False)]),
+        (503, "- - - -", [(None, 503, REFUSED, False)]),
+        (200, "unix:/run/app.sock 9 0.005 200", [("unix:/run/app.sock", 200, ANSWERED, False)]),
+    ],
+)
+def test_each_try_of_nginx_is_a_row(status, upstream, expected):
+    """Failed tries that a retry hides belong to their own server, with their own duration and end."""
+    line = f"{log_lines.combined(ONE._replace(status=status))} 89 1.005 [shop] [] {upstream} 0a1b\n"
+    plain = log_text("ingress_nginx", [ONE])
+    block, counts = parsed(plain + line + plain)
+    assert tries_of(block)[1:-1] == expected
+    assert counts.read == 3
+    if len(expected) == 2:
+        assert (block.duration_ms[1], block.end_s[2]) == (1000, ONE.end_s)
+        assert block.end_s[1] == pytest.approx(ONE.end_s - block.duration_ms[2] / 1000, abs=1e-4, rel=0)
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "new", "expected"),
+    [
+        ("envoy", "200 - 0 512 20 20", "503 UF,URX 0 512 20 -", (A, 503, FAILED)),
+        ("envoy", "200 - 0 512 20 20", "0 DC 0 0 20 -", (A, 499, ABANDONED)),
+        ("envoy", "200 - 0 512 20 20", "503 UO 0 0 20 -", (None, 503, REFUSED)),
+        ("alb", "0.001 0.020 0.000 200 200", "-1 -1 -1 504 -", (A, 504, FAILED)),
+        ("alb", "0.001 0.020 0.000 200 200", "0.001 -1 -1 460 -", (A, 499, ABANDONED)),
+        ("elb", f"{A} 0.001 0.020 0.000 200 200", "- -1 -1 -1 503 0", (None, 503, REFUSED)),
+        ("caddy", '"status":200', '"status":0', (A, 499, ABANDONED)),
+    ],
+)
+def test_other_balancers_tell_how_a_request_ended(name, old, new, expected):
+    """Flags and missing statuses tell a failed server from a client that gave up, and from a refusal."""
+    block, _ = parsed(log_text(name, [ONE]).replace(old, new))
+    assert tries_of(block) == [(*expected, False)]
+
+
+@pytest.mark.parametrize("order", ["caller first", "server first", "alternating"])
+def test_a_request_of_a_mesh_counts_once(order):
+    """Of two sidecars' lines one counts, and a request that only one of them has logged is not lost."""
+    outbound = [f"{log_lines.istio(r)}\n" for r in REQUESTS[:250]]
+    inbound = [f"{log_lines.istio(r, 'inbound')}\n" for r in REQUESTS[50:]]
+    texts = {"caller first": [outbound, inbound], "server first": [inbound, outbound]}
+    parser = LogParser()
+    blocks = [parser.feed("".join(own).encode()) for own in texts.get(order, [sorted(outbound + inbound)])]
+    assert sum(map(len, blocks)) == parser.counts.read == len(REQUESTS)
+    assert parser.counts.duplicates == 200
+    assert len(parser.names.servers) == 8
+
+
+@pytest.mark.parametrize(
+    ("line", "program"),
+    [
+        (log_lines.combined(ONE), "log_format"),
+        (f'{log_lines.combined(ONE)} "198.51.100.8"', "log_format"),
+        (f"{log_lines.combined(ONE)} 0.020", "log_format"),
+        (log_lines.nginx_json(ONE).partition(',"upstream_addr')[0] + "}", "log_format"),
+        (log_lines.caddy(ONE).partition(',"upstream"')[0] + "}", "log_append"),
+    ],
+)
+def test_a_log_without_servers_has_the_lines_to_add(line, program):
+    """Its requests are read, and the site's name is not taken for a server."""
+    block, counts = parsed(f"{line}\n")
+    (found,) = counts.formats
+    assert tries_of(block) == [(None, 200, ANSWERED, False)]
+    assert not found.names_servers
+    assert len(found.lines_to_add) == 2
+    assert found.lines_to_add[0].startswith(program)
+
+
+def test_a_server_is_found_in_json_that_names_it_late():
+    """A key that the first records lack is read when it appears."""
+    parser = LogParser()
+    parser.feed((log_lines.caddy(ONE).partition(',"upstream"')[0] + "}\n").encode())
+    assert rows_of(parser.feed(log_text("caddy", REQUESTS).encode())) == EXPECTED
+
+
+def test_a_new_format_is_a_few_lines_of_data():
+    """An entry with a template makes a log readable, with its units and outcomes."""
+    entry = """
+        title = "Gate"
+        lines = ['<$start|$service|$server> $method:$path => $status/$flags in ${server_time_us}us']
+        outcomes = { failed = 'reset' }
+    """
+    text = "<1796284800123|shop|web1> GET:/cart/17 => 502/reset in 2000us\n"
+    assert parsed(text)[1].unread == 1
+    block, counts = parsed(text, dialects=formats.DIALECTS | formats.dialects_in({"gate": tomllib.loads(entry)}))
+    assert rows_of(block) == [("shop", "web1", "GET /cart/*", 502, 2)]
+    assert (block.outcome[0], [own.title for own in counts.formats]) == (FAILED, ["Gate"])
+
+
+def test_a_log_format_is_read_as_it_is_written():
+    """Its text is the template, whatever the order and the separators."""
+    text = (
+        "$status~$upstream_response_time~$cookie_id~$upstream_addr~$msec~$request_method~$uri$is_args$args~$proxy_host"
+    )
+    lines = (f"{r.status}~{r.seconds}~x y~{r.server}~{r.end_s:.3f}~{r.method}~{r.path}~{r.service}\n" for r in REQUESTS)
+    assert rows_of(parsed("".join(lines), format=text)[0]) == EXPECTED
+    assert rows_of(parsed(log_text("nginx", REQUESTS), format=formats.NGINX_LOG_FORMAT)[0]) == EXPECTED
+
+
+@pytest.mark.parametrize(("text", "problem"), [("varnish", "one of haproxy"), ("$status", "time"), ("$msec", "status")])
+def test_a_format_that_cannot_work_is_refused(text, problem):
+    """The message says what it lacks."""
+    with pytest.raises(BadDataError, match=problem):
+        LogParser(LogOptions(format=text))
+
+
+@pytest.mark.parametrize(
+    "stamp",
+    [
+        "2026-12-03T08:00:01.25Z",
+        "2026-12-03T09:30:01.250000000+01:30",
+        "2026-12-03 03:00:01.250-0500",
+        "2026-12-03T10:00:01.25+02",
+        "2026-12-03 09:00:01.250",
+        "2026-12-03 09:00:01,250",
+        "03/Dec/2026:09:00:01.250",
+        "03/Dec/2026:00:00:01.250 -0800",
+        "1796284801.25",
+        "1796284801250",
+        "1796284801250000000",
+    ],
+)
+def test_times_are_read_with_their_zones(stamp):
+    """A stamp without a zone is in that of the options."""
+    text = json.dumps({"time": stamp, "server": "web1", "status": 200})
+    block, _ = parsed(f"{text}\n", timezone=ZoneInfo("Europe/Berlin"))
+    assert block.end_s[0] == pytest.approx(ZERO_S + 1.25, abs=1e-4, rel=0)
+
+
+@pytest.mark.parametrize(
+    ("path", "route"),
+    [
+        ("/v2/oauth2/authorize?code=1", "/v2/oauth2/authorize"),
+        ("/a/7/b/e3b0c442-98fc-4c14-9afb-f4c8996fb924", "/a/*/b/*"),
+        ("/img/photo-20261203.jpg", "/img/*.jpg"),
+        ("/users/mallory/orders", "/users/*/orders"),
+        ("/users/login", "/users/login"),
+        ("/mail/mallory@example.com", "/mail/*"),
+        ("/mail/mallory%40example.com", "/mail/*"),
+        ("/t/eyJhbGciOiJIUzIlNiJx", "/t/*"),
+        ("/from/198.51.100.7", "/from/*"),
+        ("/cart;jsessionid=abc", "/cart"),
+        ("https://mallory:word@example.com/cart", "/cart"),
+        ("/\x1b[2J", "/*"),
+        ("/long" * 40, "/long" * 6),
+    ],
+)
+def test_routes_have_no_identifiers_and_no_personal_data(path, route):
+    """What varies from request to request becomes a star."""
+    block, _ = parsed(log_text("haproxy", [ONE._replace(path=path)]))
+    assert block.names.routes[block.route[0]].path == route
+
+
+def test_names_are_bounded(monkeypatch):
+    """Ever new words in paths end in wildcards, and lines with servers beyond the limit are unread."""
+    monkeypatch.setattr(servers, "SERVERS_MAX", 50)
+    words = ["".join(word) for word in np.random.default_rng(1).choice(list("ghijklmnop"), (8000, 5))]
+    paths = [f"/{word[:2]}/{word[2:]}" for word in words]
+    block, _ = parsed(log_text("haproxy", [ONE._replace(path=path) for path in paths]))
+    assert len(block.names.routes) == routes.ROUTES_MAX
+    block, _ = parsed(log_text("haproxy", [ONE._replace(path=f"/blog/{word}") for word in words]))
+    assert len(block.names.routes) == routes.CHILDREN_MAX + 1
+    block, counts = parsed(log_text("haproxy", [ONE._replace(server=f"web{number}") for number in range(80)]))
+    assert (len(block.names.servers), counts.read, counts.unread) == (50, 50, 30)
+
+
+PERSONAL = (log_lines.CLIENTS, log_lines.USER, "c00k1e", log_lines.SECRET, "2001:db8", "\x1b", "\x07", "\u202e")
+
+
+@pytest.mark.parametrize("name", WRITERS)
+def test_no_personal_data_leaves(name):
+    """Proofs, names, notes and unread lines have no client, user, cookie, query or control character."""
+    odd = REQUESTS[2]._replace(client="2001:db8::7", path=f"/a\x1b[2J\u202e?k={log_lines.SECRET}", server="web\x07")
+    text = log_text(name, [*REQUESTS[:40], odd])
+    block, counts = parsed(text)
+    proofs = [block.proof(row) for row in range(len(block))]
+    assert REQUESTS[0].server in proofs[0]
+    assert str(REQUESTS[0].status) in proofs[0]
+    shown = [*proofs, *block.names.services, *(own.name for own in block.names.servers), *counts.notes]
+    shown += map(str, block.names.routes)
+    for line in text.splitlines()[-4:]:
+        _, damaged = parsed(line.replace("2026", "2O26").replace("17962", "I7962") + "\n")
+        shown += [own.text for own in damaged.unread_samples]
+        assert damaged.unread == 1
+    assert [word for word in PERSONAL if word in "".join(shown)] == []
+
+
+def test_lines_are_counted_by_what_became_of_them():
+    """Messages of the balancer are ignored, and others are unread, with their numbers."""
+    good = log_text("haproxy", REQUESTS[:3], "syslog")
+    down = "Dec  3 08:00:11 edge haproxy[1]: Server shop/web1 is DOWN, reason: Layer4 timeout\n"
+    block, counts = parsed(f"{good}\n{down}this is no request\n{good[:90]}\n{good}")
+    assert (len(block), counts.ignored, counts.unread, counts.total) == (6, 1, 2, 9)
+    assert [own.number for own in counts.unread_samples] == [6, 7]
+    assert counts.unread_samples[0].text == "this is no request"
+
+
+def test_a_line_without_an_end_does_not_fill_the_memory():
+    """It counts as one unread line, and the next one is read."""
+    parser = LogParser()
+    for _ in range(3):
+        parser.feed(b"x" * LINE_BYTES_MAX)
+    assert len(parser.feed(b"\n" + log_text("nginx", [ONE]).encode())) == 1
+    assert parser.counts.unread == 1
+
+
+def test_the_manual_names_every_format():
+    """docs/log-formats.md lists the names that `--as format=` takes, and the recommended format."""
+    page = (Path(formats.__file__).parents[3] / "docs" / "log-formats.md").read_text(encoding="utf-8")
+    assert [name for name in formats.DIALECTS if f"`{name}`" not in page] == []
+    assert [line for own in formats.DIALECTS.values() for line in own.lines_to_add if line not in page] == []
+
+
+@pytest.mark.parametrize("name", ["traefik", "envoy", "istio"])
+def test_a_client_cannot_hide_its_lines_by_quotes(name):
+    """These programs do not escape the quotes in the name of a browser."""
+    block, _ = parsed(log_text(name, REQUESTS).replace("curl/8.11.0", 'a "b" "c" d'))
+    assert rows_of(block) == EXPECTED
