@@ -99,12 +99,14 @@ def release_overdue(
     partial_until_s = {
         node: min(until_s, returns.get(node, math.inf)) for node, until_s in actuator.partly_in(deadline_s).items()
     }
+    due = {node for node, mark in marks.items() if mark.until_s is not None and now_s >= mark.until_s + grace_s}
+    actuator.expect((), due.difference(taken))
     # Without marks, the balancer may have no servers at all, which is no error here.
     for member in actuator.nodes(frozenset(marks), deadline_s) if marks else ():
         mark = marks.get(member.name)
         if mark is None or mark.until_s is None:
             continue
-        overdue = now_s >= mark.until_s + grace_s
+        overdue = member.name in due
         if member.admitted:
             if overdue and not dry_run:  # without its mark, an operator's next drain is not taken for IACE's
                 _released(actuator, member.name, mark, deadline_s)

@@ -7,6 +7,7 @@ the intent's key prefixed with the run's name, because keys of different runs mu
 While another controller may be acting at the plant, nothing is sent.
 """
 
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 
@@ -32,6 +33,13 @@ class ActionExecutor:
     epoch: int  # fencing epoch of the actions
     lease: PlantLease | None = None  # the lease on the plant; None if no other controller can act there
     _trial_key: str = ""  # of the parameters that the plant has on trial
+
+    def announce(self, actions: Sequence[Action]) -> None:
+        """Tell the plant which nodes these actions drain and restore, if they are several."""
+        isolating = frozenset(own.node for own in actions if isinstance(own, IsolateNode) and own.weight_share is None)
+        restoring = frozenset(own.node for own in actions if isinstance(own, RestoreNode))
+        if len(isolating | restoring) > 1:
+            self.plant.expect(isolating, restoring)
 
     def carry_out(self, action: Action, *, trial: bool = False) -> Replied:
         """Execute an action once and return the plant's reply.

@@ -176,6 +176,7 @@ class Loop:
         if entries and self.decided is not None:
             self.decided(self.governor.state, self.now_s)
         replies = []
+        self.effector.announce(decision.actions)
         for action in decision.actions:
             trial = self.governor.state.trial
             replied = (

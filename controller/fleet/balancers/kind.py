@@ -224,6 +224,13 @@ class Actuator(Protocol):
             HeldByOthersError: others have drained it since; it is not restored.
         """
 
+    def expect(self, isolating: Collection[str], restoring: Collection[str]) -> None:
+        """Learn that calls of `isolate` and `restore` for these nodes follow now, for a balancer that can join them.
+
+        It may then change all with the first call. If an expected isolation does not follow, `keep` undoes it.
+        """
+        del isolating, restoring
+
     def keep(self, ours: frozenset[str], deadline_s: float) -> None:
         """Repeat calls of this object that a balancer has missed or forgotten.
 

@@ -187,6 +187,11 @@ class FleetPlant(Plant):
         """Remember which isolations the caller's journal holds, as balancers do not record who drained a node."""
         self._isolated = isolated
 
+    def expect(self, isolating: frozenset[NodeId], restoring: frozenset[NodeId]) -> None:
+        """Let the balancer make these changes together, as each may cost a reload."""
+        if self._actuator is not None:
+            self._actuator.expect(isolating, restoring)
+
     def share_work(self, on_probation: frozenset[NodeId], deadline_s: float) -> None:
         """Give readmitted nodes all of their requests again, except those on probation.
 

@@ -144,6 +144,10 @@ class Plant(Protocol):
         """
         del isolated
 
+    def expect(self, isolating: frozenset[NodeId], restoring: frozenset[NodeId]) -> None:
+        """Learn that calls of `isolate` and `restore` for these nodes follow now, for systems that can join them."""
+        del isolating, restoring
+
     def share_work(self, on_probation: frozenset[NodeId], deadline_s: float) -> None:
         """Give every node its full share of the traffic, except readmitted nodes on probation, which get a part of it.
 
@@ -254,6 +258,10 @@ class WrappedPlant(Plant):
     def remember(self, isolated: frozenset[NodeId]) -> None:
         """Remember the nodes that the caller's journal holds isolated."""
         self._plant.remember(isolated)
+
+    def expect(self, isolating: frozenset[NodeId], restoring: frozenset[NodeId]) -> None:
+        """Learn which calls follow now; this changes nothing."""
+        self._plant.expect(isolating, restoring)
 
     def share_work(self, on_probation: frozenset[NodeId], deadline_s: float) -> None:
         """Give every node its full share of the traffic, except those on probation."""

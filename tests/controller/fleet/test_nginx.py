@@ -207,7 +207,7 @@ def test_several_changes_take_one_reload(nginx, reloads):
     actuator.keep(frozenset({FIRST, SECOND}), DEADLINE_S)
     assert (actuator.marks(DEADLINE_S), len(reloads)) == ({FIRST: MARK, SECOND: other}, 1)
     results = release_overdue(nginx.kind().make_actuator(), {}, now_s=MARK.until_s, grace_s=0, deadline_s=DEADLINE_S)
-    assert (len([*results]), nginx.upstreams.read_text(), len(reloads)) == (2, SHOP, 3)
+    assert (len([*results]), nginx.upstreams.read_text(), len(reloads)) == (2, SHOP, 2)
 
 
 def test_an_expected_drain_that_does_not_follow_is_undone(nginx):
@@ -230,6 +230,16 @@ def test_the_limit_on_reloads_delays_drains_but_no_return(nginx, monkeypatch):
     monkeypatch.setattr(reload, "WINDOW_S", 0.0)
     kind.make_actuator().isolate(SECOND, MARK, DEADLINE_S)
     assert drained(kind.make_actuator()) == [SECOND]
+
+
+def test_what_was_decided_within_the_limit_is_carried_out(nginx):
+    """Up to twice the limit."""
+    actuator = nginx.kind(reloads_max=1).make_actuator()
+    actuator.nodes(NONE, DEADLINE_S)
+    for node in (FIRST, SECOND):
+        actuator.isolate(node, MARK, DEADLINE_S)
+    with pytest.raises(BalancerRefusedError, match="reloads_max"):
+        actuator.isolate(THIRD, MARK, DEADLINE_S)
 
 
 def test_old_workers_delay_drains_but_no_return(stage):
@@ -281,7 +291,7 @@ def test_the_lines_that_doctor_prints_give_a_log(nginx):
     nginx.reload()
     assert [log.source for log in nginx.kind().access_logs()] == [str(nginx.directory / "iace.log")]
     assert "3 servers in shop" in nginx.kind().check_access(DEADLINE_S)
-    assert not (nginx.config.parent / ".iace").exists()
+    assert not (nginx.config.parent / ".iace-nginx").exists()
 
 
 def test_newer_directives_and_streams(tmp_path):

@@ -52,12 +52,15 @@ class Nginx(Actuator):
         # together with another one, and their own isolation has not followed.
         self._due: set[str] = set()
         self._retry_at_s = 0.0  # monotonic time
+        self._was_within_limits = False  # of reloads, at the latest call of `nodes`
 
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """The servers as nginx has loaded them, in the order of its configuration."""
         self._ours = ours
         state = self.read(deadline_s)
-        blocked = state.master.access_problem() or state.problem or self._reloads.limit(state)
+        limit = self._reloads.limit(state)
+        self._was_within_limits = not limit
+        blocked = state.master.access_problem() or state.problem or limit
         return [
             member
             for upstream in self.upstreams(state)
@@ -209,14 +212,17 @@ class Nginx(Actuator):
     def _edit(
         self, request: str, state: State, edits: Mapping[ServerKey, Edit], ends_s: float, *, is_limited: bool = False
     ) -> None:
+        """Change lines and reload; `is_limited` if that takes requests away from a server."""
         if state.disk is None or state.problem:
             raise BalancerRefusedError(request, state.problem)
+        # What was decided within the limits is carried out, since a refusal would pause the service's readmissions.
+        if is_limited and (reason := self._reloads.limit(state, times=2 if self._was_within_limits else 1)):
+            raise BalancerRefusedError(request, reason)
         try:
-            self._reloads.apply(request, state, state.disk.upstreams.edited(edits), ends_s, is_limited=is_limited)
+            self._reloads.apply(request, state, state.disk.upstreams.edited(edits), ends_s)
         except (BalancerRefusedError, OSError) as error:
-            if not (is_limited and self._reloads.limit(state)):
-                self._retry_at_s = time.monotonic() + RETRY_S
-                _log.warning("nginx was not changed: %s", error)
+            self._retry_at_s = time.monotonic() + RETRY_S
+            _log.warning("nginx was not changed: %s", error)
             raise
         self._retry_at_s = 0.0
         with suppress(PlantError):
@@ -227,7 +233,7 @@ class Nginx(Actuator):
         if state.disk is not None and state.record is not None:
             upstreams = state.disk.upstreams
             possible = {key: edit for key, edit in edits.items() if state.unloaded.isdisjoint(upstreams.files_of(key))}
-            self._reloads.apply(request, state, upstreams.edited(possible), ends_s, is_limited=False)
+            self._reloads.apply(request, state, upstreams.edited(possible), ends_s)
             self._state = self._loaded.read()
 
     def _returns(self, state: State, nodes: Collection[str]) -> dict[ServerKey, Edit]:

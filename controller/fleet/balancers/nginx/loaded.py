@@ -104,13 +104,14 @@ class LoadedConfiguration:
             record = None if unloaded else self._record_of(master, workers, disk)
         elif disk is not None and record is not None:
             unloaded = _differences(record, disk)
-        if record is None:
-            known = disk.upstreams.by_name if disk else self._record and self._record.upstreams
-            if known is None:
-                raise PlantUnavailableError(f"the servers of nginx are unknown: {mistake}")
-        else:
+        if record is not None:
             self._record = record = replace(record, upstreams=_with_comments(record, disk))
-            known = record.upstreams
+        if record is None and disk is not None:
+            known = disk.upstreams.by_name
+        elif self._record is not None:
+            known = self._record.upstreams
+        else:
+            raise PlantUnavailableError(f"the servers of nginx are unknown: {mistake}")
         problem = _problem(master, workers, mistake, unloaded)
         return State(master, workers, disk, record, known, frozenset(unloaded), problem)
 
@@ -138,7 +139,7 @@ class LoadedConfiguration:
         self._saved_document = {}
 
     def _running_master(self) -> Master:
-        process = self._master and self._master.now()
+        process = self._master.now() if self._master else None
         if self._master is None or process is None:
             self._master = Master.find(self._config)
             process = self._master.process

@@ -35,14 +35,14 @@ class Reloads:
         self._loaded = loaded
         self._reloads_max, self._old_generations_max = reloads_max, old_generations_max
 
-    def limit(self, state: State) -> str:
-        """Why no reload may take requests away from a server now; else "". Returning capacity has no limit."""
-        if state.record and len(_recent(state.record)) >= self._reloads_max:
+    def limit(self, state: State, times: int = 1) -> str:
+        """Why no reload may take requests away from a server now, by so many `times` the limits; else ""."""
+        if state.record and len(_recent(state.record)) >= times * self._reloads_max:
             return (
                 f"IACE has reloaded nginx {self._reloads_max} times within a minute, which is the limit "
                 "(fleet.actuator.reloads_max): the next drain follows within a minute"
             )
-        if state.workers.old >= self._old_generations_max * len(state.workers.current):
+        if state.workers.old >= times * self._old_generations_max * len(state.workers.current):
             return (
                 "too many old workers of nginx still wait for their clients (fleet.actuator.old_generations_max), and "
                 "each reload would add more: set `worker_shutdown_timeout` in nginx, or raise the limit"
@@ -72,7 +72,7 @@ class Reloads:
             remedy = "IACE must be able to replace the files with the upstreams, and to write beside nginx' main file"
             raise BalancerRefusedError(request, f"{error}; {remedy}") from error
 
-    def apply(self, request: str, state: State, texts: Mapping[str, str], ends_s: float, *, is_limited: bool) -> None:
+    def apply(self, request: str, state: State, texts: Mapping[str, str], ends_s: float) -> None:
         """Give files these texts, within `exclusive`. nginx is not reloaded for comments.
 
         Raises:
@@ -86,8 +86,8 @@ class Reloads:
         if all(digest(text) == record.digests.get(file) == disk.digests[file] for file, text in texts.items()):
             _replace_files(change.before, change.after)
             return
-        if problem := state.problem or (self.limit(state) if is_limited else ""):
-            raise BalancerRefusedError(request, problem)
+        if state.problem:
+            raise BalancerRefusedError(request, state.problem)
         record = replace(record, change=change)
         self._loaded.save(record)
         try:

@@ -1,4 +1,4 @@
-"""Keeps what all IACE processes of one nginx share in the folder `.iace` beside its main file.
+"""Keeps what all IACE processes of one nginx share in the folder `.iace-nginx` beside its main file.
 
 A pattern of `include` does not match a hidden name. Nothing in the folder is needed to find or end a drain.
 """
@@ -26,7 +26,7 @@ class SharedFolder:
 
     def __init__(self, config: Path) -> None:
         self._main = config.resolve()
-        self.path = self._main.parent / ".iace"
+        self.path = self._main.parent / ".iace-nginx"
 
     def read(self, name: str) -> dict[str, Any]:
         """A document; empty if there is none that can be used."""
