@@ -94,7 +94,7 @@ def _access(options: argparse.Namespace) -> dict[str, object]:
 def _propose_without_metrics(options: argparse.Namespace) -> int:
     """Propose to govern a balancer by its own counters."""
     if not any(BALANCER_FLAGS[kind].suffices for kind in cli.balancers_in(options)):
-        problem = "--prometheus URL is required, except with --haproxy SOCKET or --envoy URL"
+        problem = "--prometheus URL is required, except with --haproxy SOCKET, --nginx FILE or --envoy URL"
         return cli.usage_error("init", f"error: {problem}")
     backends = _find_backends(options)
     left_out = discovery.why_not_judged(backends, None)

@@ -22,7 +22,10 @@ from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.envoy.admin import Admin
 from controller.fleet.balancers.envoy.drain import EndpointsFile
 from controller.fleet.balancers.haproxy import servers, stats
-from controller.fleet.balancers.kind import Mark, WeightNote
+from controller.fleet.balancers.kind import Mark, Weight, WeightNote
+from controller.fleet.balancers.nginx.access_logs import choose_logs
+from controller.fleet.balancers.nginx.disk import Disk
+from controller.fleet.balancers.nginx.upstreams import Edit
 from controller.fleet.balancers.traefik.drain import ServiceFile
 from controller.fleet.prometheus_client import FORMAT_ERRORS, Span, read_data, read_table
 from controller.fleet.promql import parse_selector
@@ -235,6 +238,22 @@ ACCESS_LOGS = (
 )
 DOCUMENT = (documents.DocumentError,)
 
+NGINX = f"""http {{
+  log_format own escape=json '$msec "$status"' $upstream_addr;
+  map $uri $wanted {{ /health 0; }}
+  access_log a.log own buffer=1k flush=1s if=$wanted;
+  upstream shop {{ ip_hash; server a:1 weight=2; server "[::1]" down; # {MARK} # iace-weight 1/1
+  }}
+  server {{ location / {{ proxy_pass http://shop; rewrite_by_lua_block {{ a = "}}" }} }} }}
+}}"""
+
+
+def nginx(path):
+    disk = Disk(path)
+    choose_logs(disk.configuration, disk.upstreams.by_name, path.parent, "access.log")
+    disk.upstreams.edited({("shop", "a:1"): Edit(sets_state=True, mark=Mark("a", 1), weight=Weight(1))})
+
+
 PARSERS = {
     "tables": Parser(of_file("recording", recording), (BadDataError,), TABLES),
     "records": Parser(of_file("recording", recording), (BadDataError,), RECORDS),
@@ -264,6 +283,7 @@ PARSERS = {
     "envoy answers": Parser(of_text(envoy), (PlantError,), (ENVOY,)),
     "envoy file": Parser(of_file("endpoints.yaml", EndpointsFile), (ValueError,), (ENDPOINTS,)),
     "traefik file": Parser(of_file("shop.yml", lambda path: ServiceFile(path, "shop")), (ValueError,), (SERVICES,)),
+    "nginx file": Parser(of_file("nginx.conf", nginx), (ValueError, OSError), (NGINX,)),
     "prometheus": Parser(of_text(prometheus), (PlantError, *FORMAT_ERRORS), (RANGE_TEXT, INSTANT_TEXT)),
     "qecs": Parser(of_text(lambda text: wire.parse_fields(text.encode(), "a server")), (PlantError,), ('{"a": NaN}',)),
     "scenarios": Parser(of_file("own.toml", lambda path: load_scenario(str(path))), (BadDataError,), (SCENARIO,)),

@@ -25,7 +25,7 @@ _METHODS = (*_HASHES, "least_time", "least_conn", "random", "fair", "balancer_by
 _WAS_ONE, _CONTINUES = " # was weight=1", " # line continues"
 _COMMENTS = re.compile(
     r"(?:[ \t]*#[ \t]*(?P<mark>iace/[^\s#]+))?(?:[ \t]*# iace-weight (?P<note>[^\s#]+))?"
-    rf"(?P<was_one>{_WAS_ONE})?(?P<continues>{_CONTINUES}[ \t]*\r?\n)?(?=(?P<rest>[^\n]*))"
+    rf"(?P<was_one>{_WAS_ONE})?(?P<continues>{_CONTINUES}[ \t]*\r?\n)?(?=(?P<rest>[ \t\r]*[^\n]?))"
 )
 
 
