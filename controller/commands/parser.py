@@ -114,6 +114,20 @@ API_OPTIONS = ("--api", "--token-file", "--format")
 class Paragraphs(argparse.RawDescriptionHelpFormatter):
     """Wraps paragraphs at the width of the terminal, and of examples and tables only the remarks."""
 
+    def format_help(self) -> str:
+        """The help, in which a long group of alternative flags is wrapped too."""
+        lines = []
+        for line in super().format_help().split("\n"):
+            indent, rest = line.removesuffix(line.lstrip()), line
+            while rest.lstrip().startswith(("[-", "| -")) and len(rest) > self._width + 2:  # its margin
+                start, bar, end = rest[: self._width + 2].rpartition(" | ")
+                if not start.strip():
+                    break
+                lines.append(start)
+                rest = f"{indent}{bar.lstrip()}{end}{rest[self._width + 2 :]}"
+            lines.append(rest)
+        return "\n".join(lines)
+
     def _fill_text(self, text: str, width: int, indent: str) -> str:
         return "\n\n".join(self._paragraph(paragraph, width, indent) for paragraph in text.split("\n\n"))
 

@@ -56,4 +56,4 @@ def test_short_commands_do_not_wait_for_large_imports(code, modules):
 def test_the_flag_of_a_balancer_suffices_if_it_counts_requests():
     """`iace govern` takes the flag of each balancer whose own counters are evidence enough."""
     sufficient = {kind for kind, flag in BALANCER_FLAGS.items() if flag.suffices}
-    assert sufficient == {name for name, kind in KINDS.items() if kind.has_counters}
+    assert sufficient == {name for name, kind in KINDS.items() if kind.has_counters or kind.has_log}
