@@ -646,3 +646,17 @@ class Activity:
     length_s: float
     servers: tuple[str, ...]
     counts: NDArray[np.float32]  # float32[len(Count), N]; NaN for a server of which there was no earlier reading
+
+    @classmethod
+    def of(
+        cls, at_s: float, length_s: float, servers: Sequence[str], counted: Mapping[str, Mapping[Count, float]]
+    ) -> Activity:
+        """The activity of these servers, from what was `counted` of each by its name.
+
+        A server that is missing there has no data. A row that is missing is 0.
+        """
+        counts = np.full((len(Count), len(servers)), np.nan, np.float32)
+        for column, server in enumerate(servers):
+            if server in counted:
+                counts[:, column] = [counted[server].get(row, 0.0) for row in Count]
+        return cls(at_s, length_s, tuple(servers), counts)

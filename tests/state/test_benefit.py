@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 from fleet_nodes import errors, seen
 from governed_fleet import FleetStage
+from virtual_fleet import ServerFault, SharedWork
 
 from metrics.errors import InvariantBreachError
 from metrics.fleet.peers import FleetAssessor
@@ -20,12 +21,12 @@ from state.nodes.guards import Guard
 FOREVER = 1e9
 BEGINS_S = 60
 RETURNS = (E.RESTORATION_INTENDED, E.RESTORATION_VERIFIED, E.NODE_READMITTED)
-DATABASE = (BEGINS_S, FOREVER, "slow", ["s1", "s2"], 20.0)  # slow for the servers that query it
+DATABASE = SharedWork(BEGINS_S, FOREVER, "slow", ["s1", "s2"], rate=20.0)  # slow for the servers that query it
 
 
 def errors_on(*nodes, begins_s=BEGINS_S, ends_s=FOREVER):
     """Servers that are slow through their own fault."""
-    return (begins_s, ends_s, "slow", list(nodes), 0.98)
+    return ServerFault(begins_s, ends_s, "slow", list(nodes), share=0.98)
 
 
 def judged(stage):
@@ -87,7 +88,7 @@ def test_a_bad_node_behind_a_slow_database_is_found_by_its_return():
 @pytest.mark.parametrize("signal", ["errors", "slow"])
 def test_several_bad_nodes_stay_isolated(apart_s, signal):
     """The bad requests of a fourth bad node do not make the isolation of three others ineffective."""
-    faults = [(BEGINS_S + apart_s * n, FOREVER, signal, [f"s{n + 1}"], 0.4) for n in range(4)]
+    faults = [ServerFault(BEGINS_S + apart_s * n, FOREVER, signal, [f"s{n + 1}"], share=0.4) for n in range(4)]
     stage = FleetStage(10, faults=faults)
     returned = stage.until(E.RESTORATION_INTENDED)
     assert returned.data["reason"].startswith("was out for 6")
@@ -97,7 +98,7 @@ def test_several_bad_nodes_stay_isolated(apart_s, signal):
 
 def test_a_slow_node_is_isolated_for_errors():
     """A node that stays in service although it is slow is isolated once it returns errors."""
-    stage = FleetStage(10, shared=[DATABASE], faults=[(200, FOREVER, "errors", ["s1"], 0.5)])
+    stage = FleetStage(10, shared=[DATABASE], faults=[ServerFault(200, FOREVER, "errors", ["s1"], share=0.5)])
     stage.tick(190)
     assert stage.isolated() == ["s1", "s2"]
     stage.tick(40)
@@ -107,7 +108,7 @@ def test_a_slow_node_is_isolated_for_errors():
 
 def test_nodes_can_be_isolated_again_after_the_shared_cause():
     """Ten minutes after the database has recovered, its servers are judged like any other."""
-    stage = FleetStage(10, shared=[(BEGINS_S, 150, "slow", ["s1", "s2"], 20.0)])
+    stage = FleetStage(10, shared=[SharedWork(BEGINS_S, 150, "slow", ["s1", "s2"], rate=20.0)])
     stage.tick(150 + 590)
     assert sorted(stage.state.left_in) == ["s1", "s2"]
     stage.tick(40)
@@ -134,7 +135,7 @@ def test_peers_with_the_same_problem_stay_in_service_too():
 def test_without_request_counts_the_back_off_decides():
     """While Prometheus has no request counts, no isolation is judged."""
     nodes = [f"s{n}" for n in range(1, 11)]
-    stage = FleetStage(10, shared=[DATABASE], faults=[(BEGINS_S + 5, BEGINS_S + 75, "silent", nodes, None)])
+    stage = FleetStage(10, shared=[DATABASE], faults=[ServerFault(BEGINS_S + 5, BEGINS_S + 75, "silent", nodes)])
     stage.tick(BEGINS_S + 60)
     assert (stage.isolated(), judged(stage)) == (["s1", "s2"], [])
     stage.until(E.RESTORATION_INTENDED)

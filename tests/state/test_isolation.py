@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 from governed_fleet import FleetStage
 from governor_stage import governing, topology_of
+from virtual_fleet import ServerFault
 
 from state.action import Exempt, ExemptionKind, Isolate, Pause, Refusal, Resume
 from state.governor_inputs import view_nodes
@@ -16,7 +17,7 @@ from state.nodes.isolation import BudgetState, IsolationPolicy, remaining_load
 from state.nodes.readmission import nodes_with_partial_load
 
 UNKNOWN = math.nan
-SLOW = (60, 1e9, "slow", ["s3"], 0.98)
+SLOW = ServerFault(60, 1e9, "slow", ["s3"], share=0.98)
 
 
 def budget(nodes, clusters=1, *, out=(), assessed=None, tokens=5.0):

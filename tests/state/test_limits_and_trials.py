@@ -6,12 +6,16 @@ import random
 import pytest
 from counted_servers import CountedFleet, usual_ms
 from governed_fleet import FleetStage
+from virtual_fleet import ServerFault
 
 from state.action import Isolate
 from state.machine.event import EventKind as E
 
 FOREVER = 1e9
-SLOW, FAILS = (60, FOREVER, "slow", ["s1"], 0.9), (100, FOREVER, "errors", ["s2"], 0.9)
+SLOW, FAILS = (
+    ServerFault(60, FOREVER, "slow", ["s1"], share=0.9),
+    ServerFault(100, FOREVER, "errors", ["s2"], share=0.9),
+)
 ONE_OUT = {"absolute_max": 1, "evidence_nodes_min": 4}
 
 
@@ -37,7 +41,10 @@ def test_a_worse_server_takes_the_place_of_a_better_one():
 )
 def test_servers_that_are_about_equally_bad_do_not_take_turns(first, second):
     """The first one stays isolated, and also if the other one is only slow while it returns errors."""
-    faults = [(60, FOREVER, first[0], ["s1"], first[1]), (100, FOREVER, second[0], ["s2"], second[1])]
+    faults = [
+        ServerFault(60, FOREVER, first[0], ["s1"], share=first[1]),
+        ServerFault(100, FOREVER, second[0], ["s2"], share=second[1]),
+    ]
     stage = FleetStage(5, policy={**ONE_OUT, "backoff_base_s": 300.0}, faults=faults)
     watch(stage, 200, most=1)
     assert stage.isolated() == ["s1"]
@@ -54,7 +61,11 @@ def test_an_operators_isolation_is_not_ended_for_a_worse_server():
 
 def test_the_least_bad_of_two_isolated_servers_returns():
     """Of three bad servers with a limit of two, the slow one serves."""
-    faults = [(60, FOREVER, "errors", ["s3"], 0.9), (70, FOREVER, "slow", ["s1"], 0.9), FAILS]
+    faults = [
+        ServerFault(60, FOREVER, "errors", ["s3"], share=0.9),
+        ServerFault(70, FOREVER, "slow", ["s1"], share=0.9),
+        FAILS,
+    ]
     stage = FleetStage(8, policy={"absolute_max": 2, "backoff_base_s": 300.0}, faults=faults)
     watch(stage, 130, most=2)
     assert (stage.isolated(), stage.plant.isolated()) == (["s3", "s1", "s2"], {"s2", "s3"})

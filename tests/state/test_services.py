@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 from fleet_nodes import errors, seen
 from governed_fleet import FleetStage
+from virtual_fleet import ServerFault
 
 from metrics.fleet.peers import FleetAssessor
 from state.action import Approve, EndDeployment, EndExemption, Exempt, ExemptionKind, Pause, Resume, StartDeployment
@@ -21,7 +22,7 @@ def governed(**changes):
 
 
 def errors_of(nodes, share=0.3, first_s=10):
-    return (first_s, FOR_GOOD_S, "errors", nodes, share)
+    return ServerFault(first_s, FOR_GOOD_S, "errors", nodes, share=share)
 
 
 def servers(service):
@@ -125,7 +126,9 @@ def test_a_watched_server_does_not_use_the_place_of_another():
 
 def test_an_isolation_waits_for_approval():
     """Approval is requested once; an approved isolation ends like any other."""
-    stage = governed(own={"service-0": {"mode": Mode.APPROVE}}, faults=[(10, 60, "errors", ["s1"], 0.3)])
+    stage = governed(
+        own={"service-0": {"mode": Mode.APPROVE}}, faults=[ServerFault(10, 60, "errors", ["s1"], share=0.3)]
+    )
     requested = stage.until(EventKind.ISOLATION_REQUESTED)
     assert (requested.data["node"], requested.data["service"]) == ("s1", "service-0")
     stage.tick(20)
@@ -141,7 +144,7 @@ def test_an_isolation_waits_for_approval():
 @pytest.mark.parametrize("exempt", [False, True])
 def test_a_request_ends_when_it_is_not_needed(exempt):
     """A recovered or exempt server needs no approval; after the exemption it is requested again."""
-    faults = [errors_of(["s1"]) if exempt else (10, 40, "errors", ["s1"], 0.3)]
+    faults = [errors_of(["s1"]) if exempt else ServerFault(10, 40, "errors", ["s1"], share=0.3)]
     stage = governed(own={"service-0": {"mode": Mode.APPROVE}}, faults=faults)
     stage.until(EventKind.ISOLATION_REQUESTED)
     assert not exempt or stage.command(Exempt("s1", ExemptionKind.VETO, 600.0)).accepted

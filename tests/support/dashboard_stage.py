@@ -21,7 +21,7 @@ import real_servers
 import yaml
 from dashboards import Servers, annotations
 from repository import ROOT
-from virtual_fleet import VirtualFleet
+from virtual_fleet import ServerFault, VirtualFleet
 
 from controller.cluster.plants.embedded import PlannedFault, Scenario, load_scenario
 from controller.config.loader import load
@@ -70,13 +70,13 @@ FLEET = {
     "services": True,
     "size": 8,
     "faults": (
-        (60, 130, "slow", ["s3"], 0.98),
-        (150, 190, "silent", ["s6"], None),
-        (230, 260, "errors", FAILING_TOGETHER, 0.3),
-        (295, 330, "errors", ["s9", "s11"], 0.9),
-        (310, 335, "errors", ["s10"], 0.5),
-        (400, 1000, "errors", ["s5"], 0.25),
-        (410, 1000, "errors", FAILING_TOGETHER, 0.4),
+        ServerFault(60, 130, "slow", ["s3"], share=0.98),
+        ServerFault(150, 190, "silent", ["s6"]),
+        ServerFault(230, 260, "errors", FAILING_TOGETHER, share=0.3),
+        ServerFault(295, 330, "errors", ["s9", "s11"], share=0.9),
+        ServerFault(310, 335, "errors", ["s10"], share=0.5),
+        ServerFault(400, 1000, "errors", ["s5"], share=0.25),
+        ServerFault(410, 1000, "errors", FAILING_TOGETHER, share=0.4),
     ),
     "held": (("s16", 200),),
 }

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from queueing_servers import Service
+from virtual_fleet import ServerFault, SharedWork
 from weighted_fleet import FAILING, SLOW
 
 from state.action import (
@@ -73,7 +74,7 @@ class Qecs(Scenario):
 
 def errors(servers, first_s=10, last_s=END, share=0.3):
     """A fault of a `VirtualFleet`."""
-    return first_s, last_s, "errors", servers, share
+    return ServerFault(first_s, last_s, "errors", servers, share=share)
 
 
 def webs(*numbers, service=""):
@@ -104,19 +105,20 @@ SCENARIOS: Mapping[str, Scenario] = {
     ),
     "scraped-outage": Scraped(seconds=50, fleet={"faults": [errors(webs(*ALL), share=0.6)]}),
     "scraped-all-slow": Scraped(
-        seconds=70, fleet={"faults": [(20, END, "slow", webs(*ALL), 0.9), errors(webs(*ALL), 20, share=0.05)]}
+        seconds=70,
+        fleet={"faults": [ServerFault(20, END, "slow", webs(*ALL), share=0.9), errors(webs(*ALL), 20, share=0.05)]},
     ),
     "scraped-storm": Scraped(seconds=40, fleet={"size": 3, "faults": [errors(webs(2, 3), share=1.0)]}),
     "scraped-pair": Scraped(seconds=40, fleet={"size": 2, "faults": [errors(webs(1), share=0.9)]}),
     "scraped-no-data": Scraped(
-        seconds=80, fleet={"faults": [(10, END, "silent", webs(1, 2, 3, 4, 5), None), errors(webs(7), 30)]}
+        seconds=80, fleet={"faults": [ServerFault(10, END, "silent", webs(1, 2, 3, 4, 5)), errors(webs(7), 30)]}
     ),
     "scraped-held": Scraped(
         seconds=50,
         fleet={"size": 5, "held": [("web-4", 12), ("web-5", 12, 40)], "faults": [errors(webs(1), 20, share=0.5)]},
         steps={30: Restore("web-4")},
     ),
-    "scraped-no-help": Scraped(seconds=130, fleet={"shared": [(20, END, "errors", webs(3), 5.0)]}),
+    "scraped-no-help": Scraped(seconds=130, fleet={"shared": [SharedWork(20, END, "errors", webs(3), rate=5.0)]}),
     "scraped-load": Scraped(
         seconds=40,
         fleet={"load": lambda _: [0.78] * 8, "faults": [errors(webs(3))]},

@@ -11,6 +11,7 @@ import subprocess
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import NamedTuple
 
 import numpy as np
 from real_servers import Prometheus
@@ -24,6 +25,26 @@ WINDOWS_S = (5.0, 15.0, 60.0)
 QUIET = 0.004  # the share of bad requests of every server
 
 
+class ServerFault(NamedTuple):
+    """A fault of some servers, from one second to another."""
+
+    first_s: float
+    last_s: float
+    signal: str  # "errors", "slow", or "silent" if nothing is known of their requests
+    servers: list[str]
+    share: float | None = None  # of their requests that is bad
+
+
+class SharedWork(NamedTuple):
+    """Bad requests that move between servers, from one second to another."""
+
+    first_s: float
+    last_s: float
+    signal: str  # "errors" or "slow"
+    servers: list[str]  # which get them while one of these is in service
+    rate: float  # requests a second
+
+
 class VirtualFleet(Plant):
     """Servers s1, s2 and so on, in groups of equal size.
 
@@ -31,13 +52,11 @@ class VirtualFleet(Plant):
         clock: advanced by a second with each tick.
         groups: names of the groups.
         size: number of servers in each.
-        faults: for each fault its first and last second, the signal ("errors", "slow" or "silent"), the servers, and
-            the share of their requests that is bad.
+        faults: a `ServerFault` for each.
         held: servers that a person has drained, each with the first second and optionally the last one.
         services: whether each group is a separate service.
         load: returns for a second how busy each server is, in order; None if that is unknown.
-        shared: for each fault in work that moves between servers the first and last second, the signal, the servers
-            that do this work first while they are in service, and its requests per second. All of them are bad.
+        shared: a `SharedWork` for each fault that moves between servers.
         watched_only: servers of which too little is known to isolate one.
         not_drainable: those of them that the balancer cannot drain.
         started: servers that were started in some second; the others have always run.
@@ -66,7 +85,8 @@ class VirtualFleet(Plant):
         group_of = np.repeat(np.arange(len(groups)), size).astype(np.int32)
         of_services = {"services": tuple(groups), "service_of": group_of} if services else {}
         self._topology = Topology(nodes, tuple(groups), group_of, **of_services)
-        self._clock, self._faults, self._held, self._shared, self._load = clock, faults, held, shared, load
+        self._clock, self._held, self._load = clock, held, load
+        self._faults, self._shared = faults, shared
         self._now_s = 1000.0
         self._watched_only = dict.fromkeys(watched_only, "too little is known of it")
         self._not_drainable = frozenset(not_drainable)
@@ -114,19 +134,20 @@ class VirtualFleet(Plant):
         serving = admitted & ~held
         requests = np.where(serving & ~self._idle, RATE, 0.0)
         shares = {name: np.full(len(nodes), QUIET) for name in self._bad}
-        for first_s, last_s, signal, ill, share in self._faults:
-            if first_s <= after_s <= last_s:
-                affected = np.isin(nodes, ill)
-                if signal == "silent":
+        for fault in map(ServerFault._make, self._faults):
+            if fault.first_s <= after_s <= fault.last_s:
+                affected = np.isin(nodes, fault.servers)
+                if fault.signal == "silent":
                     requests[affected] = np.nan
                 else:
-                    shares[signal][affected] = share
+                    shares[fault.signal][affected] = fault.share
         bad = {name: share * requests for name, share in shares.items()}
-        for first_s, last_s, signal, homes, rate in self._shared:
-            if first_s <= after_s <= last_s:
-                able = serving & np.isin(nodes, homes)
+        for work in map(SharedWork._make, self._shared):
+            if work.first_s <= after_s <= work.last_s:
+                able = serving & np.isin(nodes, work.servers)
                 able = able if able.any() else serving
-                requests, bad[signal] = requests + able * rate / able.sum(), bad[signal] + able * rate / able.sum()
+                moved = able * work.rate / able.sum()
+                requests, bad[work.signal] = requests + moved, bad[work.signal] + moved
         self._of.append(requests)
         for name, amounts in bad.items():
             self._bad[name].append(amounts)

@@ -12,6 +12,7 @@ import pytest
 from dashboard_stage import with_weights
 from governed_fleet import SIGNALS, GoverningFleet
 from served import ServedHttp
+from virtual_fleet import ServerFault
 
 from controller import cli
 from controller.config import loader as configuration
@@ -79,7 +80,9 @@ def notifier(source, webhook, stored=None):
 def test_a_server_has_one_message_when_it_is_isolated_and_one_when_it_is_well(tmp_path, monkeypatch, webhook):
     """They say what users notice, and what to do. A restart in between repeats nothing."""
     settings = {"isolation": {"probation_ticks": 5}, "notify": {"url": webhook.url + PATH}}
-    fleet = GoverningFleet(tmp_path, monkeypatch, settings=settings, faults=[(31, 36, "errors", ["web-3"], 0.3)])
+    fleet = GoverningFleet(
+        tmp_path, monkeypatch, settings=settings, faults=[ServerFault(31, 36, "errors", ["web-3"], share=0.3)]
+    )
     fleet.governing().until(lambda: fleet.node("web-3")["status"] == "isolated")
     for now_s in (1000, 1010, 1020):
         fleet.daemon.notifier.update(now_s)
@@ -136,29 +139,29 @@ BOTH = all_of("shop") + all_of("api")
 EVENTS = {  # what happens, and each report: its alert, what it is about, and a part of its texts
     "maintenance": ({"held": [("shop/web-5", 40)]}, []),
     "rollout": ({"held": ROLLOUT}, []),
-    "all fail for 3 s": ({"faults": [(40, 42, "errors", BOTH, 1.0)]}, []),
+    "all fail for 3 s": ({"faults": [ServerFault(40, 42, "errors", BOTH, share=1.0)]}, []),
     "a slow service": (
-        {"faults": [(40, 110, "slow", all_of("api"), 0.95)]},
+        {"faults": [ServerFault(40, 110, "slow", all_of("api"), share=0.95)]},
         [("IaceOutage", "api", "api: all 8 servers")],
     ),
     "both services slow": (
-        {"faults": [(40, 110, "slow", BOTH, 0.95)]},
+        {"faults": [ServerFault(40, 110, "slow", BOTH, share=0.95)]},
         [("IaceOutage", "api, shop", "a cause that the services api, shop share")],
     ),
     "twice the limit": (
-        {"faults": [(40, 130, "errors", all_of("api"), 0.04)]},
+        {"faults": [ServerFault(40, 130, "errors", all_of("api"), share=0.04)]},
         [("IaceErrorRatioUnhealthy", "api", "api: 4 % of requests answered with an error, above the limit of 2 %")],
     ),
     "still bad at its return": (
-        {"faults": [(40, 90, "errors", ["api/web-2"], 0.5)], "isolation": {"backoff_base_s": 25}},
+        {"faults": [ServerFault(40, 90, "errors", ["api/web-2"], share=0.5)], "isolation": {"backoff_base_s": 25}},
         [("IaceNodeIsolated", "api/web-2", "isolated by IACE: errors")],
     ),
     "recovered while it was held back": (
-        {"faults": [(40, 52, "errors", ["api/web-2"], 0.9)], "isolation": {"quorum": 8}},
+        {"faults": [ServerFault(40, 52, "errors", ["api/web-2"], share=0.9)], "isolation": {"quorum": 8}},
         [],
     ),
     "at the limit": (
-        {"faults": [(40, 110, "errors", ["api/web-2"], 0.9)], "isolation": {"quorum": 8}},
+        {"faults": [ServerFault(40, 110, "errors", ["api/web-2"], share=0.9)], "isolation": {"quorum": 8}},
         [("IaceIsolationBlocked", "api/web-2", "iace explain")],
     ),
 }
@@ -179,7 +182,10 @@ def test_one_problem_is_one_alert_and_one_message(night, webhook, event):
 
 def test_servers_that_take_turns_at_the_limit_are_reported_once(night):
     """There is one alert for the isolation and one for the limit, whichever of them is out."""
-    faults = [(40, 900, "errors", ["api/web-1"], 0.9), (55, 900, "errors", ["api/web-2"], 0.5)]
+    faults = [
+        ServerFault(40, 900, "errors", ["api/web-1"], share=0.9),
+        ServerFault(55, 900, "errors", ["api/web-2"], share=0.5),
+    ]
     fleet = night({"quorum": 7}, faults=faults)
     alerts = [sample.alert for sample in reports(fleet, 180)]
     assert fleet.kinds().count("ISOLATION_VERIFIED") > 1
@@ -188,7 +194,9 @@ def test_servers_that_take_turns_at_the_limit_are_reported_once(night):
 
 def test_a_server_that_waits_for_a_person_says_so_and_outlasts_a_restart(night):
     """The alerts are the same right after the start, so Alertmanager neither resolves nor repeats them."""
-    fleet = night({"flap_offences": 2, "backoff_base_s": 20}, faults=[(40, 900, "errors", ["api/web-2"], 0.5)])
+    fleet = night(
+        {"flap_offences": 2, "backoff_base_s": 20}, faults=[ServerFault(40, 900, "errors", ["api/web-2"], share=0.5)]
+    )
     isolated, waiting = reports(fleet, 90)
     assert (isolated.alert, waiting.alert) == ("IaceNodeIsolated", "IaceNodeOutLong")
     assert "until a person acts" in waiting.description
@@ -204,7 +212,7 @@ def test_a_lower_weight_is_a_state_of_its_own(night, webhook, tmp_path, monkeypa
     monkeypatch.setattr(
         "controller.loop.lifecycle.daemon.METRICS_EVERY_S", 0.0
     )  # or a scrape may lack the latest ticks
-    fleet = night({"quorum": 8}, faults=[(40, 900, "errors", ["api/web-2"], 0.9)])
+    fleet = night({"quorum": 8}, faults=[ServerFault(40, 900, "errors", ["api/web-2"], share=0.9)])
     with_weights(fleet.fleet, BOTH)
     (sample,) = reports(fleet, 30)
     assert (sample.alert, sample.node) == ("IaceTrafficReduced", "api/web-2")
@@ -226,7 +234,8 @@ def test_a_lower_weight_is_a_state_of_its_own(night, webhook, tmp_path, monkeypa
 def test_errors_during_a_deployment_have_a_remedy(night):
     """Each new server fails for 10 s, and none is isolated meanwhile."""
     faults = [
-        (40 + 10 * number, 49 + 10 * number, "errors", [name], 0.24) for number, name in enumerate(all_of("shop"))
+        ServerFault(40 + 10 * number, 49 + 10 * number, "errors", [name], share=0.24)
+        for number, name in enumerate(all_of("shop"))
     ]
     fleet = night(faults=faults, started={f"s{number + 1}": 40 + 10 * number for number in range(8)})
     assert fleet.submit(StartDeployment("shop", 900.0)).accepted
@@ -261,7 +270,7 @@ ODD_NAMES = ["web3", "outbound|8080||shop/10.0.0.3:80", "it's  NODE\x1b[31m"]
 def test_a_name_says_nothing_about_the_service_and_stays_one_word(night, webhook, name):
     """The alert and the message have the server's real service, and every command on it is quoted."""
     nodes = tuple(name if server == "api/web-2" else server for server in BOTH)
-    fleet = night(faults=[(40, 900, "errors", [name], 0.9)], nodes=nodes)
+    fleet = night(faults=[ServerFault(40, 900, "errors", [name], share=0.9)], nodes=nodes)
     (sample,) = reports(fleet, 30)
     (body,) = webhook.bodies
     assert (sample.service, body["service"], body["servers"]) == ("api", "api", [name])
@@ -277,8 +286,11 @@ ON_NODE_17 = ["api/web-1", "api/web-2", "shop/web-1", "shop/web-2"]
 
 def test_servers_on_a_bad_node_have_one_alert(night, webhook):
     """It names the node and the command, and lasts until all are back. Other problems have their own alerts."""
-    faults = [(40, 80, "errors", ON_NODE_17, 0.5), (40, 80, "errors", ["shop/web-5"], 0.9)]
-    faults.append((55, 110, "slow", BOTH, 0.95))
+    faults = [
+        ServerFault(40, 80, "errors", ON_NODE_17, share=0.5),
+        ServerFault(40, 80, "errors", ["shop/web-5"], share=0.9),
+    ]
+    faults.append(ServerFault(55, 110, "slow", BOTH, share=0.95))
     fleet = night({"fraction_max": 0.4}, faults=faults)
     with_attributes(fleet, kubernetes_node=lambda name: "node-17" if name in ON_NODE_17 else f"node-{name[-1]}")
     spans = reports(fleet, 330)
@@ -297,7 +309,7 @@ def test_servers_on_a_bad_node_have_one_alert(night, webhook):
 )
 def test_a_chat_hears_of_an_end_if_the_problem_needed_an_operator(night, webhook, notify, quorum, messages):
     """With a quorum of 8 the bad server stays in service; otherwise IACE isolates and readmits it by itself."""
-    fleet = night({"quorum": quorum}, notify=notify, faults=[(40, 90, "errors", ["api/web-2"], 0.9)])
+    fleet = night({"quorum": quorum}, notify=notify, faults=[ServerFault(40, 90, "errors", ["api/web-2"], share=0.9)])
     reports(fleet, 240)
     assert (len(webhook.bodies), fleet.daemon.metrics().problems) == (messages, ())
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 from fleet_nodes import errors, seen, serving
-from virtual_fleet import VirtualFleet
+from virtual_fleet import ServerFault, VirtualFleet
 
 from controller.backtest.backtest import text
 from controller.backtest.fleet import BadNodes, FleetReplay, judge_past, select_service, would_be_isolated
@@ -27,7 +27,7 @@ def config(**isolation):
 
 def judged(*spells, past_s=PAST_S, groups=("shop",), size=10, servers=THREE, signal="errors"):
     """The past of some servers, every five seconds; some answer errors in the spells from one second to another."""
-    faults = [(first, last, signal, servers, 0.3) for first, last in spells]
+    faults = [ServerFault(first, last, signal, servers, share=0.3) for first, last in spells]
     fleet = VirtualFleet(VirtualClock(), groups, size, faults=faults, services=len(groups) > 1)
     return judge_past([fleet.observe()[0] for _ in range(past_s)][::5], config())
 
@@ -220,7 +220,10 @@ def test_the_only_service_has_the_name_of_its_backend():
 @pytest.mark.proof
 def test_skipping_quiet_ticks_changes_no_decision():
     """Isolations, returns and probations come at the same times, although most ticks are not compared."""
-    faults = [(400, 600, "errors", ["s1"], 0.3), (1500, 1560, "errors", ["s1", "s2"], 0.1)]
+    faults = [
+        ServerFault(400, 600, "errors", ["s1"], share=0.3),
+        ServerFault(1500, 1560, "errors", ["s1", "s2"], share=0.1),
+    ]
     fleet = VirtualFleet(VirtualClock(), ("shop",), 10, faults=faults)
     past = [fleet.observe()[0] for _ in range(2400)][::5]
     decisions, comparisons = [], []

@@ -9,7 +9,7 @@ import pytest
 from fleet_nodes import changed
 from governed_fleet import SIGNALS, GoverningFleet
 from rich.console import Console
-from virtual_fleet import WINDOWS_S, VirtualFleet
+from virtual_fleet import WINDOWS_S, ServerFault, VirtualFleet
 
 from controller.commands import tables
 from controller.commands.screens.explanation import explanation as explanation_screen
@@ -22,7 +22,7 @@ from metrics.observation import Capability, ServiceRequests
 from state.action import Approve, Isolate, Pause, Restore, Resume, StartDeployment
 from state.nodes.evidence import ServingChanges
 
-BAD = (60, 5000, "errors", ["shop/web-3", "api/web-2", "search/web-1"], 0.3)
+BAD = ServerFault(60, 5000, "errors", ["shop/web-3", "api/web-2", "search/web-1"], share=0.3)
 MODES = {"api": {"mode": "approve"}, "search": {"mode": "observe"}}
 ONLY_SHOP = {
     "fleet": {
@@ -59,7 +59,7 @@ def test_services_with_a_problem_come_first_and_all_fit_one_screen(governing):
     """With 300 services the status lists those with a problem, the number of others, and what to do."""
     names = [f"shop-{number:03}" for number in range(300)]
     bad = [f"{name}/web-1" for name in names[::20]]
-    daemon = governing(*names, ticks=40, faults=[(31, 5000, "errors", bad, 0.3)]).daemon
+    daemon = governing(*names, ticks=40, faults=[ServerFault(31, 5000, "errors", bad, share=0.3)]).daemon
     status = text(status_screen(daemon.state()))
     assert len(status.splitlines()) <= 30
     assert "285 services healthy" in status
@@ -91,7 +91,7 @@ def test_a_watched_server_gets_only_advice_that_works(governing, can_drain):
     fleet = governing(
         "shop",
         "api",
-        faults=[(20, 5000, "errors", bad, 0.5)],
+        faults=[ServerFault(20, 5000, "errors", bad, share=0.5)],
         ticks=80,
         watched_only=bad,
         not_drainable=() if can_drain else bad,
@@ -105,7 +105,7 @@ def test_services_that_are_slow_as_a_whole_all_have_a_problem(governing, monkeyp
     """Each of them is named, with the same advice only once."""
     monkeypatch.setattr(PeerReading, "outages", lambda *_: ())  # slow requests are no outage
     servers = [f"{name}/web-{number}" for name in ("shop", "api") for number in range(1, 9)]
-    fleet = governing("shop", "api", "mail", faults=[(100, 5000, "slow", servers, 0.9)], ticks=200)
+    fleet = governing("shop", "api", "mail", faults=[ServerFault(100, 5000, "slow", servers, share=0.9)], ticks=200)
     problems = {service["service"]: service["problem"] for service in fleet.daemon.services()}
     assert problems["mail"] is None
     assert all("most servers are slow" in problems[name] for name in ("shop", "api"))
@@ -128,7 +128,7 @@ def change_signals(monkeypatch, changes):
 def test_a_server_that_has_most_errors_is_named_before_it_is_judged(governing, monkeypatch, failing, share, is_named):
     """In a crash loop it never runs for long enough to be compared. Errors of all servers have no single cause."""
     change_signals(monkeypatch, lambda own: {"evidence_s": np.where(np.arange(16) == 1, 2.0, own.evidence_s)})
-    faults = [(1, 5000, "errors", [f"shop/web-{number}" for number in failing], share)]
+    faults = [ServerFault(1, 5000, "errors", [f"shop/web-{number}" for number in failing], share=share)]
     problem = governing("shop", "api", faults=faults).daemon.services()[0]["problem"]
     assert ("mostly at shop/web-2" in problem, "no single server" in problem) == (is_named, not is_named)
 
@@ -146,7 +146,7 @@ def test_requests_that_fail_at_the_balancer_are_a_problem(governing, monkeypatch
 def test_services_without_measurements_are_not_called_bad(governing):
     """After a restart of the balancer its counters are empty, and what was measured before is no evidence."""
     servers = [f"shop/web-{number}" for number in range(1, 9)]
-    faults = [(100, 200, "slow", servers, 0.9), (201, 5000, "silent", servers, None)]
+    faults = [ServerFault(100, 200, "slow", servers, share=0.9), ServerFault(201, 5000, "silent", servers)]
     fleet = governing("shop", "api", faults=faults, ticks=150)
     assert fleet.daemon.service("shop")["problem"]
     fleet.until(lambda: fleet.daemon.service("shop")["unseen"] == 8)
@@ -177,7 +177,7 @@ def test_without_a_balancer_no_isolation_is_recommended(governing):
 
 def test_a_request_for_a_server_that_recovers_is_not_recommended(governing):
     """It ends by itself soon, and an approval would be refused until then."""
-    fault = (60, 110, "errors", ["api/web-2"], 0.3)
+    fault = ServerFault(60, 110, "errors", ["api/web-2"], share=0.3)
     fleet = governing("shop", "api", settings={"services": MODES}, faults=[fault], ticks=70)
     assert "iace approve api/web-2" in fleet.daemon.service("api")["to_do"]
     fleet.until(lambda: fleet.node("api/web-2")["status"] == "healthy")
@@ -213,15 +213,18 @@ def test_another_balancer_can_join(governing):
 
 def test_services_that_fail_come_before_isolated_servers(governing):
     """An outage must not be hidden by services in which IACE has already isolated the bad server."""
-    faults = [(31, 5000, "errors", [f"z/web-{n}" for n in range(1, 9)], 0.8), (31, 5000, "errors", ["a/web-1"], 0.3)]
-    faults.append((31, 5000, "errors", ["m/web-1"], 0.3))
+    faults = [
+        ServerFault(31, 5000, "errors", [f"z/web-{n}" for n in range(1, 9)], share=0.8),
+        ServerFault(31, 5000, "errors", ["a/web-1"], share=0.3),
+    ]
+    faults.append(ServerFault(31, 5000, "errors", ["m/web-1"], share=0.3))
     fleet = governing("a", "b", "m", "z", settings={"services": {"m": {"mode": "observe"}}}, faults=faults)
     assert [service["service"] for service in fleet.daemon.services()] == ["z", "m", "a", "b"]
 
 
 def test_a_failed_isolation_pauses_only_its_service(governing):
     """The status names the cause and the way out, and other services isolate their bad servers."""
-    fleet = governing("shop", "api", faults=[(100, 5000, "errors", ["shop/web-1", "api/web-2"], 0.3)])
+    fleet = governing("shop", "api", faults=[ServerFault(100, 5000, "errors", ["shop/web-1", "api/web-2"], share=0.3)])
     isolate = fleet.fleet.isolate
 
     def refuse(node, **order):
@@ -304,7 +307,7 @@ def test_each_mode_shows_what_becomes_of_a_bad_server(governing):
 def test_an_approval_that_a_limit_forbids_is_not_recommended(governing):
     """Of eight servers two may be isolated; the third one can only be repaired."""
     bad = [f"api/web-{number}" for number in (2, 4, 6)]
-    faults = [(60, 5000, "errors", bad, 0.3)]
+    faults = [ServerFault(60, 5000, "errors", bad, share=0.3)]
     fleet = governing("shop", "api", settings={"services": MODES}, faults=faults, ticks=100)
     for node in bad[:2]:
         assert fleet.submit(Approve(node)).accepted
@@ -336,7 +339,7 @@ def test_backends_that_do_not_exist_are_reported(governing):
 
 def test_invalid_annotations_are_reported(governing):
     """The operator sees why the Service is only observed; the others are governed."""
-    fleet = governing("shop", "api", faults=[(100, 5000, "errors", ["shop/web-3", "api/web-2"], 0.3)])
+    fleet = governing("shop", "api", faults=[ServerFault(100, 5000, "errors", ["shop/web-3", "api/web-2"], share=0.3)])
     fleet.fleet.service_settings = lambda: {"shop": {"mode": "atc"}}
     fleet.ticks(50)
     assert "shop is only observed, because its annotations are invalid: mode" in text(
@@ -360,13 +363,17 @@ def test_a_request_ends_when_the_mode_changes(governing, mode, status):
 def test_budgets_fit_the_servers_that_could_serve(governing):
     """Of five servers with two in maintenance one is isolated, as it would be of three."""
     held = [("shop/web-4", 3), ("shop/web-5", 3)]
-    fleet = governing("shop", "api", size=5, held=held, faults=[(60, 5000, "errors", ["shop/web-1"], 0.5)], ticks=100)
+    fleet = governing(
+        "shop", "api", size=5, held=held, faults=[ServerFault(60, 5000, "errors", ["shop/web-1"], share=0.5)], ticks=100
+    )
     assert fleet.node("shop/web-1")["status"] == "isolated"
 
 
 def test_a_bad_server_of_two_is_explained(governing):
     """Without weights IACE can do nothing about one of two servers, and says how to allow an isolation."""
-    fleet = governing("shop", "api", size=2, faults=[(5, 5000, "errors", ["shop/web-1"], 0.9)], ticks=60)
+    fleet = governing(
+        "shop", "api", size=2, faults=[ServerFault(5, 5000, "errors", ["shop/web-1"], share=0.9)], ticks=60
+    )
     node = fleet.daemon.explain("shop/web-1")["node"]
     assert (node["status"], node["active"]) == ("suspect", True)
     assert "drain it at the load balancer" in node["to_do"]
@@ -377,7 +384,9 @@ def test_one_of_two_servers_is_isolated_if_that_is_allowed(governing):
     """In a service whose quorum is a single server, the other one takes all requests."""
     settings = {"services": {"shop": {"isolation": {"quorum": 1}}}}
     bad = ["shop/web-1", "api/web-1"]
-    fleet = governing("shop", "api", size=2, settings=settings, faults=[(60, 5000, "errors", bad, 0.9)], ticks=100)
+    fleet = governing(
+        "shop", "api", size=2, settings=settings, faults=[ServerFault(60, 5000, "errors", bad, share=0.9)], ticks=100
+    )
     assert [fleet.node(name)["status"] for name in bad] == ["isolated", "suspect"]
 
 
@@ -394,7 +403,9 @@ def test_a_server_that_is_not_in_use_is_explained(governing, name):
 def test_a_bad_server_of_a_deployment_is_explained(governing):
     """It stays in service until the deployment is over."""
     started = [("s1", 70)]  # shop/web-1
-    fleet = governing("shop", "api", started=started, faults=[(70, 5000, "errors", ["shop/web-1"], 0.3)], ticks=20)
+    fleet = governing(
+        "shop", "api", started=started, faults=[ServerFault(70, 5000, "errors", ["shop/web-1"], share=0.3)], ticks=20
+    )
     assert fleet.submit(StartDeployment("shop", 600.0)).accepted
     fleet.ticks(60)
     node = fleet.daemon.explain("shop/web-1")["node"]
@@ -429,7 +440,10 @@ def test_the_report_has_avoidable_requests(governing):
 def test_the_report_has_avoided_requests_objections_and_limits(governing, monkeypatch):
     """An isolated server counts with its last rate until an operator restores it; a limit keeps a second one in."""
     monkeypatch.setattr(ServingChanges, "quiet_s", lambda *_: 60.0)  # which real time would take too long to reach
-    faults = [(60, 5000, "errors", ["shop/web-3"], 0.3), (85, 5000, "errors", ["shop/web-4"], 0.3)]
+    faults = [
+        ServerFault(60, 5000, "errors", ["shop/web-3"], share=0.3),
+        ServerFault(85, 5000, "errors", ["shop/web-4"], share=0.3),
+    ]
     fleet = governing("shop", "api", settings={"isolation": {"quorum": 7}}, faults=faults, ticks=20)
     fleet.until(lambda: fleet.node("shop/web-3")["status"] == "isolated")
     fleet.ticks(30)
@@ -445,7 +459,7 @@ def test_the_report_has_avoided_requests_objections_and_limits(governing, monkey
 
 def test_the_report_claims_no_benefit_before_the_service_shows_one(governing):
     """Right after an isolation, only the server's own errors are known."""
-    fleet = governing("shop", "api", faults=[(60, 5000, "errors", ["shop/web-3"], 0.3)], ticks=20)
+    fleet = governing("shop", "api", faults=[ServerFault(60, 5000, "errors", ["shop/web-3"], share=0.3)], ticks=20)
     fleet.until(lambda: fleet.node("shop/web-3")["status"] == "isolated")
     fleet.ticks(3)
     fleet.daemon.flush()
@@ -455,7 +469,7 @@ def test_the_report_claims_no_benefit_before_the_service_shows_one(governing):
 
 def test_a_server_that_is_still_bad_is_not_called_healthy(governing):
     """It has had few bad requests so far, but more will follow."""
-    fault = (60, 5000, "errors", ["search/web-1"], 0.1)
+    fault = ServerFault(60, 5000, "errors", ["search/web-1"], share=0.1)
     fleet = governing("search", "api", settings={"services": MODES}, faults=[fault], ticks=20)
     fleet.until(lambda: fleet.daemon.state()["wells"])
     fleet.ticks(2)
@@ -467,7 +481,7 @@ def test_a_server_that_is_still_bad_is_not_called_healthy(governing):
 
 def test_a_report_without_measurements_says_so(governing):
     """Missing data must not look like a service without problems."""
-    faults = [(31, 5000, "silent", [f"shop/web-{number}" for number in range(1, 9)], None)]
+    faults = [ServerFault(31, 5000, "silent", [f"shop/web-{number}" for number in range(1, 9)])]
     fleet = governing("shop", "api", faults=faults, ticks=100)
     assert "no measurements of 8 servers" in text(tables.reports([fleet.daemon.service_report("shop", 60.0)], 1))
     assert "no measurements" not in text(tables.reports([fleet.daemon.service_report("api", 60.0)], 1))
@@ -475,7 +489,7 @@ def test_a_report_without_measurements_says_so(governing):
 
 def test_a_unique_short_name_is_accepted(governing):
     """Otherwise the error has the full names."""
-    fleet = governing("shop", "api", faults=[(60, 5000, "errors", ["shop/web-3"], 0.3)])
+    fleet = governing("shop", "api", faults=[ServerFault(60, 5000, "errors", ["shop/web-3"], share=0.3)])
     with pytest.raises(AmbiguousNameError, match="api/web-3") as refused:
         fleet.daemon.explain("web-3")
     assert refused.value.candidates == ["shop/web-3", "api/web-3"]
@@ -501,11 +515,11 @@ def test_the_only_service_is_called_by_its_backend(governing):
     ("fleet", "expected"),
     [
         (
-            {"faults": [(31, 5000, "errors", ["web-3"], 0.3)]},
+            {"faults": [ServerFault(31, 5000, "errors", ["web-3"], share=0.3)]},
             ["7 of 8", "web-3 is isolated by IACE", "Repair web-3"],
         ),
         (
-            {"faults": [(31, 5000, "errors", [f"web-{number}" for number in range(1, 9)], 0.6)]},
+            {"faults": [ServerFault(31, 5000, "errors", [f"web-{number}" for number in range(1, 9)], share=0.6)]},
             ["all 8 servers fail", "isolates no further server", "the last release, a database"],
         ),
         (
@@ -513,7 +527,7 @@ def test_the_only_service_is_called_by_its_backend(governing):
             ["7 of 8", "web-5 is out of service: drained, not by IACE", "if web-5 is under maintenance"],
         ),
         (
-            {"faults": [(31, 5000, "silent", [f"web-{number}" for number in range(1, 9)], None)]},
+            {"faults": [ServerFault(31, 5000, "silent", [f"web-{number}" for number in range(1, 9)])]},
             ["no measurements of 8 servers", "iace doctor"],
         ),
         ({}, ["8 of 8", "no server looks bad"]),
@@ -543,7 +557,9 @@ def test_a_status_names_the_servers_that_a_storm_keeps_in_service(governing, mon
 
     monkeypatch.setattr(VirtualFleet, "observe", with_signal)
     servers = [f"web-{number + 2}" for number in range(bad)]
-    stage = governing("shop", settings=ONLY_SHOP, size=size, faults=[(31, 5000, "errors", servers, 1.0)], ticks=60)
+    stage = governing(
+        "shop", settings=ONLY_SHOP, size=size, faults=[ServerFault(31, 5000, "errors", servers, share=1.0)], ticks=60
+    )
     (service,) = stage.daemon.services()
     assert (service["out"], service["alert"]) == (0, "IaceOutage")
     assert set(re.findall(r"web-\d", service["problem"])) == set(servers)
@@ -563,7 +579,10 @@ def test_a_service_that_is_slow_and_fails_has_both_problems(governing, monkeypat
     """Slowness of all servers does not hide their errors."""
     monkeypatch.setattr(PeerReading, "outages", lambda *_: ())  # only the virtual fleet takes slowness for an outage
     servers = [f"web-{number}" for number in range(1, 9)]
-    faults = [(60, 5000, "slow", servers, slow_share), (60, 5000, "errors", servers, 0.05)]
+    faults = [
+        ServerFault(60, 5000, "slow", servers, share=slow_share),
+        ServerFault(60, 5000, "errors", servers, share=0.05),
+    ]
     (service,) = governing("shop", settings=ONLY_SHOP, faults=faults, ticks=100).daemon.services()
     assert re.search(r"of requests over \d+ ms", service["problem"])
     assert "of requests answered with an error" in service["problem"]
@@ -571,7 +590,7 @@ def test_a_service_that_is_slow_and_fails_has_both_problems(governing, monkeypat
 
 def test_a_server_that_has_recovered_is_not_called_bad(governing):
     """Nobody should repair a server that is like its peers again."""
-    fault = (60, 130, "errors", ["api/web-2"], 0.5)
+    fault = ServerFault(60, 130, "errors", ["api/web-2"], share=0.5)
     fleet = governing("shop", "api", settings={"services": {"api": {"mode": "observe"}}}, faults=[fault], ticks=80)
     assert "web-2 looks bad, and is not isolated (errors: " in fleet.daemon.services()[0]["problem"]
     fleet.until(lambda: fleet.daemon.services()[0]["to_do"] == "Nothing")

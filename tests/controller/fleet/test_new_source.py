@@ -1,0 +1,58 @@
+"""A source of evidence is one module: the example of CONTRIBUTING.md is found, configured and judged."""
+
+import json
+import re
+import subprocess
+import sys
+
+from repository import ROOT
+
+CONFIG = """
+[plant]
+kind = "fleet"
+[fleet.actuator]
+kind = "haproxy"
+sockets = ["{directory}/unused.sock"]
+backend = "shop"
+[fleet.report]
+path = "{directory}/report.json"
+"""
+
+# The kinds are found when the settings are imported, so this needs a process of its own.
+PROGRAM = """
+import json, math, sys
+from pathlib import Path
+from controller.fleet import sources
+sources.__path__.append(sys.argv[1])
+
+from controller.config.loader import load
+from controller.fleet.balancers.kind import Member
+from controller.fleet.nodes import all_admitted
+from controller.fleet.prometheus_client import Span
+from controller.loop.plants.factory import make_evidence
+from metrics.fleet.peers import PeerField
+
+evidence = make_evidence(load(Path(sys.argv[1], "iace.toml"), environ={}), None)
+members = [Member(f"web{n}", None, None, admitted=True, serving=True, held=False, drained=False) for n in range(1, 7)]
+evidence.connect(members, math.inf)
+start_s = math.floor(evidence.now_s(math.inf))
+for second in range(1, 11):
+    (observation,) = evidence.latest(Span(start_s + second, 1.0), all_admitted(members), 0.0)
+findings = PeerField().update(observation)
+print(json.dumps([findings.finding(node, 1.5).to_json() for node in range(6)]))
+"""
+
+
+def test_one_module_adds_a_source(tmp_path):
+    """Its settings are read, it replaces the balancer's counters, and a server that it does not report has no data."""
+    section = (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8").partition("## A new source of evidence")[2]
+    (tmp_path / "report.py").write_text(re.search(r"```python\n(.*?)```", section, re.DOTALL)[1], encoding="utf-8")
+    (tmp_path / "iace.toml").write_text(CONFIG.format(directory=tmp_path), encoding="utf-8")
+    report = {f"web{n}": {"requests": 20, "errors": 8 * (n == 3), "took_ms": 900} for n in range(1, 6)}
+    (tmp_path / "report.json").write_text(json.dumps(report), encoding="utf-8")
+    command = [sys.executable, "-c", PROGRAM, tmp_path]
+    ended = subprocess.run(command, capture_output=True, text=True, cwd=ROOT, timeout=120, check=False)
+    assert ended.returncode == 0, ended.stderr
+    findings = json.loads(ended.stdout)
+    assert [finding["verdict"] for finding in findings] == [*["healthy"] * 2, "suspect", *["healthy"] * 2, "no_data"]
+    assert (findings[2]["signal"], findings[2]["own"]["value"]) == ("errors", 0.4)

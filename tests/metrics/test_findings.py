@@ -1,0 +1,118 @@
+"""The finding of a node says which test found what, for both producers, and survives JSON."""
+
+import json
+from dataclasses import replace
+
+import numpy as np
+import pytest
+from fleet_nodes import errors, in_flight, seen, slow
+from governed_fleet import FleetStage
+from governor_stage import governing
+from virtual_fleet import ServerFault
+
+from metrics.errors import BadDataError
+from metrics.excuses import Excuse, Excused
+from metrics.findings import Check, Finding, Measured, Unjudged, Verdict
+from metrics.fleet.peers import PeerField
+from metrics.fleet.sequential import Hypothesis, SequentialTest
+from metrics.observation import Counted, RouteCounts
+from state.machine.event import EventKind
+
+CRITICAL = 1.5
+
+
+def finding_of(observation, node=0):
+    """The finding of a node, after a round trip through JSON that must not change it."""
+    finding = PeerField().update(observation).finding(node, CRITICAL)
+    assert Finding.from_json(json.loads(json.dumps(finding.to_json(), allow_nan=False))) == finding
+    return finding
+
+
+def by_route(bad, total):
+    """Errors of four servers on two routes, with the same rate in each window."""
+    bad, total = (np.array(own, float) * np.array([1, 3, 12])[:, None, None] for own in (bad, total))
+    routes = RouteCounts(np.arange(4), ("/home", "/buy"), total, bad, bad)
+    return errors(bad.sum(axis=2), total.sum(axis=2), by_route=(routes,))
+
+
+def test_a_window_gives_the_counts_of_the_server_and_of_its_peers():
+    """They are those of the window that decided, and the score is on the scale of the settings."""
+    observation = seen(errors([30, 1, 1, 1], [100] * 4), slow([0] * 4, [100] * 4))
+    finding = finding_of(observation)
+    assert (finding.verdict, finding.signal, finding.test) == (Verdict.SUSPECT, "errors", Check.WINDOW)
+    assert (finding.own, finding.peers) == (Measured(0.3, 360, 1200), Measured(0.01, 36, 3600))
+    assert (finding.counted, finding.window_s) == (Counted.REQUESTS, 60.0)
+    assert finding.score == 1.5 * PeerField().update(observation).score[0]
+    assert finding_of(observation, 1).verdict is Verdict.HEALTHY
+
+
+def test_a_gauge_has_no_counts():
+    """Its peers' value is their median."""
+    finding = finding_of(seen(in_flight([90, 2, 3, 4])))
+    assert (finding.test, finding.own, finding.peers) == (Check.GAUGE, Measured(90), Measured(3))
+    assert (finding.counted, finding.window_s) == (None, None)
+
+
+@pytest.mark.parametrize(
+    ("bad", "test", "route", "share"),
+    [([300, 3], Check.ROUTES, "/home", 0.3), ([0, 8], Check.ONE_ROUTE, "/buy", 0.8)],
+)
+def test_routes_are_named(bad, test, route, share):
+    """A fault of a rare route has the counts of that route alone."""
+    finding = finding_of(seen(by_route([bad, [0, 0], [0, 0], [0, 0]], [[1000, 10]] * 4)))
+    assert (finding.verdict, finding.test, finding.route) == (Verdict.SUSPECT, test, route)
+    assert finding.own.value == pytest.approx(share)
+
+
+def test_a_sequential_test_gives_the_counts_since_the_fault_began():
+    """The windows do not show the fault yet."""
+    test, group = SequentialTest(Hypothesis(added_share=0.9, lasts_s=1.5, worse_by=0.02)), np.zeros(4, np.int32)
+    test.rearrange(np.full(4, -1))
+    for second in range(1, 64):
+        test.add(second, 1.0, np.array([10.0 * (second > 60), 0, 0, 0]), np.full(4, 10.0), group)
+    finding = finding_of(seen(errors([0] * 4, [50] * 4, proven=test.faults)))
+    assert (finding.verdict, finding.test, finding.window_s) == (Verdict.SUSPECT, Check.SEQUENTIAL, 3.0)
+    assert (finding.own, finding.peers) == (Measured(1.0, 30, 30), Measured(0.0, 0, 90))
+
+
+def test_a_server_without_data_has_the_reason():
+    """It has no score."""
+    finding = finding_of(seen(errors([0] * 4, [0, 100, 100, 100])))
+    assert finding == Finding(verdict=Verdict.NO_DATA, no_data=Unjudged.NO_REQUESTS, text="no requests")
+
+
+def test_only_a_server_that_looks_bad_needs_its_excuse():
+    """Both are only watched."""
+    observation = seen(slow([90, 0, 0, 0], [100] * 4))
+    excuses = dict.fromkeys(("s0", "s1"), Excused(Excuse.COLD_CACHE, "its cache is empty"))
+    observation = replace(observation, fleet=observation.fleet.with_excuses(excuses))
+    assert [finding_of(observation, node).excuse for node in (0, 1)] == [Excuse.COLD_CACHE, None]
+
+
+def test_the_gravity_field_gives_findings_that_the_governor_confirms():
+    """A node is suspect from its first bad tick, and bad once it is confirmed."""
+    stage = governing(10)
+    stage.make_bad("n3", gravity=4.0)
+    first_s = stage.now_s + 1.0
+    stage.tick()
+    suspect = stage.governor.status().servers["n3"].finding
+    assert suspect == Finding(verdict=Verdict.SUSPECT, score=4.0, signal="q", test=Check.GRAVITY, since_s=first_s)
+    stage.until(EventKind.GRAVITY_WELL_CONFIRMED)
+    assert stage.governor.status().servers["n3"].finding == replace(suspect, verdict=Verdict.BAD)
+
+
+def test_events_of_a_fleet_have_scores_on_the_scale_of_the_settings():
+    """The comparison of peers calls 1 critical, and users 1.5."""
+    stage = FleetStage(6, faults=[ServerFault(10, 100, "errors", ["s2"], share=0.5)])
+    stage.until(EventKind.GRAVITY_WELL_CONFIRMED)
+    (event,) = stage.of(EventKind.GRAVITY_WELL_CONFIRMED)
+    assert event.data["gravity"] == event.data["components"]["errors"] == 1.5 * stage.seen.findings.score[1]
+
+
+@pytest.mark.parametrize(
+    "document", [{}, {"verdict": "ill"}, {"verdict": "bad", "score": "high"}, {"verdict": "bad", "own": 3}, [1], None]
+)
+def test_another_document_is_no_finding(document):
+    """The error says what was expected."""
+    with pytest.raises(BadDataError, match="expected the finding of a node"):
+        Finding.from_json(document)
