@@ -54,9 +54,10 @@ from qecs.parameters import Parameters as ClusterParameters
 from state.action import Action, ApplyParameters, IsolateNode, Reply, RestoreNode
 from state.governor import GovernorSettings
 from state.governor_inputs import Assessed, Replied
+from state.healing import HealingPolicy
 from state.machine.event import EventKind
 from state.nodes.isolation import ROUNDING, IsolationPolicy
-from state.tuner import ACTION_COST_MAX, COHERENCE_MIN, GAS_MIN, HealingPolicy
+from state.tuner import ACTION_COST_MAX, COHERENCE_MIN, GAS_MIN
 
 POLICY = IsolationPolicy()
 SUSTAINED_TICKS, SUSTAINED_MISSES = 60, 3

@@ -33,9 +33,9 @@ from state.action import IsolateNode, Reply, RestoreNode
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor import Governor, GovernorSettings
 from state.governor_inputs import Assessed, PhaseEnded, Replied, Started
+from state.healing import HealingPolicy
 from state.machine.event import Phase
 from state.nodes.isolation import IsolationPolicy
-from state.tuner import HealingPolicy
 
 NODES, TICKS, CRITICAL = 20, 1500, 1.5
 FADES_TICKS = 20.0

@@ -25,12 +25,14 @@ from metrics.averages import gap_weight
 from metrics.findings import Findings
 from metrics.gravity import node_comparison as gravity
 from metrics.gravity.common_drift import CommonDrift
-from metrics.gravity.node_comparison import DISAGREEMENT_MAX, FieldReading, SensorCrossCheck
+from metrics.gravity.node_comparison import FieldReading
+from metrics.gravity.sensor_check import SensorCrossCheck
 from metrics.haru.autoregression import KpiAhead, KpiForecast
 from metrics.haru.environment import CostShares, EnvironmentIdentifier
 from metrics.haru.plant_model import Environment
 from metrics.kpi import CATALOGUE, Kpi, KpiStatus, KpiVerdict, Persistence
 from metrics.observation import NO_SERVERS, ClusterId, Floats, NodeSignals, Observation, Servers, Topology, in_both
+from metrics.sensor_limits import DISAGREEMENT_MAX
 
 __all__ = ["Anomaly", "Assessment", "Assessor", "KpiVerdict"]
 

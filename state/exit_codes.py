@@ -36,7 +36,7 @@ class CheckResult:
         unit: unit of both.
         evidence: further values, JSON-able.
         required: True where the phase cannot pass without it.
-        dry_run: True where it is only reported.
+        only_reported: True where it does not count for the verdict on its phase.
         duration_s: plant seconds that it took.
     """
 
@@ -48,13 +48,13 @@ class CheckResult:
     unit: str = ""
     evidence: Mapping[str, object] = field(default_factory=dict)
     required: bool = True
-    dry_run: bool = False
+    only_reported: bool = False
     duration_s: float = 0.0
 
     @property
     def ending(self) -> str:
         """The status in words; marks a check that did not pass but does not count."""
-        reported = self.dry_run and self.status is not CheckStatus.PASSED
+        reported = self.only_reported and self.status is not CheckStatus.PASSED
         return f"{self.status}, only reported" if reported else self.status.value
 
 
@@ -83,7 +83,7 @@ class PhaseResult:
     @property
     def status(self) -> CheckStatus:
         """The worst status among the checks that count; a phase without any is inconclusive."""
-        effective = [check.status for check in self.checks if not check.dry_run]
+        effective = [check.status for check in self.checks if not check.only_reported]
         return max(effective, key=tuple(CheckStatus).index, default=CheckStatus.INCONCLUSIVE)
 
     @property
@@ -107,12 +107,12 @@ class PhaseResult:
 
     def failed(self) -> tuple[CheckResult, ...]:
         """The checks that failed and count."""
-        return tuple(c for c in self.checks if c.status is CheckStatus.FAILED and not c.dry_run)
+        return tuple(c for c in self.checks if c.status is CheckStatus.FAILED and not c.only_reported)
 
     def undecided(self) -> tuple[CheckResult, ...]:
         """The required checks that neither passed nor failed."""
         open_statuses = (CheckStatus.SKIPPED, CheckStatus.INCONCLUSIVE, CheckStatus.ERROR)
-        effective = [check for check in self.checks if not check.dry_run]
+        effective = [check for check in self.checks if not check.only_reported]
         undecided = tuple(c for c in effective if c.required and c.status in open_statuses)
         return undecided if effective else (_NO_CHECKS,)
 

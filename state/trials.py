@@ -22,6 +22,7 @@ from metrics.observation import Parameters
 from state import tuner
 from state.action import RESTART, ApplyParameters, Refusal, Reply
 from state.governor_inputs import Assessed, Draft, known
+from state.healing import SMOOTHING_TICKS, SUPPLY_KPI, Change, HealingPolicy, Trials
 from state.journal.records import ALPHA, IMPROVEMENT, MODELLED, OPTIONAL_TRIALS, RollbackFault, Trial
 from state.machine.event import EventKind, Phase
 from state.nodes.guards import Guard
@@ -110,7 +111,7 @@ class Comparison(NamedTuple):
 
 
 def compare(
-    before: Mapping[str, float], after: Mapping[str, float], policy: tuner.HealingPolicy, *, saving: bool = False
+    before: Mapping[str, float], after: Mapping[str, float], policy: HealingPolicy, *, saving: bool = False
 ) -> Comparison:
     """Judge a trial by the windows before and after the change; `saving` if it should only reduce the objective."""
     relief, saved = (before[name] - after[name] for name in ("violation", "objective"))
@@ -131,14 +132,14 @@ def compare(
     return Comparison(effect, fall, beyond)
 
 
-def compare_supply(before: Mapping[str, float], after: Mapping[str, float], policy: tuner.HealingPolicy) -> Comparison:
+def compare_supply(before: Mapping[str, float], after: Mapping[str, float], policy: HealingPolicy) -> Comparison:
     """Judge a trial of α that should bring ΔH back within its limit; it must not harm the other KPIs."""
     others = compare(before, after, policy)
     if others.effect is Effect.WORSE:
         return others
-    fall = before[tuner.SUPPLY_KPI] - after[tuner.SUPPLY_KPI]
-    beyond = noise(before, after, tuner.SUPPLY_KPI, policy.level)
-    if after[tuner.SUPPLY_KPI] <= tuner.DELTA_ENTROPY_MAX:
+    fall = before[SUPPLY_KPI] - after[SUPPLY_KPI]
+    beyond = noise(before, after, SUPPLY_KPI, policy.level)
+    if after[SUPPLY_KPI] <= tuner.DELTA_ENTROPY_MAX:
         return Comparison(Effect.HEALED, fall, beyond)
     return Comparison(Effect.IMPROVED if fall > beyond else Effect.INCONCLUSIVE, fall, beyond)
 
@@ -164,7 +165,7 @@ def t_quantile(level: float, freedom: float) -> float:
 
 def _samples(ticks: float) -> float:
     """Number of independent samples in a window of smoothed ticks."""
-    return max(SAMPLES_MIN, ticks / tuner.SMOOTHING_TICKS)
+    return max(SAMPLES_MIN, ticks / SMOOTHING_TICKS)
 
 
 EXTENSION = 2  # windows over which an inconclusive trial is measured before it is given up
@@ -176,7 +177,7 @@ REPLACED = "other parameters were set at the plant during the trial; they are ke
 ROLLBACK_IS_WORSE = "a rollback would be worse in the present environment"
 
 
-class TrialGovernance:
+class TrialGovernance(Trials):
     """The trials of one plant; its windows are volatile, so a restart rolls an open trial back.
 
     Args:
@@ -185,7 +186,7 @@ class TrialGovernance:
         dry_run: leave a trial that is already open as it is.
     """
 
-    def __init__(self, policy: tuner.HealingPolicy, gravity_critical: float, *, dry_run: bool = False) -> None:
+    def __init__(self, policy: HealingPolicy, gravity_critical: float, *, dry_run: bool = False) -> None:
         self._policy = policy
         self._dry_run = dry_run
         self._gate = tuner.TrialGate(policy, gravity_critical)
@@ -263,7 +264,7 @@ class TrialGovernance:
             draft.refuse(refusal)
 
     def carry_out(
-        self, draft: Draft, tick: Assessed, forbidden_by: Guard | None, change: tuner.Change, proposal: str
+        self, draft: Draft, tick: Assessed, forbidden_by: Guard | None, change: Change, proposal: str
     ) -> None:
         """Begin the trial of an approved proposal once no guard forbids it."""
         modelled = tick.parameters is not None and tuner.explained(tick.assessment, tick.parameters)
@@ -326,7 +327,7 @@ class TrialGovernance:
         """The open trial; None in a dry run, which neither judges nor rolls back trials of earlier runs."""
         return None if self._dry_run else draft.state.trial
 
-    def _change(self, draft: Draft, tick: Assessed, need: tuner.Need) -> tuner.Change | None:
+    def _change(self, draft: Draft, tick: Assessed, need: tuner.Need) -> Change | None:
         """The change that the KPIs need now, if any is promising."""
         if tick.parameters is None:
             return None
@@ -337,11 +338,11 @@ class TrialGovernance:
 
     def _stabilise_supply(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> bool:
         """Try a step of α if the supply has driven ΔH out of its limit; returns whether one is needed."""
-        is_breached = tuner.SUPPLY_KPI in tick.assessment.unhealthy()
+        is_breached = SUPPLY_KPI in tick.assessment.unhealthy()
         change = None if tick.parameters is None else self._supply.stabilise(tick.parameters)
         if change is None or not (is_breached or self._policy.preventive):
             return False
-        need = tuner.Need(breached=(tuner.SUPPLY_KPI,)) if is_breached else tuner.Need(heading=(tuner.SUPPLY_KPI,))
+        need = tuner.Need(breached=(SUPPLY_KPI,)) if is_breached else tuner.Need(heading=(SUPPLY_KPI,))
         refusal = self._gate.forbid(draft.state, tick, forbidden_by, need)
         if refusal is None:
             self._try(draft, tick, change, need)
@@ -372,7 +373,7 @@ class TrialGovernance:
             self._idle_ticks = 0
             self._give_up(draft, tick, "nothing within reach is expected to help")
 
-    def _try(self, draft: Draft, tick: Assessed, change: tuner.Change, need: tuner.Need) -> None:
+    def _try(self, draft: Draft, tick: Assessed, change: Change, need: tuner.Need) -> None:
         state, policy, parameters = draft.state, self._policy, tick.parameters
         # To distinguish a mere improvement from noise, the window before must be as long as the one after.
         ticks = policy.measure_ticks if change.direction == IMPROVEMENT else policy.baseline_ticks
@@ -468,7 +469,7 @@ class TrialGovernance:
         if need is None or parameters is None or trial.proposal is not None:
             return False
         if trial.direction not in OPTIONAL_TRIALS:
-            averaged = self._settled_ticks > self._policy.settle_ticks and len(self._window) >= tuner.SMOOTHING_TICKS
+            averaged = self._settled_ticks > self._policy.settle_ticks and len(self._window) >= SMOOTHING_TICKS
             if not (averaged and need.modelled and _is_rollback_worse(trial, tick.assessment)):
                 return False
         return tuner.next_change(self._policy, draft.state, tick.assessment, parameters, need) is not None
@@ -483,7 +484,7 @@ class TrialGovernance:
         if measured is None:
             return
         saving = trial.direction == IMPROVEMENT
-        for_supply = trial.direction == ALPHA and trial.baseline.get(tuner.SUPPLY_KPI, 0.0) > tuner.DELTA_ENTROPY_MAX
+        for_supply = trial.direction == ALPHA and trial.baseline.get(SUPPLY_KPI, 0.0) > tuner.DELTA_ENTROPY_MAX
         if for_supply and not was_violated:
             comparison = compare_supply(trial.baseline, measured, policy)
         else:

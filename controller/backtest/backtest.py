@@ -27,7 +27,6 @@ from controller.recordings.samples import Loss
 from controller.views.report.event_text import Json, compared, named, reduced, texts, times, visible, with_times
 from controller.views.report.run_summary import grouped
 from metrics.assessment import Anomaly, Assessment
-from metrics.gravity.node_comparison import FieldReading
 from metrics.number_text import UNIX_FROM_S, counted, moment as as_text
 from metrics.observation import PARAMETER_BOUNDS, Capability, NodeId, Observation, Parameters
 from metrics.time_text import duration
@@ -196,6 +195,8 @@ def judge(
     A node counts as bad above |g| of `reference_g` in the sums by which configurations are compared. `progress`
     receives the number of processed rows.
     """
+    from metrics.gravity.node_comparison import FieldReading  # noqa: PLC0415 - the replay of a fleet does without it
+
     assess, governor = assessor(config).assess, ShadowGovernor(config, capabilities_of(recording))
     gravity, samples = evidence.gravity, evidence.samples
     for row, moment in enumerate(evidence.moments()):

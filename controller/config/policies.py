@@ -11,8 +11,8 @@ from metrics.kpi import critical_errors
 from metrics.observation import ServiceId
 from metrics.store.rollups import Retention
 from state.governor import GovernorSettings
+from state.healing import HealingPolicy
 from state.nodes.isolation import IsolationPolicy, Mode
-from state.tuner import HealingPolicy
 
 
 def governor_settings(

@@ -13,6 +13,7 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
+from typing import TYPE_CHECKING
 
 import numpy as np
 from numpy.typing import NDArray
@@ -20,10 +21,13 @@ from numpy.typing import NDArray
 from metrics.anomaly.detector import CLEAR_EVIDENCE, EVIDENCE_MAX, DetectorScores, Scores, StreamingDetector, View
 from metrics.averages import Ewma
 from metrics.findings import Findings
-from metrics.gravity.node_comparison import COUNT_MAX, DISAGREEMENT_MAX, SENSOR_TAU_TICKS, FieldReading
 from metrics.kpi import Kpi, KpiStatus, KpiVerdict, Limit
 from metrics.number_text import moment
 from metrics.observation import Floats, NodeId, NodeSignals, Observation, Parameters, Topology
+from metrics.sensor_limits import COUNT_MAX, DISAGREEMENT_MAX, SENSOR_TAU_TICKS
+
+if TYPE_CHECKING:
+    from metrics.gravity.node_comparison import FieldReading
 
 CONTRADICTION_MAX = 0.30  # share of attempts; nodes that report correctly stay below .15 even when they fail
 CONTRADICTION_END = 0.15
@@ -300,7 +304,7 @@ class Recomputation:
         self._ticks = 0
         self._differing_ticks = {"coherence": 0, "action_cost": 0}
 
-    def update(self, observation: Observation, reading: FieldReading, gap_ticks: int) -> Iterator[Anomaly]:
+    def update(self, observation: Observation, reading: "FieldReading", gap_ticks: int) -> Iterator[Anomaly]:
         """Report the figures that have now differed for 15 observations in a row, each difference once."""
         signals, parameters = observation.signals, observation.parameters
         if signals is None:

@@ -27,7 +27,7 @@ from typing import ClassVar
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.averages import NORMAL_MAD, gap_weight, median
+from metrics.averages import NORMAL_MAD, median
 from metrics.figures import (
     FleetFigure as FleetFigure,  # noqa: PLC0414 - TRANSITION
     NodeFigure as NodeFigure,  # noqa: PLC0414 - TRANSITION
@@ -35,6 +35,7 @@ from metrics.figures import (
 )
 from metrics.findings import SILENT_TICKS, Check, Finding, Findings, Verdict
 from metrics.observation import Bools, Floats, Indices, NodeSignals, Observation, Topology, in_both
+from metrics.sensor_limits import COUNT_MAX
 
 Vectors = NDArray[np.complex128]
 
@@ -49,7 +50,6 @@ FAILING_MIN = 0.3  # S or k from which a node is left out of the common spread
 SETTLED_SPREAD_MAX = 0.16  # spread of q above which the environment may be drifting: healthy in 99 ticks of 100
 TAU_TICKS = 20.0  # time constant of the averages
 USUAL_TICKS = 40.0  # time constant of a node's usual shortfall
-COUNT_MAX = 1e15  # transactions in a tick; larger counts are invalid, and would dominate the sums
 ARRIVALS_MIN = 0.5  # per tick; with fewer the ratio of commits to arrivals is meaningless
 SHORTFALL_ALLOWED = 0.3  # of a tick's work: healthy nodes fall that far behind their peers in 1 tick of 50
 SHORTFALL_MAX = 3.0  # cap of the CUSUM, so that it falls soon after a node has recovered
@@ -311,80 +311,3 @@ def _spread(q: Floats, included: Bools, failing: Bools) -> float:
     n = len(spread)
     m = NORMAL_MAD * median(spread) if n else 0.0
     return math.sqrt((n * m**2 + PRIOR_NODES * PRIOR_SPREAD**2) / (n + PRIOR_NODES))
-
-
-# Checks the phase sensors by comparing the phases that nodes report with the service that they achieve.
-#
-# A node's attempts succeed with a probability p that follows from its true phase. So the share that succeeded, minus p
-# of the *reported* phase, stays near 0 while the sensors work, whatever else is wrong: a node that is out of phase
-# fails as often as its report implies. If nodes serve clearly better than their reported phases allow, the sensors show
-# a disorder that does not exist, and isolating on such evidence would do harm.
-#
-# D is the mean over the active nodes of that excess (EWMA_15 each, negative ones counted as 0, so that errors of
-# different nodes do not cancel). It is taken from the phases as reported and again relative to their mean direction,
-# and the smaller counts: a bias common to all sensors changes no relative phase, hence no |g|, and is no reason to hold
-# back.
-#
-# Assumption: attempts succeed as docs/model.md section 1 says. For a plant without nodes the published C_svc − C is
-# used. Left out: the response to doubtful sensors, which the governor decides.
-#
-# Source: docs/model.md sections 1 and 5. This D takes the place of C_svc − C, which static errors at N = 5 escape.
-
-
-DISAGREEMENT_MAX = 0.03  # healthy sensors: at most .010, .026 under wash trading; corrupted ones: .1 to .3
-SENSOR_TAU_TICKS = 15.0
-KNOWN_AFTER_TICKS = 15
-SUCCESS_MAX = 0.995  # share of attempts that succeed in perfect alignment
-
-
-class SensorCrossCheck:
-    """Computes D of one plant from successive observations."""
-
-    def __init__(self) -> None:
-        self._topology: Topology | None = None
-        # By absolute and by relative phase; then the ticks with attempts since the node joined.
-        self._excess: Floats = np.zeros((3, 0))
-        self._tick: int | None = None
-
-    def update(self, observation: Observation, reading: FieldReading | None) -> float:
-        """Update D with one observation, whose field is `reading`, and return it; NaN while unknown.
-
-        D is unknown until an active node has been present for 15 ticks with attempts. For a plant without nodes it is
-        unknown if C_svc or C is not published.
-        """
-        topology, signals = observation.topology, observation.signals
-        if topology is None or signals is None or reading is None:
-            return observation.kpis.get("coherence_service", math.nan) - observation.kpis.get("coherence", math.nan)
-        if self._topology is not topology:  # nodes that remain keep their averages
-            source, target = in_both(() if self._topology is None else self._topology.nodes, topology.nodes)
-            self._topology, previous, self._excess = topology, self._excess, np.zeros((3, len(topology.nodes)))
-            self._excess[:, target] = previous[:, source]
-        gap_ticks = 1 if self._tick is None else max(0, observation.tick - self._tick)
-        self._tick = observation.tick
-        self._learn(signals, reading.mean_field, gap_weight(gap_ticks, SENSOR_TAU_TICKS))
-        assessable = signals.active & (self._excess[2] >= KNOWN_AFTER_TICKS)
-        if not np.count_nonzero(assessable):
-            return math.nan
-        return float(np.maximum(self._excess[:2, assessable], 0.0).mean(axis=1).min())
-
-    def contradictions(self) -> Floats:
-        """float64[N]: share of attempts by which each node serves better (negative: worse) than its phase allows.
-
-        Of the absolute and the relative phase, the one with the smaller contradiction counts. A clearly negative value
-        means that the node reports a false phase.
-        """
-        absolute, relative, _ = self._excess
-        return np.asarray(np.where(np.abs(absolute) <= np.abs(relative), absolute, relative))
-
-    def _learn(self, signals: NodeSignals, mean_field: complex, weight: float) -> None:
-        with np.errstate(over="ignore", invalid="ignore"):  # what is not finite is left out in the next lines
-            attempts = signals.commits + signals.retries
-        has_attempts = signals.active & (attempts > 0.0) & (signals.commits >= 0.0) & (signals.retries >= 0.0)
-        has_attempts &= np.isfinite(attempts) & np.isfinite(signals.phase)
-        phase = signals.phase[has_attempts]
-        served = signals.commits[has_attempts] / attempts[has_attempts]
-        direction = float(np.angle(mean_field)) if abs(mean_field) > 0.0 else 0.0
-        half = (1.0 + np.cos([phase, phase - direction])) / 2.0
-        promised = SUCCESS_MAX * half * half * half  # a power takes ten times as long as products
-        self._excess[:2, has_attempts] += weight * (served - promised - self._excess[:2, has_attempts])
-        self._excess[2] += len(phase) > 0 and weight > 0.0

@@ -180,15 +180,15 @@ def test_only_a_required_check_leaves_a_phase_undecided(status, required, verdic
 
 
 @pytest.mark.parametrize("status", list(S))
-def test_a_dry_run_check_never_counts(status):
+def test_a_check_that_is_only_reported_never_counts(status):
     """It is reported, and marked unless it has passed, but does not change the verdict."""
-    phase = result(check(S.PASSED), check(status, dry_run=True))
+    phase = result(check(S.PASSED), check(status, only_reported=True))
     assert (phase.status, phase.verdict, phase.failed(), phase.undecided()) == (S.PASSED, V.PASSED, (), ())
     assert phase.checks[1].ending == ("passed" if status is S.PASSED else f"{status}, only reported")
     assert check(status).ending == status
 
 
-@pytest.mark.parametrize("checks", [(), (check(S.PASSED, dry_run=True),)], ids=["none", "dry runs only"])
+@pytest.mark.parametrize("checks", [(), (check(S.PASSED, only_reported=True),)], ids=["none", "dry runs only"])
 def test_a_phase_without_checks_that_count_is_undecided(checks):
     """Without a check a phase does not pass."""
     phase = result(*checks)

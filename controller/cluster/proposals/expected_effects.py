@@ -19,23 +19,14 @@ from typing import TYPE_CHECKING, Any, cast
 import numpy as np
 
 from controller.config.settings import Config
-from controller.views.report.run_record import RunRecord
 from metrics.averages import median
 from metrics.errors import IaceError
-from metrics.haru.environment import BIAS_LIMIT
-from metrics.haru.plant_model import Environment
-from metrics.haru.tuning import outlook, regretted
 from metrics.number_text import counted
-from metrics.observation import Parameters
-from state.tuner import SMOOTHING_TICKS
 
 if TYPE_CHECKING:
     from controller.recordings.recording import Recording
 
 Z_90 = 1.645  # quantile of a normal distribution, for an interval that contains 90 %
-LATE_TICKS = 30  # a KPI outside its limits for as long is considered persistently outside
-MODEL_ERROR = 0.003  # error of a prediction in lock: docs/model.md section 6
-PREDICTED = ("coherence", "gas", "action_cost")
 MEASURED = ("objective", "violation", "coherence", "gas", "action_cost")
 REPLAYED = ("isolations", "blocked", "storms", "exposure_node_s", "collateral_node_s")
 LEVELS = ("low", "medium", "high")
@@ -93,54 +84,6 @@ def not_estimated(because: str = "this run has no data on its effect") -> Estima
     return Estimate("none", f"not estimated: {because}")
 
 
-def predicted(
-    environment: Environment,
-    old: Parameters,
-    new: Parameters,
-    record: RunRecord,
-    trust: float,
-    *,
-    in_force: bool = False,
-) -> Estimate:
-    """The gray box's prediction of the change from `old` to `new` in an environment.
-
-    `in_force` says that `new` applies already, so that its effect is measured and that of `old` is predicted.
-    """
-    present, expected = outlook(environment, old), outlook(environment, new)
-    current, alternative, sign = (expected, present, -1.0) if in_force else (present, expected, 1.0)
-    current_kpis, alternative_kpis, bias = asdict(current), asdict(alternative), asdict(environment.bias)
-    effects = {}
-    for name in PREDICTED:
-        recent, error = _of_late(record, name) or (current_kpis[name], 0.0)
-        unbiased = alternative_kpis[name] - bias[name]
-        model_error = recent - (current_kpis[name] - bias[name])
-        if abs(model_error) > BIAS_LIMIT:  # the model corrects itself by at most that
-            bias[name] = model_error
-        half = abs(bias[name]) / 2.0 + MODEL_ERROR + Z_90 * math.sqrt(2.0) * error
-        effects[name] = _within(sign * (unbiased + bias[name] / 2.0 - recent), half)
-    gain, errors = present.objective - expected.objective, sum(map(abs, bias.values()))
-    effects["objective"] = _within(-gain, errors)
-    significant = regretted(environment, old, new) and gain > errors
-    comparison = (
-        f"the gain of {gain:.4f} in the objective is {'larger' if significant else 'no larger'} than the "
-        "model's recent errors"
-    )
-    level = LEVELS[int(significant) + int(significant and trust >= 1.0)]
-    return Estimate(
-        "gray_box",
-        f"the model's prediction for the identified environment, minus the mean of the last {LATE_TICKS} ticks"
-        f"{', with reversed sign as the change already applies' if in_force else ''}; the "
-        f"interval covers the prediction with and without the model's recent error, plus {MODEL_ERROR:g} and {Z_90} "
-        "standard errors of a difference on each side",
-        # If the model expects no commits at all, I_eff is infinite, and a change from it is not a number.
-        {name: item for name, item in effects.items() if math.isfinite(item.change)},
-        Confidence(
-            level, f"{comparison} ({errors:.4f} in all); trust in the model after earlier trials is {trust:g} of 1"
-        ),
-        bias,
-    )
-
-
 def measured(pairs: Sequence[tuple[Mapping[str, float], Mapping[str, float]]], basis: str) -> Estimate:
     """Mean change between pairs of windows, before and after a trial; at least one pair."""
     count = len(pairs)
@@ -151,7 +94,7 @@ def measured(pairs: Sequence[tuple[Mapping[str, float], Mapping[str, float]]], b
         change = sum(after[name] - before[name] for before, after in pairs) / count
         errors = [window.get(f"{name}_se", math.nan) for pair in pairs for window in pair]
         spread = Z_90 * math.sqrt(sum(error**2 for error in errors)) / count
-        effects[name] = _within(change, spread) if math.isfinite(spread) else Effect(change)
+        effects[name] = within(change, spread) if math.isfinite(spread) else Effect(change)
     estimate = Estimate("trials", basis, effects)
     high = effects["violation"].high
     if estimate.worse:
@@ -176,16 +119,9 @@ def replayed(current: Mapping[str, Any], changed: Mapping[str, Any], basis: str)
     )
 
 
-def _within(change: float, half: float) -> Effect:
+def within(change: float, half: float) -> Effect:
+    """An effect with an interval of `half` on each side."""
     return Effect(change, change - half, change + half)
-
-
-def _of_late(record: RunRecord, name: str) -> tuple[float, float] | None:
-    """Mean of a KPI over its last known ticks, with its standard error; None if there are fewer than two."""
-    values = [value for value in record.history.values.get(name, ()) if math.isfinite(value)][-LATE_TICKS:]
-    if len(values) < 2:  # noqa: PLR2004 - a single value has no spread
-        return None
-    return float(np.mean(values)), float(np.std(values, ddof=1)) / math.sqrt(max(2.0, len(values) / SMOOTHING_TICKS))
 
 
 TICKS_MAX = 600

@@ -10,22 +10,24 @@ import json
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from controller.cluster.proposals.expected_effects import Confidence, Estimate, SettingsReplay, not_estimated, predicted
+from controller.cluster.proposals.expected_effects import Confidence, Estimate, SettingsReplay, not_estimated
 from controller.config.loader import DEFAULT_FILE
 from controller.config.settings import Config
 from controller.views.report.event_text import sentence, times
 from controller.views.report.run_record import RunRecord
-from metrics.haru.plant_model import Contradiction, Environment
 from metrics.kpi import Kpi, KpiStatus, Limit, Side
 from metrics.number_text import counted, quantity
 from metrics.observation import Floats, Parameters
 from metrics.shell_text import iace_command
 from state.journal.replay import DOUBTS
 from state.machine.event import Phase
+
+if TYPE_CHECKING:
+    from metrics.haru.plant_model import Contradiction, Environment
 
 NAMED_MAX = 5
 _NO_RISK = Confidence("low", "it changes nothing")
@@ -101,7 +103,14 @@ class Situation:
         """The gray box's prediction of a change; `in_force` says that `new` applies already."""
         if self.environment is None:
             return not_estimated()
+        from controller.cluster.proposals.predicted_effects import predicted  # noqa: PLC0415 - fleets have no model
+
         return predicted(self.environment, old, new, record, self.trust, in_force=in_force)
+
+
+def changed_values(old: Mapping[str, float], new: Mapping[str, float]) -> dict[str, tuple[float, float]]:
+    """The old and the new value of each parameter that differs."""
+    return {name: (old[name], value) for name, value in new.items() if old.get(name) != value}
 
 
 def sensor_findings(record: RunRecord) -> Iterator[Finding]:

@@ -9,8 +9,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
 from typing import Any
 
-from controller.cluster.proposals.expected_effects import Confidence, Estimate, measured, not_estimated
-from controller.cluster.proposals.findings import Finding, Situation, span
+from controller.cluster.proposals.expected_effects import Confidence, measured
+from controller.cluster.proposals.findings import Finding, Situation, changed_values, span
 from controller.config.settings import Config
 from controller.system.doctor_findings import listed
 from controller.views.report.blocked import Blocked
@@ -18,13 +18,11 @@ from controller.views.report.event_text import Vocabulary, changes, vocabulary
 from controller.views.report.run_record import Refused, RunRecord
 from controller.views.report.timeline import Isolation, PlantCalendar, TrialSummary
 from controller.views.telemetry.counters import heaviest
-from metrics.haru import tuning
-from metrics.number_text import counted, quantity
-from metrics.observation import Parameters
-from state.journal.records import GRAY_BOX, POLICY
+from metrics.number_text import quantity
+from state.healing import TUNABLE_KPIS
+from state.journal.records import POLICY
 from state.machine.event import EventKind
 from state.nodes.guards import Guard
-from state.tuner import DIGITS, TUNABLE_KPIS, Change, HealingPolicy, propose
 
 SHARE_MAX = 0.5  # with half of the nodes isolated, the others no longer outvote them
 RATE_FACTOR = 2.0
@@ -253,9 +251,6 @@ def _still_out(cause: str, isolations: Sequence[Isolation], calendar: PlantCalen
     )
 
 
-_SMALL_FACTOR = math.exp(tuning.DEFAULT_POLICY.reach)  # of the largest change while the limits hold
-
-
 def kept_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: Situation) -> Iterator[Finding]:
     """The parameters that trials have improved, from the first to the current value, unless they were changed back."""
     parameters = situation.parameters
@@ -284,7 +279,7 @@ def kept_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: S
     )
     if estimate.worse:
         return
-    changed, change_text = _changed(old, new), changes(old, new)
+    changed, change_text = changed_values(old, new), changes(old, new)
     effects = {
         name: situation.predicted(record, replace(parameters, **{name: before}), parameters, in_force=True)
         for name, (before, _) in changed.items()
@@ -320,11 +315,13 @@ def step_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: S
         return
     terms = vocabulary(record.system)
     obstacle = _obstacle(situation, terms) or (_untunable(situation) if terms.tunable else None)
-    change = None
+    trial = None
     if obstacle is None and situation.parameters is not None:
-        change = _next_step(trials, situation, situation.parameters)
-    if change is not None and situation.parameters is not None:
-        yield _try(record, change, situation.parameters, trials, situation)
+        from controller.cluster.proposals.next_trial import next_trial  # noqa: PLC0415 - fleets have no parameters
+
+        trial = next_trial(record, trials, situation, situation.parameters)
+    if trial is not None:
+        yield trial
     elif not given_up:
         names = ", ".join(situation.unhealthy)
         yield Finding(
@@ -390,70 +387,6 @@ def _exhausted(record: RunRecord, situation: Situation) -> Iterator[Finding]:
     )
 
 
-def _try(
-    record: RunRecord, change: Change, parameters: Parameters, trials: Sequence[TrialSummary], situation: Situation
-) -> Finding:
-    old_values, new_values = parameters.as_dict(), change.parameters.as_dict()
-    changed = _changed(old_values, new_values)
-    alike = [trial for trial in trials if trial.direction == change.direction]
-    windows = [(trial.baseline, trial.measured) for trial in alike if trial.measured is not None]
-    each: dict[str, Estimate] = {}
-    if situation.environment is not None:
-        estimate = situation.predicted(record, parameters, change.parameters)
-        each = {
-            name: situation.predicted(record, parameters, replace(parameters, **{name: new}))
-            for name, (_, new) in changed.items()
-        }
-        rule = "the gray box's best prediction within reach"
-    else:
-        estimate = not_estimated("no trial of this run changed the parameters in this direction")
-        if windows:
-            estimate = measured(windows, f"mean of {counted(len(windows), 'trial')} of this run in the same direction")
-        rule = f"the next step of the fixed-step rule, {change.direction.replace('_', ' ')}"
-    factor = max(math.exp(abs(math.log(new / old))) if old > 0 < new else math.inf for old, new in changed.values())
-    return Finding(
-        kind="parameters",
-        title=f"Try {changes(old_values, new_values)}",
-        summary=f"{', '.join(situation.unhealthy)} ended outside limits. Proposed is {rule}: "
-        f"{changes(old_values, new_values)}. IACE tries it, compares the KPIs with the time before, and rolls it back "
-        "unless it helps.",
-        parameters=changed,
-        subjects=tuple(f"{name} {'up' if new > old else 'down'}" for name, (old, new) in changed.items()),
-        estimate=estimate,
-        each=each,
-        risk=Confidence(
-            "low" if factor <= _SMALL_FACTOR else "medium",
-            f"the largest change is by a factor of {factor:.3g}; a trial is aborted outside the hard limits and rolled "
-            "back unless it helps, and one trial is open at a time",
-        ),
-        evidence={"unhealthy": list(situation.unhealthy), "trials": list(map(asdict, alike))},
-        conditions=parameters,
-        direction=change.direction,
-    )
-
-
-def _next_step(trials: Sequence[TrialSummary], situation: Situation, parameters: Parameters) -> Change | None:
-    """The parameters that the gray box or, without an environment, the fixed-step rule would try next."""
-    if situation.environment is None:
-        closed = [trial for trial in trials if trial.outcome != "open"]
-        return propose(
-            HealingPolicy(step=situation.config.healing.step),
-            parameters,
-            tuple(situation.unhealthy),
-            last_direction=closed[-1].direction if closed else "",
-            last_kept=bool(closed) and closed[-1].outcome == "kept",
-        )
-    proposal = tuning.propose(situation.environment, parameters, violating=True, trust=situation.trust)
-    if proposal is None:
-        return None
-    current = parameters.as_dict()
-    values = {
-        name: old if math.isclose(value, old, rel_tol=10.0**-DIGITS) else round(value, DIGITS)
-        for (name, value), old in zip(proposal.parameters.as_dict().items(), current.values(), strict=True)
-    }
-    return Change(GRAY_BOX, Parameters.parse(values), proposal.reason)
-
-
 def _obstacle(situation: Situation, terms: Vocabulary) -> str | None:
     """Why the KPIs are no evidence about the couplings now, None if they are."""
     if situation.under_way:
@@ -461,7 +394,3 @@ def _obstacle(situation: Situation, terms: Vocabulary) -> str | None:
     if situation.doubted:
         return terms.doubted
     return f"{listed(situation.wells)} {terms.still_bad}" if situation.wells else None
-
-
-def _changed(old: Mapping[str, float], new: Mapping[str, float]) -> dict[str, tuple[float, float]]:
-    return {name: (old[name], value) for name, value in new.items() if old.get(name) != value}

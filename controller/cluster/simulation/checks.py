@@ -16,17 +16,17 @@ import numpy as np
 from controller.cluster.simulation.evidence import EvidenceRecord, Intended, ObservedFacts, TickView, ViolatedError
 from controller.cluster.simulation.faults import SimClock
 from controller.cluster.simulation.messages import Effect, Message
-from metrics.gravity.node_comparison import DISAGREEMENT_MAX
 from metrics.haru.plant_model import Bias, Environment, predict
 from metrics.observation import PARAMETER_BOUNDS, Observation, Parameters
+from metrics.sensor_limits import DISAGREEMENT_MAX
 from state.governor import Governor
+from state.healing import HealingPolicy
 from state.journal.journal import restored
 from state.journal.records import OUT, POLICY, DurableState
 from state.journal.replay import apply
 from state.machine.event import Event, EventKind, Phase, PhaseMachine
 from state.nodes.guards import Guard
 from state.nodes.isolation import IsolationPolicy
-from state.tuner import HealingPolicy
 
 if TYPE_CHECKING:
     from controller.cluster.simulation.full_world import FullWorld

@@ -28,10 +28,10 @@ from state import action as cmd, governor_inputs as inputs
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor import Governor, GovernorSettings
 from state.governor_inputs import Decision
+from state.healing import HealingPolicy
 from state.journal.journal import Journal, recover
 from state.machine.event import Phase
 from state.nodes.isolation import IsolationPolicy
-from state.tuner import HealingPolicy
 
 Row = tuple[Any, ...]
 _INTENT = b'"key":'  # every event that intends or answers an action has a key

@@ -101,7 +101,7 @@ def _gating(session: Session, *, unhealthy: bool = False) -> Ticking[CheckResult
     """Inject a dissonance, which must be detected, isolated, verified and undone."""
     reason = "the cluster is unhealthy already: no dissonance is injected" if unhealthy else _why_not(session)
     if reason is not None:
-        return CheckResult("field.gating", CheckStatus.SKIPPED, reason, required=False, dry_run=session.dry_run)
+        return CheckResult("field.gating", CheckStatus.SKIPPED, reason, required=False, only_reported=session.dry_run)
     yield from caught_up(session)  # otherwise the next ticks would be from before the dissonance
     node = _target(session)
     if node is None:

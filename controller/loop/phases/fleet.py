@@ -80,7 +80,7 @@ def _reported(check: CheckResult, *, daemon: bool = False) -> CheckResult:
     A daemon continues, so a KPI without enough data yet is not a failure either.
     """
     only_reported = check.status is CheckStatus.FAILED or (daemon and check.status is CheckStatus.INCONCLUSIVE)
-    return replace(check, dry_run=True) if only_reported else check
+    return replace(check, only_reported=True) if only_reported else check
 
 
 def _evidence(session: Session, last: Assessment | None) -> CheckResult:
@@ -109,7 +109,7 @@ def _evidence(session: Session, last: Assessment | None) -> CheckResult:
         text += f". IACE needs {needed} to compare them (isolation.evidence_nodes_min)"
     check = CheckResult(name, status, text, assessed, needed, "nodes", {"unseen": unseen, "services": services})
     # A fleet that is too small never gets enough nodes, and of a pair one may be down for long. Both are watched.
-    return replace(check, dry_run=session.daemon and len(topology.nodes) <= max(needed - 1, PAIR))
+    return replace(check, only_reported=session.daemon and len(topology.nodes) <= max(needed - 1, PAIR))
 
 
 def _size(session: Session, last: Assessment) -> CheckResult:
@@ -130,7 +130,9 @@ def _size(session: Session, last: Assessment) -> CheckResult:
         return CheckResult(name, CheckStatus.PASSED, f"{len(topology.clusters)} groups", len(topology.clusters))
     text = f"{listed(small)}: too small for a server to be isolated, as {max(quorums)} servers must stay in service "
     text += "(isolation.quorum): they are only observed"
-    return CheckResult(name, CheckStatus.INCONCLUSIVE, text, len(small), 0, "groups", required=False, dry_run=True)
+    return CheckResult(
+        name, CheckStatus.INCONCLUSIVE, text, len(small), 0, "groups", required=False, only_reported=True
+    )
 
 
 def _isolation_settings(session: Session, topology: Topology) -> list[IsolationSettings]:

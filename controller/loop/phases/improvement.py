@@ -24,7 +24,7 @@ from controller.views.report.run_record import RunRecord
 from metrics.assessment import Assessment
 from metrics.kpi import KpiStatus
 from metrics.number_text import counted
-from metrics.observation import Capability, NodeId
+from metrics.observation import Capability, NodeId, Parameters
 from state.exit_codes import CheckResult, CheckStatus, Facts, PhaseResult, PhaseVerdict, decide
 from state.governor import Governor
 from state.governor_inputs import CorrectionsClosed, CorrectionsOpened, SettingsBrought, view_nodes
@@ -32,10 +32,10 @@ from state.journal.records import OPEN, DurableState, ProposalStatus
 from state.journal.replay import DOUBTS
 from state.machine.event import BEFORE_GOVERNING, EventKind, Phase
 from state.nodes.guards import Guard
-from state.tuner import contradicted
 
 if TYPE_CHECKING:
     from controller.recordings.recording import Recording
+    from metrics.haru.plant_model import Contradiction
 
 CORRECTION_TICKS_MAX = 300
 _OUTSIDE = (KpiStatus.WARNING, KpiStatus.CRITICAL)
@@ -54,7 +54,7 @@ def _corrections(session: Session, unhealthy: tuple[str, ...]) -> Ticking[CheckR
     name = "improvement.corrections"
     reason = _why_not(session, unhealthy)
     if reason is not None:
-        return CheckResult(name, CheckStatus.SKIPPED, reason, required=False, dry_run=session.dry_run)
+        return CheckResult(name, CheckStatus.SKIPPED, reason, required=False, only_reported=session.dry_run)
     if not unhealthy:
         return CheckResult(name, CheckStatus.PASSED, "every KPI is within its limits: nothing to correct", 0, None)
     state = session.loop.governor.state
@@ -154,7 +154,7 @@ def current_situation(
         parameters=parameters,
         unhealthy=() if loop is None else loop.unhealthy(),
         environment=None if assessment is None else assessment.environment,
-        contradiction=None if assessment is None else contradicted(assessment, parameters),
+        contradiction=_contradiction(assessment, parameters),
         trust=state.trust,
         under_way="a trial" if state.trial is not None else "an isolation" if state.intents else "",
         doubted=state.safe_mode_cause in DOUBTS,
@@ -164,13 +164,22 @@ def current_situation(
     )
 
 
+def _contradiction(assessment: Assessment | None, parameters: Parameters | None) -> Contradiction | None:
+    """What the identified environment does not explain of the present; None without one, as in a fleet."""
+    if assessment is None or assessment.environment is None:
+        return None
+    from state.tuner import contradicted  # noqa: PLC0415 - fleets do not load the tuner
+
+    return contradicted(assessment, parameters)
+
+
 def unseen_nodes(assessment: Assessment | None) -> tuple[NodeId, ...]:
     """The nodes in service without evidence, in the plant's order, except those that are only watched."""
     view = None if assessment is None else view_nodes(assessment)
     if view is None:
         return ()
-    missing = np.flatnonzero(view.active & view.reading.unmeasured()).tolist()
-    return tuple(view.topology.nodes[index] for index in missing if not view.reading.watched_because(index))
+    missing = np.flatnonzero(view.active & view.findings.unmeasured()).tolist()
+    return tuple(view.topology.nodes[index] for index in missing if not view.findings.watched_because(index))
 
 
 def unjudged(assessment: Assessment | None) -> str | None:

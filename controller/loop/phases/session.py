@@ -68,7 +68,7 @@ class Session:
 
     def may_recover(self, check: CheckResult) -> CheckResult:
         """A problem that governing may solve: it fails a run, but a daemon only reports it and starts to govern."""
-        return replace(check, dry_run=True) if self.daemon and check.status is CheckStatus.FAILED else check
+        return replace(check, only_reported=True) if self.daemon and check.status is CheckStatus.FAILED else check
 
 
 def judged(name: str, failed: object, text: str, *values: Any, **fields: Any) -> CheckResult:  # noqa: ANN401 - its fields

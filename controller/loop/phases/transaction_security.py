@@ -408,7 +408,7 @@ def _live_ledger(session: Session) -> Ticking[list[CheckResult]]:
     if session.dry_run or not session.config.plant.allow_probes:
         leave = "a dry run makes none" if session.dry_run else "allow them with --allow-probes"
         skipped = [_skipped(name, f"probes move real tokens: {leave}") for name in names]
-        return [replace(check, required=only_commits, dry_run=session.dry_run) for check in skipped]
+        return [replace(check, required=only_commits, only_reported=session.dry_run) for check in skipped]
     prefix = f"probe/{session.run_id}"
     undo = {"do": "return the probe accounts' balances", "accounts": ["a", "b", "s", "stress"]}
     session.loop.submit(ProbeIntended("ledger", undo))
@@ -556,7 +556,15 @@ def _action_cost(session: Session, observed: Sequence[ProcessedTick]) -> CheckRe
     text = f"I_eff {mean:.4f} over {len(values)} ticks, its budget is {limit.healthy:g}"
     evidence: dict[str, object] = {"components": parts}
     return judged(
-        "kpi.action_cost", mean > limit.healthy, text, mean, limit.healthy, "1", evidence, required=False, dry_run=True
+        "kpi.action_cost",
+        mean > limit.healthy,
+        text,
+        mean,
+        limit.healthy,
+        "1",
+        evidence,
+        required=False,
+        only_reported=True,
     )
 
 

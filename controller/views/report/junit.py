@@ -66,7 +66,7 @@ def _case(suite: str, check: CheckResult) -> ET.Element:
 def _tag(check: CheckResult) -> str | None:
     if check.status is CheckStatus.PASSED:
         return None
-    if check.dry_run or (check.status is CheckStatus.SKIPPED and not check.required):
+    if check.only_reported or (check.status is CheckStatus.SKIPPED and not check.required):
         return "skipped"
     return "failure" if check.status is CheckStatus.FAILED else "error"
 

@@ -22,7 +22,7 @@ from controller.views.report.run_record import RunRecord
 from controller.views.report.run_summary import grouped, kpi_summary, markdown
 from controller.views.report.timeline import TrialSummary
 from metrics.errors import NotLeaderError, unwritable
-from state.exit_codes import PhaseResult
+from state.exit_codes import CheckResult, PhaseResult
 
 SCHEMA_VERSION = 1
 FILES = ("report.json", "junit.xml", "report.md", "kpis.png")
@@ -162,6 +162,12 @@ def document(
     return {**content, "wall": {"started": record.wall_started, "duration_s": record.wall_s, "times": times}}
 
 
+def _check(check: CheckResult) -> dict[str, object]:
+    """A check as the schema of the report has it, in which `only_reported` is called `dry_run`."""
+    names = (field.name for field in fields(check))
+    return {"dry_run" if name == "only_reported" else name: getattr(check, name) for name in names}
+
+
 def _phase(result: PhaseResult, terms: Vocabulary) -> dict[str, object]:
     return {
         "phase": result.phase,
@@ -170,7 +176,7 @@ def _phase(result: PhaseResult, terms: Vocabulary) -> dict[str, object]:
         "verdict": result.verdict,
         "started_s": result.started_s,
         "ended_s": result.ended_s,
-        "checks": [{field.name: getattr(check, field.name) for field in fields(check)} for check in result.checks],
+        "checks": [_check(check) for check in result.checks],
     }
 
 

@@ -31,10 +31,10 @@ from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, KpiStatus, Side
 from metrics.number_text import counted, percent, quantity
 from state.exit_codes import CheckStatus, ExitCode, Outcome, PhaseResult
 from state.governor import Refusal
+from state.healing import SUPPLY_KPI, HealingPolicy
 from state.journal.records import ALPHA, POLICY
 from state.machine.event import EventKind
 from state.nodes.guards import Guard
-from state.tuner import SUPPLY_KPI, HealingPolicy
 
 COUNTED = ("gravity_wells", "unseen_nodes")  # KPIs without a limit that count bad nodes
 FLEET_COUNTS = dict(zip(COUNTED, ("bad_servers", "servers_without_data"), strict=True))  # their names for operators
@@ -237,7 +237,9 @@ def fleet_warnings(results: Iterable[PhaseResult]) -> list[str]:
     """The messages of the checks that found a problem, but not those about KPIs, which other lines show."""
     checks = (check for result in results for check in result.checks)
     problems = (check for check in checks if check.status not in (CheckStatus.PASSED, CheckStatus.SKIPPED))
-    return list(dict.fromkeys(check.message for check in problems if not (check.dry_run and "kpi." in check.name)))
+    return list(
+        dict.fromkeys(check.message for check in problems if not (check.only_reported and "kpi." in check.name))
+    )
 
 
 def _refused_isolations(record: RunRecord) -> list[Refused]:

@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 from fleet_nodes import errors, seen as seen_fleet
 from governed_fleet import SIZE, GoverningFleet, NamedFleet
-from virtual_fleet import VirtualFleet
+from virtual_fleet import ServerFault, VirtualFleet
 
 from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.config.settings import Config
@@ -295,7 +295,7 @@ def test_a_plant_that_ticks_wrongly_gets_some_further_looks(slow, status):
 def test_what_governing_cures_keeps_no_daemon_from_governing(daemon, status, counts):
     """A KPI outside its limits fails a run; a daemon reports it and continues, but never without evidence."""
     check = session_of(daemon=daemon).may_recover(CheckResult("kpi.gas", status, "as it is"))
-    assert (check.status, check.dry_run) == (status, not counts)
+    assert (check.status, check.only_reported) == (status, not counts)
 
 
 @pytest.fixture
@@ -439,13 +439,13 @@ def test_a_fleet_beyond_its_limits_is_governed():
     )
     assert failed.verdict is PhaseVerdict.PASSED
     assert unknown.verdict is PhaseVerdict.UNDECIDED
-    assert fleet._reported(CheckResult("kpi.error_ratio", INCONCLUSIVE, ""), daemon=True).dry_run
+    assert fleet._reported(CheckResult("kpi.error_ratio", INCONCLUSIVE, ""), daemon=True).only_reported
 
 
 @pytest.mark.proof
 def test_the_only_service_is_paused_like_one_of_several():
     """A daemon does not enter SAFE_MODE because its servers differ."""
-    only = VirtualFleet(VirtualClock(), ["shop"], 6, faults=[(0, 999, "errors", ["s1", "s2"], 0.3)])
+    only = VirtualFleet(VirtualClock(), ["shop"], 6, faults=[ServerFault(0, 999, "errors", ["s1", "s2"], share=0.3)])
     past, stimuli = [only.observe()[0] for _ in range(310)], []
     loop = SimpleNamespace(governor=SimpleNamespace(state=SimpleNamespace(services={})), submit=stimuli.append)
     config = Config.model_validate({"plant": {"kind": "fleet", "url": "http://127.0.0.1:9090"}})
@@ -457,7 +457,11 @@ def test_the_only_service_is_paused_like_one_of_several():
 def test_a_service_whose_servers_differ_is_paused():
     """The others are governed, and it is resumed once its servers can be compared."""
     fleet_of_two = VirtualFleet(
-        VirtualClock(), ["shop", "search"], 6, faults=[(0, 999, "errors", ["s1", "s2"], 0.3)], services=True
+        VirtualClock(),
+        ["shop", "search"],
+        6,
+        faults=[ServerFault(0, 999, "errors", ["s1", "s2"], share=0.3)],
+        services=True,
     )
     past = [fleet_of_two.observe()[0] for _ in range(310)]
     stimuli, services = [], {"search": ServiceRecord(pause=PauseRecord(fleet.CHECKER, "", 0.0, 9e9))}
@@ -524,12 +528,12 @@ def test_long_scrape_intervals_do_not_delay_governing(ticks_until, interval_s, t
 
 def test_it_waits_until_servers_have_measurements(ticks_until):
     """A Prometheus that has just started has no window of requests yet."""
-    assert ticks_until(Phase.GOVERNING, 15.0, faults=[(1, 1, "silent", ALL, 0.0)]) == 6
+    assert ticks_until(Phase.GOVERNING, 15.0, faults=[ServerFault(1, 1, "silent", ALL, share=0.0)]) == 6
 
 
 def test_it_does_not_govern_without_measurements(ticks_until):
     """After ten ticks it holds in SAFE_MODE, and tries again later."""
-    assert ticks_until(Phase.SAFE_MODE, 15.0, faults=[(1, 999, "silent", ALL, 0.0)]) == 10
+    assert ticks_until(Phase.SAFE_MODE, 15.0, faults=[ServerFault(1, 999, "silent", ALL, share=0.0)]) == 10
 
 
 @pytest.mark.parametrize(("nodes", "is_read"), [(1_000, True), (10_000, False)])

@@ -23,7 +23,8 @@ from controller.cluster.proposals.builder import (
     prove,
     write,
 )
-from controller.cluster.proposals.expected_effects import NotReplayedError, SettingsReplay, predicted
+from controller.cluster.proposals.expected_effects import NotReplayedError, SettingsReplay
+from controller.cluster.proposals.predicted_effects import predicted
 from controller.config.loader import load
 from controller.recordings.recording import Recording
 from controller.views.report.event_text import expected, lines, status_text

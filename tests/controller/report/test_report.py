@@ -214,7 +214,7 @@ def test_junit_has_the_status_of_each_check(healthy_run):
         ("error", CheckResult("broken", CheckStatus.ERROR, "no answer")),
         ("error", CheckResult("needed", CheckStatus.SKIPPED, "not offered")),
         ("skipped", CheckResult("left", CheckStatus.SKIPPED, "not offered", required=False)),
-        ("skipped", CheckResult("dry", CheckStatus.FAILED, "wrong", dry_run=True)),
+        ("skipped", CheckResult("dry", CheckStatus.FAILED, "wrong", only_reported=True)),
     ]
     healthy_run.phases = [PhaseResult(Phase.PHASE_II, tuple(check for _, check in checks), 100.0, 140.0)]
     expected = {check.name: tag for tag, check in checks}

@@ -8,8 +8,10 @@ import numpy as np
 import pytest
 from observed_plant import Plant
 
-from metrics.gravity.node_comparison import DISAGREEMENT_MAX, FieldReading, GravityField, SensorCrossCheck
+from metrics.gravity.node_comparison import FieldReading, GravityField
+from metrics.gravity.sensor_check import SensorCrossCheck
 from metrics.observation import SIGNAL_NAMES, ClusterId, NodeId, NodeSignals, Observation, Topology
+from metrics.sensor_limits import DISAGREEMENT_MAX
 from qecs.faults import Fault, FaultKind
 
 

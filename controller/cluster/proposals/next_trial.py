@@ -1,0 +1,91 @@
+"""Proposes the parameters that are worth the next trial; only plants with parameters load it."""
+
+import math
+from collections.abc import Sequence
+from dataclasses import asdict, replace
+
+from controller.cluster.proposals.expected_effects import Confidence, Estimate, measured, not_estimated
+from controller.cluster.proposals.findings import Finding, Situation, changed_values
+from controller.views.report.event_text import changes
+from controller.views.report.run_record import RunRecord
+from controller.views.report.timeline import TrialSummary
+from metrics.haru import tuning
+from metrics.number_text import counted
+from metrics.observation import Parameters
+from state.healing import Change, HealingPolicy
+from state.journal.records import GRAY_BOX
+from state.tuner import DIGITS, propose
+
+_SMALL_FACTOR = math.exp(tuning.DEFAULT_POLICY.reach)  # of the largest change while the limits hold
+
+
+def next_trial(
+    record: RunRecord, trials: Sequence[TrialSummary], situation: Situation, parameters: Parameters
+) -> Finding | None:
+    """The change of the present `parameters` that healing would try next; None if none is expected to help."""
+    change = _next_step(trials, situation, parameters)
+    return None if change is None else _try(record, change, parameters, trials, situation)
+
+
+def _try(
+    record: RunRecord, change: Change, parameters: Parameters, trials: Sequence[TrialSummary], situation: Situation
+) -> Finding:
+    old_values, new_values = parameters.as_dict(), change.parameters.as_dict()
+    changed = changed_values(old_values, new_values)
+    alike = [trial for trial in trials if trial.direction == change.direction]
+    windows = [(trial.baseline, trial.measured) for trial in alike if trial.measured is not None]
+    each: dict[str, Estimate] = {}
+    if situation.environment is not None:
+        estimate = situation.predicted(record, parameters, change.parameters)
+        each = {
+            name: situation.predicted(record, parameters, replace(parameters, **{name: new}))
+            for name, (_, new) in changed.items()
+        }
+        rule = "the gray box's best prediction within reach"
+    else:
+        estimate = not_estimated("no trial of this run changed the parameters in this direction")
+        if windows:
+            estimate = measured(windows, f"mean of {counted(len(windows), 'trial')} of this run in the same direction")
+        rule = f"the next step of the fixed-step rule, {change.direction.replace('_', ' ')}"
+    factor = max(math.exp(abs(math.log(new / old))) if old > 0 < new else math.inf for old, new in changed.values())
+    return Finding(
+        kind="parameters",
+        title=f"Try {changes(old_values, new_values)}",
+        summary=f"{', '.join(situation.unhealthy)} ended outside limits. Proposed is {rule}: "
+        f"{changes(old_values, new_values)}. IACE tries it, compares the KPIs with the time before, and rolls it back "
+        "unless it helps.",
+        parameters=changed,
+        subjects=tuple(f"{name} {'up' if new > old else 'down'}" for name, (old, new) in changed.items()),
+        estimate=estimate,
+        each=each,
+        risk=Confidence(
+            "low" if factor <= _SMALL_FACTOR else "medium",
+            f"the largest change is by a factor of {factor:.3g}; a trial is aborted outside the hard limits and rolled "
+            "back unless it helps, and one trial is open at a time",
+        ),
+        evidence={"unhealthy": list(situation.unhealthy), "trials": list(map(asdict, alike))},
+        conditions=parameters,
+        direction=change.direction,
+    )
+
+
+def _next_step(trials: Sequence[TrialSummary], situation: Situation, parameters: Parameters) -> Change | None:
+    """The parameters that the gray box or, without an environment, the fixed-step rule would try next."""
+    if situation.environment is None:
+        closed = [trial for trial in trials if trial.outcome != "open"]
+        return propose(
+            HealingPolicy(step=situation.config.healing.step),
+            parameters,
+            tuple(situation.unhealthy),
+            last_direction=closed[-1].direction if closed else "",
+            last_kept=bool(closed) and closed[-1].outcome == "kept",
+        )
+    proposal = tuning.propose(situation.environment, parameters, violating=True, trust=situation.trust)
+    if proposal is None:
+        return None
+    current = parameters.as_dict()
+    values = {
+        name: old if math.isclose(value, old, rel_tol=10.0**-DIGITS) else round(value, DIGITS)
+        for (name, value), old in zip(proposal.parameters.as_dict().items(), current.values(), strict=True)
+    }
+    return Change(GRAY_BOX, Parameters.parse(values), proposal.reason)

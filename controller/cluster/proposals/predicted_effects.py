@@ -1,0 +1,74 @@
+"""Estimates the effect of other parameters with the gray box; `expected_effects.py` has the other methods."""
+
+import math
+from dataclasses import asdict
+
+import numpy as np
+
+from controller.cluster.proposals.expected_effects import LEVELS, Z_90, Confidence, Estimate, within
+from controller.views.report.run_record import RunRecord
+from metrics.haru.environment import BIAS_LIMIT
+from metrics.haru.plant_model import Environment
+from metrics.haru.tuning import outlook, regretted
+from metrics.observation import Parameters
+from state.healing import SMOOTHING_TICKS
+
+LATE_TICKS = 30  # a KPI outside its limits for as long is considered persistently outside
+MODEL_ERROR = 0.003  # error of a prediction in lock: docs/model.md section 6
+PREDICTED = ("coherence", "gas", "action_cost")
+
+
+def predicted(
+    environment: Environment,
+    old: Parameters,
+    new: Parameters,
+    record: RunRecord,
+    trust: float,
+    *,
+    in_force: bool = False,
+) -> Estimate:
+    """The gray box's prediction of the change from `old` to `new` in an environment.
+
+    `in_force` says that `new` applies already, so that its effect is measured and that of `old` is predicted.
+    """
+    present, expected = outlook(environment, old), outlook(environment, new)
+    current, alternative, sign = (expected, present, -1.0) if in_force else (present, expected, 1.0)
+    current_kpis, alternative_kpis, bias = asdict(current), asdict(alternative), asdict(environment.bias)
+    effects = {}
+    for name in PREDICTED:
+        recent, error = _of_late(record, name) or (current_kpis[name], 0.0)
+        unbiased = alternative_kpis[name] - bias[name]
+        model_error = recent - (current_kpis[name] - bias[name])
+        if abs(model_error) > BIAS_LIMIT:  # the model corrects itself by at most that
+            bias[name] = model_error
+        half = abs(bias[name]) / 2.0 + MODEL_ERROR + Z_90 * math.sqrt(2.0) * error
+        effects[name] = within(sign * (unbiased + bias[name] / 2.0 - recent), half)
+    gain, errors = present.objective - expected.objective, sum(map(abs, bias.values()))
+    effects["objective"] = within(-gain, errors)
+    significant = regretted(environment, old, new) and gain > errors
+    comparison = (
+        f"the gain of {gain:.4f} in the objective is {'larger' if significant else 'no larger'} than the "
+        "model's recent errors"
+    )
+    level = LEVELS[int(significant) + int(significant and trust >= 1.0)]
+    return Estimate(
+        "gray_box",
+        f"the model's prediction for the identified environment, minus the mean of the last {LATE_TICKS} ticks"
+        f"{', with reversed sign as the change already applies' if in_force else ''}; the "
+        f"interval covers the prediction with and without the model's recent error, plus {MODEL_ERROR:g} and {Z_90} "
+        "standard errors of a difference on each side",
+        # If the model expects no commits at all, I_eff is infinite, and a change from it is not a number.
+        {name: item for name, item in effects.items() if math.isfinite(item.change)},
+        Confidence(
+            level, f"{comparison} ({errors:.4f} in all); trust in the model after earlier trials is {trust:g} of 1"
+        ),
+        bias,
+    )
+
+
+def _of_late(record: RunRecord, name: str) -> tuple[float, float] | None:
+    """Mean of a KPI over its last known ticks, with its standard error; None if there are fewer than two."""
+    values = [value for value in record.history.values.get(name, ()) if math.isfinite(value)][-LATE_TICKS:]
+    if len(values) < 2:  # noqa: PLR2004 - a single value has no spread
+        return None
+    return float(np.mean(values)), float(np.std(values, ddof=1)) / math.sqrt(max(2.0, len(values) / SMOOTHING_TICKS))

@@ -1,0 +1,5 @@
+"""The limits within which the sensors of a QECS cluster are believed; its assessment and its anomalies share them."""
+
+COUNT_MAX = 1e15  # transactions in a tick; larger counts are invalid, and would dominate the sums
+DISAGREEMENT_MAX = 0.03  # healthy sensors: at most .010, .026 under wash trading; corrupted ones: .1 to .3
+SENSOR_TAU_TICKS = 15.0
