@@ -234,13 +234,13 @@ def _lacks_capacity(candidate: Candidate) -> Objection:
 def _exceeds_group_budget(removal: Removal) -> Objection:
     """More than a third of a group would be drained."""
     limit, size = removal.policy.cluster_fraction_max, removal.group_size
-    return removal.group_out > limit * size + ROUNDING and Figures(removal.group_out / size, limit, size)
+    return removal.group_out > limit * size + ROUNDING and Figures(removal.group_out / max(size, 1), limit, size)
 
 
 def _exceeds_service_budget(removal: Removal) -> Objection:
     """More than 30 % of a service would be drained; one of three servers may be."""
     limit, size = removal.policy.fraction_max, removal.service_size
-    return removal.service_out > limit * size + ROUNDING and Figures(removal.service_out / size, limit, size)
+    return removal.service_out > limit * size + ROUNDING and Figures(removal.service_out / max(size, 1), limit, size)
 
 
 def _exceeds_absolute_budget(removal: Removal) -> Objection:

@@ -107,6 +107,15 @@ def test_an_operator_hears_of_a_pause_first():
     assert stage.command(Isolate("web1")).refusal.guard is Guard.PAUSED
 
 
+def test_an_operator_isolates_a_server_while_all_are_down():
+    """No server counts for the budgets then, and the command is refused."""
+    stage = WeightedStage(3)
+    for server in stage.plant.servers.values():
+        server.passes_check = False
+    stage.tick(2)
+    assert stage.command(Isolate("web1")).guard is Guard.IN_FLIGHT
+
+
 def approved(service):
     """The governed service, and the answer to the approval of the first request."""
 
