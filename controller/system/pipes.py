@@ -14,11 +14,11 @@ _unread: dict[object, io.BufferedReader] = {}  # pipes that were only looked at:
 
 
 @contextmanager
-def opened(path: Path) -> Iterator[io.BufferedReader]:
-    """A file or pipe at its beginning; `peek` gives its first `HEAD_BYTES`, and `tell` works. Raises `OSError`."""
+def opened(path: Path, head_bytes: int = HEAD_BYTES) -> Iterator[io.BufferedReader]:
+    """A file or pipe at its beginning; `peek` gives its first `head_bytes`, and `tell` works. Raises `OSError`."""
     is_input = path == STANDARD_INPUT
     if not is_input and path.is_file():
-        with path.open("rb", HEAD_BYTES) as file:
+        with path.open("rb", head_bytes) as file:
             yield file  # type: ignore[misc]  # with a size of the buffer, it is a BufferedReader
         return
     key = sys.stdin.buffer if is_input else path

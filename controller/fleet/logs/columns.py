@@ -5,8 +5,8 @@ import re
 import statistics
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import lru_cache
-from itertools import pairwise
+from functools import cached_property, lru_cache
+from itertools import islice, pairwise
 
 from controller.fleet.logs.formats import TABLE, LogOptions
 from controller.fleet.logs.layouts import Field
@@ -47,9 +47,10 @@ def plain_name(name: str) -> tuple[str, str]:
 
 def first_try(value: str) -> str:
     """The first value of one of nginx' lists."""
-    return re.split(", | : ", value, maxsplit=1)[0].strip()
+    return value.partition(", ")[0].partition(" : ")[0].strip()
 
 
+@lru_cache(4096)
 def is_usual_name(name: str) -> bool:
     """Whether a name is known for any field."""
     return any(re.fullmatch(pattern, plain_name(name)[0]) for own in TABLE["names"].values() for pattern in own)
@@ -74,7 +75,8 @@ def fits(name: str, values: Sequence[str], times: Times) -> bool:
 
 
 def _are(values: Sequence[str], test: Callable[[str], object]) -> bool:
-    return sum(bool(test(value)) for value in values) >= FITTING_SHARE_MIN * len(values)
+    misfits = (value for value in values if not test(value))
+    return next(islice(misfits, len(values) - math.ceil(FITTING_SHARE_MIN * len(values)), None), None) is None
 
 
 class Meanings:
@@ -126,13 +128,14 @@ class Meanings:
 
     def _assign_named(self, name: str, pattern: str, names: Mapping[str, tuple[str, str]], *, is_nginx: bool) -> None:
         is_duration = name.endswith("_time")
+        matches = re.compile(pattern).fullmatch
         for column, (words, unit) in names.items():
             if name in self.columns or column in self.fields:
                 continue
             if is_duration and unit:  # "ms" and "server_ms" are durations too
-                is_named = any(re.fullmatch(pattern, own) for own in (words, f"{words}_time".lstrip("_")))
+                is_named = any(matches(own) for own in (words, f"{words}_time".lstrip("_")))
             else:
-                is_named = bool(re.fullmatch(pattern, words)) and (not unit or name in {"time", "start"})
+                is_named = bool(matches(words)) and (not unit or name in {"time", "start"})
             if not is_named or (is_nginx and name == "server" and re.fullmatch(_WORDS["host_names"], words)):
                 continue
             values = self._samples[column]
@@ -178,12 +181,13 @@ class Meanings:
 
     def _having(self, test: Callable[[str], object]) -> list[str]:
         """The columns without a field whose values pass a test."""
-        present = {
-            column: [first for value in values if (first := first_try(value)) not in MISSING]
-            for column, values in self._samples.items()
-            if column not in self.fields
-        }
-        return [column for column, values in present.items() if values and _are(values[:30], test)]
+        return [name for name, own in self._present.items() if own and name not in self.fields and _are(own, test)]
+
+    @cached_property
+    def _present(self) -> Samples:
+        """Some values of each column that are not missing."""
+        firsts = {column: map(first_try, values) for column, values in self._samples.items()}
+        return {column: [value for value in values if value not in MISSING][:30] for column, values in firsts.items()}
 
     def _assign_seconds(self, columns: list[str]) -> None:
         """The whole request takes longest, and has one value in each line. Of the server's times the longest counts."""

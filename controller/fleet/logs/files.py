@@ -3,19 +3,23 @@
 import bz2
 import codecs
 import gzip
+import heapq
 import json
 import lzma
 import math
 import os
 import re
 import zlib
-from collections.abc import Callable, Iterator, Sequence
+from collections import deque
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from io import BufferedIOBase, BufferedReader, BytesIO
-from itertools import chain, islice
+from itertools import chain, count, islice
 from pathlib import Path
 from typing import IO, cast
+
+import numpy as np
 
 from controller.fleet.logs.formats import TABLE, LogOptions
 from controller.fleet.logs.masking import printable
@@ -28,8 +32,11 @@ from metrics.errors import BadDataError, NotPermittedError
 
 BLOCK_BYTES = 1 << 21
 SCOUTED_BYTES = 1 << 15  # at a time, in search of the first request
-FILES_MAX = 100_000
+AHEAD_BYTES = 1 << 23  # the blocks of all files that overlap in time, together
+FILES_MAX, OPEN_FILES_MAX = 100_000, 500
 UNREAD_MAX = 200_000  # lines of a file before its first request
+
+_Blocks = Generator[tuple[Requests, int], None, None]
 
 _UNPACKERS: dict[bytes, Callable[[IO[bytes]], BufferedIOBase]] = {
     b"\x1f\x8b": lambda file: gzip.GzipFile(fileobj=file),
@@ -40,6 +47,7 @@ _OTHER_PACKERS = {b"\x28\xb5\x2f\xfd": "zstd -dc", b"PK\x03\x04": "unzip -p", b"
 _DAMAGE = (EOFError, zlib.error, gzip.BadGzipFile, lzma.LZMAError)
 # A list of records, also as the only value of an object, or records that are spread over lines.
 _JSON_DOCUMENT = re.compile(rb'\s*(?:(?:\{\s*"\w+"\s*:\s*)?\[\s*(?=\{)|(?=\{\s*\n))')
+_HINT_OF_REQUESTS = re.compile(rb"HTTP/|GET|POST|[sS]tatus|_code")
 _LINE_BREAK = re.compile(r"[\r\n]\s*")
 _BETWEEN_RECORDS = re.compile(r"[\s,\[\]]*")
 
@@ -90,38 +98,62 @@ class LogFiles:
         return "" if self.has_requests else next(problems, "")
 
     def blocks(self, progress: Callable[[int], None] = lambda _bytes: None) -> Iterator[Requests]:
-        """The requests, once. Files follow one another, even if their times overlap. `progress` gets the bytes read.
+        """The requests, once. Of files that overlap in time, the one that is furthest behind gives the next block.
 
-        Raises the errors of the class, and BadDataError if there was no request.
+        `progress` gets the bytes read. Raises the errors of the class, and BadDataError if there was no request.
         """
-        done_bytes = 0
+        waiting: deque[_File] = deque()
         for file in self._files:
-            name = _title(file.path)
             if file.problem or file.is_other:
-                self._parser.note(f"{name} is left out: it {file.problem or 'is no access log'}")
-                continue
-            with _opened(file.path) as stored:
-                yield from filter(len, self._requests(file, stored, lambda own: progress(done_bytes + own)))  # noqa: B023
-            done_bytes += file.size_bytes or 0
+                self._parser.note(f"{_title(file.path)} is left out: it {file.problem or 'is no access log'}")
+            else:
+                waiting.append(file)
+        started: list[tuple[float, int, _Blocks]] = []  # a heap, by the time reached
+        numbers, done_bytes = count(), 0
+
+        def block_bytes() -> int:
+            return min(BLOCK_BYTES, max(SCOUTED_BYTES, AHEAD_BYTES // (len(started) + 1)))
+
+        try:
+            while waiting or started:
+                if waiting and (not started or (waiting[0].first_s < started[0][0] and len(started) < OPEN_FILES_MAX)):
+                    file = waiting.popleft()
+                    heapq.heappush(started, (file.first_s, next(numbers), self._requests(file, block_bytes)))
+                reached_s, number, reader = heapq.heappop(started)
+                for requests, read_bytes in islice(reader, 1):
+                    reached_s = float(np.median(requests.end_s[-99:])) if len(requests) else reached_s
+                    heapq.heappush(started, (reached_s, number, reader))
+                    progress(done_bytes := done_bytes + read_bytes)
+                    yield from filter(len, [requests])
+        finally:
+            for _, _, reader in started:
+                reader.close()
         if not self.counts.read:
             example = "".join(f"; line {own.number} is like: {own.text}" for own in self.counts.unread_samples[:1])
             raise BadDataError(self.problem or f"{self.source} has no requests in a known format{example}")
 
-    def _requests(self, file: _File, stored: BufferedReader, progress: Callable[[int], None]) -> Iterator[Requests]:
-        name, read, unread = _title(file.path), self.counts.read, self.counts.unread
-        try:
-            for data in _lines(stored, self._encoding, BLOCK_BYTES):
-                yield self._parser.feed(data, name)
-                progress(stored.tell())
-                if self.counts.read == read and self.counts.unread - unread > UNREAD_MAX:
-                    self._parser.note(f"{name} is left out: its first {UNREAD_MAX:,} lines have no request")
-                    break
-        except _DAMAGE:
-            if self.counts.read == read:
-                raise BadDataError(f"{name} is packed, and damaged or cut off: copy it again") from None
-            self._parser.note(f"{name} is packed, and damaged or cut off: only its beginning is read")
-            self.counts.unread += 1
-        yield self._parser.finish(name)
+    def _requests(self, file: _File, block_bytes: Callable[[], int]) -> _Blocks:
+        """The blocks of one file, each with the stored bytes that it took."""
+        name, position, has_requests, lines = _title(file.path), 0, False, 0
+
+        def size() -> int:  # the first block is small, since files that overlap with this one are not counted yet
+            return block_bytes() if position else SCOUTED_BYTES
+
+        with _opened(file.path, SCOUTED_BYTES) as stored:
+            try:
+                for data in _lines(stored, self._encoding, size):
+                    requests, before, position = self._parser.feed(data, name), position, stored.tell()
+                    has_requests |= len(requests) > 0
+                    yield requests, position - before
+                    if not has_requests and (lines := lines + data.count(b"\n")) > UNREAD_MAX:
+                        self._parser.note(f"{name} is left out: its first {UNREAD_MAX:,} lines have no request")
+                        break
+            except _DAMAGE:
+                if not has_requests and len(self._files) == 1:
+                    raise BadDataError(f"{name} is packed, and damaged or cut off: copy it again") from None
+                self._parser.note(f"{name} is packed, and damaged or cut off: only its beginning is read")
+                self.counts.unread += 1
+            yield self._parser.finish(name), stored.tell() - position
 
     def _examine(self, path: Path, is_named: bool, scout: LogParser) -> _File:  # noqa: FBT001 - a pair of `_listed`
         with _opened(path) as stored:
@@ -132,9 +164,10 @@ class LogFiles:
                 return _File(path, size_bytes, problem=f"is no text: try `{command} FILE | iace backtest --from -`")
         head, first_s, unread = b"", math.inf, scout.counts.unread
         with suppress(*_DAMAGE, BadDataError, OSError):  # its beginning alone may look damaged
-            for data in _lines(BufferedReader(BytesIO(start)), self._encoding, SCOUTED_BYTES):
+            for data in _lines(BufferedReader(BytesIO(start)), self._encoding, lambda: SCOUTED_BYTES // 4):
+                if not head or _HINT_OF_REQUESTS.search(data):
+                    first_s = scout.feed(data).end_s.min(initial=math.inf)
                 head += data
-                first_s = scout.feed(data).end_s.min(initial=math.inf)
                 if first_s < math.inf or len(head) >= pipes.HEAD_BYTES:
                     break
         first_s = scout.finish().end_s.min(initial=first_s)
@@ -174,9 +207,9 @@ def _listed(paths: Sequence[Path]) -> list[tuple[Path, bool]]:
 
 
 @contextmanager
-def _opened(path: Path) -> Iterator[BufferedReader]:
+def _opened(path: Path, head_bytes: int = pipes.HEAD_BYTES) -> Iterator[BufferedReader]:
     try:
-        with pipes.opened(path) as file:
+        with pipes.opened(path, head_bytes) as file:
             yield file
     except PermissionError as error:
         remedy = "run IACE as a member of its group (often `adm`), or copy it"
@@ -185,7 +218,7 @@ def _opened(path: Path) -> Iterator[BufferedReader]:
         raise BadDataError(f"{_title(path)} cannot be read: {error.strerror or error}") from error
 
 
-def _lines(stored: BufferedReader, encoding: str | None, size: int) -> Iterator[bytes]:
+def _lines(stored: BufferedReader, encoding: str | None, size: Callable[[], int]) -> Iterator[bytes]:
     """The content in pieces: unpacked, in UTF-8, and with a line for each record of a document in JSON."""
     pieces = _unpacked(stored, size)
     head = next(pieces, b"")
@@ -194,7 +227,7 @@ def _lines(stored: BufferedReader, encoding: str | None, size: int) -> Iterator[
     pieces = chain([head[mark:]], pieces)
     if encoding != "utf-8":
         pieces = (text.encode(errors="replace") for text in codecs.iterdecode(pieces, encoding, "replace"))
-    head = next(pieces, b"")
+    head = next((piece for piece in pieces if piece.strip(b"\0")), b"")
     if document := _JSON_DOCUMENT.match(head):
         return _records(chain([head[document.end() :]], pieces))
     if b"\r" in head and b"\n" not in head:
@@ -202,17 +235,17 @@ def _lines(stored: BufferedReader, encoding: str | None, size: int) -> Iterator[
     return chain([head], pieces)
 
 
-def _unpacked(stored: BufferedReader, size: int) -> Iterator[bytes]:
+def _unpacked(stored: BufferedReader, size: Callable[[], int]) -> Iterator[bytes]:
     start = stored.peek(8)
     unpack = next((unpack for mark, unpack in _UNPACKERS.items() if start.startswith(mark)), None)
     if unpack is None:
-        yield from iter(lambda: stored.read(size), b"")
+        yield from iter(lambda: stored.read(size()), b"")
         return
     file, total_bytes = unpack(stored), 0
     while True:
         piece = bytearray()
         try:
-            while len(piece) < size and (part := file.read1(size)):
+            while len(piece) < size() and (part := file.read1(size())):
                 piece += part
         except _DAMAGE:
             yield bytes(piece)  # what stands before the damage

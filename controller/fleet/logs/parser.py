@@ -25,6 +25,7 @@ READERS_MAX = 12  # layouts at a time
 SAMPLE_LINES = 100  # from which a format is recognised
 SAMPLE_BYTES_MAX = 20_000  # of such a line
 ATTEMPTS_MAX = 12  # to recognise a format, in one block
+UNREAD_PER_ATTEMPT = 500
 GUESS_LINES_MIN = 3  # of an unknown format beside a known one; a single line is rather a damaged one
 HEADER_WITHIN = 10  # lines
 UNREAD_SAMPLES_MAX, NOTES_MAX, SHAPES_MAX = 5, 20, 2000
@@ -63,12 +64,14 @@ class LogParser:
         self._sources: dict[str, _Source] = {}
         self._readers: list[LineReader] = []
         self._unknown_shapes: dict[str, int] = {}  # how often each was examined in vain
+        self._failed_attempts = self._sources_seen = 0
         self._recent_unread: deque[str] = deque(maxlen=2 * GUESS_LINES_MIN)
 
     def feed(self, data: bytes, source: str = "") -> Requests:
         """The requests of the lines that end in these bytes. Each `source` has its own cut line and header."""
         if source not in self._sources:
             self._sources[source] = _Source()
+            self._sources_seen += 1
         return self._read(self._sources[source].stream.lines(data), source)
 
     def finish(self, source: str = "") -> Requests:
@@ -133,7 +136,7 @@ class LogParser:
         texts = dict(zip(block.left.tolist(), block.lines.take(block.left).strings(), strict=True))
         examined: set[str] = set()
         for index in list(texts) if source.table is None else ():
-            if len(examined) == ATTEMPTS_MAX:
+            if len(examined) == ATTEMPTS_MAX or self._failed_attempts > self._attempts_allowed():
                 break
             if index not in texts or not _HAS_TIME.search(line := texts[index][:SAMPLE_BYTES_MAX]):
                 continue
@@ -144,6 +147,7 @@ class LogParser:
             if self._try_to_recognise(line, block):
                 texts = {own: texts[own] for own in block.left.tolist()}
             else:
+                self._failed_attempts += 1
                 if len(self._unknown_shapes) >= SHAPES_MAX:
                     self._unknown_shapes.clear()
                 self._unknown_shapes[shape] = self._unknown_shapes.get(shape, 0) + 1
@@ -157,6 +161,10 @@ class LogParser:
                 self.counts.unread_samples.append(
                     UnreadLine(printable(name), source.lines + index + 1, masked_text(line))
                 )
+
+    def _attempts_allowed(self) -> float:
+        """An attempt takes milliseconds, so a stream of ever new unknown lines gets only one now and then."""
+        return 4 * ATTEMPTS_MAX + GUESS_LINES_MIN * self._sources_seen + self.counts.unread / UNREAD_PER_ATTEMPT
 
     def _try_to_recognise(self, line: str, block: "_Block") -> bool:
         """Whether a new reader for this line has read any."""

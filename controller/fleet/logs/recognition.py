@@ -31,6 +31,8 @@ _WORD = re.compile(
 )
 _CELL = re.compile(r"""( *(?:([A-Za-z_][\w.-]*)(?:=|:(?!//|\d+$)|:(?=\d{1,3}$)) ?)?["\[]?)(.*?)(["\]]? *)""")
 
+_STATUS = re.compile(r"(?<![\w.])[1-5]\d\d(?![\w.])")
+
 _layout_of = lru_cache(256)(TextLayout.parse)
 
 
@@ -49,7 +51,7 @@ def recognise(lines: Sequence[str], options: LogOptions, alike_min: int) -> Reco
         known = [(dialect, line) for dialect in _allowed(options) for line in dialect.lines]
         if recognised := _by_template(lines, prefix, options, known):
             return recognised
-    for length, prefix in starts if alike_min else ():
+    for length, prefix in starts if alike_min and _STATUS.search(lines[0]) else ():
         bare = [line[own[0] :] for line in lines for own in _prefixes(line) if len(own[1]) == len(prefix)]
         if length < len(lines[0]) and (recognised := _by_words(bare, prefix, options, alike_min)):
             return recognised
@@ -94,16 +96,30 @@ def _by_template(
 ) -> Recognised | None:
     times, first = Times(options.timezone), spans_of(lines[:1])
     for dialect, template in templates:
+        if not _has_literals(lines[0], _layout_of(template)):  # far quicker than cutting one line
+            continue
         layout = replace(_layout_of(template), prefix=prefix)
         names = {field.name for field in layout.fields}
-        if "status" not in names or names.isdisjoint({"time", "start"}) or not layout.cut(first).fits[0]:
+        if "status" not in names or names.isdisjoint({"time", "start"}) or not (own_cut := layout.cut(first)).fits[0]:
+            continue
+        if not any(
+            own.field.name in {"time", "start"} and times.time(own.spans.strings()[0]) > 0 for own in own_cut.pieces
+        ):
             continue
         cut = layout.cut(spans_of(lines))
         samples = [(piece.field.name, piece.spans.take(cut.fits).strings()) for piece in cut.pieces]
-        has_time = any(name in {"time", "start"} and times.time(values[0]) > 0 for name, values in samples)
-        if has_time and all(columns.fits(name, values, times) for name, values in samples if name != "request"):
+        if all(columns.fits(name, values, times) for name, values in samples if name != "request"):
             return Recognised(dialect, layout)
     return None
+
+
+def _has_literals(line: str, layout: TextLayout) -> bool:
+    data, position = line.encode(errors="replace"), 0
+    for literal in (layout.start, *(step.literal for step in layout.steps)):
+        position = data.find(literal, position) + len(literal)
+        if position < len(literal):
+            return False
+    return True
 
 
 def _by_keys(lines: Sequence[str], options: LogOptions) -> Recognised | None:
@@ -214,12 +230,14 @@ def table_with(header: str, rows: Sequence[str], options: LogOptions) -> Recogni
         return None
     try:
         names = [name.strip(" #") for name in next(csv.reader([header], delimiter=separator, skipinitialspace=True))]
+        if not any(map(columns.is_usual_name, names)):
+            return None
         if options.header and rows:
             separator = max(",;\t|", key=rows[0].count)
         cells = [row for row in csv.reader(rows, delimiter=separator, skipinitialspace=True) if len(row) == len(names)]
     except csv.Error:
         return None
-    if not cells or not any(map(columns.is_usual_name, names)):
+    if not cells:
         return None
     names = [name if name and names.index(name) == index else f"({index}.)" for index, name in enumerate(names)]
     samples = {name: [row[index].strip() for row in cells] for index, name in enumerate(names)}

@@ -3,6 +3,7 @@ import gzip
 import io
 import json
 import lzma
+from itertools import pairwise
 
 import log_lines
 import pytest
@@ -85,6 +86,18 @@ def test_a_folder_is_read_oldest_first(tmp_path):
     again = find_logs([tmp_path])
     list(again.blocks(progress.append))
     assert (progress, progress[-1]) == (sorted(progress), again.size_bytes)
+
+
+def test_files_that_overlap_in_time_are_read_side_by_side(tmp_path, monkeypatch):
+    """With a file for each server, no server is far ahead of its peers."""
+    monkeypatch.setattr("controller.fleet.logs.files.AHEAD_BYTES", 100_000)
+    requests = list(traffic(6000, servers=2))
+    for server in {r.server for r in requests}:
+        saved(tmp_path, log_text("ingress_nginx", (r for r in requests if r.server == server)), server)
+    blocks = list(find_logs([tmp_path]).blocks())
+    assert sum(map(len, blocks)) == len(requests)
+    starts_s = [block.end_s[0] for block in blocks]
+    assert max(earlier - later for earlier, later in pairwise(starts_s)) <= 2
 
 
 def test_a_cut_archive_gives_its_beginning(tmp_path):
