@@ -10,10 +10,12 @@ from contextlib import suppress
 
 from controller.commands.client import client_of, show
 from controller.commands.doctor import fleet_checks, own_checks
+from controller.commands.doctor.log_check import check_log
 from controller.commands.doctor.own_checks import fetch, shared_journal
 from controller.commands.doctor.readings import Doctor
 from controller.commands.plant_options import balancer_overrides
 from controller.config import loader as configuration
+from controller.fleet.live_log.settings import NAME_PREFIX
 from controller.system.doctor_findings import CheckFailedError, NotApplicableError
 from controller.views.api.client import ApiClient
 from metrics.errors import IaceError
@@ -71,6 +73,8 @@ def governed_plant(client: ApiClient) -> dict[str, dict[str, object]]:
     plant = str(state.get("plant"))
     if state.get("system") != "fleet":
         return {"plant": {"kind": "http", "url": plant}} if "://" in plant else {}
+    if plant.startswith(NAME_PREFIX):  # which says nothing of the balancer
+        return {}
     addresses = plant.split(", ")
     if "://" not in plant:
         return balancer_overrides(argparse.Namespace(haproxy=addresses))
@@ -98,6 +102,7 @@ CHECKS: Mapping[str, tuple[Callable[[Doctor], str], *tuple[str, ...]]] = {
     "fleet.counters": (fleet_checks.check_counters,),
     "fleet.prometheus": (fleet_checks.check_prometheus,),
     "fleet.balancer": (lambda doctor: doctor.balancer.check_access(doctor.config.plant.connect_s),),
+    "fleet.log": (check_log, "fleet.balancer"),
     "fleet.reload": (lambda doctor: doctor.balancer.check_reload(doctor.config.plant.connect_s),),
     "fleet.selectors": (fleet_checks.check_selectors, "fleet.prometheus"),
     "fleet.signals": (fleet_checks.check_signals, *_SURVEYED),

@@ -55,7 +55,8 @@ class Doctor(ExitStack):
         """The client of the fleet's Prometheus; a check that needs it is skipped without one."""
         plant = self.config.plant
         if plant.url is None:
-            raise NotApplicableError("no Prometheus is configured (plant.url): the balancer's own counters are used")
+            used = "the balancer's own counters are" if self.config.fleet.has_counters else "the access log is"
+            raise NotApplicableError(f"no Prometheus is configured (plant.url): {used} used")
         return self.enter_context(closing(Prometheus(plant.url, headers=plant_headers(plant))))
 
     @cached_property
@@ -94,7 +95,7 @@ class Doctor(ExitStack):
     def scraped(self) -> tuple[Topology, Fleet]:
         """The servers and their signals, as Prometheus alone has them."""
         config = self.config
-        if not config.fleet.has_counters:
+        if not config.fleet.counts_at_balancer:
             return self.latest
         source = PrometheusEvidence(self.prometheus, config.fleet, Services(config.fleet, config.fleet_of))
         plant = self.enter_context(closing(FleetPlant(source, config.fleet, make_actuator(config.fleet.actuator))))

@@ -21,7 +21,18 @@ from metrics.fleet.activity import ActivityEvidence
 from metrics.fleet.activity_excuses import excuses
 from metrics.fleet.usual_durations import MEMORY_S
 from metrics.fleet.warm_up import STEP_S, learned_warm_up_s
-from metrics.observation import LEVELS, Activity, Capability, Count, Observation, ServiceId, columns_of, fleet_of
+from metrics.observation import (
+    LEVELS,
+    Activity,
+    Capability,
+    Count,
+    Observation,
+    PerNode,
+    ServiceId,
+    Topology,
+    columns_of,
+    fleet_of,
+)
 from metrics.store.activity_store import ROW_S, ActivityStore
 
 _log = logging.getLogger(f"iace.{__name__}")
@@ -155,13 +166,8 @@ class BalancerEvidence(EvidenceSource):
     def _add(self, evidence: ActivityEvidence, activity: Activity, members: Sequence[Member]) -> None:
         """Add counts of these servers to the evidence."""
         topology, _ = self._services.of_members(members)
-        evidence.slowness.slower_by_ms = self._services.limits(topology, self._slower_by_ms)
+        evidence.slowness.slower_by_ms = slower_by_ms(self._services, topology)
         evidence.add(activity, topology.service_of, topology.cluster_of)
-
-    def _slower_by_ms(self, service: ServiceId) -> float:
-        """What a service tolerates above its median duration, if its signal `slow` means the counters."""
-        slow = self._services.settings(service).signals.get("slow")
-        return 0.0 if slow is None or slow.kind is not None else 1000.0 * slow.slower_by_s
 
     def _observation(
         self, evidence: ActivityEvidence, at_s: float, members: Sequence[Member], admission: Admission | None
@@ -223,6 +229,16 @@ class BalancerEvidence(EvidenceSource):
             self._store.write(self._unsaved)
         except IaceError as error:
             _log.warning("the counts of the last minutes are not stored: %s", error)
+
+
+def slower_by_ms(services: Services, topology: Topology) -> PerNode:
+    """What each node's service tolerates above its median duration, if its signal `slow` has no selector."""
+
+    def of_service(service: ServiceId) -> float:
+        slow = services.settings(service).signals.get("slow")
+        return 0.0 if slow is None or slow.kind is not None else 1000.0 * slow.slower_by_s
+
+    return services.limits(topology, of_service)
 
 
 def _names(members: Sequence[Member]) -> tuple[str, ...]:

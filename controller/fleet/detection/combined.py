@@ -193,7 +193,8 @@ class CombinedEvidence(EvidenceSource):
             traffic=fleet.counts.traffic,
             warm_up_s=metrics.warm_up_s,
             missing=tuple(missing),
-            missing_data=tuple(item for item in metrics.missing_data if not item.may_hang),  # the counters see that
+            # The balancer knows better whether a server hangs.
+            missing_data=(*fleet.counts.missing_data, *(item for item in metrics.missing_data if not item.may_hang)),
             not_judged={node: note for node, note in not_judged.items() if not has_errors[topology.index[node]]},
         )
         excuses = _remaining_excuses(fleet, topology, has_histogram) | dict(scraped.excuses)

@@ -12,6 +12,7 @@ from pydantic import Field
 
 from controller.system.settings_section import Section
 
+NAME_PREFIX = "log:"  # before each source in the name of a fleet that has no other evidence
 PORT_MAX = 65_535
 _HOST_AND_PORT = re.compile(r"(?:\[(?P<ipv6>[0-9A-Fa-f:.]+)\]|(?P<host>[^\s:/\[\]]+)):(?P<port>[0-9]{1,5})")
 _NAMESPACE = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")

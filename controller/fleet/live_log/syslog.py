@@ -27,13 +27,12 @@ PAUSE_MIN_S, PAUSE_MAX_S = 0.001, 0.02  # a pause saves waking up for each datag
 BATCH_MAX = 4096  # datagrams
 STOP_MS = 100  # within which the thread notices that it should end
 IN_USE = LogProblem("another process listens there", "Stop it, or choose another socket here and at the balancer")
+QUEUE_LENGTH_MIN = 512  # as systemd sets it; the kernel's default is 10
+RAISE_QUEUE_LENGTH = "Raise the sysctl net.unix.max_dgram_qlen and restart IACE, or use udp:HOST:PORT or a file"
 _QUEUE_LENGTH = Path("/proc/sys/net/unix/max_dgram_qlen")
 _SO_MEMINFO, _MEMINFO = 55, struct.Struct("9I")  # of Linux; the last number counts dropped datagrams
 _DROPPED = {
-    SourceKind.UNIX: LogProblem(
-        "the socket was full, so the balancer may have dropped lines",
-        "Raise the sysctl net.unix.max_dgram_qlen to 512 or more and restart IACE, or use udp:HOST:PORT or a file",
-    ),
+    SourceKind.UNIX: LogProblem("the socket was full, so the balancer may have dropped lines", RAISE_QUEUE_LENGTH),
     SourceKind.UDP: LogProblem(
         "the socket was full, and lines were lost", "Raise the sysctl net.core.rmem_max and restart IACE, or use a file"
     ),
@@ -94,7 +93,7 @@ class SyslogSocket(Follower):
         self._inode, self._drops = _inode_of(path) if is_unix else None, 0
         buffered = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) // BUFFERED_BYTES_EACH
         self._stop.clear()
-        arguments = self._socket, (unix_queue_length() if is_unix else None) or buffered
+        arguments = self._socket, (unix_queue_length() or QUEUE_LENGTH_MIN) if is_unix else buffered
         self._thread = threading.Thread(target=self._receive, args=arguments, name="iace-syslog", daemon=True)
         self._thread.start()
         return None

@@ -82,11 +82,15 @@ def make_evidence(config: Config, data_dir: Path | None) -> EvidenceSource:
 
     plant, fleet = config.plant, config.fleet
     services = Services(fleet, config.fleet_of)
-    counters = metrics = None
+    counters: EvidenceSource | None = None
+    metrics, free_min_bytes = None, config.store.free_min_mib * BYTES_A_MIB
+    store = ActivityStore(data_dir / SERVERS, config.store.retention_s, free_min_bytes) if data_dir else None
     if fleet.sources and fleet.actuator.balancer is not None:
-        free_min_bytes = config.store.free_min_mib * BYTES_A_MIB
-        store = ActivityStore(data_dir / SERVERS, config.store.retention_s, free_min_bytes) if data_dir else None
         counters = BalancerEvidence(fleet.sources[0].make_counters(fleet.actuator.balancer), services, store)
+    if fleet.has_log:
+        from controller.fleet.detection.by_log import with_logs  # noqa: PLC0415 - the same
+
+        counters = with_logs(fleet, services, counters, store, config.only_service, is_needed=plant.url is None)
     if plant.url is not None:
         metrics = PrometheusEvidence(Prometheus(plant.url, headers=plant_headers(plant)), fleet, services)
     if metrics is not None and counters is not None:

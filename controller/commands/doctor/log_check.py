@@ -1,0 +1,111 @@
+"""Checks that the lines of a live access log arrive, are understood, and name the balancer's servers."""
+
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+
+import numpy as np
+
+from controller.commands.doctor.readings import Doctor
+from controller.fleet.balancers.kind import Member
+from controller.fleet.live_log.lines import BLINDING_SHARE, Block, LiveLog
+from controller.fleet.live_log.opening import open_logs
+from controller.fleet.live_log.settings import SourceKind
+from controller.fleet.live_log.syslog import IN_USE, QUEUE_LENGTH_MIN, RAISE_QUEUE_LENGTH, unix_queue_length
+from controller.fleet.live_log.tries import TryFinder
+from controller.fleet.logs.requests import NO_SERVER, Requests
+from controller.system.doctor_findings import CheckFailedError, NotApplicableError, listed, remedy, require
+from metrics.errors import ConfigInvalidError
+from metrics.number_text import counted, percent
+from metrics.time_text import duration
+
+LISTEN_S, PAUSE_S = 5.0, 0.25
+ENOUGH_LINES = 50  # new ones, after which it stops listening
+EARLIER_BYTES, EARLIER_LINES = 1 << 18, 500
+SAMPLE_MAX = 300  # characters of a line
+
+_SEND = "send some requests through the balancer, and check that it logs them there: see docs/live-logs.md"
+
+
+def check_log(doctor: Doctor) -> str:
+    """Listen to all logs for a few seconds, and look at the end of each file."""
+    fleet = doctor.config.fleet
+    if not fleet.has_log:
+        raise NotApplicableError("no access log is followed (--log, fleet.log.sources)")
+    with remedy("correct that, or name a log with --log", ConfigInvalidError):
+        logs = open_logs(fleet, earlier_bytes=EARLIER_BYTES, earlier_lines=EARLIER_LINES)
+    with closing(logs):
+        requests = _listen(logs.logs)
+    if all(log.problem is IN_USE for log in logs.logs):
+        raise NotApplicableError("another process listens for the log; if it is IACE, `iace status` says what arrives")
+    checked = [(log, requests[log.name]) for log in logs.logs if log.problem is not IN_USE]
+    members, only_service = doctor.members or (), doctor.config.only_service
+    # A pattern of configured logs may have some that are not in use.
+    with_lines = [(log, own) for log, own in checked if log.counts.total or log.problem] or checked[:1]
+    texts = [_check_lines(log, own) for log, own in with_lines]
+    servers, *advice = _check_servers(
+        [Block(log.name, 0, part) for log, own in checked for part in own], members, only_service
+    )
+    advice += [f"no line has arrived from {log.name}" for log, own in checked if (log, own) not in with_lines]
+    if any(log.name.startswith(f"{SourceKind.UNIX.value}:") for log, _ in checked):
+        length = unix_queue_length() or QUEUE_LENGTH_MIN
+        advice += (
+            [f"A unix socket holds only {length} lines. {RAISE_QUEUE_LENGTH}"] if length < QUEUE_LENGTH_MIN else []
+        )
+    return "\n".join(["; ".join([*texts, servers]), *advice])
+
+
+def _listen(logs: Sequence[LiveLog]) -> dict[str, list[Requests]]:
+    """The last and the next requests of each log, however old they are."""
+    requests = {log.name: [*log.earlier().values()] for log in logs}
+    ends_s, before = time.monotonic() + LISTEN_S, [log.counts.total for log in logs]
+    while time.monotonic() < ends_s:
+        time.sleep(PAUSE_S)
+        for log in logs:
+            requests[log.name] += log.earlier().values()
+        news = (log.counts.total - total for log, total in zip(logs, before, strict=True))
+        if all(log.problem is not None or new >= ENOUGH_LINES for log, new in zip(logs, news, strict=True)):
+            break
+    return requests
+
+
+def _check_lines(log: LiveLog, requests: Sequence[Requests]) -> str:
+    """Say how many lines are understood, and how old the latest one is."""
+    counts = log.counts
+    if log.problem is not None:
+        raise CheckFailedError(f"{log.name}: {log.problem.text}", log.problem.to_do)
+    require(counts.read or counts.unread, f"{log.name}: no request was logged within {LISTEN_S:g} s", _SEND)
+    unread_share = counts.unread / (counts.read + counts.unread)
+    if unread_share >= BLINDING_SHARE:
+        sample = f", such as: {counts.unread_samples[0].text[:SAMPLE_MAX]}" if counts.unread_samples else ""
+        text = f"{log.name}: {percent(unread_share)} of its lines are in no known format{sample}"
+        raise CheckFailedError(text, "set fleet.log.format to the name of the format, or to nginx' log_format")
+    main = max(counts.formats, key=counts.formats.__getitem__)
+    if not main.names_servers or not main.has_durations:
+        lacks = "the time that a request took" if main.names_servers else "the server that answered"
+        mend = f"{main.remedy}: {' '.join(main.lines_to_add)}" if main.remedy else "add that to the format"
+        raise CheckFailedError(f"{log.name}: its lines ({main.title}) lack {lacks}", mend)
+    age_s = time.time() - max((float(own.end_s.max()) for own in requests if len(own)), default=time.time())
+    unread = f", {counts.unread} not understood" if counts.unread else ""
+    lines, age = counted(counts.read, "line"), duration(max(age_s, 0.0))
+    return f"{log.name}: {lines} of {main.title}{unread}, the latest {age} old"
+
+
+def _check_servers(blocks: Sequence[Block], members: Sequence[Member], only_service: str) -> Iterator[str]:
+    """Say which servers the lines name, then give advice."""
+    tries, requests = TryFinder(only_service).find(blocks, members), [block.requests for block in blocks]
+    is_named = np.bincount(tries.requests.server, minlength=len(members)) > 0
+    if not is_named.any():
+        logged = {
+            own.names.servers[number].name for own in requests for number in set(own.server.tolist()) - {NO_SERVER}
+        }
+        require(logged, "no line is about a request that reached a server", _SEND)
+        known = listed(member.address or member.name for member in members)
+        text = f"the log names the servers {listed(sorted(logged))}, and the balancer has {known}"
+        raise CheckFailedError(
+            text, "name the log of this balancer; with a `command`, let it list each server's IP:port"
+        )
+    yield f"they name {np.count_nonzero(is_named)} of {counted(len(members), 'server')}"
+    serving = (member for member, named in zip(members, is_named, strict=True) if not named)
+    if without := [member.name for member in serving if member.serving and not member.waiting]:
+        yield f"No line names {listed(without)}: IACE judges a server only while it gets requests"

@@ -1,0 +1,294 @@
+"""Provides the evidence in live access logs, alone or beside the balancer's counters.
+
+Alone, the log is counted as a balancer would count, which gives the windows, the stored history and the requests of
+whole services. Beside counters, these come from the counters, which also see requests that are still open. In both
+cases the model of single requests decides which server is bad, wherever the log has the requests in question.
+"""
+
+import math
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from controller.fleet.balancers.kind import Member, ServerCounters
+from controller.fleet.detection.by_counters import BalancerEvidence, slower_by_ms
+from controller.fleet.evidence_source import EvidenceSource, Pace
+from controller.fleet.live_log.follower import LogProblem
+from controller.fleet.live_log.lines import REMEMBERED_S, LiveLogs, LogReading
+from controller.fleet.live_log.opening import open_logs
+from controller.fleet.live_log.settings import NAME_PREFIX
+from controller.fleet.live_log.tries import Tries, TryFinder
+from controller.fleet.nodes import Admission, Services
+from controller.fleet.prometheus_client import Span
+from controller.fleet.settings import FleetSettings
+from controller.system.clock import SteadyClock
+from metrics.errors import ConfigInvalidError
+from metrics.excuses import Excuse
+from metrics.fleet.activity import REJECTED, UNANSWERED, WINDOWS_S
+from metrics.fleet.activity_excuses import ALWAYS_REJECTING, DIFFERENT, OVERTAKEN
+from metrics.fleet.logged.judge import ERRORS, LogJudge
+from metrics.fleet.logged.recent import Tally
+from metrics.fleet.logged.servers import LoggedServers
+from metrics.fleet.requests.table import Bools
+from metrics.fleet.usual_durations import MEMORY_S
+from metrics.observation import (
+    Activity,
+    Count,
+    Fleet,
+    Floats,
+    MissingData,
+    Observation,
+    RequestCounts,
+    Topology,
+    fleet_of,
+)
+from metrics.store.activity_store import ActivityStore
+
+EARLIER_BYTES = 4 << 20  # of each file, which show at the start how the servers used to be
+COVERED = 0.8  # share of the counted requests that a log must have
+COVERED_BY_CHANCE = 5.0  # requests that it may lack in any case
+UNKNOWN_MIN = 10  # tries, from which a log that has only other servers is reported
+
+_OTHER_SERVERS = LogProblem("its lines name none of the balancer's servers", "`iace doctor` shows both kinds of names")
+_INCOMPLETE = LogProblem(
+    "it lacks many of the requests that the balancer counts, so the counters alone decide",
+    "Log all requests, without `option dontlog-normal` or sampling",
+)
+_EXCUSES = {excused.excuse: excused for excused in (ALWAYS_REJECTING, DIFFERENT, OVERTAKEN)}
+_MAY_HANG = "Check whether it hangs, or whether the balancer sends it no requests. `iace isolate` takes it out"
+
+
+def with_logs(
+    fleet: FleetSettings,
+    services: Services,
+    counters: EvidenceSource | None,
+    store: ActivityStore | None,
+    only_service: str,
+    *,
+    is_needed: bool,
+) -> EvidenceSource | None:
+    """The evidence of a fleet's logs, with that of its `counters`; the other arguments are those of `LogEvidence`.
+
+    A balancer may have no log that IACE can use. Unless one `is_needed`, only the counters are returned then.
+
+    Raises:
+        ConfigInvalidError: a configured log is invalid, or one is needed and there is none.
+        PlantError: the balancer does not say where its logs are.
+    """
+    try:
+        logs = open_logs(fleet, earlier_bytes=EARLIER_BYTES)
+    except ConfigInvalidError:
+        if is_needed or fleet.log.sources:
+            raise
+        return counters
+    return LogEvidence(logs, services, counters, store, only_service=only_service)
+
+
+class _LogCounters(ServerCounters):
+    """Hands over what was counted in a log."""
+
+    counts_open_requests = False
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.counts: Floats | None = None  # of the next reading; None if they are unknown
+        self._at_s = math.inf
+
+    def read(self, servers: Sequence[str], at_s: float, ends_s: float) -> Activity:
+        del ends_s
+        counts = np.full((len(Count), len(servers)), np.nan) if self.counts is None else self.counts
+        length_s, self._at_s, self.counts = max(at_s - self._at_s, 0.0), at_s, None
+        return Activity(at_s, length_s, tuple(servers), counts.astype(np.float32))
+
+
+class LogEvidence(EvidenceSource):
+    """The requests in access logs.
+
+    Args:
+        logs: follows them; closed with this object.
+        services: has the limits of each service.
+        counters: the evidence of the balancer's counters; None without these.
+        store: stores the counts of a log without counters; None to store nothing.
+        only_service: the operators' name of the service, if the balancer has a single one.
+        now_s: the clock, time of day in s; the default ignores clock changes.
+        wall_s: the clock by which the lines are stamped.
+    """
+
+    def __init__(
+        self,
+        logs: LiveLogs,
+        services: Services,
+        counters: EvidenceSource | None = None,
+        store: ActivityStore | None = None,
+        *,
+        only_service: str = "",
+        now_s: Callable[[], float] | None = None,
+        wall_s: Callable[[], float] = time.time,
+    ) -> None:
+        self._logs, self._services = logs, services
+        self._clock_s, self._wall_s = now_s or SteadyClock().now_s, wall_s
+        self._log_names = [f"{NAME_PREFIX}{log.name}" for log in logs.logs]
+        self._own = _LogCounters(", ".join(self._log_names)) if counters is None else None
+        if counters is None:
+            assert self._own is not None  # noqa: S101 - by the line above
+            counters = BalancerEvidence(self._own, services, store, now_s=self._clock_s)
+        self._counted, self.name = counters, counters.name
+        self._finder, self._judge = TryFinder(only_service), LogJudge()
+        self._has_started = False
+        self._gap_s = -math.inf  # the latest reading that lacked many lines
+        self._arrived_s: dict[tuple[str, str | None], float] = {}  # when each server was first seen at its address
+        self._unknown = 0  # tries at other servers since the latest one at a known server
+        self._known_s = -math.inf
+
+    @property
+    def other_names(self) -> frozenset[str]:
+        """Those of the counters, and the name that the log would have alone."""
+        return self._counted.other_names | {*self._log_names}
+
+    @property
+    def past_interval_s(self) -> float:
+        """That of the stored counts."""
+        return self._counted.past_interval_s
+
+    def connect(self, members: Sequence[Member] | None, ends_s: float) -> Pace:
+        """Begin to follow the logs, and learn from their last minutes. A log that is missing is no error."""
+        pace = self._counted.connect(members, ends_s)
+        if members is not None and not self._has_started:
+            self._has_started = True
+            self._arrived_s = {(member.name, member.address): -math.inf for member in members}
+            self._learn(members, (time.monotonic() + ends_s) / 2.0)
+        return pace
+
+    def now_s(self, ends_s: float) -> float:
+        """The time of day, s."""
+        return self._counted.now_s(ends_s)
+
+    def latest(self, span: Span, admission: Admission | None, ends_s: float) -> Sequence[Observation]:
+        """Read the new lines, for the last tick of the span."""
+        if admission is None or self._own is None:
+            (observation,) = self._counted.latest(span, admission, ends_s)  # first, since it may take a closer look
+            if admission is None:
+                return [observation]
+            reading, _ = self._read(admission)
+        else:
+            reading, tries = self._read(admission)
+            self._own.counts = None if reading.is_gap else tries.counts()
+            (observation,) = self._counted.latest(span, admission, ends_s)
+        return [replace(observation, fleet=self._judged(*fleet_of(observation), reading))]
+
+    def past(self, span: Span, members: Sequence[Member] | None, ends_s: float) -> Iterator[Observation]:
+        """Read the stored counts, which have no single requests."""
+        return self._counted.past(span, members, ends_s)
+
+    def close(self) -> None:
+        """Stop following, and store the latest counts."""
+        self._logs.close()
+        self._counted.close()
+
+    def _learn(self, members: Sequence[Member], ends_s: float) -> None:
+        """Judge the existing lines of the last minutes, as far as that is possible by `ends_s` (monotonic time)."""
+        now_s, servers = self._clock_s(), self._logged(members)
+        tries = self._finder.find(self._logs.earlier(), members, round(now_s - self._wall_s()))
+        tries = tries.begun_after(now_s - np.array([min(member.unchanged_s, MEMORY_S) for member in members]))
+        step = np.floor((now_s - tries.requests.at_s) / WINDOWS_S[0])
+        for number in np.unique(step[step >= 0.0])[::-1].tolist():
+            if time.monotonic() < ends_s:
+                part = tries.take(step == number)
+                self._judge.add(now_s - number * WINDOWS_S[0], servers, part.requests, part.stream, is_whole=False)
+
+    def _read(self, admission: Admission) -> tuple[LogReading, Tries]:
+        """Give the new requests to the judge."""
+        members, now_s, wall_s = admission.members, self._clock_s(), self._wall_s()
+        reading = self._logs.read(wall_s)
+        tries = self._finder.find(reading.blocks, members, round(now_s - wall_s))
+        self._unknown = 0 if len(tries.requests) else self._unknown + tries.unknown
+        self._known_s = now_s if len(tries.requests) else self._known_s
+        # An earlier request may have gone to another machine with the same address, or to the server before its repair.
+        keys = [(member.name, member.address) for member in members]
+        self._arrived_s = {key: self._arrived_s.get(key, now_s) for key in keys}
+        tries = tries.begun_after(np.maximum(admission.since_s, [self._arrived_s[key] for key in keys]))
+        if reading.is_gap:
+            self._gap_s, tries = now_s, tries.take(np.zeros(len(tries.requests), np.bool_))
+            self._judge.interrupt()
+        self._judge.slower_by_ms = slower_by_ms(self._services, self._services.of_members(members)[0])
+        is_whole = reading.is_whole and not reading.is_gap and self._own is not None  # counters see a hang themselves
+        self._judge.add(now_s, self._logged(members), tries.requests, tries.stream, is_whole=is_whole)
+        return reading, tries
+
+    def _logged(self, members: Sequence[Member]) -> LoggedServers:
+        topology, _ = self._services.of_members(members)
+        flags = [(own.serving, own.drained and not own.held, own.partly, own.keeps_clients) for own in members]
+        serving, isolated, partly, keeps_clients = np.array(flags, np.bool_).reshape(-1, 4).T
+        return LoggedServers(
+            [(member.name, member.address) for member in members],
+            topology.cluster_of,
+            topology.clusters,
+            serving,
+            isolated,
+            partly,
+            keeps_clients,
+            np.array([member.weight for member in members], np.float64),
+        )
+
+    def _judged(self, fleet: Fleet, topology: Topology, reading: LogReading) -> Fleet:
+        """The counted signals with the model's verdicts."""
+        judge, signals, is_alone = self._judge, fleet.counts, self._own is not None
+        counts = {own.name: own for own in signals.requests}
+        is_covered = np.ones(len(topology.nodes), np.bool_) if is_alone else self._covered(counts[ERRORS], topology)
+        by_model = dict.fromkeys([*counts, REJECTED], is_covered)
+        if is_alone:
+            counts[UNANSWERED] = judge.unanswered()
+        else:
+            # A log does not show the server of a try that HAProxy has repeated elsewhere, nor an open request.
+            by_model[ERRORS] = is_covered & _has_most(judge.recent.windows[1, Tally.ERRORS], counts[ERRORS].bad[1], 1.0)
+            excused = [topology.index[node] for node, own in fleet.excuses.items() if own.excuse is Excuse.ONE_CLIENT]
+            by_model[UNANSWERED] = is_covered & np.isin(np.arange(len(is_covered)), excused)
+        if (rejected := judge.rejected()) is not None:
+            counted = counts.get(REJECTED, rejected)
+            counts[REJECTED] = replace(rejected, bad=np.minimum(np.fmax(rejected.bad, counted.bad), rejected.of))
+        slow = judge.slow_requests()
+        counts[slow.name] = replace(slow, bad=slow.bad * is_covered, of=slow.of * is_covered)
+        valid_s = np.where(is_covered, np.minimum(signals.evidence_s, self._clock_s() - self._gap_s), 0.0)
+        warm_s = valid_s if signals.up_s is None else np.clip(signals.up_s - signals.warm_up_s, 1.0, None)
+        judged = tuple(
+            judge.judged(own, by_model.get(name, is_covered), valid_s, warm_s, self._finder.route_name)
+            for name, own in counts.items()
+        )
+        problems = self._problems(reading, is_covered)
+        excuses = {node: own for node, own in fleet.excuses.items() if not is_covered[topology.index[node]]}
+        excuses |= {topology.nodes[at]: _EXCUSES[own] for at, own in judge.excuses().items() if by_model[ERRORS][at]}
+        return replace(fleet, excuses=excuses).with_counts(
+            requests=judged,
+            traffic=judge.traffic(signals.evidence_s) if is_alone else signals.traffic,
+            missing=(*signals.missing, *(f"{name}: {own.text}. {own.to_do}" for name, own in problems.items())),
+            missing_data=(*signals.missing_data, *self._missing_data(topology)),
+        )
+
+    def _covered(self, errors: RequestCounts, topology: Topology) -> Bools:
+        """bool[N], the servers of the services whose counted requests are in the log."""
+        service_of, services = topology.service_of, len(topology.services)
+        logged, counted = (
+            np.array([np.bincount(service_of, np.nan_to_num(window), services) for window in windows[:2]])
+            for windows in (self._judge.recent.windows[:, Tally.TRIES], errors.of - errors.bad)
+        )
+        is_covered = _has_most(logged, counted, COVERED_BY_CHANCE).all(axis=0) & (logged[1] > 0.0)
+        return np.asarray(is_covered[service_of] & (self._clock_s() - self._gap_s >= WINDOWS_S[0]))
+
+    def _problems(self, reading: LogReading, is_covered: Bools) -> Mapping[str, LogProblem]:
+        """Why lines are missing, by log."""
+        problems, first = dict(reading.problems), self._logs.logs[0].name
+        if self._unknown >= UNKNOWN_MIN and self._clock_s() - self._known_s >= 4 * REMEMBERED_S:
+            problems.setdefault(first, _OTHER_SERVERS)
+        elif not problems and not is_covered.any() and self._judge.recent.windows[1, Tally.TRIES].any():
+            problems[first] = _INCOMPLETE
+        return problems
+
+    def _missing_data(self, topology: Topology) -> Iterator[MissingData]:
+        for silence in self._judge.hangs.unexplained:
+            yield MissingData(frozenset({topology.nodes[silence.server]}), silence.text(), _MAY_HANG, may_hang=True)
+
+
+def _has_most(logged: Floats, counted: Floats, by_chance: float) -> Bools:
+    return np.asarray(logged >= COVERED * counted - by_chance)

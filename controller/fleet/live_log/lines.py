@@ -1,0 +1,220 @@
+"""Reads the new requests of all live logs, and says what is missing from them.
+
+Lines may be lost, late, or in no known format. A few of them are only reported. If they are many, the others are no
+evidence either, since they may be the ones that went well, or the ones that did not.
+"""
+
+import math
+from collections import deque
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+import numpy as np
+
+from controller.fleet.live_log.follower import Follower, LogProblem
+from controller.fleet.logs.parser import LogOptions, LogParser
+from controller.fleet.logs.requests import LineCounts, Requests
+from controller.fleet.logs.servers import SERVERS_MAX
+from metrics.number_text import percent
+from metrics.time_text import duration
+
+LATE_S = 10.0  # after the end of its request, from which a line does not count
+ZONE_S, ZONE_MAX_S, SUMMER_S = 900.0, 26 * 3600.0, 3600.0  # time zones differ by multiples of the first
+AHEAD_S = 2.0  # by which a line may be from the future before its writer's clock is taken to be ahead
+REMEMBERED_S = 15.0  # for which a problem is reported, and over which lines are counted
+REPORTED_SHARE, BLINDING_SHARE, LINES_MIN = 0.01, 0.1, 3  # of lines that are lost, late or unread
+QUIET_S, QUIET_LINES = 10.0, 100.0  # without a line, in which so many were to be expected
+FIRST_LINE_S = 15.0
+LATEST_S = 2.5  # in which missing lines make a gap
+STREAMS_MAX = 1024
+
+_LATE = "Log without `buffer=`, or with `flush=1s`, and synchronise the clocks of IACE and the balancer"
+_UNREAD = "Set fleet.log.format; `iace doctor` shows such lines"
+_QUIET = "Nothing, if there are no requests. Otherwise check that the balancer still writes this log"
+
+
+class Block(NamedTuple):
+    """The new requests of one file, socket or pod, which has the number `stream`, in the log with the name `log`."""
+
+    log: str
+    stream: int
+    requests: Requests
+
+
+@dataclass(frozen=True, slots=True)
+class LogReading:
+    """What the logs have gained.
+
+    Attributes:
+        blocks: the requests that came in time, by IACE's clock.
+        problems: by the name of each log that lacks lines, or has lately.
+        is_whole: whether no line is known to be missing now.
+        is_gap: whether so many are missing that the others are no evidence.
+    """
+
+    blocks: Sequence[Block]
+    problems: Mapping[str, LogProblem]
+    is_whole: bool
+    is_gap: bool
+
+
+class _Lines(NamedTuple):
+    """The lines of one reading."""
+
+    at_s: float
+    total: float
+    lost: float
+    late: float
+    unread: float
+
+
+class LiveLog:
+    """One source of lines, with its format; "" to recognise it. `BadDataError` for an invalid format.
+
+    Attributes:
+        name: of the source.
+        problem: why it lacks lines, or has lately.
+        is_whole: whether no line of the latest reading is known to be missing.
+    """
+
+    def __init__(self, follower: Follower, log_format: str = "") -> None:
+        self.name = follower.name
+        self.problem: LogProblem | None = None
+        self.is_whole = True
+        self._follower = follower
+        self._options = LogOptions(format=log_format)
+        self._parser = LogParser(self._options)
+        self._offsets_s: dict[str, float | None] = {}  # that the times of each stream lack, once that is known
+        self._latest: deque[_Lines] = deque()
+        self._lost: tuple[float, LogProblem] | None = None  # the latest problem of the follower that cost lines
+        self._late_s = 0.0  # the delay of the latest late line
+        self._started_s: float | None = None
+        self._line_s: float | None = None  # the latest reading with a line
+        self._rate = 0.0  # lines a second until then
+
+    @property
+    def counts(self) -> LineCounts:
+        """What became of all lines so far."""
+        return self._parser.counts
+
+    def earlier(self) -> dict[str, Requests]:
+        """The next requests by stream, however old they are. The first call begins to follow."""
+        new = self._follower.read()
+        self.problem = new.problem
+        return {stream: self._parser.feed(data, source=stream) for stream, data in new.streams.items()}
+
+    def read(self, now_s: float) -> dict[str, Requests]:
+        """The new requests that have come in time, by stream. `now_s` is the time of day by this machine's clock."""
+        if 2 * len(self._parser.names.servers) > SERVERS_MAX or len(self._offsets_s) >= STREAMS_MAX:
+            self._parser, self._offsets_s = LogParser(self._options), {}  # it keeps the names of all pods and files
+        new, counts = self._follower.read(), self._parser.counts
+        read_before, unread_before, late = counts.read, counts.unread, 0
+        streams = {}
+        for stream, data in new.streams.items():
+            if len(requests := self._parser.feed(data, source=stream)):
+                streams[stream] = self._in_time(stream, requests, now_s)
+                late += np.count_nonzero(~requests.is_retried) - np.count_nonzero(~streams[stream].is_retried)
+        counts = self._parser.counts
+        unread = counts.unread - unread_before
+        arrived = counts.read - read_before + unread
+        lost = max(arrived, 1) * new.lost_share / max(1.0 - new.lost_share, 1e-6)
+        self._count(_Lines(now_s, arrived + lost, lost, late, unread))
+        if new.problem is not None and arrived:
+            self._lost = now_s, new.problem
+        self.is_whole = new.problem is None and late + unread <= REPORTED_SHARE * arrived
+        self.problem = new.problem or self._problem(now_s)
+        return streams
+
+    def lines_missing(self, from_s: float) -> tuple[float, float]:
+        """The lines that are known to be missing since then, and all lines."""
+        latest = [lines for lines in self._latest if lines.at_s > from_s]
+        return sum(own.lost + own.late + own.unread for own in latest), sum(own.total for own in latest)
+
+    def close(self) -> None:
+        """Stop following."""
+        self._follower.close()
+
+    def _in_time(self, stream: str, requests: Requests, now_s: float) -> Requests:
+        """The requests that are not late, with the times of this machine."""
+        lag_s, offset_s = now_s - float(requests.end_s.max()), self._offsets_s.get(stream)
+        zone_s = round(lag_s / ZONE_S) * ZONE_S
+        # Some logs have local times without a zone. It is learned from the first lines, and changes only in summer.
+        is_zone = abs(zone_s) <= ZONE_MAX_S and (offset_s is None or abs(zone_s - offset_s) in {0.0, SUMMER_S})
+        if (is_zone or zone_s == 0.0) and -AHEAD_S <= lag_s - zone_s <= LATE_S:
+            offset_s = zone_s
+        elif lag_s - (offset_s or 0.0) < -AHEAD_S:
+            # The median, since one line with a wrong time must not make all others late.
+            offset_s = min(offset_s or 0.0, float(math.floor(now_s - np.median(requests.end_s))))
+        self._offsets_s[stream] = offset_s
+        end_s = np.minimum(requests.end_s + (offset_s or 0.0), now_s)
+        is_in_time, requests = end_s >= now_s - LATE_S, replace(requests, end_s=end_s)
+        if is_in_time.all():
+            return requests
+        self._late_s = now_s - float(np.median(end_s[~is_in_time]))
+        return requests.take(is_in_time)
+
+    def _count(self, lines: _Lines) -> None:
+        self._started_s = lines.at_s if self._started_s is None else self._started_s
+        self._latest.append(lines)
+        while self._latest[0].at_s <= lines.at_s - REMEMBERED_S:
+            self._latest.popleft()
+        if lines.total:
+            self._line_s, self._rate = lines.at_s, sum(own.total for own in self._latest) / REMEMBERED_S
+
+    def _problem(self, now_s: float) -> LogProblem | None:
+        """The most important problem of the latest lines."""
+        formats = self._parser.counts.formats
+        if formats and not any(own.names_servers for own in formats):
+            return LogProblem("its lines do not name the server", "Add that to the format, as `iace doctor` shows")
+        _, total, _, late, unread = np.sum(self._latest, axis=0).tolist()
+        enough = max(LINES_MIN, REPORTED_SHARE * total)
+        if unread >= enough:
+            return LogProblem(f"{percent(unread / total)} of its lines are in no known format", _UNREAD)
+        if late >= enough:
+            return LogProblem(f"{percent(late / total)} of its lines arrive {duration(self._late_s)} late", _LATE)
+        if self._lost is not None and now_s - self._lost[0] < REMEMBERED_S:
+            return self._lost[1]
+        if self._line_s is None:
+            is_due = now_s - (self._started_s or now_s) >= FIRST_LINE_S
+            return LogProblem("no line has arrived since IACE started", _QUIET) if is_due else None
+        quiet_s = now_s - self._line_s
+        is_quiet = quiet_s >= QUIET_S and self._rate * min(quiet_s, 4 * REMEMBERED_S) >= QUIET_LINES
+        return LogProblem("lines have stopped arriving", _QUIET) if is_quiet else None
+
+
+class LiveLogs:
+    """All logs of a balancer."""
+
+    def __init__(self, logs: Sequence[LiveLog]) -> None:
+        self.logs = logs
+        self._streams: dict[tuple[str, str], int] = {}
+
+    def earlier(self) -> list[Block]:
+        """Begin to follow; returns the existing requests that the followers were asked for."""
+        return [block for log in self.logs for block in self._blocks(log, log.earlier())]
+
+    def read(self, now_s: float) -> LogReading:
+        """The new requests. `now_s` is the time of day by this machine's clock."""
+        blocks = [block for log in self.logs for block in self._blocks(log, log.read(now_s))]
+        missing, total = np.sum([log.lines_missing(now_s - LATEST_S) for log in self.logs], axis=0).tolist()
+        return LogReading(
+            blocks,
+            {log.name: log.problem for log in self.logs if log.problem is not None},
+            is_whole=all(log.is_whole for log in self.logs),
+            is_gap=missing >= max(LINES_MIN, BLINDING_SHARE * total),
+        )
+
+    def close(self) -> None:
+        """Stop following."""
+        for log in self.logs:
+            log.close()
+
+    def _blocks(self, log: LiveLog, streams: Mapping[str, Requests]) -> list[Block]:
+        if len(self._streams) >= STREAMS_MAX:
+            self._streams.clear()
+        return [
+            Block(log.name, self._streams.setdefault((log.name, stream), len(self._streams)), requests)
+            for stream, requests in streams.items()
+            if len(requests)
+        ]

@@ -1,0 +1,101 @@
+"""Finds the balancer's servers and services behind the names in a log.
+
+A log has the name of a server, as HAProxy's, or its address. The host alone is enough only if the balancer knows no
+port, as for some pods: another port of a host is another server. A process may be a server of several services. Its
+lines count for the service that they name, and for all of them if they name none that is known.
+"""
+
+from collections import defaultdict
+from collections.abc import Sequence
+
+import numpy as np
+
+from controller.fleet.balancers.kind import Member
+from controller.fleet.logs.requests import NO_SERVER, Names, Requests
+from controller.fleet.nodes import host_of, normalised_address
+from metrics.fleet.requests.table import Indices
+
+_Key = tuple[str, str, str | None, str | None, tuple[str, ...]]
+
+
+class ServerMatcher:
+    """Matches the names of one log with the balancer's servers, by their indices.
+
+    Args:
+        names: those of the log.
+        only_service: the operators' name of the service, if the balancer has a single one.
+    """
+
+    def __init__(self, names: Names, only_service: str = "") -> None:
+        self.names, self._only_service = names, only_service
+        self._keys: list[_Key] = []
+        self._services: list[str] = []  # of each member
+        self._by_name: dict[str, list[int]] = {}
+        self._by_address: dict[str, list[int]] = {}
+        self._members: dict[int, Sequence[int]] = {}  # by the number of a server in the log
+        self._named_services: set[str] = set()  # that the log has had by their own name
+        self._service_members: dict[int, set[int]] = defaultdict(set)  # by the number of a service in the log
+
+    def follow(self, members: Sequence[Member]) -> None:
+        """Use these servers from now on."""
+        keys = [(own.name, own.service, own.address, own.alias, own.other_addresses) for own in members]
+        if keys == self._keys:
+            return
+        self._keys, self._services = keys, [member.service or self._only_service for member in members]
+        self._by_name, self._by_address = defaultdict(list), defaultdict(list)
+        for index, member in enumerate(members):
+            self._by_name[member.name.removeprefix(f"{member.service}/")].append(index)
+            addresses = filter(None, (member.address, member.alias, *member.other_addresses))
+            for address in dict.fromkeys(map(normalised_address, addresses)):
+                self._by_address[address].append(index)
+        self._members.clear()
+        self._service_members.clear()
+
+    def servers(self, requests: Requests) -> tuple[Indices, Indices]:
+        """All pairs of a row and a server that it is about: the row, and the server's index."""
+        numbers, inverse = np.unique(requests.server, return_inverse=True)
+        new = [number for number in numbers.tolist() if number != NO_SERVER and number not in self._members]
+        named = {self.names.services[self.names.servers[number].service] for number in new}
+        if named := named.intersection(self._services) - self._named_services - {""}:
+            self._named_services |= named
+            self._members.clear()
+        members = [() if number == NO_SERVER else self._members_of(number) for number in numbers.tolist()]
+        sizes = np.array([len(own) for own in members], np.intp)
+        flat, repeats = np.array([index for own in members for index in own], np.intp), sizes[inverse]
+        rows = np.repeat(np.arange(len(requests)), repeats)
+        within = np.arange(len(rows)) - (np.cumsum(repeats) - repeats)[rows]
+        return rows, flat[(np.cumsum(sizes) - sizes)[inverse[rows]] + within]
+
+    def a_server_of(self, service: int) -> int | None:
+        """The index of a server of the log's service with this number; None if that is no single known service."""
+        name = self.names.services[service]
+        if name and name in self._services:
+            return self._services.index(name)
+        members = self._service_members.get(service, set())
+        return min(members) if len({self._services[index] for index in members}) == 1 else None
+
+    def _members_of(self, number: int) -> Sequence[int]:
+        if number not in self._members:
+            service, name = self.names.servers[number]
+            self._members[number] = self._search(self.names.services[service], name)
+            self._service_members[service].update(self._members[number])
+        return self._members[number]
+
+    def _search(self, service: str, name: str) -> Sequence[int]:
+        by_address = self._by_address.get(normalised_address(name)) or self._by_address.get(host_of(name), [])
+        candidates = sorted({*by_address, *self._by_name.get(name, ())})
+        if own := [index for index in candidates if service and _is_service(service, self._services[index])]:
+            return own
+        # Names such as web1 recur in other services. Of an address, the log's name for the service may be unknown.
+        return [
+            index
+            for index in candidates
+            if not service
+            or not self._services[index]
+            or (index in by_address and self._services[index] not in self._named_services)
+        ]
+
+
+def _is_service(logged: str, service: str) -> bool:
+    """Whether a log means this service; ingress-nginx calls it NAMESPACE-NAME-PORT."""
+    return logged == service or f"-{logged.rpartition('-')[0]}".endswith(f"-{service.replace('/', '-')}")

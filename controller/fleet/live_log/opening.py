@@ -1,0 +1,53 @@
+"""Creates the followers of the logs that the settings or the balancer name."""
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from controller.fleet.balancers.kind import AccessLog
+from controller.fleet.balancers.kubernetes import KubernetesKind
+from controller.fleet.live_log.files import FollowedFiles
+from controller.fleet.live_log.follower import Follower
+from controller.fleet.live_log.lines import LiveLog, LiveLogs
+from controller.fleet.live_log.settings import SourceKind, parse_source
+from controller.fleet.live_log.syslog import SyslogSocket
+from controller.fleet.logs.formats import LogOptions, format_problem
+from controller.fleet.settings import FleetSettings
+from metrics.errors import ConfigInvalidError
+
+
+def access_logs(fleet: FleetSettings) -> Sequence[AccessLog]:
+    """The configured logs, or else the balancer's own; `ConfigInvalidError` if it has none that names its servers."""
+    settings, balancer = fleet.log, fleet.actuator.balancer
+    if settings.sources or balancer is None:
+        return [AccessLog(source, settings.format) for source in settings.sources]
+    return [AccessLog(log.source, settings.format or log.format) for log in balancer.access_logs()]
+
+
+def open_logs(fleet: FleetSettings, *, earlier_bytes: int = 0, earlier_lines: int = 0) -> LiveLogs:
+    """The logs of a fleet, which are followed from their first reading on.
+
+    That reading has the last `earlier_bytes` of each file. Each pod's log begins with its last `earlier_lines`.
+
+    Raises:
+        ConfigInvalidError: there is no log, a format is unknown, or Kubernetes' credentials are not usable.
+    """
+    logs = access_logs(fleet)
+    for log in logs:
+        if problem := format_problem(LogOptions(format=log.format)):
+            raise ConfigInvalidError("fleet.log.format", [problem])
+    return LiveLogs([LiveLog(_follower(log.source, fleet, earlier_bytes, earlier_lines), log.format) for log in logs])
+
+
+def _follower(text: str, fleet: FleetSettings, earlier_bytes: int, earlier_lines: int) -> Follower:
+    source = parse_source(text)
+    if source.kind is SourceKind.FILES:
+        return FollowedFiles(str(Path(source.place).absolute()), earlier_bytes)
+    if source.kind is not SourceKind.PODS:
+        return SyslogSocket(text, source)
+    from controller.fleet.balancers.kubernetes.api import connect_api  # noqa: PLC0415 - few fleets need it
+    from controller.fleet.balancers.kubernetes.pod_logs import PodLogs  # noqa: PLC0415 - the same
+
+    # [fleet.actuator] has the credentials, whatever its kind is.
+    credentials = {name: getattr(fleet.actuator, name) for name in ("kubeconfig", "context", "server")}
+    api = connect_api(KubernetesKind(namespace=source.place, **credentials))
+    return PodLogs(text, api, source.selector, fleet.log.container, earlier_lines)

@@ -1,0 +1,133 @@
+"""Turns the requests of a log into the tries of the balancer's servers, and counts them as a balancer would."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+import numpy as np
+
+from controller.fleet.balancers.kind import Member
+from controller.fleet.live_log.lines import Block
+from controller.fleet.live_log.matching import ServerMatcher
+from controller.fleet.logs.requests import NO_SERVER, Names, Outcome, Requests as LoggedRequests
+from metrics.fleet.requests.faults import ALL_ROUTES
+from metrics.fleet.requests.table import NO_ANSWER, Answer, Bools, Integers, Requests, answers_of
+from metrics.observation import Count, Floats
+
+REFUSED_MS = 1000.0  # a try that fails sooner without an answer found no process
+FINE_MS = 0.001  # the resolution of a duration that is no whole number of milliseconds
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Tries:
+    """What the balancer's servers did, by their indices.
+
+    Attributes:
+        requests: a row for each try.
+        stream: the number of the file, socket or pod of each.
+        is_last: whether its result was the client's.
+        refused: float64[N], requests that reached no server; those of a service are counted at one of its servers.
+        unknown: the number of tries at servers that the balancer does not have.
+    """
+
+    requests: Requests
+    stream: Integers
+    is_last: Bools
+    refused: Floats
+    unknown: int
+
+    def take(self, rows: Bools) -> "Tries":
+        """Some of the tries."""
+        return replace(self, requests=self.requests[rows], stream=self.stream[rows], is_last=self.is_last[rows])
+
+    def begun_after(self, since_s: Floats) -> "Tries":
+        """The tries that began after these times, one for each server."""
+        requests = self.requests
+        is_new = requests.at_s - np.fmax(requests.took_ms, 0.0) / 1000.0 >= since_s[requests.server]
+        return self if is_new.all() else self.take(is_new)
+
+    def counts(self) -> Floats:
+        """float64[len(Count), N], without the rows of open requests, which a log does not show."""
+        requests, servers = self.requests, len(self.refused)
+        answer, has_failed = answers_of(requests.status), requests.status == NO_ANSWER
+        is_error, is_given_up = answer == Answer.ERROR, answer == Answer.GIVEN_UP
+        is_answered = ~has_failed & ~is_given_up & (answer != Answer.UPGRADED) & np.isfinite(requests.took_ms)
+        weights = {
+            Count.ENDED: ~is_given_up,
+            Count.ERRORS: is_error,
+            Count.GIVEN_UP: is_given_up,
+            Count.ANSWERED: is_answered,
+            Count.TOOK_MS: np.where(is_answered, requests.took_ms, 0.0),
+            Count.REDIRECTED: answer == Answer.REDIRECT,
+            Count.REJECTED: (answer >= Answer.NOT_FOUND) & (answer <= Answer.REJECTED),
+            Count.NOT_CONNECTED: has_failed & ~(requests.took_ms >= REFUSED_MS),
+            Count.SERVICE_REQUESTS: self.is_last,
+            Count.SERVICE_FAILED: self.is_last & (is_error | is_given_up),
+        }
+        counts = np.zeros((len(Count), servers))
+        for row, weight in weights.items():
+            counts[row] = np.bincount(requests.server, weight, servers)
+        counts[[Count.SERVICE_REQUESTS, Count.SERVICE_FAILED]] += self.refused
+        return counts
+
+
+class TryFinder:
+    """Finds the tries in the blocks of several logs, and gives their routes common numbers.
+
+    Args:
+        only_service: the operators' name of the service, if the balancer has a single one.
+    """
+
+    def __init__(self, only_service: str = "") -> None:
+        self._only_service = only_service
+        self._matchers: dict[str, ServerMatcher] = {}  # by log
+        self._log_routes: dict[str, Integers] = {}  # by log, the common number of each of its routes
+        self._routes: dict[str, int] = {}
+
+    def route_name(self, route: int) -> str:
+        """The name of a route; "" for `ALL_ROUTES`."""
+        return "" if route == ALL_ROUTES else [*self._routes][route]
+
+    def find(self, blocks: Sequence[Block], members: Sequence[Member], shift_s: float = 0.0) -> Tries:
+        """The tries of these servers; `shift_s` is added to their times."""
+        none, refused, unknown = np.zeros(0, np.intp), np.zeros(len(members)), 0
+        tables, streams, lasts = [Requests(np.zeros(0), none, none, none, np.zeros(0), none)], [none], [none > 0]
+        for log, stream, logged in blocks:
+            matcher = self._matcher(log, logged.names)
+            matcher.follow(members)
+            rows, servers = matcher.servers(logged)
+            is_unknown = logged.server != NO_SERVER
+            is_unknown[rows] = False
+            unknown += int(np.count_nonzero(is_unknown))
+            status = np.where(logged.outcome == Outcome.FAILED, NO_ANSWER, logged.status)
+            status[(logged.outcome == Outcome.ANSWERED) & (status == 0)] = 200  # the log has no statuses
+            routes, clients = self._route_numbers(log, logged.names)[logged.route], logged.client.view(np.int64)
+            table = Requests(logged.end_s + shift_s, logged.server, routes, status, logged.duration_ms, clients)
+            tables.append(replace(table[rows], server=servers))
+            streams.append(np.full(len(rows), stream, np.intp))
+            lasts.append(~logged.is_retried[rows])
+            refused += _refused(logged, matcher, len(members))
+        requests = tables[0].followed_by(*tables[1:])
+        requests = replace(requests, resolution_ms=np.where(requests.took_ms % 1.0 > 0.0, FINE_MS, 1.0))
+        return Tries(requests, np.concatenate(streams), np.concatenate(lasts), refused, unknown)
+
+    def _matcher(self, log: str, names: Names) -> ServerMatcher:
+        if log not in self._matchers or self._matchers[log].names is not names:
+            self._matchers[log], self._log_routes[log] = ServerMatcher(names, self._only_service), np.zeros(0, np.intp)
+        return self._matchers[log]
+
+    def _route_numbers(self, log: str, names: Names) -> Integers:
+        numbers = self._log_routes[log]
+        if new := [self._routes.setdefault(str(route), len(self._routes)) for route in names.routes[len(numbers) :]]:
+            numbers = self._log_routes[log] = np.append(numbers, new)
+        return numbers
+
+
+def _refused(logged: LoggedRequests, matcher: ServerMatcher, servers: int) -> Floats:
+    """float64[servers], the requests that the balancer refused, or that clients gave up in its queue."""
+    refused = np.zeros(servers)
+    is_refused = (logged.server == NO_SERVER) & ~logged.is_retried & (logged.outcome != Outcome.LOCAL)
+    is_refused &= logged.outcome != Outcome.ANSWERED
+    for service, count in zip(*np.unique(logged.service[is_refused], return_counts=True), strict=True):
+        if (server := matcher.a_server_of(int(service))) is not None:
+            refused[server] += count
+    return refused

@@ -1,0 +1,1 @@
+"""Turns the requests of a live access log into signals, by the model in `requests/`."""

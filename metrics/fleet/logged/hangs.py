@@ -1,0 +1,154 @@
+"""Decides which of the servers that are silent in a live log hang.
+
+A request is logged when it ends, so a server that hangs has no lines. Neither has one that gets no requests. A silence
+that the model has proven is a hang only if the balancer should have sent requests, and seems to have done so:
+
+- the server has been in service with the same weight, and the balancer keeps no clients with their servers;
+- its last try did not fail, since balancers pause a server after that;
+- the file, socket or pod that had its lines goes on, and no line is known to be missing;
+- its peers did not get its requests instead.
+
+A hang lasts until the server answers. A server that returns from a hang must answer soon, or it still hangs.
+"""
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from metrics.fleet.logged.recent import RecentCounts, Tally, rearranged
+from metrics.fleet.logged.servers import LoggedServers
+from metrics.fleet.requests.faults import Fault, FaultKind
+from metrics.fleet.requests.silence import KNOWN_REQUESTS
+from metrics.fleet.requests.table import Indices, Integers, Requests
+from metrics.fleet.statistics import sum_of_others
+from metrics.observation import Floats
+
+BEFORE_S = 20.0  # before a silence, in which the usual requests are counted
+PAUSED_S = 2.0  # after a failed try, within which a silence is the balancer's reaction
+LAG_S = 2.0  # by which the lines of a stream may be older than the latest ones
+NOT_MOVED_NATS = 1.5  # evidence that the peers have not got its requests, or half of what a hang is expected to give
+PART = 0.1  # of its requests, that a server is taken to get while it gets a part of them
+RETURN_S, RETURN_REQUESTS = 5.0, 12.0  # without an answer after its return, in which it should have got so many
+WAITING_S = 10.0  # for which the clients of a server that hangs are taken to wait
+
+
+class Hangs:
+    """The servers that hang.
+
+    Attributes:
+        faults: by the index of each server that hangs.
+        unexplained: the silences that may be hangs, and are not proven to be.
+    """
+
+    def __init__(self) -> None:
+        self.faults: dict[int, Fault] = {}
+        self.unexplained: list[Fault] = []
+        self._rate = np.zeros(0)  # requests a second that it got before its latest hang; 0 once it has answered
+        self._tries = np.zeros(0)  # since it last got another share of the requests
+        self._share = np.zeros(0)  # its weight; negative while it gets a part of that, 0 while it is out
+        self._changed_s = np.zeros(0)  # when that last changed
+        self._expected = np.zeros(0)  # the requests that it should have got since then
+        self._failed_s = np.zeros(0)  # the reading with its latest failed try
+        self._stream = np.zeros(0, np.intp)  # of its latest line
+
+    def rearrange(self, positions: Indices) -> None:
+        """Reorder the servers by their previous positions; -1 is a new server."""
+        self._rate, self._tries, self._share, self._changed_s, self._expected, self._failed_s, self._stream = (
+            rearranged(values, positions, 0)
+            for values in (
+                self._rate,
+                self._tries,
+                self._share,
+                self._changed_s,
+                self._expected,
+                self._failed_s,
+                self._stream,
+            )
+        )
+        moved = enumerate(positions.tolist())
+        self.faults = {new: replace(self.faults[old], server=new) for new, old in moved if old in self.faults}
+
+    def waiting(self, servers: LoggedServers) -> Floats:
+        """float64[N], the estimated requests that wait for each server that hangs."""
+        waiting = np.zeros(len(self._rate))
+        for server, fault in self.faults.items():
+            waiting[server] = self._rate_now(server, servers) * min(fault.until_s - fault.since_s, WAITING_S)
+        return waiting
+
+    def add(self, at_s: float, servers: LoggedServers, counts: Floats, requests: Requests, streams: Integers) -> None:
+        """Take in the requests of a reading, with their counts and the stream of each."""
+        share = servers.weight * servers.serving * np.where(servers.partly, -PART, 1.0)
+        is_changed, self._share = share != self._share, share
+        self._changed_s[is_changed], self._tries[is_changed], self._expected[is_changed] = at_s, 0.0, 0.0
+        tries, weight = counts[Tally.TRIES], np.abs(share)
+        self._tries += tries
+        peers_weight = sum_of_others(weight, servers.group)
+        self._expected += weight * sum_of_others(tries, servers.group) / np.where(peers_weight, peers_weight, np.inf)
+        self._failed_s[counts[Tally.FAILED] > 0.0] = at_s
+        self._stream[requests.server] = streams
+        has_answered = tries > counts[Tally.FAILED] + counts[Tally.GIVEN_UP]
+        self._rate[has_answered] = 0.0
+        is_over = has_answered | ~servers.serving
+        self.faults = {server: fault for server, fault in self.faults.items() if not is_over[server]}
+
+    def interrupt(self) -> None:
+        """Note that lines are missing, so that no silence proves anything until its server has had lines again."""
+        self._tries[:] = self._expected[:] = 0.0
+        self.unexplained = []
+
+    def conclude(
+        self,
+        at_s: float,
+        servers: LoggedServers,
+        silences: Sequence[Fault],
+        recent: RecentCounts,
+        streams_s: Mapping[int, float],
+    ) -> None:
+        """Find new hangs among the model's `silences`. `streams_s` has the time of the latest line of each stream."""
+        self.unexplained = []
+        for fault in silences:
+            server = fault.server
+            is_explained = servers.partly[server] or self._failed_s[server] > fault.since_s - PAUSED_S
+            if server in self.faults or is_explained or not servers.serving[server]:
+                continue
+            goes_on = streams_s.get(int(self._stream[server]), -math.inf) >= fault.until_s - LAG_S
+            is_expected = self._tries[server] >= KNOWN_REQUESTS and not servers.keeps_clients[server]
+            if goes_on and is_expected and (rate := _lost_rate(fault, servers, recent)):
+                self.faults[server], self._rate[server] = fault, rate
+            else:
+                self.unexplained.append(fault)
+        has_returned = (self._rate > 0.0) & (self._expected >= RETURN_REQUESTS) & (at_s - self._changed_s >= RETURN_S)
+        for server in np.flatnonzero(has_returned & ~servers.keeps_clients).tolist():
+            self.faults.setdefault(server, Fault(server, FaultKind.SILENT, float(self._changed_s[server]), at_s, at_s))
+
+    def missing(self, at_s: float, servers: LoggedServers, tries: Floats) -> Floats:
+        """float64[N], the requests that are estimated to have gone to servers that hang since the last call."""
+        missing = np.zeros(len(tries))
+        for server, fault in self.faults.items():
+            passed_s = at_s - (fault.until_s if fault.bad else fault.since_s)
+            expected = self._rate_now(server, servers) * passed_s
+            missing[server], bad = max(0.0, expected - tries[server]), fault.bad + math.ceil(expected)
+            self.faults[server] = replace(fault, until_s=at_s, requests=bad, bad=bad, share=1.0, peers_share=0.0)
+        return missing
+
+    def _rate_now(self, server: int, servers: LoggedServers) -> float:
+        return float(self._rate[server]) * (PART if servers.partly[server] else 1.0)
+
+
+def _lost_rate(silence: Fault, servers: LoggedServers, recent: RecentCounts) -> float:
+    """The requests a second that a silent server used to get; 0 if its peers may be getting them now."""
+    is_peer = servers.group == servers.group[silence.server]
+    is_peer[silence.server] = False
+    before, before_s = recent.tries(silence.since_s - BEFORE_S, silence.since_s)
+    during, during_s = recent.tries(silence.since_s, math.inf)
+    if not (before[silence.server] and before[is_peer].any() and before_s and during_s):
+        return 0.0
+    own_rate, peers_rate = float(before[silence.server]) / before_s, float(before[is_peer].sum()) / before_s
+    # The log-likelihood ratio of two Poisson rates of the peers: as before, or with the silent server's requests.
+    nats, expected_nats = (
+        own_rate * during_s - tries * math.log1p(own_rate / peers_rate)
+        for tries in (float(during[is_peer].sum()), peers_rate * during_s)
+    )
+    return own_rate if nats > min(NOT_MOVED_NATS, expected_nats / 2.0) else 0.0

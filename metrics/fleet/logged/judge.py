@@ -1,0 +1,238 @@
+"""Judges the requests of a live log, reading by reading.
+
+Only the model of `requests/` can make a server bad, so a backtest of the same log gives the same verdict. Windows of
+counts are kept beside it: they show that a server is healthy, and whether an action has helped.
+"""
+
+import math
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from dataclasses import replace
+from itertools import count, filterfalse
+
+import numpy as np
+
+from metrics.excuses import Excuse
+from metrics.fleet.activity import REJECTED, REJECTED_WORSE_BY, UNANSWERED, WINDOWS_S
+from metrics.fleet.logged.hangs import Hangs
+from metrics.fleet.logged.pasts import OwnPasts
+from metrics.fleet.logged.recent import OpenRequests, RecentCounts, Tally, rearranged, tally
+from metrics.fleet.logged.servers import LoggedServers
+from metrics.fleet.requests.faults import ALL_ROUTES, Fault, FaultKind
+from metrics.fleet.requests.model import RequestModel
+from metrics.fleet.requests.table import Bools, Indices, Integers, Requests
+from metrics.fleet.statistics import best_quarter
+from metrics.kpi import ERROR_RATIO, SLOW_RATIO
+from metrics.observation import Floats, PerNode, ProvenFaults, RequestCounts, Traffic
+
+ERRORS, SLOW_REQUESTS = "errors", "slow requests"  # names of signals
+SLOW_WORSE_BY, UNANSWERED_WORSE_BY = 0.1, 0.02
+RESTART_S = 3.0  # for which refused connections may be a restart
+UNPROVEN_MAX = 0.99  # of the critical excess
+PROVEN_MIN = 1.5  # excess
+
+_SIGNALS = {
+    FaultKind.ERRORS: ERRORS,
+    FaultKind.GIVEN_UP: UNANSWERED,
+    FaultKind.SILENT: UNANSWERED,
+    FaultKind.SLOW: SLOW_REQUESTS,
+    FaultKind.SLOW_TAIL: SLOW_REQUESTS,
+}  # all other kinds are rejections
+
+
+class _Numbers:
+    """Gives keys small numbers, which they keep for as long as they are present."""
+
+    def __init__(self) -> None:
+        self._numbers: dict[Hashable, int] = {}
+
+    def of(self, keys: Sequence[Hashable]) -> Indices:
+        numbers = {key: self._numbers[key] for key in keys if key in self._numbers}
+        taken = set(numbers.values())
+        free = (number for number in count() if number not in taken)
+        self._numbers = {key: numbers[key] if key in numbers else next(free) for key in keys}
+        return np.array([self._numbers[key] for key in keys], np.intp)
+
+
+class LogJudge:
+    """The evidence in a live log. Servers have their indices in the latest `LoggedServers`.
+
+    Attributes:
+        recent: the counts of the last minute.
+        hangs: the servers that hang, and those that may.
+        latest: float64[len(Tally), N], the counts of the latest reading.
+        slower_by_ms: by how much each server may always be slower than its peers; set before `add`.
+    """
+
+    def __init__(self) -> None:
+        self.recent, self.hangs = RecentCounts(), Hangs()
+        self.latest = np.zeros((len(Tally), 0))
+        self.slower_by_ms: PerNode = 0.0
+        self._model, self._pasts, self._open = RequestModel(), OwnPasts(), OpenRequests()
+        nothing, no_numbers = np.zeros(0, np.bool_), np.zeros(0, np.intp)
+        self._servers = LoggedServers((), no_numbers, (), nothing, nothing, nothing, nothing, np.zeros(0))
+        self._server_numbers, self._group_numbers = _Numbers(), _Numbers()
+        self._numbers: Indices = no_numbers  # of the servers in the model
+        self._index_of: dict[int, int] = {}  # the inverse
+        self._rejected_s = np.zeros(0)  # when each was last proven to reject requests
+        self._faults: list[Fault] = []
+        self._streams_s: dict[int, float] = {}
+        self._at_s = -math.inf
+
+    def add(
+        self, at_s: float, servers: LoggedServers, requests: Requests, streams: Integers, *, is_whole: bool
+    ) -> None:
+        """Take in the requests that were logged since the last call.
+
+        Args:
+            at_s: the time of this reading, s.
+            servers: the servers now.
+            requests: their tries; none of them began before its server was last put into service.
+            streams: the number of the file, socket or pod of each try.
+            is_whole: False if lines may be missing.
+        """
+        length_s, self._at_s = min(at_s - self._at_s, WINDOWS_S[0]) if self._at_s > -math.inf else 1.0, at_s
+        self._follow(servers)
+        group_of = np.zeros(self._numbers.max(initial=0) + 1, np.intp)
+        group_of[self._numbers] = self._group_numbers.of(servers.group_names)[servers.group]
+        tolerated_ms = np.zeros(group_of.max() + 1)
+        tolerated_ms[group_of[self._numbers]] = self.slower_by_ms
+        self._model.add(replace(requests, server=self._numbers[requests.server]), group_of, tolerated_ms)
+        self.latest = counts = tally(requests, self._model.was_slow, len(servers.keys))
+        self._open.add(at_s, requests)
+        self.hangs.add(at_s, servers, counts, requests, streams)
+        self._streams_s = {
+            stream: last_s for stream, last_s in self._streams_s.items() if last_s > at_s - WINDOWS_S[-1]
+        }
+        for stream in np.flatnonzero(np.bincount(streams)).tolist():
+            self._streams_s[stream] = float(requests.at_s[streams == stream].max())
+        if is_whole:
+            self.hangs.conclude(at_s, servers, self._by_index(self._model.silent()), self.recent, self._streams_s)
+        else:
+            self.hangs.interrupt()
+        counts[Tally.MISSING] = self.hangs.missing(at_s, servers, counts[Tally.TRIES])
+        self.recent.add(at_s - length_s, at_s, counts)
+        self._pasts.add(length_s, servers, counts, self.recent.windows)
+        self._faults = [
+            *self.hangs.faults.values(),
+            *filterfalse(self._may_restart, self._by_index(self._model.faults())),
+        ]
+        self._rejected_s[[fault.server for fault in self._faults if fault.kind not in _SIGNALS]] = at_s
+
+    def interrupt(self) -> None:
+        """Note that so many lines are missing that the others are no evidence."""
+        self._open.interrupt()
+        self.hangs.faults.clear()
+
+    def slow_requests(self) -> RequestCounts:
+        """The requests that took clearly longer than the peers' on the same route."""
+        slow, tries = (self.recent.windows[:, row] for row in (Tally.SLOW, Tally.TRIES))
+        meaning = "slower than at its peers"
+        return RequestCounts(SLOW_REQUESTS, meaning, SLOW_RATIO, WINDOWS_S, slow, tries, SLOW_WORSE_BY, warms_up=True)
+
+    def unanswered(self) -> RequestCounts:
+        """The requests that clients gave up, and those that a server that hangs is estimated to have got."""
+        given_up, missing, tries = (self.recent.windows[:, row] for row in (Tally.GIVEN_UP, Tally.MISSING, Tally.TRIES))
+        bad, total, meaning = given_up + missing, tries + missing, "without an answer"
+        return RequestCounts(
+            UNANSWERED, meaning, ERROR_RATIO, WINDOWS_S, bad, total, UNANSWERED_WORSE_BY, is_waiting=True
+        )
+
+    def rejected(self) -> RequestCounts | None:
+        """The redirects and 4xx beyond the peers' share, of servers that were lately proven to have too many.
+
+        None until there has been such a server.
+        """
+        if not (self._rejected_s > -math.inf).any():
+            return None
+        rejected, tries = (self.recent.windows[:, row] for row in (Tally.REJECTED, Tally.TRIES))
+        group, shares = self._servers.group.astype(np.intp), rejected / np.where(tries > 0.0, tries, np.nan)
+        usual = np.nan_to_num([best_quarter(share, group)[group] for share in shares])
+        is_suspect = (self._rejected_s > self._at_s - WINDOWS_S[-1]) | (self._servers.partly & (self._rejected_s > 0.0))
+        bad, meaning = np.maximum(rejected - usual * tries, 0.0) * is_suspect, "answered with an unusual 3xx or 4xx"
+        return RequestCounts(REJECTED, meaning, ERROR_RATIO, WINDOWS_S, bad, tries, REJECTED_WORSE_BY)
+
+    def traffic(self, evidence_s: Floats) -> Traffic:
+        """The work of each server in the shortest window. By Little's law, durations add up to open requests."""
+        rates = self.recent.windows[0] / np.where(evidence_s >= 1.0, WINDOWS_S[0], np.nan)
+        hanging = self.hangs.waiting(self._servers)
+        started, ended = rates[Tally.TRIES] + rates[Tally.MISSING], rates[Tally.TRIES] - rates[Tally.GIVEN_UP]
+        is_open = np.maximum(rates[Tally.BUSY_S], hanging)
+        return Traffic(WINDOWS_S[0], started, ended, rates[Tally.ERRORS], is_open, self._open.delayed + hanging)
+
+    def judged(
+        self, counts: RequestCounts, by_model: Bools, valid_s: Floats, warm_s: Floats, route_name: Callable[[int], str]
+    ) -> RequestCounts:
+        """A signal with the model's faults of its kind.
+
+        Args:
+            counts: the signal.
+            by_model: bool[N], the servers that nothing else in this signal may make bad.
+            valid_s: float64[N], how far back the evidence of each server counts.
+            warm_s: float64[N], the same for slowness that a cold start does not explain.
+            route_name: returns the name of a route.
+        """
+        servers = len(self._numbers)
+        proven = np.zeros((5, servers))
+        if (own := counts.proven) is not None:
+            proven[:] = np.where(by_model, 0.0, [own.excess, own.bad, own.share, own.peers_share, own.age_s])
+        worse_by, texts = np.broadcast_to(counts.worse_by, servers), dict[int, str]()
+        for fault in self._faults:
+            server = fault.server
+            is_valid = fault.until_s > self._at_s - valid_s[server] and server not in texts
+            if is_valid and _SIGNALS.get(fault.kind, REJECTED) == counts.name:
+                excess = PROVEN_MIN + max(0.0, fault.share - fault.peers_share) / worse_by[server]
+                age_s = min(
+                    self._at_s - fault.since_s, valid_s[server], warm_s[server] if counts.warms_up else math.inf
+                )
+                proven[:, server] = excess, fault.bad, fault.share, fault.peers_share, age_s
+                texts[server] = fault.text("" if fault.route == ALL_ROUTES else route_name(fault.route))
+        # A server with a part of its requests must show that it is healthy, which takes more than a lack of proof.
+        suspicion = np.where(self._servers.partly, 1.0, self._model.suspicion()[self._numbers])
+        return replace(
+            counts,
+            proven=ProvenFaults(*proven) if proven.any() else None,
+            excess_max=np.where(by_model, UNPROVEN_MAX * suspicion, np.inf),
+            descriptions=texts,
+        )
+
+    def excuses(self) -> Mapping[int, Excuse]:
+        """Why some servers may have no fault, although the model has proven one."""
+        excuses: dict[int, list[Excuse | None]] = {}
+        overtaken = self._pasts.overtaken(self._servers, self.recent.windows) if self._faults else ()
+        for fault in self._faults:
+            excuse = None
+            if fault.kind not in _SIGNALS and not self._pasts.was_usual[Tally.REJECTED][fault.server]:
+                excuse = Excuse.ALWAYS_REJECTING
+            elif fault.kind.is_slowness and not self._pasts.was_usual[Tally.SLOW][fault.server]:
+                excuse = Excuse.ALWAYS_SLOWER
+            elif fault.kind.is_slowness and overtaken[fault.server]:
+                excuse = Excuse.OVERTAKEN
+            excuses.setdefault(fault.server, []).append(excuse)
+        return {server: own[0] for server, own in excuses.items() if own[0] is not None and None not in own}
+
+    def _follow(self, servers: LoggedServers) -> None:
+        """Follow servers that came, went, or were taken out of service."""
+        was_serving = self._servers.serving
+        if servers.keys != self._servers.keys:
+            previous = {key: position for position, key in enumerate(self._servers.keys)}
+            positions = np.array([previous.get(key, -1) for key in servers.keys], np.intp)
+            self._model.forget(np.delete(self._numbers, positions[positions >= 0]).tolist())
+            self._numbers = self._server_numbers.of(servers.keys)
+            self._index_of = {number: index for index, number in enumerate(self._numbers.tolist())}
+            for part in (self.recent, self.hangs, self._pasts, self._open):
+                part.rearrange(positions)
+            self._rejected_s = rearranged(self._rejected_s, positions, -math.inf)
+            was_serving = rearranged(was_serving, positions, new=False)
+        self._model.forget(self._numbers[was_serving != servers.serving].tolist())
+        self._servers = servers
+
+    def _by_index(self, faults: Sequence[Fault]) -> list[Fault]:
+        return [replace(fault, server=self._index_of[fault.server]) for fault in faults]
+
+    def _may_restart(self, fault: Fault) -> bool:
+        """Whether a fault consists of refused connections, and is still as short as a restart."""
+        failed, errors = self.recent.windows[0, [Tally.FAILED, Tally.ERRORS], fault.server]
+        is_refusing = fault.kind is FaultKind.ERRORS and 2.0 * failed > errors
+        return bool(
+            is_refusing and fault.until_s - fault.since_s < RESTART_S and not self._servers.partly[fault.server]
+        )

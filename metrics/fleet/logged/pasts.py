@@ -1,0 +1,68 @@
+"""Compares each server with its own past, to tell a fault from a server that has always been different.
+
+A server for reports may be slower than its peers by design. And if most servers become quicker, by a better release or
+by an error page with status 200, the one that stays as it was looks slow.
+"""
+
+import math
+
+import numpy as np
+
+from metrics.fleet.logged.recent import Tally, rearranged
+from metrics.fleet.logged.servers import LoggedServers
+from metrics.fleet.requests.table import Bools, Indices
+from metrics.fleet.statistics import nats_between, sum_of_others
+from metrics.observation import Floats
+
+MEMORY_S = 600.0  # time constant of a server's past
+WORSE_NATS = 10.0  # evidence that its share of bad requests has risen,
+WORSE_TIMES = 2.0  # by this factor,
+USUAL_MAX = 0.35  # from a share that its peers could have had
+QUICKER = math.log(1.25)  # by which the peers must have become quicker to have overtaken it
+PAST_MIN = 20.0  # answers
+
+
+class OwnPasts:
+    """The past of each server.
+
+    Attributes:
+        was_usual: for slow and for rejected requests bool[N], whether the server has ever had clearly fewer of them
+            than afterwards, or has joined its peers later.
+    """
+
+    def __init__(self) -> None:
+        self._sums = np.zeros((len(Tally), 0))  # fading, of the counts that are older than the shortest window
+        self._latest = np.zeros((len(Tally), 0))  # the shortest window
+        self.was_usual = {row: np.zeros(0, np.bool_) for row in (Tally.SLOW, Tally.REJECTED)}
+
+    def rearrange(self, positions: Indices) -> None:
+        """Reorder the servers by their previous positions; -1 is a new server."""
+        is_newcomer = bool(self._sums.any())
+        self._sums, self._latest = (rearranged(values, positions, 0.0) for values in (self._sums, self._latest))
+        self.was_usual = {row: rearranged(usual, positions, is_newcomer) for row, usual in self.was_usual.items()}
+
+    def add(self, length_s: float, servers: LoggedServers, counts: Floats, windows: Floats) -> None:
+        """Take in the counts of a reading, and the windows that end with it."""
+        older, self._latest = np.maximum(self._latest + counts - windows[0], 0.0), windows[0]
+        self._sums = self._sums * math.exp(-length_s / MEMORY_S) + older
+        pasts = np.maximum(self._sums + windows[0] - windows, 0.0)
+        tries, past_tries = windows[:, Tally.TRIES], pasts[:, Tally.TRIES]
+        for row, was_usual in self.was_usual.items():
+            was_usual[:] |= servers.isolated | servers.partly
+            # The sums fade and the windows do not, which leaves a rest of up to a twentieth.
+            has_past = past_tries > np.maximum(0.1 * tries, PAST_MIN / 2.0)
+            past_share = pasts[:, row] / np.maximum(past_tries, 1.0)
+            is_worse = has_past & (past_share <= USUAL_MAX) & (windows[:, row] > WORSE_TIMES * past_share * tries)
+            is_worse &= ~was_usual
+            if is_worse.any():
+                figures = (values[is_worse] for values in (windows[:, row], tries, pasts[:, row], past_tries))
+                is_worse[is_worse] = nats_between(*figures) > WORSE_NATS
+                was_usual[:] |= is_worse.any(axis=0)
+
+    def overtaken(self, servers: LoggedServers, windows: Floats) -> Bools:
+        """bool[N], the servers whose peers have become quicker by more than they have become slower themselves."""
+        own = np.array([counts[[Tally.LOG_MS, Tally.TIMED]] for counts in (self._sums, windows[0])])
+        peers = np.array([[sum_of_others(row, servers.group) for row in counts] for counts in own])
+        own_rise, peers_rise = (np.diff(by[:, 0] / np.maximum(by[:, 1], 1.0), axis=0)[0] for by in (own, peers))
+        is_known = (own[0, 1] >= PAST_MIN) & (peers[:, 1] > 0.0).all(axis=0)
+        return np.asarray(is_known & (-peers_rise > np.maximum(own_rise, QUICKER)))

@@ -1,0 +1,129 @@
+"""Counts the logged requests of each server in the last minute, and derives its work from them."""
+
+from enum import IntEnum
+from typing import TypeVar
+
+import numpy as np
+from numpy.typing import NDArray
+
+from metrics.fleet.activity import WINDOWS_S
+from metrics.fleet.requests.table import NO_ANSWER, Answer, Bools, Indices, Requests, answers_of
+from metrics.observation import Floats
+
+READINGS = 64  # more than the longest window has
+JITTER_S = 0.5  # by which a reading may be early or late
+OPEN_DELAY_S = 10  # after which nearly all requests that were open at an instant have been logged
+_GOLDEN = (5.0**0.5 - 1.0) / 2.0
+
+_Number = TypeVar("_Number", bound=np.generic)
+
+
+class Tally(IntEnum):
+    """What is counted of a server's tries."""
+
+    TRIES = 0
+    ERRORS = 1  # 5xx, and tries without a valid answer
+    FAILED = 2  # the latter alone
+    GIVEN_UP = 3
+    REJECTED = 4  # redirects and 4xx
+    SLOW = 5  # clearly slower than the peers' on the same route
+    TIMED = 6  # good answers with a duration
+    LOG_MS = 7  # the sum of the logarithms of their durations
+    BUSY_S = 8  # the sum of all durations, but for those of WebSockets
+    MISSING = 9  # the estimated requests that a silent server has got
+
+
+def tally(requests: Requests, was_slow: Bools, servers: int) -> Floats:
+    """float64[len(Tally), servers], the counts of these requests."""
+    answer, took_ms = answers_of(requests.status), np.fmax(requests.took_ms, 0.0)
+    is_timed = (answer <= Answer.NOT_MODIFIED) & np.isfinite(requests.took_ms)
+    weights = {
+        Tally.TRIES: None,
+        Tally.ERRORS: answer == Answer.ERROR,
+        Tally.FAILED: requests.status == NO_ANSWER,
+        Tally.GIVEN_UP: answer == Answer.GIVEN_UP,
+        Tally.REJECTED: (answer >= Answer.REDIRECT) & (answer <= Answer.REJECTED),
+        Tally.SLOW: was_slow,
+        Tally.TIMED: is_timed,
+        Tally.LOG_MS: np.log1p(took_ms) * is_timed,
+        Tally.BUSY_S: took_ms / 1000.0 * (answer != Answer.UPGRADED),
+    }
+    counts = np.zeros((len(Tally), servers))
+    for row, weight in weights.items():
+        counts[row] = np.bincount(requests.server, weight, servers)
+    return counts
+
+
+def rearranged(values: NDArray[_Number], positions: Indices, new: float) -> NDArray[_Number]:
+    """The values of servers, on the last axis, by their previous positions; -1 is a new server."""
+    return np.concatenate([values, np.full((*values.shape[:-1], 1), new, values.dtype)], axis=-1)[..., positions]
+
+
+class RecentCounts:
+    """The counts of each reading in the last minute.
+
+    Attributes:
+        windows: float64[len(WINDOWS_S), len(Tally), N], their sums at the latest reading.
+    """
+
+    def __init__(self) -> None:
+        self._counts = np.zeros((READINGS, len(Tally), 0), np.float32)
+        self._from_s, self._to_s = np.full((2, READINGS), -np.inf)
+        self._next = 0
+        self.windows = np.zeros((len(WINDOWS_S), len(Tally), 0))
+
+    def rearrange(self, positions: Indices) -> None:
+        """Reorder the servers by their previous positions; -1 is a new server. `add` must follow."""
+        self._counts = rearranged(self._counts, positions, 0.0)
+
+    def add(self, from_s: float, to_s: float, counts: Floats) -> None:
+        """Take in the counts of the next reading."""
+        self._counts[self._next], self._from_s[self._next], self._to_s[self._next] = counts, from_s, to_s
+        self._next = (self._next + 1) % READINGS
+        in_window = self._to_s > to_s - np.array(WINDOWS_S)[:, None] + JITTER_S
+        self.windows = np.tensordot(in_window.astype(np.float32), self._counts, 1).astype(np.float64)
+
+    def tries(self, from_s: float, to_s: float) -> tuple[Floats, float]:
+        """float64[N], the tries in the readings that lie between these times; and the time that they cover, s."""
+        readings = (self._from_s >= from_s) & (self._to_s <= to_s)
+        covered_s = float((self._to_s[readings] - self._from_s[readings]).sum())
+        return self._counts[readings, Tally.TRIES].sum(axis=0, dtype=np.float64), covered_s
+
+
+class OpenRequests:
+    """How many requests each server had open at single instants, which shows its queues.
+
+    A log tells that only once those requests have ended, so the numbers are `OPEN_DELAY_S` old.
+    """
+
+    def __init__(self) -> None:
+        self._open = np.zeros((OPEN_DELAY_S + 1, 0))  # by the age of the instant in seconds; NaN if it was not observed
+        self._at_s = 0
+
+    @property
+    def delayed(self) -> Floats:
+        """float64[N], the open requests at the latest instant that is complete; NaN if it was not observed."""
+        return self._open[-1]  # type: ignore[no-any-return] # a row of an array
+
+    def rearrange(self, positions: Indices) -> None:
+        """Reorder the servers by their previous positions; -1 is a new server."""
+        self._open = rearranged(self._open, positions, np.nan)
+
+    def interrupt(self) -> None:
+        """Note that lines are missing."""
+        self._open[:] = np.nan
+
+    def add(self, at_s: float, requests: Requests) -> None:
+        """Take in the requests that have ended by `at_s`."""
+        instants, servers = self._open.shape
+        passed, self._at_s = min(max(int(at_s) - self._at_s, 0), instants), int(at_s)
+        self._open = np.vstack([np.zeros((passed, servers)), self._open[: instants - passed]])
+        end_s = requests.at_s
+        if not (end_s % 1.0).any():  # every request would seem to end at an instant
+            end_s = end_s + np.arange(1, len(end_s) + 1) * _GOLDEN % 1.0
+        took_s = np.fmax(requests.took_ms, 0.0) / 1000.0 * (answers_of(requests.status) != Answer.UPGRADED)
+        ages = self._at_s - end_s, self._at_s - end_s + took_s
+        first, end = (np.clip(np.ceil(age), 0, instants).astype(np.intp) * servers + requests.server for age in ages)
+        changes = np.bincount(first, minlength=(instants + 1) * servers)
+        changes -= np.bincount(end, minlength=(instants + 1) * servers)
+        self._open += changes.reshape(instants + 1, servers).cumsum(axis=0)[:-1]
