@@ -28,6 +28,7 @@ from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, NodeRecord, NodeStatus
 from state.nodes.evidence import Evidence
 from state.nodes.isolation import ROUNDING, IsolationPolicy
+from state.nodes.queueing import Queue, Sensitivity
 from state.nodes.reduction import fault_of, recovery
 from state.nodes.workload import HANGING, MAY_QUEUE, PATIENCE_S, Work, busy_period_s, hanging, noticed_share
 
@@ -51,7 +52,8 @@ DEBT_MIN, DEBT_USUAL_S = 0.6, 1.5
 NOTICED_MIN = 0.5  # share of the errors that reach users; with fewer, retries hide the fault
 FAR_SLOWER = 3.0  # times the response time of its peers; a quicker node still adds capacity that they may need
 LARGE_FLEET = 1.05  # the factor by which a drain raises the requests of the others there at most
-CAUTION = 1.5  # factor on the sensitivity, which a short history understates
+DOUBT_MAX = 0.3  # the most that is added to the sensitivity if there are no steps, and the fault is serious
+MILD_LASTS = 0.5  # part of a mild fault's harm that an action saves: it may end by itself, or long before the action
 CEILING_S = 300.0  # for which a service stays below a load that was too much
 SENSITIVITY_TICKS = 60  # for which an estimate is kept
 CAUGHT_UP_S = 120.0  # a node that looks bad again so soon after it has caught up was not only unlucky
@@ -144,16 +146,15 @@ class CapacityWatch:
             limits.append(SHARE_MIN if fault.is_total else FIRST_SHARE)
         if usual.open * load.at(target) > IDLE_MAX * load.at(present):
             shares = np.linspace(target, present, SHARES_TRIED if is_adjustable else 2)
-            limits += self._limits_in_doubt(draft, view, index, load, fault, usual, shares)
+            limits += self._limits_in_doubt(draft, view, index, _Choice(load, fault, usual, shares))
         share = max(limits)
         if share < target + STEP_MIN:
             return target
         return math.ceil(100.0 * share - ROUNDING) / 100.0 if is_adjustable and share < present - STEP_MIN else None
 
-    def _limits_in_doubt(
-        self, draft: Draft, view: NodeView, index: int, load: _GroupLoad, fault: _Fault, peers: Work, shares: Floats
-    ) -> Iterator[float]:
-        """The shares that a node must keep if its peers may lack capacity; the last of `shares` is its present one."""
+    def _limits_in_doubt(self, draft: Draft, view: NodeView, index: int, choice: _Choice) -> Iterator[float]:
+        """The shares that a node must keep if its peers may lack capacity."""
+        load, fault, peers, shares = choice
         ceiling = self._ceilings.get(_group(view, index))
         was_overloaded = ceiling is not None and draft.now_s < ceiling.until_s
         if ceiling is not None and was_overloaded:
@@ -164,29 +165,32 @@ class CapacityWatch:
         if not fault.is_total and self.is_settling(draft, view, index):
             yield 1.0
         sensitivity, has_steps = self._sensitivity(draft, view, index), len(shares) == SHARES_TRIED
-        best = load.best_share(shares, fault.harm_s, peers, sensitivity if fault.is_total else CAUTION * sensitivity)
-        if has_steps:
-            is_urgent = fault.is_total and not was_overloaded and best < shares[0] + STEP_MIN
-            yield load.share_for((URGENT_STEP if is_urgent else STEP) * load.at(float(shares[-1])))
-        if not fault.is_total or not has_steps:  # else only the effect of a step is reason enough to stop
-            yield best
-        has_queues = sensitivity >= 1.0 or self._workload.rise(self._healthy_peers(view, index)) > 1.0
+        healthy = self._healthy_peers(view, index)
+        has_queues = sensitivity.value >= 1.0 or self._workload.rise(healthy) > 1.0
         if has_queues and peers.duration_s > LONG_WAIT_S:
             yield 1.0
         are_errors_noticed = fault.is_errors and noticed_share(view, index) >= NOTICED_MIN
         is_mild = not are_errors_noticed and fault.harm_s < FAR_SLOWER * peers.harm_s
+        rise = self._workload.above_quiet(healthy)
+        if has_steps or is_mild:  # at worst the peers share one queue, which shows its limit the latest
+            queue = Queue(load.peers * peers.open, sensitivity.value + sensitivity.doubt, rise, peers.open)
+        else:  # the alternative is to leave a serious fault in service
+            queue = Queue(peers.open, sensitivity.value + min(sensitivity.doubt, DOUBT_MAX), rise, peers.open)
+        yield choice.best_share(queue, MILD_LASTS if is_mild else 1.0)
+        if has_steps:
+            is_urgent = fault.is_total and not was_overloaded
+            yield load.share_for((URGENT_STEP if is_urgent else STEP) * load.at(float(shares[-1])))
         if has_steps and is_mild and load.at(0.0) > LARGE_FLEET * load.at(1.0):
             yield FIRST_SHARE
 
-    def _sensitivity(self, draft: Draft, view: NodeView, index: int) -> float:
-        """That of a node's healthy peers. It is kept for a while, or a low estimate would come sooner or later."""
+    def _sensitivity(self, draft: Draft, view: NodeView, index: int) -> Sensitivity:
+        """That of a node's healthy peers. Its value is kept for a while, or a low one would come sooner or later."""
         known = self._sensitivities.get(group := _group(view, index))
-        if known is None or draft.now_s >= known.until_s or view.reduced[index]:
-            value = self._workload.sensitivity(self._healthy_peers(view, index))
-            if known is None or draft.now_s >= known.until_s or value > known.value:
-                until_s = draft.now_s + min(SENSITIVITY_TICKS * self._evidence.tick_s, CEILING_S)
-                known = self._sensitivities[group] = _Estimate(value, until_s)
-        return known.value
+        latest = self._workload.sensitivity(self._healthy_peers(view, index))
+        if known is None or draft.now_s >= known.until_s or latest.value - latest.doubt > known.value:
+            until_s = draft.now_s + min(SENSITIVITY_TICKS * self._evidence.tick_s, CEILING_S)
+            known = self._sensitivities[group] = _Estimate(latest.value, until_s)
+        return latest._replace(value=max(latest.value, known.value))
 
     def begin(self, draft: Draft, view: NodeView, index: int, target: float | None) -> None:
         """Note how the service is before an isolation, or a further step of it; `target` as in `_Isolation`."""
@@ -331,7 +335,8 @@ class _GroupLoad:
         reduced = sum(_share(draft, view, other) for other in np.flatnonzero(serving & ~peers).tolist())
         count = np.count_nonzero(serving) + 1
         self._of_peers = float(count - reduced)  # usual shares that they get if the node keeps none
-        self._of_share = max(demand, 1e-9) / count / max(1, int(np.count_nonzero(peers)))
+        self.peers = max(1, int(np.count_nonzero(peers)))
+        self._of_share = max(demand, 1e-9) / count / self.peers
 
     def at(self, share: float) -> float:
         """The requests a second of each peer."""
@@ -341,17 +346,29 @@ class _GroupLoad:
         """The share at which each peer gets so many requests a second."""
         return float(self._of_peers - rate / self._of_share)
 
-    def best_share(self, shares: Floats, harm_s: float, peers: Work, sensitivity: float) -> float:
-        """The one of these shares, of which the last is the present one, with which users are expected to fare best.
+    def more(self, shares: Floats) -> Floats:
+        """The factors on the requests of each peer at these shares, of which the last is the present one."""
+        return np.asarray((self._of_peers - shares) / (self._of_peers - shares[-1]))
 
-        `harm_s` is that of a request at the node. Its peers are taken for a queue that is busy for a share u of the
-        time. The response time of that is proportional to 1 / (1 - u), and so has a sensitivity of u / (1 - u).
-        """
-        busy = min(sensitivity / (1.0 + sensitivity), peers.open)
-        more = (self._of_peers - shares) / (self._of_peers - shares[-1])
-        peers_s = peers.duration_s * (1.0 - busy) / np.maximum(1.0 - busy * more, 1e-3)
-        total_s = shares * harm_s + (self._of_peers - shares) * (peers_s + PATIENCE_S * peers.error_share)
-        return float(shares[np.argmin(total_s)])
+    def harm_s(self, shares: Floats, own_s: float, peers_s: Floats) -> Floats:
+        """The mean harm of a request at these shares, from that at the node and at its peers."""
+        return np.asarray((shares * own_s + (self._of_peers - shares) * peers_s) / self._of_peers)
+
+
+class _Choice(NamedTuple):
+    """The shares of its requests that a bad node may keep, of which the last is the present one."""
+
+    load: _GroupLoad
+    fault: _Fault
+    peers: Work
+    shares: Floats
+
+    def best_share(self, queue: Queue, lasts: float) -> float:
+        """The one with which users fare best, if the peers are this queue, and this part of the fault's harm lasts."""
+        load, fault, peers, shares = self
+        own_s = peers.harm_s + lasts * (fault.harm_s - peers.harm_s)
+        peers_s = peers.duration_s * queue.slowdown(load.more(shares)) + PATIENCE_S * peers.error_share
+        return float(shares[np.argmin(load.harm_s(shares, own_s, peers_s))])
 
 
 def _after_restart(record: NodeRecord, peers: Work, view: NodeView, index: int) -> _Isolation:

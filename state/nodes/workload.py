@@ -1,7 +1,7 @@
 """Describes the work of a fleet's nodes: how much they get, how long users wait, and whether requests may queue.
 
 There is no load gauge here. A node cannot be busier than it has requests open, so one with hardly any has capacity to
-spare, however few workers it has. With more of them, queues give themselves away: see `Workload.sensitivity`.
+spare, however few workers it has. With more of them, queues give themselves away: see `queueing.py`.
 
 Requests in one queue are not independent. Under load each node has busy periods by chance, which last for many
 response times. So waiting is evidence of a fault only once it has lasted for longer than that.
@@ -19,6 +19,8 @@ from numpy.typing import NDArray
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Bools, Floats, NodeId, PerNode, columns_of
 from state.governor_inputs import NodeView
+from state.nodes import queueing
+from state.nodes.queueing import HISTORY_MIN, Sensitivity
 
 PATIENCE_S = 10.0  # a failed request does as much harm as waiting for so long
 USUAL_S = 60.0  # time constant of the usual work
@@ -28,10 +30,8 @@ MAY_QUEUE = 0.5  # open requests of a typical node from which requests may wait 
 BUSY_PERIOD = 15.0  # response times for which a busy period may last by chance
 BUSY_PERIOD_MAX_S = 45.0
 HANGING = 0.9  # share of requests without an answer
-HISTORY_TICKS, HISTORY_MIN = 120, 8  # from which the sensitivity is estimated
-BURST_BY_CHANCE = 1.5  # the mean size of bursts that is estimated at most for independent requests
+HISTORY_TICKS = 120  # from which the sensitivity is estimated
 MISSED_MAX = 3
-NORMAL_RANGE = 2.563  # standard deviations between the 10 % and the 90 % quantile of a normal distribution
 _STARTED, _ENDED, _ERRORS, _OPEN = range(4)
 
 
@@ -71,9 +71,11 @@ class Workload:
         self._has_instants = False  # whether those open requests are of single instants, and no means
         self._missed = 0  # ticks in a row without a measurement
         self._window_s = 1.0  # of the started ones
+        self._tick_s = 1.0
 
     def update(self, view: NodeView, tick_s: float) -> None:
         """Take in a tick. A few without any measurement leave the latest one in force."""
+        self._tick_s = tick_s
         self._missed = self._missed + 1 if view.findings.counts.traffic is None else 0
         if 0 < self._missed <= MISSED_MAX and view.topology.nodes == self._nodes:
             return
@@ -109,14 +111,10 @@ class Workload:
         """The requests a second of these nodes together, in the last minute."""
         return float(np.nansum(self._usual[_STARTED, nodes]))
 
-    def sensitivity(self, nodes: Bools) -> float:
-        """By how many per cent these nodes' response time rises with one per cent more requests; 0 if unknown.
-
-        Without queues, the number of open requests has a Poisson distribution, whatever their durations are: its
-        variance equals its mean. With queues, that ratio is one more than the sensitivity. Where only means are known,
-        the response time is regressed on the rate instead. It is at least what a rise above the quiet level implies.
-        """
-        return max(self._sensitivity_by_history(nodes), self.rise(nodes) - 1.0)
+    def sensitivity(self, nodes: Bools) -> Sensitivity:
+        """That of these nodes (see `queueing.py`); at least what a rise above their quiet level implies."""
+        estimate = self._sensitivity_by_history(nodes)
+        return estimate._replace(value=max(estimate.value, self.rise(nodes) - 1.0))
 
     def rise(self, nodes: Bools) -> float:
         """The factor by which these nodes' response time exceeds their quiet level and chance; else at most 1.
@@ -124,10 +122,15 @@ class Workload:
         Equal nodes only differ by their queues, so the ratio of the slow to the quick quarter of them counts as well.
         """
         durations_s = _duration_s(self._recent()[:, nodes])
-        rises = durations_s / np.maximum(self._quiet[1, nodes], 1e-9)
-        rises, known_s = rises[np.isfinite(rises)], durations_s[durations_s > 0.0]
+        known_s = durations_s[durations_s > 0.0]
         spread = np.quantile(known_s, 0.75) / np.quantile(known_s, 0.25) if known_s.size else 1.0
-        return float(max(np.median(rises) if rises.size else 1.0, spread)) / QUIET_BY_CHANCE
+        return max(self.above_quiet(nodes), float(spread)) / QUIET_BY_CHANCE
+
+    def above_quiet(self, nodes: Bools) -> float:
+        """The response time of a typical one of these nodes in multiples of its quiet level; 1 if that is unknown."""
+        rises = _duration_s(self._recent()[:, nodes]) / np.maximum(self._quiet[1, nodes], 1e-9)
+        rises = rises[np.isfinite(rises)]
+        return float(np.median(rises)) if rises.size else 1.0
 
     def chance_s(self, view: NodeView, suspects: Bools, critical: float) -> Floats:
         """float64[N], for how long the `suspects` may look bad by chance; 0 where no queue would explain a fault."""
@@ -140,7 +143,7 @@ class Workload:
             usual = self.usual(nodes)
             if usual is not None and usual.open >= MAY_QUEUE:
                 # The busier a queue is, the longer are its busy periods. In them it still answers, unlike a hang.
-                longer = np.where(hanging(view), 1.0, 1.0 + self.sensitivity(nodes & ~suspects))
+                longer = np.where(hanging(view), 1.0, 1.0 + self.sensitivity(nodes & ~suspects).value)
                 lasts_s = busy_period_s(usual.duration_s * longer)
                 if len(self._history) < HISTORY_MIN:  # nothing is known of its queues yet
                     lasts_s = np.where(hanging(view), lasts_s, np.inf)
@@ -154,25 +157,19 @@ class Workload:
         is_failing = (view.findings.signal_scores[:, errors] > view.findings.limit(critical)).any(axis=1)
         return np.asarray(is_failing & ~(_duration_s(self._latest) >= PATIENCE_S / 2.0))
 
-    def _sensitivity_by_history(self, nodes: Bools) -> float:
+    def _sensitivity_by_history(self, nodes: Bools) -> Sensitivity:
         history = np.array([row[:, nodes] for row in self._history], np.float64)
         is_known = np.isfinite(history).all(axis=1) & (history[:, 0] > 0.0)
         ticks = is_known.sum(axis=1) > np.count_nonzero(nodes) / 2
         if np.count_nonzero(ticks) < HISTORY_MIN:
-            return 0.0
-        rate, open_requests = np.sum(history[ticks], axis=2, where=is_known[ticks, None]).T
+            return Sensitivity()
+        totals = np.sum(history[ticks], axis=2, where=is_known[ticks, None])
+        rate, open_requests = totals[queueing.at_present_load(totals[:, 0], self._tick_s)].T
         if not open_requests.any():
-            return 0.0
-        if self._has_instants:  # quantiles, since a short pause of all nodes is no queue
-            low, high = np.quantile(open_requests - open_requests.sum() / rate.sum() * rate, [0.1, 0.9])
-            ratio = ((high - low) / NORMAL_RANGE) ** 2 / open_requests.mean()
-            # Requests that arrive in bursts, as for the parts of a page, raise that ratio without any queue.
-            lag = min(round(self._window_s), len(rate) - 1)
-            burst = np.mean((rate[lag:] - rate[:-lag]) ** 2) / 2.0 * self._window_s / rate.mean()
-            return max(0.0, float(ratio / max(1.0, burst / BURST_BY_CHANCE)) - 1.0)
-        more_requests, slower = np.log(rate), np.log(np.maximum(open_requests, 1e-9) / rate)
-        more_requests -= more_requests.mean()
-        return max(0.0, float(more_requests @ slower / max(more_requests @ more_requests, 1e-9)))
+            return Sensitivity()
+        if self._has_instants:
+            return queueing.by_instants(rate, open_requests, int(np.count_nonzero(nodes)), self._window_s, self._tick_s)
+        return queueing.by_means(rate, open_requests)
 
     def _recent(self) -> Floats:
         return np.asarray(np.maximum(self._usual, (self._usual + self._latest) / 2.0))

@@ -1,0 +1,99 @@
+"""Estimates from open requests how close servers are to their capacity, and how much slower more requests make them.
+
+The *sensitivity* says by how many per cent the response time rises with one per cent more requests. Without queues,
+the number of open requests has a Poisson distribution, whatever their durations are: its variance equals its mean. With
+queues, that ratio is one more than the sensitivity. Where only means are known, the response time is regressed on the
+rate instead. Servers with many workers show no queue until they are nearly full, so the forecast takes the busiest
+queue that fits the measurement.
+
+Source: docs/capacity.md.
+"""
+
+import math
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.observation import Floats
+
+HISTORY_MIN = 8  # ticks from which the sensitivity is estimated
+SIMILAR_LOAD = 0.93  # share of the present rate that the history must have on average
+BURST_BY_CHANCE = 1.5  # the mean size of bursts that is estimated at most for independent requests
+NORMAL_RANGE = 2.563  # standard deviations between the 10 % and the 90 % quantile of a normal distribution
+VARIANCE_ERROR = 1.8  # relative standard error of a variance from these quantiles, times the root of the samples
+ERROR_MAX = 1.0  # the standard error of a sensitivity where nothing is known
+CAUTION = 1.5  # standard errors by which it may be higher than its estimate
+_BUSY = np.linspace(0.02, 0.98, 97)  # the shares of time for which workers may be busy
+_FULL = 0.999
+
+
+class Sensitivity(NamedTuple):
+    """An estimate of the sensitivity, and by how much the true one may be higher."""
+
+    value: float = 0.0
+    doubt: float = CAUTION * ERROR_MAX
+
+
+class Queue(NamedTuple):
+    """What is known of a queue.
+
+    Attributes:
+        open_requests: their mean number, waiting or served.
+        sensitivity: the highest one that it may have.
+        rise: its response time in multiples of its quiet level.
+        busy_max: the highest share of time for which its workers may be busy.
+    """
+
+    open_requests: float
+    sensitivity: float
+    rise: float
+    busy_max: float
+
+    def slowdown(self, more: Floats) -> Floats:
+        """The factors by which its response time rises with `more` times its requests; infinite beyond its capacity."""
+        workers = np.maximum(self.open_requests / _BUSY, 1.0)
+        times = _response_time(_BUSY, workers)
+        sensitivities = np.log(_response_time(1.01 * _BUSY, workers) / times) / math.log(1.01)
+        fits = ((sensitivities <= self.sensitivity) | (times <= self.rise)) & (self.busy_max >= _BUSY)
+        busiest = int(np.max(np.flatnonzero(fits), initial=0))
+        return np.asarray(_response_time(_BUSY[busiest] * more, workers[[busiest]]) / times[busiest])
+
+
+def at_present_load(rate: Floats, tick_s: float) -> slice:
+    """The latest ticks of a history of requests a second that were about as busy as now; quieter ones hide queues."""
+    means = np.cumsum(rate[::-1]) / np.arange(1, len(rate) + 1)
+    present = means[HISTORY_MIN - 1]
+    lowest = SIMILAR_LOAD * (present - 2.0 * math.sqrt(present / (HISTORY_MIN * tick_s)))
+    return slice(-1 - int(np.flatnonzero(means >= lowest)[-1]), None)
+
+
+def by_instants(rate: Floats, open_requests: Floats, nodes: int, window_s: float, tick_s: float) -> Sensitivity:
+    """Estimate from the requests open at so many nodes at the end of each tick; `rate` is a mean over `window_s`."""
+    duration_s = open_requests.sum() / rate.sum()
+    # Quantiles, since a short pause of all nodes is no queue.
+    low, high = np.quantile(open_requests - duration_s * rate, [0.1, 0.9])
+    ratio = ((high - low) / NORMAL_RANGE) ** 2 / open_requests.mean()
+    # Requests that arrive in bursts, as for the parts of a page, raise that ratio without any queue.
+    lag = min(round(window_s), len(rate) - 1)
+    burst = np.mean((rate[lag:] - rate[:-lag]) ** 2) / 2.0 * window_s / rate.mean()
+    ratio = max(1.0, float(ratio / max(1.0, burst / BURST_BY_CHANCE)))
+    samples = len(rate) / (1.0 + ratio * duration_s / tick_s)  # a request that stays open is seen several times
+    smoothed = 1.0 / nodes  # a balancer deals requests out evenly, so those of a part of the nodes vary less
+    return Sensitivity(ratio - 1.0, ratio * (CAUTION * min(ERROR_MAX, VARIANCE_ERROR / math.sqrt(samples)) + smoothed))
+
+
+def by_means(rate: Floats, open_requests: Floats) -> Sensitivity:
+    """Estimate from the mean number of open requests in each tick."""
+    more_requests, slower = np.log(rate), np.log(np.maximum(open_requests, 1e-9) / rate)
+    more_requests, slower = more_requests - more_requests.mean(), slower - slower.mean()
+    spread = max(more_requests @ more_requests, 1e-9)
+    slope = float(more_requests @ slower / spread)
+    error = math.sqrt(np.sum((slower - slope * more_requests) ** 2) / (len(rate) - 2) / spread)
+    return Sensitivity(max(0.0, slope), CAUTION * min(ERROR_MAX, error))
+
+
+def _response_time(busy: Floats, workers: Floats) -> Floats:
+    """That of a queue with random arrivals, in multiples of the work; by Sakasegawa's approximation (1977)."""
+    bounded = np.minimum(busy, _FULL)
+    waiting = bounded ** (np.sqrt(2.0 * (workers + 1.0)) - 1.0) / (workers * (1.0 - bounded))
+    return np.asarray(np.where(busy < _FULL, 1.0 + waiting, np.inf))
