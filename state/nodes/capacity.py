@@ -53,7 +53,7 @@ NOTICED_MIN = 0.5  # share of the errors that reach users; with fewer, retries h
 FAR_SLOWER = 3.0  # times the response time of its peers; a quicker node still adds capacity that they may need
 LARGE_FLEET = 1.05  # the factor by which a drain raises the requests of the others there at most
 DOUBT_MAX = 0.3  # the most that is added to the sensitivity if there are no steps, and the fault is serious
-MILD_LASTS = 0.5  # part of a mild fault's harm that an action saves: it may end by itself, or long before the action
+MILD_LASTS = 0.5  # part of the harm that an action saves if the fault is mild or a queue: it may end by itself
 CEILING_S = 300.0  # for which a service stays below a load that was too much
 SENSITIVITY_TICKS = 60  # for which an estimate is kept
 CAUGHT_UP_S = 120.0  # a node that looks bad again so soon after it has caught up was not only unlucky
@@ -172,11 +172,12 @@ class CapacityWatch:
         are_errors_noticed = fault.is_errors and noticed_share(view, index) >= NOTICED_MIN
         is_mild = not are_errors_noticed and fault.harm_s < FAR_SLOWER * peers.harm_s
         rise = self._workload.above_quiet(healthy)
-        if has_steps or is_mild:  # at worst the peers share one queue, which shows its limit the latest
+        if has_steps or is_mild or has_queues:  # at worst the peers share one queue, which shows its limit the latest
             queue = Queue(load.peers * peers.open, sensitivity.value + sensitivity.doubt, rise, peers.open)
         else:  # the alternative is to leave a serious fault in service
             queue = Queue(peers.open, sensitivity.value + min(sensitivity.doubt, DOUBT_MAX), rise, peers.open)
-        yield choice.best_share(queue, MILD_LASTS if is_mild else 1.0)
+        may_be_chance = has_queues and not fault.is_errors and not fault.is_total
+        yield choice.best_share(queue, MILD_LASTS if is_mild or may_be_chance else 1.0)
         if has_steps:
             is_urgent = fault.is_total and not was_overloaded
             yield load.share_for((URGENT_STEP if is_urgent else STEP) * load.at(float(shares[-1])))

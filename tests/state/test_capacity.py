@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import numpy as np
 import pytest
 from governed_queues import GovernedQueues, by_counters
 from queueing_servers import QueueingServers, Service
@@ -13,10 +14,17 @@ from state.governor_inputs import Restarted
 from state.journal.journal import restored
 from state.machine.event import EventKind
 from state.nodes.guards import Guard
+from state.nodes.queueing import Queue
 
 pytestmark = pytest.mark.proof
 
 SHORT = {"fault_s": (90.0, 220.0), "length_s": 200.0}
+
+
+@pytest.fixture
+def blind_forecast(monkeypatch):
+    """The forecast sees no queue, so that only the check after an action protects users."""
+    monkeypatch.setattr(Queue, "slowdown", lambda _, more: np.ones_like(more))
 
 
 def shares(governed):
@@ -78,9 +86,18 @@ def test_servers_that_queue_already_get_no_more_requests():
     assert Guard.CAPACITY in {refusal.guard for refusal in governed.refusals if refusal.subject == "web1"}
 
 
+@pytest.mark.parametrize("has_weights", [True, False])
+def test_nearly_full_servers_get_no_more_than_they_can_take(has_weights):
+    """Steady requests hardly queue until workers are full. A server that only fails is no reason to overload them."""
+    service = Service(seed=324, workers=8, rate=15.0, load=0.95, work="steady", fault="only errors", quiet_s=110.0)
+    governed = GovernedQueues(replace(service, has_weights=has_weights, length_s=185.0)).run()
+    assert min(shares(governed), default=1.0) > 0.75
+    assert Guard.CAPACITY in {refusal.guard for refusal in governed.refusals}
+
+
+@pytest.mark.usefixtures("blind_forecast")
 def test_a_drain_that_overloads_the_others_is_undone():
     """The server returns within its back-off, with all of its requests, and the report names the harm."""
-    # With many workers nothing shows a queue before the others are overloaded. Without weights there are no steps.
     service = Service(servers=3, workers=64, rate=60.0, load=0.76, work="steady", fault="only errors", **SHORT)
     governed = GovernedQueues(replace(service, has_weights=False)).run(130.0)
     (drain,), (undoing,) = governed.drains(), undone(governed)
@@ -107,6 +124,7 @@ def test_a_surge_brings_an_isolated_server_back(restarts):
     assert [140.0 < event.at_s < 155.0 for event in undone(governed)] == [True]
 
 
+@pytest.mark.usefixtures("blind_forecast")
 def test_an_unlucky_server_gets_its_weight_back():
     """A healthy server with a long queue gets a lower weight at most, and that does not count against it."""
     service = Service(seed=44, servers=16, workers=4, rate=4.0, work="wide", quiet_s=110.0)
