@@ -119,11 +119,15 @@ class Governor:
         self._react(draft, stimulus)
         return draft.finish()
 
-    def status(self) -> Status:
-        """The status of the servers and services after the latest step; it changes no later decision."""
+    def status(self, assessment: Assessment | None = None) -> Status:
+        """The status of the servers and services after the latest step; it changes no later decision.
+
+        `assessment` is the caller's latest tick, in case the governor has not seen it, as during a journal's outage.
+        """
         allowed = _BLIND if self._assessment is None else self._allowed_actions(self._assessment)
         draft = Draft(self.state, self._now_s, clock_s=self._clock_s)
-        status = self._nodes.status(draft, allowed, self._settings.errors_max)
+        shown = None if assessment is None else inputs.view_nodes(assessment)
+        status = self._nodes.status(draft, allowed, self._settings.errors_max, shown)
         return replace(status, stopped_by=self._forbidding_guards(self._assessment))
 
     def snapshot(self) -> bytes:

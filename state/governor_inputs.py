@@ -3,8 +3,10 @@
 Stimuli are not stored; only the events that follow from them are journaled.
 """
 
+import math
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field, replace
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -451,7 +453,8 @@ class Answer:
         guard: the guard that refused it, if one did.
         repeated: True if the same idempotency key had been answered before.
         overruled: the guards that would have forbidden it to the policy.
-        refusal: that of the guard, with its figures, if it refused an isolation; None for a repeated answer.
+        refusal: that of the guard, with its figures, if it forbade the command's action; else None.
+        advice: what that refusal means for the operator; "" if the guard's own text says enough.
     """
 
     accepted: bool
@@ -460,6 +463,24 @@ class Answer:
     repeated: bool = False
     overruled: tuple[str, ...] = ()
     refusal: Refusal | None = field(default=None, compare=False)
+    advice: str = field(default="", compare=False)
+
+    def refusal_fields(self) -> dict[str, Any] | None:
+        """The refusal and its advice as the journal stores them, with finite numbers only; None without a refusal."""
+        if self.refusal is None:
+            return None
+        fields = {**asdict(self.refusal), "advice": self.advice}
+        return {name: own for name, own in fields.items() if not isinstance(own, float) or math.isfinite(own)}
+
+    @classmethod
+    def repeat(cls, stored: Mapping[str, Any]) -> "Answer":
+        """The answer that the journal has stored for an idempotency key."""
+        answer = cls(bool(stored["accepted"]), str(stored["answer"]), guard=stored.get("guard"), repeated=True)
+        if "refusal" not in stored:
+            return answer
+        fields: dict[str, Any] = {"observed": math.nan, "limit": math.nan, **stored["refusal"]}
+        advice = fields.pop("advice")
+        return replace(answer, refusal=Refusal(**fields), advice=advice)
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ from metrics.shell_text import iace_command
 from metrics.time_text import duration
 from state import action as cmd
 from state.action import Refusal
-from state.governor_inputs import Answer, Assessed, Commanded, Draft, SettingsBrought
+from state.governor_inputs import Answer, Assessed, Commanded, Draft, SettingsBrought, known
 from state.journal import records
 from state.journal.records import POLICY, DurableState, NodeStatus, ProposalRecord, ProposalStatus
 from state.journal.replay import SELF_ENDING
@@ -159,9 +159,9 @@ _MEASURED = SAFETY_GUARDS | {Guard.RATE, Guard.MINUTE_RATE}
 class _RefusedError(Exception):
     """A command is refused, by a guard if one is given."""
 
-    def __init__(self, text: str, guard: str | None = None, refusal: Refusal | None = None) -> None:
+    def __init__(self, text: str, guard: str | None = None, refusal: Refusal | None = None, advice: str = "") -> None:
         super().__init__(text)
-        self.guard, self.refusal = guard, refusal
+        self.answer = Answer(accepted=False, text=text, guard=guard, refusal=refusal, advice=advice)
 
 
 def _check(holds: object, text: str, guard: str | None = None) -> None:
@@ -198,8 +198,7 @@ class OperatorCommands:
         previous = None if key is None or commanded.failed is not None else draft.state.commands.get(key)
         if previous is not None:
             if previous["asked"] == command:
-                guard = previous.get("guard")
-                draft.answer = Answer(bool(previous["accepted"]), str(previous["answer"]), guard=guard, repeated=True)
+                draft.answer = Answer.repeat(previous)
             else:
                 text = f"idempotency key {key} was already used for another command"
                 draft.answer = Answer(accepted=False, text=text, repeated=True)
@@ -208,7 +207,7 @@ class OperatorCommands:
             _check(commanded.failed is None, str(commanded.failed))  # a repeated key gets this answer from now on
             answer = self._handlers[type(commanded.command)](draft, commanded.command, commanded, allowed)
         except _RefusedError as refused:
-            answer = Answer(accepted=False, text=str(refused), guard=refused.guard, refusal=refused.refusal)
+            answer = refused.answer
         draft.record(
             EventKind.COMMANDED if answer.accepted else EventKind.COMMAND_REFUSED,
             asked=command,
@@ -218,6 +217,7 @@ class OperatorCommands:
             accepted=answer.accepted,
             answer=answer.text,
             guard=answer.guard,
+            **known(refusal=answer.refusal_fields()),
             **({"overruled": list(answer.overruled)} if answer.overruled else {}),
         )
         draft.answer = answer
@@ -358,7 +358,7 @@ class OperatorCommands:
             _check(record is None or record.status not in records.OUT, f"{node} is isolated already")
             raise _RefusedError(f"no isolation of {node} waits for approval; iace approve lists those that do")
         if draft.state.requests[node].servers is not None:
-            _check(allowed.forbidden_by is None, _forbidden(draft.state, str(allowed.forbidden_by), node))
+            _check_allowed(draft, "isolate", node, allowed)
             problem = f"{node} is no longer worse than the other zones, or they cannot take its requests"
             _check(self._nodes.leave_zone(draft, node, commanded.actor), problem, Guard.NOT_BAD)
             return _accepted(f"requests move away from {node} step by step, and return once it has recovered")
@@ -387,7 +387,7 @@ class OperatorCommands:
         self._check_node(node)
         guard = allowed.forbidden_by
         _check(guard is not Guard.TRIAL_OPEN, "a trial is under way: pause, or wait for its end", guard)
-        _check(guard is None, _forbidden(state, str(guard), node), guard)
+        _check_allowed(draft, "restore", node, allowed)
         overruled = self._overruled(allowed, node)
         restore(draft, node, commanded.reason, commanded.actor)
         exemption = self._exempt_restored(draft, node, commanded)
@@ -475,12 +475,25 @@ def _check_duration(for_s: float, max_s: float, subject: str) -> None:
     _check(0 < for_s <= max_s, f"expected {subject} of {limits}, got {duration(for_s)}")
 
 
+def _check_allowed(draft: Draft, rule: str, node: str, allowed: AllowedActions) -> None:
+    """Refuse the command if a guard forbids all actions."""
+    if allowed.forbidden_by is not None:
+        _check_guards(Refusal(rule, allowed.forbidden_by, node, 0.0, 0.0, draft.now_s), draft.state)
+
+
 def _check_guards(refusal: Refusal | None, state: DurableState) -> None:
-    """Refuse the command if a guard refuses to isolate the node."""
-    if refusal is not None:
-        figures = f": {refusal.observed:.3g}, limit {refusal.limit:.3g}" if refusal.guard in _MEASURED else ""
-        figures += f" of {refusal.servers} nodes" if refusal.servers else ""
-        raise _RefusedError(_forbidden(state, refusal.guard, refusal.subject) + figures, refusal.guard, refusal)
+    """Refuse the command if a guard refuses its action."""
+    if refusal is None:
+        return
+    text, advice = f"guard {refusal.guard} forbids it", _advice(state, refusal)
+    if refusal.guard == Guard.STATE and state.phase is not Phase.SAFE_MODE:
+        text = advice
+    elif advice:
+        text += f": {advice}"
+    elif refusal.guard in _MEASURED:
+        text += f": {refusal.observed:.3g}, limit {refusal.limit:.3g}"
+        text += f" of {refusal.servers} nodes" if refusal.servers else ""
+    raise _RefusedError(text, refusal.guard, refusal, advice)
 
 
 def _longer_pause(
@@ -521,19 +534,19 @@ def _named(service: ServiceId) -> str:
     return service or "the service"
 
 
-def _forbidden(state: DurableState, guard: str, node: str) -> str:
-    """Name the guard that refuses, and what to do about it."""
-    text = f"guard {guard} forbids it"
-    if guard == Guard.IN_FLIGHT:
-        return f"{text}: it is out of service already, or an earlier action on it is still in progress"
-    if guard == Guard.VETO:
-        return f"{text}: end the exemption first ({iace_command('exempt', node, '--end')})"
-    if guard != Guard.STATE:
-        return text
-    if state.phase is Phase.SAFE_MODE:
-        way_out = "remove the cause and clear SAFE_MODE, or wait if it ends automatically"
-        return f"{text}: the controller is in SAFE_MODE ({state.safe_mode}); {way_out}"
-    return "IACE is still starting, and changes nothing yet; try again in a few seconds"
+def _advice(state: DurableState, refusal: Refusal) -> str:
+    """What a refusal means for an operator; "" if the guard's own text says enough."""
+    match refusal.guard:
+        case Guard.IN_FLIGHT:
+            return "it is out of service already, or an earlier action on it is still in progress"
+        case Guard.VETO:
+            return f"end the exemption first ({iace_command('exempt', refusal.subject, '--end')})"
+        case Guard.STATE if state.phase is Phase.SAFE_MODE:
+            way_out = "remove the cause and clear SAFE_MODE, or wait if it ends automatically"
+            return f"the controller is in SAFE_MODE ({state.safe_mode}); {way_out}"
+        case Guard.STATE:
+            return "IACE is still starting, and changes nothing yet; try again in a few seconds"
+    return ""
 
 
 def _drained_by_others_text(node: str) -> str:

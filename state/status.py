@@ -8,11 +8,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from metrics.findings import Finding
-from metrics.gravity.node_comparison import SharedFault
+from metrics.figures import SharedFault
+from metrics.findings import Finding, Verdict
 from metrics.observation import NodeId, ServiceId
 from state.action import Refusal
-from state.journal.records import Actor
+from state.journal.records import POLICY, Actor, Exemption, IsolationRequest, PauseRecord, ZoneShift
+from state.nodes.isolation import Mode
 
 
 class ServerState(StrEnum):
@@ -29,6 +30,9 @@ class ServerState(StrEnum):
     OUT_ELSEWHERE = "out_elsewhere"  # drained by others, or its health check fails
 
 
+HELD_OUT = (ServerState.ISOLATING, ServerState.ISOLATED, ServerState.REDUCED)  # by the policy or an operator
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerStatus:
     """A server that is not simply healthy.
@@ -37,7 +41,7 @@ class ServerStatus:
         server, service: their names.
         state: its state.
         finding: its evidence in the latest tick.
-        since_s: when it took that state; None if that is unknown.
+        since_s: when IACE last changed its state; None if it has not. `finding` says since when it looks bad.
         by: who isolated it last, the policy or an operator; None if it has no record of an isolation.
         refusal: what keeps it in its state now; None if nothing does. For a server that is isolated or reduced, it
             forbids the return. For a bad one it forbids the isolation. For one that is suspect or on probation it is
@@ -45,10 +49,17 @@ class ServerStatus:
         blocked_by: the latest safety guard that has refused to isolate it, as the journal has it; None if none has.
         earliest_return_s: the end of its back-off or of an operator's isolation; None if it is in service with its full
             weight, or if only an operator can readmit it.
-        until_s: the time limit of its isolation, which is renewed while it is bad; None if it is not isolated.
+        isolated_s: when its isolation began; None if it is not isolated.
+        until_s: the time limit of its isolation, which is renewed while it is bad; None until that is verified.
+        until_clock_s: the same as Unix time, if an operator has set it; else None.
         weight_share: the share of its usual requests that it keeps; None unless it is reduced.
         offences: recent isolations by the policy.
         is_flapping: whether it was isolated so often that only an operator can readmit it.
+        failing_share: the share of its requests that fail, if most do, whatever its peers do; else None.
+        has_backup: whether it serves alone and has a backup, or was drained in favour of one.
+        was_reduced: whether it is on probation after a lower weight.
+        zone: the zone with which it was reduced; None if its fault is its own.
+        moved_errors: the server that was drained and the one that its errors moved to, if it is one of them.
     """
 
     server: NodeId
@@ -60,10 +71,22 @@ class ServerStatus:
     refusal: Refusal | None = None
     blocked_by: str | None = None
     earliest_return_s: float | None = None
+    isolated_s: float | None = None
     until_s: float | None = None
+    until_clock_s: float | None = None
     weight_share: float | None = None
     offences: int = 0
     is_flapping: bool = False
+    failing_share: float | None = None
+    has_backup: bool = False
+    was_reduced: bool = False
+    zone: str | None = None
+    moved_errors: tuple[NodeId, NodeId] | None = None
+
+    @property
+    def looks_bad(self) -> bool:
+        """Whether it is far worse than its peers in the latest tick."""
+        return self.finding.verdict in (Verdict.SUSPECT, Verdict.BAD)
 
 
 class ServiceState(StrEnum):
@@ -88,6 +111,9 @@ class ServiceStatus:
         outage, release: the servers that fail together, if most do, or the newest; else None.
         bad_groups: its groups that are confirmed to be bad as a whole, each with the refusal to isolate it, if any.
         in_storm: its servers that look bad and are not confirmed because too many do, the worst first.
+        mode: what is done about a bad server; it is only observed if all of its servers are.
+        has_too_few: whether it has too few servers to know which one is bad.
+        pause, deployment: its pause and its announced deployment; None without one.
     """
 
     service: ServiceId
@@ -98,18 +124,42 @@ class ServiceStatus:
     release: SharedFault | None = None
     bad_groups: Mapping[str, Refusal | None] = field(default_factory=dict)
     in_storm: tuple[NodeId, ...] = ()
+    mode: Mode = Mode.ACT
+    has_too_few: bool = False
+    pause: PauseRecord | None = None
+    deployment: PauseRecord | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """All servers and services after the governor's latest step; empty before the first tick.
+    """All servers and services after the governor's latest step.
 
     Attributes:
-        servers: those that are not simply healthy.
-        services: all of them, in the order of the topology.
+        servers: those that are not simply healthy, and isolated ones that the latest tick lacks.
+        services: all of them, in the order of the topology; none before the first tick.
         stopped_by: the guards that forbid every new action now, such as a pause or a dry run, in the order of guards.
+        confirmed: the servers and groups that are confirmed to be bad, and still in service.
+        blocked: those that a safety guard has kept in service, each with that guard.
+        groups_looking_bad: the groups that look bad as a whole in the latest tick.
+        requests: the isolations that wait for approval, by server or zone.
+        zones: the zones that requests are moved away from.
+        exemptions: the exemptions from isolation, by server or zone; they may begin later.
     """
 
     servers: Mapping[NodeId, ServerStatus] = field(default_factory=dict)
     services: Mapping[ServiceId, ServiceStatus] = field(default_factory=dict)
     stopped_by: tuple[str, ...] = ()
+    confirmed: frozenset[str] = frozenset()
+    blocked: Mapping[str, str] = field(default_factory=dict)
+    groups_looking_bad: frozenset[str] = frozenset()
+    requests: Mapping[str, IsolationRequest] = field(default_factory=dict)
+    zones: Mapping[str, ZoneShift] = field(default_factory=dict)
+    exemptions: Mapping[str, Exemption] = field(default_factory=dict)
+
+    def in_state(self, *states: ServerState) -> dict[NodeId, ServerStatus]:
+        """The servers that have one of these states, which must not be HEALTHY."""
+        return {name: server for name, server in self.servers.items() if server.state in states}
+
+    def isolated_by_policy(self) -> set[NodeId]:
+        """The servers that the policy has drained or reduced."""
+        return {name for name, server in self.in_state(*HELD_OUT).items() if server.by == POLICY}

@@ -69,12 +69,13 @@ def show(options: argparse.Namespace, document: object, view: str, *values: obje
 
 def refused(options: argparse.Namespace, refusal: Any) -> int:  # noqa: ANN401 - its module is imported only when needed
     """Print the refusal of a daemon, an `ApiRefusedError`, without the name of a guard; returns the exit code."""
-    from controller.views.report.event_text import refused_command
+    from controller.views.report.event_text import printable, refused_command
+    from state.nodes.guards import Guard
 
     if getattr(options, "format", "text") == "json":
         sys.stdout.write(json.dumps(refusal.answer, ensure_ascii=False) + "\n")
-    text = refused_command(str(refusal))
-    if str(refusal).startswith("guard budget_"):
+    text = printable(str(refusal.answer.get("because") or refused_command(str(refusal))))
+    if refusal.answer.get("guard") in (Guard.BUDGET_CLUSTER, Guard.BUDGET_FRACTION, Guard.BUDGET_ABSOLUTE):
         text += ". Readmit another server first (iace status), or raise this limit"
     sys.stderr.write(f"iace: {'' if refusal.status == HTTPStatus.NOT_FOUND else 'refused: '}{text}\n")
     return USAGE if refusal.status == HTTPStatus.UNPROCESSABLE_ENTITY else FINDING

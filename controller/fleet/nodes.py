@@ -395,11 +395,15 @@ Bools = NDArray[np.bool_]
 _HELD = BalancerNote(
     "drained at its load balancer, not by IACE",
     "Nothing, if that is intended. Otherwise put it back into service at the load balancer",
+    needs_action=False,
 )
-_DOWN = BalancerNote("down: its health check fails", "Repair it; the load balancer readmits it automatically")
+_DOWN = BalancerNote(
+    "down: its health check fails", "Repair it; the load balancer readmits it automatically", fails_check=True
+)
 _FAILING = BalancerNote(
     "its health check has begun to fail, so its load balancer may take it out",
     "Nothing yet. If the check keeps failing, repair it",
+    needs_action=False,
 )
 
 

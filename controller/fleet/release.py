@@ -291,6 +291,7 @@ class LeftIsolations:
             node: BalancerNote(
                 "isolated by an earlier IACE, which is not in this journal",
                 f"Nothing: IACE readmits it at {date_time(mark.until_s or 0.0)}",
+                needs_action=False,
             )
             for node, mark in self._marks.items()
         }

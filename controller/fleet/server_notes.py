@@ -60,7 +60,8 @@ def _read_notes(scrape: Scrape, moment: Moment) -> Iterator[tuple[NodeId, Balanc
             yield node, BalancerNote(text, _GPU_TO_DO)
     if any(name.startswith(_MESH) for name in names):
         for node, _, proxies in _of_nodes(_EJECTED, scrape, moment):
-            yield node, BalancerNote(f"ejected or unhealthy at {proxies:.0f} of the mesh's proxies", _MESH_TO_DO)
+            text = f"ejected or unhealthy at {proxies:.0f} of the mesh's proxies"
+            yield node, BalancerNote(text, _MESH_TO_DO, needs_action=False)
 
 
 def _of_nodes(query: str, scrape: Scrape, moment: Moment) -> Iterator[tuple[NodeId, Labels, float]]:

@@ -514,17 +514,17 @@ class DurableState:
 
     def as_plain(self) -> dict[str, Any]:
         """The state as JSON values; `restored` is the way back."""
-        plain = {item.name: _plain(getattr(self, item.name)) for item in fields(self)[1:]}
+        values = {item.name: plain(getattr(self, item.name)) for item in fields(self)[1:]}
         for name in ("left_in", "services", "requests", "zones"):
-            if not plain[name]:  # added since version 4, and omitted so that older journals give the same bytes
-                del plain[name]
+            if not values[name]:  # added since version 4, and omitted so that older journals give the same bytes
+                del values[name]
         commands = [{"key": key, **command} for key, command in self.commands.items()]
         return {
-            **plain,
+            **values,
             "phase": self.machine.phase,
             "came_from": self.machine.came_from,
             "commands": commands,
-            "proposals": list(plain["proposals"].values()),
+            "proposals": list(values["proposals"].values()),
         }
 
     def tokens_of(self, service: str) -> tuple[float | None, float]:
@@ -553,20 +553,20 @@ class DurableState:
         return {name for name, record in self.nodes.items() if record.is_reduced}
 
 
-def _plain(value: Any) -> Any:  # noqa: ANN401 - records, and what they hold
+def plain(value: Any) -> Any:  # noqa: ANN401 - records, and what they hold
     """A record, or a container of records, as JSON values; `asdict` copies deeply and takes ten times as long.
 
     Fields added since version 4 are omitted if they are empty, so that older journals give the same bytes.
     """
     if isinstance(value, dict):
-        return {name: _plain(item) for name, item in value.items()}
+        return {name: plain(item) for name, item in value.items()}
     if isinstance(value, set):
         return sorted(value)
     if not hasattr(value, "__dataclass_fields__"):
         return value
-    plain = {name: getattr(value, name) for name in value.__slots__}
+    values = {name: getattr(value, name) for name in value.__slots__}
     return {
         name: asdict(item) if isinstance(item, PauseRecord) else item
-        for name, item in plain.items()
+        for name, item in values.items()
         if item is not None or name not in ADDED
     }

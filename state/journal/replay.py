@@ -417,8 +417,11 @@ def _service_changed(state: DurableState, event: Event) -> None:
 def _commanded(state: DurableState, event: Event) -> None:
     key = event.data.get("key")
     if key is not None:
-        # An older journal does not have the guard.
-        state.commands[str(key)] = {name: event.data.get(name) for name in ("asked", "accepted", "answer", "guard")}
+        # An older journal has neither the guard nor its refusal.
+        answer = {name: event.data.get(name) for name in ("asked", "accepted", "answer", "guard")}
+        if "refusal" in event.data:
+            answer["refusal"] = event.data["refusal"]
+        state.commands[str(key)] = answer
         while len(state.commands) > COMMANDS_KEPT:
             del state.commands[next(iter(state.commands))]
 

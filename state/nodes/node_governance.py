@@ -16,14 +16,15 @@ from state.action import RESTART, Refusal, Reply
 from state.governor_inputs import Draft, NodeView, ServicePart, parts, view_nodes
 from state.journal.records import POLICY, Actor, Intent, IntentKind, NodeStatus
 from state.machine.event import EventKind
-from state.nodes.bad_nodes import PULLED_MAX, BadNodeDetector, EvidenceDoubts
+from state.nodes.bad_nodes import PULLED_MAX, BadNodeDetector
 from state.nodes.candidate import IsolationOrder
+from state.nodes.doubts import EvidenceDoubts
 from state.nodes.evidence import Evidence
 from state.nodes.guards import AllowedActions, Guard
 from state.nodes.isolation import Mode, ServicePolicies, lasting_ticks
 from state.nodes.readmission import end_outage
 from state.nodes.service_governance import ServiceGovernance, worst_first
-from state.nodes.statuses import StatusKeeper
+from state.nodes.statuses import StatusKeeper, observed_status
 from state.nodes.verification import ActionVerification
 from state.status import Status
 
@@ -72,13 +73,13 @@ class NodeGovernance:
         self._view, self._maintained = view_nodes(assessment), maintained
         self._detector.count(
             self._view,
-            maintained if self._view is None else maintained | self._view.reading.signals.reduced,
+            maintained if self._view is None else maintained | self._view.servers.reduced,
             now_s=assessment.plant_time_s,
             doubted=assessment.sensors_doubted,
             extra_ticks=self.doubts.extra_ticks(self.evidence.tick_s),
             drifting=assessment.drifting,
         )
-        if self._view is not None and (self._policy.blind_when_out or self._policy.judges_benefit):
+        if self._view is not None and (self._view.has_balancer or self._policy.judges_benefit):
             self._count_work(self._view)
         storm, sensors = self.storm is not None, assessment.sensors_doubted
         self.doubts.count(self.evidence.tick_s, storm=storm, sensors=sensors, has_evidence=self.has_evidence)
@@ -186,18 +187,20 @@ class NodeGovernance:
             service.change_policy(policy)
         return part, service
 
-    def status(self, draft: Draft, allowed: AllowedActions, errors_max: float) -> Status:
-        """The status of all servers and services; `draft` stays unchanged, and `errors_max` defines an outage."""
+    def status(self, draft: Draft, allowed: AllowedActions, errors_max: float, shown: NodeView | None) -> Status:
+        """The status of all servers and services; `draft` stays unchanged, and `errors_max` defines an outage.
+
+        `shown` is the tick that it is for; None for the latest one that was decided on.
+        """
         view = self._view
-        if view is None:
-            return Status()
+        if view is None or (shown is not None and shown.findings is not view.findings):
+            return observed_status(draft.state, shown, self._policies, errors_max)
 
         def foresee(node: NodeId) -> Refusal | None:
             part, service = self._service_of_node(view, node)
             return service.foresee(draft, part, view.topology.index[node], allowed)
 
-        servers = self.statuses.servers(draft, view, foresee)
-        return Status(servers, self.statuses.services(draft, view, allowed, errors_max))
+        return self.statuses.status(draft, view, allowed, errors_max, foresee)
 
     def end_outages(self, draft: Draft) -> None:
         """Restore isolated nodes of services that have no node in service, and others that their service needs."""
@@ -234,19 +237,19 @@ class NodeGovernance:
         index = self._index(node)
         if self._view is None or index is None:
             return NO_EVIDENCE
-        reading, limit = self._view.reading, self._detector.clean_below(index)
+        findings, limit = self._view.findings, self._detector.clean_below(index)
         if self.looks_bad(node):
-            reason = reading.reason(index) or f"|g| {reading.gravity[index]:.2f}, clean below {limit:g}"
+            reason = findings.reason(index) or f"|g| {findings.shown_score(index):.2f}, clean below {limit:g}"
             return f"it looks bad ({reason})"
-        healthy = reading.trusted[index] and reading.gravity[index] < limit and not self._detector.suspect[index]
-        return None if healthy else NO_EVIDENCE
+        healthy = findings.trusted[index] and findings.shown_score(index) < limit
+        return None if healthy and not self._detector.suspect[index] else NO_EVIDENCE
 
     def looks_bad(self, node: str) -> bool:
         """Whether the latest tick shows `node` to be bad; False without evidence."""
         index = self._index(node)
         if self._view is None or index is None:
             return False
-        return bool(self._view.reading.gravity[index] >= self._detector.clean_below(index))
+        return bool(self._view.findings.shown_score(index) >= self._detector.clean_below(index))
 
     def has_service(self, service: ServiceId) -> bool:
         """Whether the latest tick showed a service of that name."""
@@ -285,7 +288,7 @@ class NodeGovernance:
 
     def needs_approval(self, node: str) -> bool:
         """Whether the isolation of `node` waits for approval in the present mode of its service."""
-        if self._view is None or not self.has_node(node) or node in self._view.reading.signals.has_backup:
+        if self._view is None or not self.has_node(node) or node in self._view.servers.has_backup:
             return True
         return self._service_of_node(self._view, node)[1].policy.mode is Mode.APPROVE
 
@@ -299,16 +302,16 @@ class NodeGovernance:
 
     def _refuse_unjudged(self, draft: Draft, view: NodeView, suspected_by: Guard) -> None:
         """Record why nodes with a critical |g| are not judged in this tick."""
-        gravity, critical = view.reading.gravity, self._policy.gravity_critical
-        bad = view.active & (gravity > critical)
+        findings, critical = view.findings, self._policy.gravity_critical
+        bad = view.active & findings.above(critical)
         if not np.count_nonzero(bad):
             return
         for guard, nodes in (
             (suspected_by, self._detector.looking_bad & self._detector.suspect),
-            (Guard.EVIDENCE_TICKS, bad & ~view.reading.trusted),
+            (Guard.EVIDENCE_TICKS, bad & ~view.findings.trusted),
             (Guard.DRIFT, self._detector.awaiting_healing() & ~self._detector.suspect),
-            (Guard.MAINTENANCE, bad & view.reading.trusted & view.among(self._maintained)),
+            (Guard.MAINTENANCE, bad & view.findings.trusted & view.among(self._maintained)),
         ):
-            for index in worst_first(np.flatnonzero(nodes), gravity):
+            for index in worst_first(np.flatnonzero(nodes), findings.score):
                 node = view.topology.nodes[index]
-                draft.refuse(Refusal("isolate", guard, node, float(gravity[index]), critical, draft.now_s))
+                draft.refuse(Refusal("isolate", guard, node, findings.shown_score(index), critical, draft.now_s))

@@ -5,6 +5,7 @@ of guards is asked. Healthy servers are only passed over in arrays.
 """
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 
 import numpy as np
 
@@ -12,12 +13,12 @@ from metrics.findings import Finding, Verdict
 from metrics.observation import NodeId, ServiceId
 from state.action import Refusal
 from state.governor_inputs import Draft, NodeView
-from state.journal.records import OUT, POLICY, NodeRecord, NodeStatus
+from state.journal.records import OUT, POLICY, DurableState, NodeRecord, NodeStatus
 from state.nodes.evidence import Evidence
 from state.nodes.guards import AllowedActions, Guard
 from state.nodes.isolation import Mode, ServicePolicies
 from state.nodes.service_governance import allowed_in_service, worst_first
-from state.status import ServerState, ServerStatus, ServiceState, ServiceStatus
+from state.status import ServerState, ServerStatus, ServiceState, ServiceStatus, Status
 
 Foresight = Callable[[NodeId], Refusal | None]  # what would forbid the isolation of a server now
 
@@ -32,12 +33,18 @@ _BY_VERDICT = {
 }
 
 
+def observed_status(state: DurableState, view: NodeView | None, policies: ServicePolicies, errors_max: float) -> Status:
+    """The status at a tick that the governor has not decided on, and so without refusals of servers."""
+    keeper, allowed = StatusKeeper(policies, None), AllowedActions(armed=False)
+    return keeper.status(Draft(state, 0.0), view, allowed, errors_max, foresee=lambda _server: None)
+
+
 class StatusKeeper:
     """Keeps the refusals of the latest tick, and makes statuses on demand; volatile."""
 
-    def __init__(self, policies: ServicePolicies, evidence: Evidence) -> None:
+    def __init__(self, policies: ServicePolicies, evidence: Evidence | None) -> None:
         self._policies = policies
-        self._detector = evidence.detector
+        self._detector = None if evidence is None else evidence.detector
         self._of_isolations: dict[str, Refusal] = {}  # by server or group
         self._of_returns: dict[NodeId, Refusal] = {}
         self._is_outdated = False
@@ -56,41 +63,69 @@ class StatusKeeper:
         """Note that a command may have changed what the guards say."""
         self._is_outdated = True
 
-    def servers(self, draft: Draft, view: NodeView, foresee: Foresight) -> dict[NodeId, ServerStatus]:
+    def status(
+        self, draft: Draft, view: NodeView | None, allowed: AllowedActions, errors_max: float, foresee: Foresight
+    ) -> Status:
+        """All servers and services; one has an outage if most of its servers fail over `errors_max` of requests."""
+        state = draft.state
+        servers = {} if view is None else self._servers(draft, view, foresee)
+        for server, record in state.nodes.items():
+            if record.status in OUT and server not in servers:
+                finding = Finding(verdict=Verdict.NO_DATA)
+                missing = ServerStatus(
+                    server=server, service=record.service or "", state=_held(record), finding=finding
+                )
+                servers[server] = _with_record(missing, record)
+        return Status(
+            servers=servers,
+            services={} if view is None else self._services(draft, view, allowed, errors_max),
+            confirmed=frozenset(state.wells),
+            blocked=dict(state.blocked),
+            groups_looking_bad=frozenset() if view is None else self._groups_looking_bad(view),
+            requests=dict(state.requests),
+            zones=dict(state.zones),
+            exemptions=dict(state.exemptions),
+        )
+
+    def _servers(self, draft: Draft, view: NodeView, foresee: Foresight) -> dict[NodeId, ServerStatus]:
         """The servers of the tick that are not simply healthy."""
-        state, score = draft.state, view.reading.known_gravity()
-        is_notable = view.among([*state.nodes, *state.wells, *state.exemptions, *state.requests, *self._of_isolations])
+        state, score, failing = draft.state, view.findings.shown_scores(), view.findings.failing_nodes()
+        recorded = [*state.nodes, *state.wells, *state.blocked, *state.exemptions, *state.requests]
+        is_notable = view.among([*recorded, *self._of_isolations])
         is_notable |= ~view.active | ~(score <= self._policies.common.gravity_critical)
-        statuses = (self._server(draft, view, index, foresee) for index in np.flatnonzero(is_notable).tolist())
+        is_notable[list(failing)] = True
+        indices = np.flatnonzero(is_notable).tolist()
+        statuses = (self._server(draft, view, index, failing.get(index), foresee) for index in indices)
         return {status.server: status for status in statuses}
 
-    def _server(self, draft: Draft, view: NodeView, index: int, foresee: Foresight) -> ServerStatus:
-        topology, finding = view.topology, self._detector.finding(index)
+    def _server(
+        self, draft: Draft, view: NodeView, index: int, failing_share: float | None, foresee: Foresight
+    ) -> ServerStatus:
+        topology = view.topology
+        if self._detector is None:
+            finding = view.findings.finding(index, self._policies.common.gravity_critical)
+        else:
+            finding = self._detector.finding(index)
         server = topology.nodes[index]
         record, state = draft.state.nodes.get(server), _state(draft, view, index, finding)
-        isolation = record if record is not None and record.status in OUT else None
-        if isolation is not None:
+        if record is not None and record.status in OUT:
             refusal = None if server in draft.state.in_flight() else self._of_returns.get(server)
-        elif state in _MAY_BE_ISOLATED or server in draft.state.requests:
+        elif state in _MAY_BE_ISOLATED or server in draft.state.requests or failing_share is not None:
             refusal = self._refusal_to_isolate(server, foresee)
         else:
             refusal = self._of_isolations.get(server)
-        has_record = record is not None and record.status is not NodeStatus.HEALTHY
-        return ServerStatus(
+        status = ServerStatus(
             server=server,
             service=topology.services[topology.service_of[index]],
             state=state,
             finding=finding,
-            since_s=record.since_s if record and (has_record or state is ServerState.HEALTHY) else finding.since_s,
-            by=None if record is None else record.by,
             refusal=refusal,
             blocked_by=draft.state.blocked.get(server),
-            earliest_return_s=None if isolation is None else _earliest_return_s(isolation),
-            until_s=None if isolation is None else isolation.until_s,
-            weight_share=None if isolation is None else isolation.weight_share,
-            offences=0 if record is None else record.offences,
-            is_flapping=record is not None and record.flapping,
+            failing_share=failing_share,
+            has_backup=server in view.servers.has_backup,
+            moved_errors=_moved_errors(draft.state, server),
         )
+        return status if record is None else _with_record(status, record)
 
     def _refusal_to_isolate(self, server: NodeId, foresee: Foresight) -> Refusal | None:
         kept = self._of_isolations.get(server)
@@ -103,13 +138,12 @@ class StatusKeeper:
             return kept if kept.guard in _OF_THE_TICK else None
         return kept if refusal.guard == kept.guard else refusal
 
-    def services(
+    def _services(
         self, draft: Draft, view: NodeView, allowed: AllowedActions, errors_max: float
     ) -> dict[ServiceId, ServiceStatus]:
-        """All services; one has an outage if most of its servers fail more than `errors_max` of their requests."""
         topology = view.topology
-        outages = {fault.service: fault for fault in view.reading.outages(errors_max)}
-        releases = {fault.service: fault for fault in view.reading.releases()}
+        outages = {fault.service: fault for fault in view.findings.outages(errors_max)}
+        releases = {fault.service: fault for fault in view.findings.releases()}
         bad_groups, storms = self._bad_groups(draft, view), self._storms(view)
         problems: Mapping[ServiceState, Mapping[ServiceId, object]] = {
             ServiceState.OUTAGE: outages,
@@ -119,10 +153,13 @@ class StatusKeeper:
         }
         is_drained = np.zeros_like(view.active) if view.held is None else view.held & ~view.active
         sizes = np.bincount(topology.service_of[~is_drained], minlength=len(topology.services)).tolist()
+        totals = np.bincount(topology.service_of, minlength=len(topology.services)).tolist()
+        watched = _only_watched(view)
         statuses = {}
-        for service, size in zip(topology.services, sizes, strict=True):
-            guard = allowed_in_service(draft, service, allowed).forbidden_by
-            if guard in (None, Guard.DRY_RUN) and self._policies.of_size(service, size).mode is Mode.OBSERVE:
+        for number, service in enumerate(topology.services):
+            guard, record = allowed_in_service(draft, service, allowed).forbidden_by, draft.state.services.get(service)
+            mode = self._policies.of_size(service, sizes[number]).mode
+            if guard in (None, Guard.DRY_RUN) and mode is Mode.OBSERVE:
                 guard = Guard.OBSERVE_ONLY
             state = next((state for state, own in problems.items() if service in own), ServiceState.HEALTHY)
             statuses[service] = ServiceStatus(
@@ -134,6 +171,10 @@ class StatusKeeper:
                 release=releases.get(service),
                 bad_groups=bad_groups.get(service, {}),
                 in_storm=tuple(storms.get(service, ())),
+                mode=Mode.OBSERVE if number in watched else mode,
+                has_too_few=self._policies.has_too_few(service, totals[number]),
+                pause=None if record is None else record.pause,
+                deployment=None if record is None else record.deployment,
             )
         self._problems = {service: status for service, status in statuses.items() if status.since_s is not None}
         return statuses
@@ -144,18 +185,26 @@ class StatusKeeper:
         previous = self._problems.get(service)
         return previous.since_s if previous is not None and previous.state is state else now_s
 
+    def _groups_looking_bad(self, view: NodeView) -> frozenset[str]:
+        limit = view.findings.limit(self._policies.common.gravity_critical)
+        numbers = np.flatnonzero(view.findings.cluster_score > limit)
+        return frozenset(view.topology.clusters[number] for number in numbers.tolist())
+
     def _bad_groups(self, draft: Draft, view: NodeView) -> dict[ServiceId, dict[str, Refusal | None]]:
         topology, by_service = view.topology, dict[ServiceId, dict[str, Refusal | None]]()
-        for number, group in enumerate(topology.clusters if draft.state.wells else ()):
-            if group in draft.state.wells:
+        at_fault = {*draft.state.wells, *draft.state.blocked}
+        for number, group in enumerate(topology.clusters if at_fault else ()):
+            if group in at_fault:
                 service = topology.services[topology.cluster_service(number)]
                 by_service.setdefault(service, {})[group] = self._of_isolations.get(group)
         return by_service
 
     def _storms(self, view: NodeView) -> dict[ServiceId, list[NodeId]]:
+        if self._detector is None:
+            return {}
         topology, by_service = view.topology, dict[ServiceId, list[NodeId]]()
         in_storm = np.flatnonzero(self._detector.looking_bad & self._detector.in_storm)
-        for index in worst_first(in_storm, view.reading.gravity):
+        for index in worst_first(in_storm, view.findings.score):
             by_service.setdefault(topology.services[topology.service_of[index]], []).append(topology.nodes[index])
         return by_service
 
@@ -164,15 +213,61 @@ def _state(draft: Draft, view: NodeView, index: int, finding: Finding) -> Server
     server = view.topology.nodes[index]
     record = draft.state.nodes.get(server)
     if record is not None and record.status in OUT:
-        return ServerState.REDUCED if record.is_reduced else ServerState(record.status.value)
+        return _held(record)
     if not view.active[index]:
         return ServerState.OUT_ELSEWHERE
     if record is not None and record.status is NodeStatus.PROBATION:
         return ServerState.PROBATION
     group = view.topology.clusters[view.topology.cluster_of[index]]
-    if server in draft.state.wells or (server in view.reading.signals.has_backup and group in draft.state.wells):
+    if server in draft.state.wells or (server in view.servers.has_backup and group in draft.state.wells):
         return ServerState.BAD
     return _BY_VERDICT[finding.verdict]
+
+
+def _only_watched(view: NodeView) -> set[int]:
+    """The indices of the services in which only operators may isolate any server."""
+    service_of, is_watched = view.topology.service_of, view.findings.watched_because
+    services, first_servers = (indices.tolist() for indices in np.unique(service_of, return_index=True))
+    return {
+        service
+        for service, first in zip(services, first_servers, strict=True)
+        if is_watched(first) and all(map(is_watched, np.flatnonzero(service_of == service).tolist()))
+    }
+
+
+def _held(isolation: NodeRecord) -> ServerState:
+    return ServerState.REDUCED if isolation.is_reduced else ServerState(isolation.status.value)
+
+
+def _with_record(status: ServerStatus, record: NodeRecord) -> ServerStatus:
+    """A server's status with what the journal has about its isolations."""
+    status = replace(
+        status,
+        since_s=record.since_s,
+        by=record.by,
+        offences=record.offences,
+        is_flapping=record.flapping,
+        has_backup=status.has_backup or bool(record.to_backup),
+        was_reduced=record.status is NodeStatus.PROBATION and record.weight_share is not None,
+    )
+    if record.status not in OUT:
+        return status
+    return replace(
+        status,
+        isolated_s=record.isolated_s,
+        earliest_return_s=_earliest_return_s(record),
+        until_s=record.until_s if record.status is NodeStatus.ISOLATED else None,
+        until_clock_s=record.until_clock_s,
+        weight_share=record.weight_share,
+        zone=record.zone,
+    )
+
+
+def _moved_errors(state: DurableState, server: NodeId) -> tuple[NodeId, NodeId] | None:
+    for target, ineffective in state.left_in.items():
+        if ineffective.moved_from is not None and server in (target, ineffective.moved_from):
+            return ineffective.moved_from, target
+    return None
 
 
 def _earliest_return_s(isolation: NodeRecord) -> float | None:

@@ -104,6 +104,11 @@ SCENARIOS: Mapping[str, Scenario] = {
         seconds=90, fleet={"faults": [errors(webs(2, 4, 6))]}, steps={80: Isolate("web-6"), 85: Isolate("web-1")}
     ),
     "scraped-outage": Scraped(seconds=50, fleet={"faults": [errors(webs(*ALL), share=0.6)]}),
+    "scraped-two-outages": Scraped(
+        seconds=35,
+        services=("shop", "api", "mail"),
+        fleet={"faults": [errors(webs(*ALL, service="shop") + webs(*ALL, service="api"), share=0.6)]},
+    ),
     "scraped-all-slow": Scraped(
         seconds=70,
         fleet={"faults": [ServerFault(20, END, "slow", webs(*ALL), share=0.9), errors(webs(*ALL), 20, share=0.05)]},

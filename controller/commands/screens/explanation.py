@@ -105,7 +105,7 @@ def _refusals(data: Json, node: Json) -> Iterator[str]:
     for item in refusals:
         guard, lasts = item.get("guard"), item.get("lasts", True)
         is_over = item.get("rule") == ("isolate" if is_isolated else "restore") or (guard == "backoff" and not lasts)
-        is_explained = guard == "observe_only" and "; IACE leaves it in service" in str(node.get("why"))
+        is_explained = guard == "observe_only" and node.get("outlook") and node.get("guard")
         if not (node and (is_over or is_explained or node.get("disposable"))):  # the latter is never readmitted
             earlier = "" if lasts else f" (last at {when(item, 'last')})"
             yield f"{refused_action(item['rule'], [subject])}: {item.get('because') or item.get('text')}{earlier}"

@@ -14,6 +14,8 @@ from controller.views.report.terms import find as find_term
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.number_text import percent, quantity
 
+_ANOMALIES = ("IaceAnomaly", "IaceAnomalyCritical")
+
 
 def problem_lines(data: Json) -> Iterator[RenderableType]:
     """A KPI or an alert, with its problems."""
@@ -36,7 +38,7 @@ def problem_lines(data: Json) -> Iterator[RenderableType]:
 
 def distinct_problems(problems: Sequence[Json]) -> list[Json]:
     """The problems that call for action, without anomalies of a KPI that is listed itself."""
-    anomalies = [problem for problem in problems if str(problem.get("alert")).startswith("IaceAnomaly")]
+    anomalies = [problem for problem in problems if problem.get("alert") in _ANOMALIES]
     subjects = {problem.get("subject") for problem in problems if problem not in anomalies}
     repeated = [problem for problem in anomalies if problem.get("subject") in subjects]
     return [problem for problem in problems if problem.get("severity") != "info" and problem not in repeated]

@@ -5,15 +5,17 @@ from collections.abc import Iterator, Sequence
 from rich.console import RenderableType
 
 from controller.commands import tables
-from controller.commands.status_names import SERVER_STATUSES
+from controller.commands.status_names import OUT_ELSEWHERE, SERVER_STATUSES
 from controller.commands.tables import Json, actor, line, number, styled, when
 from controller.views.report.event_text import (
     reduced_node,
     vocabulary,
 )
 from metrics.number_text import percent
-from state.journal.records import POLICY
+from state.journal.records import POLICY, NodeStatus
 
+SLOW, SLIGHTLY_SLOW = "slow", "slightly slow"  # signals
+UNUSED = "not in use"  # a status
 LISTED_MAX = 5  # servers that are described in full, and events, so that the rest stays visible
 _FOUND = " (when it was found)"
 
@@ -33,9 +35,9 @@ def bad_lines(node: Json) -> Iterator[RenderableType]:
         because = f", because {node['limited_by']}" if node.get("limited_by") else ""
         outlook = f"IACE has lowered its weight instead of isolating it{because}, and restores it once it is healthy"
     else:
-        outlook = str(node["why"]).removeprefix(f"{node['reason']}; ")
-        if outlook == node["why"]:  # its latest measurements are not bad, or missing
-            yield line(f"{node['node']} was bad a moment ago; now: {outlook}")
+        outlook = node.get("outlook", node["why"])
+        if outlook is None:  # its latest measurements are not bad, or missing
+            yield line(f"{node['node']} was bad a moment ago; now: {node['why']}")
             return
         yield line(f"{node['node']} is bad, and still in service")
     yield from (line(str(text), indent=4) for text in (f"{node['reason']}{_FOUND if share else ''}", outlook))
@@ -46,7 +48,7 @@ def server_lines(node: Json, data: Json) -> Iterator[RenderableType]:
     status = str(node.get("status"))
     name, group = str(node.get("node")), str(node.get("cluster"))
     title = name if group == "all" or name.startswith(f"{group}/") else f"{name} of {group}"
-    is_bad_again = status == "probation" and str(node.get("why")).startswith(f"{node.get('reason')}; ")
+    is_bad_again = status == "probation" and node.get("outlook") is not None
     title += f": {SERVER_STATUSES.get('suspect' if is_bad_again else status, status)}"
     if node.get("weight_share"):
         title = f"{name} {reduced_node(node)} since {when(node, 'since')}"
@@ -60,24 +62,33 @@ def server_lines(node: Json, data: Json) -> Iterator[RenderableType]:
             reasons.append(f"it has been isolated {offences} times recently, so it stays out longer each time")
     else:
         reasons = [str((data.get("blocked_by") and node.get("reason")) or node.get("why"))]
-    signals = []  # the server's share of bad requests, beside that of its peers
-    for signal in node.get("signals") or ():
-        effect = ""
-        if signal.get("effect"):
-            effect = f"; whole service {percent(signal['everyone'])}, and {percent(signal['without'])} without it"
-        if not str(node.get("reason")).startswith("slow:") or signal.get("signal") != "slightly slow":
-            signals.append(f"{signal.get('signal')}: {signal.get('text')}{effect}")
+    # A server that is slow is slightly slow as well.
+    is_slow = node.get("reason_signal") == SLOW
+    signals = [own for own in node.get("signals") or () if not (is_slow and own.get("signal") == SLIGHTLY_SLOW)]
+    repeated = {_signal_text(signal) for signal in signals}
     if data.get("outdated"):
         yield styled(data["outdated"], "yellow")
     yield styled(title, tables.STATUS_STYLES.get(status, "bold"))
-    yield from (line(reason) for reason in reasons if not any(text.startswith(reason) for text in signals))
-    if (note := node.get("balancer_note")) and note["text"] not in f"{title} {node.get('why')}":
+    yield from (line(reason) for reason in reasons if reason not in repeated)
+    has_note_already = node.get("weight_share") or status in (OUT_ELSEWHERE, NodeStatus.UNSEEN, UNUSED)
+    if (note := node.get("balancer_note")) and not has_note_already:
         yield line(f"{note['text']}. {note['to_do']}")
-    yield from map(line, signals)
+    yield from (line(_signal_text(signal) + _effect(signal)) for signal in signals)
     yield from not_judged_lines(node)
     if vocabulary(str(data.get("system", ""))).gravity and node.get("components"):
         components = ", ".join(f"{part} {number(value)}" for part, value in node["components"].items())
         yield line(f"|g| {number(node.get('gravity'))}, with the components {components}")
+
+
+def _signal_text(signal: Json) -> str:
+    """A server's share of bad requests, beside that of its peers."""
+    return f"{signal.get('signal')}: {signal.get('text')}"
+
+
+def _effect(signal: Json) -> str:
+    if not signal.get("effect"):
+        return ""
+    return f"; whole service {percent(signal['everyone'])}, and {percent(signal['without'])} without it"
 
 
 def not_judged_lines(subject: Json) -> Iterator[RenderableType]:

@@ -14,7 +14,7 @@ from controller.commands.screens.problems import distinct_problems
 from controller.commands.screens.servers import LISTED_MAX, bad_lines, out_lines
 from controller.commands.screens.services import cluster_text, notes, overview
 from controller.commands.tables import Json, line, section, styled, when
-from controller.views.alerting.alerts import ALSO, dated, refusal
+from controller.views.alerting.alerts import dated, refusal
 from controller.views.report.event_text import (
     changes,
     headline,
@@ -113,9 +113,7 @@ def _inactive(state: Json) -> Iterator[str]:
     elif state.get("connected") is False:
         yield outdated(state)
     if held := state.get("safe_mode"):
-        reason = str(held.get("reason"))
-        if state.get("system") == "fleet":  # in Kubernetes, a node is a machine
-            reason = reason.removeprefix("storm: ").replace(" nodes ", " servers ")
+        reason = held.get("text") or held.get("reason")
         yield f"IACE has isolated no server since {when(held, 'since')} (SAFE_MODE): {reason}"
         yield f"  {held.get('way_out')}"
     if pause := state.get("pause"):
@@ -207,15 +205,17 @@ def _to_do(state: Json, services: Sequence[Json], problems: Sequence[Json], *, s
         yield f"{problem.get('to_do')}"
     if more := [iace_command("explain", str(item.get("subject") or item.get("alert"))) for item in problems[1:]]:
         yield f"More about the others: {'; '.join(more[:LISTED_MAX])}"
-    advice_: dict[str, list[str]] = {}  # services with the same problem share a line
-    steps = {str(own["service"]): str(own["to_do"]).split(ALSO) for own in services if own.get("problem")}
+    failing = [service for service in services if service.get("problem")]
+    steps = {str(service["service"]): service.get("steps") or [service["to_do"]] for service in failing}
+    services_of: dict[str, list[str]] = {}  # by step; services with the same problem share a line
     for part in (slice(1), slice(1, None)):  # further steps must not displace the first one of another service
         for name, own_steps in steps.items():
             for step in own_steps[part]:
-                advice_.setdefault(step, []).append(name)
-    for to_do, names in list(advice_.items())[:LISTED_MAX]:
-        yield f"{named(names)}: {to_do}" if several and f"services {named(sorted(names))} " not in to_do else to_do
-    if several and advice_:
+                services_of.setdefault(step, []).append(name)
+    named_in = {steps[str(service["service"])][0]: service.get("shared_with") for service in failing}
+    for step, names in list(services_of.items())[:LISTED_MAX]:
+        yield f"{named(names)}: {step}" if several and named_in.get(step) != sorted(names) else step
+    if several and services_of:
         yield "More about a service: iace status SERVICE"
 
 

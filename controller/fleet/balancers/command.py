@@ -105,7 +105,7 @@ class Command(Actuator):
         earlier, self._ours = self._ours | self._unmarked, ours
         listed = self._listed(time.monotonic() + deadline_s)
         self._unmarked = frozenset(name for name in earlier | ours if name in listed and listed[name].member.held)
-        note = BalancerNote(_UNMARKED, _UNMARKED_TO_DO)
+        note = BalancerNote(_UNMARKED, _UNMARKED_TO_DO, needs_action=False)
         members = [replace(own, note=note) if name in self._unmarked else own for name, (own, *_) in listed.items()]
         return [replace(own, held=True) if own.drained and own.name not in ours else own for own in members]
 

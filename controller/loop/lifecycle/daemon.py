@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from controller.cluster.proposals.builder import ProposalFailedError, write, written
 from controller.cluster.proposals.findings import GOVERN
@@ -56,7 +56,6 @@ from state.action import Command, Isolate, Propose, Reply, Restore
 from state.exit_codes import ExitCode
 from state.governor_inputs import Answer, Decision
 from state.journal.journal import Journal, recover
-from state.journal.records import NodeStatus
 from state.machine.event import Phase
 
 if TYPE_CHECKING:
@@ -182,7 +181,7 @@ class Daemon(DaemonQueries):
     def _await_isolation(self, node: str) -> None:
         """Wait until a tick has verified the node's isolation, if one is under way; it cannot be undone before."""
         end_time = time.monotonic() + VERIFIED_WAIT_S
-        while self._status.durable["nodes"].get(node, {}).get("status") == NodeStatus.ISOLATING:
+        while self._status.is_unverified(node):
             if self.ended.wait(METRICS_EVERY_S) or time.monotonic() >= end_time:
                 return
 
@@ -595,28 +594,25 @@ class Daemon(DaemonQueries):
         # Without a connection, queries show the last known state of the nodes.
         latest = last if loop is None or loop.assessment is None else loop
         tip = (self._journal.tip.seq, self._journal.tip.hash)
+        assessment = None if latest is None else latest.assessment
         return DaemonStatus(
             record=self._record,
+            decided=self._governor.status(assessment),
             # The durable state changes by events only, and is as large as the cluster.
-            durable=last.durable if last is not None and last.tip == tip else self._durable(),
+            durable=last.durable if last is not None and last.tip == tip else self._governor.state.as_plain(),
             tip=tip,
             now_s=self._time.now_s,
             updated_s=self._clock.monotonic_s(),
             connected=loop is not None,
             unreachable=self._unreachable if loop is None else "",
-            assessment=None if latest is None else latest.assessment,
+            assessment=assessment,
             parameters=None if latest is None else latest.parameters,
             held_by=self.connection.lease.refused_by,
             undecided=self._undecided,
             policies=self._governor.policies,
             only_service=self._config.only_service,
             annotations=self.connection.plant.service_settings(),
-            can_isolate=loop is None or self._governor.can_isolate,
         )
-
-    def _durable(self) -> dict[str, Any]:
-        """The durable state as JSON values, with the fields that are omitted if they are empty."""
-        return {"left_in": {}, "services": {}, "requests": {}, **self._governor.state.as_plain()}
 
     def _snapshot(self) -> ExportSnapshot:
         was_deposed = isinstance(self.error, errors.NotLeaderError) or self.connection.lease.refused_by != ""

@@ -43,6 +43,7 @@ from state.action import Command, DecideProposal
 from state.journal.journal import Journal
 from state.journal.records import NodeStatus, ProposalStatus
 from state.machine.event import Event
+from state.status import ServerState
 
 _log = logging.getLogger(f"iace.{__name__}")
 
@@ -205,8 +206,7 @@ class DaemonQueries:
     def unproven(self) -> set[str]:
         """The servers and services that may still be bad: on probation, or without measurements."""
         status = self._status
-        records, unseen = status.durable["nodes"].items(), unseen_nodes(status.assessment)
-        returned = [name for name, record in records if record["status"] == NodeStatus.PROBATION]
+        returned, unseen = status.decided.in_state(ServerState.PROBATION), unseen_nodes(status.assessment)
         blind = [sample.service for sample in self._metrics.services if 2 * sample.unmeasured > sample.servers]
         return {*returned, *unseen, *blind}
 
@@ -218,7 +218,7 @@ class DaemonQueries:
         common: dict[str, Any] = {"subject": subject, "system": status.record.system}
         answer = servers.explained(status, subject) or {}
         for cause in shared_causes.causes(status):
-            if subject in cause["servers"] and subject not in status.durable["requests"]:
+            if subject in cause["servers"] and subject not in status.decided.requests:
                 answer["node"]["to_do"] = f"{cause['text']}. {cause['to_do']}"
         if cluster := groups.explained_cluster(status, subject):
             answer["cluster"] = cluster
@@ -290,9 +290,6 @@ def _is_about(event: Event, service: str, status: DaemonStatus) -> bool:
         return (event.data["service"] or status.only_service) == service
     node = event.data.get("node") or event.data.get("subject")
     return node is not None and status.service_of(str(node)) == service
-
-
-# Builds the status of an improvement proposal, and checks that its file is unchanged.
 
 
 def _proposal_to_do(proposal: Mapping[str, Any]) -> str:

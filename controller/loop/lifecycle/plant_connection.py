@@ -246,6 +246,7 @@ class PlantConnection:
                 run=record.run_id if config.influxdb.base_time is None else name,
                 real_time=real_time,
                 state=self.governor.state,
+                status=self.governor.status,
                 calendar=record.calendar if is_daemon else None,
                 telemetry=self.telemetry,
                 space=self._space,
@@ -373,13 +374,14 @@ class PlantConnection:
         and on `plant_clock` in a run.
         """
         governor = None if loop is None and not self._is_daemon else self.governor
+        assessment = None if loop is None else loop.assessment
         values = snapshot(
             self.meter,
             self.record,
             config,
             state=None if governor is None else governor.state,
-            policies=None if governor is None else governor.policies,
-            assessment=None if loop is None else loop.assessment,
+            status=None if governor is None else governor.status(assessment),
+            assessment=assessment,
             parameters=None if loop is None else loop.parameters,
             stores={} if self.sinks is None else self.sinks.accounts(),
             journal_events=self.journal.tip.seq,

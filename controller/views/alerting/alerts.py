@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from functools import cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from controller.views.report.event_text import named, refused_action, times
 from metrics.kpi import EVERY_KPI, Kpi, KpiStatus, Limit, Side
@@ -26,12 +26,13 @@ from metrics.number_text import percent, quantity
 from metrics.shell_text import iace_command, with_name
 from metrics.store.sqlite import BYTES_A_MIB
 from metrics.time_text import date_time, unix_time
-from state.journal.records import OUT, NodeStatus
-from state.machine.event import BEFORE_GOVERNING
+from state.journal.records import OUT, IsolationRequest, NodeStatus
+from state.machine.event import BEFORE_GOVERNING, Phase
+from state.status import ServerState, ServerStatus, Status
 
 if TYPE_CHECKING:
     from metrics.export.snapshot import ExportSnapshot
-    from metrics.gravity.node_comparison import SharedFault
+    from metrics.figures import SharedFault
     from metrics.kpi import KpiVerdict
     from metrics.observation import MissingData
     from metrics.store.writer import StoreAccounts
@@ -45,7 +46,6 @@ _ANOMALY_WINDOW_S = 300.0
 _TRIALS_WINDOW_S, _ROLLBACK_WINDOW_S, _ROLLED_BACK_MIN = 1800.0, 600.0, 3
 
 _CLEAR = "iace safe-mode clear --reason TEXT"
-ALSO = ". Also: "  # between the steps of a service's `to_do`
 _RETRIED = f"See what the failed check reports. IACE retries the phase automatically; to retry now: {_CLEAR}"
 _SAFE_MODE_EXITS: Mapping[str, str] = {
     "STORM_DETECTED": "Find what the bad servers share. SAFE_MODE ends automatically when few were bad for "
@@ -65,19 +65,26 @@ class Severity(StrEnum):
     INFO = "info"  # context for other alerts
 
 
+class SafeMode(NamedTuple):
+    """Why the controller is in SAFE_MODE: in words, as the kind of event, and since which plant time."""
+
+    reason: str
+    cause: str | None
+    since_s: float
+
+
 @dataclass(frozen=True, slots=True)
 class LiveStatus:
     """The input of the checks: the daemon's status after a tick.
 
     Attributes:
         metrics: the content of `/metrics`.
-        state: the governor's durable state, as JSON values.
+        decided: the status of the servers and services.
+        phase, safe_mode: the controller's state, and its SAFE_MODE if it is in one.
         kpis: the verdict on each KPI; empty before the first tick.
         catalogue: each KPI with its current limits.
-        outages: the services of which most servers fail.
         missing_sources: sources of measurements that do not answer while others do, each with the reason.
         missing_data: what sources that answer lack.
-        releases: the most recently started servers of each service, if they fail more often than the older ones.
         causes: what bad servers share, as JSON values.
         groups: the clusters of the system, or the groups of a fleet.
         source: the source of the measurements, in the operator's terms.
@@ -87,16 +94,16 @@ class LiveStatus:
         running_s: seconds since the daemon's first tick.
         gathering: whether the daemon has just started, so that missing measurements are no problem yet.
         now_s: Unix time.
-        unix_s: converts a time of `state` to Unix time; None if it is unknown.
+        unix_s: converts a plant time to Unix time; None if it is unknown.
         increase: the increase of a counter, from its name, its current value, and the period in seconds.
     """
 
     metrics: ExportSnapshot
-    state: Mapping[str, Any]
+    decided: Status
+    phase: Phase
+    safe_mode: SafeMode | None
     kpis: Mapping[str, KpiVerdict]
     catalogue: Mapping[str, Kpi]
-    outages: Sequence[SharedFault]
-    releases: Sequence[SharedFault]
     missing_sources: Sequence[str]
     missing_data: Sequence[MissingData]
     causes: Sequence[Json]
@@ -278,11 +285,9 @@ def _missed_ticks(now: LiveStatus) -> Matches:
 
 
 def _safe_mode(now: LiveStatus) -> Matches:
-    if not now.metrics.safe_mode or now.metrics.storm:
-        return ()
-    since_s = now.unix_s(now.state["safe_mode_since_s"])
-    to_do = safe_mode_exit(now.state.get("safe_mode_cause"))
-    return when(True, why=now.state["safe_mode"], since_s=since_s, to_do=to_do)  # noqa: FBT003 - the value of a match
+    if now.safe_mode is not None and now.metrics.safe_mode and not now.metrics.storm:
+        reason, cause, since_s = now.safe_mode
+        yield {"why": reason, "since_s": now.unix_s(since_s), "to_do": safe_mode_exit(cause)}
 
 
 def _stale(now: LiveStatus) -> Matches:
@@ -350,23 +355,17 @@ def servers_are(count: int, names: Collection[str]) -> str:
 
 def _bad(now: LiveStatus) -> Matches:
     count = now.metrics.nodes.get(NodeStatus.SUSPECT.value, 0)
-    return when(count, servers=servers_are(count, now.state.get("wells", ())), their="its" if count == 1 else "their")
+    return when(count, servers=servers_are(count, now.decided.confirmed), their="its" if count == 1 else "their")
 
 
-def _earliest_s(now: LiveStatus, records: Iterable[Mapping[str, Any]]) -> float | None:
-    return min((now.unix_s(record["since_s"]) or 0.0 for record in records), default=None)
+def _earliest_s(now: LiveStatus, subjects: Iterable[ServerStatus | IsolationRequest]) -> float | None:
+    return min((now.unix_s(subject.since_s or 0.0) or 0.0 for subject in subjects), default=None)
 
 
 def _out(now: LiveStatus) -> Matches:
     count = sum(now.metrics.nodes.get(status.value, 0) for status in OUT)
-    reduced = reduced_records(now.state)
-    records = {name: node for name, node in now.state["nodes"].items() if node["status"] in OUT and name not in reduced}
-    return when(count, servers=servers_are(count, records), since_s=_earliest_s(now, records.values()))
-
-
-def reduced_records(state: Json) -> dict[str, Json]:
-    """The records of the servers whose weight is reduced, from the governor's state."""
-    return {name: node for name, node in state["nodes"].items() if node["status"] in OUT and node.get("weight_share")}
+    drained = now.decided.in_state(ServerState.ISOLATING, ServerState.ISOLATED)
+    return when(count, servers=servers_are(count, drained), since_s=_earliest_s(now, drained.values()))
 
 
 def reduced_text(shares: Mapping[str, float]) -> str:
@@ -378,17 +377,17 @@ def reduced_text(shares: Mapping[str, float]) -> str:
 
 
 def _reduced(now: LiveStatus) -> Matches:
-    if records := reduced_records(now.state):
-        text = reduced_text({name: record["weight_share"] for name, record in records.items()})
-        to_do = with_name(by_name()["IaceTrafficReduced"].to_do, min(records))
-        yield {"what": text, "to_do": to_do, "since_s": _earliest_s(now, records.values())}
+    if servers := now.decided.in_state(ServerState.REDUCED):
+        text = reduced_text({name: server.weight_share or 0.0 for name, server in servers.items()})
+        to_do = with_name(by_name()["IaceTrafficReduced"].to_do, min(servers))
+        yield {"what": text, "to_do": to_do, "since_s": _earliest_s(now, servers.values())}
 
 
 def _unseen(now: LiveStatus) -> Matches:
     count, kpi = now.metrics.nodes.get(NodeStatus.UNSEEN.value, 0), now.kpis.get("unseen_nodes")
     if kpi is not None and math.isfinite(kpi.value):
         count = min(count, round(kpi.value))  # services without any request lack nothing
-    if now.gathering or now.state["phase"] in BEFORE_GOVERNING:
+    if now.gathering or now.phase in BEFORE_GOVERNING:
         return
     for item in now.missing_data:
         names = sorted(item.nodes)
@@ -410,14 +409,14 @@ def shared_cause(groups: Sequence[str]) -> str:
 
 
 def _blocked(now: LiveStatus) -> Matches:
-    blocked = sorted(now.state["blocked"])
+    blocked = sorted(now.decided.blocked)
     groups = [name for name in blocked if name in now.groups]
     names = [f"most servers of {name}" if name in groups else name for name in blocked]
     return when(blocked, servers=named(names), to_do=shared_cause(groups) if groups else "")
 
 
 def _waiting(now: LiveStatus) -> Matches:
-    waiting = now.state.get("requests", {})
+    waiting = now.decided.requests
     to_do = f"See the reasons with `iace approve`, then: {iace_command('approve', min(waiting, default=''))}"
     their, since_s = "its" if len(waiting) == 1 else "their", _earliest_s(now, waiting.values())
     return when(waiting, servers=servers_are(len(waiting), waiting), their=their, since_s=since_s, to_do=to_do)
@@ -435,20 +434,20 @@ def _of_service(fault: SharedFault) -> dict[str, str]:
 
 
 def _outages(now: LiveStatus) -> Matches:
-    for outage in now.outages:
+    for outage in filter(None, (service.outage for service in now.decided.services.values())):
         verb = "fails" if outage.busy == 1 else "fail"
         yield {"value": outage.servers, "extent": outage.extent.capitalize(), "fail": verb, **_of_service(outage)}
 
 
 def _releases(now: LiveStatus) -> Matches:
-    for release in now.releases:
+    for release in filter(None, (service.release for service in now.decided.services.values())):
         began, older_share = date_time(now.now_s - release.age_s), percent(release.older_share)
         yield {"servers": release.servers, "began": began, "older_share": older_share, **_of_service(release)}
 
 
 def _storm(now: LiveStatus) -> Matches:
-    since_s = now.unix_s(now.state["safe_mode_since_s"] or 0.0) if now.metrics.storm else None
-    return when(now.metrics.storm, why=now.state["safe_mode"], since_s=since_s)
+    if now.safe_mode is not None and now.metrics.storm:
+        yield {"why": now.safe_mode.reason, "since_s": now.unix_s(now.safe_mode.since_s)}
 
 
 # By alert.

@@ -120,6 +120,9 @@ class NodeFields(OutFields):
     gravity: float | None = about("|g|; null: not known.", 3.91)
     weight_share: float | None = about(f"{WEIGHT_SHARE}, if its status is reduced; else null.", None)
     limited_by: str | None = about("If its status is reduced: the limit that prevents its isolation, in words.", None)
+    guard: str | None = about("The guard that keeps it in service, or out of it; null if none does.", "backoff")
+    outlook: str | None = about("If it is bad and in service: the end of `why`, on its isolation; else null.", None)
+    reason_signal: str = about("The signal that `reason` is about; empty without one.", "errors")
     down: bool = about("Whether it is out of service only because its health check fails.")
     offences: int = about("Isolations by the policy that still count.", 1)
     reason: str | None = about("A description of its evidence.", "errors: 12 %")
@@ -180,6 +183,8 @@ class ServiceFields(OpenModel):
     alert: str | None = about("The alert for a problem of the service as a whole; else null.", "IaceOutage")
     cause: str | None = about("What its bad servers share, as in `causes` of the state; else null.", None)
     to_do: str | None = about("What the operator should do.", f"Repair {SERVER}")
+    steps: list[str] = about("The same, step by step.", [f"Repair {SERVER}"])
+    shared_with: list[str] = about("The services that fail together, if the first step names them.", [])
 
 
 class CauseFields(OpenModel):
@@ -223,7 +228,7 @@ class StateFields(OpenModel):
     plant: str = about("", "http://127.0.0.1:8600")
     connected: bool = about("Whether the plant answers.", True)  # noqa: FBT003 - an example
     unreachable: str | None = about("Why the plant cannot be reached; else null.")
-    safe_mode: dict[str, Any] | None = about("Null, or reason, cause, since and way_out.")
+    safe_mode: dict[str, Any] | None = about("Null, or reason, text, cause, since and way_out.")
     pause: dict[str, Any] | None = about("Null, or by, reason and until.")
     nodes: int | str | None = about("", 20)
     out: int | str | None = about("", 1)
@@ -421,6 +426,7 @@ class Error(BaseModel):
     status: Literal["error"]
     message: str
     guard: str | None = Field(default=None, description="What forbade a command.")
+    because: str | None = Field(default=None, description="The same in words, with its figures or a way out.")
     seq: int | None = Field(default=None, description="Journal sequence of a command's refusal; null if repeated.")
     hash: str | None = Field(default=None, description="Journal hash there.")
     repeated: bool = Field(default=False, description="Whether a command had been answered under its key before.")

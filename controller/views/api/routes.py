@@ -27,7 +27,7 @@ from controller.views.api.telemetry import (
     StreamHub,
     Subscriber,
 )
-from controller.views.report.event_text import vocabulary
+from controller.views.report.event_text import refused_command, vocabulary
 from metrics.export.exporter import Exporter, Scrape, wants_openmetrics
 from state import action
 from state.governor_inputs import Answer
@@ -298,7 +298,8 @@ def _ordered(port: Port, call: Call, command: action.Command) -> Json:
     node, service = getattr(command, "node", None), getattr(command, "service", None)
     answer = result.answer
     if not answer.accepted and node is not None and not _is_among(node, names := port.names()):
-        text = answer.text.replace("is no node ", f"is no {vocabulary(port.system).node} ")
+        needs_node = isinstance(command, action.Isolate | action.Exempt)  # the others have their own answers
+        text = f"there is no {vocabulary(port.system).node} {node}" if needs_node else answer.text
         answer = replace(answer, text=f"{text}{did_you_mean(nearest(node, names))}")
     if not answer.accepted and service and (names := _service_names(port)) and service not in names:
         answer = replace(answer, text=f"there is no service {service}{suggestion(service, names)}")
@@ -313,6 +314,8 @@ def _is_among(node: str, names: Sequence[str]) -> bool:
 def _result(answer: Answer, tip: Mapping[str, object]) -> Json:
     if not answer.accepted:
         guard = {} if answer.guard is None else {"guard": str(answer.guard)}
+        if answer.refusal is not None:
+            guard["because"] = refused_command(answer.text, answer.refusal_fields())
         # A repeated key adds nothing to the journal: its latest event would be mistaken for this refusal's.
         event = {} if answer.repeated else tip
         raise ApiError(409, answer.text, fields={**guard, **event, "repeated": answer.repeated})

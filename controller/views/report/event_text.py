@@ -8,9 +8,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
+from string import Formatter
 from typing import TYPE_CHECKING, Any
 
 from controller.system.text import joined
+from controller.views.report.former_answers import former_refusal
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO, SLOW_TIME, Kpi
 from metrics.number_text import counted, moment, percent, quantity
 from metrics.time_text import date_time, duration
@@ -27,10 +29,6 @@ _ROUNDING = 1.0015  # an answer has a third as 0.333
 _UNCHANGED = 0.75  # ratio of two shares of bad requests from which they show that nothing has improved
 NAMED_MAX = 10  # maximum number of names in a sentence
 _SLOW = {"requests": "{} of requests were slow", "the time": "responses were slow {} of the time"}
-_FORBIDDEN = re.compile(
-    r"guard (?P<guard>\w+) forbids it"
-    r"(: (?P<observed>[\d.e+-]+), limit (?P<limit>[\d.e+-]+)( of (?P<servers>\d+) nodes)?|: (?P<advice>.+))?"
-)
 _SINCE = re.compile(r"(?<=, )since (\d+(?:\.\d+)?) s\b")
 
 
@@ -70,18 +68,24 @@ def why_refused(item: "Refusal | Blocked") -> str:
 
 def plain_reason(guard: str) -> str:
     """The same without figures."""
-    text = texts()["limits"].get(guard) or texts()["reasons"].get(guard, "{")
-    return f"guard {guard} forbids it" if "{" in text else text
+    text = texts()["limits"].get(guard) or texts()["reasons"].get(guard)
+    has_figures = text is not None and any(field for _, field, _, _ in Formatter().parse(text))
+    return f"guard {guard} forbids it" if text is None or has_figures else str(text)
 
 
-def refused_command(answer: str) -> str:
-    """The governor's answer to a command, with the reason in words instead of the name of a guard."""
-    match = _FORBIDDEN.match(answer)
-    if match is None:
+def refused_command(answer: str, refusal: Json | None = None) -> str:
+    """The answer to a command, with the reason in words instead of the name of a guard.
+
+    `refusal` is as the journal has it; None if no guard refused, or if the answer is that of an earlier release.
+    """
+    refusal = refusal or former_refusal(answer)
+    if refusal is None:
         return answer
-    if match["limit"]:
-        return because(match["guard"], float(match["observed"]), float(match["limit"]), int(match["servers"] or 0))
-    return match["advice"] or plain_reason(match["guard"])
+    if refusal.get("advice"):
+        return str(refusal["advice"])
+    if "observed" in refusal and "limit" in refusal:
+        return because(refusal["guard"], refusal["observed"], refusal["limit"], refusal.get("servers", 0))
+    return plain_reason(refusal["guard"])
 
 
 def refused_action(rule: str, subjects: Sequence[str]) -> str:
@@ -261,8 +265,13 @@ def _measured_text(data: Json) -> str:
     return ", ".join(f"{name} {quantity(data['measured'][name])}" for name in ("objective", "violation"))
 
 
+def _owner_note(data: Json) -> str:
+    """Why requests without a token may be harmless."""
+    return "; `iace` on this machine first tries without a token" if "no token" in data["counts"] else ""
+
+
 _COMPUTED: Mapping[str, Callable[[Json], str]] = {
-    "answer_text": lambda data: refused_command(data["answer"]),
+    "answer_text": lambda data: refused_command(data["answer"], data.get("refusal")),
     "because": _reason_text,
     "benefit_text": benefit,
     "by_hand": lambda data: by_hand(data.get("by", POLICY)),
@@ -276,7 +285,7 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "kept_share": lambda data: percent(float(data["weight_share"])),
     "measured_text": _measured_text,
     "reduced_node": lambda data: data["kept_share"] and data["node"],  # missing unless only its weight is lower
-    "owner_note": lambda data: "; `iace` on this machine first tries without a token" * ("no token" in data["counts"]),
+    "owner_note": _owner_note,
     "refused_requests": lambda data: ", ".join(f"{why} {times(n)}" for why, n in sorted(data["counts"].items())),
     "removed_node": lambda data: {GONE: data["node"]}[data["reason"]],  # missing for other reasons
     "server_names": lambda data: named(data["servers"]),

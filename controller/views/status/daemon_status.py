@@ -1,13 +1,14 @@
-"""Builds the JSON for the daemon's status from the state after its last turn.
+"""Defines `DaemonStatus`, the daemon after its last turn, and describes the controller itself as JSON.
 
-A `DaemonStatus` is never changed once it is made, so any thread can read it while the next turn runs. Nodes are in
-`servers.py`, services in `services.py`, clusters in `groups.py`, and problems in `problems.py`.
+A `DaemonStatus` is never changed once it is made, so any thread can read it while the next turn runs. What it says
+about servers and services is the governor's `Status`, which the other modules of this package translate.
 """
 
 import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from enum import StrEnum
 from functools import cached_property
 from importlib.metadata import version
 from typing import Any
@@ -16,19 +17,21 @@ import numpy as np
 from numpy.typing import NDArray
 
 from controller.loop.phases.improvement import unseen_nodes
-from controller.views.alerting.alerts import reduced_records, safe_mode_exit
+from controller.views.alerting.alerts import SafeMode, safe_mode_exit
 from controller.views.api.telemetry import AmbiguousNameError
 from controller.views.report.event_text import compared, vocabulary
 from controller.views.report.run_record import Recorded, Refused, RunRecord
 from controller.views.report.timeline import PlantCalendar
 from metrics.assessment import Assessment
-from metrics.observation import ONE_SERVICE, BalancerNote, NodeId, Parameters, ServiceId
-from state.action import WATCHING_GUARDS, Approve, Command, Guard
+from metrics.observation import ONE_SERVICE, BalancerNote, Floats, NodeId, Parameters, ServiceId
+from state.action import Approve, Command, Guard
 from state.governor_inputs import NodeView, view_nodes
 from state.journal.journal import Entry
-from state.journal.records import ProposalStatus
+from state.journal.records import ProposalStatus, plain
 from state.machine.event import BEFORE_GOVERNING, Event, EventKind as E, Phase
+from state.nodes.guards import WATCHING_GUARDS
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
+from state.status import ServerState, ServerStatus, Status
 
 SEPARATOR = "/"
 EVENTS_LISTED = 20
@@ -39,8 +42,21 @@ ACTS = TRIALS | {E.ISOLATION_INTENDED, E.ISOLATION_FAILED, E.ISOLATION_JUDGED, E
 ACTS |= {E.STORM_DETECTED, E.SENSORS_DOUBTED, E.SAFE_MODE_LEFT, E.ZONE_SHIFT_STARTED, E.ZONE_SHIFT_ENDED}  # by IACE
 CHANGES = ACTS | {E.RUN_STARTED, E.RESTARTED, E.PLANT_LOST, E.ISOLATION_EXPIRED, E.NODE_TAKEN_OVER, E.COMMANDED}
 CHANGES |= {E.CONFIG_RELOADED}  # events that may have caused a problem
-_REDUCED = ("weight_share", "zone")
+_OVERRULED = (E.STORM_DETECTED, E.SENSORS_DOUBTED)  # causes of SAFE_MODE that an operator may overrule
 _ABOUT = ("node", "subject", "cluster", "zone", "id", "proposal")  # fields of an event that name its subject
+
+
+class Idleness(StrEnum):
+    """Why IACE as a whole takes no action; each has a row under `[status.bad]` in `texts.toml`."""
+
+    OTHER_CONTROLLER = "other_controller"
+    DRY_RUN = "dry_run"
+    NO_BALANCER = "no_balancer"
+    CAPABILITY = "capability"
+    SAFE_MODE = "safe_mode"
+    DOUBTED_EVIDENCE = "doubted_evidence"  # a SAFE_MODE in which operators may act
+    ALL_PAUSED = "all_paused"
+    STARTING = "starting"
 
 
 @dataclass(frozen=True, eq=False, kw_only=True)
@@ -53,7 +69,8 @@ class DaemonStatus:
 
     Attributes:
         record: the names of the plant, and the events and refusals so far, which continue after this status.
-        durable: the durable state as JSON values.
+        decided: what the governor has decided about the servers and services of `assessment`.
+        durable: the durable state as JSON values, for the phase, pauses, trials and proposals of the controller itself.
         tip: sequence and hash of the journal's last event.
         now_s: the governor's time.
         updated_s: monotonic time at which this was made.
@@ -65,10 +82,10 @@ class DaemonStatus:
         undecided: why no decision is possible at the moment; "" if decisions are possible.
         only_service: the display name of a single service, which has no name internally.
         annotations: the settings of services that are stored at the balancer, as texts.
-        can_isolate: whether the plant supports isolations; not if no load balancer is configured.
     """
 
     record: RunRecord
+    decided: Status
     durable: Mapping[str, Any]
     assessment: Assessment | None
     tip: tuple[int, str] = (0, "")
@@ -82,7 +99,6 @@ class DaemonStatus:
     undecided: str = ""
     only_service: str = ""
     annotations: Mapping[ServiceId, Mapping[str, str]] = field(default_factory=dict)
-    can_isolate: bool = True
 
     @cached_property
     def view(self) -> NodeView | None:
@@ -99,10 +115,56 @@ class DaemonStatus:
         """The controller's state."""
         return Phase(self.durable["phase"])
 
+    @cached_property
+    def idleness(self) -> Idleness | None:
+        """Why IACE isolates no server and changes no parameters; None if it acts."""
+        stopped_by, is_fleet = self.decided.stopped_by, self.record.system == "fleet"
+        cannot_isolate = self.connected and Guard.CAPABILITY in stopped_by  # a plant says what it supports
+        cases = {
+            Idleness.OTHER_CONTROLLER: bool(self.held_by),
+            Idleness.DRY_RUN: Guard.DRY_RUN in stopped_by,
+            Idleness.NO_BALANCER: cannot_isolate and is_fleet,
+            Idleness.CAPABILITY: cannot_isolate,
+            Idleness.DOUBTED_EVIDENCE: self.safe_mode is not None and self.safe_mode.cause in _OVERRULED,
+            Idleness.SAFE_MODE: self.safe_mode is not None,
+            Idleness.ALL_PAUSED: Guard.PAUSED in stopped_by,
+            Idleness.STARTING: self.phase in BEFORE_GOVERNING,
+        }
+        return next((case for case, applies in cases.items() if applies), None)
+
+    @cached_property
+    def safe_mode(self) -> SafeMode | None:
+        """Why and since when it is in SAFE_MODE; None if it is not."""
+        reason, cause, since_s = (self.durable[name] for name in ("safe_mode", "safe_mode_cause", "safe_mode_since_s"))
+        return None if reason is None else SafeMode(reason, cause, since_s)
+
+    @cached_property
+    def scores(self) -> Floats:
+        """float64[N], the score of each node as users see it; NaN without evidence."""
+        return np.zeros(0) if self.view is None else self.view.findings.shown_scores()
+
+    def server(self, view: NodeView, index: int) -> ServerStatus:
+        """The status of the server at an index of the latest tick, also if it is simply healthy."""
+        topology = view.topology
+        if (server := self.decided.servers.get(topology.nodes[index])) is not None:
+            return server
+        return ServerStatus(
+            server=topology.nodes[index],
+            service=topology.services[topology.service_of[index]],
+            state=ServerState.HEALTHY,
+            finding=view.findings.finding(index, self.policies.common.gravity_critical),
+            has_backup=topology.nodes[index] in view.servers.has_backup,
+        )
+
+    def is_unverified(self, node: NodeId) -> bool:
+        """Whether the isolation of a node has begun, and no tick has shown its effect yet."""
+        server = self.decided.servers.get(node)
+        return server is not None and server.isolated_s is not None and server.until_s is None
+
     @property
     def unused(self) -> Mapping[NodeId, BalancerNote]:
         """Servers that the balancers know but do not use at present, each with the reason."""
-        return {} if self.view is None else self.view.reading.unused()
+        return {} if self.view is None else self.view.servers.unused
 
     @cached_property
     def isolations(self) -> Mapping[NodeId, Mapping[str, Any]]:
@@ -111,9 +173,15 @@ class DaemonStatus:
         return {str(event.data["node"]): event.data for event in events if event.kind is E.ISOLATION_INTENDED}
 
     @cached_property
+    def confirmations(self) -> Mapping[str, Mapping[str, Any]]:
+        """The data of the event that has last confirmed each server or group to be bad."""
+        events = (item.event for item in list(self.record.events))
+        return {str(event.data["subject"]): event.data for event in events if event.kind is E.GRAVITY_WELL_CONFIRMED}
+
+    @cached_property
     def at_fault(self) -> frozenset[str]:
         """The nodes and groups that are confirmed to be bad, and still in service."""
-        return frozenset({*self.durable["wells"], *self.durable["blocked"]})
+        return self.decided.confirmed.union(self.decided.blocked)
 
     @cached_property
     def changes(self) -> Sequence[tuple[float, Recorded]]:
@@ -127,7 +195,7 @@ class DaemonStatus:
         refused = [
             item
             for item in self.record.under_present_limits()
-            if subject in (None, item.latest.subject) and lasts(item, since_s, self.durable["wells"])
+            if subject in (None, item.latest.subject) and lasts(item, since_s, self.decided.confirmed)
         ]
         return sorted(refused, key=lambda item: -item.latest.at_s)
 
@@ -188,7 +256,7 @@ class DaemonStatus:
         """The same command with full names; errors as for `node`."""
         names: dict[str, Any] = {}
         if isinstance(node := getattr(command, "node", None), str):
-            waiting = [name for name in self.durable["requests"] if name.endswith(f"{SEPARATOR}{node}")]
+            waiting = [name for name in self.decided.requests if name.endswith(f"{SEPARATOR}{node}")]
             names["node"] = waiting[0] if isinstance(command, Approve) and len(waiting) == 1 else self.node(node)
         if isinstance(service := getattr(command, "service", None), str):
             names["service"] = self.service(service)
@@ -208,25 +276,25 @@ def lasts(item: Refused, at_s: float, bad: Collection[str]) -> bool:
 
 def state(status: DaemonStatus) -> dict[str, Any]:
     """The controller's state."""
-    plain, phase, dated, view = status.durable, status.phase, status.calendar.dated, status.view
+    durable, decided, phase, dated, view = (
+        status.durable,
+        status.decided,
+        status.phase,
+        status.calendar.dated,
+        status.view,
+    )
     unseen, policy, record = unseen_nodes(status.assessment), status.policies.common, status.record
     blind = view is not None and np.count_nonzero(view.assessed()) < policy.evidence_nodes_min
     total = 0 if view is None else len(view.topology.nodes)
     refusals = Counter[tuple[str, str]]()
     for item in status.refused():
         refusals[item.latest.rule, item.latest.guard] += item.count
-    safe_mode = {
-        "reason": plain["safe_mode"],
-        "cause": plain["safe_mode_cause"],
-        "since_s": plain["safe_mode_since_s"],
-        "way_out": safe_mode_exit(plain["safe_mode_cause"]),
-    }
     return {
         "version": version("iace"),
         "phase": phase.value,
         "phase_number": phase.number,
         "meaning": vocabulary(record.system).meaning(phase),
-        "came_from": plain["came_from"],
+        "came_from": durable["came_from"],
         "held_by": status.held_by or None,
         "undecided": status.undecided or None,
         "connected": status.connected,
@@ -234,26 +302,26 @@ def state(status: DaemonStatus) -> dict[str, Any]:
         "plant": record.plant,
         "system": record.system,
         "dry_run": record.dry_run,
-        "epoch": plain["epoch"],
+        "epoch": durable["epoch"],
         "tick": None if status.assessment is None else status.assessment.tick,
         "plant_time_s": status.now_s,
         "time": status.calendar.unix_s(status.now_s),
-        "safe_mode": None if plain["safe_mode"] is None else dated(safe_mode),
-        "pause": plain["pause"] and dated(plain["pause"]),
-        "trial": plain["trial"] and dated(plain["trial"]),
-        "in_flight": [dated(intent) for intent in plain["intents"].values()],
-        "wells": plain["wells"],
-        "blocked": [{"subject": subject, "guard": guard} for subject, guard in sorted(plain["blocked"].items())],
+        "safe_mode": None if status.safe_mode is None else dated(_safe_mode(status, status.safe_mode)),
+        "pause": durable["pause"] and dated(durable["pause"]),
+        "trial": durable["trial"] and dated(durable["trial"]),
+        "in_flight": [dated(intent) for intent in durable["intents"].values()],
+        "wells": sorted(decided.confirmed),
+        "blocked": [{"subject": subject, "guard": guard} for subject, guard in sorted(decided.blocked.items())],
         "reduced": [
-            {"node": node, "service": status.service_of(node), **{name: item.get(name) for name in _REDUCED}}
-            for node, item in sorted(reduced_records(plain).items())
+            {"node": name, "service": status.service_of(name), "weight_share": server.weight_share, "zone": server.zone}
+            for name, server in sorted(decided.in_state(ServerState.REDUCED).items())
         ],
         "zones": [
-            dated({"zone": zone, **shift, "service": shift["service"] or status.only_service})
-            for zone, shift in sorted(plain.get("zones", {}).items())
+            dated({"zone": zone, **plain(shift), "service": shift.service or status.only_service})
+            for zone, shift in sorted(decided.zones.items())
         ],
-        "exemptions": [{"node": node, **dated(exemption)} for node, exemption in sorted(plain["exemptions"].items())],
-        "isolation_tokens": policy.tokens(plain["tokens"], status.now_s - plain["tokens_at_s"], total),
+        "exemptions": [{"node": node, **dated(plain(own))} for node, own in sorted(decided.exemptions.items())],
+        "isolation_tokens": policy.tokens(durable["tokens"], status.now_s - durable["tokens_at_s"], total),
         "nodes": total,
         "out": 0 if view is None else int(np.count_nonzero(~view.active)),
         "unseen": {
@@ -265,15 +333,25 @@ def state(status: DaemonStatus) -> dict[str, Any]:
         "parameters": None if status.parameters is None else status.parameters.as_dict(),
         "waiting": [
             _waiting(status, proposal)
-            for proposal in plain["proposals"]
+            for proposal in durable["proposals"]
             if proposal["status"] == ProposalStatus.APPROVED and (proposal["parameters"] or proposal["settings"])
         ],
-        "trials": {"started": plain["trials"], "failed_in_a_row": plain["failed_trials"]},
+        "trials": {"started": durable["trials"], "failed_in_a_row": durable["failed_trials"]},
         "refusals": [
             {"rule": rule, "guard": guard, "count": refusals[rule, guard]} for rule, guard in sorted(refusals)
         ],
         "journal": {"seq": status.tip[0], "hash": status.tip[1]},
     }
+
+
+def _safe_mode(status: DaemonStatus, safe_mode: SafeMode) -> dict[str, Any]:
+    """SAFE_MODE as JSON values; `text` is its reason in the terms of the governed system."""
+    text = safe_mode.reason
+    if status.record.system == "fleet" and safe_mode.cause == E.STORM_DETECTED:  # in Kubernetes, a node is a machine
+        storms = (item.event.data for _, item in reversed(status.changes) if item.event.kind is E.STORM_DETECTED)
+        if storm := next(storms, None):
+            text = f"{storm['bad']:.0f} of {storm['assessed']:.0f} servers look bad at once"
+    return {**safe_mode._asdict(), "text": text, "way_out": safe_mode_exit(safe_mode.cause)}
 
 
 def dated_events(events: Iterable[Recorded | Entry], calendar: PlantCalendar) -> list[dict[str, Any]]:
@@ -325,6 +403,6 @@ def not_ready(status: DaemonStatus) -> list[str]:
     missing += [] if status.connected else ["there is no connection to the governed system"]
     if status.phase in BEFORE_GOVERNING:
         missing.append("the checks at the start are not finished")
-    if status.durable["safe_mode"] is not None:
-        missing.append(f"it is in SAFE_MODE: {status.durable['safe_mode']}")
+    if status.safe_mode is not None:
+        missing.append(f"it is in SAFE_MODE: {status.safe_mode.reason}")
     return missing

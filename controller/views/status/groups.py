@@ -5,13 +5,12 @@ from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from controller.views.alerting.alerts import shared_cause
 from controller.views.status.daemon_status import DaemonStatus
-from controller.views.status.servers import (
-    idle,
-)
-from controller.views.status.service_problems import _WAITING, _zones
+from controller.views.status.server_texts import why_idle
+from controller.views.status.service_problems import WAITING, zone_problems
 from metrics.shell_text import iace_command
 from state.governor_inputs import NodeView
 
@@ -27,7 +26,8 @@ def clusters(status: DaemonStatus) -> list[dict[str, Any]]:
     view = status.view
     if view is None:
         return []
-    described = [_cluster(status, view, number) for number in range(len(view.topology.clusters))]
+    is_bad = view.among(name for name, server in status.decided.servers.items() if server.looks_bad)
+    described = [_cluster(status, view, number, is_bad) for number in range(len(view.topology.clusters))]
     return sorted(described, key=_badness)
 
 
@@ -38,33 +38,33 @@ def explained_cluster(status: DaemonStatus, name: str) -> dict[str, Any] | None:
     if cluster is None:
         return None
     advice = {"does": "watches it", "does_not": "", "to_do": "Nothing"}
-    zones = {zone: problem for zone, _, problem in _zones(status, status.view)} if status.view else {}
+    zones = {zone: problem for zone, _, problem in zone_problems(status)}
     if name in zones:
-        alert, _, advice["to_do"] = zones[name]
-        advice["does"] = "waits for your decision" if alert == _WAITING else "moves its requests to the other zones"
+        alert, advice["to_do"] = zones[name].alert, zones[name].to_do
+        advice["does"] = "waits for your decision" if alert == WAITING else "moves its requests to the other zones"
     elif cluster["at_fault"]:
         advice["does_not"] = "it isolates no single server if a whole group is bad"
         advice["to_do"] = shared_cause([item["cluster"] for item in all_clusters if item["at_fault"]])
     elif cluster["stands_out"]:
-        idleness = idle(status)
+        idleness = why_idle(status)
         does = "isolates servers that are clearly worse than their peers"
-        advice["does"] = does if idleness is None else f"only observes it: {idleness.why}"
+        advice["does"] = does if idleness is None else f"only observes it: {idleness}"
         worst = cluster["worst_nodes"]
         advice["to_do"] = f"Look at {', '.join(worst)}: {iace_command('explain', worst[0])}"
     return {**cluster, **advice}
 
 
-def _cluster(status: DaemonStatus, view: NodeView, number: int) -> dict[str, Any]:
-    reading, name = view.reading, view.topology.clusters[number]
+def _cluster(status: DaemonStatus, view: NodeView, number: int, is_bad: NDArray[np.bool_]) -> dict[str, Any]:
+    findings, name = view.findings, view.topology.clusters[number]
     members = np.flatnonzero(view.topology.cluster_of == number)
-    active, gravity = view.active[members], reading.known_gravity()[members]
-    bad = active & (np.nan_to_num(gravity, nan=0.0) > status.policies.common.gravity_critical)
+    active, gravity = view.active[members], status.scores[members]
+    bad = active & is_bad[members]
     unseen = active & np.isnan(gravity)
     notable = ~active | bad | unseen
     # Isolated nodes first, then the worst; healthy nodes are not named.
     order = np.lexsort((-np.nan_to_num(gravity, nan=-1.0), active))
     worst_first = members[order][notable[order]]
-    figure = float(reading.cluster_gravity[number])
+    figure = findings.shown_cluster_score(number)
     at_fault = name in status.at_fault
     counts = {"out": ~active, "bad": bad, "unseen": unseen}
     node_counts = {kind: int(np.count_nonzero(mask)) for kind, mask in counts.items()}
@@ -77,7 +77,7 @@ def _cluster(status: DaemonStatus, view: NodeView, number: int) -> dict[str, Any
         "limit": status.policies.common.gravity_critical,
         "worst_nodes": [view.topology.nodes[index] for index in worst_first[:NODES_NAMED].tolist()],
         "worst_gravity": None if np.isnan(gravity).all() else float(np.nanmax(gravity)),
-        "reason": reading.cluster_reason(number),
+        "reason": findings.cluster_reason(number),
         "stands_out": at_fault or any(node_counts.values()),
     }
 

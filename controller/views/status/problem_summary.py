@@ -16,13 +16,14 @@ from controller.views.report.run_record import Refused
 from controller.views.status.daemon_status import ACTS, CHANGES, TRIALS, DaemonStatus, dated_events
 from controller.views.status.groups import clusters
 from controller.views.status.problems import Problem
-from controller.views.status.servers import bad_nodes, idle, node_advice, nodes
+from controller.views.status.server_texts import ServerTexts, why_idle
+from controller.views.status.servers import bad_nodes, nodes
 from metrics.kpi import Kpi, KpiStatus
 from metrics.shell_text import with_name
 from metrics.time_text import iso_time
-from state.action import SAFETY_GUARDS
 from state.journal.records import OUT
 from state.machine.event import EventKind
+from state.nodes.guards import SAFETY_GUARDS
 
 EVENTS_MAX = 5  # of each kind beside a problem
 CHANGES_MAX = 10
@@ -43,7 +44,8 @@ def summary(status: DaemonStatus, problems: Sequence[Problem]) -> dict[str, Any]
     described = [_problem(problem, status, out) for problem in problems]
     if any(fields["alert"] in _BLIND for fields in described):
         for fields in described:
-            fields["what"] += ", as last seen" if by_name()[fields["alert"]].remedies else ""
+            if fields["remedies"]:
+                fields["what"] += ", as last seen"
     # Problems about a KPI come last: they say that something is wrong, and the others what it is.
     described.sort(
         key=lambda fields: (
@@ -98,7 +100,7 @@ def explained_alert(
     status: DaemonStatus, name: str, problems: Sequence[Problem], over: Sequence[Problem]
 ) -> dict[str, Any]:
     """An alert: whether its problem is one of the present `problems`, or of those that are `over`, and what to do."""
-    alert, out, idleness = by_name()[name], nodes(status, OUT_LISTED), idle(status)
+    alert, out, idleness = by_name()[name], nodes(status, OUT_LISTED), why_idle(status)
     matches, ended = ([item for item in items if item.alert in (name, alert.implied_by)] for items in (problems, over))
     long_ago = iso_time(time.time() - OUT_LONG_S)
     # A node drained by others has no known start time, and counts as out for long.
@@ -108,7 +110,7 @@ def explained_alert(
     }.get(name)
     return {
         "alert": {
-            **advice(alert, idleness.why if idleness else ""),
+            **advice(alert, idleness or ""),
             "summary": alert.summary,
             "holds": bool(matches if concerned is None else concerned),
         },
@@ -126,16 +128,16 @@ def _out_nodes(status: DaemonStatus, out: Iterable[Mapping[str, Any]]) -> list[d
 def _problem(problem: Problem, status: DaemonStatus, out: Sequence[Mapping[str, Any]] = ()) -> dict[str, Any]:
     """A problem as JSON values; `out` has the nodes out of service, of which the advice names the first."""
     since_s, until_s = problem.since_s, math.inf if problem.until_s is None else problem.until_s
-    alert, idleness = by_name()[problem.alert], idle(status)
+    alert, idleness = by_name()[problem.alert], why_idle(status)
     kinds = ACTS if "heal" in alert.remedies or not alert.remedies else ACTS - TRIALS
     refused = [item for item in status.refused(status.now_s - HELD_BACK_S) if item.latest.rule in alert.remedies]
-    fields = advice(alert, idleness.why if idleness else "")
+    fields = advice(alert, idleness or "")
     to_do = problem.to_do or fields["to_do"]
     if problem.alert == "IaceNodeIsolated" and out:  # preferably a server that IACE has isolated
         node = next((node for node in out if node["status"] in OUT), out[0])
-        if node["status"] not in OUT:
-            fields |= node_advice(status, node)
-            to_do = fields["to_do"]
+        if node["status"] not in OUT and status.view is not None:
+            own = ServerTexts(status, status.view, status.view.topology.index[node["node"]]).advice()
+            fields["does"], to_do = own.does, own.to_do
         else:
             to_do = with_name(to_do, str(node["node"]))
     elif problem.alert == "IaceGravityWell" and (bad := bad_nodes(status)):

@@ -12,7 +12,7 @@ from controller.views.alerting.alerts import Json, LiveStatus, by_name
 from controller.views.report.event_text import vocabulary
 from controller.views.status.daemon_status import DaemonStatus
 from metrics.export.snapshot import ExportSnapshot
-from metrics.kpi import KpiStatus, critical_errors
+from metrics.kpi import KpiStatus
 from state.journal.records import NodeStatus
 
 OVER_MAX = 50
@@ -84,11 +84,11 @@ class ProblemDetector:
 
         return LiveStatus(
             metrics=metrics,
-            state=status.durable,
+            decided=status.decided,
+            phase=status.phase,
+            safe_mode=status.safe_mode,
             kpis={} if assessment is None else assessment.kpis,
             catalogue=catalogue,
-            outages=() if reading is None else reading.outages(critical_errors(catalogue)),
-            releases=() if reading is None else reading.releases(),
             missing_sources=() if reading is None else reading.missing_sources(),
             missing_data=() if reading is None else reading.missing_data(),
             causes=causes,

@@ -1,4 +1,4 @@
-"""Describes each service: its figures, what is wrong with it, and what to do."""
+"""Describes each service as JSON: its figures, what is wrong with it, and what to do."""
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
@@ -6,76 +6,56 @@ from typing import Any
 
 import numpy as np
 
-from controller.views.alerting.alerts import ALSO
 from controller.views.report.event_text import reduced_node, slow_share_of, vocabulary
 from controller.views.status.daemon_status import SEPARATOR, DaemonStatus
-from controller.views.status.groups import NODES_NAMED
-from controller.views.status.servers import (
-    REDUCED,
-    described,
-    fails_check,
-    idle,
-    note_fields,
-    start_advice,
-    weight_share,
-)
-from controller.views.status.service_problems import _STOP_RELEASE, _WAITING, _shared_problems
-from controller.views.telemetry.prometheus_snapshot import service_samples
+from controller.views.status.server_texts import ServerTexts, start_advice, why_idle
+from controller.views.status.servers import node_fields, note_fields
+from controller.views.status.service_problems import TRAFFIC_REDUCED, WAITING, Cause, ServiceProblem, service_problems
+from controller.views.telemetry.server_states import service_samples
 from metrics.export.snapshot import ServiceSample
-from metrics.kpi import critical_errors
+from metrics.findings import Verdict
 from metrics.shell_text import iace_command
 from state.governor_inputs import NodeView
-from state.journal.records import OUT, POLICY, NodeStatus
+from state.journal.records import POLICY, NodeStatus, plain
 from state.nodes.isolation import Mode
+from state.status import ServerState, ServiceStatus
 
 SERVERS_MAX = 3  # named with a service; `iace nodes --service` lists the others
+SERVICES_NAMED = 5
 DESCRIBED_MAX = 10  # servers of a service that its advice is taken from
-_BAD_NODE_FIELDS = ("node", "reason", "why", "weight_share", "limited_by", "balancer_note", "since")
+_BAD_NODE_FIELDS = ("node", "reason", "why", "outlook", "weight_share", "limited_by", "balancer_note", "since")
 
 
 def services(status: DaemonStatus) -> list[dict[str, Any]]:
     """Each service, those with a problem first; empty if the plant is not a fleet."""
-    view, errors_max = status.view, critical_errors(status.record.catalogue)
-    if view is None:
+    view = status.view
+    all_samples = () if view is None else service_samples(view, status.decided, only_service=status.only_service)
+    if view is None or not all_samples:
         return []
-    samples = service_samples(
-        view, status.durable, status.policies, errors_max=errors_max, only_service=status.only_service
-    )
-    shared = _shared_problems(status, view, samples) if samples else {}
-    incomparable = np.bincount(view.topology.service_of, view.reading.incomparable(), len(samples))
+    samples = dict(zip(view.topology.services, all_samples, strict=True))
+    problems = service_problems(status, view, samples)
+    incomparable = np.bincount(view.topology.service_of, view.findings.incomparable(), len(samples))
     summaries = []
-    for index, sample in enumerate(samples):
-        name = view.topology.services[index]
-        fields = _fields(status, name, sample)
+    for index, (name, sample) in enumerate(samples.items()):
         members = np.flatnonzero(view.topology.service_of == index).tolist()
-        fields["not_judged"] = note_fields(next(filter(None, map(view.reading.not_judged, members)), None))
-        is_group = name in shared and not (sample.outage or sample.release_failing)  # then no server is the worst
-        servers = _servers(status, view, members) if sample.has_problem or name in shared else []
-        worst = servers[:SERVERS_MAX] if sample.has_problem and not is_group else []
-        fields["worst_nodes"] = [view.topology.nodes[server] for server in worst]
-        if name in shared:
-            fields |= _with_own_faults(shared[name], status, view, servers)
-        elif servers:
-            fields |= _single_servers(status, view, servers)
-        elif incomparable[index]:
+        fields = _fields(status, status.decided.services[name], sample)
+        fields["not_judged"] = note_fields(next(filter(None, map(view.findings.not_judged, members)), None))
+        if name in problems or sample.has_problem:
+            fields |= _problem_fields(status, view, members, sample, problems.get(name))
+        if not fields["problem"] and incomparable[index]:
             fields["unjudged"] = "too few requests" if sample.servers > 1 else "a single server, which has no peers"
-        elif sample.unmeasured == sample.servers:
-            fields["to_do"] = "Run `iace doctor`: it says how to get measurements of its servers"
-        if fields["problem"]:
-            fields["to_do"] = _with_rollback(fields["to_do"], status, view, members, is_shared=name in shared)
+        elif not fields["problem"] and sample.unmeasured == sample.servers:
+            fields |= advice_fields(["Run `iace doctor`: it says how to get measurements of its servers"])
         if fields["pause"] and fields["pause"]["by"] == POLICY:  # the balancer did not do what IACE requested
-            fields["to_do"] = f"Find the cause with `iace doctor`, then: {iace_command('resume', fields['service'])}"
+            resume = iace_command("resume", sample.service)
+            fields |= advice_fields([f"Find the cause with `iace doctor`, then: {resume}"])
         summaries.append(fields)
+    return sorted(summaries, key=_urgency)
 
-    def urgency(service: Mapping[str, Any]) -> tuple[int, str]:
-        """Services that fail, with a bad server in service, with other problems, with a pause, and the others."""
-        if service["problem"]:
-            rank = 0 if service["alert"] else 1 if service["bad"] or service["approvals"] else 2
-        else:
-            rank = 3 if service["pause"] or service["deployment"] else 4
-        return rank, service["service"]
 
-    return sorted(summaries, key=urgency)
+def advice_fields(steps: Sequence[str], shared_with: Sequence[str] = ()) -> dict[str, Any]:
+    """The advice for a service, as one text and step by step; the first step names the services `shared_with`."""
+    return {"to_do": ". Also: ".join(steps), "steps": list(steps), "shared_with": list(shared_with)}
 
 
 def not_judged(all_services: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
@@ -84,26 +64,36 @@ def not_judged(all_services: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]
     for service in all_services:
         if note := service["not_judged"]:
             own = notes.setdefault(note["text"], {**note, "services": [], "count": 0})
-            own["services"] += [service["service"]] if own["count"] < NODES_NAMED else []
+            if own["count"] < SERVICES_NAMED:
+                own["services"].append(service["service"])
             own["count"] += 1
     return list(notes.values())
 
 
 def approvals(status: DaemonStatus) -> list[dict[str, Any]]:
     """The isolations that wait for approval, the oldest first."""
-    requests = status.durable["requests"]
-    waiting = [status.calendar.dated({"node": node, **request}) for node, request in requests.items()]
-    for request in waiting:
-        request["service"] = request["service"] or status.only_service
+    waiting = [
+        status.calendar.dated({"node": node, **plain(request), "service": request.service or status.only_service})
+        for node, request in status.decided.requests.items()
+    ]
     return sorted(waiting, key=lambda request: (request["since_s"], request["node"]))
 
 
-def _fields(status: DaemonStatus, name: str, sample: ServiceSample) -> dict[str, Any]:
-    """The fields of every service."""
-    record = status.durable["services"].get(name, {})
+def _urgency(service: Mapping[str, Any]) -> tuple[int, str]:
+    """Services that fail, with a bad server in service, with other problems, with a pause, and the others."""
+    ranks = (
+        service["alert"],
+        service["problem"] and (service["bad"] or service["approvals"]),
+        service["problem"],
+        service["pause"] or service["deployment"],
+    )
+    return next((rank for rank, applies in enumerate(ranks) if applies), len(ranks)), service["service"]
+
+
+def _fields(status: DaemonStatus, service: ServiceStatus, sample: ServiceSample) -> dict[str, Any]:
+    """The fields of a service without a problem."""
     shares = {kpi: sample.shares.get(kpi, math.nan) for kpi in ("error_ratio", "slow_ratio")}
-    idleness = None if sample.mode == Mode.OBSERVE else idle(status)
-    inactive = idleness.why if idleness else None  # why its mode has no effect at present
+    inactive = None if service.mode is Mode.OBSERVE else why_idle(status)  # why its mode has no effect at present
     if not status.connected and not status.held_by:
         inactive = status.unreachable or f"{vocabulary(status.record.system).source} does not answer"
     return {
@@ -113,12 +103,12 @@ def _fields(status: DaemonStatus, name: str, sample: ServiceSample) -> dict[str,
         "bad": sample.bad,
         "reduced": sample.reduced,
         "unseen": sample.unmeasured,
-        "too_few": status.policies.has_too_few(name, sample.servers),
+        "too_few": service.has_too_few,
         "mode": sample.mode,
         "inactive": inactive,
         "approvals": sample.waiting,
-        "pause": status.calendar.dated(record["pause"]) if record.get("pause") else None,
-        "deployment": status.calendar.dated(record["deployment"]) if record.get("deployment") else None,
+        "pause": None if service.pause is None else status.calendar.dated(plain(service.pause)),
+        "deployment": None if service.deployment is None else status.calendar.dated(plain(service.deployment)),
         **{kpi: None if math.isnan(share) else share for kpi, share in shares.items()},
         "slow_share_of": slow_share_of(status.record.catalogue),
         "unjudged": None,
@@ -128,80 +118,108 @@ def _fields(status: DaemonStatus, name: str, sample: ServiceSample) -> dict[str,
         "problem": None,
         "alert": None,
         "to_do": None,
+        "steps": [],
+        "shared_with": [],
     }
 
 
-def _servers(status: DaemonStatus, view: NodeView, members: Sequence[int]) -> list[int]:
-    """The servers of a service whose isolation waits for approval, then bad, reduced, isolated and down ones."""
-    nodes, wells = view.topology.nodes, set(status.durable["wells"])
-    waiting = [server for server in members if nodes[server] in status.durable["requests"]]
-    remaining = [server for server in members if server not in waiting]
-    bad = [server for server in remaining if view.active[server] and nodes[server] in wells]
-    records = {server: status.durable["nodes"].get(nodes[server], {}) for server in remaining}
-    out = [server for server, record in records.items() if not view.active[server] or weight_share(record)]
-    out.sort(key=lambda server: (not view.active[server], records[server].get("status") not in OUT))
-    return [*waiting, *bad, *out]
-
-
-def _with_rollback(to_do: str, status: DaemonStatus, view: NodeView, servers: Sequence[int], *, is_shared: bool) -> str:
-    """The advice with the command that undoes a recent rollout, if most servers fail, or only new ones."""
-    rollbacks, names = view.reading.signals.rollbacks, {view.topology.nodes[server] for server in servers}
-    records = status.durable["nodes"].items()
-    out = {name for name, record in records if name in names and record["status"] in OUT and record["by"] == POLICY}
-    new, bad = names & rollbacks.keys(), out | names.intersection(status.durable["wells"])
-    suspects = new if is_shared else bad
-    if not suspects or not suspects <= new:
-        return to_do
-    command = "; ".join(sorted({rollbacks[name] for name in suspects}))
-    is_healthy = view.active & (view.reading.known_gravity() <= status.policies.common.gravity_critical)
-    is_most = not is_shared and len(bad) >= sum(is_healthy[view.topology.index[name]] for name in new - bad)
-    if to_do == _STOP_RELEASE or (is_most and not names.intersection(status.durable["requests"])):
-        return f"Only servers of the latest rollout are bad. Undo it: {command}"
-    is_likely = is_shared or is_most or len(bad) > 1
-    return f"If this began with the latest rollout, undo it: {command}. Otherwise: {to_do}" if is_likely else to_do
-
-
-def _single_servers(status: DaemonStatus, view: NodeView, servers: Sequence[int]) -> dict[str, Any]:
-    """The `problem` of the first servers, what `to_do` about each kind, and `bad_nodes`: those that get requests."""
-    nodes = [described(status, view, server) for server in servers[:DESCRIBED_MAX]]
-    texts = [_server_text(node) for node in nodes[:SERVERS_MAX]]
-    more = [f"{len(servers) - len(texts)} more"] if len(servers) > len(texts) else []
-    serving = [{name: node[name] for name in _BAD_NODE_FIELDS} for node in nodes[:SERVERS_MAX] if node["active"]]
-    return {"problem": "; ".join([*texts, *more]), "to_do": ALSO.join(_steps(nodes)), "bad_nodes": serving}
-
-
-def _with_own_faults(
-    shared: Mapping[str, Any], status: DaemonStatus, view: NodeView, servers: Sequence[int]
+def _problem_fields(
+    status: DaemonStatus, view: NodeView, members: Sequence[int], sample: ServiceSample, shared: ServiceProblem | None
 ) -> dict[str, Any]:
-    """A whole service's problem, with its servers that IACE has acted on or that are down, unless a zone is bad."""
-    if shared["alert"] in (_WAITING, "IaceTrafficReduced"):
-        return dict(shared)
-    nodes = [described(status, view, server) for server in servers[:DESCRIBED_MAX]]
-    treated = [node for node in nodes if node["status"] in (REDUCED, NodeStatus.ISOLATED)][:SERVERS_MAX]
-    problem = "; ".join([shared["problem"], *map(_server_text, treated)])
-    steps = _steps([*(node for node in treated if node["status"] == REDUCED), *filter(fails_check, nodes)])
-    return {**shared, "problem": problem, "to_do": ALSO.join([shared["to_do"], *steps])}
+    """What is wrong with a service, and what to do; `shared` is its problem as a whole."""
+    indices = _notable_servers(status, view, members)
+    servers = [ServerTexts(status, view, index) for index in indices[:DESCRIBED_MAX]]
+    first = servers[:SERVERS_MAX]
+    # If a whole group is bad, no server is the worst.
+    has_worst = sample.has_problem and (shared is None or sample.outage or sample.release_failing)
+    fields: dict[str, Any] = {"worst_nodes": [server.name for server in first] if has_worst else []}
+    if shared is not None:
+        # The problem of a zone or a backup includes its servers.
+        others = [] if shared.alert in (WAITING, TRAFFIC_REDUCED) else servers
+        treated = [own for own in others if own.state in (ServerState.REDUCED, ServerState.ISOLATED)][:SERVERS_MAX]
+        reduced = [server for server in treated if server.state is ServerState.REDUCED]
+        texts = [shared.text, *(_server_text(node_fields(server)) for server in treated)]
+        steps = [shared.to_do, *_steps([*reduced, *(server for server in others if server.fails_check)])]
+        fields["alert"] = shared.alert
+    elif servers:
+        nodes = [node_fields(server) for server in first]
+        more = [f"{len(indices) - len(first)} more"] if len(indices) > len(first) else []
+        texts, steps = [*map(_server_text, nodes), *more], _steps(servers)
+        fields["bad_nodes"] = [{name: node[name] for name in _BAD_NODE_FIELDS} for node in nodes if node["active"]]
+    else:
+        return fields
+    shared_with = () if shared is None else shared.shared_with
+    advice = advice_fields(_with_rollback(steps, status, view, members, shared), shared_with)
+    return {**fields, "problem": "; ".join(texts), **advice}
+
+
+def _notable_servers(status: DaemonStatus, view: NodeView, members: Sequence[int]) -> list[int]:
+    """The servers of a service whose isolation waits for approval, then bad, reduced, isolated and down ones."""
+    decided, ranks = status.decided, {}
+    for index in members:
+        server, is_active = decided.servers.get(view.topology.nodes[index]), view.active[index]
+        if server is None:
+            continue
+        kinds = (
+            server.server in decided.requests,
+            is_active and server.server in decided.confirmed and server.weight_share is None,
+            is_active and server.weight_share is not None,
+            not is_active and server.state is not ServerState.OUT_ELSEWHERE,
+            not is_active,
+        )
+        if any(kinds):
+            ranks[index] = kinds.index(True)
+    return sorted(ranks, key=ranks.__getitem__)
 
 
 def _server_text(node: Mapping[str, Any]) -> str:
     name = node["node"].rpartition(SEPARATOR)[2]
-    if node["status"] == REDUCED:
+    if node["status"] == ServerState.REDUCED:
         because = f", and is not isolated because {node['limited_by']}" if node["limited_by"] else ""
         return f"{name} {reduced_node(node)} ({node['reason']}, when it was found){because}"
     if node["status"] == NodeStatus.ISOLATED and node["by"] == POLICY:
         return f"{name} is isolated by IACE ({node['reason']}, when it was found)"
     if node["status"] == NodeStatus.SUSPECT:
         return f"{name} looks bad, and is not isolated ({node['why']})"
-    return f"{name} ({'was bad a moment ago; now ' * (node['status'] == NodeStatus.HEALTHY)}{node['why']})"
+    if node["status"] == NodeStatus.HEALTHY:
+        return f"{name} (was bad a moment ago; now {node['why']})"
+    return f"{name} ({node['why']})"
 
 
-def _steps(nodes: Sequence[Mapping[str, Any]]) -> list[str]:
-    """What to do about the first server of each status, and about all that are down."""
-    down, steps = [node["node"] for node in nodes if fails_check(node)], dict[str, str]()
-    for node in nodes:
-        if node["node"] in down:
-            steps.setdefault("down", start_advice(down))
-        else:
-            steps.setdefault(node["status"], node["to_do"])
-    distinct = list(dict.fromkeys(steps.values()))
-    return [step for step in distinct if not step.startswith("Nothing")] or distinct[:1]
+def _steps(servers: Sequence[ServerTexts]) -> list[str]:
+    """What to do about the first server in each state, and about all that are down; only one step if none is needed."""
+    down = [server.name for server in servers if server.fails_check]
+    first_of_kind: dict[object, ServerTexts] = {}
+    for server in servers:
+        state = ServerState.SUSPECT if server.state is ServerState.BAD else server.state
+        first_of_kind.setdefault((state, server.fails_check), server)
+    needs_action = {}
+    for server in first_of_kind.values():
+        advice = server.advice()
+        needs_action[start_advice(down) if server.fails_check else advice.to_do] = advice.needs_action
+    return [step for step, is_needed in needs_action.items() if is_needed] or list(needs_action)[:1]
+
+
+def _with_rollback(
+    steps: Sequence[str], status: DaemonStatus, view: NodeView, members: Sequence[int], shared: ServiceProblem | None
+) -> Sequence[str]:
+    """The advice with the command that undoes a recent rollout, if most servers fail, or only new ones."""
+    decided, rollbacks = status.decided, view.servers.rollbacks
+    if not rollbacks:
+        return steps
+    servers = {view.topology.nodes[index]: index for index in members}
+    new = servers.keys() & rollbacks.keys()
+    bad = servers.keys() & decided.confirmed.union(decided.isolated_by_policy())
+    suspects = bad if shared is None else new
+    if not suspects or not suspects <= new:
+        return steps
+    command = "; ".join(sorted({rollbacks[name] for name in suspects}))
+    others = [status.server(view, servers[name]) for name in new - bad if view.active[servers[name]]]
+    healthy = sum(server.finding.verdict is Verdict.HEALTHY for server in others)
+    is_most = shared is None and len(bad) >= healthy
+    is_release = shared is not None and shared.cause is Cause.RELEASE and len(steps) == 1
+    if is_release or (is_most and servers.keys().isdisjoint(decided.requests)):
+        return [f"Only servers of the latest rollout are bad. Undo it: {command}"]
+    if shared is None and not is_most and len(bad) == 1:
+        return steps
+    return [f"If this began with the latest rollout, undo it: {command}. Otherwise: {steps[0]}", *steps[1:]]

@@ -13,12 +13,13 @@ import numpy as np
 from controller.views.report.event_text import printable
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.status.servers import described
+from controller.views.status.services import advice_fields
 from metrics.fleet.common_causes import SERVERS_MIN, Attribute, Attributes, CommonCause, common_causes
 from metrics.observation import NodeId
 from metrics.shell_text import shell_command
 from metrics.time_text import date_time
 from state.governor_inputs import NodeView
-from state.journal.records import OUT, POLICY, NodeStatus
+from state.status import HELD_OUT, ServerState
 
 CAUSES_MAX = 20
 START_GAPS_S = (20.0, 300.0, 3600.0)  # starts belong together if they are closer: a restart, a rollout, a slow rollout
@@ -48,9 +49,9 @@ _OF_RELEASES = (Attribute.VERSION, Attribute.IMAGE, Attribute.REVISION, Attribut
 def causes(status: DaemonStatus) -> Sequence[Mapping[str, Any]]:
     """Each value that the bad servers share more often than chance explains, as JSON fields."""
     view = status.view
-    if view is None or not view.reading.signals.attributes:
+    if view is None or not view.servers.attributes:
         return ()
-    attributes, (bad, healthy) = view.reading.signals.attributes, _bad_and_healthy(status, view)
+    attributes, (bad, healthy) = view.servers.attributes, _bad_and_healthy(status, view)
     if len(bad) < SERVERS_MIN:
         return ()
     # A process that belongs to several services fails in all of them, which is no further evidence.
@@ -73,22 +74,20 @@ def with_cause(service: Mapping[str, Any], all_causes: Sequence[Mapping[str, Any
     explained = {server for cause in own for server in cause["servers"]}
     has_own_step = service["approvals"] or service["pause"] or service["alert"] == "IaceTrafficReduced"
     is_complete = explained.issuperset(service["worst_nodes"]) and not has_own_step
-    return {**service, "cause": own[0]["text"], "to_do": own[0]["to_do"] if is_complete else service["to_do"]}
+    return {**service, "cause": own[0]["text"], **(advice_fields([own[0]["to_do"]]) if is_complete else {})}
 
 
 def _bad_and_healthy(status: DaemonStatus, view: NodeView) -> tuple[list[NodeId], list[NodeId]]:
     """Servers without measurements are neither, and nor are those that are out of service for other reasons."""
-    topology, durable, gravity = view.topology, status.durable, view.reading.known_gravity()
-    critical = status.policies.common.gravity_critical
-    is_judged = view.active & ~np.isnan(gravity)
-    is_bad = is_judged & (np.nan_to_num(gravity) > critical)
-    for server, record in durable["nodes"].items():
-        if (index := topology.index.get(server)) is not None and not is_bad[index]:
-            is_bad[index] = record["status"] in OUT and record["by"] == POLICY
-            is_judged[index] &= record["status"] != NodeStatus.PROBATION
+    topology, decided = view.topology, status.decided
+    is_judged = view.active & ~np.isnan(status.scores)
+    is_bad = is_judged & view.among(name for name, server in decided.servers.items() if server.looks_bad)
+    is_judged &= is_bad | ~view.among(decided.in_state(ServerState.PROBATION))
+    is_bad |= view.among(decided.isolated_by_policy())
     # Servers are only compared within their group, so all servers of a bad zone may look like their peers.
     has_bad = np.bincount(topology.cluster_of, is_bad, len(topology.clusters)) > 0
-    is_bad |= is_judged & ((view.reading.cluster_gravity > critical) & ~has_bad)[topology.cluster_of]
+    is_group_bad = np.array([group in decided.groups_looking_bad for group in topology.clusters])
+    is_bad |= is_judged & (is_group_bad & ~has_bad)[topology.cluster_of]
     bad, healthy = (np.flatnonzero(selected).tolist() for selected in (is_bad, is_judged & ~is_bad))
     return [topology.nodes[index] for index in bad], [topology.nodes[index] for index in healthy]
 
@@ -132,18 +131,19 @@ def _described(
     servers = sorted(server for server in bad if values.get(server) == cause.value)
     peer_values = [values[server] for server in healthy if values.get(server)]
     verb, to_do = _TEXTS.get(attribute, (f"have the {attribute} {{}}", "Look at what only these servers use"))
-    commands = {view.reading.signals.rollbacks.get(server, "") for server in servers}
+    commands = {view.servers.rollbacks.get(server, "") for server in servers}
+    alike, drain = peer_values.count(cause.value), shell_command("kubectl", "drain", cause.value, "--ignore-daemonsets")
     if attribute in _OF_RELEASES and all(commands):
         to_do = f"Undo the rollout: {'; '.join(sorted(commands))}"
+    elif alike and attribute == Attribute.NODE:
+        to_do = f"Check {value}, which also runs healthy pods. If it is broken: {drain}"
     else:
-        to_do = to_do.format(value, drain=shell_command("kubectl", "drain", cause.value, "--ignore-daemonsets"))
+        to_do = to_do.format(value, drain=drain)
     share = f"All {len(bad)}" if len(servers) == len(bad) else f"{len(servers)} of {len(bad)}"
-    alike, records = peer_values.count(cause.value), status.durable["nodes"]
-    if alike and attribute == Attribute.NODE:
-        to_do = f"Check {value}, which also runs healthy pods. If it is broken: {to_do.partition(': ')[2]}"
-    isolated = [server for server in servers if records.get(server, {}).get("status") in OUT]
+    held_out = status.decided.in_state(*HELD_OUT)
+    isolated = [server for server in servers if server in held_out]
     example = described(status, view, view.topology.index[(isolated or servers)[0]])
-    counts = Counter("lowered the weight of" if records[own].get("weight_share") else "isolated" for own in isolated)
+    counts = Counter("lowered the weight of" if held_out[own].weight_share else "isolated" for own in isolated)
     done = " and ".join(f"{action} {'all' if count == len(servers) else count}" for action, count in counts.items())
     return {
         "attribute": attribute,

@@ -16,6 +16,7 @@ from metrics.kpi import Kpi
 from metrics.number_text import percent, quantity
 from metrics.observation import PARAMETER_BOUNDS
 from state.machine.event import EventKind as E
+from state.status import ServerState
 from state.tuner import moved
 
 EVENTS_LISTED = 4
@@ -102,13 +103,13 @@ def _costs(status: DaemonStatus) -> Iterator[str]:
 def _gravity(status: DaemonStatus) -> Iterator[str]:
     policy, view = status.policies.common, status.view
     yield f"limit: |g| above {policy.gravity_critical:g} for {policy.confirm_ticks} ticks in a row"
-    gravity = np.zeros(0) if view is None else np.where(view.active, view.reading.known_gravity(), math.nan)
+    gravity = np.zeros(0) if view is None else np.where(view.active, view.findings.shown_scores(), math.nan)
     if view is None or np.isnan(gravity).all():
         yield "no node in service has enough evidence for a |g| yet"
     else:
         worst = int(np.nanargmax(gravity))
         yield f"highest |g| in service now: {gravity[worst]:.2f}, of {view.topology.nodes[worst]}"
-    isolated = [name for name, record in status.durable["nodes"].items() if record["status"] == "isolated"]
+    isolated = status.decided.in_state(ServerState.ISOLATED)
     yield f"confirmed and in service: {named(sorted(status.at_fault)) if status.at_fault else 'none'}"
     yield f"isolated now: {named(sorted(isolated)) if isolated else 'none'}"
 

@@ -23,7 +23,8 @@ from controller.system.endpoint import proxy_for_url
 from controller.views.report.event_text import printable, sentence
 from controller.views.report.run_record import Recorded
 from controller.views.report.timeline import PlantCalendar
-from controller.views.telemetry.prometheus_snapshot import STATUSES, statuses, worst_nodes
+from controller.views.telemetry.prometheus_snapshot import worst_nodes
+from controller.views.telemetry.server_states import STATUSES, status_codes
 from metrics.assessment import Assessment
 from metrics.errors import ConfigInvalidError, NotPermittedError, StoreFailedError
 from metrics.observation import SIGNAL_NAMES, Observation
@@ -34,6 +35,7 @@ from metrics.store.writer import NS_PER_S, StoreAccounts, StoreWriter
 from state.governor_inputs import view_nodes
 from state.journal.records import DurableState
 from state.machine.event import EventKind, Phase
+from state.status import Status
 
 if TYPE_CHECKING:
     from metrics.store.influx import InfluxHistory, InfluxTarget
@@ -57,6 +59,7 @@ class Sinks:
         plant, run: their names.
         real_time: whether the plant runs in real time; the data of a virtual one is sent to InfluxDB at the end.
         state: the governor's, which the sinks read.
+        status: returns the governor's status at a tick.
         calendar: a daemon's times of day, which are stored with the data; None for a run, whose journal has them.
         telemetry: the stream to publish to, if it has subscribers already.
         space: returns whether the store may grow; None without a check of the disk.
@@ -80,6 +83,7 @@ class Sinks:
         run: str,
         real_time: bool,
         state: DurableState,
+        status: Callable[[Assessment], Status],
         calendar: PlantCalendar | None = None,
         telemetry: Telemetry | None = None,
         space: DiskSpace | None = None,
@@ -98,7 +102,7 @@ class Sinks:
             return
         try:
             self._influx = InfluxSink(
-                config, data_dir, plant=plant, run=run, state=state, space=space, real_time=real_time
+                config, data_dir, plant=plant, run=run, state=state, status=status, space=space, real_time=real_time
             )
         except (StoreFailedError, NotPermittedError) as error:
             _log.warning("nothing goes to InfluxDB: %s", error)
@@ -117,7 +121,7 @@ class Sinks:
         if self._influx is not None:
             self._influx.tick(observation, assessment, points)
         if (node_view := view_nodes(assessment)) is not None:
-            gravity = node_view.reading.known_gravity()
+            gravity = node_view.findings.shown_scores()
             for node in worst_nodes(node_view, self._node_series_max).tolist():
                 points[f"node.{node_view.topology.nodes[node]}.gravity"] = float(gravity[node])
         at_s = observation.plant_time_s if self._calendar is None else self._calendar.sample_s(observation.plant_time_s)
@@ -267,6 +271,7 @@ class InfluxSink:
         plant: str,
         run: str,
         state: DurableState,
+        status: Callable[[Assessment], Status],
         space: DiskSpace | None,
         real_time: bool = True,
     ) -> None:
@@ -275,7 +280,7 @@ class InfluxSink:
         from metrics.store.virtual_run import VirtualRunStore  # noqa: PLC0415 - the same
 
         settings = config.influxdb
-        self._state, self._gravity_critical = state, config.gravity.critical
+        self._state, self._status = state, status
         self._clusters: dict[str, str] = {}  # of each node
         base_ns = None if settings.base_time is None else utc_ns(settings.base_time)
         ends_now = base_ns is None and not real_time
@@ -301,9 +306,9 @@ class InfluxSink:
         topology = node_view.topology
         clusters = zip(topology.nodes, topology.cluster_of.tolist(), strict=True)
         self._clusters.update((node, topology.clusters[cluster]) for node, cluster in clusters)
-        signals = {"gravity": node_view.reading.known_gravity().tolist()}
+        signals = {"gravity": node_view.findings.shown_scores().tolist()}
         signals |= {name: getattr(observation.signals, name).tolist() for name in SIGNAL_NAMES}
-        node_statuses = statuses(node_view, self._state, self._gravity_critical).tolist()
+        node_statuses = status_codes(node_view, self._status(assessment)).tolist()
         self.store.write_nodes(signals, topology.nodes, (STATUSES[code] for code in node_statuses), at_ns)
 
     def event(self, recorded: Recorded) -> None:

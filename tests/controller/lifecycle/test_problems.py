@@ -7,9 +7,10 @@ from unittest.mock import Mock
 
 import pytest
 from child_process import Governing
+from statuses import durable_state, status_of
 
 from controller.cluster.plants.embedded import EmbeddedPlant
-from controller.views.alerting.alerts import by_name
+from controller.views.alerting.alerts import SafeMode, by_name
 from controller.views.report.event_text import because
 from controller.views.report.timeline import PlantCalendar
 from controller.views.status.problems import ProblemDetector
@@ -21,7 +22,10 @@ from metrics.store.writer import StoreAccounts
 from state import action as cmd
 from state.action import ExemptionKind
 from state.exit_codes import ExitCode
+from state.journal.records import IsolationRequest, NodeRecord, NodeStatus
+from state.machine.event import Phase
 from state.nodes.guards import Guard
+from state.status import ServiceState, ServiceStatus
 
 NOON = 1_769_860_800.0  # 2026-01-31 12:00:00Z
 NONE = Durations((0.1,), (0, 0), 0.0)
@@ -85,16 +89,11 @@ WRONG = {
 }
 
 
+SHARED = SharedFault(8, 0.3, "answered with an error", 600.0, 0.01, busy=8)
+
+
 class Reading(SimpleNamespace):
-    """The evidence on the servers: whether they share a fault."""
-
-    shared = SharedFault(8, 0.3, "answered with an error", 600.0, 0.01, busy=8)
-
-    def outages(self, _share_max):
-        return [self.shared] if self.alert == "IaceOutage" else []
-
-    def releases(self):
-        return [self.shared] if self.alert == "IaceReleaseFailing" else []
+    """The evidence on the servers: which of it is missing."""
 
     def missing_data(self):
         return []
@@ -103,14 +102,21 @@ class Reading(SimpleNamespace):
         return ["http://127.0.0.1:9090: it does not answer"] if self.alert == "IaceSourceMissing" else []
 
 
-def status_after(tick, *verdicts, alert="", catalogue=CATALOGUE, **plain):
+def status_after(tick, *verdicts, alert="", catalogue=CATALOGUE, phase="GOVERNING", **fields):
     """The daemon's status after a tick; `alert` is one about a fault that servers share."""
     kpis = {verdict.name: verdict for verdict in verdicts}
     assessment = SimpleNamespace(tick=tick, kpis=kpis, topology=None, reading=Reading(alert=alert))
-    durable = {"phase": "GOVERNING", "safe_mode": "why", "safe_mode_since_s": 5.0, "blocked": {}, "nodes": {}, **plain}
-    record = SimpleNamespace(system="fleet", catalogue=catalogue)
+    faults = {"IaceOutage": {"outage": SHARED}, "IaceReleaseFailing": {"release": SHARED}}.get(alert, {})
+    services = {"": ServiceStatus(service="", state=ServiceState.HEALTHY, **faults)}
     return SimpleNamespace(
-        assessment=assessment, connected=True, held_by="", durable=durable, calendar=PlantCalendar(), record=record
+        assessment=assessment,
+        connected=True,
+        held_by="",
+        decided=replace(status_of(durable_state(**fields)), services=services),
+        phase=Phase(phase),
+        safe_mode=SafeMode("why", None, 5.0),
+        calendar=PlantCalendar(),
+        record=SimpleNamespace(system="fleet", catalogue=catalogue),
     )
 
 
@@ -125,9 +131,10 @@ def test_every_alert_has_its_advice_and_its_check():
 def test_a_problem_is_reported_while_it_exists(alert):
     """It has its start time, and moves to the ended problems afterwards."""
     detector = ProblemDetector()
+    request = IsolationRequest("errors", 5.0, 65.0, "", "shop")
     state = {"blocked": {"c1": "budget_cluster"}} if alert == "IaceIsolationBlocked" else {}
-    state |= {"requests": {"web-1": {"since_s": 5.0}}} if alert == "IaceApprovalWaiting" else {}
-    reduced = {"status": "isolated", "weight_share": 0.1, "since_s": 5.0}
+    state |= {"requests": {"web-1": request}} if alert == "IaceApprovalWaiting" else {}
+    reduced = NodeRecord(NodeStatus.ISOLATED, 5.0, weight_share=0.1)
     state |= {"nodes": {"web-1": reduced}} if alert == "IaceTrafficReduced" else {}
     causes = [{"value": "a", "text": "All 3 bad servers are in the zone a"}] if alert == "IaceCommonCause" else []
     still = alert == "IaceObservationStale"

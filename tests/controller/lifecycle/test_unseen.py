@@ -21,7 +21,7 @@ from controller.loop.phases.improvement import (
 )
 from controller.views.report.run_record import KpiHistory
 from controller.views.status import daemon_status, servers
-from controller.views.telemetry.prometheus_snapshot import STATUSES, statuses
+from controller.views.telemetry.server_states import STATUSES, status_codes
 from metrics.kpi import CATALOGUE
 from state.exit_codes import CheckResult, CheckStatus, ExitCode, PhaseResult, decide
 from state.governor_inputs import view_nodes
@@ -81,9 +81,10 @@ def stage():
 
 
 def seen_from_outside(stage):
-    durable = {"left_in": {}, "services": {}, "requests": {}, **stage.governor.state.as_plain()}
-    record = new_record(load(None), "test", dry_run=False)
-    return daemon_status.DaemonStatus(record=record, durable=durable, assessment=stage.assessments[-1], now_s=52.0)
+    record, durable = new_record(load(None), "test", dry_run=False), stage.governor.state.as_plain()
+    return daemon_status.DaemonStatus(
+        record=record, decided=stage.governor.status(), durable=durable, assessment=stage.assessments[-1], now_s=52.0
+    )
 
 
 def test_a_node_without_evidence_is_unseen(stage):
@@ -120,7 +121,7 @@ def test_the_status_names_the_nodes_without_evidence(stage):
 def test_metrics_count_unseen_nodes(stage):
     """They have no |g|."""
     view = view_nodes(stage.assessments[-1])
-    codes = statuses(view, None, 1.5).tolist()
+    codes = status_codes(view, stage.governor.status()).tolist()
     assert [STATUSES[code] for code in codes] == ["healthy"] * 4 + ["unseen"] * 2
     assert np.isnan(view.reading.known_gravity()).tolist() == [False] * 4 + [True] * 2
 

@@ -6,7 +6,9 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+from fleet_nodes import with_servers
 from rich.console import Console
+from statuses import durable_state, status_of
 from virtual_fleet import VirtualFleet
 
 from controller.cluster.proposals.expected_effects import NotReplayedError, SettingsReplay
@@ -33,8 +35,10 @@ from metrics.export.exporter import Exporter
 from metrics.fleet.peers import FleetAssessor
 from metrics.kpi import FLEET_CATALOGUE
 from metrics.observation import BalancerNote
-from state.journal.records import DurableState, NodeRecord, NodeStatus
+from state.action import ExemptionKind, Refusal
+from state.journal.records import DurableState, Exemption, IsolationRequest, NodeRecord, NodeStatus, ZoneShift
 from state.machine.event import Event, EventKind, PhaseMachine
+from state.nodes.guards import Guard
 
 SETTINGS = {
     "plant": {"kind": "fleet", "url": "http://127.0.0.1:9"},
@@ -68,14 +72,15 @@ def assessment_after(ticks, **fleet):
     return assessment
 
 
-def state_of(assessment, **plain):
-    """The state after a turn of the daemon."""
-    empty = {name: {} for name in ("nodes", "blocked", "exemptions", "left_in", "services", "requests")}
-    durable = {**empty, "wells": [], "phase": "GOVERNING", "safe_mode": None, "pause": None, **plain}
+def state_of(assessment, nodes=None, wells=(), **fields):
+    """The state after a turn of the daemon; `nodes` has the fields of their records."""
+    records = {name: NodeRecord(**own | {"status": NodeStatus(own["status"])}) for name, own in (nodes or {}).items()}
+    state = durable_state(nodes=records, wells=set(wells), **fields)
+    durable = state.as_plain() | {"phase": "GOVERNING"}
     record = RunRecord(
         "run", "fleet", "fleet", 8, 1, 0, "none", 0, dry_run=False, catalogue=FLEET_CATALOGUE, wall_started=""
     )
-    return DaemonStatus(record=record, durable=durable, assessment=assessment)
+    return DaemonStatus(record=record, decided=status_of(state, assessment), durable=durable, assessment=assessment)
 
 
 def drawn(renderable):
@@ -149,7 +154,7 @@ def test_nodes_have_their_reason_as_a_sentence():
         "effect": "17 % of all requests, and 0.4 % without it",
     }
     assert by_name["s1"]["signals"][0]["effect"] == ""
-    state.durable["blocked"]["s3"] = "quorum"
+    state = state_of(state.assessment, blocked={"s3": "quorum"})
     text = drawn(explanation_screen(servers.explained(state, "s3")))
     assert "s3 not isolated: too few servers would stay in service (isolation.quorum)" in text
     assert "errors: 0.4 % of requests answered with an error, peers 0.4 %" in text
@@ -163,7 +168,7 @@ def test_the_explanation_of_a_probation_has_the_share_of_requests():
     """It is mentioned only while the node is in service."""
     assessment = assessment_after(40)
     reduced = np.array([name in ("s1", "s2") for name in assessment.topology.nodes])
-    reading = replace(assessment.reading, signals=replace(assessment.reading.signals, partly=reduced))
+    assessment = with_servers(assessment, partly=reduced)
     record = {
         "status": "probation",
         "since_s": 1035.0,
@@ -172,7 +177,7 @@ def test_the_explanation_of_a_probation_has_the_share_of_requests():
         "flapping": False,
         "by": "policy",
     }
-    state = state_of(replace(assessment, reading=reading), nodes={"s1": record, "s3": record})
+    state = state_of(assessment, nodes={"s1": record, "s3": record})
     why = {node["node"]: node["why"] for node in servers.nodes(state)}
     assert why["s1"] == f"{why['s3']}, with a part of its requests"
     assert why["s3"].startswith("readmitted, on probation since ")
@@ -185,10 +190,10 @@ def test_the_balancers_note_on_a_node_has_a_remedy():
         "s6": BalancerNote("in maintenance at HAProxy, not by IACE", "Enable s6 there"),
         "s7": BalancerNote("still gets requests as api/s7", "Drain api/s7"),
     }
-    reading = replace(assessment.reading, signals=replace(assessment.reading.signals, notes=notes))
+    assessment = with_servers(assessment, notes=notes)
     record = {"status": "isolated", "since_s": 1.0, "until_s": 9.0, "offences": 1, "flapping": False, "by": "policy"}
     record |= {"isolated_s": 1.0, "backoff_s": 60.0}
-    state = state_of(replace(assessment, reading=reading), nodes={"s7": record})
+    state = state_of(assessment, nodes={"s7": record})
     by_others, by_iace = (servers.explained(state, name)["node"] for name in ("s6", "s7"))
     assert (by_others["why"], by_others["balancer_note"]["to_do"]) == (notes["s6"].text, notes["s6"].to_do)
     assert by_others["to_do"] == notes["s6"].to_do
@@ -207,8 +212,7 @@ ISOLATED |= {"isolated_s": 1.0, "backoff_s": 60.0}
 def test_rollout_is_named_if_only_its_servers_are_bad(new, is_named):
     """Otherwise the advice is about an isolated server, and not about one that is out for another reason."""
     assessment = assessment_after(40, held=[("s5", 3), ("s6", 3), ("s7", 3)])
-    signals = replace(assessment.reading.signals, rollbacks=dict.fromkeys(new, "kubectl rollout undo"))
-    assessment = replace(assessment, reading=replace(assessment.reading, signals=signals))
+    assessment = with_servers(assessment, rollbacks=dict.fromkeys(new, "kubectl rollout undo"))
     (service,) = services(state_of(assessment, nodes={"s6": ISOLATED, "s7": ISOLATED}))
     assert ("kubectl rollout undo" in service["to_do"], "Repair s6" in service["to_do"]) == (is_named, not is_named)
 
@@ -217,8 +221,7 @@ def test_rollout_is_named_if_only_its_servers_are_bad(new, is_named):
 def test_rollout_is_named_at_its_first_bad_server(new, is_named):
     """One bad server among many healthy new ones has a fault of its own."""
     assessment = assessment_after(40, held=[("s7", 3)])
-    signals = replace(assessment.reading.signals, rollbacks=dict.fromkeys(new, "kubectl rollout undo"))
-    assessment = replace(assessment, reading=replace(assessment.reading, signals=signals))
+    assessment = with_servers(assessment, rollbacks=dict.fromkeys(new, "kubectl rollout undo"))
     (service,) = services(state_of(assessment, nodes={"s7": ISOLATED}))
     assert ("kubectl rollout undo" in service["to_do"]) is is_named
 
@@ -226,8 +229,8 @@ def test_rollout_is_named_at_its_first_bad_server(new, is_named):
 def test_server_that_will_be_deleted_is_not_said_to_return():
     """It is explained by its short name also after it is gone."""
     assessment = assessment_after(40, held=[("s7", 3)])
-    signals = replace(assessment.reading.signals, disposable=frozenset({"s7"}))
-    state = state_of(replace(assessment, reading=replace(assessment.reading, signals=signals)), nodes={"s7": ISOLATED})
+    assessment = with_servers(assessment, disposable=frozenset({"s7"}))
+    state = state_of(assessment, nodes={"s7": ISOLATED})
     node = servers.explained(state, "s7")["node"]
     for text in (node["why"], node["does"], drawn(status_screen({"out_nodes": [node]}))):
         assert ("is deleted" in text, "healthy" in text) == (True, False)
@@ -255,7 +258,9 @@ def test_a_scrape_has_the_cause_of_each_drain(config):
     for number, (node, by) in enumerate([("s7", "policy"), ("s8", "ada")]):
         data = {"node": node, "by": by, "components": {"errors": 0.1, "slow": 8.0}}
         record.events.append(Recorded(number, "", Event(EventKind.ISOLATION_INTENDED, 1.0, data)))
-    figures = snapshot(Meter(config), record, config, state=state, assessment=assessment)
+    figures = snapshot(
+        Meter(config), record, config, state=state, status=status_of(state, assessment), assessment=assessment
+    )
     exporter = Exporter()
     exporter.publish(figures)
     text = exporter.scrape().body.decode()
@@ -287,7 +292,7 @@ def test_only_the_worst_servers_have_separate_series(config):
         "run", "fleet", "fleet", 8, 1, 0, "none", 0, dry_run=False, catalogue=FLEET_CATALOGUE, wall_started=""
     )
     config = config.model_copy(update={"prometheus": PrometheusSettings(node_series_max=1)})
-    figures = snapshot(Meter(config), record, config, assessment=assessment)
+    figures = snapshot(Meter(config), record, config, status=status_of(None, assessment), assessment=assessment)
     assert [node.node for node in figures.node_samples] == ["s3"]
     assert np.isfinite(figures.node_samples[0].gravity)
 
@@ -323,9 +328,9 @@ def test_a_server_that_is_bad_on_probation_is_called_bad():
 def with_three_out(**plain):
     """The state of a fleet in which s3 is slow, s5 and s6 are down, and s7 is drained."""
     assessment = assessment_after(40, faults=[SLOW], held=[("s5", 3), ("s6", 3), ("s7", 3)])
-    notes = dict.fromkeys(("s5", "s6"), BalancerNote("down", "Repair it; HAProxy readmits it automatically"))
-    signals = replace(assessment.reading.signals, notes=notes)
-    return state_of(replace(assessment, reading=replace(assessment.reading, signals=signals)), **plain)
+    notes = dict.fromkeys(("s5", "s6"), BalancerNote("down", "Repair it", fails_check=True))
+    assessment = with_servers(assessment, notes=notes)
+    return state_of(assessment, **plain)
 
 
 @pytest.mark.parametrize("wells", [[], ["shop"]])
@@ -366,8 +371,11 @@ def test_no_isolation_is_announced_in_a_bad_group():
 @pytest.mark.parametrize(("owner", "expected"), [("policy", "weights, so it is exempt"), ("ann", "has exempted it")])
 def test_an_automatic_exemption_has_its_reason(owner, expected):
     """An operator who has changed a weight has not asked for an exemption."""
-    exemption = {"owner": owner, "reason": "an operator has changed the weights", "from_s": 0.0, "until_s": 3600.0}
-    assert expected in servers.explained(with_three_out(exemptions={"s3": exemption}), "s3")["node"]["why"]
+    exemption = Exemption(ExemptionKind.VETO, owner, "an operator has changed the weights", 0.0, 3600.0)
+    state = with_three_out(exemptions={"s3": exemption})
+    refused = replace(state.decided.servers["s3"], refusal=Refusal("isolate", Guard.VETO, "s3", 0.0, 0.0, 0.0))
+    state = replace(state, decided=replace(state.decided, servers={**state.decided.servers, "s3": refused}))
+    assert expected in servers.explained(state, "s3")["node"]["why"]
 
 
 def test_a_weight_that_returned_without_a_recovery_is_explained():
@@ -392,7 +400,11 @@ def test_an_isolated_server_of_a_fleet_is_tried_again(system, outlook):
 @pytest.mark.parametrize(("name", "command"), [("requests", "iace approve shop"), ("zones", "iace restore shop")])
 def test_a_bad_zone_has_its_command(name, command):
     """While it waits for approval, and while IACE moves its requests away."""
-    state = state_of(assessment_after(40), **{name: {"shop": {"service": "", "reason": "errors", "servers": ["s1"]}}})
+    records = {
+        "requests": IsolationRequest("errors", 1.0, 61.0, "", "shop", servers=["s1"]),
+        "zones": ZoneShift("", "policy", "errors", 1.0, "errors", 0.3),
+    }
+    state = state_of(assessment_after(40), **{name: {"shop": records[name]}})
     (service,) = services(state)
     assert "the zone shop" in service["problem"]
     assert service["to_do"].endswith(command)

@@ -9,6 +9,7 @@ import pytest
 
 from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.config.loader import load
+from controller.config.policies import governor_settings
 from controller.system.clock import VirtualClock, utc_ns
 from controller.views.report.run_record import Recorded
 from controller.views.telemetry.sinks import LATE_MAX_NS, Anchor, Sinks, prepare, target
@@ -16,6 +17,7 @@ from metrics.assessment import Assessor
 from metrics.errors import ConfigInvalidError, StoreFailedError
 from metrics.store.influx import InfluxStore
 from metrics.store.sqlite import SqliteStore
+from state.governor import Governor
 from state.journal.records import DurableState
 from state.machine.event import Event, EventKind, Phase, PhaseMachine
 
@@ -37,7 +39,8 @@ def opened(tmp_path):
     def open_them(settings, *, real_time=True):
         state = DurableState(PhaseMachine(daemon=False))
         config = load(None, settings, {})
-        return Sinks(config, store, tmp_path, plant="p", run="r", real_time=real_time, state=state)
+        status = Governor(governor_settings(config, dry_run=False, daemon=False), state).status
+        return Sinks(config, store, tmp_path, plant="p", run="r", real_time=real_time, state=state, status=status)
 
     with closing(store):
         yield open_them

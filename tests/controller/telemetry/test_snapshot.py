@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 from fleet_nodes import errors, seen
 from prometheus_client.parser import text_string_to_metric_families as parse
+from statuses import durable_state, status_of
 
 from controller.config.loader import load
 from controller.loop.lifecycle.run import Job, execute
@@ -17,7 +18,8 @@ from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import RunRecord
 from controller.views.telemetry.counters import BOUNDS_S, Meter
 from controller.views.telemetry.final_metrics import FinalMetrics
-from controller.views.telemetry.prometheus_snapshot import service_samples, snapshot
+from controller.views.telemetry.prometheus_snapshot import snapshot
+from controller.views.telemetry.server_states import service_samples
 from metrics.assessment import Assessor
 from metrics.errors import ConfigInvalidError, PlantRefusedError, PlantUnavailableError, StoreFailedError
 from metrics.fleet.peers import FleetAssessor
@@ -29,7 +31,6 @@ from state.governor_inputs import view_nodes
 from state.journal.records import DurableState, NodeRecord, NodeStatus, ProposalRecord, ProposalStatus
 from state.machine.event import Event, EventKind, Phase, PhaseMachine
 from state.nodes.guards import SAFETY_GUARDS
-from state.nodes.isolation import IsolationPolicy, ServicePolicies
 
 E = EventKind
 
@@ -64,7 +65,8 @@ def assessed(observation, gravity, *, trusted=True):
 
 def taken(meter, record=None, *, node_series_max=100, **parts):
     config = load(None, {"prometheus": {"node_series_max": node_series_max}})
-    return snapshot(meter, record or make_record(), config, **parts)
+    status = status_of(parts.get("state"), parts.get("assessment"))
+    return snapshot(meter, record or make_record(), config, status=status, **parts)
 
 
 @pytest.fixture
@@ -368,9 +370,8 @@ def samples(bad_requests, *confirmed):
     """The samples of two services with 8 servers each, which get 100 requests a tick."""
     members = [0] * 8 + [1] * 8
     observation = seen(errors(bad_requests, [100.0] * 16), groups=members, services=members, clusters=["shop", "pay"])
-    view = view_nodes(FleetAssessor().assess(observation))
-    state = {"wells": confirmed, "blocked": {}, "nodes": {}}
-    return service_samples(view, state, ServicePolicies(IsolationPolicy()), errors_max=0.1)
+    assessment = FleetAssessor().assess(observation)
+    return service_samples(view_nodes(assessment), status_of(durable_state(wells=set(confirmed)), assessment))
 
 
 def test_bad_servers_count_when_their_whole_group_is_confirmed():

@@ -52,9 +52,11 @@ WEIGHT_MAX = 10_000  # up to which weights are multiplied; Envoy only limits the
 _POLL_S = 0.02
 _BY_FILE = frozenset({"eds_status_draining", "failed_eds_health"})  # older releases report the latter for both
 _EJECTED = BalancerNote(
-    "ejected by Envoy's outlier detection, not by IACE", "Nothing: Envoy readmits it after its `base_ejection_time`"
+    "ejected by Envoy's outlier detection, not by IACE",
+    "Nothing: Envoy readmits it after its `base_ejection_time`",
+    needs_action=False,
 )
-_BACKUP = BalancerNote("a backup, with a lower `priority` than others", "Nothing")
+_BACKUP = BalancerNote("a backup, with a lower `priority` than others", "Nothing", needs_action=False)
 _HELD = BalancerNote(
     "taken out by its `health_status` in Envoy's endpoints, not by IACE", "Remove that once the server is healthy"
 )

@@ -47,7 +47,9 @@ AGENT_S = 600.0  # a server with an agent-check that is back this soon after a d
 STATISTICS_S = 60.0  # after which the statistics of all servers are read again: backups, and who follows whom
 HASHED_WEIGHT_MIN = 10  # that can be lowered without multiplying the others
 AWAY_S = 0.3  # for a balancer that did not answer last time, so that the others do not wait
-_BACKUP = BalancerNote("a backup server, which gets requests only if no other server can take them", "Nothing")
+_BACKUP = BalancerNote(
+    "a backup server, which gets requests only if no other server can take them", "Nothing", needs_action=False
+)
 _AGENT_REMEDY = (
     "it returned although IACE had drained it: its agent-check answers `ready`, which ends every drain; let the agent "
     "answer `up` or a weight instead"

@@ -188,22 +188,17 @@ def explain_outage(server: Server, check: str, path: str, address: str) -> Balan
     """
     if server.serving:
         return None
-    if server.admitted:  # HAProxy has taken it out of service, and readmits it
-        if server.admin & _NO_ADDRESS:
-            why, to_do = "without an address, as HAProxy cannot resolve its name", "Correct its name in DNS"
-        elif server.operation == _STOPPING:
-            why, to_do = "stopping: its health check asks for no new requests", "Let it finish, or start it again"
-        elif "OK" in check:
-            why, to_do = f"down: its health check passes again ({check}), but not yet often enough (`rise`)", "Nothing"
-        else:
-            result = ": ".join(filter(None, (check, _CHECKS.get(check.partition(" ")[0]))))
-            why, to_do = f"down: its health check fails{f' ({result})' if check else ''}", "Repair it"
-        return BalancerNote(why, f"{to_do}; HAProxy readmits it automatically")
+    if server.admitted:
+        return _taken_out(server, check)
     # Each command undoes only one of these: `enable server` ends maintenance, but not a drain.
     if server.manual & MAINTENANCE:
         why, command = "in maintenance", f"enable server {path}"
     elif server.manual & INHERITED:
-        return BalancerNote("it tracks another server, which is out of service", "Nothing: it returns with that server")
+        return BalancerNote(
+            "it tracks another server, which is out of service",
+            "Nothing: it returns with that server",
+            needs_action=False,
+        )
     elif server.manual:
         why, command = "drained", f"set server {path} state ready"
     else:
@@ -330,3 +325,20 @@ def drain_problems(statistics: Mapping[str, ServerStatistics]) -> Mapping[str, s
                     f"{servers} there"
                 )
     return problems
+
+
+def _taken_out(server: Server, check: str) -> BalancerNote:
+    """The note on a server that HAProxy has taken out of service, and readmits by itself."""
+    returns = "HAProxy readmits it automatically"
+    if server.admin & _NO_ADDRESS:
+        why = "without an address, as HAProxy cannot resolve its name"
+        return BalancerNote(why, f"Correct its name in DNS; {returns}")
+    if server.operation == _STOPPING:
+        why = "stopping: its health check asks for no new requests"
+        return BalancerNote(why, f"Let it finish, or start it again; {returns}")
+    if "OK" in check:
+        why = f"down: its health check passes again ({check}), but not yet often enough (`rise`)"
+        return BalancerNote(why, f"Nothing; {returns}", needs_action=False)
+    result = ": ".join(filter(None, (check, _CHECKS.get(check.partition(" ")[0]))))
+    why = f"down: its health check fails ({result})" if check else "down: its health check fails"
+    return BalancerNote(why, f"Repair it; {returns}", fails_check=True)

@@ -25,10 +25,12 @@ _FORGOTTEN = 0.1  # requests
 _STANDBY = BalancerNote(
     "a standby: it answers its health check, but another server has the role that the check asks for",
     "Nothing, if the check selects a role such as the primary. Otherwise repair it",
+    needs_action=False,
 )
 _IDLE = BalancerNote(
     "a stopped server of a backend that gets no requests",
     "Nothing. IACE reports the backend as soon as requests to it fail",
+    needs_action=False,
 )
 _ANSWERED = frozenset({CheckStatus.WRONG_STATUS, CheckStatus.WRONG_ANSWER, CheckStatus.COMMAND_FAILED})
 

@@ -421,7 +421,9 @@ def state_note(pod: Pod, label: str, snapshot: Snapshot) -> BalancerNote | None:
     if pod.isolated or pod.ready or routed_by is not None:
         return None
     if pod.is_starting(snapshot.now_s):
-        return BalancerNote("it is starting, and not ready yet", "Nothing yet: wait until the new pod is ready")
+        return BalancerNote(
+            "it is starting, and not ready yet", "Nothing yet: wait until the new pod is ready", needs_action=False
+        )
     command = shell_command("kubectl", "describe", "pod", pod.name, "--namespace", pod.namespace)
     return BalancerNote("it is not ready", f"See why: {command}")
 
@@ -436,7 +438,7 @@ def held_note(pod: Pod, label: str) -> BalancerNote:
     value = "missing" if pod.serving_label is None else repr(pod.serving_label)
     command = label_command(pod, f"{label}={SERVES}")
     text = f"its label {label} is {value}, which this IACE has not set"
-    return BalancerNote(text, f"Nothing, if that is intended. To readmit it: {command}")
+    return BalancerNote(text, f"Nothing, if that is intended. To readmit it: {command}", needs_action=False)
 
 
 class Rollouts:

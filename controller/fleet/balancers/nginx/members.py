@@ -17,7 +17,9 @@ _HELD = BalancerNote(
 _LEFT = BalancerNote(
     "drained by an IACE with another journal, or by an older copy of the file", "To readmit it: `iace release --all`"
 )
-_BACKUP = BalancerNote("a backup, which gets requests only if no other server can take them", "Nothing")
+_BACKUP = BalancerNote(
+    "a backup, which gets requests only if no other server can take them", "Nothing", needs_action=False
+)
 
 
 def members_of(

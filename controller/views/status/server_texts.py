@@ -1,0 +1,396 @@
+"""Translates a `ServerStatus` into `why`, `does` and `to_do`, by the table `[status]` in `texts.toml`.
+
+This module only chooses rows. A guard without a row of its own gets that of its kind, with its text from `[reasons]`.
+"""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any
+
+from controller.config.settings import PAIR
+from controller.system.text import toml_key
+from controller.views.alerting.alerts import by_name
+from controller.views.report.event_text import errors_moved, named, plain_reason, reduced_node, texts, why_refused
+from controller.views.status.daemon_status import DaemonStatus
+from metrics.findings import Verdict
+from metrics.fleet.common_causes import Attribute
+from metrics.number_text import percent
+from metrics.observation import BalancerNote, NodeId
+from metrics.shell_text import iace_command, with_name
+from state.governor_inputs import NodeView
+from state.journal.records import POLICY
+from state.machine.event import EventKind
+from state.nodes.guards import SAFETY_GUARDS, WATCHING_GUARDS, Guard, Kind
+from state.nodes.isolation import Mode
+from state.status import HELD_OUT, ServerState
+
+Row = Mapping[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Advice:
+    """What IACE does about a server, and what an operator should do; `needs_action` is False if that is nothing."""
+
+    does: str
+    to_do: str
+    needs_action: bool
+
+
+def why_idle(status: DaemonStatus) -> str | None:
+    """Why IACE as a whole takes no action; None if it acts."""
+    if status.idleness is None:
+        return None
+    return str(_row("bad", status.idleness).get("reason") or plain_reason(status.idleness))
+
+
+def start_advice(servers: Sequence[NodeId]) -> str:
+    """What to do about servers that fail their health checks."""
+    return str(texts()["status_clauses"]["start_one" if len(servers) == 1 else "start_several"].format(named(servers)))
+
+
+class ServerTexts:
+    """The texts about the server at an index of the latest tick.
+
+    Attributes:
+        server: its status.
+        is_active: whether it gets requests.
+        evidence: its latest measurements in words; None in a QECS cluster.
+        note: what its balancer says about it.
+        isolation: the data of the event that began its present isolation; empty without one.
+    """
+
+    def __init__(self, status: DaemonStatus, view: NodeView, index: int) -> None:
+        self.status, self.view, self.index = status, view, index
+        self.server = status.server(view, index)
+        self.name, self.group = self.server.server, view.topology.clusters[view.topology.cluster_of[index]]
+        self.is_active = bool(view.active[index])
+        self.evidence = view.findings.reason(index)
+        self.note: BalancerNote | None = view.balancer_note(index)
+        is_held_out = self.state in HELD_OUT
+        self.isolation: Mapping[str, Any] = status.isolations.get(self.name, {}) if is_held_out else {}
+        self._fields = _Fields(self)
+
+    @cached_property
+    def state(self) -> ServerState:
+        """The state that the texts are about: a confirmed server that has begun to recover is not called bad."""
+        server = self.server
+        if server.state is ServerState.REDUCED and not self.is_active:
+            return ServerState.OUT_ELSEWHERE
+        if server.state is not ServerState.BAD or server.looks_bad:
+            return server.state
+        return ServerState.NO_DATA if server.finding.verdict is Verdict.NO_DATA else ServerState.HEALTHY
+
+    @property
+    def fails_check(self) -> bool:
+        """Whether it is out of service because of its health check, and its balancer knows no particular remedy."""
+        return self.state is ServerState.OUT_ELSEWHERE and self.note is not None and self.note.fails_check
+
+    @property
+    def limited_by(self) -> str | None:
+        """The limit because of which it has a lower weight instead of a drain, in words."""
+        guard = self.isolation.get("instead_of") if self.state is ServerState.REDUCED else None
+        return None if guard is None else plain_reason(guard)
+
+    @cached_property
+    def outlook(self) -> str | None:
+        """Whether IACE will isolate a server that is bad and in service, or why not; None for other servers."""
+        server, state = self.server, self.state
+        if state is ServerState.PROBATION:
+            has_outlook = server.looks_bad and self.evidence is not None
+        else:
+            has_outlook = self._is_bad or (state is ServerState.HEALTHY and server.blocked_by is not None)
+        if not has_outlook or self._is_untrusted:
+            return None
+        unconfirmed = [] if self.name in self.status.decided.confirmed else [_row("suspect")]
+        rows = [*self._obstacle, *unconfirmed, _row("bad")]
+        would_reduce = server.refusal is not None and server.refusal.rule == "reduce"
+        clauses = ["would_reduce"] if would_reduce else []
+        return self.text(_first(rows, "why")["why"]) + "".join(map(self.clause, [*clauses, *self._clauses()]))
+
+    def why(self) -> str:
+        """Why it has its state."""
+        if self.outlook is not None:
+            in_qecs = "qecs_evidence" if self.server.looks_bad else "qecs_recovering"
+            return self.clause(in_qecs if self.evidence is None else "evidence") + self.outlook
+        state = ServerState.HEALTHY if self._is_untrusted else self.state
+        row = _first([*self._cases(state), _row(state)], "why", "qecs_why")
+        template = row["qecs_why"] if self.evidence is None and "qecs_why" in row else row["why"]
+        return self.text(template) + "".join(map(self.clause, self._clauses()))
+
+    def advice(self) -> Advice:
+        """What IACE does about it, and what to do."""
+        rows = [_with_alert(row) for row in self._advice_rows()]
+        to_do = _first(rows, "to_do")
+        is_noted = self.state is ServerState.OUT_ELSEWHERE and self.note is not None
+        needs_action = self.note.needs_action if self.note and is_noted else to_do.get("needs_action", True)
+        return Advice(self.text(_first(rows, "does")["does"]), self.text(to_do["to_do"]), needs_action)
+
+    @cached_property
+    def guard(self) -> str | None:
+        """The guard that keeps it in its state now, or else the safety guard that has last kept it in service."""
+        return self.server.blocked_by if self.server.refusal is None else self.server.refusal.guard
+
+    def reason(self) -> str:
+        """What keeps it from being isolated, in words."""
+        if row := _first(self._obstacle, "reason"):
+            return self.text(row["reason"])
+        refusal = self.server.refusal
+        if self.status.idleness is None and refusal is not None:
+            return why_refused(refusal)
+        return plain_reason(self.status.idleness or self.guard or "")
+
+    def text(self, template: str) -> str:
+        """One of the table's texts for this server."""
+        name = self.name.replace("{", "{{").replace("}", "}}")
+        return with_name(template, name).format_map(self._fields)
+
+    def clause(self, name: str) -> str:
+        """One of `[status_clauses]` for this server."""
+        return self.text(texts()["status_clauses"][name])
+
+    @cached_property
+    def early_return(self) -> Mapping[str, Any]:
+        """The data of the event by which it got its weight back without a recovery; empty if it has not."""
+        changes = reversed(self.status.changes) if self.server.was_reduced else ()
+        events = (item.event for _, item in changes if item.event.kind is EventKind.RESTORATION_INTENDED)
+        latest = next((event.data for event in events if event.data["node"] == self.name), {})
+        return latest if latest.get("outage") else {}
+
+    @property
+    def _is_bad(self) -> bool:
+        """Whether it looks bad, and has its full weight or is on probation."""
+        return self.server.looks_bad and self.state in (ServerState.SUSPECT, ServerState.BAD, ServerState.PROBATION)
+
+    @property
+    def _is_untrusted(self) -> bool:
+        """Whether it is a node of a QECS cluster whose latest evidence is not used."""
+        is_judged = self.state in (ServerState.HEALTHY, ServerState.SUSPECT, ServerState.BAD)
+        return is_judged and self.evidence is None and not self.view.findings.trusted[self.index]
+
+    def _clauses(self) -> Iterator[str]:
+        """The names of the clauses that end `why`."""
+        server = self.server
+        if self.early_return:
+            yield "weight_back_still_bad" if "still_bad" in self.early_return else "weight_back_early"
+        if self.is_active and server.weight_share is None:
+            if server.failing_share is not None and not server.looks_bad:
+                yield "failing"
+            if self.view.servers.gets_part(self.index):
+                yield "partial_load"
+        if self.isolation:
+            yield "isolation_reason"
+        if self.limited_by is not None:
+            yield "limited_by"
+
+    def _cases(self, state: ServerState) -> list[Row]:
+        """The rows of its state that apply to it, the most specific first."""
+        server, findings = self.server, self.view.findings
+        match state:
+            case ServerState.HEALTHY:
+                cases = {"untrusted": self._is_untrusted, "failing": server.failing_share is not None}
+            case ServerState.NO_DATA:
+                cases = {"known_cause": findings.missing_data_of(self.name) is not None}
+            case ServerState.ISOLATED:
+                cases = {
+                    "flapping": server.is_flapping,
+                    "by_operator": server.by != POLICY,
+                    "disposable": self.name in self.view.servers.disposable,
+                }
+            case ServerState.REDUCED:
+                cases = {"noted": self.note is not None}
+            case ServerState.PROBATION:
+                cases = {"was_reduced": server.was_reduced}
+            case ServerState.OUT_ELSEWHERE:
+                cases = {"down": self.fails_check, "noted": self.note is not None}
+            case _:
+                cases = {}
+        return [_row(state, case) for case, applies in cases.items() if applies]
+
+    @cached_property
+    def _obstacle(self) -> list[Row]:
+        """The rows for what keeps it from being isolated, ending with that of its kind; empty if nothing does."""
+        guard = self.guard
+        if self.status.idleness is not None:
+            return [_row("bad", self.status.idleness), _row("bad", Kind.WATCHING)]
+        service = self.status.decided.services[self.server.service]
+        if self.state in HELD_OUT:  # its own guard is about its return
+            cases = [] if service.pause is None else [str(Guard.PAUSED)]
+        else:
+            cases = [] if guard is None else [*self._cases_of_guard(guard), guard]
+        has_too_few = service.has_too_few and self.evidence is not None and not self.server.has_backup
+        if has_too_few and guard not in (Guard.VETO, Guard.MAINTENANCE):
+            cases = ["too_few"]
+        elif not cases and self.group in self.status.at_fault:
+            cases = ["bad_group"]
+        rows = [_row("bad", case) for case in cases]
+        return [*rows, _row("bad", _first(rows, "kind").get("kind") or _kind(guard))] if rows else []
+
+    def _cases_of_guard(self, guard: str) -> Iterator[str]:
+        """The rows that say more than the guard's own."""
+        server, decided = self.server, self.status.decided
+        if guard in (Guard.VETO, Guard.MAINTENANCE):
+            if self.name in decided.exemptions and decided.exemptions[self.name].owner == POLICY:
+                yield "exempt_by_iace"
+        elif guard == Guard.NO_HELP:
+            if server.moved_errors is not None:
+                yield "errors_moved"
+        elif guard == Guard.APPROVAL:
+            if self.name not in decided.requests:
+                yield "approve_mode"
+        elif guard == Guard.OBSERVE_ONLY:
+            if self.view.findings.watched_because(self.index):
+                yield "watched"
+            elif server.has_backup and decided.services[server.service].mode is not Mode.OBSERVE:
+                yield "backup_observed"
+        elif guard in SAFETY_GUARDS:
+            peers = self.status.peers(self.name)
+            if not all(peers.values()):
+                yield "others_are_out"
+            elif len(peers) == PAIR:
+                yield "one_of_two"
+
+    def _advice_rows(self) -> Iterator[Row]:
+        """The rows that `does` and `to_do` are taken from, the most specific first."""
+        server, state, decided = self.server, self.state, self.status.decided
+        if state is not ServerState.OUT_ELSEWHERE:
+            if self.group in decided.zones:
+                yield _row("any", "zone_shift")
+            if server.has_backup and self.name in decided.requests:
+                yield _row("any", "backup_approval")
+            is_judged = self._is_bad or state is ServerState.HEALTHY or self._fails_like_peers
+            if self.group in self.status.at_fault and is_judged and not server.has_backup:
+                yield _row("any", "bad_group")
+            if self.name in decided.exemptions and state not in (ServerState.ISOLATED, ServerState.REDUCED):
+                yield _row("any", "exempt")
+        if self._is_bad or (server.blocked_by is not None and state in (ServerState.HEALTHY, ServerState.NO_DATA)):
+            yield from (*self._obstacle, _row("bad"))
+        elif self._fails_like_peers:
+            # The approval of a backup is only requested once the server's group is confirmed to be bad.
+            if self._is_only_observed and not (server.has_backup and self.guard == Guard.APPROVAL):
+                yield from self._obstacle
+            yield _row("healthy", "failing")
+        elif self._is_only_observed and self._is_governed:
+            yield {"does": _row("bad", Kind.WATCHING)["does"]}
+        yield from (*self._cases(state), _row(state))
+
+    @property
+    def _fails_like_peers(self) -> bool:
+        return self.server.failing_share is not None and self.state in (ServerState.HEALTHY, ServerState.NO_DATA)
+
+    @property
+    def _is_only_observed(self) -> bool:
+        return bool(self._obstacle) and self._obstacle[-1] is _row("bad", Kind.WATCHING)
+
+    @property
+    def _is_governed(self) -> bool:
+        """Whether IACE would readmit it, or isolate it again, if it were allowed to act."""
+        if self.state is ServerState.ISOLATED:
+            return self.server.by == POLICY and not self.server.is_flapping
+        return self.state is ServerState.PROBATION
+
+
+class _Fields(dict[str, object]):
+    """The fields of the table's texts; each is only computed for a text that has it."""
+
+    def __init__(self, subject: ServerTexts) -> None:
+        super().__init__()
+        self._subject = subject
+
+    def __missing__(self, name: str) -> object:
+        return _FIELDS[name](self._subject)
+
+
+def _row(state: str, case: str | None = None) -> Row:
+    """The row of a state, or of one of its cases; empty if there is none."""
+    table: Row = texts()["status"][state]
+    return table if case is None else table.get(case, {})
+
+
+def _first(rows: Sequence[Row], *names: str) -> Row:
+    """The first row that has one of these fields; empty if none has."""
+    return next((row for row in rows if any(name in row for name in names)), {})
+
+
+def _with_alert(row: Row) -> Row:
+    if "alert" not in row:
+        return row
+    alert = by_name()[row["alert"]]
+    return {"does": alert.does, "to_do": alert.to_do, **row}
+
+
+def _kind(guard: str | None) -> Kind:
+    if guard in SAFETY_GUARDS:
+        return Kind.SAFETY
+    return Kind.WATCHING if guard in WATCHING_GUARDS else Kind.TEMPORARY
+
+
+def _from_when(subject: ServerTexts) -> str:
+    """When its back-off ends; "" if it is over, since the time limit is renewed for as long as the server is bad."""
+    return subject.clause("from_when") if (subject.server.earliest_return_s or 0.0) > subject.status.now_s else ""
+
+
+def _by_hand(subject: ServerTexts) -> str:
+    """How an operator takes it out of service: through IACE, if that can drain it."""
+    return subject.clause("not_drainable" if subject.name in subject.view.servers.not_drainable else "isolate")
+
+
+def _drain(subject: ServerTexts) -> str:
+    """How an operator takes it out of service without IACE."""
+    is_pod = Attribute.NODE in subject.view.servers.attributes.get(subject.name, {})
+    return subject.clause("delete_pod" if is_pod else "drain")
+
+
+def _with_those_out(subject: ServerTexts) -> str:
+    peers = subject.status.peers(subject.name)
+    return named([subject.name, *(peer for peer, is_in_service in peers.items() if not is_in_service)])
+
+
+def _reduced(subject: ServerTexts) -> str:
+    note = None if subject.note is None else {"text": subject.note.text}
+    return reduced_node({"weight_share": subject.server.weight_share, "balancer_note": note})
+
+
+def _service(subject: ServerTexts) -> str:
+    return subject.status.service_of(subject.name)
+
+
+_FIELDS: Mapping[str, Callable[[Any], object]] = {
+    # The server.
+    "by": lambda own: own.server.by,
+    "earliest_return": lambda own: own.status.calendar.text(own.server.earliest_return_s),
+    "from_when": _from_when,
+    "how_often": lambda own: own.clause("how_often") if own.server.offences > 1 else "",
+    "offences": lambda own: own.server.offences,
+    "reduced": _reduced,
+    "since": lambda own: own.status.calendar.text(own.server.since_s),
+    # Its evidence.
+    "critical": lambda own: own.status.policies.common.gravity_critical,
+    "evidence": lambda own: own.evidence,
+    "failing_share": lambda own: percent(own.server.failing_share),
+    "isolation_reason": lambda own: own.isolation["reason"],
+    "score": lambda own: own.view.findings.shown_score(own.index),
+    # What keeps it in its state.
+    "errors_moved": lambda own: errors_moved(*own.server.moved_errors),
+    "exemption_reason": lambda own: own.status.decided.exemptions[own.name].reason,
+    "exemption_until": lambda own: own.status.calendar.text(own.status.decided.exemptions[own.name].until_s),
+    "limited_by": lambda own: own.limited_by,
+    "reason": ServerTexts.reason,
+    "refused_share": lambda own: percent(own.server.refusal.observed),
+    "return_reason": lambda own: own.early_return["reason"],
+    "watched_because": lambda own: own.view.findings.watched_because(own.index),
+    # Its group and service.
+    "group": lambda own: own.group,
+    "servers": lambda own: len(own.status.peers(own.name)),
+    "service_key": lambda own: toml_key(_service(own)),
+    "with_those_out": _with_those_out,
+    # Advice.
+    "by_hand": _by_hand,
+    "drain": _drain,
+    "end_deployment": lambda own: iace_command("deploy-ended", _service(own)),
+    "explain_group": lambda own: iace_command("explain", own.group),
+    "missing_data_to_do": lambda own: own.view.findings.missing_data_of(own.name).to_do,
+    "note_to_do": lambda own: own.note.to_do,
+    "resume": lambda own: iace_command("resume", _service(own)),
+    "start": lambda own: start_advice([own.name]),
+}
