@@ -27,7 +27,7 @@ from controller.views.api.models import OUT, NodeStanding, ProposalStanding
 from controller.views.api.routing import PATH_EXAMPLES, answer_example, body_example, curl
 from controller.views.api.server import COST_S, ApiServer, create_app
 from controller.views.api.telemetry import FailedError
-from controller.views.status.servers import OUT_ELSEWHERE, REDUCED
+from controller.views.telemetry.server_states import OUT_ELSEWHERE, REDUCED
 from metrics.errors import NotPermittedError, StoreFailedError
 from metrics.store.rollups import Point, Retention
 from metrics.store.sqlite import SqliteStore
