@@ -264,6 +264,7 @@ WRAPPERS = {
     "CRI": lambda line, at_s: f"{iso(at_s)} stdout F {line}",
     "CRI, cut": lambda line, at_s: f"{iso(at_s)} stdout P {line[:50]}\n{iso(at_s)} stdout F {line[50:]}",
     "kubectl": lambda line, at_s: f"[pod/edge-{int(at_s) % 12}/proxy] {iso(at_s)} {line}",
+    "stern": lambda line, _at_s: f"\x1b[32medge-1\x1b[0m proxy {line}",
     "compose": lambda line, _at_s: f"proxy-1  | {line}",
 }
 

@@ -14,7 +14,10 @@ from controller.fleet.logs.values import BAD_STATUS, EARLIEST_S, Times, duration
 
 FITTING_SHARE_MIN = 0.8  # of the values of a column
 NANOSECONDS_MIN = 200_000  # a usual duration without a unit that is larger is not in milliseconds
+USER_WITHIN = 4  # columns; there it follows a dash
+PORTS_MAX = 4  # different ones that never make an address a client's
 MISSING = frozenset({"", "-"})
+SPREADSHEET_DAYS = (36_526, 73_050)  # from 2000 to 2099
 
 Samples = Mapping[str, Sequence[str]]  # some values of each column
 
@@ -27,7 +30,7 @@ _PATTERNS = {
     "method": r"[A-Za-z]+",
     "flags": r"[-A-Za-z][-\w,]*",
     "forwarded": rf"(?:{_IP.pattern}|unknown)",
-    "server": r"(?!Mozilla|true$|false$)(?!\w+/\d[\d.]*$)\S+(?: \S+)?",
+    "server": r"(?!Mozilla|true$|false$)(?!\w+/\d[\d.]*$)\S+(?: \S+){0,3}",
     "service": r"\S+(?: \S+){0,3}",
     "host": r"\S+",
 }
@@ -63,7 +66,7 @@ def has_nginx_names(names: Collection[str]) -> bool:
 
 def fits(name: str, values: Sequence[str], times: Times) -> bool:
     """Whether values can be those of the field with this name. Missing ones always can."""
-    present = [value for value in dict.fromkeys(values) if value not in MISSING]
+    present = [value for value in values if value not in MISSING]
     if name in {"time", "start"}:
         return _are(present[:10], lambda value: not math.isnan(times.time(value)))
     if name in {"status", "server_status"}:
@@ -117,14 +120,16 @@ class Meanings:
             for name, patterns in TABLE["names"].items():
                 for pattern in patterns:
                     self._assign_named(name, pattern, names, is_nginx=is_nginx)
-        if not {"time", "start"} & self.columns.keys():  # seconds since the beginning of a test
+        if (
+            not {"time", "start"} & self.columns.keys()
+        ):  # seconds since the beginning of a test, or a spreadsheet's days
             pattern = "|".join(TABLE["names"]["time"])
             for column, values in self._samples.items():
                 if re.fullmatch(pattern, plain_name(column)[0]) and fits("time", values, self._times):
-                    self.fields.pop(column, None)
-                    self.columns = {name: own for name, own in self.columns.items() if own != column}
-                    self.assign(column, Field("time"))
-            self._assign_named("total_time", "time", {own: plain_name(own) for own in self._samples}, is_nginx=is_nginx)
+                    is_days = SPREADSHEET_DAYS[0] < self._times.time(values[0]) < SPREADSHEET_DAYS[1]
+                    is_days &= any(re.search(r"[.,]\d{5}", value) for value in values)
+                    self.assign(column, Field("time", "days" if is_days else ""))
+        self._assign_named("total_time", "time", {own: plain_name(own) for own in self._samples}, is_nginx=is_nginx)
 
     def _assign_named(self, name: str, pattern: str, names: Mapping[str, tuple[str, str]], *, is_nginx: bool) -> None:
         is_duration = name.endswith("_time")
@@ -165,10 +170,16 @@ class Meanings:
             for column in self._having(re.compile(pattern).fullmatch):
                 self.assign(column, Field(name))
         order = list(self._samples)
-        for column in reversed(self._having(_ADDRESS.fullmatch)):
-            self.assign(column, Field("server" if order.index(column) else "client"))
         for column in self._having(_IP.fullmatch):
             self.assign(column, Field("client"))
+        addresses = self._having(_ADDRESS.fullmatch)
+        for column in addresses:  # clients have ever new ports
+            ports = [value.rpartition(":")[2] for value in self._present[column]]
+            if not order.index(column) or len(set(ports)) > max(PORTS_MAX, len(ports) * FITTING_SHARE_MIN):
+                self.fields[column] = Field("any" if "client" in self.columns else "client")
+                self.columns.setdefault("client", column)
+        for column in reversed(addresses):
+            self.assign(column, Field("server"))
         for column in self._having(re.compile(r"[1-5]\d\d").fullmatch):
             statuses = self._samples[self.columns.get("status", column)]
             same = [own[-3:] in {"-", status} for own, status in zip(self._samples[column], statuses, strict=False)]
@@ -205,9 +216,10 @@ class Meanings:
                 self.assign(column, Field("server_time", "s"))
 
     def _groups_servers(self, column: str, order: list[str]) -> bool:
-        """Whether each server has one value of this column, as it has of $host; the name of a user comes earlier."""
+        """Whether each server has one value of this column, as it has of $host, and it cannot be the name of a user."""
         servers, values = self._samples.get(self.columns.get("server", ""), ()), self._samples[column]
-        is_user = order.index(column) == 2 and set(self._samples[order[1]]) == {"-"}  # noqa: PLR2004
+        is_user = set(self._samples[order[order.index(column) - 1]]) == {"-"} and order.index(column) < USER_WITHIN
+        is_user |= len(set(values)) == 1 and "." not in values[0]
         own: dict[str, set[str]] = defaultdict(set)
         for server, value in zip(servers, values, strict=False):
             if _ADDRESS.fullmatch(server):
@@ -222,10 +234,10 @@ class Meanings:
             re.fullmatch(_WORDS["summaries"], name) and not re.fullmatch(_WORDS["not_summaries"], name)
             for name in names
         )
-        if time is None or is_summary or not {"server", "request", "path"} & self.columns.keys():
-            return False
         statuses = self._samples.get(self.columns.get("status", ""), ())
         has_duration = bool({"server_time", "total_time"} & self.columns.keys())
+        if time is None or is_summary or not (has_duration or {"server", "request", "path"} & self.columns.keys()):
+            return False
         if any(status[:3].isdecimal() and status_in(status) > 0 for status in statuses):
             return True
         # Without statuses of HTTP, only routes and times that are closer than those of any poll show requests.

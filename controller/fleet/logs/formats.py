@@ -121,4 +121,4 @@ def format_problem(options: LogOptions) -> str:
     names = {own.name for own in TextLayout.parse(template_of(options.format)).fields}
     if names.isdisjoint({"time", "start"}):
         return "the format has no time: add $msec, $time_iso8601 or $time_local"
-    return "" if "status" in names else "the format has no status: add $status"
+    return "the format has no status: add $status" if names.isdisjoint({"status", "server"}) else ""

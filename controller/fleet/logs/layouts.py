@@ -15,7 +15,7 @@ FREE_TEXTS = frozenset({"any", "user"})  # these may contain the first character
 FALSE_ENDS_MAX = 4
 ROUNDS_MAX = 64  # values of a list, or characters that only seem to end a field
 
-_UNIT = re.compile(r"(.+)_([num]?s)")
+_UNIT = re.compile(r"(.+)_([num]?s|days)")
 
 
 class Field(NamedTuple):
@@ -148,8 +148,9 @@ class TextLayout:
         middle = len(starts) // 2
         usual = text.data.find(wanted, starts[middle], lines.ends[middle]) - starts[middle]
         ends = text.find(starts, lines.ends, wanted, 16 if usual < 8 else 64 if usual < 40 else 192)  # noqa: PLR2004
-        is_list = name in LISTS and wanted == b" "
-        if not is_list and not (len(step.literal) > 1 and (name in FREE_TEXTS or wanted in b'",')):
+        is_padded = step.literal.startswith((b" |", b" ;"))
+        is_list = name in LISTS and wanted == b" " and not is_padded
+        if not is_list and not (len(step.literal) > 1 and (name in FREE_TEXTS or wanted in b'",:' or is_padded)):
             return ends
 
         def goes_on(candidates: Indices) -> Flags:

@@ -19,14 +19,15 @@ from controller.fleet.logs.layouts import Field, JsonLayout, Key, Step, TextLayo
 from controller.fleet.logs.spans import Spans, Text
 from controller.fleet.logs.values import Times
 
-PREFIXES_MAX = 4
+PREFIXES_MAX, PREFIX_WORDS_MAX = 4, 8
 COLUMNS_MAX = 200  # of a table, keys of a record, or words of an unknown line
 KEY_DEPTH_MAX = 3
 
 _PREFIXES = [(re.compile(prefix["pattern"]), prefix["end"]) for prefix in TABLE["prefixes"]]
 _LIST = r"(?:(?:[-\d.:\[\]a-f]++|unix:[^ ,]++)(?:, | : )(?=[-\d\[]|unix:))*+"
+_COLON = r"(?:(?<=time)|(?<=addr)|(?<=status)|(?<=stream)|(?<=\brt)|(?<=\burt)):(?! )"  # after a key
 _WORD = re.compile(
-    rf"""( *+(?:([A-Za-z_][\w.-]*+)=)?)(?:(")([^"]*+)(")|(\[)([^]]*+)(\])(?!:\d)"""
+    rf"""( *+(?:([A-Za-z_][\w.-]*+)(?:=|{_COLON}))?)(?:(")([^"]*+)(")|(\[)([^]]*+)(\])(?!:\d)"""
     rf"""|()([\d\w/:]{{20}} [-+]\d{{4}}|{_LIST}[^ ]*?)())([,;:]?(?: |$))"""
 )
 _CELL = re.compile(r"""( *(?:([A-Za-z_][\w.-]*)(?:=|:(?!//|\d+$)|:(?=\d{1,3}$)) ?)?["\[]?)(.*?)(["\]]? *)""")
@@ -42,14 +43,19 @@ def recognise(lines: Sequence[str], options: LogOptions, alike_min: int) -> Reco
     An unknown format of text is guessed if at least `alike_min` lines have it; 0 forbids that.
     """
     starts = _prefixes(lines[0])
-    for length, prefix in starts:
+    for _, prefix in starts:
         if recognised := _by_template(lines, prefix, options, _own_templates(options)):
             return recognised
-        if lines[0].startswith("{", length):
-            return _by_keys(lines, options)
+    if lines[0].endswith("}") and record_in(lines[0]):
+        return _by_keys(lines, options)
+    known = [(dialect, line) for dialect in _allowed(options) for line in dialect.lines]
     for _, prefix in starts:
-        known = [(dialect, line) for dialect in _allowed(options) for line in dialect.lines]
         if recognised := _by_template(lines, prefix, options, known):
+            return recognised
+    # Behind any other words. Not for a format without a server, since one of the words may be that.
+    known = [(dialect, line) for dialect, line in known if "$server" in line]
+    for words in range(1, min(PREFIX_WORDS_MAX, lines[0].count(" ")) + 1):
+        if recognised := _by_template(lines, (Step(Field("_"), b" "),) * words, options, known):
             return recognised
     for length, prefix in starts if alike_min and _STATUS.search(lines[0]) else ():
         bare = [line[own[0] :] for line in lines for own in _prefixes(line) if len(own[1]) == len(prefix)]
@@ -100,7 +106,11 @@ def _by_template(
             continue
         layout = replace(_layout_of(template), prefix=prefix)
         names = {field.name for field in layout.fields}
-        if "status" not in names or names.isdisjoint({"time", "start"}) or not (own_cut := layout.cut(first)).fits[0]:
+        if (
+            names.isdisjoint({"status", "server"})
+            or names.isdisjoint({"time", "start"})
+            or not (own_cut := layout.cut(first)).fits[0]
+        ):
             continue
         if not any(
             own.field.name in {"time", "start"} and times.time(own.spans.strings()[0]) > 0 for own in own_cut.pieces
@@ -109,7 +119,8 @@ def _by_template(
         cut = layout.cut(spans_of(lines))
         samples = [(piece.field.name, piece.spans.take(cut.fits).strings()) for piece in cut.pieces]
         if all(columns.fits(name, values, times) for name, values in samples if name != "request"):
-            return Recognised(dialect, layout)
+            has_status = not names.isdisjoint({"status", "server_status"})
+            return Recognised(dialect, layout, () if has_status else ("the log has no $status, so it shows no errors",))
     return None
 
 
@@ -196,7 +207,7 @@ def _by_words(lines: Sequence[str], prefix: tuple[Step, ...], options: LogOption
     steps = []
     for index, (name, values) in enumerate(samples.items()):
         literal = shape[index][1] + (shape[index + 1][0] if index + 1 < len(shape) else "")
-        field = meanings.fields.get(name, Field("list"))
+        field = meanings.fields.get(name, Field("any" if separator else "list"))
         has_zone = field.name in {"time", "start", "list"} and re.fullmatch(r"\S{20} [-+]\d{4}", values[0])
         steps.append(Step(field, literal.encode(), len(values[0]) if has_zone else 0))
     layout = TextLayout(shape[0][0].encode(), tuple(steps), prefix)

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import UTC
 from functools import cached_property
 from typing import Any, NamedTuple
 
@@ -11,13 +12,14 @@ from numpy.typing import NDArray
 
 from controller.fleet.logs import servers
 from controller.fleet.logs.formats import LogOptions, Recognised
-from controller.fleet.logs.layouts import ROUNDS_MAX, Piece, by_name
+from controller.fleet.logs.layouts import ROUNDS_MAX, Field, Piece, by_name
 from controller.fleet.logs.requests import NO_SERVER, Names, Outcome
 from controller.fleet.logs.routes import Routes
 from controller.fleet.logs.servers import BothSides, Kind, Places
 from controller.fleet.logs.spans import COLON, COMMA, WORD, Converter, Flags, Floats, Hashes, Indices, Spans, combined
-from controller.fleet.logs.values import BAD_STATUS, NO_STATUS, Durations, Times, status_in
+from controller.fleet.logs.values import BAD_STATUS, MS_IN_UNIT, NO_STATUS, Durations, Times, status_in
 
+UNIX_EPOCH_DAYS = 25_569  # in a spreadsheet
 RETRIES_MAX = 10  # rows for one request
 GAVE_UP, BAD_GATEWAY, UNAVAILABLE, GATEWAY_TIMEOUT = 499, 502, 503, 504
 REJECTIONS, ERRORS = 400, 500  # the first status of each
@@ -62,15 +64,21 @@ class LineReader:
         self.lines_read = 0
         self._dialect = recognised.dialect
         self._numbering = numbering
-        is_foreign = recognised.dialect.name == "table" or getattr(self.layout, "is_table", False)
-        self._times = Times(options.timezone, options.other_time if is_foreign else None)
+        is_csv = getattr(self.layout, "is_table", False)  # its times are in UTC, as those of all recordings
+        self._is_in_days = Field("time", "days") in self.layout.fields
+        self._times = Times(
+            options.timezone or (UTC if is_csv else None),
+            options.other_time if is_csv or recognised.dialect.name == "table" else None,
+        )
         self._statuses = Converter(status_in, np.int16)
         self._outcomes = Converter(self._outcome_of, np.uint8)
         self._is_other_event = Converter(
             lambda text: bool(re.fullmatch(self._dialect.other_events or "(?!)", text)), bool
         )
         self._retries = Converter(_retries_in, np.int16)
-        self._durations = {field.name: Durations(field.unit) for field in self.layout.fields if field.unit}
+        self._durations = {
+            field.name: Durations(field.unit) for field in self.layout.fields if field.unit in MS_IN_UNIT
+        }
 
     def read(self, lines: Spans) -> Rows:
         """The rows of those lines that fit."""
@@ -83,6 +91,8 @@ class LineReader:
         line = np.flatnonzero(fits)
         fields = fields if fits.all() else _taken(fields, line)
         stamps_s = self._times(fields["time" if "time" in fields else "start"])
+        if self._is_in_days:
+            stamps_s = np.round((stamps_s - UNIX_EPOCH_DAYS) * 86_400, 3)
         status, is_valid = np.zeros(len(line), np.int16), ~np.isnan(stamps_s)
         if "status" in fields:
             status = self._statuses(fields["status"])

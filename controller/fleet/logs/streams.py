@@ -14,6 +14,7 @@ TOO_LONG = b"a line is longer than the limit\n"  # stands for it, and is counted
 
 _ENVELOPES: list[str] = TABLE["lines"]["envelopes"]
 _CRI = re.compile(rb"(\S+ (std(?:out|err))) ([PF])(?: |$)")
+_COLOUR = re.compile(rb"\x1b\[[\d;]{0,20}m")
 _DOCKER = b'{"log":'
 
 
@@ -33,6 +34,8 @@ class Stream:
             data, self._is_first = data.removeprefix(codecs.BOM_UTF8), False
         if b"\0" in data:  # a file that was truncated while a program wrote to it has a hole
             data = data.replace(b"\0", b"")
+        if b"\x1b" in data:
+            data = _COLOUR.sub(b"", data)
         if self._is_skipping:
             _, newline, data = data.partition(b"\n")
             self._is_skipping = not newline

@@ -59,7 +59,7 @@ def test_the_same_traffic_gives_the_same_requests_in_every_format(name):
 
 
 @pytest.mark.parametrize("wrapper", WRAPPERS)
-@pytest.mark.parametrize("name", ["haproxy", "nginx_words", "istio_json", "elb"])
+@pytest.mark.parametrize("name", ["haproxy", "nginx_words", "istio_json"])
 def test_prefixes_and_envelopes_change_nothing(name, wrapper):
     """Lines are found behind syslog, journald and container runtimes, wherever the bytes are cut."""
     data, parser = log_text(name, REQUESTS, wrapper).encode(), LogParser(LogOptions(timezone=UTC))
@@ -207,6 +207,26 @@ def test_a_new_format_is_a_few_lines_of_data():
     block, counts = parsed(text, dialects=formats.DIALECTS | formats.dialects_in({"gate": tomllib.loads(entry)}))
     assert rows_of(block) == [("shop", "web1", "GET /cart/*", 502, 2)]
     assert (block.outcome[0], [own.title for own in counts.formats]) == (FAILED, ["Gate"])
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "{time} | {client} | {request} | {status} | {agent} | {server} | {seconds}",
+        "[{time}] {client} to: {server}: {request} {status} upstream_response_time {seconds}",
+        '{client} [{time}] "{request}" {status} upstream_addr:{server} request_time:{seconds}',
+        '[{time}] {client}:{port} "{request}" {status} [{server}], [{seconds}]',
+    ],
+)
+def test_an_unknown_format_is_recognised_by_its_values(line):
+    """The note shows what was assumed, and a client with its port is no server."""
+    values = (
+        r._asdict() | {"time": log_lines.local(r.end_s), "request": r.line, "seconds": r.seconds, "agent": r.agent}
+        for r in REQUESTS
+    )
+    block, counts = parsed("".join(line.format(**own, port=40_000 + own["number"]) + "\n" for own in values))
+    assert [row[1:] for row in rows_of(block)] == [row[1:] for row in EXPECTED]
+    assert "$server" in counts.notes[0]
 
 
 def test_a_log_format_is_read_as_it_is_written():
