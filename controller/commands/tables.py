@@ -152,14 +152,17 @@ def findings(results: Sequence[dict[str, str]]) -> RenderableType:
                 names.setdefault((result["text"], result["mend"]), []).append(result["name"])
         if not names:
             continue
-        table = text_grid()
+        table, to_copy = text_grid(), list[str]()
         for (text, remedy), (first, *alike) in names.items():
             table.add_row(first, plain(f"{text} (also {', '.join(alike)})" if alike else text))
             if standing == "finding":
-                table.add_row("", Text("to do: ", "bold").append_text(plain(remedy)))
+                to_do, *lines = remedy.split("\n")  # further lines are for a configuration, and must not be wrapped
+                table.add_row("", Text("to do: ", "bold").append_text(plain(to_do)))
+                to_copy += lines
         parts += [
             Text(title.format(counted(len(names), "problem")), STATUS_STYLES.get(standing, "dim")),
             Padding.indent(table, 2),
+            *(Text(f"    {printable(line)}", no_wrap=True, overflow="ignore") for line in to_copy),
         ]
     return Group(*parts)
 

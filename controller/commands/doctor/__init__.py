@@ -15,10 +15,14 @@ from controller.commands.doctor.own_checks import fetch, shared_journal
 from controller.commands.doctor.readings import Doctor
 from controller.commands.plant_options import balancer_overrides
 from controller.config import loader as configuration
+from controller.fleet.balancers.kind import MissingLogError
 from controller.fleet.live_log.settings import NAME_PREFIX
 from controller.system.doctor_findings import CheckFailedError, NotApplicableError
 from controller.views.api.client import ApiClient
 from metrics.errors import IaceError
+
+_NEEDS_FLEET = "to check your servers, add --haproxy SOCKET, --nginx FILE, --envoy URL or --config FILE"
+_NEEDS_LOG = "needs a log that names the servers: see fleet.log"
 
 
 def examine(options: argparse.Namespace) -> int:
@@ -51,13 +55,13 @@ def run_check(doctor: Doctor, name: str, failed: Container[str] = ()) -> dict[st
     if name in doctor.options.skip:
         return result
     if name.startswith("fleet.") and doctor.config.plant.kind != "fleet":
-        return result | {"text": "to check your servers, add --haproxy SOCKET, --envoy URL or --config FILE"}
+        return result | {"text": _NEEDS_FLEET}
     if missing := [need for need in needs if need in failed]:
         return result | {"text": f"needs {missing[0]}, which did not pass"}
     try:
         text, *advice = check(doctor).splitlines()  # further lines propose improvements
-    except NotApplicableError as reason:
-        return result | {"text": str(reason)}
+    except (NotApplicableError, MissingLogError) as reason:
+        return result | {"text": str(reason) if isinstance(reason, NotApplicableError) else _NEEDS_LOG}
     except Exception as error:  # noqa: BLE001 - as the docstring says
         mend = getattr(error, "mend", "fix what the message names")
         return result | {"standing": "finding", "text": str(error) or type(error).__name__, "mend": mend}

@@ -7,7 +7,7 @@ from contextlib import closing
 import numpy as np
 
 from controller.commands.doctor.readings import Doctor
-from controller.fleet.balancers.kind import Member
+from controller.fleet.balancers.kind import Member, MissingLogError
 from controller.fleet.live_log.lines import BLINDING_SHARE, Block, LiveLog
 from controller.fleet.live_log.opening import open_logs
 from controller.fleet.live_log.settings import SourceKind
@@ -33,7 +33,10 @@ def check_log(doctor: Doctor) -> str:
     if not fleet.has_log:
         raise NotApplicableError("no access log is followed (--log, fleet.log.sources)")
     with remedy("correct that, or name a log with --log", ConfigInvalidError):
-        logs = open_logs(fleet, earlier_bytes=EARLIER_BYTES, earlier_lines=EARLIER_LINES)
+        try:
+            logs = open_logs(fleet, earlier_bytes=EARLIER_BYTES, earlier_lines=EARLIER_LINES)
+        except MissingLogError as missing:
+            raise CheckFailedError(missing.problem, missing.mend) from missing
     with closing(logs):
         requests = _listen(logs.logs)
     if all(log.problem is IN_USE for log in logs.logs):
@@ -83,7 +86,7 @@ def _check_lines(log: LiveLog, requests: Sequence[Requests]) -> str:
     main = max(counts.formats, key=counts.formats.__getitem__)
     if not main.names_servers or not main.has_durations:
         lacks = "the time that a request took" if main.names_servers else "the server that answered"
-        mend = f"{main.remedy}: {' '.join(main.lines_to_add)}" if main.remedy else "add that to the format"
+        mend = "\n    ".join([f"{main.remedy}:", *main.lines_to_add]) if main.remedy else "add that to the format"
         raise CheckFailedError(f"{log.name}: its lines ({main.title}) lack {lacks}", mend)
     age_s = time.time() - max((float(own.end_s.max()) for own in requests if len(own)), default=time.time())
     unread = f", {counts.unread} not understood" if counts.unread else ""

@@ -21,7 +21,7 @@ from pydantic import ConfigDict
 
 from controller.system.doctor_findings import NotApplicableError
 from controller.system.settings_section import Section
-from metrics.errors import PlantRefusedError
+from metrics.errors import ConfigInvalidError, PlantRefusedError
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -183,6 +183,14 @@ class BalancerRefusedError(PlantRefusedError):
 
 class HeldByOthersError(BalancerRefusedError):
     """The node was drained by others, so it must not be changed. This is no failure of the balancer."""
+
+
+class MissingLogError(ConfigInvalidError):
+    """No log of the balancer names its servers; `mend` says what to do, and ends with the lines to add."""
+
+    def __init__(self, source: str, problem: str, to_do: str, lines: Sequence[str]) -> None:
+        self.problem, self.mend = problem, "\n".join([f"{to_do}:", *(f"    {line}" for line in lines)])
+        super().__init__(source, [f"{problem}; {self.mend}"])
 
 
 class Actuator(Protocol):
@@ -386,7 +394,7 @@ class BalancerKind(Section):
         raise NotImplementedError
 
     def access_logs(self) -> Sequence[AccessLog]:
-        """The logs that name its servers, for `has_log`; `ConfigInvalidError` with the remedy if there is none."""
+        """The logs that name its servers, for `has_log`; `MissingLogError` if there is none."""
         return ()
 
     def make_lease_keeper(self) -> LeaseKeeper | None:

@@ -13,13 +13,13 @@ import real_servers
 from nginx_stage import NewerNginxStage, NginxServer, NginxStage
 from waiting import until
 
-from controller.fleet.balancers.kind import BalancerRefusedError, HeldByOthersError, Mark
+from controller.fleet.balancers.kind import BalancerRefusedError, HeldByOthersError, Mark, MissingLogError
 from controller.fleet.balancers.nginx import reload
 from controller.fleet.balancers.nginx.master import Master
 from controller.fleet.release import release_overdue
 from controller.loop.leadership.plant_lease import Claim
 from controller.system.doctor_findings import CheckFailedError
-from metrics.errors import ConfigInvalidError, PlantUnavailableError
+from metrics.errors import PlantUnavailableError
 
 pytestmark = pytest.mark.proof
 
@@ -284,9 +284,9 @@ def test_the_lines_that_doctor_prints_give_a_log(nginx):
     """Doctor itself changes nothing."""
     nginx.edit("access.log timed", "access.log", nginx.config)
     nginx.reload()
-    with pytest.raises(ConfigInvalidError) as missing:
+    with pytest.raises(MissingLogError) as missing:
         nginx.kind().access_logs()
-    lines = "\n".join(missing.value.problems[0].splitlines()[-2:])
+    lines = "\n".join(missing.value.mend.splitlines()[-2:])
     nginx.edit("  include", f"{lines}\n  include", nginx.config)
     nginx.reload()
     assert [log.source for log in nginx.kind().access_logs()] == [str(nginx.directory / "iace.log")]

@@ -84,7 +84,7 @@ class NginxKind(BalancerKind):
         state = nginx.read(_DEADLINE_S)
         choice = logs_of(nginx, state)
         if not choice.logs:
-            raise ConfigInvalidError(str(self.nginx_conf), [missing_log(choice, state)])
+            raise missing_log(choice, state)
         return choice.logs
 
     def check_access(self, deadline_s: float) -> str:

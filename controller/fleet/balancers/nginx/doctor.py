@@ -5,6 +5,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+from controller.fleet.balancers.kind import MissingLogError
 from controller.fleet.balancers.nginx.access_logs import LogChoice, choose_logs
 from controller.fleet.balancers.nginx.drain import Nginx
 from controller.fleet.balancers.nginx.loaded import State
@@ -82,17 +83,20 @@ def logs_of(nginx: Nginx, state: State) -> LogChoice:
     return choose_logs(state.disk.configuration, names, state.master.prefix, state.master.default_log)
 
 
-def missing_log(choice: LogChoice, state: State) -> str:
+def missing_log(choice: LogChoice, state: State) -> MissingLogError:
     """Why there is no log, and the lines that add one."""
     directives = state.disk.configuration.walk() if state.disk else ()
     files = [item.arguments[0] for item, _ in directives if item.name in ("access_log", "error_log") and item.arguments]
     usual = next((file for file in files if file.endswith(".log")), state.master.default_log)
-    return (
-        f"no access log of nginx shows which server has answered ({listed(choice.gaps, '; ') or 'it has no `http`'}). "
-        "Add these lines to the `http` block, before its `include` lines, and the second also to each `server` or "
-        f"`location` that has its own `access_log`. Then run `{state.master.command('-s', 'reload')}`:\n"
-        f"    log_format iace '{NGINX_LOG_FORMAT}';\n"
-        f"    access_log {(state.master.prefix / usual).with_name('iace.log')} iace;"
+    return MissingLogError(
+        str(state.master.config),
+        f"no access log of nginx shows which server has answered ({listed(choice.gaps, '; ') or 'it has no `http`'})",
+        "add these lines to the `http` block, before its `include` lines, and the second also to each `server` or "
+        f"`location` that has its own `access_log`. Then run `{state.master.command('-s', 'reload')}`",
+        [
+            f"log_format iace '{NGINX_LOG_FORMAT}';",
+            f"access_log {(state.master.prefix / usual).with_name('iace.log')} iace;",
+        ],
     )
 
 
