@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
 from metrics.errors import BadDataError
-from metrics.haru.tuning import trust_after
 from state.action import ExemptionKind, Reply
 from state.journal import records
 from state.journal.records import POLICY, DurableState, IntentKind, NodeRecord, NodeStatus, ProposalStatus, Trial
@@ -282,7 +281,7 @@ def _trial_kept(state: DurableState, event: Event) -> None:
     elif trial.direction not in records.OPTIONAL_TRIALS:
         state.failed_trials += not any(data.get(name) for name in ("improved", "interrupted", "well"))
     if trial.direction in records.MODELLED and not replaced:
-        state.trust = trust_after(state.trust, kept=True)
+        state.trust = _trust_after(state.trust, kept=True)
     status = ProposalStatus.ROLLED_BACK if replaced else ProposalStatus.APPLIED  # replaced values no longer apply
     if data.get("healed") or data.get("improved"):
         status = ProposalStatus.VERIFIED
@@ -296,7 +295,7 @@ def _trial_rolled_back(state: DurableState, event: Event) -> None:
         trial.fault != records.RollbackFault.NEITHER and trial.direction not in records.OPTIONAL_TRIALS
     )
     if trial.fault == records.RollbackFault.VALUES and trial.direction in records.MODELLED:
-        state.trust = trust_after(state.trust, kept=False)
+        state.trust = _trust_after(state.trust, kept=False)
     _carried_out(state, trial, event, ProposalStatus.ROLLED_BACK)
 
 
@@ -459,3 +458,9 @@ def _probe_ended(state: DurableState, event: Event) -> None:
     elif node is not None:
         state.nodes.pop(node, None)
     state.last_disturbance_s = event.at_s
+
+
+def _trust_after(trust: float, *, kept: bool) -> float:
+    from metrics.haru.tuning import trust_after  # noqa: PLC0415 - a fleet has no trials, and does not load the model
+
+    return trust_after(trust, kept=kept)

@@ -114,15 +114,26 @@ class Histories(stateful.RuleBasedStateMachine):
         serving -= stage.held | stage.down
         seen = {node: value for node, value in zip(stage.topology.nodes, stage.gravity, strict=True) if value >= 0}
         bad = {node for node in serving & seen.keys() if seen[node] > 1.5}
-        assessed = len(serving & seen.keys())
-        storm = assessed >= HASTY.evidence_nodes_min and len(bad) >= max(2, HASTY.storm_fraction * assessed)
-        self.suspect = storm or doubted
+        assessed = serving & seen.keys()
+        in_storm = self.in_storms(assessed, bad)
+        self.suspect = doubted or (bool(in_storm) and assessed <= in_storm)
         for node, value in seen.items():
-            if not self.suspect and not (self.fleet and node not in serving):
+            if not self.suspect and node not in in_storm and not (self.fleet and node not in serving):
                 self.bad_ticks[node] = self.bad_ticks[node] + 1 if value > 1.5 else 0
         for node in stage.held:
             self.bad_ticks[node] = 0
         return bad
+
+    def in_storms(self, assessed, bad):
+        """The assessed nodes in a storm: in a fleet those of single clusters, and then all others together."""
+        topology, in_storm = self.stage.topology, set()
+        for cluster in range(len(topology.clusters)) if self.fleet else ():
+            members = {node for node in assessed if topology.cluster_of[topology.index[node]] == cluster}
+            if len(bad & members) >= max(2, HASTY.storm_fraction * len(members)):
+                in_storm |= members
+        others = assessed - in_storm
+        is_storm = len(others) >= HASTY.evidence_nodes_min and len(bad & others) >= HASTY.storm_fraction * len(others)
+        return assessed if is_storm and len(bad) >= 2 else in_storm
 
     def check_tick(self, events):
         """Check the rules about the whole tick."""

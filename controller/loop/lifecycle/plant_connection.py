@@ -15,8 +15,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from controller.cluster.plants.embedded import EmbeddedPlant, Scenario
 from controller.config.loader import fingerprint
 from controller.config.policies import assessor, governor_settings
 from controller.config.settings import Config
@@ -25,7 +25,7 @@ from controller.loop.executor import ActionExecutor
 from controller.loop.leadership.plant_lease import PlantLease, describe_process, identify
 from controller.loop.lifecycle import cleanup
 from controller.loop.loop import Loop, ProcessedTick, write_events
-from controller.loop.phases.field_security import QECS, checks_of
+from controller.loop.phases.checks import CHECKED_PHASES, checks_of
 from controller.loop.phases.session import Session, Ticking
 from controller.loop.plant_time import PlantTime
 from controller.loop.plants.factory import make_lease_keeper, make_plant
@@ -51,6 +51,9 @@ from state.governor_inputs import PhaseEnded, ProbeEnded, Restarted, Started
 from state.journal.journal import Journal
 from state.journal.records import DurableState
 from state.machine.event import Event, Phase
+
+if TYPE_CHECKING:
+    from controller.cluster.plants.embedded import EmbeddedPlant, Scenario
 
 HISTORY_VALUES_MAX = 50_000  # nodes times ticks, which a daemon reads before it begins to observe
 BODIES_MAX = 3600  # an hour of an embedded plant's transactions
@@ -159,7 +162,11 @@ class PlantConnection:
     @property
     def served_plant(self) -> EmbeddedPlant | None:
         """The cluster behind the embedded plant of a daemon, which other controllers can reach; else None."""
-        return self._adapter if self._is_daemon and isinstance(self._adapter, EmbeddedPlant) else None
+        if not self._is_daemon or self.job.config.plant.kind != "embedded":
+            return None
+        from controller.cluster.plants.embedded import EmbeddedPlant  # noqa: PLC0415 - it loads the reference cluster
+
+        return self._adapter if isinstance(self._adapter, EmbeddedPlant) else None
 
     @cached_property
     def lease(self) -> PlantLease:
@@ -223,7 +230,7 @@ class PlantConnection:
         runner.undo_probes()
         details = f"governing {info.name} ({info.system}), epoch {epoch}, {state.phase}"
         self.console.say(f"connected to {info.name}" if info.system == "fleet" else details)
-        if state.phase not in QECS:  # the phases that consist of checks, whatever the plant
+        if state.phase not in CHECKED_PHASES:
             self.console.phase_started(state.phase)
         return runner
 
@@ -463,7 +470,7 @@ class PhaseRunner:
         except PlantError as error:
             # The plant answers ticks but not this check, so only the phase has failed.
             self.abandon()
-            if phase in QECS:
+            if phase in CHECKED_PHASES:
                 check = CheckResult("plant.answers", CheckStatus.ERROR, str(error))
                 self._ended(PhaseResult(phase, (check,), self.loop.now_s, self.loop.now_s))
 

@@ -22,7 +22,7 @@ from controller.loop.lifecycle.driver import Driver
 from controller.loop.lifecycle.plant_connection import Job, PlantConnection, new_record, start_facts
 from controller.loop.lifecycle.scenario_faults import ScenarioFaults
 from controller.loop.loop import Loop
-from controller.loop.phases.field_security import checks_of
+from controller.loop.phases.checks import checks_of
 from controller.loop.phases.improvement import final_facts, improvement, still_isolated, unseen_nodes
 from controller.loop.phases.session import Session, Ticking
 from controller.loop.plants.plant import PlantInfo

@@ -6,14 +6,12 @@ isolate it and verify the isolation; then the cause is removed, the node restore
 
 import math
 import statistics
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 import numpy as np
 
-from controller.config.settings import Config
 from controller.loop.loop import ProcessedTick
-from controller.loop.phases.session import Session, Ticking, caught_up, initialization, judged, ticks, until
-from controller.loop.phases.transaction_security import transactions
+from controller.loop.phases.session import Session, Ticking, caught_up, judged, ticks, until
 from metrics.averages import median
 from metrics.errors import PlantError
 from metrics.kpi import KpiStatus
@@ -80,7 +78,7 @@ def _distribution(session: Session, observed: Sequence[ProcessedTick]) -> CheckR
             name, CheckStatus.SKIPPED, "the plant shows no nodes: no field, no isolation", required=False
         )
     samples = [
-        item.assessment.reading.gravity[item.assessment.reading.trusted & item.assessment.active]
+        item.assessment.reading.score[item.assessment.reading.trusted & item.assessment.active]
         for item in observed
         if item.assessment.reading is not None and item.assessment.active is not None
     ]
@@ -185,7 +183,7 @@ def _is_clean(session: Session, node: NodeId) -> bool:
     index = assessment.topology.index.get(node)
     if index is None:
         return False
-    clean = assessment.reading.gravity[index] < session.config.isolation.readmit_gravity
+    clean = assessment.reading.shown_score(index) < session.config.isolation.readmit_gravity
     return bool(clean and assessment.reading.trusted[index])
 
 
@@ -222,17 +220,3 @@ def _judge(
         f"{recovered_after} later"
     )
     return judged("field.gating", problems, text, isolated_after, DETECT_TICKS, "ticks", evidence)
-
-
-Checks = Mapping[Phase, Callable[[Session], Ticking[PhaseResult]]]
-
-QECS: Checks = {Phase.PHASE_I: initialization, Phase.PHASE_II: transactions, Phase.PHASE_III: field}
-
-
-def checks_of(config: Config) -> Checks:
-    """The checks of the configured plant, in the order of the phases."""
-    if config.plant.kind != "fleet":
-        return QECS
-    from controller.loop.phases import fleet  # noqa: PLC0415 - imports the fleet's backtest
-
-    return {Phase.PHASE_I: fleet.initialization, Phase.PHASE_II: fleet.transactions, Phase.PHASE_III: fleet.field}

@@ -119,7 +119,7 @@ def _size(session: Session, last: Assessment) -> CheckResult:
         return CheckResult(name, CheckStatus.SKIPPED, "no group is known", required=False)
     quorums = [settings.quorum for settings in _isolation_settings(session, topology)]
     quorum_of = dict(zip(topology.cluster_of.tolist(), (quorums[at] for at in topology.service_of), strict=True))
-    adjustable = () if last.reading is None else last.reading.signals.adjustable
+    adjustable = last.servers.adjustable
     weighted = {int(topology.cluster_of[index]) for index, node in enumerate(topology.nodes) if node in adjustable}
     small = [
         group

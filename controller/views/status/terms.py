@@ -11,13 +11,11 @@ from controller.views.report.run_record import Recorded
 from controller.views.report.terms import PARAMETER_SYMBOLS, Term
 from controller.views.status.daemon_status import TRIALS, DaemonStatus, dated_events
 from controller.views.status.problem_summary import kpi_fields
-from metrics.haru.autoregression import HORIZON_TICKS
 from metrics.kpi import Kpi
 from metrics.number_text import percent, quantity
 from metrics.observation import PARAMETER_BOUNDS
 from state.machine.event import EventKind as E
 from state.status import ServerState
-from state.tuner import moved
 
 EVENTS_LISTED = 4
 EVENTS = {
@@ -81,6 +79,9 @@ def _forecasts(status: DaemonStatus) -> Iterator[str]:
     forecasts = {} if status.assessment is None else status.assessment.forecasts
     if not forecasts:
         yield "no forecast now: HARU needs more ticks of undoubted evidence"
+        return
+    from metrics.haru.autoregression import HORIZON_TICKS  # noqa: PLC0415 - fleets do not load the forecasts
+
     for name, forecast in forecasts.items():
         interval = f"{quantity(forecast.low)} to {quantity(forecast.high)}"
         yield f"forecast of {name} in {HORIZON_TICKS} ticks: {quantity(forecast.mean)} ({interval})"
@@ -91,6 +92,8 @@ def _environment(status: DaemonStatus) -> Iterator[str]:
     if environment is None:
         yield "the environment is not identified: that needs the phases of the nodes for some ticks"
     else:
+        from state.tuner import moved  # noqa: PLC0415 - fleets do not load the tuner
+
         yield f"identified environment: {', '.join(moved(environment)) or 'as in a healthy cluster'}"
 
 

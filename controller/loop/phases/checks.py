@@ -1,0 +1,24 @@
+"""Chooses the checks of phases I to III. Each kind of plant loads only its own."""
+
+from collections.abc import Callable, Mapping
+
+from controller.config.settings import Config
+from controller.loop.phases.session import Session, Ticking, initialization
+from state.exit_codes import PhaseResult
+from state.machine.event import Phase
+
+Checks = Mapping[Phase, Callable[[Session], Ticking[PhaseResult]]]
+
+CHECKED_PHASES = (Phase.PHASE_I, Phase.PHASE_II, Phase.PHASE_III)
+
+
+def checks_of(config: Config) -> Checks:
+    """The checks of the configured plant, in the order of the phases."""
+    if config.plant.kind == "fleet":
+        from controller.loop.phases import fleet  # noqa: PLC0415 - see the module's docstring
+
+        return {Phase.PHASE_I: fleet.initialization, Phase.PHASE_II: fleet.transactions, Phase.PHASE_III: fleet.field}
+    from controller.loop.phases.field_security import field  # noqa: PLC0415 - the same
+    from controller.loop.phases.transaction_security import transactions  # noqa: PLC0415 - the same
+
+    return {Phase.PHASE_I: initialization, Phase.PHASE_II: transactions, Phase.PHASE_III: field}
