@@ -23,6 +23,7 @@ from state.nodes.guards import SAFETY_GUARDS, AllowedActions, Conditions, Guard,
 from state.nodes.intents import restore
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
 from state.nodes.node_governance import NodeGovernance
+from state.nodes.statuses import with_service_name
 from state.operator_commands import OperatorCommands, ProposalGovernance
 from state.status import Status
 from state.trials import TrialGovernance
@@ -56,6 +57,7 @@ class GovernorSettings:
         dry_run: assess and explain, act on nothing.
         daemon: True under `iace govern`.
         errors_max: the share of failed requests from which a service has an outage; only for its status.
+        service_name: the name of a fleet's single service at its balancer; only for its status.
     """
 
     isolation: IsolationPolicy
@@ -65,6 +67,7 @@ class GovernorSettings:
     daemon: bool = False
     own_isolation: Callable[[ServiceId, int], IsolationPolicy] | None = None
     errors_max: float = 1.0
+    service_name: ServiceId = ""
 
     def with_isolation(self, **changes: object) -> Self:
         """The same settings with changes to every isolation policy."""
@@ -128,6 +131,7 @@ class Governor:
         draft = Draft(self.state, self._now_s, clock_s=self._clock_s)
         shown = None if assessment is None else inputs.view_nodes(assessment)
         status = self._nodes.status(draft, allowed, self._settings.errors_max, shown)
+        status = with_service_name(status, self._settings.service_name)
         return replace(status, stopped_by=self._forbidding_guards(self._assessment))
 
     def snapshot(self) -> bytes:

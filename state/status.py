@@ -136,7 +136,8 @@ class Status:
 
     Attributes:
         servers: those that are not simply healthy, and isolated ones that the latest tick lacks.
-        services: all of them, in the order of the topology; none before the first tick.
+        services: all of them by name, in the order of the topology; none before the first tick. A single one has its
+            name here, too, although the journal and the measurements leave it out.
         stopped_by: the guards that forbid every new action now, such as a pause or a dry run, in the order of guards.
         confirmed: the servers and groups that are confirmed to be bad, and still in service.
         blocked: those that a safety guard has kept in service, each with that guard.

@@ -48,6 +48,7 @@ def governor_settings(
         daemon=daemon,
         own_isolation=own_isolation if is_fleet else None,
         errors_max=critical_errors(config.catalogue()),
+        service_name=config.only_service,
     )
 
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 import numpy as np
 
 from metrics.findings import Finding, Verdict
-from metrics.observation import NodeId, ServiceId
+from metrics.observation import ONE_SERVICE, NodeId, ServiceId
 from state.action import Refusal
 from state.governor_inputs import Draft, NodeView
 from state.journal.records import OUT, POLICY, DurableState, NodeRecord, NodeStatus
@@ -37,6 +37,19 @@ def observed_status(state: DurableState, view: NodeView | None, policies: Servic
     """The status at a tick that the governor has not decided on, and so without refusals of servers."""
     keeper, allowed = StatusKeeper(policies, None), AllowedActions(armed=False)
     return keeper.status(Draft(state, 0.0), view, allowed, errors_max, foresee=lambda _server: None)
+
+
+def with_service_name(status: Status, name: ServiceId) -> Status:
+    """The status with this name for a single service, which the journal and the measurements call ""."""
+    if not name or (status.services and tuple(status.services) != ONE_SERVICE):
+        return status
+    return replace(
+        status,
+        servers={key: replace(server, service=server.service or name) for key, server in status.servers.items()},
+        services={key or name: replace(service, service=name) for key, service in status.services.items()},
+        requests={key: replace(request, service=request.service or name) for key, request in status.requests.items()},
+        zones={key: replace(shift, service=shift.service or name) for key, shift in status.zones.items()},
+    )
 
 
 class StatusKeeper:

@@ -24,12 +24,12 @@ from controller.views.report.run_record import Recorded, Refused, RunRecord
 from controller.views.report.timeline import PlantCalendar
 from metrics.assessment import Assessment
 from metrics.observation import ONE_SERVICE, BalancerNote, Floats, NodeId, Parameters, ServiceId
-from state.action import Approve, Command, Guard
+from state.action import Approve, Command
 from state.governor_inputs import NodeView, view_nodes
 from state.journal.journal import Entry
 from state.journal.records import ProposalStatus, plain
 from state.machine.event import BEFORE_GOVERNING, Event, EventKind as E, Phase
-from state.nodes.guards import WATCHING_GUARDS
+from state.nodes.guards import WATCHING_GUARDS, Guard
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
 from state.status import ServerState, ServerStatus, Status
 
@@ -63,9 +63,9 @@ class Idleness(StrEnum):
 class DaemonStatus:
     """The daemon's status after a tick or command, for queries.
 
-    With several services, a server is called "service/server", or "server" if that is unique. A single service has no
-    name internally, and operators use its name at the balancer: with `backend = "shop"` its servers are "web-1" or
-    "shop/web-1", and the service is "shop".
+    With several services, a server is called "service/server", or "server" if that is unique. A single service has
+    its name at the balancer: with `backend = "shop"` its servers are "web-1" or "shop/web-1", and the service is
+    "shop". Only the journal calls it "", see `from_journal` and `named`.
 
     Attributes:
         record: the names of the plant, and the events and refusals so far, which continue after this status.
@@ -80,7 +80,7 @@ class DaemonStatus:
         policies: the isolation policy of each service.
         held_by: the other controller that acts at the plant, so that this one does not; "" for none.
         undecided: why no decision is possible at the moment; "" if decisions are possible.
-        only_service: the display name of a single service, which has no name internally.
+        only_service: the name of a single service.
         annotations: the settings of services that are stored at the balancer, as texts.
     """
 
@@ -103,7 +103,10 @@ class DaemonStatus:
     @cached_property
     def view(self) -> NodeView | None:
         """The nodes of the latest tick; None while none are known."""
-        return None if self.assessment is None else view_nodes(self.assessment)
+        view = None if self.assessment is None else view_nodes(self.assessment)
+        if view is None or not self.only_service or view.topology.services != ONE_SERVICE:
+            return view
+        return replace(view, topology=replace(view.topology, services=(self.only_service,)))
 
     @property
     def calendar(self) -> PlantCalendar:
@@ -206,14 +209,18 @@ class DaemonStatus:
         """
         return next((item.latest.observed for item in self.refused(subject=node) if item.latest.rule == "reduce"), None)
 
-    def service(self, name: str) -> ServiceId:
-        """The service with this display name; `name` itself if there is none."""
-        is_only = self.view is None or self.view.topology.services == ONE_SERVICE
-        return ONE_SERVICE[0] if is_only and name == self.only_service else name
+    def from_journal(self, service: str) -> ServiceId:
+        """The name of a service that an event is about."""
+        return service or self.only_service
 
-    def members(self, service: str) -> NDArray[np.bool_] | None:
-        """bool[N], the servers of a service by its display name; None if it has all servers, or none is known."""
-        if self.view is None or self.view.topology.services == ONE_SERVICE:
+    def _for_journal(self, service: ServiceId) -> str:
+        topology = None if self.assessment is None else self.assessment.topology
+        is_single = topology is None or topology.services == ONE_SERVICE
+        return ONE_SERVICE[0] if is_single and service == self.only_service else service
+
+    def members(self, service: ServiceId) -> NDArray[np.bool_] | None:
+        """bool[N], the servers of a service; None if no server is known."""
+        if self.view is None:
             return None
         members: NDArray[np.bool_] = self.view.topology.service_of == self.view.topology.services.index(service)
         return members
@@ -227,12 +234,14 @@ class DaemonStatus:
         return {topology.nodes[index]: bool(self.view.active[index]) for index in indices}
 
     def service_of(self, node: NodeId) -> str:
-        """The display name of a server's service; for a missing server it is taken from the server's name."""
-        if self.view is None or self.view.topology.services == ONE_SERVICE:
+        """The service of a server; for a missing one of several services it is taken from the server's name."""
+        if self.view is None:
             return self.only_service
         topology = self.view.topology
-        index = topology.index.get(node)
-        return node.rpartition(SEPARATOR)[0] if index is None else topology.services[topology.service_of[index]]
+        if (index := topology.index.get(node)) is not None:
+            return topology.services[int(topology.service_of[index])]
+        is_single = self._for_journal(topology.services[0]) == ONE_SERVICE[0]
+        return self.only_service if is_single else node.rpartition(SEPARATOR)[0]
 
     def node(self, name: str) -> NodeId:
         """The server with this name; `name` itself if there is none.
@@ -253,13 +262,13 @@ class DaemonStatus:
         return matches[0] if matches else name
 
     def named(self, command: Command) -> Command:
-        """The same command with full names; errors as for `node`."""
+        """The same command with the names that the journal has; errors as for `node`."""
         names: dict[str, Any] = {}
         if isinstance(node := getattr(command, "node", None), str):
             waiting = [name for name in self.decided.requests if name.endswith(f"{SEPARATOR}{node}")]
             names["node"] = waiting[0] if isinstance(command, Approve) and len(waiting) == 1 else self.node(node)
         if isinstance(service := getattr(command, "service", None), str):
-            names["service"] = self.service(service)
+            names["service"] = self._for_journal(service)
         return replace(command, **names)
 
 
@@ -316,10 +325,7 @@ def state(status: DaemonStatus) -> dict[str, Any]:
             {"node": name, "service": status.service_of(name), "weight_share": server.weight_share, "zone": server.zone}
             for name, server in sorted(decided.in_state(ServerState.REDUCED).items())
         ],
-        "zones": [
-            dated({"zone": zone, **plain(shift), "service": shift.service or status.only_service})
-            for zone, shift in sorted(decided.zones.items())
-        ],
+        "zones": [dated({"zone": zone, **plain(shift)}) for zone, shift in sorted(decided.zones.items())],
         "exemptions": [{"node": node, **dated(plain(own))} for node, own in sorted(decided.exemptions.items())],
         "isolation_tokens": policy.tokens(durable["tokens"], status.now_s - durable["tokens_at_s"], total),
         "nodes": total,

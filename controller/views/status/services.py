@@ -29,7 +29,7 @@ _BAD_NODE_FIELDS = ("node", "reason", "why", "outlook", "weight_share", "limited
 def services(status: DaemonStatus) -> list[dict[str, Any]]:
     """Each service, those with a problem first; empty if the plant is not a fleet."""
     view = status.view
-    all_samples = () if view is None else service_samples(view, status.decided, only_service=status.only_service)
+    all_samples = () if view is None else service_samples(view, status.decided)
     if view is None or not all_samples:
         return []
     samples = dict(zip(view.topology.services, all_samples, strict=True))
@@ -73,8 +73,7 @@ def not_judged(all_services: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]
 def approvals(status: DaemonStatus) -> list[dict[str, Any]]:
     """The isolations that wait for approval, the oldest first."""
     waiting = [
-        status.calendar.dated({"node": node, **plain(request), "service": request.service or status.only_service})
-        for node, request in status.decided.requests.items()
+        status.calendar.dated({"node": node, **plain(request)}) for node, request in status.decided.requests.items()
     ]
     return sorted(waiting, key=lambda request: (request["since_s"], request["node"]))
 

@@ -77,10 +77,11 @@ def _node_samples(
             {figure.signal: (figure.own, figure.peers) for figure in figures},
             {(figure.kpi, figure.signal): figure.without for figure in figures},
             out_s,
-            service=topology.services[topology.service_of[index]] or config.only_service,
+            service=service_names[topology.service_of[index]],
             weight_share=shares.get(node) or math.nan,
         )
 
+    service_names = tuple(status.services)
     shares = {node: item.weight_share for node, item in records.items() if item.weight_share and node in topology.index}
     listed = worst_nodes(node_view, config.prometheus.node_series_max).tolist()
     return tuple(map(sample, sorted({*listed, *(topology.index[node] for node in shares)})))
@@ -161,9 +162,7 @@ def snapshot(
             "release_failing": any(service.release is not None for service in status.services.values()),
             "sources_missing": len(findings.missing_sources()),
         }
-        services = service_samples(
-            node_view, status, only_service=config.only_service, avoidable=meter.avoidable.totals
-        )
+        services = service_samples(node_view, status, avoidable=meter.avoidable.totals)
         ordered = sorted(services, key=lambda sample: (not sample.has_problem, sample.service))
         values["services"] = tuple(ordered[: config.prometheus.service_series_max])
         values["kept_in"] = _kept_in(node_view, status, config.prometheus.node_series_max)

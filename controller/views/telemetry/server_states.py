@@ -50,7 +50,6 @@ def service_samples(
     view: NodeView,
     status: Status,
     *,
-    only_service: str = "",
     avoidable: Mapping[ServiceId, float] = MappingProxyType({}),
 ) -> tuple[ServiceSample, ...]:
     """The sample of each service, in the order of the topology; empty if the plant is not a fleet.
@@ -58,8 +57,7 @@ def service_samples(
     Args:
         view: the servers of a tick.
         status: what the governor has decided about them.
-        only_service: operators' name for the only service of a fleet, which has no name of its balancer.
-        avoidable: bad requests that isolating would have avoided, by service.
+        avoidable: bad requests that isolating would have avoided, by the services of the topology.
     """
     topology, shares = view.topology, view.findings.service_shares()
     if shares is None:
@@ -80,7 +78,7 @@ def service_samples(
     blocked = Counter(server.service for server in status.servers.values() if server.blocked_by is not None)
     return tuple(
         ServiceSample(
-            service=name or only_service,
+            service=name,
             servers=servers[index],
             out=out[index],
             reduced=reduced[index],
@@ -94,7 +92,7 @@ def service_samples(
             blocked=blocked[name] + sum(group in status.blocked for group in service.bad_groups),
             outage=service.outage is not None,
             release_failing=service.release is not None,
-            avoidable=avoidable.get(name, 0.0),
+            avoidable=avoidable.get(topology.services[index], 0.0),
         )
         for index, (name, service) in enumerate(status.services.items())
     )
