@@ -13,11 +13,6 @@ from typing import Any
 from metrics.former_names import former_member
 from metrics.observation import NodeId, Parameters, ServiceId
 
-# Defines the commands of operators; they pass the same guards as the policy's own decisions.
-#
-# `operators/operator_commands.py` accepts or refuses a command. The journal keeps the command with its author, reason
-# and answer.
-
 
 class ExemptionKind(StrEnum):
     """Why a node is exempt from isolation: an operator vetoes it, or the node is under maintenance."""
@@ -28,7 +23,11 @@ class ExemptionKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """A command of an operator."""
+    """A command of an operator.
+
+    `operator_commands.py` accepts or refuses a command. The journal keeps the command with its author, reason
+    and answer.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,16 +28,6 @@ from state.machine.event import EventKind, Phase
 from state.nodes.guards import Guard
 from state.nodes.verification import REPLY_EVENTS, Replies
 
-# Judges a trial: better, worse, or no effect above the noise.
-#
-# The windows before and after a change are compared with a one-sided t-test on the fall of the violation, or of the
-# objective if the trial should only save cost. The KPIs are 15-tick averages, so a window is worth fewer independent
-# samples than ticks, but at least two. The variances may differ, as in Welch's test, but the degrees of freedom are
-# pooled, because Welch's would be fewer than two samples give. The objective is J without ΔΛ, because a trial itself
-# moves λ_opt.
-#
-# Assumption: the environment does not change between the windows; if it did, see `metrics.haru.tuning.regretted`.
-
 SAMPLES_MIN = 2.0
 ABORT_TICKS = 5
 ABORT_RISE = 0.03  # rise of the violation that ends a trial early
@@ -113,7 +103,16 @@ class Comparison(NamedTuple):
 def compare(
     before: Mapping[str, float], after: Mapping[str, float], policy: HealingPolicy, *, saving: bool = False
 ) -> Comparison:
-    """Judge a trial by the windows before and after the change; `saving` if it should only reduce the objective."""
+    """Judge a trial by the windows before and after the change; `saving` if it should only reduce the objective.
+
+    The windows before and after a change are compared with a one-sided t-test on the fall of the violation, or of the
+    objective if the trial should only save cost. The KPIs are 15-tick averages, so a window is worth fewer independent
+    samples than ticks, but at least two. The variances may differ, as in Welch's test, but the degrees of freedom are
+    pooled, because Welch's would be fewer than two samples give. The objective is J without ΔΛ, because a trial itself
+    moves λ_opt.
+
+    Assumption: the environment does not change between the windows; if it did, see `metrics.haru.tuning.regretted`.
+    """
     relief, saved = (before[name] - after[name] for name in ("violation", "objective"))
     cost_noise = noise(before, after, "objective", policy.level)
     if saving:

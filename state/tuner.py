@@ -62,16 +62,15 @@ class Need:
         return self.proposal or ",".join(self.kpis)
 
 
-# Diagnoses why KPIs are outside their limits, and names the parameters that can help.
-#
-# No parameter is changed for a node fault, because isolation comes first. Every other cause lies in the environment.
-
 MOVED_FACTOR = 1.5  # a part of the environment is reported if it differs from the healthy one by this factor
 MOVED_MIN = 0.01  # and by this amount
 
 
 def diagnose(assessment: Assessment, need: Need, parameters: Parameters | None = None) -> dict[str, object]:
-    """The diagnosis as JSON values for the journal: the cause, the parameters that can help, and the evidence."""
+    """The diagnosis as JSON values for the journal: the cause, the parameters that can help, and the evidence.
+
+    No parameter is changed for a node fault, because isolation comes first. Every other cause lies in the environment.
+    """
     by_nodes = _is_fault_of_nodes(assessment, need)
     parameters_of = {**TUNABLE_KPIS, SUPPLY_KPI: ("alpha",)}
     if assessment.environment is not None and parameters and tuning.is_throttled(assessment.environment, parameters):
@@ -155,12 +154,6 @@ def _worst(assessment: Assessment) -> float:
     return reading.shown(reading.score.max(initial=0.0, where=active & reading.trusted & np.isfinite(reading.score)))
 
 
-# Chooses the couplings: by the model, or else by the fixed-step rule.
-#
-# The fixed-step rule strengthens the couplings while coherence or alignment is too low, and takes the next direction
-# after one without success. Smaller steps recover later, larger ones come near the region in which the objective rises
-# steeply; extremum seeking recovers fewer clusters (docs/measurements.md "Healing").
-
 # In the order in which they are tried; exponents of the step for λ1 and λ2.
 _DIRECTIONS: Mapping[str, tuple[int, int]] = {
     "both_up": (1, 1),
@@ -176,7 +169,12 @@ LIMITS = replace(
 def next_change(
     policy: HealingPolicy, state: DurableState, assessment: Assessment, parameters: Parameters, need: Need
 ) -> Change | None:
-    """The couplings worth a trial, or None if nothing within reach is expected to help."""
+    """The couplings worth a trial, or None if nothing within reach is expected to help.
+
+    The fixed-step rule strengthens the couplings while coherence or alignment is too low, and takes the next direction
+    after one without success. Smaller steps recover later, larger ones come near the region in which the objective
+    rises steeply; extremum seeking recovers fewer clusters (docs/measurements.md "Healing").
+    """
     environment = assessment.environment
     if _is_fault_of_nodes(assessment, need):
         return None
@@ -266,8 +264,6 @@ def _sheds_most(assessment: Assessment) -> bool:
     return assessment.costs is not None and assessment.costs.shed == max(assessment.costs.as_dict().values())
 
 
-# Lets α follow the supply.
-
 SUPPLY_TICKS = 30.0
 REWARD_MIN = 0.005  # excess of C over its target below which α mints next to nothing
 ALPHA_STEP_MIN = 0.05
@@ -354,20 +350,19 @@ class SupplyBalance:
         return Change(ALPHA, replace(parameters, alpha=parameters.alpha + step), reason.format(target))
 
 
-# Looks for better couplings while all KPIs are within their limits, to restore margins or to save cost.
-#
-# The model is evaluated every few ticks, and the expected gain is averaged over the last few environments, so that no
-# decision depends on a single estimate. The new couplings are also checked against all environments of the last ten
-# minutes: in none of them may they miss the margins by more than the current ones did at worst. So couplings that are
-# needed periodically are not given up between two peaks. The model's recent errors are subtracted from a saving.
-
 LOOK_TICKS = 10  # between two evaluations
 REMEMBERED = 60  # environments, one per evaluation
 AVERAGED = 3  # latest of them, over which the expected gain is averaged
 
 
 class ImprovementWatch:
-    """Looks for improvements on one plant; its data is volatile."""
+    """Looks for improvements on one plant; its data is volatile.
+
+    The model is evaluated every few ticks, and the expected gain is averaged over the last few environments, so that no
+    decision depends on a single estimate. The new couplings are also checked against all environments of the last ten
+    minutes: in none of them may they miss the margins by more than the current ones did at worst. So couplings that are
+    needed periodically are not given up between two peaks. The model's recent errors are subtracted from a saving.
+    """
 
     def __init__(self, policy: HealingPolicy) -> None:
         self._policy = policy
@@ -428,20 +423,6 @@ class ImprovementWatch:
         return max(tuning.outlook(environment, parameters).shortfall for environment in self._environments)
 
 
-# Decides whether a trial is needed and whether it may begin.
-#
-# A trial is needed if a KPI is persistently outside its limits. It is needed sooner if a KPI has been outside or close
-# for a few ticks, or is forecast to leave its limits, and the identified environment alone explains that: single bad
-# nodes and noise seldom produce such an environment. Waiting longer would lose nodes: in a drift those at the tail of
-# the frequencies soon become wells.
-#
-# A trial is forbidden whenever the KPIs are no evidence about the parameters: while nodes are the cause or may soon
-# prove to be, actions are in progress, the evidence is doubted or the plant is in its own safe mode, and after trials
-# that did not help.
-#
-# In an environment that has drifted, nodes at the tail of the frequencies look like wells. A trial may correct that, so
-# such a well, slightly above the critical gravity, neither forbids nor ends one.
-
 SUSPECT_SHARE = 0.75  # of the critical gravity, from which a node may be the cause before it is confirmed
 SWITCHED = frozenset({NodeStatus.ISOLATED, NodeStatus.PROBATION})
 DISTURBING_SHARE = 0.01  # of the nodes, if they left or returned; fewer move the mean KPIs by less than the noise
@@ -453,6 +434,18 @@ OUTSIDE = (KpiStatus.WARNING, KpiStatus.CRITICAL)
 
 class TrialGate:
     """Tracks, tick by tick, whether a trial is needed and what forbids it.
+
+    A trial is needed if a KPI is persistently outside its limits. It is needed sooner if a KPI has been outside or
+    close for a few ticks, or is forecast to leave its limits, and the identified environment alone explains that:
+    single bad nodes and noise seldom produce such an environment. Waiting longer would lose nodes: in a drift those at
+    the tail of the frequencies soon become wells.
+
+    A trial is forbidden whenever the KPIs are no evidence about the parameters: while nodes are the cause or may soon
+    prove to be, actions are in progress, the evidence is doubted or the plant is in its own safe mode, and after trials
+    that did not help.
+
+    In an environment that has drifted, nodes at the tail of the frequencies look like wells. A trial may correct that,
+    so such a well, slightly above the critical gravity, neither forbids nor ends one.
 
     Args:
         policy: the numbers.
