@@ -17,7 +17,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, ClassVar, Self
+from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeGuard
 
 import numpy as np
 
@@ -124,13 +124,17 @@ class Finding:
     text: str = ""
 
     def to_json(self) -> dict[str, Any]:
-        """The finding as a JSON object, without the fields that are empty."""
+        """The finding as a JSON object, without the fields that are empty, or that JSON cannot hold."""
         document: dict[str, Any] = {}
         for name in _READERS:
             value = getattr(self, name)
             if isinstance(value, Measured):
                 figures = {"value": value.value, "bad": value.bad, "total": value.total}
-                document[name] = {key: figure for key, figure in figures.items() if figure is not None}
+                if math.isfinite(value.value):
+                    document[name] = {key: float(figure) for key, figure in figures.items() if _is_finite(figure)}
+            elif isinstance(value, float):
+                if math.isfinite(value):
+                    document[name] = float(value)
             elif isinstance(value, StrEnum):
                 document[name] = value.value
             elif value not in (None, ""):
@@ -148,6 +152,10 @@ class Finding:
             return cls(**{name: read(document[name]) for name, read in _READERS.items() if name in document})
         except (AttributeError, KeyError, OverflowError, TypeError, ValueError) as error:
             raise BadDataError(f"expected the finding of a node, got {document!r:.200}: {error}") from error
+
+
+def _is_finite(value: float | None) -> TypeGuard[float]:
+    return value is not None and math.isfinite(value)
 
 
 def _finite(value: float) -> float:

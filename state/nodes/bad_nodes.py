@@ -198,6 +198,7 @@ class BadNodeDetector:
                     gravity=findings.shown_score(index),
                     components=findings.parts(index),
                     ticks=int(self.nodes.bad[index]),
+                    finding=self.finding(index).to_json(),
                     **known(reason=findings.reason(index)),
                 )
         for index in self.confirmed_clusters().tolist():

@@ -41,6 +41,7 @@ def isolate(candidate: Candidate, benefit: BenefitWatch) -> None:
         cluster=view.topology.clusters[candidate.group],
         gravity=score,
         components=view.findings.parts(index),
+        finding=situation.evidence.detector.finding(index).to_json(),
         until_s=draft.now_s + ttl_s,
         offence=offence,
         backoff_s=backoff_s,
