@@ -481,6 +481,8 @@ class Counts:
         missing_data: what sources that answer lack.
         service_requests: what clients got, by the balancers' own counters; None without these.
         traffic: the work of each node; None if no source measures durations.
+        activity, traits: the reading that the signals end with, for saved incidents; None unless all signals follow
+            from such readings.
     """
 
     requests: tuple[RequestCounts, ...]
@@ -498,6 +500,8 @@ class Counts:
     missing_data: tuple[MissingData, ...] = ()
     service_requests: ServiceRequests | None = None
     traffic: Traffic | None = None
+    activity: Activity | None = None
+    traits: CounterTraits | None = None
 
     def named(self, signal: str) -> RequestCounts | None:
         """The counts of the signal with this name; None if there is none, or if it is a gauge."""
@@ -660,3 +664,13 @@ class Activity:
             if server in counted:
                 counts[:, column] = [counted[server].get(row, 0.0) for row in Count]
         return cls(at_s, length_s, tuple(servers), counts)
+
+
+@dataclass(frozen=True, slots=True)
+class CounterTraits:
+    """What the detector must know about the source of an `Activity`, as `ServerCounters` declares it."""
+
+    took_error_ms: float = 512.0
+    sees_clients_leave: bool = False
+    counts_open_requests: bool = True
+    with_own_clients: frozenset[NodeId] = frozenset()

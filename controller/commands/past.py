@@ -6,8 +6,9 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
+from typing import Any
 
 from controller.commands import parser as cli
 from controller.loop.leadership.journal_access import open_stored
@@ -16,7 +17,7 @@ from controller.system.terminal import wrapped
 from controller.system.text import did_you_mean, nearest, suggestion
 from controller.views.past.episodes import Episode, closest, episodes_of
 from controller.views.past.events import PastEvent, full_name, past_events
-from controller.views.past.explanation import as_text, explanation
+from controller.views.past.explanation import as_text, explanation, saved_text
 from controller.views.past.period import Period
 from controller.views.report.event_text import printable
 from metrics.errors import BadDataError, IaceError
@@ -55,10 +56,49 @@ def explain_past(options: argparse.Namespace) -> int:
             sys.stderr.write(printable(f"iace: no event names {past.server}, so check its spelling{hint}") + "\n")
     document = {**explanation(past.server, period, past.events, past.episodes), "run": past.run}
     if options.format == "json":
-        return cli.output(json.dumps(document, ensure_ascii=False) + "\n")
+        saved = {} if options.save is None else {"saved": _save(options, past, period)}
+        return cli.output(json.dumps(document | saved, ensure_ascii=False) + "\n")
     if not document["is_at_that_time"] and time.localtime().tm_gmtoff and not period.since_start:
         sys.stderr.write(f"iace: times are in UTC; for this machine's time zone append {time.strftime('%z')}\n")
-    return cli.output(wrapped(as_text(document)))
+    cli.output(wrapped(as_text(document)))
+    return 0 if options.save is None else cli.output(wrapped(saved_text(_save(options, past, period))))
+
+
+def _save(options: argparse.Namespace, past: ServerPast, period: Period) -> dict[str, Any]:
+    """Write the incident to the file of `--save`, and replay that file; returns what it has, and both decisions."""
+    from controller.config.loader import load
+    from controller.incidents import export
+    from controller.incidents.incident import read_incident, write_incident
+    from controller.incidents.replay import replay
+    from controller.views.report.report_files import writing
+
+    if not past.events or past.events[-1].calendar.system != "fleet":
+        raise BadDataError(f"--save is for servers; to replay a QECS cluster, use iace backtest --from {past.run}")
+    if options.save.resolve().is_relative_to(options.data_dir.resolve()) and options.save.exists():
+        raise BadDataError(f"--save {options.save} would replace a file of the data directory: choose another name")
+    episode = closest(past.episodes, period)
+    decisive = None if episode is None else episode.decisive(period)
+    store = ActivityStore(options.data_dir / SERVERS, retention_s=0.0)
+    directory = journal_path(options.data_dir, past.run).parent
+    recorded = None if decisive is None else export.recorded_before(decisive, past.events, directory)
+    if recorded is None:
+        end_s, ahead_s = export.end_of_counts(decisive, past.events, min(period.end_s, time.time()))
+        incident = export.from_stored_counts(past.server, end_s, ahead_s, store, lambda: load(options.config))
+    else:
+        incident = export.with_earlier_counts(recorded, store)
+    incident = export.completed(incident, past.server, decisive, past.events, daemon=past.run == DAEMON)
+    with writing(options.save, "--save"):
+        write_incident(options.save, incident)
+    expected, replayed = incident.expected, replay(read_incident(options.save))
+    return {
+        "file": str(options.save),
+        "servers": len(incident.ticks[-1].topology.nodes),
+        "span_s": incident.ticks[-1].at_s - incident.ticks[0].at_s,
+        "was_recorded": recorded is not None,
+        "expected": asdict(expected),
+        "replayed": asdict(replayed),
+        "agrees": replayed.agrees_with(expected),
+    }
 
 
 def _counted_servers(data_dir: Path, period: Period) -> set[str]:

@@ -8,6 +8,7 @@ to the plant before the decision is durable.
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
+from controller.incidents.recorder import IncidentRecorder
 from controller.loop.executor import ActionExecutor
 from controller.loop.plant_time import PlantTime
 from controller.loop.plants.plant import Plant
@@ -53,6 +54,7 @@ class Loop:
     time: PlantTime = field(default_factory=PlantTime)  # the governor's time, which a daemon continues after restarts
     # Called with the durable state and the governor's time after each decision, before it is executed.
     decided: Callable[[DurableState, float], None] | None = None
+    recorder: IncidentRecorder | None = None  # keeps the counts behind decisions; None for a QECS cluster
     # assessment, parameters, topology: of the latest tick
     assessment: Assessment | None = None
     parameters: Parameters | None = None
@@ -197,6 +199,8 @@ class Loop:
             for entry in entries:
                 self.publisher.event(Recorded(entry.seq, entry.hash, entry.event, entry.wall_time))
             self.publisher.refuse(refusals)
+            if entries and self.recorder is not None:
+                self.recorder.decided(entries)
 
     def _void_after_refusal(self, action: Action) -> Replied | None:
         """Abandon an action on a node if the plant has refused another one in the meantime.
@@ -244,6 +248,8 @@ class Loop:
     def _dated(self, observation: Observation) -> Observation:
         """The observation with the governor's time."""
         self.now_s = self.time.at(observation.tick, observation.plant_time_s)
+        if self.recorder is not None:
+            self.recorder.observed(observation, self.now_s, self.governor.state.phase)
         if self.now_s != observation.plant_time_s:
             observation = replace(observation, plant_time_s=self.now_s)
         self.topology, self._received_s = observation.topology, observation.received_s

@@ -26,6 +26,7 @@ from metrics.observation import (
     Activity,
     Capability,
     Count,
+    CounterTraits,
     Observation,
     PerNode,
     ServiceId,
@@ -124,7 +125,14 @@ class BalancerEvidence(EvidenceSource):
         )
         with suppress(PlantError):  # the next tick reports it
             self._look_closer(activity, read_s, group_of, ends_s)
-        return [self._observation(self._evidence, activity.at_s, members, admission)]
+        observation, counters = self._observation(self._evidence, activity.at_s, members, admission), self._counters
+        traits = CounterTraits(
+            counters.took_error_ms,
+            counters.sees_clients_leave,
+            counters.counts_open_requests,
+            counters.with_own_clients,
+        )
+        return [replace(observation, fleet=fleet_of(observation)[0].with_counts(activity=activity, traits=traits))]
 
     def _look_closer(self, latest: Activity, read_s: float, group_of: NDArray[np.int32], ends_s: float) -> None:
         """Read the counters again within the second after `read_s`, until a new fault is proven or over."""

@@ -67,8 +67,14 @@ def _of_episode(episode: Episode, period: Period) -> dict[str, Any]:
         "refused": [past.to_json() for past in refusals],
         "followed": [past.to_json() for past in rest if past.entry.seq > seq],
         "ended": None if end is None else end.to_json(),
-        "lasted_s": None if end is None else end.time_for(period) - decisive.time_for(period),
+        "lasted_s": None if end is None else _between_s(decisive, end),
     }
+
+
+def _between_s(first: PastEvent, last: PastEvent) -> float:
+    """The time between two events, with any time in which IACE did not run; in a simulated run, the plant's."""
+    first_s, last_s = (past.calendar.written_s(past.event, past.entry.wall_time) for past in (first, last))
+    return last.event.at_s - first.event.at_s if first_s is None or last_s is None else last_s - first_s
 
 
 def as_text(document: Json) -> str:
@@ -87,6 +93,23 @@ def as_text(document: Json) -> str:
         if content:
             lines += ["", title, *(f"  {line}" for line in content)]
     return "\n".join(lines) + "\n"
+
+
+def saved_text(saved: Json) -> str:
+    """What `--save` has written, and whether its replay gives the same decision."""
+    expected, replayed = saved["expected"], saved["replayed"]
+    lines = [_text("saved", file=printable(saved["file"]), span=duration(saved["span_s"]), servers=saved["servers"])]
+    if not saved["was_recorded"]:
+        lines.append(_text("not_recorded"))
+    decisions = {name: str(saved[name]["decision"]).replace("_", " ") for name in ("expected", "replayed")}
+    if saved["agrees"]:
+        lines.append(_text("replay_agrees", **decisions))
+    elif expected["decision"] == replayed["decision"]:
+        apart_s = replayed["at_s"] - expected["at_s"]
+        lines.append(_text("replay_later" if apart_s > 0 else "replay_earlier", apart=duration(abs(apart_s))))
+    else:
+        lines.append(_text("replay_differs", **decisions))
+    return "\n" + "\n".join(lines) + "\n"
 
 
 def _text(name: str, **values: object) -> str:

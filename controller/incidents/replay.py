@@ -1,0 +1,138 @@
+"""Replays an incident through the real detector and governor.
+
+The counts and the balancer's states are those that were recorded: they do not react if the replay decides otherwise.
+Operators' commands are not repeated.
+"""
+
+import copy
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from controller.config.policies import assessor, governor_settings
+from controller.config.settings import Config
+from controller.fleet.balancers.kind import Member, ServerCounters
+from controller.fleet.detection.by_counters import BalancerEvidence
+from controller.fleet.nodes import Admission, GroupsOfNodes, Services
+from controller.fleet.prometheus_client import Span
+from controller.incidents.incident import Incident, Outcome, Tick, outcome_in
+from controller.incidents.settings import config_of
+from metrics.errors import BadDataError
+from metrics.observation import Activity, Capability, Fleet, Observation, Servers, fleet_of
+from state.action import Reply
+from state.exit_codes import CheckResult, CheckStatus, PhaseResult
+from state.governor import Governor
+from state.governor_inputs import Assessed, PhaseEnded, Replied, Started, Stimulus
+from state.machine.event import BEFORE_GOVERNING, Event
+
+
+def replay(incident: Incident) -> Outcome:
+    """What today's code decides about the incident's server; raises `BadDataError` if the incident is incomplete."""
+    return outcome_in(replayed_events(incident), incident.server, incident.expected.at_s)
+
+
+def replayed_events(incident: Incident) -> list[Event]:
+    """Every event that the governor records for the ticks of an incident."""
+    config = config_of(incident.settings)
+    governor = Governor(governor_settings(config, dry_run=incident.dry_run, daemon=True))
+    detector, events = assessor(config), list[Event]()
+
+    def step(stimulus: Stimulus, now_s: float) -> None:
+        decision = governor.step(stimulus, now_s)
+        events.extend(decision.events)
+        for action in decision.actions:
+            step(Replied(action.key, Reply.APPLIED, "", now_s), now_s)
+
+    for number, (tick, fleet) in enumerate(_fleets(incident.ticks, config)):
+        now_s = tick.at_s + tick.ahead_s
+        if number == 0:
+            step(Started(1, frozenset({Capability.NODES, Capability.ISOLATE}), {}), now_s)
+            governor.state.nodes.update(copy.deepcopy(dict(incident.records)))
+            governor.state.left_in.update(copy.deepcopy(dict(incident.left_in)))
+        while not tick.is_starting and governor.state.phase in BEFORE_GOVERNING:
+            passed = CheckResult("incident", CheckStatus.PASSED, "it had passed when the incident was recorded")
+            step(PhaseEnded(PhaseResult(governor.state.phase, (passed,))), now_s)
+        observation = Observation(number, now_s, now_s, {}, tick.topology, fleet=fleet)
+        step(Assessed(detector.assess(observation), None), now_s)
+    return events
+
+
+def _fleets(ticks: Sequence[Tick], config: Config) -> Iterator[tuple[Tick, Fleet]]:
+    """The ticks that IACE governed, each with its windows of requests."""
+    counters: _RecordedCounters | None = None
+    for tick in ticks:
+        if tick.counts is not None and tick.servers is not None:
+            yield tick, Fleet(tick.servers, tick.counts, tick.excuses)
+            continue
+        counters = counters or _RecordedCounters(tick, config)
+        fleet = counters.detect(tick)
+        if tick.servers is not None:
+            yield tick, fleet
+
+
+class _RecordedGroups(Services):
+    """The groups of the current tick."""
+
+    current: GroupsOfNodes
+
+    def of_members(self, members: Sequence[Member]) -> GroupsOfNodes:
+        """The groups as they were recorded."""
+        del members
+        return self.current
+
+
+class _RecordedCounters(ServerCounters):
+    """Stands in for a balancer, and passes its recorded counts to the detector."""
+
+    name = "incident"
+
+    def __init__(self, first: Tick, config: Config) -> None:
+        traits = first.context.traits
+        self.took_error_ms, self.sees_clients_leave = traits.took_error_ms, traits.sees_clients_leave
+        self.counts_open_requests = traits.counts_open_requests
+        self._tick = first
+        self._groups = _RecordedGroups(config.fleet, config.fleet_of)
+        self._evidence = BalancerEvidence(self, self._groups, now_s=lambda: self._tick.at_s)
+
+    @property
+    def watched_only(self) -> Mapping[str, str]:
+        """As recorded."""
+        return self._tick.context.not_comparable
+
+    @property
+    def with_own_clients(self) -> frozenset[str]:
+        """As recorded."""
+        return self._tick.context.traits.with_own_clients
+
+    def read(self, servers: Sequence[str], at_s: float, ends_s: float) -> Activity:
+        """The counts of the current tick."""
+        del ends_s
+        if self._tick.activity is None:
+            raise BadDataError(f"the tick at {at_s} of the incident has no counts")
+        return Activity(at_s, self._tick.length_s, tuple(servers), self._tick.activity)
+
+    def detect(self, tick: Tick) -> Fleet:
+        """What the detector makes of the next tick."""
+        context, count = tick.context, len(tick.topology.nodes)
+        servers = tick.servers or Servers.all_serving(count)
+        self._tick, self._groups.current = tick, (tick.topology, context.wider)
+        (observation,) = self._evidence.latest(Span(tick.at_s, 1.0), _admission(tick, servers), math.inf)
+        fleet = replace(fleet_of(observation)[0], servers=servers)
+        return fleet if context.warm_up_s is None else fleet.with_counts(warm_up_s=context.warm_up_s)
+
+
+def _admission(tick: Tick, servers: Servers) -> Admission:
+    """Which servers were in service, and since when."""
+    names, context = tick.topology.nodes, tick.context
+    partly = np.zeros(len(names), np.bool_) if servers.partly is None else servers.partly
+    states = zip(names, servers.admitted.tolist(), servers.serving.tolist(), servers.held.tolist(), strict=True)
+    members = [
+        Member(name, None, None, admitted, serving, held, drained=not admitted, partly=bool(partly[index]))
+        for index, (name, admitted, serving, held) in enumerate(states)
+    ]
+    always = np.full(len(names), -np.inf)
+    since_s = always if context.since_s is None else context.since_s
+    started_s = always if context.started_s is None else context.started_s
+    return Admission(servers.admitted, servers.serving, servers.held, partly, since_s, started_s, members=members)
