@@ -7,10 +7,7 @@ import math
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum
-from importlib import import_module
-from typing import Any
 
-from metrics.former_names import former_member
 from metrics.observation import NodeId, Parameters, ServiceId
 
 
@@ -211,9 +208,3 @@ class ApplyParameters:
 
 
 Action = IsolateNode | RestoreNode | ApplyParameters
-
-
-def __getattr__(name: str) -> Any:  # noqa: ANN401 - until all imports have moved
-    if name in ("Guard", "BUDGET_GUARDS", "SAFETY_GUARDS", "WATCHING_GUARDS"):
-        return getattr(import_module("state.nodes.guards"), name)
-    return former_member(__name__)(name)
