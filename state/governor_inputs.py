@@ -356,14 +356,11 @@ def view_nodes(assessment: Assessment) -> NodeView | None:
     )
 
 
-# Selects what belongs to one service from a tick and from the durable state.
-#
-# The nodes of all services share their arrays, in which each node keeps its index: that makes many services cheap.
-
-
 @dataclass(frozen=True, slots=True, eq=False)
 class ServicePart:
     """One service at one tick.
+
+    The nodes of all services share their arrays, in which each node keeps its index: that makes many services cheap.
 
     Attributes:
         view: the nodes of all services.
@@ -437,12 +434,6 @@ def parts(view: NodeView, recorded: Iterable[NodeId], also: Iterable[int] = ()) 
     return [ServicePart(view, service, nodes[service]) for service in sorted(nodes)]
 
 
-# Collects what one step of the governor decides.
-#
-# A decision holds events (already applied to the durable state), actions (to be carried out once the events are in the
-# journal) and refusals (which actions were not taken, and why).
-
-
 @dataclass(frozen=True, slots=True)
 class Answer:
     """The answer to an operator's command: accepted with what will happen, or refused with the reason.
@@ -485,7 +476,11 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """What has been decided but not yet done; `answer` is set for commands only."""
+    """What has been decided but not yet done; `answer` is set for commands only.
+
+    A decision holds events (already applied to the durable state), actions (to be carried out once the events are in
+    the journal) and refusals (which actions were not taken, and why).
+    """
 
     events: tuple[Event, ...] = ()
     actions: tuple[Action, ...] = ()

@@ -33,24 +33,22 @@ from state.nodes.node_governance import NodeGovernance
 from state.trials import TrialGovernance
 from state.tuner import Change
 
-# Decides whether a proposal may be approved, when the trial of an approved one begins, and when it expires.
-#
-# An approved change of parameters passes the same guards as any other trial, waits while one of them forbids it, and is
-# measured, kept or rolled back like any other. It expires when the parameters that it was based on have changed, and
-# waits while the model does not expect it to help.
-#
-# Changed settings are applied by a reload. They count as verified after some time without problems, which proves only
-# that they do no obvious harm. They count as rolled back if a reload or a restart loads other values.
-#
-# Volatile: the latest observation. Source: docs/proposals.md "Life".
-
-
 VERIFIED_AFTER_S = 600.0  # without SAFE_MODE or a pause, after which changed settings count as verified
 WATCHING = frozenset({Phase.GOVERNING, Phase.ISOLATING, Phase.HEALING})
 
 
 class ProposalGovernance:
-    """The proposals of one plant; every durable change goes through the draft, and `trials` tries them."""
+    """The proposals of one plant; every durable change goes through the draft, and `trials` tries them.
+
+    An approved change of parameters passes the same guards as any other trial, waits while one of them forbids it, and
+    is measured, kept or rolled back like any other. It expires when the parameters that it was based on have changed,
+    and waits while the model does not expect it to help.
+
+    Changed settings are applied by a reload. They count as verified after some time without problems, which proves only
+    that they do no obvious harm. They count as rolled back if a reload or a restart loads other values.
+
+    Volatile: the latest observation. Source: docs/proposals.md "Life".
+    """
 
     def __init__(self, trials: TrialGovernance) -> None:
         self._trials = trials
@@ -139,13 +137,6 @@ def _useless(record: ProposalRecord, tick: Assessed) -> str | None:
     )
 
 
-# Handles the commands. Each handler checks the command, carries it out and returns the answer.
-#
-# In a paused service no action starts, and isolated nodes stay isolated; other services are not affected. During a
-# deployment, servers that it has started are not isolated, because judging a new release is up to the deployment
-# pipeline.
-
-
 PAUSE_MAX_S = 7 * 24 * 3600.0  # a longer pause is likely to be forgotten
 DEPLOYMENT_MAX_S = 24 * 3600.0
 ISOLATION_MAX_S = 7 * 24 * 3600.0
@@ -171,7 +162,12 @@ def _check(holds: object, text: str, guard: str | None = None) -> None:
 
 
 class OperatorCommands:
-    """Handles commands; every durable change goes through the draft."""
+    """Handles commands; every durable change goes through the draft.
+
+    In a paused service no action starts, and isolated nodes stay isolated; other services are not affected. During a
+    deployment, servers that it has started are not isolated, because judging a new release is up to the deployment
+    pipeline.
+    """
 
     def __init__(self, nodes: NodeGovernance, trials: TrialGovernance, proposals: ProposalGovernance) -> None:
         self._nodes = nodes
