@@ -59,6 +59,8 @@ def add_commands(commands: cli.Commands) -> None:
     cli.add_argument(explain, "words WORD", "further words of a term", nargs="*")
     at = "explain a server at this time, without a daemon: 03:12 (UTC), 03:12+01:00, 'yesterday 23:40', '2h ago'"
     cli.add_argument(explain, "--at TIME", at, type=cli.period)
+    cli.add_argument(explain, "--save FILE", "with --at: write the counts of the ten minutes before, to replay them")
+    cli.add_argument(explain, "--config", "with --save: the settings for a time of which none were recorded")
     cli.add_argument(explain, "--run", "with --at: the number of an `iace run`, or govern (default by the time)")
     cli.add_options(explain, *cli.API_OPTIONS, "--data-dir")
 
@@ -137,8 +139,8 @@ def _explain(options: argparse.Namespace) -> int:
         from controller.commands.past import explain_past
 
         return explain_past(options)
-    if options.run is not None:
-        return cli.usage_error("explain", "--run needs --at TIME")
+    if options.run is not None or options.save is not None:
+        return cli.usage_error("explain", "--run and --save need --at TIME, such as --at 03:12 or --at now")
     return _explain_present(options)
 
 

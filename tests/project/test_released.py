@@ -11,6 +11,7 @@ import sys
 import tarfile
 from contextlib import closing
 from pathlib import Path
+from unittest import mock
 
 import jsonschema
 import numpy as np
@@ -244,3 +245,19 @@ def merged(one, other):
     if isinstance(one, list):
         return sorted({*one, *other})
     return one | other | {key: merged(one[key], other[key]) for key in one.keys() & other.keys()}
+
+
+@pytest.mark.parametrize("release", ["344d1468", "f4ce911f"])
+def test_an_old_drain_is_explained_and_saved(stored, release, capsys, tmp_path):
+    """Its event has no finding, and its counts are the stored counters."""
+    data_dir, file = stored / DAEMONS[release], tmp_path / "incident.json"
+    with closing(Journal(data_dir / "govern" / "journal.db", read_only=True)) as journal:
+        entries = [entry for entry in journal.entries() if entry.event.kind == "ISOLATION_INTENDED"]
+    drain = next(entry for entry in entries if entry.event.data["node"] == "web/web3")
+    options = ["--data-dir", str(data_dir), "--format", "json", "--save", str(file)]
+    with mock.patch("time.time", return_value=4e9):
+        assert main(["explain", "web/web3", "--at", drain.wall_time, *options]) == 0
+    answer = json.loads(capsys.readouterr().out)
+    assert (answer["event"]["seq"], answer["finding"], answer["saved"]["was_recorded"]) == (drain.seq, None, False)
+    assert answer["decision"] == "drain"
+    assert answer["saved"]["replayed"]["at_s"] == pytest.approx(drain.event.at_s, abs=1)  # its guards were others

@@ -196,6 +196,8 @@ class Daemon(DaemonQueries):
                 self._settle_settings(by)  # a proposal may have been approved after its settings were loaded
                 return Answer(accepted=True, text="nothing has changed")
             self._config = new
+            if self.connection.recorder is not None:
+                self.connection.recorder.config = new
             self._record.catalogue = new.catalogue()
             self._record.new_limits()
             if any(name.startswith("log.") for name in names):

@@ -21,6 +21,7 @@ from controller.config.loader import fingerprint
 from controller.config.policies import assessor, governor_settings
 from controller.config.settings import Config
 from controller.fleet import readmission_process
+from controller.incidents.recorder import IncidentRecorder
 from controller.loop.executor import ActionExecutor
 from controller.loop.leadership.plant_lease import PlantLease, describe_process, identify
 from controller.loop.lifecycle import cleanup
@@ -110,6 +111,7 @@ class PlantConnection:
         clock, plant_clock: the machine's clock, and that of the plant, which may be virtual.
         interrupted: why governing was interrupted.
         readmission: readmits drained servers after the end of this process; None if it drains none.
+        recorder: keeps the counts behind a fleet's decisions; None for other plants.
         next_epoch: returns a fencing epoch above the given one.
     """
 
@@ -143,6 +145,9 @@ class PlantConnection:
         self._space = space
         self._bounded: BoundedPlant | None = None
         self.governor = Governor(self.settings(job.config), state)
+        self.recorder: IncidentRecorder | None = None
+        if job.config.plant.kind == "fleet":
+            self.recorder = IncidentRecorder(directory, job.config, lambda: self.plant.service_settings())  # noqa: PLW0108 - there is no adapter yet
 
     @cached_property
     def _adapter(self) -> Plant:
@@ -281,6 +286,7 @@ class PlantConnection:
             deadline_s=info.observe_s(config.plant.deadline_s),
             time=self.time if is_daemon else PlantTime(live=info.real_time),
             decided=None if self.readmission is None else self.readmission.update,
+            recorder=self.recorder,
         )
         # The plant's history initialises averages and persistent verdicts; most plants have none. A daemon can govern
         # before they are complete, and reads no long history for them.
@@ -410,6 +416,8 @@ class PlantConnection:
         finally:
             if "plant" in vars(self):  # it was needed
                 self.plant.close()
+            if self.recorder is not None:
+                self.recorder.close()
             if "lease" in vars(self):
                 self.lease.give_up()
             if self.readmission is not None:
