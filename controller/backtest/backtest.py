@@ -410,12 +410,12 @@ def _lines(document: Json, as_time: FormatTime) -> Iterator[str]:
         yield from _other_findings(result, as_time)
     if document["comparison"] is not None:
         yield ""
-        yield from _comparison(document["comparison"])
+        yield from comparison_lines(document["comparison"])
 
 
 def _read(recording: Json, as_time: FormatTime) -> Iterator[str]:
     """The size of the recording and how its servers are compared."""
-    span = _span(recording["first_s"], recording["last_s"], as_time)
+    span = span_text(recording["first_s"], recording["last_s"], as_time)
     if "names" not in recording:
         size = f"{recording['ticks']} measurements from {span}, {counted(recording['nodes'], 'server')}"
         yield f"{recording['source']}: {size}, compared by {' and '.join(recording['metrics'])}"
@@ -436,7 +436,7 @@ def _other_findings(result: Json, as_time: FormatTime) -> Iterator[str]:
     for incident in result["incidents"]:
         worst = incident["suspects"][0]
         if worst["node"] not in isolated:
-            span = _span(incident["from_s"], incident["to_s"], as_time)
+            span = span_text(incident["from_s"], incident["to_s"], as_time)
             lines.append(f"    {worst['node']} [{span}]{_because(worst['why'], as_time)}")
     if lines:
         yield "  looked bad, but too briefly or not clearly enough to be isolated"
@@ -474,7 +474,7 @@ def _isolated(result: Json, recording: Json, as_time: FormatTime, *, conclusive:
     lines = []
     for node, isolations in times_out.items():
         (from_s, _, data), to_s = isolations[0], isolations[-1][1]
-        span = f"from {as_time(from_s)} on" if to_s == math.inf else _span(from_s, to_s, as_time)
+        span = f"from {as_time(from_s)} on" if to_s == math.inf else span_text(from_s, to_s, as_time)
         if len(isolations) > 1:
             span = (
                 f"{len(isolations)} times from {as_time(from_s)} on, out for {duration(result['out_s'][node])} in all"
@@ -500,7 +500,8 @@ def _because(why: Sequence[Json], as_time: FormatTime) -> str:
     return text + ("" if first["since_s"] is None else f" since {as_time(first['since_s'])}")
 
 
-def _comparison(compared: Json) -> Iterator[str]:
+def comparison_lines(compared: Json) -> Iterator[str]:
+    """The totals of two configurations side by side."""
     names = [candidate["name"] for candidate in compared["sides"]]
     yield f"{'':24}" + "".join(f"{name[-24:]:>26}" for name in names)
     for total in compared["sides"][0]["totals"]:
@@ -511,7 +512,7 @@ def _comparison(compared: Json) -> Iterator[str]:
     yield f"{names[1]} is {compared['verdict']}"
 
 
-def _span(from_s: float, to_s: float, as_time: FormatTime) -> str:
+def span_text(from_s: float, to_s: float, as_time: FormatTime) -> str:
     """The start and end of a period; the day is printed once."""
     if as_time is as_text and from_s < UNIX_FROM_S:
         return f"{from_s:g} to {to_s:g} s"

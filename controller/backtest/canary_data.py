@@ -140,6 +140,13 @@ def of_file(path: Path, hints: Hints, selection: Selection) -> Versions:
     return replace(versions, notes=(f"recorded: {period}", f"read as cumulative counters: {counters}", *versions.notes))
 
 
+def of_log(recording: Recording, selection: Selection) -> Versions:
+    """The versions in the counted requests of a log; `BadDataError` as for `Selection.split`."""
+    period = " to ".join(moment(float(recording.times_s[row])) for row in (0, -1))
+    versions = _of_recording(recording, selection)
+    return replace(versions, notes=(f"logged: {recording.rows:,} requests, {period}", *versions.notes))
+
+
 def _of_recording(recording: Recording, selection: Selection, worse: str | None = None) -> Versions:
     """The versions in a recording; of the metric `worse`, higher is worse."""
     used, is_new = selection.split(*_names(recording))

@@ -41,13 +41,20 @@ def compare_rules(
     decisions: Sequence[Mapping[str, Any]],
     own: RuleFile,
     progress: Callable[[float], None] = lambda _share: None,
+    *,
+    lag_s: float | None = None,
 ) -> Json:
-    """Compare IACE's `decisions` with the user's rules, the usual ones and other settings; returns JSON values."""
+    """Compare IACE's `decisions` with the user's rules, the usual ones and other settings; returns JSON values.
+
+    IACE acts `lag_s` after each decision; without it, as late as a live controller that reads each step.
+    """
+    lag_s = ACTION_LAG_TICKS * traffic.step_s if lag_s is None else lag_s
     scorer = _Scorer(traffic)
     applicable, notes = own_rules(traffic, own)
     # A readmitted server gets all its requests, as with a balancer without weights. At best it gets a part of them.
     cases = [
-        _isolations(traffic, decisions, end) for end in (EventKind.RESTORATION_INTENDED, EventKind.NODE_READMITTED)
+        _isolations(traffic, decisions, end, lag_s)
+        for end in (EventKind.RESTORATION_INTENDED, EventKind.NODE_READMITTED)
     ]
     scorer.add("IACE", "IACE", "iace", "out if clearly worse than its peers; back on probation, later each time", cases)
     likely, best = scorer.results[0]["spared_range"]
@@ -77,9 +84,9 @@ def compare_rules(
     }
 
 
-def _isolations(traffic: Traffic, decisions: Sequence[Mapping[str, Any]], end: EventKind) -> list[Period]:
-    """The periods in which IACE has servers out. They begin and end as late as those of a live controller."""
-    lag_s, isolations = ACTION_LAG_TICKS * traffic.step_s, isolations_in(decisions, end)
+def _isolations(traffic: Traffic, decisions: Sequence[Mapping[str, Any]], end: EventKind, lag_s: float) -> list[Period]:
+    """The periods in which IACE has servers out."""
+    isolations = isolations_in(decisions, end)
     return [
         Period(server, from_s + lag_s, until_s + lag_s, data.get("weight_share") or 0.0)
         for server, node in enumerate(traffic.nodes)

@@ -1,4 +1,4 @@
-"""Runs `iace backtest`: what configurations would have done in the past of a fleet, or in a recording."""
+"""Runs `iace backtest`: what configurations would have done in the past of a fleet, a recording or a log."""
 
 import argparse
 import gc
@@ -10,6 +10,7 @@ from collections.abc import Generator, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, redirect_stderr, redirect_stdout, suppress
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -18,10 +19,14 @@ from typing import Any
 from controller.backtest import backtest, recorded_fleet
 from controller.backtest.evidence import Evidence, RequestedSuspects
 from controller.backtest.fleet import BadNodes, FleetReplay, select_service, would_be_isolated
-from controller.backtest.rule_comparison import compare_rules
+from controller.backtest.logs.document import document_of
+from controller.backtest.logs.reading import read_log
+from controller.backtest.logs.text import answer_lines, log_section, log_text
+from controller.backtest.logs.traffic import traffic_of
 from controller.backtest.rule_files import RuleFile, parse_rules, read_text
-from controller.backtest.rules import TrafficLog
+from controller.backtest.rules import Traffic, TrafficLog
 from controller.commands import parser as cli, proposal
+from controller.commands.logs import open_logs, selected_requests
 from controller.commands.plant_options import balancer_overrides
 from controller.commands.tables import progress_bar
 from controller.config import loader as configuration
@@ -43,7 +48,7 @@ from controller.views.report.event_text import named, visible
 from controller.views.report.junit import junit_of_checks
 from controller.views.report.report_files import remove_old, write_files, writing
 from controller.views.report.rules_page import rules_html, rules_text
-from controller.views.report.run_summary import markdown_table
+from controller.views.report.run_summary import inline, markdown_table
 from controller.views.report.timeline import PlantCalendar, calendar_of
 from metrics.errors import BadDataError, ConfigInvalidError, unwritable
 from metrics.number_text import UNIX_FROM_S, moment
@@ -63,48 +68,68 @@ Report = dict[str, Any]
 def run(options: argparse.Namespace) -> int:
     """Backtest the configurations that the command line names, and print the result; returns the exit code."""
     gc.set_threshold(cli.GARBAGE_OBJECTS)
-    of_fleet = is_prometheus(options.source)
+    of_fleet = is_prometheus(options.source) and len(options.sources) <= 1
     if options.report is not None:
         remove_old(options.report, FILES)  # a pipeline would take them for the result if this backtest fails
     try:
         hints = parsed(options.reading)
         calendar = None if of_fleet else _calendar(options)
         at_s = [_moment_s(text_, hints.timezone, calendar) for text_ in options.at]
-        _check_options(options, of_fleet=of_fleet)
+        logs = None if of_fleet or calendar is not None else open_logs(options, hints)
+        _check_options(options, of_fleet=of_fleet, of_log=logs is not None)
     except ValueError as error:
         return cli.usage_error("backtest", error)
     configs, own_rules = _contestants(options)
-    traffic = None if own_rules is None else TrafficLog()
+    traffic_log = None if own_rules is None else TrafficLog()
+    traffic = None if traffic_log is None else traffic_log.traffic
     try:
-        if of_fleet:
-            report = _of_fleet(options, configs, _placed(at_s, time.time()), traffic)
+        if logs is not None:
+            past = read_log(selected_requests(logs, options, hints), logs.names, for_rules=own_rules is not None)
+            report = document_of(past, logs.counts, logs.source, configs, _placed(at_s, past.last_s))
+            traffic = partial(traffic_of, past)
+        elif of_fleet:
+            report = _of_fleet(options, configs, _placed(at_s, time.time()), traffic_log)
         else:
-            report = _of_recording(options, configs, at_s, hints, calendar, traffic)
+            report = _of_recording(options, configs, at_s, hints, calendar, traffic_log)
         outcomes = report["configurations"]
         comparison = backtest.compare(outcomes) if len(outcomes) > 1 else None
         document = {"schema_version": SCHEMA_VERSION, **report, "comparison": comparison}
         plain = {name: jsonable(part) for name, part in document.items()}
         plain["times"] = (calendar or PlantCalendar.of_recording()).times(plain)
-        as_text = backtest.text(plain, moment if calendar is None else calendar.text)
-        if traffic is not None and own_rules is not None and backtest.no_verdict(document) is None:
-            plain["against"], rules = _against_rules(options, report, traffic, own_rules)
-            as_text = rules if comparison is None else f"{as_text}\n{rules}"
-        checks = _checks(outcomes[0], backtest.no_verdict(document))
+        if logs is not None:
+            problem, as_text = report["log"]["no_verdict"], log_text(plain)
+        else:
+            problem = backtest.no_verdict(document)
+            as_text = backtest.text(plain, moment if calendar is None else calendar.text)
+        if traffic is not None and own_rules is not None and problem is None:
+            plain["against"], rules = _against_rules(options, report, traffic(), own_rules)
+            as_text = rules if comparison is None and logs is None else f"{as_text}\n{rules}"
+        checks = _checks(outcomes[0], problem)
         if options.report is not None:
-            rows = [("server", "result", "why"), *((check.name, check.status, check.message) for check in checks)]
-            page = "\n".join(["## Backtest", "", *markdown_table(rows), ""]).replace("report.json", FILES[0])
-            contents = (json_bytes(plain), as_text.encode(), page.encode(), junit_of_checks("iace.backtest", checks))
-            write_files(options.report, dict(zip(FILES, contents, strict=True)))
-            (options.report / CHECKPOINT).unlink(missing_ok=True)
+            _write_report(options.report, plain, as_text, checks)
     except OSError as error:
         if options.report is None:
             raise
         raise unwritable(options.report, error, "--report") from error
-    sys.stdout.write(json_bytes(plain).decode() if options.format == "json" else wrapped(as_text))
-    if backtest.no_verdict(document) is not None:
+    sys.stdout.write(json_bytes(plain).decode() if options.format == "json" else as_text if logs else wrapped(as_text))
+    if problem is not None:
         return int(ExitCode.INCONCLUSIVE)
+    return _exit_code(options, outcomes, checks)
+
+
+def _write_report(folder: Path, document: Report, as_text: str, checks: Sequence[CheckResult]) -> None:
+    rows = [("server", "result", "why"), *((check.name, check.status, check.message) for check in checks)]
+    answer = [f"{inline(line.strip())}\n" for line in answer_lines(document)] if "log" in document else []
+    page = "\n".join(["## Backtest", "", *answer, *markdown_table(rows), ""]).replace("report.json", FILES[0])
+    contents = (json_bytes(document), as_text.encode(), page.encode(), junit_of_checks("iace.backtest", checks))
+    write_files(folder, dict(zip(FILES, contents, strict=True)))
+    (folder / CHECKPOINT).unlink(missing_ok=True)
+
+
+def _exit_code(options: argparse.Namespace, outcomes: Sequence[Report], checks: Sequence[CheckResult]) -> int:
+    """The exit code of a backtest with a verdict."""
     statuses = {check.status for check in checks if options.fail_on_isolation}
-    if CheckStatus.FAILED in statuses or (comparison and backtest.is_worse(outcomes)):
+    if CheckStatus.FAILED in statuses or (len(outcomes) > 1 and backtest.is_worse(outcomes)):
         return int(ExitCode.FINDING)
     if CheckStatus.INCONCLUSIVE in statuses:
         problems = [f"{check.name} ({check.message})" for check in checks if check.status is CheckStatus.INCONCLUSIVE]
@@ -154,16 +179,20 @@ def _config_of(text: str) -> Config:
 
 
 def _against_rules(
-    options: argparse.Namespace, report: Report, traffic: TrafficLog, own_rules: RuleFile
+    options: argparse.Namespace, report: Report, traffic: Traffic, own_rules: RuleFile
 ) -> tuple[Report, str]:
     """Compare the first configuration with other rules, and write the page; returns JSON values and the text."""
+    from controller.backtest.rule_comparison import compare_rules  # it loads PromQL's parser
+
     outcome, recording = report["configurations"][0], report["recording"]
     with progress_bar(1.0) as progress:
-        comparison = compare_rules(traffic.traffic(), outcome["decisions"], own_rules, progress)
+        lag_s = 0.0 if "log" in report else None  # the daemon reads a log as it is written
+        comparison = compare_rules(traffic, outcome["decisions"], own_rules, progress, lag_s=lag_s)
     comparison["notes"] += backtest.data_problems(report)
     if options.html is not None:
         with writing(options.html, "--html"):
-            write_atomically(options.html, rules_html(comparison, recording["source"]).encode())
+            preface = log_section(report) if "log" in report else ""
+            write_atomically(options.html, rules_html(comparison, recording["source"], preface).encode())
     last_line = (
         f"Timelines, settings and their risks: {options.html or 'add --html FILE'}. Every ejection: add --format json."
     )
@@ -180,16 +209,18 @@ def _checks(outcome: Mapping[str, Any], problem: str | None) -> list[CheckResult
     return [*failed, *unclear, CheckResult("other servers", status, problem or "none would be isolated")]
 
 
-def _check_options(options: argparse.Namespace, *, of_fleet: bool) -> None:
+def _check_options(options: argparse.Namespace, *, of_fleet: bool, of_log: bool) -> None:
     """Raise a `ValueError` for options that do not fit together."""
     if options.resume and options.report is None:
         raise ValueError("--resume needs --report DIR, the directory that holds the checkpoint")
     if options.resume and of_fleet:
         raise ValueError("--resume works with recordings only; a backtest from prometheus always starts again")
+    if options.resume and of_log:
+        raise ValueError("--resume works with recordings only; a backtest of a log always starts again")
     if options.prometheus and (options.config or not of_fleet):
         raise ValueError("--prometheus URL takes the place of --config and --from: leave one of them out")
-    if options.service and not of_fleet:
-        raise ValueError("--service works with --from prometheus only: a recording has no services")
+    if options.service and not (of_fleet or of_log):
+        raise ValueError("--service works with --from prometheus only, or with a log: a recording has no services")
 
 
 def is_prometheus(source: str) -> bool:

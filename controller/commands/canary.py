@@ -7,16 +7,28 @@ import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
 from controller.backtest.canary import LOOKS, Kind, Result, Verdict, is_final, judge
-from controller.backtest.canary_data import BalancerSource, Pattern, PrometheusSource, Selection, Source, of_file
+from controller.backtest.canary_data import (
+    BalancerSource,
+    Pattern,
+    PrometheusSource,
+    Selection,
+    Source,
+    of_file,
+    of_log,
+)
+from controller.backtest.logs.document import UNREAD_MAX
+from controller.backtest.logs.recording import recording_of
 from controller.commands import parser as cli
+from controller.commands.logs import open_logs, requests_in
 from controller.commands.plant_options import balancer_overrides
 from controller.commands.proposal import named_prometheus
 from controller.config import loader as configuration
+from controller.fleet.logs.files import LogFiles
 from controller.recordings.notation import parsed
 from controller.recordings.recording import EmptyRecordingError
 from controller.system.files import json_bytes, jsonable
@@ -62,6 +74,8 @@ def run(options: argparse.Namespace) -> int:
     if options.source is None:
         with ExitStack() as stack:
             verdict, servers = wait(_source(options, selection, stack), options.within)
+    elif (logs := open_logs(options, hints)) is not None:
+        verdict, servers = _of_logs(logs, selection)
     else:
         try:
             versions = of_file(Path(options.source), hints, selection)
@@ -78,6 +92,22 @@ def run(options: argparse.Namespace) -> int:
         lines = (visible(line).replace("%", "%25") for line in (document["headline"], *verdict.causes))
         sys.stderr.write(f"::{level} title=iace canary::{'%0A'.join(lines)}\n")
     return int(CODES[verdict.result])
+
+
+def _of_logs(logs: LogFiles, selection: Selection) -> tuple[Verdict, list[list[str]]]:
+    """The result for access logs, with the new and the old servers. Many unread lines forbid a good one."""
+    recording, counts = recording_of(requests_in(logs), logs.names, logs.source), logs.counts
+    if recording is None:
+        remedy = f"`iace backtest --from {logs.source}` shows what to add"
+        return Verdict(Result.UNCLEAR, (f"the log does not say which server answered: {remedy}",)), [[], []]
+    versions = of_log(recording, selection)
+    verdict = judge(versions)
+    if counts.unread:
+        unread = f"{counts.unread:,} of {counts.total:,} lines could not be read"
+        verdict = replace(verdict, notes=(*verdict.notes, unread))
+        if verdict.result is Result.GOOD and counts.unread > UNREAD_MAX * (counts.total - counts.ignored):
+            verdict = replace(verdict, result=Result.UNCLEAR, causes=(f"{unread}, and they may show a fault",))
+    return verdict, [versions.names(new=is_new) for is_new in (True, False)]
 
 
 def _selection(options: argparse.Namespace) -> Selection:

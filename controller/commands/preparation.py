@@ -2,6 +2,7 @@
 
 import argparse
 import sys
+from typing import cast
 
 from controller.commands import parser as cli
 from controller.commands.plant_options import add_log_option
@@ -50,8 +51,9 @@ def add_commands(commands: cli.Commands) -> None:
     cli.add_argument(canary, "--old PATTERN", old, type=cli.unless_empty(cli.name))
     cli.add_argument(canary, "--prometheus URL", "compare what this Prometheus records from now on")
     cli.add_balancer_options(canary, "compare what this balancer counts from now on, such as {}; may be repeated")
-    recording = "one recording that holds both versions, in any format that `iace backtest` reads"
-    cli.add_argument(canary, "--from FILE", recording, action=cli.Once)
+    recording = "access logs, or one recording that holds both versions, in any format that `iace backtest` reads"
+    cli.add_argument(canary, "--from FILE", recording, action=_SourcesOnce, nargs="+")
+    canary.set_defaults(sources=())
     cli.add_argument(canary, "--within DURATION", "wait this long at most (default %(default)s)", default="15m")
     route = "do not compare this route, such as '/admin/*' or 'POST /v1/login'; may be repeated"
     cli.add_argument(canary, "--ignore-route PATTERN", route, dest="ignored_routes", action="append", default=[])
@@ -64,17 +66,19 @@ def add_commands(commands: cli.Commands) -> None:
 
 def _add_backtest(commands: cli.Commands) -> None:
     backtest = cli.add_command(commands, "backtest", _backtest)
-    source = """prometheus (default): the past of the servers of [fleet], also where IACE has recorded it itself; or a
-    recording: a file (CSV, query_range, exports of Grafana, InfluxDB and VictoriaMetrics, also packed by gzip), a run's
-    number, govern for the daemon's telemetry, influxdb or influxdb:PLANT"""
-    cli.add_argument(backtest, "--from", source, default="prometheus")
+    source = """prometheus (default): the past of the servers of [fleet], also where IACE has recorded it itself;
+    access logs: files, folders or -; or a recording: a file (CSV, query_range, exports of Grafana, InfluxDB and
+    VictoriaMetrics, also packed by gzip), a run's number, govern for the daemon's telemetry, influxdb or
+    influxdb:PLANT"""
+    cli.add_argument(backtest, "--from", source, default="prometheus", action=_Sources, nargs="+")
+    backtest.set_defaults(sources=())
     cli.add_argument(backtest, "--as")
     cli.add_argument(backtest, "--prometheus URL", "read this Prometheus, as `iace init` would configure it")
     _add_prometheus_access(backtest)
     cli.add_balancer_options(backtest)
     last = "only the last 15m, 24h, ... (default all; with prometheus 1h)"
     cli.add_argument(backtest, "--last DURATION", last, type=cli.unless_empty(cli.duration))
-    cli.add_argument(backtest, "--service NAME", "only the servers of this service, with prometheus")
+    cli.add_argument(backtest, "--service NAME", "only the servers of this service, with prometheus or a log")
     cli.add_argument(backtest, "--config FILE", "configuration to test (default iace.toml)")
     against = """compare with `rules` (those of HAProxy, Envoy and Kubernetes); with your haproxy.cfg, Envoy or Istio
     configuration, Deployment or Prometheus alerts; or with another iace.toml, with exit code 1 if that is worse"""
@@ -88,6 +92,24 @@ def _add_backtest(commands: cli.Commands) -> None:
     cli.add_argument(backtest, "--fail-on-isolation", text)
     cli.add_argument(backtest, "--resume", "continue from the checkpoint in the --report directory")
     cli.add_argument(backtest, "--data-dir")
+
+
+class _Sources(argparse.Action):
+    """Stores the values of --from in `sources`, and the first of them in `source`."""
+
+    def __call__(self, _parser: object, options: argparse.Namespace, values: object, _flag: str | None = None) -> None:
+        options.sources = [*options.sources, *cast("list[str]", values)]
+        options.source = options.sources[0]
+
+
+class _SourcesOnce(cli.Once):
+    """The same for a flag that may not be repeated."""
+
+    def __call__(
+        self, parser: argparse.ArgumentParser, options: argparse.Namespace, value: object, flag: str | None = None
+    ) -> None:
+        options.sources = value
+        super().__call__(parser, options, options.sources[0], flag)
 
 
 def _add_prometheus_access(parser: argparse.ArgumentParser) -> None:
@@ -137,12 +159,13 @@ def _doctor(options: argparse.Namespace) -> int:
 
 
 def _backtest(options: argparse.Namespace) -> int:
-    """Replay recorded telemetry, or the past in Prometheus, and show what IACE would have done.
+    """Replay an access log, a recording or the past in Prometheus, and show what IACE would have done.
 
     Show which servers IACE would have isolated in the past, when, and why. Nothing is changed. See
-    docs/backtest.md.
+    docs/backtest.md, and docs/logs.md for access logs.
 
     Examples:
+      iace backtest --from /var/log/nginx/access.log*  # is it a server, a route, a client or everything?
       iace backtest --last 24h                         # the servers of [fleet]
       iace backtest --last 24h --haproxy /run/haproxy/admin.sock
       iace backtest --last 7d --against rules --html report.html

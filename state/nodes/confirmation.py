@@ -70,6 +70,10 @@ class Confirmation:
         if proven is not None:
             self.bad[proven & self._bad_now & (self.bad > 0) & (self.bad < PROVEN_TICKS)] = PROVEN_TICKS
 
+    def repeat(self, ticks: int) -> None:
+        """Count further ticks like the last one, for the subjects that had evidence in it."""
+        self._counts += ticks * np.array((self._bad_now, self.calm > 0, self.clean > 0)) * (self._blind == 0)
+
     def delay_confirmation(self, subjects: NDArray[np.bool_], ticks: int) -> None:
         """Require `ticks` extra bad ticks of the given subjects before their confirmation begins."""
         self.bad[subjects] = -ticks

@@ -54,13 +54,14 @@ def rules_text(comparison: Json, source: str) -> str:
     return "\n".join(wrapped).replace("\0", " ") + "\n"  # a number stays on the line of its unit
 
 
-def rules_html(comparison: Json, source: str) -> str:
-    """The comparison as a page, with timelines and the settings to change."""
+def rules_html(comparison: Json, source: str, preface: str = "") -> str:
+    """The comparison as a page, with timelines and the settings to change; `preface` is from `preface_html`."""
     rules, periods = comparison["rules"], comparison["bad_periods"][:PERIODS_ON_PAGE]
     top, bottom, *rows = _comparison_rows(comparison)
     (_, *headings), *reactions = _period_rows(comparison, periods)
     return Template(files(__package__).joinpath("rules_page.html").read_text(encoding="utf-8")).substitute(
         source=_html(_source(comparison, source)),
+        preface=preface,
         headline=_html(" ".join(_headline(comparison))),
         comparison=_table([[f"{above} {below}" for above, below in zip(top, bottom, strict=True)], *rows]),
         notes=_elements("p", comparison["notes"]),
@@ -70,6 +71,18 @@ def rules_html(comparison: Json, source: str) -> str:
         limits=_elements("p", _limits(comparison)),
         rules="".join(_elements("dt", [rule["name"]]) + _elements("dd", rule["text"].split("\n")) for rule in rules),
     )
+
+
+def preface_html(lead: str, paragraphs: Sequence[str], rows: Rows, lines: Sequence[str]) -> str:
+    """What a page says before the comparison: a lead, further sentences, a table, and lines of a log."""
+    quoted = "\n".join(escape(visible(line)) for line in lines)
+    parts = (
+        f'<p class="lead">{_html(lead)}</p>',
+        _elements("p", paragraphs),
+        _table(rows),
+        quoted and f"<pre>{quoted}</pre>",
+    )
+    return "\n".join([*parts, "<h2>IACE and other rules</h2>"])
 
 
 def _source(comparison: Json, source: str) -> str:

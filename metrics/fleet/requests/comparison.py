@@ -114,7 +114,8 @@ class Comparison:
         np.copyto(table.ranks, ranks, where=is_new)
 
         self.position = stable_order(table.server)
-        self.at_s, self.server, self.is_new = (own.take(self.position) for own in (table.at_s, table.server, is_new))
+        self.at_s, self.server = table.at_s.take(self.position), table.server.take(self.position)
+        self.is_new: Bools = is_new.take(self.position)
         self.ranks = Ranks.unpacked(table.ranks.take(self.position))
         self._starts = run_starts(self.server)
 

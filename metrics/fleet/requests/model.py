@@ -89,7 +89,7 @@ class RequestModel:
 
     def suspicion(self) -> Floats:
         """float64[N], how far the evidence against each server is on the way to a proof, from 0 to 1."""
-        return np.max([scores.parts_of_limit(len(self._service_of)) for scores in self._scores], axis=0)
+        return np.asarray(np.max([scores.parts_of_limit(len(self._service_of)) for scores in self._scores], axis=0))
 
     def forget(self, servers: Iterable[int]) -> None:
         """Drop all that is known of these servers, for example after a drain."""

@@ -1,0 +1,243 @@
+"""Turns what was kept of a log into the JSON document of a backtest; docs/logs.md describes its field `log`."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from controller.backtest.backtest import NO_DATA, PEERS, names_of_servers
+from controller.backtest.logs.findings import SLOW_HARM, score_of
+from controller.backtest.logs.incidents import Incident, Scope, find_incidents
+from controller.backtest.logs.reading import LogPast
+from controller.backtest.logs.replay import in_service_until_s, replay
+from controller.backtest.logs.sums import By, Sum, quantile_ms
+from controller.config.settings import Config
+from controller.fleet.logs.requests import LineCounts
+from metrics.errors import BadDataError
+from metrics.findings import SHOWN_CRITICAL
+from metrics.fleet.requests.faults import ALL_ROUTES, Fault, FaultKind
+from metrics.fleet.requests.table import Answer
+from metrics.number_text import moment, percent
+
+Json = dict[str, Any]
+
+REQUESTS_MIN = 30  # of a server and of its peers, below which nothing shows that it is healthy
+UNREAD_MAX = 0.02  # share of the lines from which there is no all-clear
+NOT_APPLIED = (
+    "A log cannot show how the other servers would have reacted to an isolation.",
+    "The limit on isolations in all services together is not applied.",
+)
+ALONE, TOO_FEW = "the only server of its service", f"fewer than {REQUESTS_MIN} requests beside as many of its peers"
+_SYMPTOMS = {Sum.FAILED: FaultKind.ERRORS, Sum.REJECTED: FaultKind.REJECTED, Sum.LOG_MS: FaultKind.SLOW}
+
+
+def document_of(
+    past: LogPast, lines: LineCounts, source: str, configs: Mapping[str, Config], at_s: Sequence[float]
+) -> Json:
+    """The parts of a backtest's document; `BadDataError` if a time in `at_s` is outside the log."""
+    findings = [*_server_findings(past), *(_incident_finding(past, own) for own in find_incidents(past))]
+    findings.sort(key=lambda finding: -_harm(finding))
+    nodes, no_verdict, used = past.nodes(), _unjudged(past), past.used_servers()
+    unseen = [{"node": nodes[own], "last_s": float(past.servers.last_s[own])} for own in _silent_at_end(past)]
+    bad_at_end = sorted({own["server"] for own in findings if own["is_proven"] and own["lasts"]})
+    shared = {"unseen": unseen, "no_verdict": no_verdict, "bad_at_end": bad_at_end}
+    notes = list(lines.notes)
+    if past.late:
+        notes.append(f"{past.late:,} requests were too far out of the order of time to be compared")
+    services = [past.names.services[past.names.servers[server].service] for server in used]
+    recording = {
+        "source": source,
+        "rows": lines.read,
+        "bad_rows": lines.unread,
+        "used_share": 1.0 - lines.unread / max(lines.read + lines.duplicates + lines.unread, 1),
+        "first_s": past.first_s if past.requests else 0.0,
+        "last_s": past.last_s if past.requests else 0.0,
+        "ticks": math.ceil(past.last_s) - math.floor(past.first_s) if past.requests else 0,
+        "step_s": 1.0,
+        "nodes": len(used),
+        "services": sorted(set(services) - {""}),
+        "names": names_of_servers([nodes[server] for server in used], services),
+        "metrics": ["errors", "slow"] if any(own.has_durations for own in lines.formats) else ["errors"],
+        "evidence": PEERS,
+        "notes": notes,
+        **{name: [] for name in ("kpis", "bad", "ignored", "counters")},
+    }
+    judged = len(used) - sum(reason != NO_DATA for reason in no_verdict.values())
+    problem = _no_verdict(past, recording, judged, has_fault=bool(past.faults))
+    log = {
+        "answer": findings[0]["scope"] if findings else "unknown" if problem else "nothing",
+        "no_verdict": problem,
+        "requests": past.requests,
+        "judged_servers": judged,
+        "findings": findings,
+        "servers": list(_server_rows(past)),
+        "formats": [own.title for own in sorted(lines.formats, key=lambda own: -lines.formats[own])],
+        "lines": {name: getattr(lines, name) for name in ("read", "duplicates", "ignored", "unread")},
+        "unread_lines": [sample._asdict() for sample in lines.unread_samples],
+        "remedies": [{"text": own.remedy, "lines": list(own.lines_to_add)} for own in lines.formats if own.remedy],
+    }
+    return {
+        "recording": recording,
+        "not_applied": list(NOT_APPLIED),
+        "at": [_suspects(past, own) for own in at_s],
+        "configurations": [{"name": name, **replay(past, config), **shared} for name, config in configs.items()],
+        "log": log,
+    }
+
+
+def _no_verdict(past: LogPast, recording: Json, judged: int, *, has_fault: bool) -> str | None:
+    """Why the log does not show whether a server is bad; a proven fault stands although some lines are missing."""
+    unread, late = 1.0 - recording["used_share"], past.late / max(past.requests, 1)
+    if has_fault:
+        return None
+    if unread > UNREAD_MAX:
+        return f"{percent(unread)} of the lines could not be read, and they may show a fault"
+    if not recording["nodes"]:
+        return "the log does not say which server answered" if past.requests else "no request is left to judge"
+    if late > UNREAD_MAX:
+        return f"{percent(late)} of the requests are out of order: sort the log by time"
+    if not judged and np.bincount(past.service_of()[past.used_servers()]).max() == 1:
+        return "no service has two servers that could be compared"
+    return None if judged else f"too little traffic: no server has {REQUESTS_MIN} requests beside as many of its peers"
+
+
+def _unjudged(past: LogPast) -> dict[str, str]:
+    """The servers on which there is no verdict, each with the reason."""
+    nodes, used, faulty = past.nodes(), past.used_servers(), {fault.server for fault in past.faults}
+    service_of = past.service_of()
+    sizes = np.bincount(service_of[used])
+    reasons = {server: NO_DATA for server in _silent_at_end(past) if server not in faulty}
+    for server in used:
+        if server not in faulty and past.compared[server] < REQUESTS_MIN:
+            reasons[server] = ALONE if sizes[service_of[server]] == 1 else TOO_FEW
+    return {nodes[server]: reason for server, reason in sorted(reasons.items())}
+
+
+def _silent_at_end(past: LogPast) -> list[int]:
+    """The servers that have stopped answering while their service went on."""
+    service_of, until_s = past.service_of(), in_service_until_s(past)
+    last_s = np.full(len(past.names.services), -np.inf)
+    np.maximum.at(last_s, service_of, past.servers.last_s)
+    silent = {server for server in past.used_servers() if until_s[server] < last_s[service_of[server]]}
+    return sorted({server for server in silent if past.compared[server] >= REQUESTS_MIN} | {*past.silent})
+
+
+def _server_findings(past: LogPast) -> Iterator[Json]:
+    nodes, timeline = past.nodes(), past.sums.timeline
+    retried, starts_s = timeline.sums(By.SERVER, len(nodes) + 1)[Sum.RETRIED], timeline.starts_s()
+    for fault in past.faults:
+        steps = (starts_s + timeline.step_s > fault.since_s) & (starts_s <= fault.until_s)
+        # It lasts if the server's requests since its last sign are too few to show that it is over.
+        pause_s = (fault.until_s - fault.since_s) / max(fault.bad, 1)
+        yield {
+            "scope": Scope.SERVER.value,
+            "is_proven": True,
+            "kind": fault.kind.value,
+            "service": past.names.services[past.names.servers[fault.server].service],
+            "server": nodes[fault.server],
+            "route": None if fault.route == ALL_ROUTES else str(past.names.routes[fault.route]),
+            "since_s": fault.since_s,
+            "proven_s": fault.proven_s,
+            "until_s": fault.until_s,
+            "lasts": _lasts(past, fault.until_s, 10 * pause_s) and fault.kind is not FaultKind.SILENT,
+            "requests": fault.requests,
+            "bad": fault.bad,
+            "retried": 0 if fault.kind.is_slowness else min(round(retried[steps, fault.server + 1].sum()), fault.bad),
+            "text": past.text_of(fault),
+            "lines": past.proofs[fault.server, fault.kind, fault.since_s],
+        }
+
+
+def _incident_finding(past: LogPast, incident: Incident) -> Json:
+    route = None
+    if incident.scope is Scope.ROUTE:
+        number = past.sums.routes[incident.key][1]
+        route = str(past.names.routes[number]) if number >= 0 else "(other)"
+    return {
+        "scope": incident.scope.value,
+        "is_proven": False,
+        "kind": _SYMPTOMS[incident.symptom].value,
+        "service": past.names.services[incident.service],
+        "server": past.nodes()[incident.key - 1] if incident.scope is Scope.SERVER else None,
+        "route": route,
+        "since_s": incident.since_s,
+        "proven_s": None,
+        "until_s": incident.until_s,
+        "lasts": _lasts(past, incident.until_s, 2 * past.sums.timeline.step_s),
+        "requests": None if incident.scope is Scope.CLIENT else incident.requests,
+        "bad": None if incident.scope is Scope.CLIENT and incident.symptom is Sum.LOG_MS else incident.bad,
+        "retried": 0,
+        "text": _incident_text(incident),
+        "lines": incident.lines,
+    }
+
+
+def _incident_text(incident: Incident) -> str:
+    """What went wrong. A client is only counted with others of its group, so it has no figures of its own."""
+    what = {Sum.FAILED: "failed", Sum.REJECTED: "were rejected with 4xx", Sum.LOG_MS: "were slow"}[incident.symptom]
+    if incident.scope is Scope.CLIENT:
+        return f"it sent most of the requests that {what}"
+    if incident.symptom is Sum.LOG_MS:
+        return f"requests took {incident.value / incident.usual:.1f} times as long as usual"
+    return f"{percent(incident.value)} of requests {what}"
+
+
+def _lasts(past: LogPast, until_s: float, margin_s: float) -> bool:
+    return past.last_s - until_s <= max(margin_s, 2.0)
+
+
+def _harm(finding: Json) -> float:
+    """How much a finding matters to users, in failed requests."""
+    is_slight = FaultKind(finding["kind"]).is_slowness or finding["scope"] == Scope.CLIENT
+    is_slight |= finding["kind"] == FaultKind.REJECTED and not finding["is_proven"]
+    bad = finding["bad"] or 0
+    return float(bad * (SLOW_HARM if is_slight else 1.0) * (SLOW_HARM if finding["scope"] == Scope.CLIENT else 1.0))
+
+
+def _server_rows(past: LogPast) -> Iterator[Json]:
+    """Each server beside its peers in the whole log."""
+    nodes, service_of, sums = past.nodes(), past.service_of(), past.servers
+    faulty = {fault.server for fault in past.faults}
+    answers, durations = (
+        np.zeros((len(past.names.services), own.shape[1]), np.int64) for own in (sums.answers, sums.durations)
+    )
+    np.add.at(answers, service_of, sums.answers)
+    np.add.at(durations, service_of, sums.durations)
+    for server in past.used_servers():
+        service = service_of[server]
+        yield {
+            "server": nodes[server],
+            "service": past.names.services[service],
+            "has_fault": server in faulty,
+            **_figures(sums.answers[server], sums.durations[server]),
+            "peers": _figures(answers[service] - sums.answers[server], durations[service] - sums.durations[server]),
+        }
+
+
+def _figures(answers: NDArray[np.int64], durations: NDArray[np.int64]) -> Json:
+    return {
+        "requests": int(answers.sum()),
+        "errors": int(answers[Answer.ERROR]),
+        "rejected": int(answers[Answer.NOT_FOUND : Answer.GIVEN_UP + 1].sum()),
+        "median_ms": quantile_ms(durations, 0.5),
+        "p99_ms": quantile_ms(durations, 0.99),
+    }
+
+
+def _suspects(past: LogPast, at_s: float) -> Json:
+    if not past.first_s - 1.0 <= at_s <= past.last_s + 1.0:
+        raise BadDataError(
+            f"{moment(at_s)} is outside the log, which is from {moment(past.first_s)} to {moment(past.last_s)}"
+        )
+    nodes = past.nodes()
+
+    def suspect(fault: Fault) -> Json:
+        score = SHOWN_CRITICAL * score_of(fault)
+        return {"node": nodes[fault.server], "g": score, "at_s": at_s, "why": [{"text": past.text_of(fault)}]}
+
+    suspects = [suspect(fault) for fault in past.faults if fault.since_s <= at_s <= fault.until_s]
+    return {"at_s": at_s, "suspects": sorted(suspects, key=lambda own: -own["g"])}

@@ -1,0 +1,194 @@
+"""Passes over a log once, and keeps the faults that the model proves, the sums for the report, and lines as proof."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
+
+import numpy as np
+
+from controller.backtest.logs.ordering import Batch, Tries, in_order
+from controller.backtest.logs.sums import LogSums, ServerSums, spread
+from controller.backtest.logs.timeline import Timeline
+from controller.fleet.logs.requests import NO_SERVER, Names, Requests as LoggedRequests
+from metrics.fleet.requests.faults import ALL_ROUTES, BAD_ANSWERS, Fault, FaultKind
+from metrics.fleet.requests.model import RequestModel
+from metrics.fleet.requests.table import Answer, Bools, Indices, Requests, answers_of
+from metrics.observation import Floats
+
+PROOF_LINES = 3
+PROOFS_MAX = 3000  # faults whose lines are kept
+RULE_STEPS_MAX = 30_000  # the rules of balancers act within seconds
+PAUSE_MAX_S = 10.0  # between two parts of one fault
+
+_ANSWERS = {kind: answer for answer, kind in BAD_ANSWERS.items()}
+
+
+@dataclass(slots=True)
+class LogPast:
+    """What is kept of a log.
+
+    Attributes:
+        names: of its services, servers and routes.
+        faults: of servers, by their start; one for each time in which a server had a fault of some kind.
+        proofs: masked lines that show faults, by server, kind and start.
+        silent: the servers that answer nothing at the end, while their peers go on.
+        compared: by server, the number of its requests that had requests of peers beside them.
+        requests, first_s, last_s: the number of all requests, and the time of the first and the last one.
+        late: the number of requests that were too far out of order to be judged.
+        for_rules: all, failed and slow tries by server; None unless that was asked for.
+    """
+
+    names: Names = field(default_factory=Names)
+    faults: list[Fault] = field(default_factory=list)
+    proofs: dict[tuple[int, FaultKind, float], list[str]] = field(default_factory=dict)
+    silent: list[int] = field(default_factory=list)
+    servers: ServerSums = field(default_factory=ServerSums)
+    sums: LogSums = field(default_factory=LogSums)
+    compared: Floats = field(default_factory=lambda: np.zeros(0))
+    requests: int = 0
+    first_s: float = math.inf
+    last_s: float = -math.inf
+    late: int = 0
+    for_rules: Timeline | None = None
+
+    def service_of(self) -> Indices:
+        """The service of each server."""
+        return np.array([server.service for server in self.names.servers], np.intp)
+
+    def nodes(self) -> list[str]:
+        """The name of each server; with its service if there are several."""
+        services, servers = self.names.services, self.names.servers
+        has_several = len({servers[server].service for server in self.used_servers()}) > 1
+        return [f"{services[own]}/{name}" if has_several and services[own] else name for own, name in servers]
+
+    def used_servers(self) -> list[int]:
+        """The servers that have requests."""
+        return [int(server) for server in np.flatnonzero(self.servers.answers.any(axis=1))]
+
+    def text_of(self, fault: Fault) -> str:
+        """The server beside its peers, as a sentence without a full stop."""
+        return fault.text("" if fault.route == ALL_ROUTES else str(self.names.routes[fault.route]))
+
+
+def read_log(blocks: Iterable[LoggedRequests], names: Names, *, for_rules: bool = False) -> LogPast:
+    """Judge the requests of a log; raises what its `blocks` raise."""
+    reader = _Reader(LogPast(names, for_rules=Timeline(1, 3, RULE_STEPS_MAX) if for_rules else None))
+    for batch in in_order(blocks):
+        reader.add(batch)
+    return reader.finish()
+
+
+class _Reader:
+    def __init__(self, past: LogPast) -> None:
+        self._past, self._model = past, RequestModel()
+        self._service_of: Indices = np.zeros(0, np.intp)
+        self._judged_s = -math.inf
+        self._ended: list[Fault] = []  # in this pass over the time of the log
+
+    def add(self, batch: Batch) -> None:
+        past, tries = self._past, batch.tries
+        past.requests += len(tries) - int(np.count_nonzero(tries.is_retried))
+        past.first_s, past.last_s = min(past.first_s, float(tries.at_s[0])), max(past.last_s, float(tries.at_s[-1]))
+        past.sums.add(batch)
+        if batch.is_rewound:  # the requests of each balancer are a sample of their own
+            self._end_pass()
+            self._model, self._judged_s = RequestModel(), -math.inf
+        if not (has_server := tries.server != NO_SERVER).all():
+            tries = tries[np.flatnonzero(has_server)]
+        if len(self._service_of) < len(past.names.servers):
+            self._service_of = past.service_of()
+        past.servers.add(tries, len(self._service_of))
+        late = int(tries.at_s.searchsorted(self._judged_s))
+        past.late += late
+        if late < len(tries):
+            self._judge(tries[late:], batch)
+
+    def finish(self) -> LogPast:
+        past = self._past
+        past.servers.resize(len(past.names.servers))
+        past.compared = np.pad(past.compared, (0, len(past.names.servers) - len(past.compared)))
+        self._end_pass()
+        past.faults = [self._merged(own, own) for own in _overlapping(past.faults)]
+        past.faults.sort(key=lambda fault: fault.since_s)
+        past.silent = [own.server for own in self._model.silent() if past.servers.last_s[own.server] <= own.since_s]
+        return past
+
+    def _end_pass(self) -> None:
+        faults, self._ended = [*self._ended, *self._model.open_faults()], []
+        self._past.faults += [self._merged(own, _with_other_requests(own)) for own in _overlapping(faults)]
+
+    def _merged(self, faults: list[Fault], counted: list[Fault]) -> Fault:
+        """One fault as it was first proven, with the requests of those that are `counted`."""
+        first, proofs = min(faults, key=lambda fault: (fault.proven_s, fault.kind)), self._past.proofs
+        since_s, until_s = _start_s(faults, first), max(fault.until_s for fault in faults)
+        lines = (proofs.get((fault.server, fault.kind, fault.since_s)) for fault in (first, *faults))
+        proofs[first.server, first.kind, since_s] = next(filter(None, lines), [])
+        requests, bad = sum(fault.requests for fault in counted), sum(fault.bad for fault in counted)
+        return replace(first, since_s=since_s, until_s=until_s, requests=requests, bad=bad)
+
+    def _judge(self, tries: Tries, batch: Batch) -> None:
+        past, service_of, model = self._past, self._service_of, self._model
+        columns = tries.at_s, tries.server, tries.route, tries.status, tries.took_ms, tries.client
+        ended = model.add(Requests(*columns, tries.resolution_ms()), service_of)  # type: ignore[arg-type]  # float32
+        self._judged_s = float(tries.at_s[-1])
+        self._ended += ended
+        for fault in (*ended, *model.open_faults()):
+            key = fault.server, fault.kind, fault.since_s
+            if key not in past.proofs and len(past.proofs) < PROOFS_MAX:
+                lines = (batch.masked_line(int(tries.line[row])) for row in _proof_rows(fault, tries, model.was_slow))
+                past.proofs[key] = list(filter(None, lines))
+        own = np.bincount(tries.server, minlength=len(service_of))
+        compared = np.minimum(own, np.bincount(service_of, own)[service_of] - own)
+        past.compared = compared + np.pad(past.compared, (0, len(own) - len(past.compared)))
+        if past.for_rules is not None:
+            (cells,) = past.for_rules.cells(tries.at_s, [tries.server])
+            for measure, rows in enumerate((slice(None), answers_of(tries.status) == Answer.ERROR, model.was_slow)):
+                past.for_rules.add(0, measure, cells[rows])
+
+
+def _proof_rows(fault: Fault, tries: Tries, was_slow: Bools) -> list[int]:
+    """Some bad requests up to the proof of a fault; for a silence those that ended it."""
+    is_silence = fault.kind is FaultKind.SILENT
+    from_s, until_s = (fault.until_s, fault.until_s + PAUSE_MAX_S) if is_silence else (fault.since_s, fault.proven_s)
+    first, end = tries.at_s.searchsorted(from_s), tries.at_s.searchsorted(until_s, side="right")
+    rows = first + np.flatnonzero(tries.server[first:end] == fault.server)
+    if is_silence:
+        return spread(rows[:PROOF_LINES], PROOF_LINES)
+    if fault.route != ALL_ROUTES:
+        rows = rows[tries.route[rows] == fault.route]
+    if not fault.kind.is_slowness:
+        return spread(rows[answers_of(tries.status[rows]) == _ANSWERS[fault.kind]], PROOF_LINES)
+    slow = rows[was_slow[rows]]
+    return spread(slow if len(slow) >= PROOF_LINES else rows[tries.took_ms[rows] >= fault.took_ms], PROOF_LINES)
+
+
+def _overlapping(faults: Iterable[Fault]) -> list[list[Fault]]:
+    """The faults in groups that are one: several hypotheses prove the same fault, and slowness is one kind."""
+    groups: list[list[Fault]] = []
+    latest: dict[tuple[int, FaultKind], tuple[list[Fault], float]] = {}
+    for fault in sorted(faults, key=lambda fault: fault.since_s):
+        key = fault.server, FaultKind.SLOW if fault.kind.is_slowness else fault.kind
+        group, until_s = latest.get(key, ([], -math.inf))
+        if fault.since_s > until_s + PAUSE_MAX_S:
+            groups.append(group := [])
+        group.append(fault)
+        latest[key] = group, max(until_s, fault.until_s)
+    return groups
+
+
+def _start_s(faults: list[Fault], first: Fault) -> float:
+    """When a fault began. The test that proved it first knows best, unless another had seen it for much longer."""
+    earliest = min(faults, key=lambda fault: fault.since_s)
+    is_older = first.since_s - earliest.since_s > (earliest.proven_s - earliest.since_s) / 2
+    return earliest.since_s if is_older else first.since_s
+
+
+def _with_other_requests(faults: list[Fault]) -> list[Fault]:
+    """The fault with most bad requests, and others at other times, so that no request counts twice."""
+    counted: list[Fault] = []
+    for fault in sorted(faults, key=lambda fault: -fault.bad):
+        if all(fault.since_s > own.until_s or fault.until_s < own.since_s for own in counted):
+            counted.append(fault)
+    return counted

@@ -1,0 +1,187 @@
+"""Gives the faults of a log to the real governor, as the daemon would get them once a second.
+
+Ticks in which nothing changes are counted without being computed, so the work grows with the faults, not with the time.
+Each service has a governor of its own, so that its decisions do not depend on what else the log holds.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+from operator import itemgetter
+from typing import Any
+
+import numpy as np
+
+from controller.backtest.backtest import ShadowGovernor, isolations_in
+from controller.backtest.evidence import Moment, Suspects
+from controller.backtest.logs.findings import LogFindings, score_of
+from controller.backtest.logs.reading import LogPast
+from controller.config import loader as configuration
+from controller.config.settings import Config
+from metrics.assessment import UNKNOWN, Assessment
+from metrics.fleet.requests.faults import Fault, FaultKind
+from metrics.observation import Floats, NodeId, Servers, Topology
+from state.journal.records import NodeStatus
+from state.machine.event import Phase
+from state.nodes.isolation import RENEW_BEFORE_S
+
+WARM_UP_S = 180.0  # unless it is configured
+GONE_S, GONE_PAUSES = 60.0, 20.0  # a server has left after this time without a request, and so many of its usual pauses
+SKIP_MAX_S = 300.0  # while the governor remembers a server
+PROBATION_STEP_S = 15.0
+ONE_GROUP = "log"
+TOTALS = ("wells", "isolations", "blocked", "storms", "trials", "anomalies")
+
+Json = dict[str, Any]
+
+
+def in_service_until_s(past: LogPast) -> Floats:
+    """For each server, the time after its last request from which it is known to be silent."""
+    sums = past.servers
+    with np.errstate(invalid="ignore"):
+        pause_s = (sums.last_s - sums.first_s) / np.maximum(sums.answers.sum(axis=1) - 1, 1)
+        return np.asarray(sums.last_s + np.fmax(GONE_S, GONE_PAUSES * pause_s))
+
+
+def replay(past: LogPast, config: Config) -> Json:
+    """What a configuration would have done, as the JSON values of every backtest."""
+    is_fleet = config.plant.kind == "fleet"
+    changes = {} if is_fleet else {"plant": config.plant.model_copy(update={"kind": "fleet"}), "kpi": {}}
+    of_fleet, service_of, by_service = config.model_copy(update=changes), past.service_of(), defaultdict(list)
+    for fault in _after_warm_up(past, config):
+        service = int(service_of[fault.server])
+        if fault.kind is FaultKind.SILENT or fault.bad >= config.fleet_of(past.names.services[service]).bad_min:
+            by_service[service].append(fault)
+    outcomes = [_ServiceReplay(past, service, faults, of_fleet).run() for service, faults in by_service.items()]
+    outcome: Json = {
+        "decisions": sorted((own for part in outcomes for own in part["decisions"]), key=itemgetter("at_s")),
+        "withheld": [own for part in outcomes for own in part["withheld"]],
+        "anomalies": [],
+        "totals": {name: sum(part["totals"][name] for part in outcomes) for name in TOTALS},
+    }
+    nodes = past.nodes()
+    periods = {
+        node: [(from_s, min(to_s, past.last_s)) for from_s, to_s, _ in own if from_s < past.last_s]
+        for node, own in isolations_in(outcome["decisions"]).items()
+    }
+    bad: dict[NodeId, list[tuple[float, float]]] = {}
+    for fault in past.faults:
+        bad.setdefault(nodes[fault.server], []).append((fault.since_s, fault.until_s))
+    either_s = sum(_length_s([*bad.get(node, ()), *periods.get(node, ())]) for node in {*bad, *periods})
+    out_s = {node: _length_s(own) for node, own in periods.items()}
+    outcome["totals"] |= {
+        "exposure_node_s": either_s - sum(out_s.values()),
+        "collateral_node_s": either_s - sum(map(_length_s, bad.values())),
+    }
+    return outcome | {"out_s": out_s, "fingerprint": configuration.fingerprint(config), "incidents": []}
+
+
+def _length_s(periods: Sequence[tuple[float, float]]) -> float:
+    """The time that any of these periods covers."""
+    length_s, reached_s = 0.0, -math.inf
+    for from_s, to_s in sorted(periods):
+        length_s, reached_s = length_s + max(to_s - max(from_s, reached_s), 0.0), max(reached_s, to_s)
+    return length_s
+
+
+def _after_warm_up(past: LogPast, config: Config) -> Iterator[Fault]:
+    """The faults as they count; a server that has joined its service may be slow at first."""
+    service_of, first_s = past.service_of(), past.servers.first_s
+    for fault in past.faults:
+        service, started_s = service_of[fault.server], float(first_s[fault.server])
+        if fault.kind.is_slowness and started_s > first_s[service_of == service].min() + GONE_S:
+            warm_up_s = config.fleet_of(past.names.services[service]).warm_up_s
+            warm_s = started_s + (WARM_UP_S if warm_up_s is None else warm_up_s)
+            if warm_s < fault.until_s:
+                yield replace(fault, proven_s=max(fault.proven_s, warm_s))
+        else:
+            yield fault
+
+
+class _ServiceReplay(ShadowGovernor):
+    """The governor of one service, with its servers and their faults."""
+
+    def __init__(self, past: LogPast, service: int, faults: Sequence[Fault], config: Config) -> None:
+        super().__init__(config, new_suspects=partial(Suspects, 1, config.gravity.critical))
+        self._past, self._nodes, self._name = past, past.nodes(), past.names.services[service]
+        self._servers = np.flatnonzero(past.service_of() == service)
+        self._first_s, self._until_s = past.servers.first_s[self._servers], in_service_until_s(past)[self._servers]
+        self._coming = sorted(faults, key=lambda fault: -fault.proven_s)
+        self._active: list[Fault] = []
+        self._topology = Topology((), (), np.zeros(0, np.int32))
+
+    def run(self) -> Json:
+        """Govern from the first fault to the end of the log; returns the outcome."""
+        end_s, now_s = math.ceil(self._past.last_s), math.ceil(self._coming[-1].proven_s)
+        changed_s, evidence = now_s, list[Fault]()
+        while now_s <= end_s:
+            while self._coming and self._coming[-1].proven_s <= now_s:
+                self._active.append(self._coming.pop())
+            self._active = [fault for fault in self._active if now_s <= math.ceil(fault.until_s)]
+            shown = [fault for fault in self._active if self._shown_from_s(fault) <= now_s]
+            withheld = self._withheld.copy()
+            if self._tick(now_s, shown) or shown != evidence:
+                changed_s, evidence = now_s, shown
+            due_s = [at_s for at_s in self._due_s(now_s, changed_s) if now_s < at_s <= end_s]
+            skipped = math.ceil(min(due_s, default=end_s + 1)) - now_s - 1
+            self._withheld.update(dict.fromkeys(self._withheld - withheld, skipped))
+            self._governor._nodes.evidence.detector.nodes.repeat(skipped)  # noqa: SLF001 - only backtests skip ticks
+            now_s += skipped + 1
+        return self.outcome()
+
+    def _due_s(self, now_s: int, changed_s: int) -> Iterator[float]:
+        """The times at which the evidence changes, or the governor may act without that."""
+        state = self._governor.state
+        # What waits for a guard, or for a number of ticks, is tried again after ever longer pauses.
+        soon_s = now_s + min(max(now_s - changed_s, 1), SKIP_MAX_S)
+        yield from (fault.proven_s for fault in self._coming[-1:])
+        for fault in self._active:
+            if (shown_s := self._shown_from_s(fault)) < math.inf:
+                yield from (shown_s if shown_s > now_s else soon_s, math.ceil(fault.until_s) + 1)
+        if state.intents or (state.phase is Phase.SAFE_MODE and not self._active):
+            yield now_s + 1
+        if state.wells - self.isolated.keys():
+            yield soon_s
+        for record in state.nodes.values():
+            if record.status is NodeStatus.ISOLATED:
+                yield record.until_s - RENEW_BEFORE_S
+                if not record.flapping:
+                    yield back_s if (back_s := record.isolated_s + record.backoff_s) > now_s else soon_s
+            elif record.status is NodeStatus.PROBATION:
+                yield max(record.since_s + self._config.isolation.probation_ticks, now_s + PROBATION_STEP_S)
+            elif record.offences:
+                yield now_s + SKIP_MAX_S
+
+    def _shown_from_s(self, fault: Fault) -> float:
+        """When a fault is proven; infinite while its server is out. After a readmission it takes as long again."""
+        node = self._nodes[fault.server]
+        if node in self.isolated:
+            return math.inf
+        back_s = self.readmitted_s.get(node, -math.inf)
+        return max(fault.proven_s, back_s + 1.0 + fault.proven_s - fault.since_s if back_s > fault.since_s else 0.0)
+
+    def _tick(self, now_s: int, faults: Sequence[Fault]) -> bool:
+        """Govern one tick with these faults; returns whether anything was decided."""
+        is_out = np.array([self._nodes[server] in self.isolated for server in self._servers.tolist()])
+        is_there = is_out | ((self._first_s <= now_s) & (now_s <= self._until_s))
+        nodes, is_in = tuple(self._nodes[server] for server in self._servers[is_there].tolist()), ~is_out[is_there]
+        if not nodes:
+            return False
+        if nodes != self._topology.nodes:
+            self._topology = Topology(nodes, (self._name or ONE_GROUP,), np.zeros(len(nodes), np.int32), (self._name,))
+        topology, held = self._topology, np.zeros_like(is_in)
+        worst = {
+            topology.index[self._nodes[fault.server]]: (fault, self._past.text_of(fault))
+            for fault in sorted(faults, key=score_of)
+        }
+        findings, at_s = LogFindings(now_s, is_in, worst), float(now_s)
+        servers = Servers(is_in, is_in, held)
+        assessment = Assessment(
+            now_s, at_s, at_s, UNKNOWN, topology, findings, is_in, admitted=is_in, held=held, servers=servers
+        )
+        moment = Moment(at_s, topology, np.zeros(len(nodes)), is_in, lambda _node: [])
+        return bool(self.judge(assessment, None, moment, frozenset()))

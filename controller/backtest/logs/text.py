@@ -1,0 +1,204 @@
+"""Words the backtest of a log: first the answer, then the servers, then the proof."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from textwrap import fill
+from typing import Any
+
+from controller.backtest.backtest import NO_DATA, comparison_lines, isolations_in, span_text
+from controller.backtest.logs.incidents import Scope
+from controller.system.terminal import terminal_width
+from controller.views.report.event_text import compared, named, times, visible
+from controller.views.report.rules_page import preface_html
+from metrics.fleet.requests.faults import FaultKind, milliseconds
+from metrics.number_text import counted, moment, percent
+from metrics.time_text import duration
+
+Json = dict[str, Any]
+
+WIDTH = 120
+FINDINGS_SHOWN, SERVERS_SHOWN, NOTES_SHOWN, UNREAD_SHOWN = 5, 12, 5, 3
+SERVERS_ON_PAGE = 200
+NAME_MAX = 40
+SMALL_FAULT_S = 200.0  # the time that a small difference must last
+
+
+class _Verbatim(str):
+    """A line that is not wrapped: a row of a table, or text to be copied."""
+
+    __slots__ = ()
+
+
+def log_text(document: Json) -> str:
+    """The backtest of a log for a terminal. No character of the log can control it."""
+    width, lines = terminal_width(WIDTH), []
+    for line in _lines(document):
+        text, indent = visible(line), " " * (len(line) - len(line.lstrip()) + 2)
+        if not isinstance(line, _Verbatim):
+            text = text.replace(" %", "\0%")  # a number stays on the line of its unit
+            text = fill(text, width, subsequent_indent=indent, break_on_hyphens=False, break_long_words=False)
+        lines.append(text.replace("\0", " "))
+    return "\n".join(lines) + "\n"
+
+
+def log_section(document: Json) -> str:
+    """The same answer, table and proof as a part of a page."""
+    findings, (lead, *others) = document["log"]["findings"], answer_lines(document)
+    rows, lines = server_rows(document, SERVERS_ON_PAGE), findings[0]["lines"] if findings else []
+    return preface_html(lead, [*others, *_notes(document)], rows, lines)
+
+
+def answer_lines(document: Json) -> Iterator[str]:
+    """Whether it is a server, a route, a client or everything; since when, and at what cost."""
+    log = document["log"]
+    if log["findings"]:
+        first, *others = log["findings"]
+        yield f"It is {_subject(first, document)}: {first['text']}."
+        yield f"  {_when(first)}. {_cost(first)}".rstrip()
+        yield f"  {_reaction(first, document)}"
+        for other in others[:FINDINGS_SHOWN]:
+            yield f"Also {_subject(other, document)}: {other['text']}. {_when(other)}. {_cost(other)}".rstrip()
+        if len(others) > FINDINGS_SHOWN:
+            yield f"And {len(others) - FINDINGS_SHOWN} more: see --format json."
+    elif log["no_verdict"] is None:
+        servers = counted(log["judged_servers"], "server")
+        yield f"Nothing stands out. Of {servers}, none is worse than its peers, and no route or client has a problem."
+    if log["no_verdict"] is not None:
+        yield f"No verdict on servers: {log['no_verdict']}."
+
+
+def server_rows(document: Json, limit: int) -> list[list[str]]:
+    """A table of the servers beside their peers, with its headings; those of the findings come first."""
+    findings = document["log"]["findings"][::-1]
+    rank = {own[name]: -place - 1 for place, own in enumerate(findings) for name in ("service", "server")}
+    servers = sorted(
+        document["log"]["servers"],
+        key=lambda own: (rank.get(own["service"], 0), own["service"], rank.get(own["server"], 0), own["server"]),
+    )
+    rows = [["server", "requests", "errors", "peers", "4xx", "peers", "median", "peers", "99th", "peers"]]
+    for server in servers[:limit]:
+        sides, name = (server, server["peers"]), server["server"]
+        cells = [
+            percent(own[of] / own["requests"]) if own["requests"] else "-"
+            for of in ("errors", "rejected")
+            for own in sides
+        ]
+        cells += ["-" if own[of] is None else milliseconds(own[of]) for of in ("median_ms", "p99_ms") for own in sides]
+        name = name if len(name) <= NAME_MAX else f"…{name[1 - NAME_MAX :]}"
+        rows.append(
+            [
+                name + " *" * server["has_fault"],
+                f"{server['requests']:,}",
+                *(cell.replace("under ", "<") for cell in cells),
+            ]
+        )
+    return rows
+
+
+def _lines(document: Json) -> Iterator[str]:
+    log, recording = document["log"], document["recording"]
+    span = f", {span_text(recording['first_s'], recording['last_s'], moment)}" if log["requests"] else ""
+    formats = f" ({named(log['formats'])})" if log["formats"] else ""
+    yield f"{recording['source']}{formats}: {log['requests']:,} requests, {counted(recording['nodes'], 'server')}{span}"
+    yield ""
+    yield from answer_lines(document)
+    for remedy in log["remedies"]:
+        yield from ("", remedy["text"], *(_Verbatim(f"    {line}") for line in remedy["lines"]))
+    if log["servers"]:
+        yield from ("", *_table(document))
+    if log["findings"] and log["findings"][0]["lines"]:
+        yield from ("", "From the log:", *(_Verbatim(f"  {line}") for line in log["findings"][0]["lines"]))
+    if notes := list(_notes(document)):
+        yield from ("", *notes)
+    for request in document["at"]:
+        suspects = [f"  {own['node']}: {own['why'][0]['text']}" for own in request["suspects"]]
+        yield from ("", f"suspects at {moment(request['at_s'])}:", *(suspects or ["  no server"]))
+    if document["comparison"] is not None:
+        yield from ("", *map(_Verbatim, comparison_lines(document["comparison"])))
+
+
+def _subject(finding: Json, document: Json) -> str:
+    has_several = len(document["recording"]["services"]) > 1 and finding["service"]
+    service = f" of {finding['service']}" if has_several else ""
+    return {
+        Scope.SERVER: f"a server, {finding['server']}",
+        Scope.ROUTE: f"a route{service}, {finding['route']}",
+        Scope.CLIENT: f"a client{service}",
+        Scope.EVERYTHING: f"everything{service.replace(' of ', ' in ', 1)}",
+    }[Scope(finding["scope"])]
+
+
+def _when(finding: Json) -> str:
+    since_s, until_s = finding["since_s"], finding["until_s"]
+    if finding["lasts"]:
+        return f"Since {moment(since_s)}, for {duration(until_s - since_s)} until the end of the log"
+    return f"From {span_text(since_s, until_s, moment)}, for {duration(until_s - since_s)}"
+
+
+def _cost(finding: Json) -> str:
+    kind, bad = FaultKind(finding["kind"]), finding["bad"]
+    if not bad:
+        return ""
+    if kind.is_slowness and not finding["is_proven"]:
+        return f"That slowed {bad:,} requests."
+    of = f" of {finding['requests']:,}" if finding["requests"] else ""
+    retried = f"; the balancer tried {finding['retried']:,} of them again" if finding["retried"] else ""
+    return f"{bad:,}{of} requests {kind.meaning}{retried}."
+
+
+def _reaction(finding: Json, document: Json) -> str:
+    """What IACE would have done about a finding."""
+    if finding["scope"] != Scope.SERVER:
+        return "Draining a server would not help." if document["recording"]["nodes"] else _ANY_SERVER
+    if not finding["is_proven"]:
+        return "That is too brief, or not clear enough, for IACE to drain it."
+    outcome, server = document["configurations"][0], finding["server"]
+    starts_s = [from_s for from_s, _, _ in isolations_in(outcome["decisions"]).get(server, ())]
+    if starts_s := [at_s for at_s in starts_s if finding["since_s"] <= at_s <= finding["until_s"] + 1.0]:
+        again = f", and {times(len(starts_s) - 1)} more after letting it back in" if len(starts_s) > 1 else ""
+        return f"IACE would have drained it after {duration(round(starts_s[0] - finding['since_s']))}{again}."
+    for refusal in outcome["withheld"]:
+        if refusal["subject"] == server and refusal["rule"] == "isolate":
+            observed, limit = compared(refusal["rule"], refusal["guard"], refusal["observed"], refusal["limit"])
+            return (
+                f"IACE would not have drained it, because of the guard {refusal['guard']} ({observed}, limit {limit})."
+            )
+    return "IACE would not have drained it for this: it was warming up or out already, or the settings allow it."
+
+
+_ANY_SERVER = "It may come from a single server, which this log cannot show."
+
+
+def _table(document: Json) -> Iterator[str]:
+    rows, servers = server_rows(document, SERVERS_SHOWN), document["log"]["servers"]
+    first, *widths = (max(map(len, column)) for column in zip(*rows, strict=True))
+    for name, *cells in rows:
+        yield _Verbatim("  ".join([name.ljust(first), *map(str.rjust, cells, widths)]))
+    more = f" {len(servers) - SERVERS_SHOWN:,} more servers: see --format json." * (len(servers) > SERVERS_SHOWN)
+    marked = " * has a fault." if any(own["has_fault"] for own in servers) else ""
+    yield f"Figures are of the whole log, and durations those of good answers.{marked}{more}"
+
+
+def _notes(document: Json) -> Iterator[str]:
+    log, recording, outcome = document["log"], document["recording"], document["configurations"][0]
+    if unread := log["lines"]["unread"]:
+        yield f"{unread:,} of {sum(log['lines'].values()):,} lines could not be read, such as:"
+        for line in log["unread_lines"][:UNREAD_SHOWN]:
+            yield _Verbatim(f"  {line['source'] or 'line'}:{line['number']}: {line['text']}")
+    by_reason: dict[str, list[str]] = {}
+    for node, reason in outcome["no_verdict"].items():
+        by_reason.setdefault(reason, []).append(node)
+    for reason, nodes in by_reason.items() if log["judged_servers"] else ():
+        if reason != NO_DATA:
+            yield f"No verdict on {named(nodes)}: {reason}."
+    if silent := outcome["unseen"]:
+        since = f" since {moment(silent[0]['last_s'])}" if len(silent) == 1 else " at the end"
+        yield f"No requests{since}, so removed, down or hanging: {named([own['node'] for own in silent])}."
+    if log["answer"] == "nothing" and recording["last_s"] - recording["first_s"] < SMALL_FAULT_S:
+        yield f"This log is too short to show small differences, which must last {duration(SMALL_FAULT_S)}."
+    yield from map(_sentence, recording["notes"][:NOTES_SHOWN])
+
+
+def _sentence(text: str) -> str:
+    return f"{text[:1].upper()}{text[1:].removesuffix('.')}."

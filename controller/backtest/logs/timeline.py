@@ -1,0 +1,83 @@
+"""Adds up requests by time and key in bounded memory: the steps of time become longer as a log does."""
+
+from collections.abc import Sequence
+
+import numpy as np
+
+from metrics.fleet.requests.table import Indices, Integers, run_starts
+from metrics.observation import Floats
+
+VALUES_MAX = 6_000_000  # of all tables of a timeline together
+STEPS_MIN = 8
+
+
+class Timeline:
+    """Some tables of sums by measure, step and key. Steps without requests take no room.
+
+    Attributes:
+        step_s: the length of a step, a power of two.
+    """
+
+    def __init__(self, tables: int, measures: int, steps_max: int) -> None:
+        self.step_s = 1.0
+        self._steps_max = steps_max
+        self._rows: dict[int, int] = {}  # by the number of each step
+        self._tables = [np.zeros((measures, steps_max, 0)) for _ in range(tables)]
+
+    def cells(self, at_s: Floats, keys: Sequence[Integers]) -> list[Indices]:
+        """For each table, where requests with these ascending times and these keys are added, until the next call."""
+        self._widen([int(own.max(initial=0)) + 1 for own in keys])
+        while True:
+            steps = np.floor(at_s / self.step_s)
+            starts = run_starts(steps)
+            if len(starts) <= self._capacity:
+                numbers = [int(step) for step in steps[starts].tolist()]
+                if len(self._rows.keys() | numbers) <= self._capacity:
+                    break
+            self._coarsen()
+        places = np.array([self._rows.setdefault(number, len(self._rows)) for number in numbers], np.intp)
+        rows = np.repeat(places, np.diff(starts, append=len(at_s)))
+        return [rows * table.shape[2] + own for table, own in zip(self._tables, keys, strict=True)]
+
+    def add(self, table: int, measure: int, cells: Indices, amounts: Floats | float = 1.0) -> None:
+        """Add amounts to cells."""
+        np.add.at(self._tables[table][measure].reshape(-1), cells, amounts)
+
+    def starts_s(self) -> Floats:
+        """float64[T], the start of each step with requests, ascending."""
+        return np.array(sorted(self._rows), np.float64) * self.step_s
+
+    def sums(self, table: int, keys: int) -> Floats:
+        """float64[measures, T, keys], in the order of `starts_s`."""
+        sums = self._tables[table][:, [self._rows[number] for number in sorted(self._rows)], :keys]
+        return np.pad(sums, ((0, 0), (0, 0), (0, keys - sums.shape[2]))) if keys > sums.shape[2] else sums
+
+    @property
+    def _capacity(self) -> int:
+        return int(self._tables[0].shape[1])
+
+    def _widen(self, needed: Sequence[int]) -> None:
+        widths = [table.shape[2] for table in self._tables]
+        if all(own <= width for own, width in zip(needed, widths, strict=True)):
+            return
+        widths = [width if own <= width else own + own // 4 for own, width in zip(needed, widths, strict=True)]
+        measures = len(self._tables[0])
+        capacity = max(min(self._steps_max, VALUES_MAX // (measures * sum(widths))), STEPS_MIN)
+        while len(self._rows) > capacity:
+            self._coarsen()
+        for index, (table, width) in enumerate(zip(self._tables, widths, strict=True)):
+            self._tables[index] = np.zeros((measures, capacity, width))
+            self._tables[index][:, : len(self._rows), : table.shape[2]] = table[:, : len(self._rows)]
+
+    def _coarsen(self) -> None:
+        self.step_s *= 2
+        if not self._rows:
+            return
+        numbers = sorted(self._rows)
+        rows, merged = [self._rows[number] for number in numbers], [number // 2 for number in numbers]
+        starts = run_starts(np.array(merged, np.float64))
+        for table in self._tables:
+            for sums in table:
+                sums[: len(starts)] = np.add.reduceat(sums[rows], starts, axis=0)
+                sums[len(starts) : len(rows)] = 0.0
+        self._rows = {merged[start]: row for row, start in enumerate(starts.tolist())}

@@ -1,0 +1,288 @@
+"""`iace backtest` and `iace canary` on access logs: the answer, the decisions, and what never leaves a log."""
+
+import gzip
+import json
+import subprocess
+import sys
+from functools import cache
+from pathlib import Path
+
+import jsonschema
+import log_lines
+import numpy as np
+import pytest
+from log_lines import ZERO_S, Request, log_text
+from repository import ROOT
+
+from controller.backtest.logs import ordering, replay, timeline
+from controller.cli import main
+
+ONSET_S, END_S = ZERO_S + 100, ZERO_S + 200
+BAD = "10.0.0.3:8080"
+PATHS = ("/", "/cart", f"/search?q={log_lines.SECRET}", "/items/17", "/static/app.js")
+
+
+@cache
+def healthy(servers=6, length_s=300, per_second=18, service="shop"):
+    dice, count = np.random.default_rng(5), int(length_s * per_second)
+    columns = (
+        np.sort(dice.uniform(0, length_s, count)).round(3) + ZERO_S,
+        dice.integers(1, servers + 1, count),
+        dice.lognormal(3, 0.4, count).round().astype(int),
+        dice.integers(len(PATHS), size=count),
+        dice.integers(1, 250, count),
+    )
+    return tuple(
+        Request(at_s, service, f"10.0.0.{server}:8080", 200, ms, "GET", PATHS[path], f"198.51.100.{client}", number)
+        for number, (at_s, server, ms, path, client) in enumerate(zip(*(own.tolist() for own in columns), strict=True))
+    )
+
+
+def with_fault(where=lambda r: r.server == BAD, *, requests=None, from_s=ONSET_S, until_s=END_S, **changes):
+    changes = changes or {"status": 500}
+    return [r._replace(**changes) if from_s <= r.end_s < until_s and where(r) else r for r in requests or healthy()]
+
+
+@pytest.fixture
+def iace(tmp_path, monkeypatch, capsys):
+    """Runs a command on requests, or on the text of a log; returns the exit code, and the text or the document."""
+    monkeypatch.chdir(tmp_path)
+
+    def run(log, *options, command="backtest", writer="nginx_json", source=("access.log",)):
+        Path("access.log").write_text(log if isinstance(log, str) else log_text(writer, log), encoding="utf-8")
+        code = main([command, "--from", *source, *options])
+        out, err = capsys.readouterr()
+        return code, json.loads(out) if "json" in options and out else out + err
+
+    return run
+
+
+def isolations(document):
+    decisions = document["configurations"][0]["decisions"]
+    return [(own["subject"], own["at_s"]) for own in decisions if own["kind"] == "ISOLATION_INTENDED"]
+
+
+@pytest.mark.parametrize("writer", ["haproxy", "nginx", "istio_json", "alb", "table"])
+def test_a_bad_server_is_isolated(iace, writer):
+    """In any format the governor isolates a failing server within seconds, and the document has the usual fields."""
+    code, document = iace(with_fault(), "--format", "json", "--as", "timezone=UTC", writer=writer)
+    jsonschema.validate(document, json.loads((ROOT / "docs/backtest.schema.json").read_text()))
+    (subject, at_s), *_ = isolations(document)
+    assert (code, subject) == (0, BAD)
+    assert ONSET_S < at_s <= ONSET_S + 4
+    (finding,) = document["log"]["findings"]
+    assert (finding["scope"], finding["server"], finding["kind"], finding["lasts"]) == ("server", BAD, "errors", False)
+    assert finding["bad"] == sum(r.status == 500 for r in with_fault())
+    assert (finding["since_s"], finding["until_s"]) == pytest.approx((ONSET_S, END_S), abs=2)
+
+
+def test_the_first_screen_answers(iace):
+    """The answer comes first, then the servers beside their peers, then three lines of the log."""
+    _, text = iace(with_fault(until_s=np.inf, ms=400))
+    lines = text.splitlines()
+    assert lines[2].startswith(f"It is a server, {BAD}: response time 400 ms, peers ")
+    assert lines[3].startswith("  Since 2026-12-03 08:01:4")
+    assert lines[4].startswith("  IACE would have drained it after ")
+    assert " ".join(lines[6].split()) == "server requests errors peers 4xx peers median peers 99th peers"
+    assert lines[7].startswith(f"{BAD} *")
+    assert [BAD in line for line in lines[lines.index("From the log:") + 1 :]] == [True] * 3
+    assert len(lines) <= 24
+
+
+@pytest.mark.parametrize(("change", "kind"), [({"status": 503}, "errors"), ({"ms": 900}, "slow")])
+@pytest.mark.parametrize(
+    ("scope", "where"),
+    [
+        ("route", lambda r: r.path == "/cart"),
+        ("everything", lambda r: r.number % 3),
+        ("client", lambda r: r.client == "198.51.100.250"),
+    ],
+)
+def test_other_causes_are_named(iace, scope, where, change, kind):
+    """A route, a client that stays with one server, and a fault of everything are named, and isolate no server."""
+    requests = [r._replace(client="198.51.100.250") if r.server == BAD and r.number % 10 < 7 else r for r in healthy()]
+    code, document = iace(with_fault(where, requests=requests, **change), "--format", "json")
+    (finding,) = document["log"]["findings"]
+    assert (code, document["log"]["answer"], finding["kind"], isolations(document)) == (0, scope, kind, [])
+    assert finding["route"] == ("GET /cart" if scope == "route" else None)
+    assert (finding["since_s"], finding["until_s"]) == pytest.approx((ONSET_S, END_S), abs=4)
+    assert len(finding["lines"]) == 3
+
+
+def test_a_route_that_always_fails_is_named(iace):
+    """A fault needs no healthy time before it."""
+    requests = with_fault(lambda r: r.path == "/cart", from_s=0, until_s=np.inf)
+    assert "It is a route, GET /cart: 100 % of requests failed." in iace(requests)[1]
+
+
+def test_a_healthy_log_gets_an_all_clear(iace):
+    """Healthy servers pass a pipeline, and a failing one stops it."""
+    code, text = iace(healthy(), "--fail-on-isolation")
+    assert (code, text.splitlines()[2][:19]) == (0, "Nothing stands out.")
+    assert iace(with_fault(), "--fail-on-isolation")[0] == 1
+
+
+@pytest.mark.parametrize(
+    ("log", "cause"),
+    [
+        (lambda: log_text("nginx", healthy()[:40]), "too little traffic"),
+        (lambda: log_text("nginx", healthy(servers=1, length_s=20)), "no service has two servers"),
+        (lambda: log_text("nginx", healthy()[:900]) + "something else\n" * 100, "10 % of the lines could not be read"),
+        (lambda: "".join(f"{log_lines.combined(r)}\n" for r in healthy()[:900]), "does not say which server"),
+    ],
+)
+def test_no_all_clear_without_evidence(iace, log, cause):
+    """Too little traffic, unread lines and a log without servers end with exit code 61, and say why."""
+    code, text = iace(log())
+    assert (code, cause in text, "Nothing stands out" in text) == (61, True, False)
+    assert ("log_format" in text and "access_log" in text) is ("which server" in cause)
+    assert ("100 of 1,000 lines could not be read" in text) is ("lines" in cause)
+
+
+def test_a_server_that_falls_silent_has_no_verdict(iace):
+    """A server whose lines end early may have been removed: it is named, and not isolated."""
+    requests = [r for r in healthy() if r.server != BAD or r.end_s < ZERO_S + 280]
+    code, document = iace(requests, "--format", "json", "--fail-on-isolation")
+    assert (code, isolations(document), list(document["configurations"][0]["no_verdict"])) == (61, [], [BAD])
+
+
+def test_guards_and_settings_apply(iace):
+    """One of two servers is not drained, and a new server may be slow while it warms up."""
+    _, text = iace(with_fault(lambda r: r.server.startswith("10.0.0.1"), requests=healthy(servers=2)))
+    assert "IACE would not have drained it" in text
+    joined = [r for r in with_fault(ms=400) if r.server != BAD or r.end_s >= ONSET_S]
+    assert isolations(iace(joined, "--format", "json")[1]) == []
+    Path("iace.toml").write_text("[fleet]\nwarm_up_s = 20\n")
+    assert isolations(iace(joined, "--format", "json")[1])[0] == (BAD, pytest.approx(ONSET_S + 21, abs=2))
+
+
+def test_skipped_ticks_change_no_decision(iace, monkeypatch):
+    """The governor decides the same when it gets every single tick."""
+    requests = with_fault(requests=healthy(length_s=900, per_second=6), until_s=ONSET_S + 300)
+
+    def decisions():
+        document = iace(requests, "--format", "json")[1]
+        return [(own["kind"], own["at_s"]) for own in document["configurations"][0]["decisions"]]
+
+    skipping = decisions()
+    monkeypatch.setattr(replay, "SKIP_MAX_S", 1.0)
+    every_tick = decisions()
+    assert [kind for kind, _ in skipping] == [kind for kind, _ in every_tick]
+    actions = ("ISOLATION_INTENDED", "RESTORATION_INTENDED")
+    assert [own for own in skipping if own[0] in actions] == [own for own in every_tick if own[0] in actions]
+    assert sum(kind == actions[0] for kind, _ in skipping) == 3
+
+
+def test_a_sparse_week_takes_few_ticks(iace, monkeypatch):
+    """The work grows with the faults and not with the time, also for a fault that lasts for days."""
+    ticks, judge = [], replay.ShadowGovernor.judge
+    monkeypatch.setattr(replay.ShadowGovernor, "judge", lambda *arguments: ticks.append(1) or judge(*arguments))
+    week = healthy(length_s=7 * 86_400, per_second=0.01)
+    _, document = iace(with_fault(requests=week, from_s=ZERO_S + 5 * 86_400, until_s=np.inf), "--format", "json")
+    assert {subject for subject, _ in isolations(document)} == {BAD}
+    assert document["configurations"][0]["bad_at_end"] == [BAD]
+    assert len(ticks) < 2000
+
+
+def test_files_may_overlap_and_be_packed(iace, monkeypatch):
+    """Two balancers' files of the same time show one fault, even if they are too long to be sorted."""
+    monkeypatch.setattr(ordering, "BATCH", 500)
+    monkeypatch.setattr(ordering, "HELD", 500)
+    monkeypatch.setattr(timeline, "VALUES_MAX", 20_000)
+    requests = with_fault()
+    Path("logs").mkdir()
+    Path("logs/a.log").write_text(log_text("nginx", requests[::2]))
+    Path("logs/b.log.gz").write_bytes(gzip.compress(log_text("nginx", requests[1::2]).encode()))
+    for source in (["logs"], ["logs/a.log", "logs/b.log.gz"]):
+        log = iace("", "--format", "json", source=source)[1]["log"]
+        assert (log["requests"], [own["server"] for own in log["findings"]]) == (len(requests), [BAD])
+        assert log["findings"][0]["bad"] == sum(r.status == 500 for r in requests)
+
+
+def test_a_pipe_is_read(tmp_path):
+    """`-` reads standard input."""
+    command = [sys.executable, "-m", "controller", "backtest", "--from", "-", "--format", "json"]
+    done = subprocess.run(
+        command, input=log_text("nginx", with_fault()), capture_output=True, text=True, check=True, cwd=tmp_path
+    )
+    assert isolations(json.loads(done.stdout))[0][0] == BAD
+
+
+def test_options_select_a_part(iace):
+    """--service, --last and --at work as for other sources, and another service changes no decision."""
+    requests = sorted([*with_fault(), *healthy(servers=4, per_second=9, service="api")])
+    options = "--format", "json", "--as", "timezone=UTC"
+    both = iace(requests, *options, "--at", str(ONSET_S + 50), writer="haproxy")[1]
+    assert [own["node"] for own in both["at"][0]["suspects"]] == [f"shop/{BAD}"]
+    alone = iace(requests, *options, "--service", "shop", writer="haproxy")[1]
+    assert isolations(both)[0] == (f"shop/{BAD}", isolations(alone)[0][1])
+    assert iace(requests, *options, "--last", "90s", writer="haproxy")[1]["log"]["answer"] == "nothing"
+    assert iace(requests, "--service", "shpo", writer="haproxy")[0] == 65
+
+
+def test_rules_and_configurations_are_compared(iace):
+    """--against works with rules and with another configuration."""
+    against = iace(with_fault(), "--against", "rules", "--format", "json")[1]["against"]
+    assert [own["node"] for own in against["bad_periods"]] == [BAD]
+    assert (against["rules"][0]["origin"], against["rules"][0]["found"]) == ("iace", 1)
+    assert against["rules"][0]["spared"] > 0.9
+    Path("late.toml").write_text("[isolation]\nconfirm_ticks = 90\nbackoff_base_s = 600\n")
+    code, document = iace(with_fault(), "--against", "late.toml", "--format", "json")
+    assert (code, document["comparison"]["verdict"]) == (1, "worse")
+
+
+def test_nothing_personal_leaves_a_log(iace):
+    """No output has a client, a query or a cookie, and the text of a log is only ever text."""
+    hostile = "<script>\x1b[2J&"
+    requests = [r._replace(service=f"=a{hostile}", path=f"{r.path}&{hostile}") for r in with_fault()]
+    requests = sorted([*requests, *healthy(per_second=2)])
+    unread = f"{log_lines.CLIENTS}100.9 asked for /x?token={log_lines.SECRET} {hostile}\n"
+    log = "".join(f"{log_lines.records(r)}\n" for r in requests) + unread
+    _, text = iace(log, "--html", "page.html", "--report", "out")
+    files = {path.name: path.read_text() for path in [Path("page.html"), *Path("out").iterdir()]}
+    assert "It is a server" in files["page.html"]
+    assert "<script" not in files["page.html"] + files["backtest.md"].replace("\\<", "") + files["junit.xml"]
+    for output in (text, *files.values()):
+        for private in (log_lines.CLIENTS, log_lines.SECRET, log_lines.COOKIE, log_lines.USER, "\x1b"):
+            assert private not in output
+    assert {path.name for path in Path().iterdir()} == {"access.log", "page.html", "out"}
+
+
+@pytest.mark.parametrize(
+    ("share", "change", "expected"),
+    [(0, {"ms": 1}, 0), (10, {"status": 500}, 1), (100, {"ms": 120}, 1), (100, {"status": 404}, 1)],
+)
+def test_a_canary_is_judged_by_a_log(iace, share, change, expected):
+    """`iace canary --from` compares two versions in a log."""
+    requests = with_fault(
+        lambda r: r.server == BAD and r.number % 100 < share,
+        requests=healthy(length_s=600),
+        from_s=0,
+        until_s=np.inf,
+        **change,
+    )
+    code, document = iace(requests, "--new", "10.0.0.3", "--format", "json", command="canary")
+    assert (code, document["new"], len(document["old"])) == (expected, [BAD], 5), document["causes"]
+
+
+@pytest.mark.parametrize("name", ["newspaper", "portal", "mesh", "shop", "api"])
+def test_real_traffic_has_no_bad_server(iace, name):
+    """The recorded requests of real systems isolate no server."""
+    path = ROOT.parent / "shared" / "bench" / "data" / "traffic" / f"{name}.csv.gz"
+    if not path.exists():
+        pytest.skip("the recorded traffic is not part of the project")
+    rows = [line.split(",") for line in gzip.decompress(path.read_bytes()).decode().splitlines()[1:]]
+    requests = [
+        Request(
+            ZERO_S + float(at_s),
+            f"s{service}",
+            f"10.{service}.0.{server}:80",
+            int(status),
+            round(float(ms)),
+            path=route,
+            client=f"198.51.100.{number % 250}",
+        )
+        for number, (at_s, service, server, route, status, ms) in enumerate(rows)
+    ]
+    code, document = iace(requests, "--format", "json", writer="table")
+    assert (code, isolations(document)) == (0, [])
