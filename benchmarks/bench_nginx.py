@@ -1,8 +1,8 @@
 """Measures how soon IACE drains a bad server behind a real nginx, and what the reload costs users.
 
-    python benchmarks/bench_nginx.py [--only drains|reloads] [--runs 1] [--reloads 20]
+    python benchmarks/bench_nginx.py [--only drains|reloads] [--runs 1] [--rate 100] [--reloads 20]
 
-Drains: ten servers get 10 requests a second each. `iace govern --nginx` starts without a configuration, and 10 s later
+Drains: ten servers share --rate requests a second. `iace govern --nginx` starts without a configuration, and 10 s later
 one server gets a fault. The time ends when no worker of nginx that has the server accepts connections.
 
 Reloads: IACE drains or readmits a server once a second, while each kind of client sends 50 requests a second, half of
@@ -34,7 +34,7 @@ from real_servers import free_port
 from controller.fleet.balancers.kind import Mark
 
 FAULTS = {"only errors": ONLY_ERRORS, "30 % errors": MANY_ERRORS, "150 ms slower": SLOW, "hangs": HANGING}
-SERVERS, RATE, LEARN_S, FAULT_S = 10, 100.0, 10.0, 30.0
+SERVERS, LEARN_S, FAULT_S = 10, 10.0, 30.0
 CLIENTS = {"new connections": None, "keep-alive": 0.0, "keep-alive, distant": 0.02}  # with their round trip
 CLIENT_RATE, CONNECTIONS, PATIENCE_S = 50.0, 10, 5.0
 SETUPS = (("debian", ""), ("conda-forge", ""), ("conda-forge", "keepalive_min_timeout 2s;"))
@@ -60,12 +60,13 @@ def main() -> None:
     parser.add_argument("--only", choices=("drains", "reloads"), help="one of the two parts")
     parser.add_argument("--build", choices=PROGRAMS, help="measure drains with one nginx only")
     parser.add_argument("--runs", type=int, default=1, help="of each fault with each nginx")
+    parser.add_argument("--rate", type=float, default=100.0, help="requests a second for drains, at most 200")
     parser.add_argument("--reloads", type=int, default=20, help="of each nginx")
     options = parser.parse_args()
     if options.only != "reloads":
         print(f"| nginx | {' | '.join(FAULTS)} | healthy servers drained |\n|{'---|' * (len(FAULTS) + 2)}")
         for build in [options.build] if options.build else PROGRAMS:
-            print(f"| {_version(build)} | {' | '.join(_drains(build, options.runs))} |", flush=True)
+            print(f"| {_version(build)} | {' | '.join(_drains(build, options.runs, options.rate))} |", flush=True)
     if options.only != "drains":
         print("\n| nginx | clients | failed GETs | failed POSTs | median, ms | 99th percentile, ms | a drain takes |")
         print(f"|{'---|' * 7}")
@@ -79,13 +80,13 @@ def _version(build: str) -> str:
     return answer.stderr.strip().rpartition("/")[2]
 
 
-def _drains(build: str, runs: int) -> list[str]:
+def _drains(build: str, runs: int, rate: float) -> list[str]:
     """The times for each fault, and the number of wrong drains. Each fault gets a new IACE."""
     times: dict[str, list[str]] = {name: [] for name in FAULTS}
     wrong = 0
     with tempfile.TemporaryDirectory() as directory, ExitStack() as running:
         seconds = runs * len(FAULTS) * (LEARN_S + FAULT_S + 30)
-        fleet = NginxFleet(Path(directory), running, build=build, servers=SERVERS, rate=RATE, seconds=seconds)
+        fleet = NginxFleet(Path(directory), running, build=build, servers=SERVERS, rate=rate, seconds=seconds)
         for number, (name, fault) in enumerate(runs * [*FAULTS.items()]):
             server, folder = f"s{1 + 3 * number % SERVERS}", f"iace-{number}"
             iace = fleet.govern(folder, {"fleet.actuator.reloads_max": 100})  # earlier runs count too
