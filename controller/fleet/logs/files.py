@@ -32,6 +32,7 @@ from metrics.errors import BadDataError, NotPermittedError
 
 BLOCK_BYTES = 1 << 21
 SCOUTED_BYTES = 1 << 15  # at a time, in search of the first request
+REUSED_BYTES = 30 << 20
 AHEAD_BYTES = 1 << 23  # the blocks of all files that overlap in time, together
 FILES_MAX, OPEN_FILES_MAX = 100_000, 500
 UNREAD_MAX = 200_000  # lines of a file before its first request
@@ -102,6 +103,9 @@ class LogFiles:
 
         `progress` gets the bytes read. Raises the errors of the class, and BadDataError if there was no request.
         """
+        # Once glibc has freed so much at a time, it keeps the memory of each block for the next one. Else the system
+        # provides the same pages again and again, which takes a sixth of the time.
+        np.empty(REUSED_BYTES, np.uint8)
         waiting: deque[_File] = deque()
         for file in self._files:
             if file.problem or file.is_other:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from controller.fleet.logs.spans import COMMA, QUOTE, SPACE, Flags, Indices, Spans, key_code
+from controller.fleet.logs.spans import COMMA, QUOTE, SPACE, WORD, Flags, Indices, Spans, key_code
 
 VARIABLE = re.compile(r"\$(?:\{(\w+)(?::(\d+))?\}|(\w+))")
 LISTS = frozenset({"server", "server_status", "server_time", "list", "forwarded"})  # nginx has a value for each try
@@ -109,12 +109,14 @@ class TextLayout:
         for step in self.prefix:
             position = self._advance(step, lines, self._end(step, lines, position), fits)
         if self.start:
-            fits &= text.has(position, self.start)
+            fits &= text.has(position, self.start) & (position <= lines.ends)
             position = np.minimum(position + len(self.start), lines.ends)
         pieces: list[Piece] = []
         for step in self.steps:
             if not fits.any() and all(piece.field.name != "agent" for piece in pieces):
                 return Cut(fits, [])
+            if self.is_table or not step.literal or step.length_min:
+                fits &= position <= lines.ends
             if self.is_table:
                 spans, end = _cell(step, lines, position)
             else:
@@ -128,12 +130,11 @@ class TextLayout:
 
     @staticmethod
     def _advance(step: Step, lines: Spans, ends: Indices, fits: Flags) -> Indices:
-        """The position after the step's literal; clears `fits` where that is missing."""
+        """The position after the step's literal. Where that is missing, it is beyond the line, or `fits` is cleared."""
         position = ends + len(step.literal)
-        fits &= position <= lines.ends
         if len(step.literal) > 1:
             fits &= lines.text.has(ends, step.literal)
-        return np.minimum(position, lines.ends, out=position)
+        return np.minimum(position, lines.ends + 1) if len(step.literal) > WORD else position
 
     @staticmethod
     def _end(step: Step, lines: Spans, starts: Indices) -> Indices:

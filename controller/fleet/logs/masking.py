@@ -4,7 +4,9 @@ Masking keeps only what is known to be harmless. So it also hides personal data 
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Sequence
+
+import numpy as np
 
 from controller.fleet.logs import columns
 from controller.fleet.logs.formats import TABLE
@@ -16,9 +18,11 @@ NAME_MAX, LINE_MAX = 120, 400  # characters
 
 _NAMES = frozenset({"service", "alternative", "server"})
 _SHOWN = {  # if their values look like that
-    **dict.fromkeys(("time", "start", "status", "flags", "event"), r".*"),
-    **dict.fromkeys(("server_status", "server_time", "total_time"), r"(?:[-+, :]|\d+(?:\.\d+)?+(?!\.)|[nuµm]?s)*+"),
-    **dict.fromkeys(("retries", "retries_elsewhere", "_"), r"[-+\d/]{1,24}|\d+\.\d+"),
+    **dict.fromkeys(("time", "start", "status", "flags", "event"), re.compile(r".*")),
+    **dict.fromkeys(
+        ("server_status", "server_time", "total_time"), re.compile(r"(?:[-+, :]|\d+(?:\.\d+)?+(?!\.)|[nuµm]?s)*+")
+    ),
+    **dict.fromkeys(("retries", "retries_elsewhere", "_"), re.compile(r"[-+\d/]{1,24}|\d+\.\d+")),
 }
 _HARMLESS = re.compile(TABLE["words"]["harmless"])
 _STAMP = (
@@ -60,16 +64,27 @@ def masked_text(line: str) -> str:
     return printable(_TOKEN.sub(shown, line), LINE_MAX)
 
 
-def masked_line(pieces: Iterable[Piece], row: int, route: Route) -> str:
-    """A line that was read, without its prefix: the fields that a verdict rests on, and the route for its path."""
-    parts = []
-    for piece in pieces:
-        name, value = piece.field.name, piece.spans.raw(row)[:LINE_MAX].decode(errors="replace")
-        if name in {"request", "path", "method"}:
-            value = {"request": str(route), "path": route.path, "method": route.method}[name] or "-"
-        elif name in _NAMES:
-            value = re.sub(r"//[^/@]*@", "//", value)
-        elif not (value in {"", "-"} or (name in _SHOWN and re.fullmatch(_SHOWN[name], value))):
-            value = HIDDEN
-        parts += [piece.before, value, piece.after]
-    return printable("".join(parts), LINE_MAX)
+class MaskedLines:
+    """Keeps the text of lines that were cut, and in little memory where their fields are."""
+
+    def __init__(self, pieces: Sequence[Piece]) -> None:
+        self._data = pieces[0].spans.text.data
+        self._fields = [(piece.field.name, piece.before, piece.after) for piece in pieces]
+        self._bounds = np.empty((2, len(pieces), len(pieces[0].spans)), np.min_scalar_type(len(self._data)))
+        for index, piece in enumerate(pieces):
+            self._bounds[0, index], self._bounds[1, index] = piece.spans.starts, piece.spans.ends
+
+    def line(self, row: int, route: Route) -> str:
+        """A line without its prefix: the fields that a verdict rests on, and the route in place of its path."""
+        parts = []
+        for (name, before, after), start, end in zip(self._fields, *self._bounds[:, :, row].tolist(), strict=True):
+            parts += [before, _shown(name, self._data[start:end][:LINE_MAX].decode(errors="replace"), route), after]
+        return printable("".join(parts), LINE_MAX)
+
+
+def _shown(name: str, value: str, route: Route) -> str:
+    if name in {"request", "path", "method"}:
+        return {"request": str(route), "path": route.path, "method": route.method}[name] or "-"
+    if name in _NAMES:
+        return re.sub(r"//[^/@]*@", "//", value) if "@" in value else value
+    return value if value in {"", "-"} or (name in _SHOWN and _SHOWN[name].fullmatch(value)) else HIDDEN

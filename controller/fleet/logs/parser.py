@@ -9,13 +9,13 @@ import numpy as np
 
 from controller.fleet.logs import recognition
 from controller.fleet.logs.formats import TABLE, LogOptions, Recognised, format_problem
-from controller.fleet.logs.layouts import Field, JsonLayout, Piece
-from controller.fleet.logs.masking import masked_line, masked_text, printable
+from controller.fleet.logs.layouts import Field, JsonLayout
+from controller.fleet.logs.masking import MaskedLines, masked_text, printable
 from controller.fleet.logs.requests import COLUMNS, LineCounts, Names, Requests, UnreadLine
 from controller.fleet.logs.routes import Routes
 from controller.fleet.logs.rows import Columns, LineReader, Numbering
 from controller.fleet.logs.servers import SERVERS_MAX, SERVICES_MAX, Places
-from controller.fleet.logs.spans import Indices, Spans, Text
+from controller.fleet.logs.spans import Indices, Spans, Text, keys_from
 from controller.fleet.logs.streams import Stream
 from metrics.errors import BadDataError
 
@@ -27,6 +27,7 @@ SAMPLE_BYTES_MAX = 20_000  # of such a line
 ATTEMPTS_MAX = 12  # to recognise a format, in one block
 UNREAD_PER_ATTEMPT = 500
 GUESS_LINES_MIN = 3  # of an unknown format beside a known one; a single line is rather a damaged one
+KEY_BYTES = 4096  # of the beginning of a log
 HEADER_WITHIN = 10  # lines
 UNREAD_SAMPLES_MAX, NOTES_MAX, SHAPES_MAX = 5, 20, 2000
 
@@ -87,6 +88,8 @@ class LogParser:
 
     def _read(self, parts: Sequence[bytes | memoryview], name: str) -> Requests:
         source, block = self._sources[name], _Block(Text(*parts).lines(), self.counts)
+        if not self.counts.read:  # the same log gives the same groups of clients, and nobody without it knows them
+            self._numbering.client_keys = keys_from(block.lines.text.data[:KEY_BYTES])
         if source.table is None and source.lines < HEADER_WITHIN and block.left.size:
             self._find_header(source, block)
         self._improve_readers(block)
@@ -198,7 +201,7 @@ class _Block:
         self.has_too_many = False
         self._counts = counts
         self._columns: list[Columns] = []
-        self._pieces: list[tuple[Indices, list[Piece]]] = []  # of the lines that each reader was given
+        self._pieces: list[tuple[Indices, MaskedLines]] = []  # of the lines that each reader was given
 
     def read_with(self, reader: LineReader) -> None:
         if not self.left.size:
@@ -217,7 +220,7 @@ class _Block:
         counts.unread += rows.too_many
         self.has_too_many |= bool(rows.too_many)
         self._columns.append(rows.columns | {"line": given[rows.columns["line"]]})
-        self._pieces.append((given, rows.pieces))
+        self._pieces.append((given, MaskedLines(rows.pieces)))
 
     def requests(self, names: Names) -> Requests:
         """All rows, in the order of their lines."""
@@ -231,9 +234,12 @@ class _Block:
             order = np.argsort(columns["line"], kind="stable")
             columns = {name: column[order] for name, column in columns.items()}
 
+        cut, lines, routes = self._pieces[::-1], columns["line"], columns["route"]  # all that stays in memory
+
         def masked(line: int) -> str:
-            given, pieces = next(own for own in reversed(self._pieces) if line in own[0])  # the last one took it
-            route = names.routes[columns["route"][np.searchsorted(columns["line"], line)]]
-            return masked_line(pieces, int(np.searchsorted(given, line)), route)
+            for given, texts in cut:  # the last reader that was given a line has taken it
+                if given.take(row := given.searchsorted(line), mode="clip") == line:
+                    return texts.line(int(row), names.routes[routes[lines.searchsorted(line)]])
+            raise IndexError(line)
 
         return Requests(names, masked_line=masked, **columns)

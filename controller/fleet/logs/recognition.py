@@ -117,8 +117,9 @@ def _by_template(
         ):
             continue
         cut = layout.cut(spans_of(lines))
-        samples = [(piece.field.name, piece.spans.take(cut.fits).strings()) for piece in cut.pieces]
-        if all(columns.fits(name, values, times) for name, values in samples if name != "request"):
+        checked = (piece for piece in cut.pieces if piece.field.name not in {"_", "any", "list", "request"})
+        samples = [(piece.field.name, piece.spans.take(cut.fits).strings()) for piece in checked]
+        if all(columns.fits(name, values, times) for name, values in samples):
             has_status = not names.isdisjoint({"status", "server_status"})
             return Recognised(dialect, layout, () if has_status else ("the log has no $status, so it shows no errors",))
     return None

@@ -68,7 +68,7 @@ class Requests:
     duration_ms: NDArray[np.float64]  # the server's time if the log has it, else the whole request's; NaN if unknown
     outcome: NDArray[np.uint8]  # values of `Outcome`
     is_retried: NDArray[np.bool_]
-    client: NDArray[np.uint64]  # a hash of the address, with a key that ends with the process; 0 if unknown
+    client: NDArray[np.uint64]  # a hash of the address, with a key from the log's first lines; 0 if unknown
     line: NDArray[np.int64]  # the argument of `masked_line`
     masked_line: Callable[[int], str]  # keeps the block's text in memory
 

@@ -86,7 +86,7 @@ class Routes:
 def _without_origin(targets: Spans) -> Spans:
     """Without the http://host:port that a proxy's clients and AWS write."""
     text = targets.text
-    is_url = text.has(targets.starts, b"http") & (targets.lengths > len("http://"))
+    is_url = text.has(targets.starts, b"h") & (targets.lengths > len("http://"))
     if not is_url.any():
         return targets
     is_url &= text.has(targets.starts + 4, b"://") | text.has(targets.starts + 4, b"s://")

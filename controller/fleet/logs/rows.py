@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC
 from functools import cached_property
 from typing import Any, NamedTuple
@@ -16,7 +16,19 @@ from controller.fleet.logs.layouts import ROUNDS_MAX, Field, Piece, by_name
 from controller.fleet.logs.requests import NO_SERVER, Names, Outcome
 from controller.fleet.logs.routes import Routes
 from controller.fleet.logs.servers import BothSides, Kind, Places
-from controller.fleet.logs.spans import COLON, COMMA, WORD, Converter, Flags, Floats, Hashes, Indices, Spans, combined
+from controller.fleet.logs.spans import (
+    COLON,
+    COMMA,
+    WORD,
+    Converter,
+    Flags,
+    Floats,
+    Hashes,
+    Indices,
+    Spans,
+    combined,
+    keys_from,
+)
 from controller.fleet.logs.values import BAD_STATUS, MS_IN_UNIT, NO_STATUS, Durations, Times, status_in
 
 UNIX_EPOCH_DAYS = 25_569  # in a spreadsheet
@@ -37,6 +49,7 @@ class Numbering:
     names: Names
     places: Places
     routes: Routes
+    client_keys: Hashes = field(default_factory=lambda: keys_from(b""))
 
     @cached_property
     def both_sides(self) -> BothSides:
@@ -116,7 +129,7 @@ class LineReader:
             "status": status,
             "duration_ms": total_ms,
             "route": self._numbering.routes(methods, targets),
-            "client": _clients(fields, len(line)),
+            "client": _clients(fields, len(line), self._numbering.client_keys),
             "outcome": self._outcomes(fields["flags"]) if "flags" in fields else np.zeros(len(line), np.uint8),
             "is_retried": np.zeros(len(line), np.bool_),
         }
@@ -249,7 +262,7 @@ def _request_parts(fields: Fields) -> tuple[Spans, Spans]:
     return methods, fields.get("path", fields["request"].after(methods))
 
 
-def _clients(fields: Fields, count: int) -> Hashes:
+def _clients(fields: Fields, count: int, keys: Hashes) -> Hashes:
     """The hash of each client's address without its port; behind another proxy, of the first forwarded one."""
     hashes = np.zeros(count, np.uint64)
     if (spans := fields.get("client")) is not None:
@@ -259,9 +272,9 @@ def _clients(fields: Fields, count: int) -> Hashes:
         if is_colon.any():
             behind = is_colon[:, ::-1].argmax(axis=1)  # 0 without a colon
             ends = ends - (behind + 1) * ((behind > 0) & (behind < spans.lengths - 2))
-        hashes = Spans(spans.text, spans.starts, ends).hashes() * ~spans.is_missing()
+        hashes = Spans(spans.text, spans.starts, ends).hashes(keys) * ~spans.is_missing()
     if (spans := fields.get("forwarded")) is not None and (rows := np.flatnonzero(~spans.is_missing())).size:
-        hashes[rows] = spans.take(rows).before(b",").hashes()
+        hashes[rows] = spans.take(rows).before(b",").hashes(keys)
     return hashes
 
 

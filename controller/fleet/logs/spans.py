@@ -4,6 +4,7 @@ A regular expression takes several times as long for a line as all of this toget
 time that it occurs (`Cache`). docs/measurements.md has the figures.
 """
 
+import hashlib
 import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -76,6 +77,7 @@ class Text:
 
         `width` is the distance within which it usually is.
         """
+        offsets: NDArray[np.integer]
         if wanted in _FREQUENT and width <= 2 * _BITS and len(starts) * _LINE_BYTES_USUAL > len(self.data):
             offsets, width = self._offsets_by_bits(starts, wanted[0]), _BITS
         else:
@@ -88,7 +90,7 @@ class Text:
             rows = rows[offsets == WIDTH_MAX - 1]
         return np.asarray(np.minimum(positions, ends, out=positions))
 
-    def _offsets_by_bits(self, starts: Indices, byte: int) -> Indices:
+    def _offsets_by_bits(self, starts: Indices, byte: int) -> NDArray[np.integer]:
         """As `_offsets`, by a bit for each byte of the text: an eighth of the memory, which stays in the cache."""
         if byte not in self._bits:
             bits = np.packbits(self.bytes == byte, bitorder="little")
@@ -96,9 +98,8 @@ class Text:
         words = self._bits[byte][starts >> 3]
         words >>= starts & 7
         words |= 1 << (_BITS - 1)
-        words &= -words  # the lowest bit
-        words -= 1
-        return np.bitwise_count(words).astype(np.intp)
+        words ^= words - 1  # up to the lowest bit
+        return np.bitwise_count(words) - np.uint8(1)
 
     def _offsets(self, starts: Indices, wanted: bytes, width: int) -> Indices:
         windows = self.windows(starts, width)
@@ -177,18 +178,23 @@ class Spans:
         windows &= _masks(width).take(self.lengths, axis=0, mode="clip")
         return windows
 
-    def hashes(self) -> Hashes:
-        """A number for each text, 0 for an empty one. It depends on a random key of this process."""
-        return hashes_of(self.padded())
+    def hashes(self, keys: Hashes = _KEYS) -> Hashes:
+        """A number for each text, 0 for an empty one. By default the keys are random ones of this process."""
+        return hashes_of(self.padded(), keys)
 
 
-def hashes_of(padded: NDArray[np.uint8]) -> Hashes:
+def keys_from(secret: bytes) -> Hashes:
+    """Keys for hashes."""
+    return np.frombuffer(hashlib.shake_128(secret).digest(WIDTH_MAX), np.uint64) | np.uint64(1)
+
+
+def hashes_of(padded: NDArray[np.uint8], keys: Hashes = _KEYS) -> Hashes:
     """The hash of each row, whatever the number of zeros at its end."""
     words = padded.view(np.uint64) * _MIXER
     words ^= words >> np.uint64(29)
     if words.shape[1] == 1:
-        return np.asarray(words[:, 0] * _KEYS[0])
-    return np.asarray(words @ _KEYS[: words.shape[1]])
+        return np.asarray(words[:, 0] * keys[0])
+    return np.asarray(words @ keys[: words.shape[1]])
 
 
 def combined(first: Hashes, second: Hashes) -> Hashes:
