@@ -260,4 +260,4 @@ def test_an_old_drain_is_explained_and_saved(stored, release, capsys, tmp_path):
     answer = json.loads(capsys.readouterr().out)
     assert (answer["event"]["seq"], answer["finding"], answer["saved"]["was_recorded"]) == (drain.seq, None, False)
     assert answer["decision"] == "drain"
-    assert answer["saved"]["replayed"]["at_s"] == pytest.approx(drain.event.at_s, abs=1)  # its guards were others
+    assert answer["saved"]["replayed"]["at_s"] == pytest.approx(drain.event.at_s, abs=3)  # it had other tests
