@@ -44,7 +44,7 @@ class LoggingServers(QueueingServers):
         deliver: returns what a reader gets of the new lines.
     """
 
-    with_own_clients = frozenset()
+    tells_method = True
 
     def __init__(self, service):
         super().__init__(service)
@@ -92,15 +92,18 @@ class _Follower:
         pass
 
 
-def by_log(servers, *, with_counters=False):
+def by_log(servers, settings, *, with_counters=False):
     """The log as the only evidence, or beside the balancer's counters."""
-    config = loader.load(None, BY_COUNTERS if with_counters else BY_LOG)
+    config = loader.load(None, (BY_COUNTERS if with_counters else BY_LOG) | settings)
     services, logs = Services(config.fleet), LiveLogs([LiveLog(_Follower(servers))])
+    servers.read((), servers.now_s, 0.0)  # a first reading of counters has no earlier requests
     counters = BalancerEvidence(servers, services, now_s=lambda: servers.now_s + 0.5) if with_counters else None
     clocks = {"now_s": lambda: servers.now_s, "wall_s": lambda: START_S + servers.now_s}
-    return LogEvidence(logs, services, counters, **clocks), config
+    return LogEvidence(logs, services, counters, tells_method=servers.tells_method, **clocks), config
 
 
-def governed_by_log(service, *, with_counters=False, from_s=1.0, simulate=LoggingServers):
+def governed_by_log(service, *, with_counters=False, from_s=1.0, simulate=LoggingServers, **settings):
     """A service with an IACE that starts at `from_s`, and finds the lines until then in the log."""
-    return GovernedQueues(service, lambda servers: by_log(servers, with_counters=with_counters), from_s, simulate)
+    return GovernedQueues(
+        service, lambda servers: by_log(servers, settings, with_counters=with_counters), from_s, simulate
+    )

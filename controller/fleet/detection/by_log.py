@@ -5,6 +5,7 @@ whole services. Beside counters, these come from the counters, which also see re
 cases the model of single requests decides which server is bad, wherever the log has the requests in question.
 """
 
+import logging
 import math
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -46,6 +47,8 @@ from metrics.observation import (
 )
 from metrics.store.activity_store import ActivityStore
 
+_log = logging.getLogger(f"iace.{__name__}")
+
 EARLIER_BYTES = 4 << 20  # of each file, which show at the start how the servers used to be
 COVERED = 0.8  # share of the counted requests that a log must have
 COVERED_BY_CHANCE = 5.0  # requests that it may lack in any case
@@ -83,7 +86,8 @@ def with_logs(
         if is_needed or fleet.log.sources:
             raise
         return counters
-    return LogEvidence(logs, services, counters, store, only_service=only_service)
+    tells_method = fleet.actuator.balancer is not None and fleet.actuator.balancer.has_log
+    return LogEvidence(logs, services, counters, store, only_service=only_service, tells_method=tells_method)
 
 
 class _LogCounters(ServerCounters):
@@ -112,6 +116,7 @@ class LogEvidence(EvidenceSource):
         counters: the evidence of the balancer's counters; None without these.
         store: stores the counts of a log without counters; None to store nothing.
         only_service: the operators' name of the service, if the balancer has a single one.
+        tells_method: whether the balancer says for which servers it `keeps_clients`.
         now_s: the clock, time of day in s; the default ignores clock changes.
         wall_s: the clock by which the lines are stamped.
     """
@@ -124,10 +129,11 @@ class LogEvidence(EvidenceSource):
         store: ActivityStore | None = None,
         *,
         only_service: str = "",
+        tells_method: bool = False,
         now_s: Callable[[], float] | None = None,
         wall_s: Callable[[], float] = time.time,
     ) -> None:
-        self._logs, self._services = logs, services
+        self._logs, self._services, self._tells_method = logs, services, tells_method
         self._clock_s, self._wall_s = now_s or SteadyClock().now_s, wall_s
         self._log_names = [f"{NAME_PREFIX}{log.name}" for log in logs.logs]
         self._own = _LogCounters(", ".join(self._log_names)) if counters is None else None
@@ -141,6 +147,7 @@ class LogEvidence(EvidenceSource):
         self._arrived_s: dict[tuple[str, str | None], float] = {}  # when each server was first seen at its address
         self._unknown = 0  # tries at other servers since the latest one at a known server
         self._known_s = -math.inf
+        self._warned: dict[str, str] = {}  # by log, the remedy that the daemon's own log has had
 
     @property
     def other_names(self) -> frozenset[str]:
@@ -230,6 +237,7 @@ class LogEvidence(EvidenceSource):
             partly,
             keeps_clients,
             np.array([member.weight for member in members], np.float64),
+            self._tells_method,
         )
 
     def _judged(self, fleet: Fleet, topology: Topology, reading: LogReading) -> Fleet:
@@ -257,13 +265,15 @@ class LogEvidence(EvidenceSource):
             for name, own in counts.items()
         )
         problems = self._problems(reading, is_covered)
+        has_lines = judge.recent.windows[0, Tally.TRIES].any() and self._clock_s() - self._gap_s >= WINDOWS_S[0]
+        is_blind = is_alone and not has_lines
         excuses = {node: own for node, own in fleet.excuses.items() if not is_covered[topology.index[node]]}
         excuses |= {topology.nodes[at]: _EXCUSES[own] for at, own in judge.excuses().items() if by_model[ERRORS][at]}
         return replace(fleet, excuses=excuses).with_counts(
             requests=judged,
             traffic=judge.traffic(signals.evidence_s) if is_alone else signals.traffic,
-            missing=(*signals.missing, *(f"{name}: {own.text}. {own.to_do}" for name, own in problems.items())),
-            missing_data=(*signals.missing_data, *self._missing_data(topology)),
+            missing=(*signals.missing, *(f"{name}: {own.text}" for name, own in problems.items() if not is_blind)),
+            missing_data=(*signals.missing_data, *self._missing_data(topology, problems if is_blind else {})),
         )
 
     def _covered(self, errors: RequestCounts, topology: Topology) -> Bools:
@@ -283,9 +293,16 @@ class LogEvidence(EvidenceSource):
             problems.setdefault(first, _OTHER_SERVERS)
         elif not problems and not is_covered.any() and self._judge.recent.windows[1, Tally.TRIES].any():
             problems[first] = _INCOMPLETE
+        for name, problem in problems.items():
+            if self._warned.get(name) != problem.to_do:
+                _log.warning("access log %s: %s. %s", name, problem.text, problem.to_do)
+        self._warned = {name: problem.to_do for name, problem in problems.items()}
         return problems
 
-    def _missing_data(self, topology: Topology) -> Iterator[MissingData]:
+    def _missing_data(self, topology: Topology, blinding: Mapping[str, LogProblem]) -> Iterator[MissingData]:
+        """The problems that leave all servers without evidence, and the servers that may hang."""
+        for name, problem in blinding.items():
+            yield MissingData(frozenset(), f"the access log {name} is no evidence: {problem.text}", problem.to_do)
         for silence in self._judge.hangs.unexplained:
             yield MissingData(frozenset({topology.nodes[silence.server]}), silence.text(), _MAY_HANG, may_hang=True)
 

@@ -25,10 +25,12 @@ from metrics.fleet.requests.table import Indices, Integers, Requests
 from metrics.fleet.statistics import sum_of_others
 from metrics.observation import Floats
 
-BEFORE_S = 20.0  # before a silence, in which the usual requests are counted
+BEFORE_S = 30.0  # before a silence, in which the usual requests are counted
 PAUSED_S = 2.0  # after a failed try, within which a silence is the balancer's reaction
 LAG_S = 2.0  # by which the lines of a stream may be older than the latest ones
-NOT_MOVED_NATS = 1.5  # evidence that the peers have not got its requests, or half of what a hang is expected to give
+# Evidence that the peers have not got its requests. Beside many peers that hardly shows. So half of what a hang is
+# expected to give is enough, at once if the balancer tells how it chooses servers, and else after some time.
+NOT_MOVED_NATS, UNDECIDED_S = 3.5, 15.0
 PART = 0.1  # of its requests, that a server is taken to get while it gets a part of them
 RETURN_S, RETURN_REQUESTS = 5.0, 12.0  # without an answer after its return, in which it should have got so many
 WAITING_S = 10.0  # for which the clients of a server that hangs are taken to wait
@@ -145,10 +147,14 @@ def _lost_rate(silence: Fault, servers: LoggedServers, recent: RecentCounts) -> 
     during, during_s = recent.tries(silence.since_s, math.inf)
     if not (before[silence.server] and before[is_peer].any() and before_s and during_s):
         return 0.0
-    own_rate, peers_rate = float(before[silence.server]) / before_s, float(before[is_peer].sum()) / before_s
-    # The log-likelihood ratio of two Poisson rates of the peers: as before, or with the silent server's requests.
+    own, peers_before = float(before[silence.server]), float(before[is_peer].sum())
+    # The log-likelihood ratio of the peers' requests before and since: at the same rate, or with those of the server.
+    more = 1.0 + own / peers_before
+    nats_each = math.log((more * during_s + before_s) / (during_s + before_s))
     nats, expected_nats = (
-        own_rate * during_s - tries * math.log1p(own_rate / peers_rate)
-        for tries in (float(during[is_peer].sum()), peers_rate * during_s)
+        (tries + peers_before) * nats_each - tries * math.log(more)
+        for tries in (float(during[is_peer].sum()), peers_before * during_s / before_s)
     )
-    return own_rate if nats > min(NOT_MOVED_NATS, expected_nats / 2.0) else 0.0
+    may_decide = servers.tells_method or during_s >= UNDECIDED_S
+    nats_min = min(NOT_MOVED_NATS, expected_nats / 2.0) if may_decide else NOT_MOVED_NATS
+    return own / before_s if nats > nats_min else 0.0

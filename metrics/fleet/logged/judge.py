@@ -13,6 +13,7 @@ import numpy as np
 
 from metrics.excuses import Excuse
 from metrics.fleet.activity import REJECTED, REJECTED_WORSE_BY, UNANSWERED, WINDOWS_S
+from metrics.fleet.logged.affinity import Affinity
 from metrics.fleet.logged.hangs import Hangs
 from metrics.fleet.logged.pasts import OwnPasts
 from metrics.fleet.logged.recent import OpenRequests, RecentCounts, Tally, rearranged, tally
@@ -67,7 +68,7 @@ class LogJudge:
         self.recent, self.hangs = RecentCounts(), Hangs()
         self.latest = np.zeros((len(Tally), 0))
         self.slower_by_ms: PerNode = 0.0
-        self._model, self._pasts, self._open = RequestModel(), OwnPasts(), OpenRequests()
+        self._model, self._pasts, self._open, self._affinity = RequestModel(), OwnPasts(), OpenRequests(), Affinity()
         nothing, no_numbers = np.zeros(0, np.bool_), np.zeros(0, np.intp)
         self._servers = LoggedServers((), no_numbers, (), nothing, nothing, nothing, nothing, np.zeros(0))
         self._server_numbers, self._group_numbers = _Numbers(), _Numbers()
@@ -99,6 +100,8 @@ class LogJudge:
         self._model.add(replace(requests, server=self._numbers[requests.server]), group_of, tolerated_ms)
         self.latest = counts = tally(requests, self._model.was_slow, len(servers.keys))
         self._open.add(at_s, requests)
+        self._affinity.add(length_s, requests, servers.group)
+        servers = servers._replace(keeps_clients=servers.keeps_clients | self._affinity.keeps_clients(servers.group))
         self.hangs.add(at_s, servers, counts, requests, streams)
         self._streams_s = {
             stream: last_s for stream, last_s in self._streams_s.items() if last_s > at_s - WINDOWS_S[-1]
@@ -219,7 +222,7 @@ class LogJudge:
             self._model.forget(np.delete(self._numbers, positions[positions >= 0]).tolist())
             self._numbers = self._server_numbers.of(servers.keys)
             self._index_of = {number: index for index, number in enumerate(self._numbers.tolist())}
-            for part in (self.recent, self.hangs, self._pasts, self._open):
+            for part in (self.recent, self.hangs, self._pasts, self._open, self._affinity):
                 part.rearrange(positions)
             self._rejected_s = rearranged(self._rejected_s, positions, -math.inf)
             was_serving = rearranged(was_serving, positions, new=False)

@@ -18,3 +18,4 @@ class LoggedServers(NamedTuple):
     partly: Bools  # it gets a part of its requests
     keeps_clients: Bools  # it may get no requests although it serves, as with a hash
     weight: Floats
+    tells_method: bool = False  # whether `keeps_clients` is known, so that all other servers get requests in turn

@@ -1,0 +1,314 @@
+"""The daemon's whole policy with an access log as its evidence, in virtual time."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+from logging_servers import START_S, LoggingServers, governed_by_log, log_line
+from queueing_servers import QueueingServers, Service
+
+from controller.fleet.balancers.kind import Member
+from controller.fleet.live_log.follower import TOO_MANY, NewLines
+from controller.fleet.live_log.lines import Block
+from controller.fleet.live_log.tries import TryFinder
+from controller.fleet.logs.parser import LogOptions, LogParser
+from metrics.excuses import Excuse
+from metrics.findings import Unjudged, Verdict
+from state.machine.event import EventKind
+
+FAULT_S = 20.0
+SHOP = Service(servers=6, rate=8.0, load=0.04, work="steady", fault_s=(FAULT_S, 1000.0), length_s=FAULT_S + 9.0)
+QUICK = {"backoff_base_s": 20.0, "probation_ticks": 10}
+
+
+def shop(fault="", **changes):
+    return replace(SHOP, fault=fault, **changes)
+
+
+def govern(service, **options):
+    return governed_by_log(service, **{"from_s": FAULT_S - 7.0, **options})
+
+
+def isolations(governed):
+    return [(event.data["node"], event.at_s - FAULT_S) for event in governed.of(EventKind.ISOLATION_INTENDED)]
+
+
+def finding(governed, server="web1"):
+    return governed.latest.findings.finding(governed.latest.topology.index[server], 1.5)
+
+
+def missing(governed):
+    findings = governed.latest.findings
+    return " ".join([*findings.missing_sources(), *(item.text for item in findings.missing_data())])
+
+
+@pytest.mark.parametrize(
+    ("fault", "within_s"),
+    [("only errors", 2), ("30 % errors", 8), ("0.5 s late", 4), ("five times as slow", 4), ("hangs", 8)],
+)
+def test_a_bad_server_is_out_within_seconds(fault, within_s):
+    """The log alone shows errors, slowness and a hang, a few seconds after IACE's start."""
+    ((server, after_s),) = isolations(govern(shop(fault)).run())
+    assert server == "web1"
+    assert after_s <= within_s
+
+
+def test_quick_wrong_answers_are_a_fault():
+    """A server that answers 404 is drained, and the text says why."""
+    governed = govern(shop()).run(FAULT_S)
+    governed.servers.status = lambda server: 404 if server == "web1" else 200
+    assert [server for server, _ in isolations(governed.run())] == ["web1"]
+    assert "404" in str(governed.of(EventKind.ISOLATION_INTENDED)[0].data)
+
+
+@pytest.mark.parametrize("fault", ["only errors", "five times as slow", "hangs"])
+def test_a_server_returns_once_it_is_healthy(fault):
+    """Its trials fail while the fault lasts, the drain is found to help, and it passes its probation afterwards."""
+    governed = govern(shop(fault, fault_s=(FAULT_S, 80.0), length_s=200.0), isolation=QUICK)
+    while not governed.of(EventKind.NODE_READMITTED) and governed.servers.now_s < 200.0:
+        governed.run(governed.servers.now_s + 1.0)
+    assert {server for server, _ in isolations(governed)} == {"web1"}
+    assert len(isolations(governed)) > 1
+    assert {event.data["helped"] for event in governed.of(EventKind.ISOLATION_JUDGED)} == {True}
+    assert governed.of(EventKind.NODE_READMITTED)[0].at_s > 80.0
+    assert not governed.governor.state.out_of_service()
+
+
+def test_one_of_two_servers_gets_a_lower_weight():
+    """The log's windows of slow requests are enough for that."""
+    governed = govern(shop("five times as slow", servers=2)).run()
+    (event,) = governed.of(EventKind.ISOLATION_INTENDED)
+    assert (event.data["node"], "weight_share" in event.data) == ("web1", True)
+
+
+@pytest.mark.parametrize(
+    "member",
+    [
+        {"serving": False},
+        {"serving": False, "held": True},
+        {"waiting": True},
+        {"weight": 0.01},
+        {"keeps_clients": True},
+    ],
+    ids=["down", "drained", "backup", "low weight", "hash"],
+)
+def test_a_server_without_requests_does_not_hang(member):
+    """Its silence is no reason to act, and no sign of health."""
+    governed = govern(shop(length_s=FAULT_S + 12.0)).run(FAULT_S)
+    governed.servers.unused, governed.servers.changes = {"web1"}, {"web1": member}
+    assert not isolations(governed.run())
+    assert "waiting" in member or finding(governed).verdict is Verdict.NO_DATA
+
+
+class UnknownMethod(LoggingServers):
+    tells_method = False
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+def test_the_peers_show_whether_a_silent_server_gets_requests(hangs):
+    """If the balancer does not tell how it chooses servers, their requests rise when it passes one over."""
+    governed = govern(shop("hangs" * hangs, length_s=FAULT_S + 17.0), simulate=UnknownMethod).run(FAULT_S)
+    governed.servers.unused = set() if hangs else {"web1"}
+    assert [server for server, _ in isolations(governed.run())] == ["web1"] * hangs
+
+
+def test_the_log_shows_that_clients_stay_with_their_servers():
+    """Then a server whose clients have all left does not hang."""
+
+    class ByClient(LoggingServers):
+        def log(self, server, status, took_s):
+            if server != "web1" or self.now_s < FAULT_S:
+                super().log(server, status, took_s, f"203.0.{server[3:]}.{self._draw.randrange(5)}")
+
+    assert not isolations(govern(shop(), simulate=ByClient).run())
+
+
+def test_a_silence_that_a_hash_may_explain_is_reported():
+    """An operator is asked to look, and clients that give up decide later."""
+    governed = govern(shop("hangs", length_s=FAULT_S + 20.0))
+    governed.servers.changes = {"web1": {"keeps_clients": True}}
+    assert not isolations(governed.run(FAULT_S + 8.0))
+    assert finding(governed).no_data is Unjudged.NO_ANSWERS
+    assert [server for server, _ in isolations(governed.run())] == ["web1"]
+
+
+def test_the_silence_of_one_file_is_no_hang():
+    """A server's lines may all be in a log that has stopped."""
+    governed = govern(shop())
+
+    def deliver(lines):
+        own = "".join(line for line in lines if "web1:" in line and governed.servers.now_s < FAULT_S)
+        return NewLines(
+            {"own": own.encode(), "others": "".join(line for line in lines if "web1:" not in line).encode()}
+        )
+
+    governed.servers.deliver = deliver
+    assert not isolations(governed.run())
+
+
+def without_good_lines_of_web1(lines):
+    return "".join(line for line in lines if "web1:" not in line or " 500 " in line).encode()
+
+
+def lost(lines):
+    return NewLines({"log": without_good_lines_of_web1(lines)}, TOO_MANY, 0.15)
+
+
+def unread(lines):
+    return NewLines({"log": without_good_lines_of_web1(lines) + b"something else\n" * (len(lines) // 5)})
+
+
+def late(lines):
+    old = log_line(START_S - 30.0, "web1:80", 500, 0.01) * len(lines)
+    return NewLines({"log": (old + "".join(lines)).encode()})
+
+
+@pytest.mark.parametrize(
+    ("deliver", "text"),
+    [(lost, "skipped"), (unread, "no known format"), (late, "late"), (lambda _: NewLines(), "stopped arriving")],
+    ids=["lost", "unread", "late", "none"],
+)
+def test_missing_lines_are_missing_evidence(deliver, text):
+    """No server is drained or called healthy, the cause is reported, and the evidence returns with the lines."""
+    governed = govern(shop(length_s=FAULT_S + 29.0)).run(FAULT_S)
+    whole, governed.servers.deliver = governed.servers.deliver, deliver
+    governed.run(FAULT_S + 12.0)
+    assert {finding(governed, f"web{number}").verdict for number in range(1, 7)} == {Verdict.NO_DATA}
+    assert text in missing(governed)
+    governed.servers.deliver = whole
+    assert not isolations(governed.run())
+    assert (finding(governed).verdict, missing(governed)) == (Verdict.HEALTHY, "")
+
+
+@pytest.mark.parametrize("ahead_s", [3600.0, -19_800.0, 40.0])
+def test_another_time_zone_or_a_fast_clock_does_not_matter(ahead_s):
+    """The offset is learned from the first lines."""
+
+    class Elsewhere(LoggingServers):
+        def log(self, server, status, took_s):
+            self.lines.append(log_line(START_S + self.now_s + ahead_s, f"{server}:80", status, took_s))
+
+    assert isolations(govern(shop("only errors"), simulate=Elsewhere).run()) == [("web1", 2.0)]
+
+
+def test_requests_from_before_a_new_address_do_not_count():
+    """A new pod is not blamed for the timeouts of the pod that had its address."""
+    governed = govern(shop()).run(FAULT_S)
+    servers = governed.servers
+    servers.changes = {"web1": {"name": "web7"}}
+    for second in range(1, 9):
+        for _ in range(8):
+            servers.log("web1", 504, 30.0)
+        governed.run(FAULT_S + second)
+    assert not isolations(governed)
+    assert finding(governed, "web7").verdict is Verdict.HEALTHY
+
+
+def test_a_server_that_was_always_slower_is_only_reported():
+    """It may be slower by design."""
+    governed = govern(shop("five times as slow", fault_s=(0.0, 1000.0))).run()
+    assert not isolations(governed)
+    assert finding(governed).excuse is Excuse.ALWAYS_SLOWER
+
+
+def test_the_end_of_the_log_shows_that_a_server_was_once_fast():
+    """So a fault from before IACE's start is one."""
+    governed = govern(shop("five times as slow", length_s=110.0), from_s=100.0).run()
+    assert [server for server, _ in isolations(governed)] == ["web1"]
+
+
+def test_a_server_is_not_slow_because_its_peers_became_quicker():
+    """They may send error pages with status 200."""
+
+    class Quicker(LoggingServers):
+        def log(self, server, status, took_s):
+            super().log(server, status, took_s / 10 if server != "web1" and self.now_s > FAULT_S else took_s)
+
+    governed = govern(shop(), simulate=Quicker).run()
+    assert not isolations(governed)
+    assert finding(governed).excuse is Excuse.OVERTAKEN
+
+
+@pytest.mark.parametrize("with_counters", [False, True])
+@pytest.mark.parametrize(("clients", "drained"), [(1, []), (200, ["web1"])])
+def test_one_clients_errors_are_not_the_servers(clients, drained, with_counters):
+    """The same errors of many clients are. Counters alone cannot tell these apart."""
+
+    class FewClients(LoggingServers):
+        def log(self, server, status, took_s):
+            client = f"203.0.113.{self._draw.randrange(clients)}" if status == 500 else None
+            super().log(server, status, took_s, client)
+
+    governed = govern(shop("30 % errors"), with_counters=with_counters, simulate=FewClients).run()
+    assert [server for server, _ in isolations(governed)] == drained
+
+
+@pytest.mark.parametrize("kept", [0, 3])
+def test_counters_decide_where_the_log_lacks_their_requests(kept):
+    """A log that is missing or sampled does not excuse a server."""
+    governed = govern(shop("only errors"), with_counters=True)
+    governed.servers.deliver = lambda lines: NewLines({"log": "".join(lines[:kept]).encode()})
+    assert [server for server, _ in isolations(governed.run())] == ["web1"]
+    assert missing(governed)
+
+
+def test_open_requests_follow_from_the_durations():
+    """Their mean does by Little's law, and their exact number at an instant is known ten seconds later."""
+    service = shop(load=0.5)
+    governed = govern(service).run(FAULT_S)
+    were_open = [server.open for server in governed.servers.servers]
+    traffic = governed.run(FAULT_S + 10.0).latest.findings.counts.traffic
+    assert traffic.open.sum() == pytest.approx(service.load * service.workers * service.servers, rel=0.2)
+    assert traffic.waiting.tolist() == were_open
+
+
+def test_users_of_a_nearly_full_service_fare_no_worse():
+    """Queues are no faults, and a slow server's capacity is not taken away."""
+    service = Service(seed=3, load=0.85, fault="twice as slow", fault_s=(70.0, 140.0), length_s=140.0)
+    assert govern(service).run().servers.result().cost_s <= 1.1 * QueueingServers(service).result().cost_s
+
+
+def member(name, address, service="", **more):
+    return Member(name, address, None, admitted=True, serving=True, held=False, drained=False, service=service, **more)
+
+
+MEMBERS = (
+    member("shop/web1", "10.0.0.1:80", "shop"),
+    member("api/web1", "10.0.0.1:80", "api"),
+    member("shop/pod", "10.0.0.2", "shop"),
+    member("shop/named", "web.example:80", "shop", other_addresses=("10.0.0.3:80", "[2001:db8::3]:80")),
+)
+
+
+@pytest.mark.parametrize(
+    ("service", "server", "expected"),
+    [
+        ("shop", "web1", ["shop/web1"]),
+        ("other", "web1", []),
+        ("api", "10.0.0.1:80", ["api/web1"]),
+        ("default-api-8080", "10.0.0.1:80", ["api/web1"]),
+        ("-", "10.0.0.1:80", ["shop/web1", "api/web1"]),
+        ("shop", "10.0.0.1:81", []),
+        ("shop", "10.0.0.2:8080", ["shop/pod"]),
+        ("shop", "[2001:DB8:0::3]:80", ["shop/named"]),
+    ],
+)
+def test_lines_are_matched_with_servers(service, server, expected):
+    """By name within a service, by any address, and by host only where the balancer knows no port."""
+    requests = LogParser(LogOptions()).feed(log_line(START_S, server, 200, 0.01, service=service).encode() * 3)
+    tries = TryFinder().find([Block("log", 0, requests)], MEMBERS)
+    assert [MEMBERS[index].name for index in np.unique(tries.requests.server)] == expected
+
+
+def test_refused_and_abandoned_requests_count_for_the_service():
+    """A retried request counts once for its client, and once for each server."""
+    governed = govern(shop()).run(FAULT_S)
+    at_s, before = START_S + FAULT_S, governed.latest.findings.counts.service_requests
+    governed.servers.lines += [
+        log_line(at_s, "shop", 502, 0.0),
+        log_line(at_s, "web1:80", 499, 1.0),
+        f'192.0.2.1 [{at_s:.3f}] "GET /" 200 0.020 "shop" "web1:80, web2:80" "502, 200" "0.001, 0.019"\n',
+    ]
+    after = governed.run(FAULT_S + 1.0).latest.findings.counts
+    assert (before.failed.sum(), after.service_requests.failed[0, 0]) == (0.0, 2.0)
+    assert after.named("errors").of[0].sum() == after.service_requests.requests[0, 0] - 1.0
