@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 
-from controller.fleet.balancers.kind import HeldByOthersError
+from controller.fleet.balancers.kind import DrainsBlockedError, HeldByOthersError
 from controller.loop.leadership.plant_lease import PlantHeldError, PlantLease
 from controller.loop.plants.plant import Plant
 from controller.system.clock import Clock
@@ -55,7 +55,7 @@ class ActionExecutor:
             return self._reply(action, Reply.UNKNOWN, f"not sent: {doubt}")
         try:
             self._send(action, f"{self.run_id}/{action.key}", trial=trial)
-        except HeldByOthersError as held:
+        except (HeldByOthersError, DrainsBlockedError) as held:
             return self._reply(action, Reply.VOID, held.reason)  # no action and no failure
         except (PlantRefusedError, UnsupportedError) as refused:
             self._require_leadership()

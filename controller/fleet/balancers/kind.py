@@ -185,6 +185,10 @@ class HeldByOthersError(BalancerRefusedError):
     """The node was drained by others, so it must not be changed. This is no failure of the balancer."""
 
 
+class DrainsBlockedError(BalancerRefusedError):
+    """No server may get fewer requests for now, as `Member.drain_problem` says. This is no failure of the balancer."""
+
+
 class MissingLogError(ConfigInvalidError):
     """No log of the balancer names its servers; `mend` says what to do, and ends with the lines to add."""
 

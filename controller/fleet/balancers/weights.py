@@ -17,6 +17,7 @@ from dataclasses import replace
 from controller.fleet.balancers.kind import (
     Actuator,
     BalancerRefusedError,
+    DrainsBlockedError,
     HeldByOthersError,
     Mark,
     Weight,
@@ -94,8 +95,9 @@ class Reductions:
                 raise BalancerRefusedError(request, "it has no weight")
             for table in tables:
                 _apply(table, {**_reduced(table), node: (share, mark)}, ends_s)
-        except PlantRefusedError:
-            self._refused_until_s[node] = time.monotonic() + REFUSED_S
+        except PlantRefusedError as refused:
+            if not isinstance(refused, DrainsBlockedError):
+                self._refused_until_s[node] = time.monotonic() + REFUSED_S
             raise
 
     def end(self, node: str, deadline_s: float) -> None:

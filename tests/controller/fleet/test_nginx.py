@@ -7,6 +7,7 @@ import stat
 import subprocess
 import time
 import urllib.request
+from types import SimpleNamespace
 
 import pytest
 import real_servers
@@ -16,10 +17,14 @@ from waiting import until
 from controller.fleet.balancers.kind import BalancerRefusedError, HeldByOthersError, Mark, MissingLogError
 from controller.fleet.balancers.nginx import reload
 from controller.fleet.balancers.nginx.master import Master
+from controller.fleet.balancers.weights import Reductions
 from controller.fleet.release import release_overdue
+from controller.loop.executor import ActionExecutor
 from controller.loop.leadership.plant_lease import Claim
+from controller.system.clock import SystemClock
 from controller.system.doctor_findings import CheckFailedError
 from metrics.errors import PlantUnavailableError
+from state.action import IsolateNode, Reply
 
 pytestmark = pytest.mark.proof
 
@@ -232,14 +237,17 @@ def test_the_limit_on_reloads_delays_drains_but_no_return(nginx, monkeypatch):
     assert drained(kind.make_actuator()) == [SECOND]
 
 
-def test_what_was_decided_within_the_limit_is_carried_out(nginx):
-    """Up to twice the limit."""
-    actuator = nginx.kind(reloads_max=1).make_actuator()
-    actuator.nodes(NONE, DEADLINE_S)
-    for node in (FIRST, SECOND):
-        actuator.isolate(node, MARK, DEADLINE_S)
-    with pytest.raises(BalancerRefusedError, match="reloads_max"):
-        actuator.isolate(THIRD, MARK, DEADLINE_S)
+def test_a_drain_that_must_wait_is_no_failure_of_the_balancer(nginx):
+    """So the service is not paused, and the server keeps its chance of a lower weight."""
+    CHANGES["edited"](nginx.config.parent)
+    actuator = nginx.kind().make_actuator()
+    plant = SimpleNamespace(isolate=lambda node, **_: actuator.isolate(node, MARK, DEADLINE_S))
+    executor = ActionExecutor(plant, SystemClock(), run_id="run", epoch=1)
+    assert executor.carry_out(IsolateNode("isolate-1", FIRST, 900.0)).reply is Reply.VOID
+    reductions = Reductions(actuator)
+    with pytest.raises(BalancerRefusedError, match="unfinished"):
+        reductions.reduce(FIRST, 0.1, MARK, DEADLINE_S)
+    assert not reductions.refused()
 
 
 def test_old_workers_delay_drains_but_no_return(stage):

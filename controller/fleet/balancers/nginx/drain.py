@@ -14,6 +14,7 @@ from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.kind import (
     Actuator,
     BalancerRefusedError,
+    DrainsBlockedError,
     HeldByOthersError,
     Mark,
     Member,
@@ -52,15 +53,12 @@ class Nginx(Actuator):
         # together with another one, and their own isolation has not followed.
         self._due: set[str] = set()
         self._retry_at_s = 0.0  # monotonic time
-        self._was_within_limits = False  # of reloads, at the latest call of `nodes`
 
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """The servers as nginx has loaded them, in the order of its configuration."""
         self._ours = ours
         state = self.read(deadline_s)
-        limit = self._reloads.limit(state)
-        self._was_within_limits = not limit
-        blocked = state.master.access_problem() or state.problem or limit
+        blocked = state.master.access_problem() or state.problem or self._reloads.limit(state)
         return [
             member
             for upstream in self.upstreams(state)
@@ -213,11 +211,10 @@ class Nginx(Actuator):
         self, request: str, state: State, edits: Mapping[ServerKey, Edit], ends_s: float, *, is_limited: bool = False
     ) -> None:
         """Change lines and reload; `is_limited` if that takes requests away from a server."""
+        if is_limited and (reason := state.problem or self._reloads.limit(state)):
+            raise DrainsBlockedError(request, reason)
         if state.disk is None or state.problem:
             raise BalancerRefusedError(request, state.problem)
-        # What was decided within the limits is carried out, since a refusal would pause the service's readmissions.
-        if is_limited and (reason := self._reloads.limit(state, times=2 if self._was_within_limits else 1)):
-            raise BalancerRefusedError(request, reason)
         try:
             self._reloads.apply(request, state, state.disk.upstreams.edited(edits), ends_s)
         except (BalancerRefusedError, OSError) as error:

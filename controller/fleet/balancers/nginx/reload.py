@@ -35,14 +35,14 @@ class Reloads:
         self._loaded = loaded
         self._reloads_max, self._old_generations_max = reloads_max, old_generations_max
 
-    def limit(self, state: State, times: int = 1) -> str:
-        """Why no reload may take requests away from a server now, by so many `times` the limits; else ""."""
-        if state.record and len(_recent(state.record)) >= times * self._reloads_max:
+    def limit(self, state: State) -> str:
+        """Why no reload may take requests away from a server now; else "". Returning capacity has no limit."""
+        if state.record and len(_recent(state.record)) >= self._reloads_max:
             return (
                 f"IACE has reloaded nginx {self._reloads_max} times within a minute, which is the limit "
                 "(fleet.actuator.reloads_max): the next drain follows within a minute"
             )
-        if state.workers.old >= times * self._old_generations_max * len(state.workers.current):
+        if state.workers.old >= self._old_generations_max * len(state.workers.current):
             return (
                 "too many old workers of nginx still wait for their clients (fleet.actuator.old_generations_max), and "
                 "each reload would add more: set `worker_shutdown_timeout` in nginx, or raise the limit"
