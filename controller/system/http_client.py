@@ -100,8 +100,10 @@ class Stream:
     def close(self) -> None:
         """Close the connection."""
         with self._lock:
-            for part in filter(None, (self._socket, self._response, self._connection)):
-                part.close()
+            if self._socket is not None:
+                self._socket.close()
+            self._response.close()
+            self._connection.close()
 
 
 class Transport:
