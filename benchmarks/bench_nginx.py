@@ -91,15 +91,17 @@ def _drains(build: str, runs: int, rate: float) -> list[str]:
             server, folder = f"s{1 + 3 * number % SERVERS}", f"iace-{number}"
             iace = fleet.govern(folder, {"fleet.actuator.reloads_max": 100})  # earlier runs count too
             time.sleep(LEARN_S)
-            workers, began_s = fleet.nginx.workers(), time.monotonic()
+            workers, began_s, lowered = fleet.nginx.workers(), time.monotonic(), ""
             fleet.suffer(server, fault)
             while (took_s := time.monotonic() - began_s) < FAULT_S:
                 if server not in fleet.drained():
                     workers = fleet.nginx.workers()
+                    if not lowered and "weight=" in fleet.nginx.upstreams.read_text():
+                        lowered = f" (lower weight: {took_s:.1f} s)"
                 elif workers.isdisjoint(fleet.nginx.workers()):
                     break
                 time.sleep(0.02)
-            times[name].append(f"{took_s:.1f} s" if took_s < FAULT_S else "never")
+            times[name].append((f"{took_s:.1f} s" if took_s < FAULT_S else "never") + lowered)
             wrong += len({*fleet.drained()} - {server})
             fleet.suffer(server, HEALTHY)
             iace.stop()
