@@ -8,7 +8,7 @@ import numpy as np
 
 from controller.commands.doctor.readings import Doctor
 from controller.fleet.balancers.kind import Member, MissingLogError
-from controller.fleet.live_log.lines import BLINDING_SHARE, Block, LiveLog
+from controller.fleet.live_log.lines import BLINDING_SHARE, LATE_S, Block, LiveLog
 from controller.fleet.live_log.opening import open_logs
 from controller.fleet.live_log.settings import SourceKind
 from controller.fleet.live_log.syslog import IN_USE, QUEUE_LENGTH_MIN, RAISE_QUEUE_LENGTH, unix_queue_length
@@ -24,6 +24,7 @@ ENOUGH_LINES = 50  # new ones, after which it stops listening
 EARLIER_BYTES, EARLIER_LINES = 1 << 18, 500
 SAMPLE_MAX = 300  # characters of a line
 
+_OLD = f"lines count only within {LATE_S:g} s. If there are requests now, check the path, `buffer=` and the clocks"
 _SEND = "send some requests through the balancer, and check that it logs them there: see docs/live-logs.md"
 
 
@@ -50,6 +51,7 @@ def check_log(doctor: Doctor) -> str:
         [Block(log.name, 0, part) for log, own in checked for part in own], members, only_service
     )
     advice += [f"no line has arrived from {log.name}" for log, own in checked if (log, own) not in with_lines]
+    advice += [f"{log.name}: {_OLD}" for log, own in with_lines if _age_s(own) > LATE_S]
     if any(log.name.startswith(f"{SourceKind.UNIX.value}:") for log, _ in checked):
         length = unix_queue_length() or QUEUE_LENGTH_MIN
         advice += (
@@ -88,10 +90,14 @@ def _check_lines(log: LiveLog, requests: Sequence[Requests]) -> str:
         lacks = "the time that a request took" if main.names_servers else "the server that answered"
         mend = "\n    ".join([f"{main.remedy}:", *main.lines_to_add]) if main.remedy else "add that to the format"
         raise CheckFailedError(f"{log.name}: its lines ({main.title}) lack {lacks}", mend)
-    age_s = time.time() - max((float(own.end_s.max()) for own in requests if len(own)), default=time.time())
     unread = f", {counts.unread} not understood" if counts.unread else ""
-    lines, age = counted(counts.read, "line"), duration(max(age_s, 0.0))
+    lines, age = counted(counts.read, "line"), duration(_age_s(requests))
     return f"{log.name}: {lines} of {main.title}{unread}, the latest {age} old"
+
+
+def _age_s(requests: Sequence[Requests]) -> float:
+    """The time since the latest request ended; 0 without any."""
+    return max(0.0, min((time.time() - float(own.end_s.max()) for own in requests if len(own)), default=0.0))
 
 
 def _check_servers(blocks: Sequence[Block], members: Sequence[Member], only_service: str) -> Iterator[str]:

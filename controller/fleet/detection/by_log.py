@@ -52,6 +52,7 @@ _log = logging.getLogger(f"iace.{__name__}")
 EARLIER_BYTES = 4 << 20  # of each file, which show at the start how the servers used to be
 COVERED = 0.8  # share of the counted requests that a log must have
 COVERED_BY_CHANCE = 5.0  # requests that it may lack in any case
+WARNED_READINGS = 3
 UNKNOWN_MIN = 10  # tries, from which a log that has only other servers is reported
 
 _OTHER_SERVERS = LogProblem("its lines name none of the balancer's servers", "`iace doctor` shows both kinds of names")
@@ -147,7 +148,7 @@ class LogEvidence(EvidenceSource):
         self._arrived_s: dict[tuple[str, str | None], float] = {}  # when each server was first seen at its address
         self._unknown = 0  # tries at other servers since the latest one at a known server
         self._known_s = -math.inf
-        self._warned: dict[str, str] = {}  # by log, the remedy that the daemon's own log has had
+        self._readings: dict[tuple[str, str], int] = {}  # in a row with a problem, by log and remedy
 
     @property
     def other_names(self) -> frozenset[str]:
@@ -265,6 +266,7 @@ class LogEvidence(EvidenceSource):
             for name, own in counts.items()
         )
         problems = self._problems(reading, is_covered)
+        self._warn(problems)
         has_lines = judge.recent.windows[0, Tally.TRIES].any() and self._clock_s() - self._gap_s >= WINDOWS_S[0]
         is_blind = is_alone and not has_lines
         excuses = {node: own for node, own in fleet.excuses.items() if not is_covered[topology.index[node]]}
@@ -293,11 +295,16 @@ class LogEvidence(EvidenceSource):
             problems.setdefault(first, _OTHER_SERVERS)
         elif not problems and not is_covered.any() and self._judge.recent.windows[1, Tally.TRIES].any():
             problems[first] = _INCOMPLETE
-        for name, problem in problems.items():
-            if self._warned.get(name) != problem.to_do:
-                _log.warning("access log %s: %s. %s", name, problem.text, problem.to_do)
-        self._warned = {name: problem.to_do for name, problem in problems.items()}
         return problems
+
+    def _warn(self, problems: Mapping[str, LogProblem]) -> None:
+        """Log each problem once, when it has outlasted a rotation."""
+        self._readings = {
+            (name, own.to_do): self._readings.get((name, own.to_do), 0) + 1 for name, own in problems.items()
+        }
+        for name, problem in problems.items():
+            if self._readings[name, problem.to_do] == WARNED_READINGS:
+                _log.warning("access log %s: %s. %s", name, problem.text, problem.to_do)
 
     def _missing_data(self, topology: Topology, blinding: Mapping[str, LogProblem]) -> Iterator[MissingData]:
         """The problems that leave all servers without evidence, and the servers that may hang."""

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from controller.fleet.live_log.follower import Follower, LogProblem
+from controller.fleet.live_log.follower import TOO_MANY, Follower, LogProblem, NewLines
 from controller.fleet.logs.parser import LogOptions, LogParser
 from controller.fleet.logs.requests import LineCounts, Requests
 from controller.fleet.logs.servers import SERVERS_MAX
@@ -28,6 +28,7 @@ QUIET_S, QUIET_LINES = 10.0, 100.0  # without a line, in which so many were to b
 FIRST_LINE_S = 15.0
 LATEST_S = 2.5  # in which missing lines make a gap
 STREAMS_MAX = 1024
+LINES_MAX = 60_000  # in one reading; short lines in no known format cost far more than their bytes
 
 _LATE = "Log without `buffer=`, or with `flush=1s`, and synchronise the clocks of IACE and the balancer"
 _UNREAD = "Set fleet.log.format; `iace doctor` shows such lines"
@@ -100,7 +101,7 @@ class LiveLog:
 
     def earlier(self) -> dict[str, Requests]:
         """The next requests by stream, however old they are. The first call begins to follow."""
-        new = self._follower.read()
+        new = _limited(self._follower.read())
         self.problem = new.problem
         return {stream: self._parser.feed(data, source=stream) for stream, data in new.streams.items()}
 
@@ -108,7 +109,7 @@ class LiveLog:
         """The new requests that have come in time, by stream. `now_s` is the time of day by this machine's clock."""
         if 2 * len(self._parser.names.servers) > SERVERS_MAX or len(self._offsets_s) >= STREAMS_MAX:
             self._parser, self._offsets_s = LogParser(self._options), {}  # it keeps the names of all pods and files
-        new, counts = self._follower.read(), self._parser.counts
+        new, counts = _limited(self._follower.read()), self._parser.counts
         read_before, unread_before, late = counts.read, counts.unread, 0
         streams = {}
         for stream, data in new.streams.items():
@@ -181,6 +182,18 @@ class LiveLog:
         quiet_s = now_s - self._line_s
         is_quiet = quiet_s >= QUIET_S and self._rate * min(quiet_s, 4 * REMEMBERED_S) >= QUIET_LINES
         return LogProblem("lines have stopped arriving", _QUIET) if is_quiet else None
+
+
+def _limited(new: NewLines) -> NewLines:
+    """The latest `LINES_MAX` of these lines, the same part of each stream."""
+    counts = {stream: data.count(b"\n") for stream, data in new.streams.items()}
+    if (kept_share := LINES_MAX / max(1, sum(counts.values()))) >= 1.0:
+        return new
+    streams = {
+        stream: data[len(data.rsplit(b"\n", int(counts[stream] * kept_share) + 1)[0]) + 1 :]
+        for stream, data in new.streams.items()
+    }
+    return NewLines(streams, TOO_MANY, 1.0 - kept_share * (1.0 - new.lost_share))
 
 
 class LiveLogs:

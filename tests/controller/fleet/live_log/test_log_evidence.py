@@ -1,6 +1,7 @@
 """The daemon's whole policy with an access log as its evidence, in virtual time."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -9,7 +10,7 @@ from queueing_servers import QueueingServers, Service
 
 from controller.fleet.balancers.kind import Member
 from controller.fleet.live_log.follower import TOO_MANY, NewLines
-from controller.fleet.live_log.lines import Block
+from controller.fleet.live_log.lines import Block, LiveLog
 from controller.fleet.live_log.tries import TryFinder
 from controller.fleet.logs.parser import LogOptions, LogParser
 from metrics.excuses import Excuse
@@ -266,6 +267,15 @@ def test_users_of_a_nearly_full_service_fare_no_worse():
     """Queues are no faults, and a slow server's capacity is not taken away."""
     service = Service(seed=3, load=0.85, fault="twice as slow", fault_s=(70.0, 140.0), length_s=140.0)
     assert govern(service).run().servers.result().cost_s <= 1.1 * QueueingServers(service).result().cost_s
+
+
+def test_a_burst_of_short_lines_is_cut(monkeypatch):
+    """Only its end is parsed, and the rest counts as lost."""
+    monkeypatch.setattr("controller.fleet.live_log.lines.LINES_MAX", 100)
+    burst = NewLines({"log": b"x\n" * 900 + log_line(START_S, "web1:80", 200, 0.01).encode() * 100})
+    log = LiveLog(SimpleNamespace(name="log", read=lambda: burst))
+    assert len(log.read(START_S)["log"]) == log.counts.total == 100
+    assert (log.problem, log.lines_missing(0.0)) == (TOO_MANY, pytest.approx((900, 1000)))
 
 
 def member(name, address, service="", **more):
