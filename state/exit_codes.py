@@ -8,6 +8,7 @@ to the findings about the governed system itself.
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
+from typing import NamedTuple
 
 from metrics import errors
 from state.machine.event import Phase
@@ -205,10 +206,12 @@ class Outcome:
     Attributes:
         code: the exit code.
         causes: every cause as text, the deciding one first.
+        phase: the phase whose result is the deciding cause; None for another cause.
     """
 
     code: ExitCode
     causes: tuple[str, ...]
+    phase: Phase | None = field(default=None, compare=False)
 
     @property
     def coherent(self) -> bool:
@@ -240,32 +243,38 @@ def code_of(error: BaseException) -> ExitCode:
 
 def decide(facts: Facts) -> Outcome:
     """The outcome of a run: the first cause in `PRECEDENCE` gives the exit code, and all are listed."""
-    causes = sorted(_causes(facts), key=lambda cause: PRECEDENCE.index(cause[0]))
+    causes = sorted(_causes(facts), key=lambda cause: PRECEDENCE.index(cause.code))
     if not causes and not any(result.phase is Phase.PHASE_IV for result in facts.phases):
         return Outcome(ExitCode.INCONCLUSIVE, ("the run ended before Phase IV",))
     if not causes:
         return Outcome(ExitCode.COHERENT_LOCK, ("every phase passed, and no KPI stayed outside its limits",))
-    return Outcome(causes[0][0], tuple(text for _, text in causes))
+    return Outcome(causes[0].code, tuple(cause.text for cause in causes), causes[0].phase)
 
 
-def _causes(facts: Facts) -> list[tuple[ExitCode, str]]:
-    causes = [(code_of(error), _sentence(error)) for error in facts.errors]
+class _Cause(NamedTuple):
+    code: ExitCode
+    text: str
+    phase: Phase | None = None
+
+
+def _causes(facts: Facts) -> list[_Cause]:
+    causes = [_Cause(code_of(error), _sentence(error)) for error in facts.errors]
     if facts.signal is not None:
-        causes.append((facts.signal, f"stopped by signal ({facts.signal.name})"))
+        causes.append(_Cause(facts.signal, f"stopped by signal ({facts.signal.name})"))
     for result in facts.phases:
         if result.verdict is PhaseVerdict.FAILED:
             texts = "; ".join(f"{check.name}: {check.message}" for check in result.failed())
-            causes.append((ExitCode[f"{result.phase}_FAILED"], f"{result.phase} failed: {texts}"))
+            causes.append(_Cause(ExitCode[f"{result.phase}_FAILED"], f"{result.phase} failed: {texts}", result.phase))
         elif result.verdict is PhaseVerdict.UNDECIDED:
             texts = "; ".join(f"{check.name} {check.status}: {check.message}" for check in result.undecided())
-            causes.append((ExitCode.INCONCLUSIVE, f"{result.phase} is undecided: {texts}"))
-    causes += [(ExitCode.INCONCLUSIVE, reason) for reason in facts.undecided]
+            causes.append(_Cause(ExitCode.INCONCLUSIVE, f"{result.phase} is undecided: {texts}", result.phase))
+    causes += [_Cause(ExitCode.INCONCLUSIVE, reason) for reason in facts.undecided]
     if facts.safe_mode is not None:
-        causes.append((ExitCode.SAFE_MODE, f"in SAFE_MODE: {facts.safe_mode}"))
+        causes.append(_Cause(ExitCode.SAFE_MODE, f"in SAFE_MODE: {facts.safe_mode}"))
     if facts.blocked:
-        causes.append((ExitCode.ISOLATION_BLOCKED, f"isolation blocked by a guard: {', '.join(facts.blocked)}"))
+        causes.append(_Cause(ExitCode.ISOLATION_BLOCKED, f"isolation blocked by a guard: {', '.join(facts.blocked)}"))
     if facts.unhealthy:
-        causes.append((ExitCode.CRITICAL_DISSONANCE, f"outside limits at the end: {', '.join(facts.unhealthy)}"))
+        causes.append(_Cause(ExitCode.CRITICAL_DISSONANCE, f"outside limits at the end: {', '.join(facts.unhealthy)}"))
     return causes
 
 

@@ -28,6 +28,7 @@ from controller.recordings.notation import WORDS, Hints
 from controller.recordings.recording import Recording
 from controller.recordings.tables import HAPROXY_STATUSES
 from controller.views.report.event_text import named
+from controller.views.telemetry.counters import heaviest
 from metrics.fleet.evidence import LONGER_MAX
 from metrics.fleet.statistics import NATS_MIN
 from metrics.kpi import ERROR_RATIO
@@ -513,7 +514,7 @@ def judge(
         for decision in outcome["decisions"]:
             reason = str(decision["data"].get("reason", ""))
             if decision["kind"] in backtest.EXPLAINED and decision["subject"] in recording.nodes:
-                decision["why"] = [{"kpi": reason.partition(":")[0], "text": reason}]
+                decision["why"] = [{"kpi": heaviest(decision["data"].get("components")), "text": reason}]
     notes = []
     values = np.isfinite(recording.values).any(axis=2).sum(axis=0).tolist()
     needed = min(config.isolation.confirm_ticks for config in configs.values())

@@ -26,8 +26,8 @@ from controller.recordings.series_names import (
     has_status,
     is_count_of,
     named,
+    note_totals,
     only_service,
-    totals_note,
 )
 from metrics.errors import BadDataError
 from metrics.kpi import CATALOGUE
@@ -72,6 +72,7 @@ class Recording:
     # By node and metric, the start of the first period in which values are in the file, but could not be used.
     unread_s: Mapping[tuple[str, str], float] = field(default_factory=dict)
     only_service: str = ""  # the name of the service if the file has just one
+    totals: tuple[str, ...] = ()  # the first names of series that were left out as totals
 
     @property
     def share(self) -> float:
@@ -149,7 +150,8 @@ def recording_of(intake: Intake, source: str, hints: Hints, *, last_s: float | N
     values = np.ascontiguousarray(table[:, len(plant) :]).reshape(len(times_s), len(nodes), len(metrics))
     present = np.isfinite(values).sum(axis=(0, 1))
     sums = [] if hints.totals == "keep" else _sums_in(values, nodes)
-    intake.notes += [totals_note(nodes[index] for index in sums)] if sums else []
+    if sums:
+        note_totals(intake, (nodes[index] for index in sums))
     for index in np.flatnonzero(present < SPARSE_SHARE * present.max(initial=0)):
         share = 1 - present[index] / values[:, :, index].size
         intake.note(f"{metrics[index]} is missing in {100 * share:.0f} % of the places where it could be")
@@ -178,6 +180,7 @@ def recording_of(intake: Intake, source: str, hints: Hints, *, last_s: float | N
         used=used,
         lost=intake.lost,
         notes=tuple(intake.notes),
+        totals=tuple(intake.totals),
         by_status=frozenset(item.metric.partition("{")[0] for item in names if has_status(item)),
         aliases=dict(aliases),
         only_service=only_service(names),

@@ -55,6 +55,7 @@ class Intake:
         self.unread_s: defaultdict[int, array[float]] = defaultdict(lambda: array("d"))  # their times, by series
         self.columns: set[str] = set()  # the names in all headers
         self.notes: list[str] = []  # how the file was read, for the user
+        self.totals: list[str] = []  # the first names of series that were left out as totals
         self.rows = 0  # of the file that were used, or samples where it has no rows
         self.is_local = False  # whether times named no zone
 

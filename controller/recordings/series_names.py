@@ -99,7 +99,7 @@ def named(intake: Intake, hints: Hints) -> tuple[list[Names], Samples]:
             item.metric = item.metric.lower()
     samples = intake.take_samples()
     if hints.totals != "keep" and (totals := _totals(items)):
-        intake.note(totals_note(totals.values()))
+        note_totals(intake, totals.values())
         is_used = np.array([index not in totals for index in range(len(items))])
         items, samples = list(compress(items, is_used)), samples[is_used[samples["series"]]]
         samples["series"] = (is_used.cumsum() - 1)[samples["series"]]
@@ -112,9 +112,11 @@ def named(intake: Intake, hints: Hints) -> tuple[list[Names], Samples]:
     return items, samples
 
 
-def totals_note(names: Iterable[str]) -> str:
-    """The note that series with these names are no servers."""
-    return f"left out as totals: {', '.join(sorted(set(names))[:LABELS_SHOWN])} (--as totals=keep keeps them)"
+def note_totals(intake: Intake, names: Iterable[str]) -> None:
+    """Note that the series with these names are no servers."""
+    listed = sorted(set(names))[:LABELS_SHOWN]
+    intake.totals += listed
+    intake.note(f"left out as totals: {', '.join(listed)} (--as totals=keep keeps them)")
 
 
 def _nodes_by_labels(items: Sequence[Names], titles: Sequence[str], hints: Hints) -> list[str]:

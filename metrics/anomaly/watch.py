@@ -67,6 +67,7 @@ class Anomaly:
         severity: "warning" or "critical".
         reason: description with the values.
         at_s: plant time, s.
+        since_s: the plant time since which a KPI is unusual, which `reason` names; None if it names none.
     """
 
     kpi: str
@@ -75,6 +76,7 @@ class Anomaly:
     severity: str
     reason: str
     at_s: float
+    since_s: float | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,7 +261,8 @@ class AnomalyWatch:
             self._ignored_scores[name] = score
         reason = f"{name} = {verdict.value:.4g} is unusual: {scores.reason(index)}{meaning}"
         text = "critical" if severity is _Severity.CRITICAL else "warning"
-        return severity, Anomaly(name, None, score, text, reason, at_s)
+        since_s = float(scores.rows.since[index])
+        return severity, Anomaly(name, None, score, text, reason, at_s, None if np.isnan(since_s) else since_s)
 
 
 def _meaning(limit: Limit, verdict: KpiVerdict, usual: float) -> tuple[_Severity, str]:

@@ -161,7 +161,8 @@ class ExportSnapshot:
         restorations: verified re-admissions since the start.
         blocked: guard to isolations that it prevented since the start.
         wells_blocked: guard to confirmed wells that it leaves in place now.
-        kept_in: cluster, guard and node of each such well, as far as nodes have series; "" for the node where it is the
+        isolations_refused: the same for any guard, also a temporary one, as far as it holds back a single node.
+        kept_in: cluster, guard and node of each blocked well, as far as nodes have series; "" for the node if it is the
             whole cluster.
         signal_shares: KPI and signal to the share of bad requests of the whole fleet.
         anomalies: KPI and severity to anomalies since the start.
@@ -218,6 +219,7 @@ class ExportSnapshot:
     restorations: int = 0
     blocked: Mapping[str, int] = field(default_factory=dict)
     wells_blocked: Mapping[str, int] = field(default_factory=dict)
+    isolations_refused: Mapping[str, int] = field(default_factory=dict)
     kept_in: tuple[tuple[str, str, str], ...] = ()
     signal_shares: Mapping[tuple[str, str], float] = field(default_factory=dict)
     anomalies: Mapping[tuple[str, str], int] = field(default_factory=dict)

@@ -25,7 +25,8 @@ _VERIFIED = {
 }
 _DOING = {IntentKind.ISOLATE: "isolating", IntentKind.RESTORE: "restoring"}  # as the start of a sentence
 FAILED_S = 600.0  # pause of a service after its balancer has failed to carry out an action
-GONE = "the node no longer exists"
+# The journal stores these reasons as codes, so they never change; `[stored_reasons]` in texts.toml words them.
+GONE, BACK_IN_SERVICE = "the node no longer exists", "the plant shows it in service"
 DRAINED_BY_OTHERS = "the node was drained by others"
 REWEIGHTED = "an operator has changed the weights"
 RESTORED_BY_OTHERS = "the node was isolated, and others have restored it"
@@ -104,7 +105,7 @@ class ActionVerification:
                 draft.record(EventKind.NODE_TAKEN_OVER, node=node, reason=REWEIGHTED, **record.reduction)
                 zones.leave_alone(draft, node, REWEIGHTED)
             elif admitted:
-                reason = "the plant shows it in service"
+                reason = BACK_IN_SERVICE
                 draft.record(EventKind.ISOLATION_EXPIRED, node=node, reason=reason, **record.reduction)
             elif view.is_drained(node) or (admitted is False and record.is_reduced and not view.is_reduced(node)):
                 draft.record(EventKind.NODE_TAKEN_OVER, node=node, reason=DRAINED_BY_OTHERS)

@@ -32,6 +32,7 @@ from controller.config import loader
 from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.nodes import Services
 from controller.fleet.settings import FleetSettings
+from controller.loop.leadership import plant_lease
 from controller.loop.lifecycle import cleanup, daemon, plant_connection
 from controller.loop.plants.fleet_plant import FleetPlant
 from controller.system.clock import SystemClock
@@ -63,6 +64,7 @@ class ScenarioRun(Governing):
         self.scenario, self.dry_run, self.second = scenario, scenario.dry_run, 0
         self.refusals = []  # since the list was last cleared
         self.servers = None  # behind a simulated balancer
+        self._is_over = False
         self._replace_clocks(monkeypatch)
         self._collect_refusals(monkeypatch)
         monkeypatch.setattr(daemon, "METRICS_EVERY_S", float(READ_EVERY_S))  # they take a quarter of a tick
@@ -84,7 +86,7 @@ class ScenarioRun(Governing):
             actuator = {"kind": "haproxy", "sockets": [str(self.directory / "unused.sock")], "backend": "shop"}
             plant, fleet = {}, {"actuator": actuator}
         fleet |= {"quiet_check_s": 0, **settings.get("fleet", {})}
-        return loader.load(None, {**settings, "plant": {"kind": "fleet", **plant}, "fleet": fleet})
+        return loader.load(None, {**settings, "plant": {"kind": "fleet", "deadline_s": 60, **plant}, "fleet": fleet})
 
     def ticks(self, count):
         for _ in range(count):
@@ -110,11 +112,18 @@ class ScenarioRun(Governing):
     def close(self):
         self.die()
         self.lease.__exit__(None, None, None)
+        self._is_over = True
 
     def _replace_clocks(self, monkeypatch):
-        monkeypatch.setattr(time, "time", lambda: START_S + self.second)
-        monkeypatch.setattr(time, "clock_gettime", lambda _: float(self.second))
-        monkeypatch.setattr(time, "monotonic", lambda: float(self.second))
+        def replace(name, origin_s):
+            real = getattr(time, name)
+            # A module that is first imported during a run keeps this function, also for later tests.
+            monkeypatch.setattr(time, name, lambda *clock: real(*clock) if self._is_over else origin_s + self.second)
+
+        replace("time", START_S)
+        replace("clock_gettime", 0.0)
+        replace("monotonic", 0.0)
+        monkeypatch.setattr(plant_lease, "LEASE_S", 3600.0)  # nothing renews it here
         monkeypatch.setattr(SystemClock, "wall", lambda _: iso_time(time.time()))
 
     def _collect_refusals(self, monkeypatch):

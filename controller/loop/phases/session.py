@@ -211,17 +211,17 @@ def modules(session: Session) -> CheckResult:
         Capability.PARAMETERS: plant.parameters,
         Capability.LEDGER: plant.ledger,
     }
-    states: dict[str, str] = {}
+    states, online, offline = {}, ["field"], []
     for capability, ask in questions.items():
         states[capability] = "not offered"
         try:
             if session.offers(capability):
                 ask()
                 states[capability] = "online"
+                online.append(capability)
         except PlantError as error:
             states[capability] = f"offline: {error}"
-    online = ["field", *(name for name, state in states.items() if state == "online")]
-    offline = [f"{name} {state}" for name, state in states.items() if state.startswith("offline")]
+            offline.append(f"{capability} {states[capability]}")
     text = "; ".join(offline) or f"every module of the plant is online ({', '.join(online)})"
     return judged("plant.modules", offline, text, evidence={"modules": states})
 

@@ -225,7 +225,7 @@ def fleet_result(record: RunRecord, outcome: Outcome) -> list[str]:
     if record.unseen:
         lines.append(f"no data on {named(record.unseen)}")
     if outcome.code not in (ExitCode.COHERENT_LOCK, ExitCode.CRITICAL_DISSONANCE, ExitCode.ISOLATION_BLOCKED):
-        lines += [cause for cause in outcome.causes[:1] if not cause.startswith("PHASE_")]
+        lines += outcome.causes[:1] if outcome.phase is None else ()
     result = f"{named(list(reasons))} looked bad" if reasons else "no server looked bad"
     result = result if reasons or outcome.judged else "no result"
     size = f" on {counted(record.nodes, 'server')}" if record.nodes else ""

@@ -26,6 +26,7 @@ from metrics.time_text import date_time, duration, iso_time
 from state.journal.journal import Journal
 from state.journal.records import EXPIRY, POLICY
 from state.machine.event import Event, EventKind
+from state.nodes.verification import BACK_IN_SERVICE
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +132,7 @@ def undone_isolations(events: Sequence[Event]) -> dict[str, Any]:
             continue
         if (item.node, item.return_reason) in by_operators:
             reasons[item.return_reason or "no reason given"] += 1
-        elif item.return_reason == "the plant shows it in service" and item.restored_at_s < item.until_s:
+        elif item.return_reason == BACK_IN_SERVICE and item.restored_at_s < item.until_s:
             reasons[AT_BALANCER] += 1
     listed = [{"reason": reason, "times": times} for reason, times in reasons.most_common()]
     return {"times": reasons.total(), "of": len(isolations), "within_s": UNDONE_WITHIN_S, "reasons": listed}

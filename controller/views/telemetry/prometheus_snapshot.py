@@ -6,6 +6,7 @@ service), so that the size of a scrape is limited for every plant.
 
 import math
 import platform
+from collections import Counter
 from collections.abc import Mapping
 from copy import copy
 from functools import cache
@@ -185,6 +186,7 @@ def snapshot(
         burned_tokens=meter.burned_tokens if "burned" in record.catalogue else None,
         nodes_judged=_judged(node_view, state) if leader else None,
         wells_blocked={guard.value: blocking.count(guard) for guard in sorted(SAFETY_GUARDS)},
+        isolations_refused=_refused(status),
         proposals={status.value: proposals.count(status) for status in ProposalStatus},
         leader=leader,
         plant_requests=meter.plant_requests.read(),
@@ -195,6 +197,13 @@ def snapshot(
         exit_code=None if record.outcome is None else int(record.outcome.code),
         build=_build(),
     )
+
+
+def _refused(status: Status) -> dict[str, int]:
+    """The confirmed bad servers in service, by the guard that refuses their isolation now."""
+    servers = (server for name, server in status.servers.items() if name in status.confirmed)
+    refusals = (server.refusal for server in servers if server.state not in HELD_OUT)
+    return dict(Counter(str(refusal.guard) for refusal in refusals if refusal is not None))
 
 
 def _judged(node_view: NodeView | None, state: DurableState | None) -> int | None:

@@ -69,6 +69,7 @@ def full_snapshot(**changes):
             restorations=1,
             blocked={"quorum": 3},
             wells_blocked={"quorum": 1},
+            isolations_refused={"minute_rate": 4},
             kept_in=(("c1", "quorum", "n3"), ("c2", "budget_cluster", "")),
             signal_shares={("slow_ratio", "slow"): 0.125},
             anomalies={("coherence", "warning"): 4},
