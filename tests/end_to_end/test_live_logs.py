@@ -98,15 +98,15 @@ def test_a_file_leads_to_a_drain_and_no_personal_data_is_kept(tmp_path):
             bad = writer.servers[2]
             writer.failing.add(bad)
             assert until(writer.isolated, daemon.output) == [bad]
-            with writer.log.open("a") as log:
-                log.write(f"{CLIENT}7 wrote /a?{QUERY}7 in another format\n" * 500)
-            until(lambda: "no known format" in get(f"{daemon.url}/api/control/state") and chat.asked, daemon.output)
-            outputs = [get(daemon.url + route) for route in ROUTES]
-            outputs += [iace(tmp_path, *words, "--api", daemon.url) for words in (["status"], ["explain", bad])]
-            assert "no known format" in outputs[-2]
-            assert "of requests failed" in outputs[-1]
-            check = log_check(writer.config, daemon.url)
-            assert "no known format" in check["text"]
+            unread = f"{CLIENT}7 wrote /a?{QUERY}7 in another format\n".encode() * 5
+            with writer.log.open("ab", buffering=0) as log, repeating(lambda: log.write(unread)):
+                until(lambda: "no known format" in get(f"{daemon.url}/api/control/state") and chat.asked, daemon.output)
+                outputs = [get(daemon.url + route) for route in ROUTES]
+                outputs += [iace(tmp_path, *words, "--api", daemon.url) for words in (["status"], ["explain", bad])]
+                check = log_check(writer.config, daemon.url)
+    assert "no known format" in outputs[-2]
+    assert "of requests failed" in outputs[-1]
+    assert "no known format" in check["text"]
     files = [path for path in (tmp_path / "iace").rglob("*") if path.is_file()]
     assert {"output", "journal.db", "servers.db"} <= {path.name for path in files}
     kept = [part for path in files for part in readable(path.read_bytes())]
