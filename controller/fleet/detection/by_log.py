@@ -269,12 +269,14 @@ class LogEvidence(EvidenceSource):
         self._warn(problems)
         has_lines = judge.recent.windows[0, Tally.TRIES].any() and self._clock_s() - self._gap_s >= WINDOWS_S[0]
         is_blind = is_alone and not has_lines
+        # Servers without data are not reported during the start, which a log that has never worked would prolong.
+        is_missing = not is_blind or self._known_s == -math.inf
         excuses = {node: own for node, own in fleet.excuses.items() if not is_covered[topology.index[node]]}
         excuses |= {topology.nodes[at]: _EXCUSES[own] for at, own in judge.excuses().items() if by_model[ERRORS][at]}
         return replace(fleet, excuses=excuses).with_counts(
             requests=judged,
             traffic=judge.traffic(signals.evidence_s) if is_alone else signals.traffic,
-            missing=(*signals.missing, *(f"{name}: {own.text}" for name, own in problems.items() if not is_blind)),
+            missing=(*signals.missing, *(f"{name}: {own.text}" for name, own in problems.items() if is_missing)),
             missing_data=(*signals.missing_data, *self._missing_data(topology, problems if is_blind else {})),
         )
 
@@ -309,7 +311,7 @@ class LogEvidence(EvidenceSource):
     def _missing_data(self, topology: Topology, blinding: Mapping[str, LogProblem]) -> Iterator[MissingData]:
         """The problems that leave all servers without evidence, and the servers that may hang."""
         for name, problem in blinding.items():
-            yield MissingData(frozenset(), f"the access log {name} is no evidence: {problem.text}", problem.to_do)
+            yield MissingData(frozenset(topology.nodes), f"no data in {name}: {problem.text}", problem.to_do)
         for silence in self._judge.hangs.unexplained:
             yield MissingData(frozenset({topology.nodes[silence.server]}), silence.text(), _MAY_HANG, may_hang=True)
 
