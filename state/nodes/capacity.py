@@ -286,6 +286,8 @@ class CapacityWatch:
         """Add a tick to an isolation; returns whether it has cost more than it saves, beyond chance."""
         tick_s, traffic, own = self._evidence.tick_s, view.findings.counts.traffic, self._workload.of(index)
         gain_s = isolation.gain_s * (1.0 - _share(draft, view, index))
+        if self._workload.is_surging(view.group_of(index)):  # no gain outweighs a queue that keeps growing
+            gain_s = 0.0
         tolerated_s = (1.0 + NOISE) * isolation.before_s + NOISE_MIN_S + gain_s
         if view.reduced[index] and np.count_nonzero(_peers(view, index)) == 1:
             peers = peers._replace(errors=0.0)  # they may be its own fault: `reduction.py` decides on these

@@ -32,6 +32,7 @@ BUSY_PERIOD_MAX_S = 45.0
 HANGING = 0.9  # share of requests without an answer
 HISTORY_TICKS = 120  # from which the sensitivity is estimated
 MISSED_MAX = 3
+SURGE, SURGE_DEVIATIONS = 1.15, 2.0  # times the usual requests, and standard deviations above them
 _STARTED, _ENDED, _ERRORS, _OPEN = range(4)
 
 
@@ -110,6 +111,12 @@ class Workload:
     def demand(self, nodes: Bools) -> float:
         """The requests a second of these nodes together, in the last minute."""
         return float(np.nansum(self._usual[_STARTED, nodes]))
+
+    def is_surging(self, nodes: Bools) -> bool:
+        """Whether these nodes together get more requests than usual, beyond chance, and end fewer than they get."""
+        started, ended = np.nansum(self._latest[[_STARTED, _ENDED]][:, nodes], axis=1) * self._window_s
+        usual = self.demand(nodes) * self._window_s
+        return bool(started > max(ended, SURGE * usual, usual + SURGE_DEVIATIONS * math.sqrt(usual)))
 
     def sensitivity(self, nodes: Bools) -> Sensitivity:
         """That of these nodes (see `queueing.py`); at least what a rise above their quiet level implies."""
