@@ -76,7 +76,7 @@ def service_report(
         "healthy": [
             server["node"]
             for server in would_isolate
-            if server["requests"] < HEALTHY_MAX and server["node"] not in status.durable["wells"]
+            if server["requests"] < HEALTHY_MAX and server["node"] not in status.decided.confirmed
         ],
         "isolated": isolated,
         "zones": zones,
