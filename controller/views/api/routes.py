@@ -298,8 +298,9 @@ def _ordered(port: Port, call: Call, command: action.Command) -> Json:
     node, service = getattr(command, "node", None), getattr(command, "service", None)
     answer = result.answer
     if not answer.accepted and node is not None and not _is_among(node, names := port.names()):
-        needs_node = isinstance(command, action.Isolate | action.Exempt)  # the others have their own answers
-        text = f"there is no {vocabulary(port.system).node} {node}" if needs_node else answer.text
+        # These check their node first; other commands have answers of their own.
+        is_unknown = isinstance(command, action.Isolate | action.Exempt) and not (answer.guard or answer.repeated)
+        text = f"there is no {vocabulary(port.system).node} {node}" if is_unknown else answer.text
         answer = replace(answer, text=f"{text}{did_you_mean(nearest(node, names))}")
     if not answer.accepted and service and (names := _service_names(port)) and service not in names:
         answer = replace(answer, text=f"there is no service {service}{suggestion(service, names)}")
