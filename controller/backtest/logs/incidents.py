@@ -26,6 +26,7 @@ KEY_MORE = 0.1  # the same for a single route or group of clients
 SLOWER = 1.7  # multiple of the usual duration that is tolerated
 SLOW_MIN_S = 10.0
 EXCESS_MIN, DEVIATIONS = 10.0, 5.0  # bad requests beyond the tolerated ones, and multiples of what chance adds
+SLOW_EXCESS_MIN = 30.0  # the same in logarithms of durations, for a single key
 CONFINED, CONFINED_TIMES = 0.7, 4.0  # one key has this part of the excess, at so many times the others' rate
 OTHERS_MIN = 20.0  # requests of other keys that show this
 INCIDENTS_MAX = 20  # of one series
@@ -135,7 +136,7 @@ class _Service:
         excess = amounts - _tolerated(counts, expected, symptom, KEY_MORE)
         sums = np.cumsum(excess, axis=0)
         highest = (sums - np.minimum(np.minimum.accumulate(sums, axis=0), 0.0)).max(axis=0)
-        for key in np.flatnonzero(highest >= EXCESS_MIN).tolist():
+        for key in np.flatnonzero(highest >= (SLOW_EXCESS_MIN if symptom is Sum.LOG_MS else EXCESS_MIN)).tolist():
             for steps in self._periods(amounts[:, key], counts[:, key], expected[:, key], symptom, KEY_MORE):
                 yield key, steps
 
@@ -208,15 +209,14 @@ class _Service:
         if symptom is Sum.LOG_MS:
             amount, value, usual = requests, math.exp(value), math.exp(usual)
         key, (since_s, until_s) = 0 if index is None else int(series.keys[index]), self._times(steps)
-        lines = [
+        texts = [
             sample.text
             for sample in self._past.sums.samples
             if (sample.symptom, sample.service) == (symptom, self._service)
             and since_s <= sample.at_s <= until_s
             and (index is None or sample.keys[By[scope.name]] == key)
-            and sample.text
         ]
-        lines = [lines[at] for at in spread(np.arange(len(lines)), PROOF_LINES)]
+        lines = [line for at in spread(np.arange(len(texts)), PROOF_LINES) if (line := texts[at]())]
         figures = round(requests), round(amount), value, usual
         return Incident(scope, key, symptom, self._service, since_s, until_s, *figures, lines)
 

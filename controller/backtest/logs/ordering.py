@@ -49,7 +49,7 @@ class Batch(NamedTuple):
         tries: the rows.
         is_rewound: whether the log has gone back in time before them, as the file of a second balancer does.
         is_last: whether the log ends with them.
-        masked_line: the text of a `line`, until the next batch is asked for.
+        masked_line: the text of a `line`; it keeps that of all its blocks in memory.
     """
 
     tries: Tries

@@ -126,7 +126,9 @@ class _Reader:
         lines = (proofs.get((fault.server, fault.kind, fault.since_s)) for fault in (first, *faults))
         proofs[first.server, first.kind, since_s] = next(filter(None, lines), [])
         requests, bad = sum(fault.requests for fault in counted), sum(fault.bad for fault in counted)
-        return replace(first, since_s=since_s, until_s=until_s, requests=requests, bad=bad)
+        # The few requests of a proof overstate a share.
+        share = bad / requests if requests and first.route == ALL_ROUTES else first.share
+        return replace(first, since_s=since_s, until_s=until_s, requests=requests, bad=bad, share=share)
 
     def _judge(self, tries: Tries, batch: Batch) -> None:
         past, service_of, model = self._past, self._service_of, self._model

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from enum import IntEnum
+from functools import partial
 from typing import NamedTuple
 
 import numpy as np
@@ -14,11 +16,11 @@ from controller.backtest.logs.timeline import Timeline
 from metrics.fleet.requests.table import Answer, Bools, Indices, Integers, answers_of
 from metrics.observation import Floats
 
-STEPS_MAX = 2048
+STEPS_MAX = 1024
 CLIENT_GROUPS = 16  # clients are only counted in groups, by a hash: one group with all failures shows one client
 ROUTES_MAX = 8000  # of all services together; further ones count as one for each service
-BUCKETS_PER_NAT, BUCKETS, SHORTEST_MS = 20, 440, 0.01  # durations in steps of 5 %, up to ten hours
-SAMPLES, SAMPLES_AT_ENDS, SAMPLES_MAX = 6, 60, 6000  # lines for each symptom: of a batch, and in all
+BUCKETS_PER_NAT, BUCKETS, SHORTEST_MS = 80 / math.log(10), 640, 0.01  # durations in steps of 3 %, up to 15 minutes
+SAMPLES, SAMPLES_AT_ENDS, SAMPLES_MAX = 4, 100, 6000  # lines for each symptom: of a batch, and in all
 
 
 class By(IntEnum):
@@ -47,7 +49,7 @@ class Sample(NamedTuple):
     symptom: Sum  # `LOG_MS` for a slow one
     service: int
     keys: tuple[int, ...]  # in each table
-    text: str
+    text: Callable[[], str]
 
 
 class ServerSums:
@@ -128,11 +130,14 @@ class LogSums:
                     self.timeline.add(table, measure, cells[retried], -1.0 * amounts[retried])
         symptoms = {name: rows[name] for name in (Sum.FAILED, Sum.REJECTED)}
         symptoms[Sum.LOG_MS] = _slowest(keys[By.ROUTE], log_ms, is_timed)
+        # Masking a line takes long. The text of two batches is kept, so that theirs are only masked if they are shown.
+        is_kept = is_first or batch.is_last
         for symptom, own in symptoms.items():
-            for row in spread(own, SAMPLES_AT_ENDS if is_first or batch.is_last else SAMPLES):
+            for row in spread(own, SAMPLES_AT_ENDS if is_kept else SAMPLES):
                 place = int(tries.service[row]), tuple(int(key[row]) for key in keys)
+                text = partial(batch.masked_line, int(tries.line[row]))
                 self.samples.append(
-                    Sample(float(tries.at_s[row]), symptom, *place, batch.masked_line(int(tries.line[row])))
+                    Sample(float(tries.at_s[row]), symptom, *place, text if is_kept else partial(str, text()))
                 )
         if len(self.samples) > SAMPLES_MAX:
             self.samples = self.samples[::2]

@@ -73,11 +73,18 @@ class Timeline:
         self.step_s *= 2
         if not self._rows:
             return
-        numbers = sorted(self._rows)
-        rows, merged = [self._rows[number] for number in numbers], [number // 2 for number in numbers]
-        starts = run_starts(np.array(merged, np.float64))
+        kept: dict[int, int] = {}
+        added: dict[int, int] = {}  # the row of a second step, by the new row that it is added to
+        firsts: list[int] = []
+        for number, row in self._rows.items():
+            if number // 2 in kept:
+                added[kept[number // 2]] = row
+            else:
+                kept[number // 2] = len(firsts)
+                firsts.append(row)
         for table in self._tables:
             for sums in table:
-                sums[: len(starts)] = np.add.reduceat(sums[rows], starts, axis=0)
-                sums[len(starts) : len(rows)] = 0.0
-        self._rows = {merged[start]: row for row, start in enumerate(starts.tolist())}
+                merged = sums.take(firsts, axis=0)
+                merged[list(added)] += sums.take(list(added.values()), axis=0)
+                sums[: len(firsts)], sums[len(firsts) : len(self._rows)] = merged, 0.0
+        self._rows = kept
