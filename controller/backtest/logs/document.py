@@ -7,12 +7,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import numpy as np
-from numpy.typing import NDArray
 
 from controller.backtest.backtest import NO_DATA, PEERS, names_of_servers
 from controller.backtest.logs.findings import SLOW_HARM, score_of
 from controller.backtest.logs.incidents import Incident, Scope, find_incidents
-from controller.backtest.logs.reading import LogPast
+from controller.backtest.logs.reading import PAUSE_MAX_S, LogPast
 from controller.backtest.logs.replay import in_service_until_s, replay
 from controller.backtest.logs.sums import By, Sum, quantile_ms
 from controller.config.settings import Config
@@ -20,7 +19,7 @@ from controller.fleet.logs.requests import LineCounts
 from metrics.errors import BadDataError
 from metrics.findings import SHOWN_CRITICAL
 from metrics.fleet.requests.faults import ALL_ROUTES, Fault, FaultKind
-from metrics.fleet.requests.table import Answer
+from metrics.fleet.requests.table import Answer, Integers
 from metrics.number_text import moment, percent
 
 Json = dict[str, Any]
@@ -129,7 +128,7 @@ def _silent_at_end(past: LogPast) -> list[int]:
 def _server_findings(past: LogPast) -> Iterator[Json]:
     nodes, timeline = past.nodes(), past.sums.timeline
     retried, starts_s = timeline.sums(By.SERVER, len(nodes) + 1)[Sum.RETRIED], timeline.starts_s()
-    for fault in past.faults:
+    for fault, silence in _after_silences(past.faults):
         steps = (starts_s + timeline.step_s > fault.since_s) & (starts_s <= fault.until_s)
         # It lasts if the server's requests since its last sign are too few to show that it is over.
         pause_s = (fault.until_s - fault.since_s) / max(fault.bad, 1)
@@ -140,16 +139,31 @@ def _server_findings(past: LogPast) -> Iterator[Json]:
             "service": past.names.services[past.names.servers[fault.server].service],
             "server": nodes[fault.server],
             "route": None if fault.route == ALL_ROUTES else str(past.names.routes[fault.route]),
-            "since_s": fault.since_s,
-            "proven_s": fault.proven_s,
+            "since_s": (silence or fault).since_s,
+            "proven_s": (silence or fault).proven_s,
             "until_s": fault.until_s,
             "lasts": _lasts(past, fault.until_s, 10 * pause_s) and fault.kind is not FaultKind.SILENT,
             "requests": fault.requests,
             "bad": fault.bad,
             "retried": 0 if fault.kind.is_slowness else min(round(retried[steps, fault.server + 1].sum()), fault.bad),
-            "text": past.text_of(fault),
+            "text": (f"{silence.text()}; then " if silence else "") + past.text_of(fault),
             "lines": past.proofs[fault.server, fault.kind, fault.since_s],
         }
+
+
+def _after_silences(faults: Sequence[Fault]) -> Iterator[tuple[Fault, Fault | None]]:
+    """Each fault with the silence that it began with, if any: the requests of a hang fail only at their timeout."""
+    silences: dict[int, Fault] = {}
+    for fault in faults:
+        silence = silences.pop(fault.server, None)
+        if silence and (fault.kind is FaultKind.SILENT or abs(fault.since_s - silence.until_s) > PAUSE_MAX_S):
+            yield silence, None
+            silence = None
+        if fault.kind is FaultKind.SILENT:
+            silences[fault.server] = fault
+        else:
+            yield fault, silence
+    yield from ((silence, None) for silence in silences.values())
 
 
 def _incident_finding(past: LogPast, incident: Incident) -> Json:
@@ -203,7 +217,7 @@ def _server_rows(past: LogPast) -> Iterator[Json]:
     nodes, service_of, sums = past.nodes(), past.service_of(), past.servers
     faulty = {fault.server for fault in past.faults}
     answers, durations = (
-        np.zeros((len(past.names.services), own.shape[1]), np.int64) for own in (sums.answers, sums.durations)
+        np.zeros((len(past.names.services), own.shape[1]), own.dtype) for own in (sums.answers, sums.durations)
     )
     np.add.at(answers, service_of, sums.answers)
     np.add.at(durations, service_of, sums.durations)
@@ -218,7 +232,7 @@ def _server_rows(past: LogPast) -> Iterator[Json]:
         }
 
 
-def _figures(answers: NDArray[np.int64], durations: NDArray[np.int64]) -> Json:
+def _figures(answers: Integers, durations: Integers) -> Json:
     return {
         "requests": int(answers.sum()),
         "errors": int(answers[Answer.ERROR]),

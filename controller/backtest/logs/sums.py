@@ -57,7 +57,7 @@ class ServerSums:
 
     def __init__(self) -> None:
         self.answers = np.zeros((0, len(Answer)), np.int64)
-        self.durations = np.zeros((0, BUCKETS), np.int64)  # of the good answers
+        self.durations = np.zeros((0, BUCKETS), np.uint32)  # of the good answers
         self.first_s, self.last_s = np.zeros(0), np.zeros(0)
 
     def add(self, tries: Tries, servers: int) -> None:
@@ -70,7 +70,7 @@ class ServerSums:
         bucket = BUCKETS_PER_NAT * np.log(np.fmax(tries.took_ms, np.float32(SHORTEST_MS)) / np.float32(SHORTEST_MS))
         cells = server * BUCKETS + np.minimum(bucket + np.float32(0.5), BUCKETS - 1).astype(np.intp)
         is_good = (answer <= np.uint8(Answer.NOT_MODIFIED)) & (tries.took_ms >= 0.0)
-        np.add.at(self.durations.reshape(-1), cells[is_good], 1)
+        np.add.at(self.durations.reshape(-1), cells[is_good], np.uint32(1))
 
     def resize(self, servers: int) -> None:
         """Make room for so many servers."""
@@ -80,7 +80,7 @@ class ServerSums:
             self.last_s = np.append(self.last_s, np.full(more, -np.inf))
 
 
-def quantile_ms(durations: NDArray[np.int64], share: float) -> float | None:
+def quantile_ms(durations: Integers, share: float) -> float | None:
     """A quantile of a row of `ServerSums.durations`, with two digits; None without any."""
     sums = np.cumsum(durations)
     if not sums[-1]:

@@ -18,7 +18,7 @@ from metrics.time_text import duration
 Json = dict[str, Any]
 
 WIDTH = 120
-FINDINGS_SHOWN, SERVERS_SHOWN, NOTES_SHOWN, UNREAD_SHOWN = 5, 12, 5, 3
+FINDINGS_SHOWN, SERVERS_SHOWN, NOTES_SHOWN, UNREAD_SHOWN = 3, 12, 5, 3
 SERVERS_ON_PAGE = 200
 NAME_MAX = 40
 SMALL_FAULT_S = 200.0  # the time that a small difference must last
@@ -58,7 +58,8 @@ def answer_lines(document: Json) -> Iterator[str]:
         yield f"  {_when(first)}. {_cost(first)}".rstrip()
         yield f"  {_reaction(first, document)}"
         for other in others[:FINDINGS_SHOWN]:
-            yield f"Also {_subject(other, document)}: {other['text']}. {_when(other)}. {_cost(other)}".rstrip()
+            yield f"Also {_subject(other, document)}: {other['text']}."
+            yield f"  {_when(other)}. {_cost(other)}".rstrip()
         if len(others) > FINDINGS_SHOWN:
             yield f"And {len(others) - FINDINGS_SHOWN} more: see --format json."
     elif log["no_verdict"] is None:

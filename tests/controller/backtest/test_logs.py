@@ -146,6 +146,15 @@ def test_a_server_that_falls_silent_has_no_verdict(iace):
     assert (code, isolations(document), list(document["configurations"][0]["no_verdict"])) == (61, [], [BAD])
 
 
+def test_a_hang_begins_with_its_silence(iace):
+    """A server whose requests all time out is isolated while they still wait, and has one finding."""
+    requests = sorted(r._replace(end_s=r.end_s + 60, ms=60_000) if r.status == 500 else r for r in with_fault())
+    _, document = iace(requests, "--format", "json")
+    (finding,) = document["log"]["findings"]
+    assert finding["since_s"] == pytest.approx(ONSET_S, abs=2)
+    assert isolations(document)[0] == (BAD, pytest.approx(ONSET_S + 10, abs=8))
+
+
 def test_guards_and_settings_apply(iace):
     """One of two servers is not drained, and a new server may be slow while it warms up."""
     _, text = iace(with_fault(lambda r: r.server.startswith("10.0.0.1"), requests=healthy(servers=2)))
