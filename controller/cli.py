@@ -6,8 +6,10 @@ that `iace --help` answers immediately. Each command's function returns its exit
 """
 
 import argparse
+import atexit
 import codecs
 import errno
+import gc
 import io
 import json
 import os
@@ -16,7 +18,7 @@ from collections.abc import Sequence
 from importlib import import_module
 from pathlib import Path
 
-from controller.commands.parser import Parser
+from controller.commands.parser import Parser, without_garbage_collection
 from metrics.errors import IaceError, RequestRefusedError
 from metrics.shell_text import harmless
 from state.exit_codes import ExitCode, code_of
@@ -76,7 +78,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
         answer(_parser())
     arguments_ = sys.argv[1:] if arguments is None else arguments
-    options = _parser(arguments_[0] if arguments_ else None).parse_args(arguments_)
+    if arguments is None:  # the process ends with the command, so a last search for garbage would only take time
+        atexit.register(gc.freeze)
+    with without_garbage_collection():
+        options = _parser(arguments_[0] if arguments_ else None).parse_args(arguments_)
     _show_every_character(is_text=getattr(options, "format", None) == "text")
     try:
         code = int(options.command(options))

@@ -39,10 +39,11 @@ def _govern(options: argparse.Namespace) -> int:
 
     end_at_sigterm()  # before the imports, which take more than a second
     hangups = ReloadSignals()
-    from controller.loop.lifecycle.daemon import GovernJob
-    from controller.loop.lifecycle.daemon_process import govern
-    from controller.views.alerting.delivery import check_url
-    from controller.views.report.progress import RunConsole
+    with cli.without_garbage_collection():
+        from controller.loop.lifecycle.daemon import GovernJob
+        from controller.loop.lifecycle.daemon_process import govern
+        from controller.views.alerting.delivery import check_url
+        from controller.views.report.progress import RunConsole
 
     source = configured(options)
     config = source.load()

@@ -4,11 +4,13 @@ Options that several commands have are defined here, in `OPTIONS`; so are help, 
 """
 
 import argparse
+import gc
 import re
 import sys
 import textwrap
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +21,18 @@ from state.exit_codes import ExitCode
 Command = Callable[[argparse.Namespace], int]  # returns the exit code
 
 Commands = Any  # the type of what `add_subparsers` returns, for which argparse has no public name
+
+
+@contextmanager
+def without_garbage_collection() -> Iterator[None]:
+    """Postpone the search for garbage during imports, which create many objects and hardly any garbage."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 def name(text: str) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import atexit
 import gc
 import json
 import os
@@ -98,7 +97,6 @@ def _run(options: argparse.Namespace) -> int:
 
     end_at_sigterm()  # before the imports, and until the run takes its signals itself
     gc.set_threshold(cli.GARBAGE_OBJECTS)
-    atexit.register(gc.freeze)  # or else Python searches all that the run leaves for garbage before the process ends
     from controller.loop.lifecycle.plant_connection import Job
     from controller.loop.lifecycle.run import execute
     from controller.views.report.progress import RunConsole
