@@ -46,7 +46,7 @@ import numpy as np
 from bench_waves import governor_at_work
 from competitors import FAILURE_PERCENTAGE, SUCCESS_RATE, Bools, Competitor, Envoy, Floats, PhiAccrual
 
-from metrics.assessment import Assessor
+from metrics.cluster_assessor import Assessor
 from metrics.observation import SIGNAL_NAMES, NodeSignals, Observation, Parameters, Topology
 from qecs.cluster import Cluster
 from qecs.faults import Fault

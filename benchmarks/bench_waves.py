@@ -106,7 +106,7 @@ class Iace:
             received_s=now_s,
             kpis={},
             topology=self._topology,
-            reading=reading,
+            findings=reading,
             active=~self._out,
             disagreement=0.0,
             sensors_doubted=False,

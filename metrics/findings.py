@@ -26,12 +26,10 @@ from metrics.excuses import Excuse as Excuse  # noqa: PLC0414 - the type of a fi
 from metrics.figures import FleetFigure, NodeFigure, SharedFault
 from metrics.observation import (
     NO_COUNTS,
-    NO_SERVERS,
     BalancerNote,
     Bools,
     Counted,
     Counts,
-    Fleet,
     Floats,
     MissingData,
     NodeId,
@@ -401,28 +399,3 @@ class Findings(ABC):
     def outages(self, _share_max: float, /) -> Sequence[SharedFault]:
         """The services of which most servers fail more than this share of their requests."""
         return ()
-
-    # TRANSITION from here on
-
-    @property
-    def signals(self) -> Fleet:  # noqa: D102
-        return Fleet(NO_SERVERS, NO_COUNTS)
-
-    if TYPE_CHECKING:
-
-        def __getattr__(self, name: str) -> Any: ...  # noqa: ANN401
-
-    def known_gravity(self) -> Floats:  # noqa: D102
-        return self.shown_scores()
-
-    def gets_part(self, node: int) -> bool:  # noqa: D102
-        return self.signals.servers.gets_part(node)
-
-    def has_restarted(self, node: int) -> bool:  # noqa: D102
-        return bool(self.signals.servers.restarted) and self.topology.nodes[node] in self.signals.servers.restarted
-
-    def balancer_note(self, node: int) -> BalancerNote | None:  # noqa: D102
-        return self.signals.servers.notes.get(self.topology.nodes[node]) if self.signals.servers.notes else None
-
-    def unused(self) -> Mapping[NodeId, BalancerNote]:  # noqa: D102
-        return self.signals.servers.unused

@@ -7,7 +7,7 @@ and a plant without nodes has no signals at all. `assessment.py` judges it.
 from __future__ import annotations
 
 import math
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from enum import IntEnum, StrEnum
 from typing import Any, NamedTuple, TypeAlias, TypeVar
@@ -280,11 +280,6 @@ class RequestCounts:
         """Whether `bad` and `of` are requests, and not periods of time."""
         return self.counted is Counted.REQUESTS
 
-    @property
-    def above_ms(self) -> Floats | None:  # TRANSITION
-        """The limit of `response_times`."""
-        return None if self.response_times is None else self.response_times.limit_ms
-
     def meaning_in(self, service: ServiceId) -> str:
         """What makes a request of this service bad."""
         return self.meanings.get(service, self.meaning)
@@ -507,15 +502,6 @@ class Counts:
         """The counts of the signal with this name; None if there is none, or if it is a gauge."""
         return next((counts for counts in self.requests if counts.name == signal), None)
 
-    def __iter__(self) -> Iterator[RequestCounts]:  # TRANSITION
-        return iter(self.requests)
-
-    def __len__(self) -> int:  # TRANSITION
-        return len(self.requests)
-
-    def __getitem__(self, index: int) -> RequestCounts:  # TRANSITION
-        return self.requests[index]
-
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Fleet:
@@ -548,13 +534,6 @@ class Fleet:
         reason = self.servers.watched_only.get(node) or self.counts.not_comparable.get(node)
         return reason or (self.excuses[node].text if node in self.excuses else "")
 
-    def __getattr__(self, name: str) -> Any:  # noqa: ANN401 - TRANSITION
-        if name.startswith("_") or name in {"servers", "counts", "excuses", "watched_only"}:
-            raise AttributeError(name)
-        return getattr(self.servers if hasattr(self.servers, name) else self.counts, name)
-
-
-FleetSignals = Fleet  # TRANSITION
 
 NO_SERVERS = Servers.all_serving(0)  # of a plant without a balancer
 NO_COUNTS = Counts((), (), np.zeros(0))  # of a plant that counts no requests

@@ -16,6 +16,7 @@ from metrics.observation import Capability, ServiceId
 from state import governor_inputs as inputs
 from state.action import RELOAD, ExemptionKind, Refusal
 from state.governor_inputs import Decision, Draft, known
+from state.healing import HealingPolicy, Trials
 from state.journal.records import STATE_VERSION, DurableState
 from state.journal.replay import RETRIED, SELF_ENDING
 from state.machine.event import EventKind, Phase, PhaseMachine
@@ -26,8 +27,6 @@ from state.nodes.node_governance import NodeGovernance
 from state.nodes.statuses import with_service_name
 from state.operator_commands import OperatorCommands, ProposalGovernance
 from state.status import Status
-from state.trials import TrialGovernance
-from state.tuner import HealingPolicy
 
 __all__ = ["Governor", "GovernorSettings", "Refusal"]
 
@@ -56,6 +55,7 @@ class GovernorSettings:
         auto_apply: whether Phase IV applies corrections automatically.
         dry_run: assess and explain, act on nothing.
         daemon: True under `iace govern`.
+        has_parameters: False for a plant that has nothing to tune, such as a fleet; healing is not even loaded then.
         errors_max: the share of failed requests from which a service has an outage; only for its status.
         service_name: the name of a fleet's single service at its balancer; only for its status.
     """
@@ -67,6 +67,7 @@ class GovernorSettings:
     daemon: bool = False
     own_isolation: Callable[[ServiceId, int], IsolationPolicy] | None = None
     errors_max: float = 1.0
+    has_parameters: bool = True
     service_name: ServiceId = ""
 
     def with_isolation(self, **changes: object) -> Self:
@@ -95,8 +96,7 @@ class Governor:
         self._settings = settings
         self.policies = ServicePolicies(settings.isolation, settings.own_isolation)
         self._nodes = NodeGovernance(self.policies)
-        critical = settings.isolation.gravity_critical
-        self._trials = TrialGovernance(settings.healing, critical, dry_run=settings.dry_run)
+        self._trials = _trials(settings)
         self._proposals = ProposalGovernance(self._trials)
         self._operators = OperatorCommands(self._nodes, self._trials, self._proposals)
 
@@ -364,6 +364,15 @@ class Governor:
     def _reconcile(self, draft: Draft, received_s: float, cause: str) -> None:
         self._nodes.reconcile(draft, received_s, cause)
         self._trials.reconcile(draft, received_s, cause)
+
+
+def _trials(settings: GovernorSettings) -> Trials:
+    """The trials of the plant."""
+    if not settings.has_parameters:
+        return Trials()
+    from state.trials import TrialGovernance  # noqa: PLC0415 - see `has_parameters`
+
+    return TrialGovernance(settings.healing, settings.isolation.gravity_critical, dry_run=settings.dry_run)
 
 
 def _record_fact(draft: Draft, stimulus: inputs.Stimulus) -> None:

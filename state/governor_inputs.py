@@ -274,11 +274,6 @@ class NodeView:
     servers: Servers = NO_SERVERS
 
     @property
-    def reading(self) -> Findings:  # TRANSITION
-        """The findings."""
-        return self.findings
-
-    @property
     def has_balancer(self) -> bool:
         """Whether the nodes are behind a balancer, where others can drain them too, and no time limit is enforced."""
         return self.held is not None
@@ -342,11 +337,11 @@ class NodeView:
 
 def view_nodes(assessment: Assessment) -> NodeView | None:
     """The nodes of a tick, or None for a plant that shows none."""
-    if assessment.reading is None or assessment.topology is None or assessment.active is None:
+    if assessment.findings is None or assessment.topology is None or assessment.active is None:
         return None
     return NodeView(
         assessment.topology,
-        assessment.reading,
+        assessment.findings,
         assessment.active,
         assessment.received_s,
         assessment.admitted,

@@ -14,13 +14,13 @@ probe are undone. From then on only time limits are renewed, until an operator r
 from collections.abc import Callable
 from typing import Any
 
-from metrics.haru.tuning import outlook
 from metrics.observation import Parameters, ServiceId
 from metrics.shell_text import iace_command
 from metrics.time_text import duration
 from state import action as cmd
 from state.action import Refusal
 from state.governor_inputs import Answer, Assessed, Commanded, Draft, SettingsBrought, known
+from state.healing import Change, Trials
 from state.journal import records
 from state.journal.records import POLICY, DurableState, NodeStatus, ProposalRecord, ProposalStatus
 from state.journal.replay import SELF_ENDING
@@ -30,8 +30,6 @@ from state.nodes.candidate import IsolationOrder
 from state.nodes.guards import SAFETY_GUARDS, AllowedActions, Guard
 from state.nodes.intents import restore
 from state.nodes.node_governance import NodeGovernance
-from state.trials import TrialGovernance
-from state.tuner import Change
 
 VERIFIED_AFTER_S = 600.0  # without SAFE_MODE or a pause, after which changed settings count as verified
 WATCHING = frozenset({Phase.GOVERNING, Phase.ISOLATING, Phase.HEALING})
@@ -50,7 +48,7 @@ class ProposalGovernance:
     Volatile: the latest observation. Source: docs/proposals.md "Life".
     """
 
-    def __init__(self, trials: TrialGovernance) -> None:
+    def __init__(self, trials: Trials) -> None:
         self._trials = trials
         self._latest: Assessed | None = None
 
@@ -129,6 +127,8 @@ def _useless(record: ProposalRecord, tick: Assessed) -> str | None:
     environment, parameters = tick.assessment.environment, tick.parameters
     if record.direction != records.GRAY_BOX or environment is None or parameters is None:
         return None
+    from metrics.haru.tuning import outlook  # noqa: PLC0415 - fleets do not load the model
+
     present, proposed = (outlook(environment, p).objective for p in (parameters, _target(record, parameters)))
     if proposed < present:
         return None
@@ -169,7 +169,7 @@ class OperatorCommands:
     pipeline.
     """
 
-    def __init__(self, nodes: NodeGovernance, trials: TrialGovernance, proposals: ProposalGovernance) -> None:
+    def __init__(self, nodes: NodeGovernance, trials: Trials, proposals: ProposalGovernance) -> None:
         self._nodes = nodes
         self._trials = trials
         self._proposals = proposals

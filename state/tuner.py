@@ -115,9 +115,9 @@ def _evidence(assessment: Assessment, need: Need, parameters: Parameters | None)
             yield f"{name}_untuned", getattr(tuning.outlook(assessment.environment, parameters), name)
         if name in assessment.forecasts:
             yield f"{name}_forecast", assessment.forecasts[name].mean
-    if assessment.reading is not None:
+    if assessment.findings is not None:
         yield "gravity_max", _worst(assessment)
-        yield "spread", assessment.reading.spread
+        yield "spread", assessment.findings.spread
     if assessment.costs is not None:
         yield from ((f"cost_{name}", value) for name, value in assessment.costs.as_dict().items())
     if assessment.environment is not None:
@@ -148,7 +148,7 @@ def moved(environment: Environment | None) -> Iterator[str]:
 
 def _worst(assessment: Assessment) -> float:
     """Largest |g| of an active node with trusted evidence; 0 without one."""
-    reading, active = assessment.reading, assessment.active
+    reading, active = assessment.findings, assessment.active
     if reading is None or active is None:
         return 0.0
     return reading.shown(reading.score.max(initial=0.0, where=active & reading.trusted & np.isfinite(reading.score)))
@@ -474,7 +474,7 @@ class TrialGate:
         broken = frozenset(name for name, verdict in tuned.items() if verdict.status in OUTSIDE)
         self._broken.append(broken)
         self._close.append(broken | {name for name, verdict in tuned.items() if _near(name, verdict.value)})
-        if assessment.reading is not None and assessment.reading.spread >= DRIFT_SPREAD:
+        if assessment.findings is not None and assessment.findings.spread >= DRIFT_SPREAD:
             self._drifted_at_s = now_s  # the spread of all nodes exceeds that of healthy ones, not a single node
         if self._drifted or _worst(assessment) <= SUSPECT_SHARE * self._gravity_critical:
             self._suspect_since_s = None
@@ -492,9 +492,9 @@ class TrialGate:
 
     def wells_matter(self, state: DurableState, assessment: Assessment) -> bool:
         """Whether a confirmed well is not explained by a drift; a missing node never is, nor one that skips work."""
-        if not self._drifted or assessment.reading is None or assessment.topology is None:
+        if not self._drifted or assessment.findings is None or assessment.topology is None:
             return bool(state.wells)
-        findings, index = assessment.reading, assessment.topology.index
+        findings, index = assessment.findings, assessment.topology.index
         at_tail = findings.score <= findings.limit(TAIL * self._gravity_critical)
         if assessment.drifting is not None:
             at_tail &= assessment.drifting

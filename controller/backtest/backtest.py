@@ -222,7 +222,7 @@ def judge(
                 unit=config.gravity.unit,
                 spread=1.0,
             )
-            assessment = replace(assessment, topology=topology, reading=reading, active=active)
+            assessment = replace(assessment, topology=topology, findings=reading, active=active)
         bad = np.flatnonzero(moment.trusted & (gravity[row] > reference_g)).tolist()
         for decision in governor.judge(assessment, parameters, moment, {topology.nodes[node] for node in bad}):
             if decision["subject"] in topology.index and decision["kind"] in EXPLAINED:

@@ -26,8 +26,8 @@ from controller.system.text import suggestion
 from metrics.assessment import Assessment
 from metrics.errors import BadDataError
 from metrics.findings import SHOWN_CRITICAL
-from metrics.fleet.peers import SUSPICIOUS, PeerField
-from metrics.fleet.reading import PeerReading
+from metrics.fleet.peer_findings import PeerFindings
+from metrics.fleet.peers import SUSPICIOUS, PeerComparison
 from metrics.fleet.routes import may_fail_on_a_route
 from metrics.observation import (
     ONE_SERVICE,
@@ -126,8 +126,8 @@ class FleetReplay:
         skips_quiet: bool = False,
     ) -> None:
         self._skips_quiet = skips_quiet and len(configs) == 1 and not at_s
-        self._field = PeerField()
-        self._unaffected: tuple[float, PeerReading] | None = None  # the latest comparison without isolations, and when
+        self._field = PeerComparison()
+        self._unaffected: tuple[float, PeerFindings] | None = None  # the latest comparison without isolations, and when
         self._bad = bad
         self._is_learned = is_learned
         self._candidates = [_Candidate(config, skips_quiet=self._skips_quiet) for config in configs]
@@ -136,7 +136,7 @@ class FleetReplay:
         self._first_s = math.nan
         self._last: Observation | None = None
 
-    def take(self, observation: Observation) -> PeerReading:
+    def take(self, observation: Observation) -> PeerFindings:
         """Process one tick, oldest first; returns how its nodes compare without any isolation.
 
         Raises:
@@ -191,7 +191,7 @@ class FleetReplay:
             "not_applied": list(NOT_APPLIED),
         }
 
-    def _without_isolations(self, observation: Observation, known: PeerReading | None) -> PeerReading:
+    def _without_isolations(self, observation: Observation, known: PeerFindings | None) -> PeerFindings:
         """How the nodes compare if none is out, unless that is `known`."""
         (fleet, topology), now_s = fleet_of(observation), observation.plant_time_s
         if known is None and self._skips_quiet and self._unaffected is not None:
@@ -241,7 +241,7 @@ class _Candidate:
         self._last_s, self._tick_s = -math.inf, math.inf
         self._quiet: tuple[object, Assessment] | None = None  # the latest assessment with its `_quiet_state`, if any
 
-    def assess(self, observation: Observation) -> tuple[Assessment, PeerReading | None]:
+    def assess(self, observation: Observation) -> tuple[Assessment, PeerFindings | None]:
         """Compare the nodes of a tick; BadDataError without fleet signals. No reading if our isolations affect it."""
         (fleet, topology), now_s = fleet_of(observation), observation.plant_time_s
         self._last_s, self._tick_s = now_s, min(self._tick_s, now_s - self._last_s)
@@ -254,7 +254,7 @@ class _Candidate:
         else:
             assessment = self._assessor.assess(replace(observation, fleet=drained, received_s=now_s))
             self._quiet = (state, assessment) if state else None
-        return assessment, cast("PeerReading", assessment.reading) if drained is fleet else None
+        return assessment, cast("PeerFindings", assessment.findings) if drained is fleet else None
 
     def _quiet_state(self, topology: Topology, fleet: Fleet) -> object:
         """The nodes and groups, which nodes serve, and which have evidence; None if one that serves may look bad."""

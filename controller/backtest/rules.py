@@ -27,7 +27,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.errors import BadDataError
-from metrics.fleet.reading import PeerReading
+from metrics.fleet.peer_findings import PeerFindings
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.number_text import percent
 from metrics.observation import Bools, Floats, Indices, Observation, Topology, fleet_of
@@ -191,7 +191,7 @@ class TrafficLog:
         self._gaps: list[int] = []
         self._steps: list[tuple[int, Indices, Counts, Bools]] = []
 
-    def add(self, observation: Observation, reading: PeerReading, row: tuple[float, Floats] | None = None) -> None:
+    def add(self, observation: Observation, reading: PeerFindings, row: tuple[float, Floats] | None = None) -> None:
         """Add a tick; `row` has the length of a recording's row, and its requests and errors, float64[2, N]."""
         (fleet, topology), now_s = fleet_of(observation), observation.plant_time_s
         errors, slow = (

@@ -6,7 +6,7 @@ from functools import cache
 
 from controller.config.service_texts import annotated
 from controller.config.settings import Config
-from metrics.assessment import Assessor
+from metrics.assessment import PlantAssessor
 from metrics.kpi import critical_errors
 from metrics.observation import ServiceId
 from metrics.store.rollups import Retention
@@ -46,22 +46,25 @@ def governor_settings(
         auto_apply=config.auto_apply,
         dry_run=dry_run,
         daemon=daemon,
+        has_parameters=not is_fleet,
         own_isolation=own_isolation if is_fleet else None,
         errors_max=critical_errors(config.catalogue()),
         service_name=config.only_service,
     )
 
 
-def assessor(config: Config) -> Assessor:
+def assessor(config: Config) -> PlantAssessor:
     """Create an assessor without history."""
     if config.plant.kind == "fleet":
-        from metrics.fleet.peers import FleetAssessor  # noqa: PLC0415 - only fleets need it
+        from metrics.fleet.assessor import FleetAssessor  # noqa: PLC0415 - only fleets need it
 
         return FleetAssessor(
             config.catalogue(),
             gravity_critical=config.gravity.critical,
             persistence_ticks=config.schedule.persistence_ticks,
         )
+    from metrics.cluster_assessor import Assessor  # noqa: PLC0415 - only QECS clusters need it
+
     return Assessor(
         config.catalogue(),
         gravity_critical=config.gravity.critical,

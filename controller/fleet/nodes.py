@@ -409,7 +409,7 @@ _FAILING = BalancerNote(
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Admission:
-    """Which nodes are in service, bool[N] each, as in `FleetSignals`; and since when, float64[N], time of day, s.
+    """Which nodes are in service, bool[N] each, as in `Servers`; and since when, float64[N], time of day, s.
 
     `let_in_s` is the same, but minus infinity for nodes that this controller has readmitted, as they were not
     restarted. `notes` has the balancers' notes on nodes out of service. `replaced` names nodes whose address has

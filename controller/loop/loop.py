@@ -15,19 +15,19 @@ from controller.loop.plants.plant import Plant
 from controller.loop.publisher import Publisher
 from controller.system.clock import Clock
 from controller.views.report.run_record import Recorded
-from metrics.assessment import Assessment, Assessor
+from metrics.assessment import Assessment, PlantAssessor
 from metrics.former_names import former_method
 from metrics.observation import NodeId, Observation, Parameters, Topology
 from state import invariants
 from state.action import Action, Refusal, Reply
 from state.governor import EVIDENCE_MAX_S, Governor, GovernorSettings
 from state.governor_inputs import Assessed, Decision, NodesAssessed, Replied, Stimulus, view_nodes
+from state.healing import HealingPolicy
 from state.journal.journal import Entry, Journal
 from state.journal.records import DurableState, IntentKind
 from state.machine.event import Event, EventKind, Phase
 from state.nodes.isolation import IsolationPolicy
 from state.nodes.readmission import nodes_with_partial_load
-from state.tuner import HealingPolicy
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +44,7 @@ class Loop:
 
     plant: Plant
     clock: Clock  # the controller's
-    assessor: Assessor
+    assessor: PlantAssessor
     governor: Governor
     journal: Journal
     effector: ActionExecutor
@@ -100,7 +100,7 @@ class Loop:
                 observation = _doubted(observation, judge)
             self.assessment = self.assessor.assess(observation, nodes)
 
-    def reassess(self, assessor: Assessor, policy: IsolationPolicy) -> None:
+    def reassess(self, assessor: PlantAssessor, policy: IsolationPolicy) -> None:
         """Use another configuration from the next tick on."""
         self.assessor, self.policy = assessor, policy
 

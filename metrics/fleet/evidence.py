@@ -33,15 +33,12 @@ import numpy as np
 from metrics.findings import Check, Measured
 from metrics.fleet import routes
 from metrics.fleet.comparison import Basis, SignalComparison
-from metrics.fleet.coverage import served as served  # noqa: PLC0414 - TRANSITION
 from metrics.fleet.statistics import (
     NATS_MIN,
     TINY,
     best_quarter,
-    group_quantile as group_quantile,  # noqa: PLC0414 - TRANSITION
     has_requests,
     nats_between,
-    sum_of_others as sum_of_others,  # noqa: PLC0414 - TRANSITION
     sum_of_peers,
 )
 from metrics.observation import Bools, ComparedCounts, Floats, Indices, PerNode, ProvenFaults, RequestCounts

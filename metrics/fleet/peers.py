@@ -9,36 +9,23 @@ healthy: a node that hangs answers nothing, and an idle one has nothing in fligh
 which is neither healthy nor bad.
 
 Assumptions: the nodes of a group are interchangeable. `evidence.py` and `gauges.py` compare them by one signal, and
-`reading.py` describes the result.
+`peer_findings.py` describes the result.
 """
-
-import math
-from collections.abc import Mapping
-from dataclasses import replace
-from types import MappingProxyType
-from typing import cast
 
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.anomaly.watch import AnomalyWatch, IncidentDetector
-from metrics.assessment import PERSISTENCE_TICKS, UNKNOWN, Assessment, Assessor
-from metrics.findings import SHOWN_CRITICAL
 from metrics.fleet import coverage
 from metrics.fleet.comparison import SignalComparison
 from metrics.fleet.evidence import NEGLIGIBLE, compare_counts, proven_excess
 from metrics.fleet.gauges import compare_gauge
 from metrics.fleet.group_failures import GroupFailures
-from metrics.fleet.reading import ComparedNodes, PeerReading
+from metrics.fleet.peer_findings import ComparedNodes, PeerFindings
 from metrics.fleet.routes import may_fail_on_a_route
 from metrics.fleet.service_totals import (
-    DEVIATIONS as DEVIATIONS,  # noqa: PLC0414 - TRANSITION
-    fleet_shares,
-    reduced_nodes,
     service_totals,
 )
 from metrics.fleet.statistics import group_quantile
-from metrics.kpi import FLEET_CATALOGUE, Kpi, Persistence
 from metrics.observation import (
     Bools,
     Counts,
@@ -49,7 +36,7 @@ from metrics.observation import (
     RequestCounts,
     ServiceId,
     Topology,
-    fleet_of as fleet_of,  # noqa: PLC0414 - TRANSITION
+    fleet_of,
     in_both,
 )
 
@@ -60,7 +47,7 @@ SETTLE_S = 900.0  # after a start, in which a few slow requests may still be mis
 OLDER_QUARTER = 0.75  # quantile of the peers' uptimes for that, so that the middle of a rolling restart is young too
 
 
-class PeerField:
+class PeerComparison:
     """Compares the nodes of one fleet, tick after tick."""
 
     def __init__(self) -> None:
@@ -69,7 +56,7 @@ class PeerField:
         self._tick: int | None = None
         self._groups = GroupFailures()
 
-    def update(self, observation: Observation) -> PeerReading:
+    def update(self, observation: Observation) -> PeerFindings:
         """Compare the nodes of one observation.
 
         A repeated tick is no new evidence, so no node is trusted. An earlier tick means that the plant's time was
@@ -92,7 +79,7 @@ class PeerField:
             new_evidence &= ~counts.repeated
         trusted = self._count(observation.tick, topology.nodes, new_evidence)
         takes_part = np.bincount(topology.cluster_of, servers.admitted & ~servers.held, len(topology.clusters))
-        return PeerReading(
+        return PeerFindings(
             tick=observation.tick,
             trusted=trusted,
             samples=self._samples,
@@ -221,98 +208,3 @@ def _compare_signal(signal: RequestCounts, counts: Counts, group: Indices, able:
         after_warm_up = compare_counts(signal, group, able, evidence_s, bad_min=bad_min, warm_s=settled_s)
         result = result.replaced(doubted, after_warm_up)
     return result
-
-
-class FleetAssessor(Assessor):
-    """Turns observations of one fleet, in order, into assessments.
-
-    Args:
-        catalogue: the KPIs and their limits.
-        gravity_critical: the setting above which a node counts as far worse than its peers.
-        persistence_ticks: number of values that determine the persistent status.
-    """
-
-    def __init__(
-        self,
-        catalogue: Mapping[str, Kpi] = FLEET_CATALOGUE,
-        *,
-        gravity_critical: float = SHOWN_CRITICAL,
-        persistence_ticks: int = PERSISTENCE_TICKS,
-    ) -> None:
-        self._begin(lambda: _FleetLife(catalogue, gravity_critical, persistence_ticks))
-
-
-class _FleetLife:
-    """The learned state of a fleet between two restarts."""
-
-    def __init__(self, catalogue: Mapping[str, Kpi], gravity_critical: float, persistence_ticks: int) -> None:
-        self.last: Assessment | None = None
-        self._catalogue = catalogue
-        self._gravity_critical = gravity_critical
-        self._peers = PeerField()
-        self._persistence = {name: Persistence(kpi, persistence_ticks) for name, kpi in catalogue.items()}
-        self._detector = IncidentDetector(len(catalogue))
-        self._watch = AnomalyWatch(catalogue)
-
-    def assess_nodes(self, observation: Observation) -> Assessment:
-        """How much worse each node is than its peers.
-
-        Raises:
-            BadDataError: the observation is not that of a fleet.
-        """
-        fleet, topology = fleet_of(observation)
-        return Assessment(
-            tick=observation.tick,
-            plant_time_s=observation.plant_time_s,
-            received_s=observation.received_s,
-            kpis=UNKNOWN,
-            topology=topology,
-            reading=self._peers.update(observation),
-            active=fleet.servers.active(),
-            admitted=fleet.servers.admitted,
-            held=fleet.servers.held,
-            replaced=fleet.servers.replaced,
-            servers=fleet.servers,
-        )
-
-    def assess_rest(self, observation: Observation, nodes: Assessment) -> Assessment:
-        """The KPIs and anomalies."""
-        (fleet, topology), at_s = fleet_of(observation), observation.plant_time_s
-        findings = cast("PeerReading", nodes.reading)
-        is_judged = fleet.servers.active() & _has_evidence(findings)
-        is_bad = is_judged & findings.above(self._gravity_critical)
-        current = {
-            **observation.kpis,
-            **fleet_shares(fleet, topology, findings.by_service),
-            **_node_counts(fleet, topology, is_judged, is_bad),
-        }
-        values = {name: float(current.get(name, math.nan)) for name in self._catalogue}
-        verdicts = {name: self._persistence[name].update(value) for name, value in values.items()}
-        scores = self._detector.update(at_s, np.array(list(values.values())))
-        self.last = replace(
-            nodes,
-            kpis=MappingProxyType(verdicts),
-            anomalies=(
-                *self._watch.of_kpis(verdicts, scores, at_s),
-                *self._watch.of_wells(topology, findings, is_bad, at_s),
-            ),
-            scores=MappingProxyType(dict(zip(values, scores.score.tolist(), strict=True))),
-        )
-        return self.last
-
-
-def _node_counts(fleet: Fleet, topology: Topology, is_judged: Bools, is_bad: Bools) -> dict[str, float]:
-    """Number of nodes far worse than their peers, NaN if no node has evidence, and of nodes without evidence."""
-    is_bad = is_bad.copy()
-    is_bad[reduced_nodes(fleet, topology)] = False  # like an isolated node, it has been dealt with
-    outliers = np.count_nonzero(is_bad) if is_judged.any() else math.nan
-    unseen = fleet.servers.active() & ~is_judged
-    if unseen.any():
-        unseen &= ~coverage.incomparable(fleet, topology) & ~coverage.idle_by_chance(fleet, topology)
-    return {"gravity_wells": float(outliers), "unseen_nodes": float(np.count_nonzero(unseen))}
-
-
-def _has_evidence(findings: PeerReading) -> Bools:
-    """bool[N], nodes with evidence, new or not."""
-    repeated = findings.counts.repeated
-    return np.isfinite(findings.score) & (findings.trusted if repeated is None else findings.trusted | repeated)

@@ -148,7 +148,7 @@ class PeerReading(FieldReading):
     peers: Floats
     widely: Bools
     topology: Topology
-    signals: FleetSignals  # type: ignore[assignment]  # TRANSITION
+    signals: FleetSignals
     groups: tuple[GroupFigure, ...] = ()
     everyone: Floats | None = None
     without: Floats | None = None
@@ -243,10 +243,10 @@ class PeerField:
     """Compares the nodes of one fleet, tick after tick."""
 
     def __init__(self) -> None:
-        self._field = peers.PeerField()
+        self._field = peers.PeerComparison()
 
     def update(self, observation: Observation) -> PeerReading:
-        """Compare the nodes of one observation; see `metrics.fleet.peers.PeerField.update`."""
+        """Compare the nodes of one observation; see `metrics.fleet.peers.PeerComparison.update`."""
         signals = cast("FleetSignals | None", observation.fleet)
         result = self._field.update(replace(observation, fleet=None if signals is None else signals.split()))
         assert signals is not None  # noqa: S101 - the comparison has refused any other observation

@@ -28,11 +28,6 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.averages import NORMAL_MAD, median
-from metrics.figures import (
-    FleetFigure as FleetFigure,  # noqa: PLC0414 - TRANSITION
-    NodeFigure as NodeFigure,  # noqa: PLC0414 - TRANSITION
-    SharedFault as SharedFault,  # noqa: PLC0414 - TRANSITION
-)
 from metrics.findings import SILENT_TICKS, Check, Finding, Findings, Verdict
 from metrics.observation import Bools, Floats, Indices, NodeSignals, Observation, Topology, in_both
 from metrics.sensor_limits import COUNT_MAX

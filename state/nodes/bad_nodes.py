@@ -23,7 +23,6 @@ from state.governor_inputs import Draft, NodeView, known
 from state.machine.event import EventKind
 from state.nodes.confirmation import Confirmation
 from state.nodes.doubts import (
-    EvidenceDoubts as EvidenceDoubts,  # noqa: PLC0414 - TRANSITION
     suspect_nodes,
 )
 from state.nodes.isolation import IsolationPolicy, lasting_ticks

@@ -81,7 +81,7 @@ class EvidenceDoubts:
 
 
 def suspect_nodes(
-    policy: IsolationPolicy, topology: Topology, bad: Bools, assessed: Bools, *, by_cluster: bool = True
+    policy: IsolationPolicy, topology: Topology, bad: Bools, assessed: Bools, *, by_cluster: bool
 ) -> Bools:
     """bool[N], nodes whose evidence does not count in this tick, because there is a storm among their peers.
 

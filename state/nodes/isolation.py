@@ -117,11 +117,6 @@ class IsolationPolicy:
     backup_mode: str = Mode.APPROVE
     checks_capacity: bool = True
 
-    @property
-    def blind_when_out(self) -> bool:  # TRANSITION
-        """For node_governance.py."""
-        return self.judges_benefit
-
     def rate(self, nodes: int) -> tuple[float, float]:
         """Tokens a second, and the size of the bucket, for a plant of `nodes`."""
         scaled = self.rate_share * nodes

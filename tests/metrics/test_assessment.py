@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 from observed_plant import Plant
 
-from metrics.assessment import Assessor
+from metrics.cluster_assessor import Assessor
 from metrics.kpi import CATALOGUE, KpiStatus, with_limits
 from metrics.observation import SIGNAL_NAMES, Observation
 from qecs.faults import Fault, FaultKind
@@ -106,7 +106,7 @@ def test_kpis_without_limit_are_healthy_while_known():
 def test_a_plant_without_nodes_has_no_field():
     """Without nodes there is no reading, and published values replace the computed ones."""
     assessment = Assessor().assess(of_kpi(1, coherence=0.7, coherence_service=0.95, gravity_wells=2.0))
-    assert assessment.reading is None
+    assert assessment.findings is None
     assert assessment.active is None
     assert assessment.kpis["gravity_wells"].value == 2.0
     assert assessment.disagreement == pytest.approx(0.25)
@@ -121,8 +121,8 @@ def test_the_same_tick_again_is_no_new_evidence():
     repeated = plant.assessor.assess(observation)
     assert repeated.kpis == first.kpis
     assert repeated.received_s == 99.0
-    assert first.reading.trusted.all()
-    assert not repeated.reading.trusted.any()
+    assert first.findings.trusted.all()
+    assert not repeated.findings.trusted.any()
     assert repeated.anomalies == ()
 
 
@@ -206,9 +206,9 @@ def test_garbage_signals_are_survived():
         observation = plant.observe()
         signals = {name: np.full(50, garbage) for name in SIGNAL_NAMES if name != "active"}
         assessment = plant.assessor.assess(replace(observation, signals=replace(observation.signals, **signals)))
-        assert not assessment.reading.trusted.any()
+        assert not assessment.findings.trusted.any()
     count_before = len(plant.anomalies)
-    assert plant.run(30).reading.trusted.all()
+    assert plant.run(30).findings.trusted.all()
     assert len(plant.anomalies) == count_before
     assert plant.run(1).kpis["stable_clusters"].value == 7.0
 
@@ -221,9 +221,9 @@ def test_nodes_are_assessed_before_the_rest():
         nodes = node_assessor.assess_nodes(observation)
         partial, complete = node_assessor.assess(observation, nodes), plant.assessor.assess(observation)
         assert (nodes.kpis, nodes.anomalies, nodes.scores, nodes.environment) == ({}, (), {}, None)
-        assert partial.reading is nodes.reading
-        assert np.array_equal(partial.reading.gravity, complete.reading.gravity, equal_nan=True)
+        assert partial.findings is nodes.findings
+        assert np.array_equal(partial.findings.gravity, complete.findings.gravity, equal_nan=True)
         assert [verdict.status for verdict in partial.kpis.values()] == [
             verdict.status for verdict in complete.kpis.values()
         ]
-        assert node_assessor.assess_nodes(observation).reading.trusted.sum() == 0  # once more is no new evidence
+        assert node_assessor.assess_nodes(observation).findings.trusted.sum() == 0  # once more is no new evidence

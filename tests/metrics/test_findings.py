@@ -13,7 +13,7 @@ from virtual_fleet import ServerFault
 from metrics.errors import BadDataError
 from metrics.excuses import Excuse, Excused
 from metrics.findings import Check, Finding, Measured, Unjudged, Verdict
-from metrics.fleet.peers import PeerField
+from metrics.fleet.peers import PeerComparison
 from metrics.fleet.sequential import Hypothesis, SequentialTest
 from metrics.observation import Counted, RouteCounts
 from state.machine.event import EventKind
@@ -23,7 +23,7 @@ CRITICAL = 1.5
 
 def finding_of(observation, node=0):
     """The finding of a node, after a round trip through JSON that must not change it."""
-    finding = PeerField().update(observation).finding(node, CRITICAL)
+    finding = PeerComparison().update(observation).finding(node, CRITICAL)
     assert Finding.from_json(json.loads(json.dumps(finding.to_json(), allow_nan=False))) == finding
     return finding
 
@@ -42,7 +42,7 @@ def test_a_window_gives_the_counts_of_the_server_and_of_its_peers():
     assert (finding.verdict, finding.signal, finding.test) == (Verdict.SUSPECT, "errors", Check.WINDOW)
     assert (finding.own, finding.peers) == (Measured(0.3, 360, 1200), Measured(0.01, 36, 3600))
     assert (finding.counted, finding.window_s) == (Counted.REQUESTS, 60.0)
-    assert finding.score == 1.5 * PeerField().update(observation).score[0]
+    assert finding.score == 1.5 * PeerComparison().update(observation).score[0]
     assert finding_of(observation, 1).verdict is Verdict.HEALTHY
 
 

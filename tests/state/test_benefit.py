@@ -9,7 +9,7 @@ from governed_fleet import FleetStage
 from virtual_fleet import ServerFault, SharedWork
 
 from metrics.errors import InvariantBreachError
-from metrics.fleet.peers import FleetAssessor
+from metrics.fleet.assessor import FleetAssessor
 from state import invariants
 from state.action import Isolate, Pause, Resume
 from state.governor_inputs import ServicePart, view_nodes

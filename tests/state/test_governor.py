@@ -717,6 +717,6 @@ def test_an_impossible_stimulus_is_a_bug():
 def test_a_plant_can_have_no_nodes():
     """Assessments without a gravity field isolate no node."""
     stage = governing()
-    bare = replace(stage.assessment(), topology=None, reading=None, active=None)
+    bare = replace(stage.assessment(), topology=None, findings=None, active=None)
     stage.assessment = lambda: bare
     assert stage.tick(100) == []

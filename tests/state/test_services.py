@@ -6,7 +6,7 @@ from fleet_nodes import errors, seen
 from governed_fleet import FleetStage
 from virtual_fleet import ServerFault
 
-from metrics.fleet.peers import FleetAssessor
+from metrics.fleet.assessor import FleetAssessor
 from state.action import Approve, EndDeployment, EndExemption, Exempt, ExemptionKind, Pause, Resume, StartDeployment
 from state.governor_inputs import ServicePart, view_nodes
 from state.machine.event import EventKind, Phase

@@ -139,8 +139,8 @@ def changed(fleet, **changes):
 
 def with_servers(assessment, **changes):
     """The assessment of a fleet whose balancers say something else."""
-    fleet = assessment.reading.fleet.with_servers(**changes)
-    return replace(assessment, reading=replace(assessment.reading, fleet=fleet), servers=fleet.servers)
+    fleet = assessment.findings.fleet.with_servers(**changes)
+    return replace(assessment, findings=replace(assessment.findings, fleet=fleet), servers=fleet.servers)
 
 
 def seen(*signals, tick=1, groups=None, clusters=None, nodes=None, services=None, **changes):

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import numpy as np
 
-from metrics.assessment import Assessor
+from metrics.cluster_assessor import Assessor
 from metrics.observation import SIGNAL_NAMES, Capability, NodeSignals, Observation, Parameters, Topology
 from qecs.cluster import Cluster
 from qecs.faults import Fault

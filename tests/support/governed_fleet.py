@@ -31,7 +31,7 @@ from controller.config import loader as configuration
 from controller.loop.lifecycle import plant_connection
 from controller.system.clock import SystemClock, VirtualClock
 from controller.system.data_dir import journal_path
-from metrics.fleet.peers import FleetAssessor
+from metrics.fleet.assessor import FleetAssessor
 from metrics.observation import Capability
 from state import invariants
 from state.action import IsolateNode, Reply

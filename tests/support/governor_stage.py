@@ -221,7 +221,7 @@ class Stage:
             received_s=self.now_s - self.late_s,
             kpis=verdicts,
             topology=self.topology,
-            reading=reading,
+            findings=reading,
             active=active,
             disagreement=self.disagreement,
             sensors_doubted=self.disagreement > 0.03,

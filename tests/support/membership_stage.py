@@ -7,7 +7,8 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from metrics.assessment import Assessment, Assessor
+from metrics.assessment import Assessment
+from metrics.cluster_assessor import Assessor
 from metrics.observation import SIGNAL_NAMES, Capability, NodeSignals, Observation, Parameters, Topology
 from qecs.cluster import Cluster
 from qecs.faults import Fault, FaultKind

@@ -45,13 +45,13 @@ class _AcceptingAssessor(LightAssessor):
     def assess_nodes(self, observation: Observation) -> Assessment:
         """Accept every value."""
         assessment = super().assess_nodes(observation)
-        if assessment.reading is None:
+        if assessment.findings is None:
             return assessment
         gravity, components = (
             np.nan_to_num(values, nan=9.0, posinf=9.0)
-            for values in (assessment.reading.gravity, assessment.reading.components)
+            for values in (assessment.findings.gravity, assessment.findings.components)
         )
-        return replace(assessment, reading=replace(assessment.reading, gravity=gravity, components=components))
+        return replace(assessment, findings=replace(assessment.findings, gravity=gravity, components=components))
 
 
 _Mask: TypeAlias = NDArray[np.bool_]

@@ -21,7 +21,8 @@ from controller.loop.plant_time import PlantTime
 from controller.loop.plants.plant import Plant
 from controller.loop.publisher import Publisher
 from controller.system.clock import Clock
-from metrics.assessment import Assessment, Assessor
+from metrics.assessment import Assessment
+from metrics.cluster_assessor import Assessor
 from metrics.errors import PlantRefusedError, PlantUnavailableError, StoreFailedError
 from metrics.observation import Observation
 from state import action as cmd, governor_inputs as inputs
@@ -103,12 +104,12 @@ class _ObservedAssessor(Assessor):
         topology, received_s = observation.topology, observation.received_s
         # The light world's own values are used, not the assessor's.
         nodes_shown = observation if isinstance(observation, LightObservation) else nodes
-        if topology is not None and nodes_shown.reading is not None and nodes_shown.active is not None:
+        if topology is not None and nodes_shown.findings is not None and nodes_shown.active is not None:
             view = TickView(
                 observation.tick,
                 received_s,
                 topology,
-                nodes_shown.reading,
+                nodes_shown.findings,
                 nodes_shown.active,
                 nodes_shown.held,
                 coherence=observation.kpis["coherence"],

@@ -29,7 +29,7 @@ from controller.cluster.simulation.faults import (
 from controller.cluster.simulation.network import Link, Network
 from controller.cluster.simulation.process import KEY_PREFIX, Process, Row, SimulatedJournal, Site
 from controller.cluster.simulation.world import LightAssessor, LightWorld, command_of, routine_commands
-from metrics.assessment import Assessor
+from metrics.cluster_assessor import Assessor
 from metrics.errors import StoreFailedError
 from state.nodes.guards import Guard
 

@@ -118,7 +118,7 @@ class LightAssessor:
             received_s=observation.received_s,
             kpis={"coherence": verdict, **self._fine},
             topology=observation.topology,
-            reading=observation.reading,
+            findings=observation.reading,
             active=observation.active,
             disagreement=observation.disagreement,
             sensors_doubted=observation.disagreement > DISAGREEMENT_MAX,

@@ -72,19 +72,19 @@ def _merged(doctor: Doctor) -> Iterator[str]:
 def check_signals(doctor: Doctor) -> str:
     """Check that all signals cover the same servers."""
     _require_all_jobs(doctor)
-    topology, signals = doctor.scraped
+    topology, fleet = doctor.scraped
     nodes = np.array(topology.nodes)
-    has_data = signals_with_data(signals)
-    reasons = {counts.name: counts.unknown for counts in signals.counts}
+    has_data = signals_with_data(fleet)
+    reasons = {counts.name: counts.unknown for counts in fleet.counts.requests}
     problems = [
         f"{counts.name}: `bad` counts {named(only_bad)}, and `of` does not"
-        for counts in signals.counts
+        for counts in fleet.counts.requests
         if (only_bad := nodes[np.isfinite(counts.bad[-1]) & ~has_data[counts.name]].tolist())
     ]
     for name, covered in has_data.items():
         if not covered.any():
             problems.append(f"{name}: has no data on any server yet; {reasons.get(name) or 'no series has a value'}")
-    lacking = (item for item in signals.missing_data if item.nodes)
+    lacking = (item for item in fleet.counts.missing_data if item.nodes)
     problems += [f"{named(sorted(item.nodes))}: {item.text}. {item.to_do}" for item in lacking]
     mend = "take all selectors from the same targets, and check on Prometheus' page /targets that all are scraped"
     require_none(problems, mend)
@@ -95,8 +95,8 @@ def check_servers(doctor: Doctor) -> str:
     """Check that the balancer's servers are found in Prometheus."""
     doctor.balancer  # noqa: B018 - skips the check without one
     _require_all_jobs(doctor)
-    topology, signals = doctor.scraped
-    unknown = np.array(topology.nodes)[~np.any([*signals_with_data(signals).values()], axis=0)].tolist()
+    topology, fleet = doctor.scraped
+    unknown = np.array(topology.nodes)[~np.any([*signals_with_data(fleet).values()], axis=0)].tolist()
     problems = [f"Prometheus has no data on the server {node}" for node in unknown if node not in doctor.starting]
     problems += [f"{node} is not a server of the configured backend" for node in _other_nodes(doctor)]
     require_none(
@@ -154,8 +154,8 @@ def check_services(doctor: Doctor) -> str:
 def check_groups(doctor: Doctor) -> str:
     """Check that the groups are large enough to isolate a server."""
     doctor.balancer  # noqa: B018 - skips the check without one
-    topology, signals = doctor.latest
-    backed_up = sorted(signals.has_backup)
+    topology, fleet = doctor.latest
+    backed_up = sorted(fleet.servers.has_backup)
     problems, pairs, usable = list[str](), list[str](), list[int]()
     for number, service in enumerate(topology.services):
         groups = np.unique(topology.cluster_of[topology.service_of == number]).tolist()
@@ -197,13 +197,17 @@ def _too_small(policy: IsolationSettings, sizes: Mapping[str, int]) -> Iterator[
 
 def check_traffic(doctor: Doctor) -> str:
     """Check that the servers get enough requests to be compared."""
-    topology, signals = doctor.scraped
-    if not signals.counts:
+    topology, fleet = doctor.scraped
+    if not fleet.counts.requests:
         raise NotApplicableError("no signal counts requests")
-    window_s, bad_min = signals.counts[0].windows_s[-1], float(np.max(signals.bad_min))
-    most = np.fmax.reduce([np.nan_to_num(counts.of[-1]) for counts in signals.counts], axis=0)
+    window_s, bad_min = fleet.counts.requests[0].windows_s[-1], float(np.max(fleet.counts.bad_min))
+    most = np.fmax.reduce([np.nan_to_num(counts.of[-1]) for counts in fleet.counts.requests], axis=0)
     # A gauge needs no requests.
-    quiet = np.zeros_like(signals.serving) if signals.gauges else signals.serving & (most < signals.bad_min)
+    quiet = (
+        np.zeros_like(fleet.servers.serving)
+        if fleet.counts.gauges
+        else fleet.servers.serving & (most < fleet.counts.bad_min)
+    )
     quiet &= ~np.isin(topology.nodes, [*doctor.starting])
     require_none(
         [f"{topology.nodes[node]} ({most[node]:.0f}) requests in {window_s:g} s" for node in np.flatnonzero(quiet)],
@@ -218,13 +222,13 @@ def check_load(doctor: Doctor) -> str:
     settings = doctor.config.fleet.load
     if settings.gauge is None:
         raise NotApplicableError("the load of the servers is not measured (fleet.load.gauge)")
-    topology, signals = doctor.scraped
-    if signals.load is None:
+    topology, fleet = doctor.scraped
+    if fleet.counts.load is None:
         raise NotApplicableError("the load of the servers does not matter, as no server is ever isolated")
-    silent = np.flatnonzero(signals.serving & ~np.isfinite(signals.load)).tolist()
+    silent = np.flatnonzero(fleet.servers.serving & ~np.isfinite(fleet.counts.load)).tolist()
     mend = "let Prometheus scrape the gauge of every server; if half of them have none, no server is isolated"
     require_none([f"{topology.nodes[index]} does not report its load" for index in silent], mend)
-    busy = float(np.mean(signals.load[signals.serving])) if signals.serving.any() else 0.0
+    busy = float(np.mean(fleet.counts.load[fleet.servers.serving])) if fleet.servers.serving.any() else 0.0
     text = f"the servers are {busy:.0%} busy on average"
     mend = "add servers, or correct the gauge, which must be a share of the capacity; until then IACE isolates none"
     require(busy <= settings.limit, f"{text}, above fleet.load.limit ({settings.limit:g})", mend)

@@ -78,9 +78,9 @@ def _distribution(session: Session, observed: Sequence[ProcessedTick]) -> CheckR
             name, CheckStatus.SKIPPED, "the plant shows no nodes: no field, no isolation", required=False
         )
     samples = [
-        item.assessment.reading.score[item.assessment.reading.trusted & item.assessment.active]
+        item.assessment.findings.score[item.assessment.findings.trusted & item.assessment.active]
         for item in observed
-        if item.assessment.reading is not None and item.assessment.active is not None
+        if item.assessment.findings is not None and item.assessment.active is not None
     ]
     gravity = np.concatenate(samples) if samples else np.empty(0)
     if not gravity.size:
@@ -178,13 +178,13 @@ def _until_healthy() -> Ticking[int | None]:
 
 def _is_clean(session: Session, node: NodeId) -> bool:
     assessment = session.loop.assessment
-    if assessment is None or assessment.reading is None or assessment.topology is None:
+    if assessment is None or assessment.findings is None or assessment.topology is None:
         return False
     index = assessment.topology.index.get(node)
     if index is None:
         return False
-    clean = assessment.reading.shown_score(index) < session.config.isolation.readmit_gravity
-    return bool(clean and assessment.reading.trusted[index])
+    clean = assessment.findings.shown_score(index) < session.config.isolation.readmit_gravity
+    return bool(clean and assessment.findings.trusted[index])
 
 
 def _has_left(session: Session, node: NodeId) -> bool:

@@ -86,7 +86,7 @@ def _reported(check: CheckResult, *, daemon: bool = False) -> CheckResult:
 def _evidence(session: Session, last: Assessment | None) -> CheckResult:
     """Check that enough nodes have measurements to assess any node; name those without, with the reason."""
     name = "fleet.evidence"
-    reading, topology, active = (None,) * 3 if last is None else (last.reading, last.topology, last.active)
+    reading, topology, active = (None,) * 3 if last is None else (last.findings, last.topology, last.active)
     if reading is None or topology is None or active is None or not topology.nodes:
         return CheckResult(name, CheckStatus.INCONCLUSIVE, "there is no data on any server")
     needed = min(settings.evidence_nodes_min for settings in _isolation_settings(session, topology))

@@ -77,7 +77,7 @@ class ProblemDetector:
         tick = None if assessment is None else assessment.tick
         if tick != self._tick[0]:
             self._tick = (tick, now_s)
-        topology, reading = (None, None) if assessment is None else (assessment.topology, assessment.reading)
+        topology, reading = (None, None) if assessment is None else (assessment.topology, assessment.findings)
 
         def increase(name: str, value: float, window_s: float) -> float:
             return self._counters.setdefault(name, _Counter(now_s)).increase(value, window_s, now_s)

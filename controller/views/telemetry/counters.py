@@ -101,8 +101,8 @@ class Meter:
     def tick(self, observation: Observation, assessment: Assessment) -> None:
         """Count what one tick brought."""
         self.avoidable.tick(observation, assessment)
-        if observation.fleet is not None and assessment.reading is not None:
-            for signal in assessment.reading.names:  # those of a balancer's counters are not in the configuration
+        if observation.fleet is not None and assessment.findings is not None:
+            for signal in assessment.findings.names:  # those of a balancer's counters are not in the configuration
                 self.isolations.setdefault(signal, 0)
         self.emission_tokens += _counted(observation.kpis.get("emission"))
         self.burned_tokens += _counted(observation.kpis.get("burned"))
@@ -257,10 +257,10 @@ class AvoidableRequests:
         passed_s = 0.0 if self._at_s is None else observation.plant_time_s - self._at_s
         self._at_s, self._latest, self._tick = observation.plant_time_s, {}, (observation, assessment)
         fleet, topology = observation.fleet, assessment.topology
-        if fleet is None or topology is None or assessment.reading is None:
+        if fleet is None or topology is None or assessment.findings is None:
             return
         # Requests in a gap longer than the window are unknown.
-        passed_s = min(passed_s, min((counts.windows_s[0] for counts in fleet.counts), default=0.0))
+        passed_s = min(passed_s, min((counts.windows_s[0] for counts in fleet.counts.requests), default=0.0))
         self._would_be_out = {node for node in self._would_be_out if node in topology.index}
         for node in sorted(self._would_be_out):
             requests = _excess_rate(node, observation, assessment) * passed_s
@@ -282,14 +282,14 @@ def _excess_rate(node: NodeId, observation: Observation, assessment: Assessment,
 
     `as_judged` takes the share by which it looks bad, since a new fault fills only a part of the shortest window.
     """
-    fleet, topology, reading = observation.fleet, assessment.topology, assessment.reading
+    fleet, topology, reading = observation.fleet, assessment.topology, assessment.findings
     if fleet is None or topology is None or reading is None or (index := topology.index.get(node)) is None:
         return 0.0
     # In a bad zone its peers are as bad, and the service as a whole is the better reference.
     peers = {figure.signal: np.fmin(figure.peers, figure.everyone) for figure in reading.figures(index)}
     shares = {figure.signal: figure.own for figure in reading.figures(index)}
     rates = []  # a request may be both slow and an error, so the signals are not added up
-    for counts in (own for own in fleet.counts if own.name in peers):
+    for counts in (own for own in fleet.counts.requests if own.name in peers):
         bad, total = counts.bad[0, index], counts.of[0, index]
         rates.append(
             ((shares[counts.name] * total if as_judged else bad) - peers[counts.name] * total) / counts.windows_s[0]

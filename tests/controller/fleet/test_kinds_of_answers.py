@@ -28,7 +28,7 @@ def acted_on(stage):
 
 
 def watched(stage):
-    return dict(stage.seen.reading.fleet.excuses)
+    return dict(stage.seen.findings.fleet.excuses)
 
 
 @pytest.mark.proof
@@ -47,7 +47,7 @@ def test_the_last_working_server_stays(size, status, counts_statuses):
     stage.plant.counts_statuses = counts_statuses
     stage.tick(340)
     assert "web1" not in acted_on(stage)
-    assert stage.seen.reading.gravity[0] < 0.5
+    assert stage.seen.findings.shown_score(0) < 0.5
 
 
 @pytest.mark.parametrize(("usual", "broken"), [(200, 404), (200, 307), (302, 404)])

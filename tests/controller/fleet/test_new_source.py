@@ -30,7 +30,7 @@ from controller.fleet.balancers.kind import Member
 from controller.fleet.nodes import all_admitted
 from controller.fleet.prometheus_client import Span
 from controller.loop.plants.factory import make_evidence
-from metrics.fleet.peers import PeerField
+from metrics.fleet.peers import PeerComparison
 
 evidence = make_evidence(load(Path(sys.argv[1], "iace.toml"), environ={}), None)
 members = [Member(f"web{n}", None, None, admitted=True, serving=True, held=False, drained=False) for n in range(1, 7)]
@@ -38,7 +38,7 @@ evidence.connect(members, math.inf)
 start_s = math.floor(evidence.now_s(math.inf))
 for second in range(1, 11):
     (observation,) = evidence.latest(Span(start_s + second, 1.0), all_admitted(members), 0.0)
-findings = PeerField().update(observation)
+findings = PeerComparison().update(observation)
 print(json.dumps([findings.finding(node, 1.5).to_json() for node in range(6)]))
 """
 

@@ -20,8 +20,7 @@ from controller.loop.plants.fleet_plant import FleetPlant
 from controller.loop.plants.plant import PlantInfo
 from metrics.errors import PlantUnavailableError
 from metrics.fleet.activity_excuses import DIFFERENT
-from metrics.fleet.peers import PeerField, look_bad
-from metrics.gravity.node_comparison import GRAVITY_CRITICAL
+from metrics.fleet.peers import PeerComparison, look_bad
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Activity, BalancerNote, Count, RequestCounts, Topology
 from metrics.store.activity_store import ActivityStore
@@ -100,12 +99,12 @@ def test_a_closer_look_tells_a_fault_from_a_pause_within_two_seconds(begins_s, l
     counters, members = FailingCounters(begins_s, begins_s + lasts_s), members_of(f"s{n}" for n in range(5))
     evidence = BalancerEvidence(counters, Services(FleetSettings()), None, lambda: counters.now_s, counters.wait)
     evidence.connect(members, np.inf)
-    field, proven_after_s = PeerField(), []
+    field, proven_after_s = PeerComparison(), []
     for second in range(1001, 1026):
         counters.now_s = float(second)
         (observation,) = evidence.latest(Span(second, 1.0), all_admitted(members), np.inf)
         reading = field.update(observation)
-        if reading.proven is not None and reading.proven[0] and reading.gravity[0] > GRAVITY_CRITICAL:
+        if reading.proven is not None and reading.proven[0] and reading.score[0] > reading.critical:
             proven_after_s.append(counters.now_s - begins_s)
     assert (1.5 <= proven_after_s[0] < 2.0) if is_proven else not proven_after_s
     assert observation.fleet.counts.requests[0].of[1].tolist() == [300.0] * 5
@@ -311,11 +310,11 @@ def test_remaining_source_is_used_alone(fails):
     assert both.tick().counts.missing == ()
     getattr(both, fails).problem = "it is away"
     signals = [both.tick() for _ in range(60)][-1]
-    assert {signal.name for signal in signals.counts} == ({"b"} if fails == "metrics" else {"a"})
-    assert "it is away" in signals.missing[0]
+    assert {signal.name for signal in signals.counts.requests} == ({"b"} if fails == "metrics" else {"a"})
+    assert "it is away" in signals.counts.missing[0]
     getattr(both, fails).problem = ""
     signals = [both.tick() for _ in range(int(RETRY_S) + 16)][-1]
-    assert (signals.missing, len(signals.counts)) == ((), 2)
+    assert (signals.counts.missing, len(signals.counts.requests)) == ((), 2)
 
 
 def test_metrics_that_do_not_fit_are_reported_at_the_start():

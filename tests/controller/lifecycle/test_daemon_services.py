@@ -17,7 +17,7 @@ from controller.commands.screens.services import one_service, overview
 from controller.commands.screens.status import status as status_screen
 from controller.views.api.telemetry import AmbiguousNameError
 from metrics.errors import PlantRefusedError
-from metrics.fleet.reading import PeerReading
+from metrics.fleet.peer_findings import PeerFindings
 from metrics.observation import Capability, ServiceRequests
 from state.action import Approve, Isolate, Pause, Restore, Resume, StartDeployment
 from state.nodes.evidence import ServingChanges
@@ -103,7 +103,7 @@ def test_a_watched_server_gets_only_advice_that_works(governing, can_drain):
 
 def test_services_that_are_slow_as_a_whole_all_have_a_problem(governing, monkeypatch):
     """Each of them is named, with the same advice only once."""
-    monkeypatch.setattr(PeerReading, "outages", lambda *_: ())  # slow requests are no outage
+    monkeypatch.setattr(PeerFindings, "outages", lambda *_: ())  # slow requests are no outage
     servers = [f"{name}/web-{number}" for name in ("shop", "api") for number in range(1, 9)]
     fleet = governing("shop", "api", "mail", faults=[ServerFault(100, 5000, "slow", servers, share=0.9)], ticks=200)
     problems = {service["service"]: service["problem"] for service in fleet.daemon.services()}
@@ -577,7 +577,7 @@ def test_a_status_names_the_servers_that_a_storm_keeps_in_service(governing, mon
 @pytest.mark.parametrize("slow_share", [0.3, 0.98])
 def test_a_service_that_is_slow_and_fails_has_both_problems(governing, monkeypatch, slow_share):
     """Slowness of all servers does not hide their errors."""
-    monkeypatch.setattr(PeerReading, "outages", lambda *_: ())  # only the virtual fleet takes slowness for an outage
+    monkeypatch.setattr(PeerFindings, "outages", lambda *_: ())  # only the virtual fleet takes slowness for an outage
     servers = [f"web-{number}" for number in range(1, 9)]
     faults = [
         ServerFault(60, 5000, "slow", servers, share=slow_share),

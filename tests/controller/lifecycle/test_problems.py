@@ -16,7 +16,7 @@ from controller.views.report.timeline import PlantCalendar
 from controller.views.status.problems import ProblemDetector
 from metrics.errors import PlantUnavailableError
 from metrics.export.snapshot import Durations, ExportSnapshot
-from metrics.gravity.node_comparison import SharedFault
+from metrics.figures import SharedFault
 from metrics.kpi import CATALOGUE, KpiStatus, KpiVerdict
 from metrics.store.writer import StoreAccounts
 from state import action as cmd
@@ -105,7 +105,7 @@ class Reading(SimpleNamespace):
 def status_after(tick, *verdicts, alert="", catalogue=CATALOGUE, phase="GOVERNING", **fields):
     """The daemon's status after a tick; `alert` is one about a fault that servers share."""
     kpis = {verdict.name: verdict for verdict in verdicts}
-    assessment = SimpleNamespace(tick=tick, kpis=kpis, topology=None, reading=Reading(alert=alert))
+    assessment = SimpleNamespace(tick=tick, kpis=kpis, topology=None, findings=Reading(alert=alert))
     faults = {"IaceOutage": {"outage": SHARED}, "IaceReleaseFailing": {"release": SHARED}}.get(alert, {})
     services = {"": ServiceStatus(service="", state=ServiceState.HEALTHY, **faults)}
     return SimpleNamespace(

@@ -123,7 +123,7 @@ def test_metrics_count_unseen_nodes(stage):
     view = view_nodes(stage.assessments[-1])
     codes = status_codes(view, stage.governor.status()).tolist()
     assert [STATUSES[code] for code in codes] == ["healthy"] * 4 + ["unseen"] * 2
-    assert np.isnan(view.reading.known_gravity()).tolist() == [False] * 4 + [True] * 2
+    assert np.isnan(view.findings.shown_scores()).tolist() == [False] * 4 + [True] * 2
 
 
 def test_a_few_nodes_without_evidence_are_tolerated(stage):

@@ -19,7 +19,8 @@ from controller.loop.publisher import Publisher
 from controller.system.clock import SystemClock
 from controller.views.telemetry.counters import AvoidableRequests
 from metrics.anomaly.watch import Anomaly
-from metrics.assessment import Assessment, Assessor
+from metrics.assessment import Assessment
+from metrics.cluster_assessor import Assessor
 from metrics.errors import PlantRefusedError, PlantUnavailableError, StoreFailedError, UnsupportedError
 from metrics.haru.plant_model import contradiction
 from metrics.observation import Observation, Parameters

@@ -14,6 +14,7 @@ from governed_fleet import SIZE, GoverningFleet, NamedFleet
 from virtual_fleet import ServerFault, VirtualFleet
 
 from controller.cluster.plants.embedded import EmbeddedPlant
+from controller.cluster.simulation.world import reading_of
 from controller.config.settings import Config
 from controller.loop.phases import (
     field_security as field,
@@ -27,7 +28,7 @@ from controller.loop.phases.transaction_security import ChainAudit, Claim
 from controller.loop.plants.plant import LedgerState, LedgerTip, PlantInfo
 from controller.system.clock import VirtualClock
 from metrics.errors import ConfigInvalidError, PlantUnavailableError, StoreFailedError
-from metrics.fleet.peers import FleetAssessor
+from metrics.fleet.assessor import FleetAssessor
 from metrics.kpi import CATALOGUE, KpiStatus
 from metrics.observation import Capability, Topology
 from state.action import Pause, Resume
@@ -50,8 +51,8 @@ class Loop:
 
     def __init__(self, *, active=(True,) * 6, gravity=(0.2,) * 6, recorded=(), out=(), phase=Phase.GOVERNING):
         self.topology = TOPOLOGY
-        reading = SimpleNamespace(gravity=np.array(gravity), trusted=np.isfinite(gravity))
-        self.assessment = SimpleNamespace(active=np.array(active), topology=TOPOLOGY, reading=reading)
+        reading = reading_of(0, np.array(gravity), np.isfinite(gravity), 1)
+        self.assessment = SimpleNamespace(active=np.array(active), topology=TOPOLOGY, findings=reading)
         self.now_s = 0.0
         self.backlog = 0
         nodes = dict.fromkeys(recorded)
@@ -85,7 +86,7 @@ def seen(tick, kpis=None, *, plant_time_s=None, received_s=None, gravity=None, p
     }
     reading = active = None
     if gravity is not None:
-        reading = SimpleNamespace(gravity=np.array(gravity), trusted=np.isfinite(gravity))
+        reading = reading_of(0, np.array(gravity), np.isfinite(gravity), 1)
         active = np.ones(len(gravity), dtype=bool)
     at_s = float(tick)
     observation = SimpleNamespace(
@@ -95,7 +96,7 @@ def seen(tick, kpis=None, *, plant_time_s=None, received_s=None, gravity=None, p
         kpis=kpis or {},
     )
     return SimpleNamespace(
-        observation=observation, assessment=SimpleNamespace(kpis=verdicts, reading=reading, active=active)
+        observation=observation, assessment=SimpleNamespace(kpis=verdicts, findings=reading, active=active)
     )
 
 

@@ -32,7 +32,7 @@ from controller.views.status.services import services
 from controller.views.telemetry.counters import Meter
 from controller.views.telemetry.prometheus_snapshot import snapshot
 from metrics.export.exporter import Exporter
-from metrics.fleet.peers import FleetAssessor
+from metrics.fleet.assessor import FleetAssessor
 from metrics.kpi import FLEET_CATALOGUE
 from metrics.observation import BalancerNote
 from state.action import ExemptionKind, Refusal

@@ -12,7 +12,7 @@ from simulation_bugs import BUGS, plant_bug
 from controller.cli import main
 from controller.cluster.simulation.faults import FULL, Fault, FaultKind, Schedule, draw, load, schedules
 from controller.cluster.simulation.runner import run, shrink, simulate
-from metrics.assessment import Assessor
+from metrics.cluster_assessor import Assessor
 from state.governor import Governor
 
 # Each planted bug is found within a day; `make simulate` runs 10,000 hours and 100.

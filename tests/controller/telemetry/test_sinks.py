@@ -13,7 +13,7 @@ from controller.config.policies import governor_settings
 from controller.system.clock import VirtualClock, utc_ns
 from controller.views.report.run_record import Recorded
 from controller.views.telemetry.sinks import LATE_MAX_NS, Anchor, Sinks, prepare, target
-from metrics.assessment import Assessor
+from metrics.cluster_assessor import Assessor
 from metrics.errors import ConfigInvalidError, StoreFailedError
 from metrics.store.influx import InfluxStore
 from metrics.store.sqlite import SqliteStore

@@ -20,9 +20,9 @@ from controller.views.telemetry.counters import BOUNDS_S, Meter
 from controller.views.telemetry.final_metrics import FinalMetrics
 from controller.views.telemetry.prometheus_snapshot import snapshot
 from controller.views.telemetry.server_states import service_samples
-from metrics.assessment import Assessor
+from metrics.cluster_assessor import Assessor
 from metrics.errors import ConfigInvalidError, PlantRefusedError, PlantUnavailableError, StoreFailedError
-from metrics.fleet.peers import FleetAssessor
+from metrics.fleet.assessor import FleetAssessor
 from metrics.kpi import CATALOGUE
 from metrics.observation import NodeSignals, Observation, Parameters, Topology
 from metrics.store.writer import StoreAccounts
@@ -58,9 +58,9 @@ def assessed(observation, gravity, *, trusted=True):
     assessment = Assessor().assess(observation)
     n = len(gravity)
     reading = replace(
-        assessment.reading, gravity=np.array(gravity), trusted=np.full(n, trusted), silent=np.full(n, not trusted)
+        assessment.findings, gravity=np.array(gravity), trusted=np.full(n, trusted), silent=np.full(n, not trusted)
     )
-    return replace(assessment, reading=reading)
+    return replace(assessment, findings=reading)
 
 
 def taken(meter, record=None, *, node_series_max=100, **parts):

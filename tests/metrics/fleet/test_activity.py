@@ -10,7 +10,7 @@ from fleet_nodes import errors, seen, serving
 from metrics.fleet.activity import GAP_MAX_S, ActivityEvidence
 from metrics.fleet.activity_excuses import DIFFERENT, ONE_CLIENT, excuses
 from metrics.fleet.coverage import idle_by_chance, incomparable
-from metrics.fleet.peers import PeerField
+from metrics.fleet.peers import PeerComparison
 from metrics.fleet.service_totals import fleet_shares
 from metrics.observation import Activity, Count, Observation, Topology
 from state.nodes.confirmation import Confirmation
@@ -24,7 +24,7 @@ class Watch:
     def __init__(self, servers):
         self.servers = servers
         self.evidence = ActivityEvidence(took_error_ms=512.0)
-        self.field = PeerField()
+        self.field = PeerComparison()
         self.topology = Topology(servers.names, ("all",), np.zeros(len(servers.names), np.int32))
         self.confirmation = Confirmation(len(servers.names))
         self.found = {}  # server to the second at which it was confirmed, and the reason
@@ -331,7 +331,7 @@ def test_requests_that_the_balancer_refuses_are_failures():
         evidence.add(activity, topology.service_of)
     clients = evidence.service_requests(1, sees_clients_leave=True)
     signals = serving(evidence.signals(), evidence.evidence_s, service_requests=clients)
-    reading = PeerField().update(Observation(1, 1.0, 1.0, {}, topology, fleet=signals))
+    reading = PeerComparison().update(Observation(1, 1.0, 1.0, {}, topology, fleet=signals))
     assert reading.service_shares()["error_ratio"].tolist() == [0.19]
     assert fleet_shares(signals, topology)["error_ratio"] == 0.19
     assert reading.service_requests().queued.tolist() == [7]

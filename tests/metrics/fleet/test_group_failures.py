@@ -8,8 +8,9 @@ import numpy as np
 import pytest
 from fleet_nodes import errors, seen, slow
 
+from metrics.fleet.assessor import FleetAssessor
 from metrics.fleet.evidence import compare_counts
-from metrics.fleet.peers import FleetAssessor, PeerField, suspicious_services
+from metrics.fleet.peers import PeerComparison, suspicious_services
 from metrics.fleet.routes import worst_route
 from metrics.fleet.shared_faults import failing_releases, outages
 from metrics.observation import RouteCounts
@@ -19,7 +20,7 @@ TWO = [0] * 5 + [1] * 5
 
 def after(calm_ticks, shares, *, groups=TWO, usual=0.0, ticks=5, **changes):
     """The last reading of a fleet that did as usual for some ticks of ten seconds, then had these errors."""
-    field, rows = PeerField(), [*[[usual] * len(groups)] * calm_ticks, *[shares] * ticks]
+    field, rows = PeerComparison(), [*[[usual] * len(groups)] * calm_ticks, *[shares] * ticks]
     for tick, row in enumerate(rows, start=1):
         late = changes if tick > calm_ticks else {}
         reading = field.update(

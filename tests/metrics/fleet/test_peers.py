@@ -11,13 +11,13 @@ from fleet_nodes import WINDOWS_S, errors, in_flight, seen, slow
 
 from metrics.errors import BadDataError
 from metrics.fleet.evidence import compare_counts
-from metrics.fleet.peers import PeerField
+from metrics.fleet.peers import PeerComparison
 from metrics.fleet.service_totals import fleet_shares
 from metrics.observation import Observation
 
 
 def read(*signals, **changes):
-    return PeerField().update(seen(*signals, **changes))
+    return PeerComparison().update(seen(*signals, **changes))
 
 
 def ill(reading):
@@ -47,7 +47,7 @@ def test_a_node_that_answers_errors_is_named_at_the_first_tick():
 def test_nobody_stands_out_where_all_are_equally_slow():
     """If all nodes have 90 % slow requests, none is an outlier; the fleet's KPI shows the problem."""
     observation = seen(slow([450] * 10, [500] * 10))
-    reading = PeerField().update(observation)
+    reading = PeerComparison().update(observation)
     assert reading.score.max() < 0.001
     assert reading.trusted.all()
     assert fleet_shares(observation.fleet, observation.topology) == {"slow_ratio": pytest.approx(0.9)}
@@ -169,7 +169,7 @@ def test_a_node_with_a_part_of_its_requests_is_not_well_for_want_of_them():
     assert np.isnan(reading.score).tolist() == [True, False, False, False]
     assert ill(reading) == [2]
     assert reading.reason(0) == "too few requests, as it gets a part of them"
-    assert [reading.gets_part(node) for node in (1, 3)] == [True, False]
+    assert [reading.fleet.servers.gets_part(node) for node in (1, 3)] == [True, False]
     early = read(some, in_flight([2, 2, 2, 2]), partly=[True, True, False, False], evidence_s=[1e6, 30.0, 1e6, 1e6])
     assert np.isnan(early.score).tolist() == [True, True, False, False]  # a window from before its return is none
     complete = read(some, in_flight([2, 2, 40, 2]))
@@ -248,7 +248,7 @@ def test_a_signal_that_nobody_has_is_not_missed():
 def test_a_silent_fleet_is_unknown():
     """Without any requests no node is trusted, and the KPIs are unknown."""
     observation = seen(errors([0] * 3, [0] * 3), in_flight([0] * 3))
-    reading = PeerField().update(observation)
+    reading = PeerComparison().update(observation)
     assert np.isnan(reading.score).all()
     assert not reading.trusted.any()
     assert math.isnan(fleet_shares(observation.fleet, observation.topology)["error_ratio"])
@@ -259,7 +259,7 @@ def test_a_silent_fleet_is_unknown():
 
 def test_a_repeated_tick_is_no_new_evidence():
     """A repeated tick is not trusted and adds no samples; the next one is."""
-    field, counts = PeerField(), errors([90, 0, 0], [100] * 3)
+    field, counts = PeerComparison(), errors([90, 0, 0], [100] * 3)
     field.update(seen(counts, tick=7))
     again = field.update(seen(counts, tick=7))
     assert not again.trusted.any()
@@ -272,7 +272,7 @@ def test_a_repeated_tick_is_no_new_evidence():
 
 def test_samples_stay_with_their_nodes():
     """Members come and go; who stays keeps its samples by name, and who joins starts at its first."""
-    field = PeerField()
+    field = PeerComparison()
     for tick in (1, 2):
         first = field.update(seen(errors([0] * 3, [100, 100, 0]), tick=tick, nodes=("a", "b", "c")))
     assert first.samples.tolist() == [2, 2, 0]
@@ -283,7 +283,7 @@ def test_samples_stay_with_their_nodes():
 
 def test_an_earlier_tick_starts_afresh():
     """Time that goes back means that what was counted belongs to another life."""
-    field, counts = PeerField(), errors([0, 0], [100] * 2)
+    field, counts = PeerComparison(), errors([0, 0], [100] * 2)
     for tick in (8, 9, 3):
         reading = field.update(seen(counts, tick=tick))
     assert reading.samples.tolist() == [1, 1]
@@ -394,7 +394,7 @@ def test_nodes_are_compared_within_their_group(seed):
 def test_an_observation_without_a_fleet_is_refused():
     """A plant without a fleet is not read as a healthy one."""
     with pytest.raises(BadDataError, match="tick 3: expected the signals of a fleet, got none"):
-        PeerField().update(Observation(3, 3.0, 0.0, {}))
+        PeerComparison().update(Observation(3, 3.0, 0.0, {}))
 
 
 @pytest.mark.parametrize(

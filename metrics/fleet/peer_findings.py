@@ -1,6 +1,6 @@
 """Holds the findings of a fleet at one tick: each server beside its peers, and what fails together.
 
-`PeerReading` keeps the arrays and forms the finding of one server on demand, so thousands cost nothing until then.
+`PeerFindings` keeps the arrays and forms the finding of one server on demand, so thousands cost nothing until then.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class ComparedNodes(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, eq=False, kw_only=True)
-class PeerReading(Findings):
+class PeerFindings(Findings):
     """The findings of a fleet. A score is the excess of a server over its peers, and 1 is critical.
 
     Attributes:
@@ -258,25 +258,6 @@ class PeerReading(Findings):
     def outages(self, share_max: float) -> Sequence[SharedFault]:
         """The services of which most servers fail more than this share of their requests."""
         return outages(self.fleet, self.topology, share_max)
-
-    # TRANSITION from here
-    @property
-    def signals(self) -> Fleet:  # noqa: D102
-        return self.fleet
-
-    @property
-    def gravity(self) -> Floats:  # noqa: D102
-        return self.score * self.shown(1.0)
-
-    @property
-    def cluster_gravity(self) -> Floats:  # noqa: D102
-        return self.cluster_score * self.shown(1.0)
-
-    @property
-    def components(self) -> Floats:  # noqa: D102
-        return self.signal_scores * self.shown(1.0)
-
-    # TRANSITION until here
 
     def _worst_signal(self, node: int) -> int:
         return int(np.nanargmax(self.signal_scores[node]))

@@ -1,0 +1,165 @@
+"""Assesses a QECS cluster at one tick: KPIs against their limits, the gravity field, sensor checks and anomalies.
+
+The `Assessor` combines the published KPIs and two of our own (gravity wells, stable clusters), their present and
+persistent state, the gravity field, the cross-checks and a detector. HARU adds the identified environment and the
+forecasts of the KPIs.
+"""
+
+import math
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
+from types import MappingProxyType
+from typing import cast
+
+import numpy as np
+
+from metrics.anomaly.detector import Detector, DetectorScores
+from metrics.anomaly.watch import Anomaly, AnomalyWatch, IncidentDetector, Recomputation
+from metrics.assessment import PERSISTENCE_TICKS, UNKNOWN, Assessment, Life, PlantAssessor
+from metrics.averages import gap_weight
+from metrics.gravity import node_comparison as gravity
+from metrics.gravity.common_drift import CommonDrift
+from metrics.gravity.node_comparison import FieldReading
+from metrics.gravity.sensor_check import SensorCrossCheck
+from metrics.haru.autoregression import KpiAhead
+from metrics.haru.environment import EnvironmentIdentifier
+from metrics.kpi import CATALOGUE, Kpi, Persistence
+from metrics.observation import ClusterId, Floats, NodeSignals, Observation, in_both
+from metrics.sensor_limits import DISAGREEMENT_MAX
+
+STABLE_ORDER_MIN = 0.90  # order parameter from which a cluster counts as stable
+STABLE_TAU_TICKS = 15.0
+
+
+class Assessor(PlantAssessor):
+    """Turns observations of one QECS cluster, in order, into assessments.
+
+    Args:
+        catalogue: the KPIs and their limits.
+        gravity_critical: |g| above which a node is a gravity well, likewise for clusters.
+        g0: base unit of g.
+        evidence_ticks: ticks of evidence before a node is trusted.
+        persistence_ticks: number of values that determine the persistent status.
+        detector: creates a detector for a given number of KPIs.
+    """
+
+    def __init__(
+        self,
+        catalogue: Mapping[str, Kpi] = CATALOGUE,
+        *,
+        gravity_critical: float = gravity.GRAVITY_CRITICAL,
+        g0: float = gravity.GRAVITY_UNIT,
+        evidence_ticks: int = gravity.EVIDENCE_TICKS,
+        persistence_ticks: int = PERSISTENCE_TICKS,
+        detector: Callable[[int], Detector] = IncidentDetector,
+    ) -> None:
+        def start() -> Life:
+            field = gravity.GravityField(g0=g0, evidence_ticks=evidence_ticks)
+            return _Run(catalogue, field, detector(len(catalogue)), gravity_critical, persistence_ticks)
+
+        super().__init__(start)
+
+
+class _Run:
+    """The learned state of a QECS cluster between two restarts."""
+
+    def __init__(
+        self,
+        catalogue: Mapping[str, Kpi],
+        field: gravity.GravityField,
+        detector: Detector,
+        gravity_critical: float,
+        persistence_ticks: int,
+    ) -> None:
+        self.last: Assessment | None = None
+        self._catalogue = catalogue
+        self._field = field
+        self._detector = detector
+        self._gravity_critical = gravity_critical
+        self._persistence = {name: Persistence(kpi, persistence_ticks) for name, kpi in catalogue.items()}
+        self._sensors = SensorCrossCheck()
+        self._drift = CommonDrift(gravity_critical)
+        self._recomputation = Recomputation()
+        self._watch = AnomalyWatch(catalogue)
+        self._identifier = EnvironmentIdentifier()
+        self._ahead = KpiAhead(catalogue)
+        self._clusters: tuple[ClusterId, ...] = ()
+        self._orders: Floats = np.zeros(0)  # smoothed R_c of each cluster; NaN before the first
+
+    def assess_nodes(self, observation: Observation) -> Assessment:
+        """The gravity field, and whether its sensors are reliable."""
+        reading = self._field.update(observation)
+        disagreement = self._sensors.update(observation, reading)
+        return Assessment(
+            tick=observation.tick,
+            plant_time_s=observation.plant_time_s,
+            received_s=observation.received_s,
+            kpis=UNKNOWN,
+            topology=observation.topology,
+            findings=reading,
+            active=None if observation.signals is None else observation.signals.active,
+            disagreement=disagreement,
+            sensors_doubted=disagreement > DISAGREEMENT_MAX,
+            plant_safe_mode=observation.safe_mode,
+            drifting=self._drift.update(observation, reading),
+        )
+
+    def assess_rest(self, observation: Observation, nodes: Assessment) -> Assessment:
+        """The KPIs, anomalies and forecasts."""
+        gap_ticks = 1 if self.last is None else observation.tick - self.last.tick
+        values = self._values(observation, cast("FieldReading | None", nodes.findings), gap_ticks)
+        verdicts = {name: self._persistence[name].update(value) for name, value in values.items()}
+        scores = self._detector.update(observation.plant_time_s, np.array(list(values.values())))
+        self._identifier.update(observation)
+        self.last = replace(
+            nodes,
+            kpis=MappingProxyType(verdicts),
+            anomalies=tuple(self._anomalies(observation, replace(nodes, kpis=verdicts), scores, gap_ticks)),
+            scores=MappingProxyType(dict(zip(values, scores.score.tolist(), strict=True))),
+            environment=self._identifier.environment(),
+            costs=self._identifier.costs(),
+            forecasts=self._ahead.update(observation),
+        )
+        return self.last
+
+    def _anomalies(
+        self, observation: Observation, assessed: Assessment, scores: DetectorScores, gap_ticks: int
+    ) -> Iterator[Anomaly]:
+        watch, at_s, reading = self._watch, observation.plant_time_s, cast("FieldReading | None", assessed.findings)
+        yield from watch.of_kpis(assessed.kpis, scores, at_s)
+        yield from watch.of_sensors(assessed.disagreement, at_s)
+        if reading is not None and assessed.topology is not None and assessed.active is not None:
+            bad = assessed.active & reading.trusted & (reading.gravity > self._gravity_critical)
+            yield from watch.of_wells(assessed.topology, reading, bad, at_s)
+            yield from self._recomputation.update(observation, reading, gap_ticks)
+            yield from watch.of_nodes(assessed.topology, self._sensors.contradictions(), at_s)
+
+    def _values(self, observation: Observation, reading: FieldReading | None, gap_ticks: int) -> dict[str, float]:
+        """The published KPIs; gravity wells and stable clusters come from the field where there is one."""
+        own: dict[str, float] = {}
+        topology, signals = observation.topology, observation.signals
+        if reading is not None and topology is not None and signals is not None:
+            counts = self._counts(reading, topology.clusters, signals, gap_ticks)
+            own["gravity_wells"], own["stable_clusters"] = counts
+        return {name: own.get(name, float(observation.kpis.get(name, math.nan))) for name in self._catalogue}
+
+    def _counts(
+        self, reading: FieldReading, clusters: tuple[ClusterId, ...], signals: NodeSignals, gap_ticks: int
+    ) -> tuple[float, float]:
+        """Gravity wells and stable clusters; NaN before any active node is trusted."""
+        orders = reading.cluster_order
+        if clusters != self._clusters:
+            same_clusters = np.full(orders.shape, math.nan)
+            source, target = in_both(self._clusters, clusters)
+            same_clusters[target] = self._orders[source]
+            self._clusters, self._orders = clusters, same_clusters
+        step = gap_weight(gap_ticks, STABLE_TAU_TICKS) * (orders - self._orders)
+        moved = np.where(np.isnan(step), self._orders, self._orders + step)  # clusters without a value now keep theirs
+        self._orders = np.where(np.isnan(self._orders), orders, moved)
+        assessed = signals.active & reading.trusted
+        if not np.count_nonzero(assessed):
+            return math.nan, math.nan
+        wells = np.count_nonzero(assessed & (reading.gravity > self._gravity_critical))
+        in_order = (self._orders >= STABLE_ORDER_MIN) & ~np.isnan(orders)
+        stable = np.count_nonzero(in_order & (reading.cluster_gravity < self._gravity_critical))
+        return float(wells), float(stable)
