@@ -57,7 +57,7 @@ def from_plain(kind: Any, plain: Any) -> Any:  # noqa: ANN401 - a type hint, and
         return _container(origin, arguments, plain)
     if is_dataclass(kind) or hasattr(kind, "_fields"):
         hints = _hints(kind)
-        return kind(**{name: from_plain(hints[name], item) for name, item in plain.items() if name in hints})  # type: ignore[operator]  # a class
+        return kind(**{name: from_plain(hints[name], item) for name, item in plain.items() if name in hints})
     return _scalar(kind, plain)
 
 
