@@ -18,16 +18,17 @@ from collections.abc import Sequence
 from importlib import import_module
 from pathlib import Path
 
+from controller.commands.overview import overview
 from controller.commands.parser import Parser, without_garbage_collection
 from metrics.errors import IaceError, RequestRefusedError
 from metrics.shell_text import harmless
 from state.exit_codes import ExitCode, code_of
 
-# The commands by the module of `controller.commands` that adds them, in the order of the help.
+# The commands by the module of `controller.commands` that adds them, in the order of `iace help`.
 COMMANDS = {
-    "preparation": ("init", "doctor", "backtest", "notify", "canary"),
-    "govern": ("govern",),
     "run": ("run",),
+    "govern": ("govern",),
+    "preparation": ("init", "doctor", "backtest", "notify", "canary"),
     "config": ("config",),
     "release_flags": ("release",),
     "haproxy": ("haproxy",),
@@ -59,11 +60,7 @@ or with your own servers:
   iace govern --haproxy /run/haproxy/admin.sock               isolate bad servers of all its HTTP backends
   iace status                                                 show what is wrong, and what to do
   iace init --prometheus http://127.0.0.1:9090 >iace.toml     propose a configuration
-  iace backtest --last 24h                                    show which servers would have been isolated
-
-exit codes of `iace run`: 0 success; 10, 20, 30, 40 a check failed; 50 outside limits, such as too many errors;
-51 isolation blocked; 60 safe mode; 61 inconclusive; 65 bad data; 69 no connection; 70 internal error;
-74 store failed; 75 not leader; 77 not permitted; 78 configuration invalid; 130/143 stopped by signal."""
+  iace backtest --last 24h                                    show which servers would have been isolated"""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -111,6 +108,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return int(code)
 
 
+class _Overview(argparse.Action):
+    """Prints the help that fits on one screen."""
+
+    def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
+        """Print it and exit."""
+        sys.stdout.write(f"{parser.format_usage()}\n{overview()}")
+        parser.exit()
+
+
 class _Version(argparse.Action):
     """Prints the version, which is looked up only if requested."""
 
@@ -124,9 +130,12 @@ class _Version(argparse.Action):
 
 def _parser(command: str | None = None) -> argparse.ArgumentParser:
     """The parser of all commands; if `command` is the name of one, modules of other commands may be omitted."""
-    parser: argparse.ArgumentParser = Parser(prog="iace", description=DESCRIPTION, epilog=EPILOG)
+    parser: argparse.ArgumentParser = Parser(prog="iace", description=DESCRIPTION, epilog=EPILOG, add_help=False)
+    parser.add_argument("-h", "--help", action=_Overview, nargs=0, help="show the main commands and exit")
     parser.add_argument("--version", action=_Version, nargs=0, help="show program's version number and exit")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
+    if command in {"-h", "--help", "--version"}:  # these end the program before a command is read
+        return parser
     for name in [name for name, added in COMMANDS.items() if command in added] or COMMANDS:
         module = import_module(f"controller.commands.{name}")
         module.add_commands(commands, *([_parser] if name == "parser" else []))  # the manual describes all commands

@@ -28,10 +28,27 @@ _ONLY_HERE |= {"fail_on_isolation"}
 _KEYS = {"plant": "kind", "source": "recording", "reading": "recording_as"}
 _KEYS |= {"interval": "interval_s", "deadline": "deadline_s"}
 
+_EXIT_CODES = """exit codes:
+  0               success
+  10, 20, 30, 40  a check failed
+  50              outside limits, such as too many errors
+  51              isolation blocked, or a bad server with --fail-on-isolation
+  60              safe mode
+  61              inconclusive
+  65              bad data
+  69              no connection
+  70              internal error
+  74              store failed
+  75              not leader
+  77              not permitted
+  78              configuration invalid
+  130, 143        stopped by a signal"""
+
 
 def add_commands(commands: cli.Commands) -> None:
     """Add `iace run`."""
     run = cli.add_command(commands, "run", _run)
+    run.epilog = f"{run.epilog}\n\n{_EXIT_CODES}".lstrip()
     qecs = add_plant_options(run)
     cli.add_argument(run, "--ticks N", "number of measurements until the run ends (default 300)")
     text = "inject the faults of a scenario: a shipped one, or your own file"
