@@ -5,11 +5,10 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
-from controller.views.alerting.alerts import Alert, Severity, by_name
+from controller.views.alerting.alerts import Alert, Reader, Severity, by_name
 
 RULES = Path(__file__).with_name("rules")  # in a checkout a link to prometheus/rules
 WRITTEN, INDEX = Path("prometheus/rules"), Path("docs/runbooks/README.md")
-_TABLE = re.compile(r"^\| alert \|.*?(?=^[^|]|\Z)", re.MULTILINE | re.DOTALL)
 _HEAD = "| alert | severity | what is wrong | what IACE does | what you do |\n|---|---|---|---|---|\n"
 
 
@@ -30,10 +29,14 @@ def main() -> None:
 
 
 def with_table(page: str, alerts: Iterable[Alert]) -> str:
-    """A Markdown page with an updated table of alerts, the most severe first."""
+    """A Markdown page with a table of alerts for each reader instead of its sections, the most severe alert first."""
     order = list(Severity)
-    rows = map(_row, sorted(alerts, key=lambda alert: order.index(alert.severity)))
-    return _TABLE.sub(lambda _: _HEAD + "".join(rows), page)
+    by_severity = sorted(alerts, key=lambda alert: order.index(alert.severity))
+    sections = [
+        f"\n## {reader}\n\n{_HEAD}" + "".join(_row(alert) for alert in by_severity if reader in alert.readers)
+        for reader in Reader
+    ]
+    return page.partition("\n## ")[0] + "".join(sections)
 
 
 def _row(alert: Alert) -> str:

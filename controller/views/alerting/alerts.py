@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from controller.views.report.event_text import named, refused_action, times
-from metrics.kpi import EVERY_KPI, Kpi, KpiStatus, Limit, Side
+from metrics.kpi import CATALOGUE, EVERY_KPI, Kpi, KpiStatus, Limit, Side
 from metrics.number_text import percent, quantity
 from metrics.shell_text import iace_command, with_name
 from metrics.store.sqlite import BYTES_A_MIB
@@ -63,6 +63,14 @@ class Severity(StrEnum):
     CRITICAL = "critical"  # act now
     WARNING = "warning"  # act today
     INFO = "info"  # context for other alerts
+
+
+class Reader(StrEnum):
+    """What an alert is about, and so who reads its runbook; the headings of the runbooks' index."""
+
+    QECS = "QECS clusters"
+    SERVERS = "Servers"
+    IACE = "IACE itself"
 
 
 class SafeMode(NamedTuple):
@@ -140,6 +148,7 @@ class Alert:
         remedies: the governor's rules that treat it: isolate, restore, heal; empty if it is not about servers or KPIs.
         implied_by: the name of a more severe alert that includes this one.
         kpi: the KPI whose limit it watches; "" for other alerts.
+        readers: the parts of the runbooks' index that list it.
     """
 
     name: str
@@ -153,6 +162,7 @@ class Alert:
     remedies: tuple[str, ...] = ()
     implied_by: str = ""
     kpi: str = ""
+    readers: tuple[Reader, ...] = (Reader.IACE,)
 
 
 @cache
@@ -165,6 +175,7 @@ def by_name() -> Mapping[str, Alert]:
             alerts |= {alert.name: alert for alert in _kpi_alerts(fields)}
         else:
             fields |= {"severity": Severity(fields["severity"]), "remedies": tuple(fields.get("remedies", ()))}
+            fields["readers"] = tuple(Reader[reader] for reader in fields["readers"])
             alerts[name] = Alert(name, check=CHECKS.get(name, never), **fields)
     return alerts
 
@@ -197,6 +208,7 @@ def _kpi_alerts(advice: Mapping[str, Mapping[str, str]]) -> Iterator[Alert]:
                 remedies=("isolate", "heal"),
                 implied_by=kpi_alert(kpi.name, "Critical") if level == "healthy" and has_critical else "",
                 kpi=kpi.name,
+                readers=(Reader.QECS if kpi.name in CATALOGUE else Reader.SERVERS,),
             )
 
 

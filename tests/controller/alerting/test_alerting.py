@@ -17,7 +17,7 @@ from repository import ROOT
 from waiting import until
 
 from controller.views.alerting.__main__ import with_table
-from controller.views.alerting.alerts import Severity, by_name, kpi_alert
+from controller.views.alerting.alerts import Reader, Severity, by_name, kpi_alert
 from metrics.export.exporter import EXPORTED, KPI_METRICS, Exporter
 from metrics.export.snapshot import Durations, ExportSnapshot, ProblemSample
 from metrics.kpi import EVERY_KPI
@@ -227,13 +227,19 @@ def test_a_cause_inhibits_only_its_consequences(source, target, inhibited, alert
 
 
 def test_every_alert_has_a_runbook():
-    """Pages and alerts refer to each other, and the index has them all, by severity."""
+    """Pages and alerts refer to each other, and the index has them all, by reader and severity."""
     assert {path.stem for path in RUNBOOKS.iterdir()} - {"README"} == set(ALERTS)
     index = (RUNBOOKS / "README.md").read_text(encoding="utf-8")
     assert with_table(index, ALERTS.values()) == index, "run: python -m controller.views.alerting"
-    rows = re.findall(r"^\| \[(\w+)\]\((\w+)\.md\) \| (\w+) \| (.+?) \| \S.+? \| \S.+? \|$", index, re.MULTILINE)
     alerts = sorted(ALERTS.values(), key=lambda alert: list(Severity).index(alert.severity))
-    assert rows == [(alert.name, alert.name, alert.severity.value, alert.summary) for alert in alerts]
+    assert all(alert.readers for alert in alerts)
+    for reader, section in zip(Reader, index.split("\n## ")[1:], strict=True):
+        assert section.startswith(f"{reader}\n")
+        rows = re.findall(r"^\| \[(\w+)\]\((\w+)\.md\) \| (\w+) \| (.+?) \| \S.+? \| \S.+? \|$", section, re.MULTILINE)
+        own = [alert for alert in alerts if reader in alert.readers]
+        assert rows == [(alert.name, alert.name, alert.severity.value, alert.summary) for alert in own]
+    assert ALERTS["IaceCoherenceCritical"].readers == (Reader.QECS,)
+    assert ALERTS["IaceErrorRatioCritical"].readers == (Reader.SERVERS,)
 
 
 @pytest.mark.parametrize("name", ALERTS)
