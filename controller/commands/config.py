@@ -12,7 +12,9 @@ def add_commands(commands: cli.Commands) -> None:
     """Add `iace config`."""
     actions = cli.add_group(commands, "config", "check or show the configuration")
     add_plant_options(cli.add_command(actions, "check", _check_config))
-    add_plant_options(cli.add_command(actions, "show", _show_config))
+    show = cli.add_command(actions, "show", _show_config)
+    add_plant_options(show)
+    cli.add_argument(show, "--all", "for servers, also print the settings of QECS clusters that are not set")
 
 
 def _check_config(options: argparse.Namespace) -> int:
@@ -27,4 +29,4 @@ def _show_config(options: argparse.Namespace) -> int:
     """Print the effective configuration."""
     from controller.config import loader as configuration
 
-    return cli.output(configuration.effective(configured(options).load()))
+    return cli.output(configuration.effective(configured(options).load(), complete=options.all))

@@ -21,6 +21,7 @@ from typing import Any, get_origin
 from pydantic import BaseModel, TypeAdapter, ValidationError
 
 from controller.config.files import FILE_BYTES_MAX, read_failure, read_start
+from controller.config.marks import System, system_of
 from controller.config.problem_text import problem_text, setting_type
 from controller.config.rules import rule_problems
 from controller.config.settings import Config
@@ -162,10 +163,24 @@ def values(config: Config) -> dict[str, dict[str, object]]:
     return tables
 
 
-def effective(config: Config) -> str:
-    """Format the effective values as TOML that `load` accepts, with unset ones as comments."""
-    tables = values(config)
-    return "\n".join(text for name, table in tables.items() for text in _printed(name, table))
+def effective(config: Config, *, complete: bool = False) -> str:
+    """Format the effective values as TOML that `load` accepts, with unset ones as comments.
+
+    Unless `complete`, a fleet's text has only those settings of QECS clusters that are set.
+    """
+    tables, notes = values(config), []
+    if config.plant.kind == "fleet" and not complete:
+        tables = {name: _without_qecs_defaults(config, name, table) for name, table in tables.items()}
+        notes = ["# Settings of QECS clusters are left out unless they are set; `iace config show --all` has them.\n"]
+    return "\n".join([*(text for name, table in tables.items() for text in _printed(name, table)), *notes])
+
+
+def _without_qecs_defaults(config: Config, section: str, table: Mapping[str, object]) -> dict[str, object]:
+    return {
+        key: value
+        for key, value in table.items()
+        if system_of(f"{section}.{key}") is not System.QECS or key in getattr(config, section).model_fields_set
+    }
 
 
 def fingerprint(config: Config) -> str:

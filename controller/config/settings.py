@@ -2,7 +2,7 @@
 
 Each section is one frozen model. The text below each setting is its description in `docs/configuration.md`, which is
 generated from here. A model validates its own fields. Rules over several settings are in `rules.py`, and `loader.py`
-reads the values.
+reads the values. `marks.py` says which settings are common, and which apply to only one kind of system.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -24,21 +24,28 @@ SMALL = 4  # nodes up to which the usual budgets forbid every isolation
 
 
 class IsolationSettings(Section):
-    """Which nodes may be isolated, when, and for how long. Every budget is counted after the action in question."""
+    """Which nodes may be isolated, when, and for how long. Every budget is counted after the action in question.
+
+    For servers, budgets apply to each service, and a cluster is a group of `fleet.group`, or else the whole service.
+    """
 
     confirm_ticks: int = _number(3, "ticks", ge=1)
-    """Consecutive ticks above the critical gravity that confirm a bad node."""
+    """Consecutive ticks with a score above `gravity.critical` that confirm a bad node, so that a spike isolates none.
+    """
     cluster_fraction_max: float = _number(1 / 3, "1", gt=0, lt=1)
-    """Share of a cluster that may be out of service: the active nodes then outvote the others two to one."""
+    """Share of a cluster that may be out of service: the others then carry at most half as much work again, and remain
+    a clear majority. Not set: 0.5 for two servers with a `quorum` of 1."""
     fraction_max: float = _number(0.30, "1", gt=0, lt=1)
-    """Share of all nodes that may be out of service: with 25 of 50 out, the action cost of the others is 13 times as
-    high."""
+    """Share of all nodes that may be out of service, so that the others can carry their work. Not set: 0.34 for up to
+    four servers, which allows one of three; 0.5 for two with a `quorum` of 1."""
     absolute_max: int | None = _number(None, "nodes", ge=0)
     """Number of nodes that may be out of service. Not set: only the shares apply."""
     quorum: int = _number(3, "nodes", ge=1)
-    """Active nodes that every cluster keeps: with fewer, no majority can separate good from bad."""
+    """Active nodes that every cluster keeps, to do the work and to be compared with each other. Not set: 2 for a
+    service of up to four servers. Set 1 to let IACE drain one of two servers."""
     evidence_nodes_min: int = _number(5, "nodes", ge=1)
-    """Trusted nodes without which a tick does not count as evidence."""
+    """Nodes with trusted measurements that IACE needs to tell a bad one from its peers. Not set: 4 for a service of
+    five servers, 3 for three or four, and 2 for two."""
     rate_per_minute: float = _number(5.0, "1/min", gt=0)
     """Average number of isolations a minute; at least `rate_share` of the nodes."""
     burst: float = _number(5.0, "nodes", ge=1)
@@ -68,7 +75,8 @@ class IsolationSettings(Section):
     """Time limit of an isolation, renewed on evidence, so that a crashed controller leaves no node isolated
     permanently. If the back-off is longer, the back-off plus two minutes."""
     readmit_gravity: float = _number(0.75, "g0", gt=0)
-    """|g| below which an isolated node counts as clean: the 99th percentile of healthy nodes."""
+    """Score below which an isolated node counts as clean: half of the default `gravity.critical`, so that a node near
+    that limit does not leave and return repeatedly. In a QECS cluster, the 99th percentile of healthy nodes' |g|."""
     probation_ticks: int = _number(60, "ticks", ge=1)
     """Healthy ticks before a node is readmitted, and again before its probation ends: some faults do not show at first.
     If ticks are longer than 15 s, the time that these would take at 15 s, but at least 3 of them."""
@@ -85,7 +93,8 @@ class IsolationSettings(Section):
     """What IACE does about the only active server of an HAProxy backend if it is bad and has a healthy `backup`:
     nothing, or it drains the server, after `iace approve` or automatically."""
     storm_fraction: float = _number(0.55, "1", gt=0, lt=1)
-    """If this share of the assessed nodes looks bad in the same tick, the sensors are suspected instead."""
+    """If this share of the assessed nodes looks bad in the same tick, IACE suspects a shared cause or wrong
+    measurements instead, and isolates none of them."""
     storm_cooldown_s: float = _number(60.0, "s", ge=0)
     """Time with plausible evidence before SAFE_MODE ends automatically."""
     doubt_ticks: int = _number(30, "ticks", ge=1)
@@ -303,10 +312,11 @@ class KpiSettings(Section):
 
 
 class GravitySettings(Section):
-    """The gravity field |g| of every node."""
+    """The score of every node, which says how much worse it is than its peers. In a QECS cluster, it is |g|."""
 
     critical: float = _number(1.5, "g0", gt=0)
-    """|g| above which a node is a gravity well. None of 7 million healthy node-ticks exceeded 1.35."""
+    """Score above which a node is bad. In QECS clusters, where that is a gravity well, none of 7 million healthy
+    node-ticks exceeded 1.35."""
     unit: float = _number(0.40, "1", gt=0)
     """Base of g0, the unit in which |g| is measured; it grows with the spread that all nodes share."""
     evidence_ticks: int = _number(20, "ticks", ge=1)
@@ -416,7 +426,7 @@ class InfluxdbSettings(Section):
     """The copy of the telemetry in InfluxDB or VictoriaMetrics; see [influxdb.md](influxdb.md)."""
 
     url: str | None = None
-    """Base address of the server. Not set: nothing is sent."""
+    """Base address of the InfluxDB or VictoriaMetrics that gets the telemetry. Not set: nothing is sent."""
     bucket: str = Field(default="iace", min_length=1)
     """Bucket, which must exist; on 1.x the database, or `database/retention policy`."""
     org: str = ""
@@ -478,8 +488,8 @@ class ApiSettings(Section):
     """The HTTP API of `iace govern`; see [api.md](api.md)."""
 
     host: str = Field(default="127.0.0.1", min_length=1)
-    """Address to bind. An address other than loopback should have TLS and tokens; without them the log has a warning.
-    """
+    """Address on which the API listens; `::` includes IPv4. An address other than loopback should have TLS and tokens;
+    without them the log has a warning."""
     port: int = _number(8470, "TCP port", ge=0, le=65_535)
     """Port to listen on; 0 selects a free one."""
     tls_cert_file: Path | None = Field(default=None, strict=False)
