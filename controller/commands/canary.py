@@ -112,6 +112,8 @@ def _of_logs(logs: LogFiles, selection: Selection) -> tuple[Verdict, list[list[s
 
 def _selection(options: argparse.Namespace) -> Selection:
     """The servers that the command line selects; ValueError for options that do not fit together."""
+    if getattr(options, "nginx", None):
+        raise ValueError("nginx counts no requests: name its access log instead, with --from FILE")
     if sum(source is not None for source in (options.source, options.prometheus, options.haproxy, options.envoy)) != 1:
         raise ValueError("name one source: --prometheus URL, --haproxy SOCKET, --envoy URL or --from FILE")
     new, old = Pattern.parse(options.new), Pattern.parse(options.old) if options.old else None
