@@ -115,7 +115,7 @@ class LiveLog:
         for stream, data in new.streams.items():
             if len(requests := self._parser.feed(data, source=stream)):
                 streams[stream] = self._in_time(stream, requests, now_s)
-                late += np.count_nonzero(~requests.is_retried) - np.count_nonzero(~streams[stream].is_retried)
+                late += int(np.count_nonzero(~requests.is_retried) - np.count_nonzero(~streams[stream].is_retried))
         counts = self._parser.counts
         unread = counts.unread - unread_before
         arrived = counts.read - read_before + unread

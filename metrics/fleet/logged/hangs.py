@@ -47,28 +47,21 @@ class Hangs:
     def __init__(self) -> None:
         self.faults: dict[int, Fault] = {}
         self.unexplained: list[Fault] = []
-        self._rate = np.zeros(0)  # requests a second that it got before its latest hang; 0 once it has answered
-        self._tries = np.zeros(0)  # since it last got another share of the requests
-        self._share = np.zeros(0)  # its weight; negative while it gets a part of that, 0 while it is out
-        self._changed_s = np.zeros(0)  # when that last changed
-        self._expected = np.zeros(0)  # the requests that it should have got since then
-        self._failed_s = np.zeros(0)  # the reading with its latest failed try
-        self._stream = np.zeros(0, np.intp)  # of its latest line
+        self._rate: Floats = np.zeros(0)  # requests a second before its latest hang; 0 once it has answered
+        self._tries: Floats = np.zeros(0)  # since it last got another share of the requests
+        self._share: Floats = np.zeros(0)  # its weight; negative while it gets a part of that, 0 while it is out
+        self._changed_s: Floats = np.zeros(0)  # when that last changed
+        self._expected: Floats = np.zeros(0)  # the requests that it should have got since then
+        self._failed_s: Floats = np.zeros(0)  # the reading with its latest failed try
+        self._stream: Indices = np.zeros(0, np.intp)  # of its latest line
 
     def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
-        self._rate, self._tries, self._share, self._changed_s, self._expected, self._failed_s, self._stream = (
-            rearranged(values, positions, 0)
-            for values in (
-                self._rate,
-                self._tries,
-                self._share,
-                self._changed_s,
-                self._expected,
-                self._failed_s,
-                self._stream,
-            )
+        self._rate, self._tries, self._share, self._changed_s, self._expected, self._failed_s = (
+            rearranged(values, positions, 0.0)
+            for values in (self._rate, self._tries, self._share, self._changed_s, self._expected, self._failed_s)
         )
+        self._stream = rearranged(self._stream, positions, 0)
         moved = enumerate(positions.tolist())
         self.faults = {new: replace(self.faults[old], server=new) for new, old in moved if old in self.faults}
 
