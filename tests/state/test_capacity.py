@@ -56,6 +56,12 @@ def test_idle_peers_take_all_requests_at_once(fault):
     assert governed.drains()[0].at_s < 100.0
 
 
+def test_a_far_slower_server_among_peers_without_queues_is_drained_at_once():
+    """No queue by chance explains it, so it needs no first step, although its peers have some requests open."""
+    service = Service(servers=10, workers=32, rate=20.0, load=0.018, work="steady", fault="0.5 s late", **SHORT)
+    assert shares(GovernedQueues(service).run(102.0)) == [0.0]
+
+
 def test_in_doubt_the_weight_is_lowered_in_steps():
     """Busy servers with spare workers get the requests of a bad one in steps, which count as one isolation."""
     service = Service(workers=32, rate=20.0, load=0.1, work="steady", fault="30 % errors", **SHORT)
