@@ -169,9 +169,10 @@ class CapacityWatch:
             yield 1.0
         sensitivity, has_steps = self._sensitivity(draft, view, index), len(shares) == SHARES_TRIED
         healthy = self._healthy_peers(view, index)
-        has_queues = sensitivity.value >= 1.0 or self._workload.rise(healthy) > 1.0
-        if has_queues and peers.duration_s > LONG_WAIT_S:
+        has_risen = self._workload.rise(healthy) > 1.0
+        if (has_risen or sensitivity.value >= 1.0) and peers.duration_s > LONG_WAIT_S:
             yield 1.0
+        has_queues = has_risen or sensitivity.value >= max(1.0, sensitivity.doubt)  # beyond chance
         are_errors_noticed = fault.is_errors and noticed_share(view, index) >= NOTICED_MIN
         is_mild = not are_errors_noticed and fault.harm_s < FAR_SLOWER * peers.harm_s
         rise = self._workload.above_quiet(healthy)
@@ -194,7 +195,7 @@ class CapacityWatch:
         if known is None or draft.now_s >= known.until_s or latest.value - latest.doubt > known.value:
             until_s = draft.now_s + min(SENSITIVITY_TICKS * self._evidence.tick_s, CEILING_S)
             known = self._sensitivities[group] = _Estimate(latest.value, until_s)
-        return latest._replace(value=max(latest.value, known.value))
+        return latest._replace(value=float(np.clip(known.value, latest.value, latest.value + latest.doubt)))
 
     def begin(self, draft: Draft, view: NodeView, index: int, target: float | None) -> None:
         """Note how the service is before an isolation, or a further step of it; `target` as in `_Isolation`."""
