@@ -45,7 +45,7 @@ class Capability(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Parameters:
-    """The tunable parameters of QECS and their bounds (docs/model.md section 1).
+    """The tunable parameters of QECS and their bounds (docs/qecs/model.md section 1).
 
     Attributes:
         lambda1: coupling within clusters, 0.01 to 1.

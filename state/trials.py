@@ -4,7 +4,7 @@ The last good values are journaled before a trial begins. A trial that is no bet
 in the one before is rolled back, unless the environment has changed so much meanwhile that going back would be worse.
 Several trials in a row that do not help lead to an alarm and a back-off; both survive a restart.
 
-Source: docs/model.md section 6.
+Source: docs/qecs/model.md section 6.
 """
 
 import math

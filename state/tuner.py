@@ -5,7 +5,7 @@ the fixed-step rule does. α follows the supply by feed-forward, slowly and only
 it moves balances, not phases; it follows at once if the supply changes so fast that ΔH leaves its limit. `trials.py`
 runs the trial.
 
-Source: docs/model.md sections 2, 5 and 6.
+Source: docs/qecs/model.md sections 2, 5 and 6.
 """
 
 import math
@@ -28,7 +28,7 @@ from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT, DurableState, No
 from state.nodes.bad_nodes import DRIFT_SPREAD
 from state.nodes.guards import Guard
 
-COHERENCE_MIN = 0.90  # the constraints of J, fixed weights: docs/model.md section 2
+COHERENCE_MIN = 0.90  # the constraints of J, fixed weights: docs/qecs/model.md section 2
 GAS_MIN = 0.95
 ACTION_COST_MAX = 0.05
 DELTA_ENTROPY_MAX = 0.002
@@ -125,7 +125,7 @@ def _evidence(assessment: Assessment, need: Need, parameters: Parameters | None)
 
 
 def _figures(environment: Environment) -> dict[str, float]:
-    """The identified environment in the units of docs/model.md section 1."""
+    """The identified environment in the units of docs/qecs/model.md section 1."""
     return {
         "omega_rad_s": environment.frequency_spread**0.5,
         "omega_cluster_rad_s": environment.cluster_spread**0.5,

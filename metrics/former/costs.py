@@ -2,7 +2,7 @@
 
 The cost κ is what remains of I_eff after all other terms. The flows are smoothed exactly as the plant smooths its
 I_eff, so that the remainder is exact and not only correct on average. While the plant's own limiter is active, κ is
-underestimated by the amount that the limiter withholds. Source: docs/model.md sections 1 and 2.
+underestimated by the amount that the limiter withholds. Source: docs/qecs/model.md sections 1 and 2.
 """
 
 from __future__ import annotations

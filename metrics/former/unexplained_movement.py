@@ -4,7 +4,7 @@ This *surplus* of a node is e = Δθ − u, rad/s. It is split into the system's
 the rest; the steady part of each level is frequency, its fluctuation noise. Noise is measured by differences of
 successive ticks, so a step of the frequencies affects a single tick only. Stationarity is not required.
 
-Source: docs/model.md sections 1 and 6 (steps 1 to 3), with innovations of the full law instead of its linear form.
+Source: docs/qecs/model.md sections 1 and 6 (steps 1 to 3), with innovations of the full law instead of its linear form.
 """
 
 from __future__ import annotations

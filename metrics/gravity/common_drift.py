@@ -6,7 +6,7 @@ nodes from their peers shows it within a few ticks. While this dispersion is lar
 been above its usual value for a while, a node is *drifting* if it attempts its work and that work is valid: being out
 of phase is then all that is wrong with it.
 
-Left out: what is done about it, which the governor decides. O(N) per tick. Source: docs/model.md section 3.
+Left out: what is done about it, which the governor decides. O(N) per tick. Source: docs/qecs/model.md section 3.
 """
 
 import math

@@ -9,7 +9,7 @@ enough and effort is the problem: the cap withholds coupling that is needed, or 
 Unlike weaker couplings, a cap follows the price, and gives the full coupling back when the price falls.
 
 Pure functions of frozen values: they keep no state and apply nothing; every proposal needs a trial.
-Source: docs/model.md section 6, steps 3, 5 and 6.
+Source: docs/qecs/model.md section 6, steps 3, 5 and 6.
 """
 
 import math

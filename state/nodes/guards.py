@@ -455,8 +455,8 @@ class Guard(StrEnum):
     # The detector applies this one, and proposes no candidate meanwhile.
     DRIFT = Row(
         "common_drift",
-        note="A QECS node is only out of phase while [all nodes drift apart](model.md#3-the-gravity-field), and has "
-        "looked bad for fewer than 90 ticks: [healing](healing.md) gets the first try.",
+        note="A QECS node is only out of phase while [all nodes drift apart](qecs/model.md#3-the-gravity-field), and "
+        "has looked bad for fewer than 90 ticks: [healing](qecs/healing.md) gets the first try.",
     )
 
 

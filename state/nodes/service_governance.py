@@ -5,7 +5,7 @@ critical value, because one bad node raises the gravity of its healthy peers. Se
 limits, and are judged separately. Where a limit forbids a drain, the node gets a lower weight: see `reduction.py`.
 Where the others may lack the capacity, its weight is lowered in steps: see `capacity_steps.py`.
 
-Source: docs/model.md sections 3 and 5, docs/isolation.md.
+Source: docs/qecs/model.md sections 3 and 5, docs/isolation.md.
 """
 
 from dataclasses import replace

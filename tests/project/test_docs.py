@@ -35,7 +35,7 @@ LINK = re.compile(r"\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 CODE_ROW = re.compile(r"^\| (\d+) \| ([A-Z_]+) \|", re.MULTILINE)
 FILE = re.compile(r"`((?:benchmarks|controller|deploy|metrics|qecs|state|tests)/[\w./-]*)`")
-CITED = re.compile(r"docs/([a-z0-9-]+\.(?:md|schema\.json))(?: section (\d+))?")
+CITED = re.compile(r"docs/((?:qecs/)?[a-z0-9-]+\.(?:md|schema\.json))(?: section (\d+))?")
 SHELL = re.compile(r"```sh\n(.*?)```", re.DOTALL)
 
 
@@ -87,7 +87,8 @@ def test_files_that_are_named_exist(page):
 def test_the_index_names_every_page():
     """README.md links every file of the folder."""
     linked = set(LINK.findall(text("README.md")))
-    assert {f"docs/{path.name}" for path in DOCS.iterdir()} <= linked
+    pages = [path for path in (*DOCS.iterdir(), *(DOCS / "qecs").iterdir()) if path.name != "qecs"]
+    assert {path.relative_to(ROOT).as_posix() for path in pages} <= linked
 
 
 def test_the_exit_codes_are_those_of_the_code():
@@ -120,8 +121,8 @@ def test_every_guard_of_an_isolation_is_explained():
 
 
 def test_every_shipped_scenario_is_described():
-    """The table of docs/scenarios.md has a row for each shipped scenario and for nothing else."""
-    table = text("docs/scenarios.md").partition("| name |")[2].partition("\n\n")[0]
+    """The table of docs/qecs/scenarios.md has a row for each shipped scenario and for nothing else."""
+    table = text("docs/qecs/scenarios.md").partition("| name |")[2].partition("\n\n")[0]
     assert set(re.findall(r"^\| ([a-z-]+) \|", table, re.MULTILINE)) == SCENARIOS
 
 

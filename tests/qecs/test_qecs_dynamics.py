@@ -31,7 +31,7 @@ def pooled(nodes, seeds, ticks):
     return {name: np.concatenate([figures[name] for figures in runs]) for name in runs[0]}
 
 
-# Nodes: seeds, ticks, mean and band of each KPI, and the 99.9 % quantile of |ΔH|: docs/model.md section 4.
+# Nodes: seeds, ticks, mean and band of each KPI, and the 99.9 % quantile of |ΔH|: docs/qecs/model.md section 4.
 KPIS = ("coherence", "gas", "rsi", "action_cost", "delta_lambda")
 HEALTHY = {
     5: (range(1, 7), 300, (0.974, 0.974, 0.887, 0.026, 0.0019), (0.005, 0.005, 0.03, 0.006, 0.0006), 0.0045),
@@ -224,7 +224,7 @@ def test_objective_weighs_what_is_out_of_limits():
     assert objective(figures | {"coherence": 0.95, "gas": 0.97}) == pytest.approx(0.037)
 
 
-SHIPPED = tuple(shipped())  # docs/scenarios.md has a row for each
+SHIPPED = tuple(shipped())  # docs/qecs/scenarios.md has a row for each
 
 
 def test_shipped_scenarios():

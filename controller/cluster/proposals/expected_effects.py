@@ -1,7 +1,7 @@
 """Estimates the effect of a change on each KPI, with its interval, confidence and method.
 
-There are three methods, never mixed: the gray box, which predicts the KPIs under other couplings (docs/model.md section
-6); trials of this run in the same direction; and backtests of this run's own telemetry, for settings
+There are three methods, never mixed: the gray box, which predicts the KPIs under other couplings (docs/qecs/model.md
+section 6); trials of this run in the same direction; and backtests of this run's own telemetry, for settings
 (docs/backtest.md). A KPI that the method does not cover is marked as not estimated.
 
 The intervals assume that errors are normal, and that KPIs, which are smoothed over 15 ticks, count as one sample in

@@ -14,7 +14,7 @@ from metrics.observation import Parameters
 from state.healing import SMOOTHING_TICKS
 
 LATE_TICKS = 30  # a KPI outside its limits for as long is considered persistently outside
-MODEL_ERROR = 0.003  # error of a prediction in lock: docs/model.md section 6
+MODEL_ERROR = 0.003  # error of a prediction in lock: docs/qecs/model.md section 6
 PREDICTED = ("coherence", "gas", "action_cost")
 
 

@@ -5,7 +5,7 @@ and a page to docs/runbooks, and run `python -m controller.views.alerting`. A pr
 have the same fields for the operator: `does`, `does_not` and `to_do`.
 
 A check returns the values of its alert's `sentence` for each match. A healthy system exceeds limits for single ticks
-(docs/model.md section 4), so a limit of a KPI counts as broken if the KPI was outside it for more than half of its
+(docs/qecs/model.md section 4), so a limit of a KPI counts as broken if the KPI was outside it for more than half of its
 window. Prometheus judges likewise, by the last minute.
 """
 

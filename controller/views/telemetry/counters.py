@@ -30,7 +30,7 @@ BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0
 TICK = "tick"  # the job that observes the plant
 TRANSACTIONS_MAX = 1e15  # per tick: a higher value is invalid and would dominate the sum
 OPERATOR = "operator"  # the reason for an isolation by an operator
-REASONS: Mapping[str, str] = {"h": "coherence", "q": "direction", "k": "service"}  # docs/model.md section 3
+REASONS: Mapping[str, str] = {"h": "coherence", "q": "direction", "k": "service"}  # docs/qecs/model.md section 3
 TRIAL_OUTCOMES: Mapping[EventKind, str] = {
     EventKind.TRIAL_KEPT: "kept",
     EventKind.TRIAL_ROLLED_BACK: "rolled_back",
