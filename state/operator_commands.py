@@ -459,11 +459,16 @@ class OperatorCommands:
         return _accepted(f"{subject} is {decided}" + (f"; {_next_step(record)}" if command.approve else ""))
 
     def _check_node(self, node: str) -> None:
-        _check(self._nodes.has_node(node), f"there is no node {node}")
+        _check(self._nodes.has_node(node), unknown_node(node))
 
     def _check_service(self, service: ServiceId) -> None:
         problem = "there is no such service" if self._nodes.has_evidence else "no server has been measured yet"
         _check(self._nodes.has_service(service), f"{service}: {problem}")
+
+
+def unknown_node(node: str, kind: str = "node") -> str:
+    """The answer to a command on a node that does not exist; `kind` is what the governed system calls its nodes."""
+    return f"there is no {kind} {node}"
 
 
 def _check_duration(for_s: float, max_s: float, subject: str) -> None:

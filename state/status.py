@@ -135,7 +135,7 @@ class Status:
     """All servers and services after the governor's latest step.
 
     Attributes:
-        servers: those that are not simply healthy, and isolated ones that the latest tick lacks.
+        servers: those that are neither simply healthy nor simply without data, and isolated ones that the tick lacks.
         services: all of them by name, in the order of the topology; none before the first tick. A single one has its
             name here, too, although the journal and the measurements leave it out.
         stopped_by: the guards that forbid every new action now, such as a pause or a dry run, in the order of guards.
@@ -158,7 +158,7 @@ class Status:
     exemptions: Mapping[str, Exemption] = field(default_factory=dict)
 
     def in_state(self, *states: ServerState) -> dict[NodeId, ServerStatus]:
-        """The servers that have one of these states, which must not be HEALTHY."""
+        """The servers that have one of these states, which must be neither HEALTHY nor NO_DATA."""
         return {name: server for name, server in self.servers.items() if server.state in states}
 
     def isolated_by_policy(self) -> set[NodeId]:

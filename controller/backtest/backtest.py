@@ -24,7 +24,7 @@ from controller.config.policies import assessor, governor_settings
 from controller.config.settings import Config
 from controller.recordings.recording import Recording
 from controller.recordings.samples import Loss
-from controller.views.report.event_text import Json, compared, named, reduced, texts, times, visible, with_times
+from controller.views.report.event_text import Json, compared, named, reduced, texts, times, visible, with_time
 from controller.views.report.run_summary import grouped
 from metrics.assessment import Anomaly, Assessment
 from metrics.number_text import UNIX_FROM_S, counted, moment as as_text
@@ -149,7 +149,7 @@ class ShadowGovernor:
             "incidents": self._incidents.results(),
             "decisions": self._decisions,
             "withheld": withheld,
-            "anomalies": grouped(self._anomalies),
+            "anomalies": _with_beginnings(self._anomalies),
             "totals": {
                 "wells": counts[EventKind.GRAVITY_WELL_CONFIRMED.value],
                 "isolations": counts[EventKind.ISOLATION_INTENDED.value],
@@ -336,6 +336,12 @@ def names_of_servers(nodes: Sequence[str], services: Sequence[str] = ()) -> str:
     return _first_and_last(nodes)
 
 
+def _with_beginnings(anomalies: Sequence[Anomaly]) -> list[dict[str, object]]:
+    """The anomalies in groups, each with the plant time that its reason names, if it names one."""
+    since_s: dict[object, float | None] = {anomaly.reason: anomaly.since_s for anomaly in anomalies}
+    return [{**group, "since_s": since_s[group["reason"]]} for group in grouped(anomalies)]
+
+
 def _first_and_last(nodes: Sequence[str]) -> str:
     ordered = sorted(nodes, key=lambda name: [(len(part) * part.isdigit(), part) for part in re.split(r"(\d+)", name)])
     return ", ".join(ordered) if len(ordered) <= NAMES_SHOWN else f"{ordered[0]} … {ordered[-1]}"
@@ -348,6 +354,7 @@ def describe(recording: Recording, evidence: str = "", not_applied: Sequence[str
             **{
                 name: getattr(recording, name) for name in ("source", "rows", "metrics", "notes", "ignored", "counters")
             },
+            "totals": recording.totals,
             "ticks": len(recording.times_s),
             "first_s": float(recording.times_s[0]),
             "last_s": float(recording.times_s[-1]),
@@ -447,7 +454,7 @@ def _other_findings(result: Json, as_time: FormatTime) -> Iterator[str]:
         yield f"  no data at the end, so their state is unknown and they may be down: {named(silent)}"
     lines = []
     for anomaly in result["anomalies"]:
-        reason = with_times(anomaly["reason"], as_time)
+        reason = with_time(anomaly["reason"], anomaly.get("since_s"), as_time)
         lines.append(f"  anomaly: [{as_time(anomaly['first_s'])}] {reason} ({times(anomaly['count'])})")
     yield from _some(lines)
     if result["decisions"]:
@@ -542,7 +549,7 @@ def summary(recording: Json, span: str) -> str:
     if recording["bad_rows"]:
         reason = max(recording["bad"], key=itemgetter("rows"))["reason"]
         parts.append(f"{counted(recording['bad_rows'], 'row')} left out: {reason}")
-    parts += [note.partition(" (--as")[0] for note in recording["notes"] if note.startswith("left out")]
+    parts += [f"left out as totals: {', '.join(totals)}"] if (totals := recording.get("totals")) else []
     return ", ".join(parts)
 
 

@@ -208,7 +208,7 @@ class BadNodeDetector:
                     gravity=findings.shown_cluster_score(index),
                     components={},
                     ticks=int(self.clusters.bad[index]),
-                    **known(reason=findings.cluster_reason(index)),
+                    **known(reason=findings.cluster_reason(index), signal=findings.cluster_signal(index) or None),
                 )
         for subject in sorted(draft.state.wells):
             if self._has_recovered(subject, view, lasting_ticks(GONE_TICKS, tick_s)):

@@ -101,11 +101,11 @@ class StatusKeeper:
         )
 
     def _servers(self, draft: Draft, view: NodeView, foresee: Foresight) -> dict[NodeId, ServerStatus]:
-        """The servers of the tick that are not simply healthy."""
+        """The servers of the tick that are neither simply healthy nor simply without data, as thousands may be."""
         state, score, failing = draft.state, view.findings.shown_scores(), view.findings.failing_nodes()
         recorded = [*state.nodes, *state.wells, *state.blocked, *state.exemptions, *state.requests]
         is_notable = view.among([*recorded, *self._of_isolations])
-        is_notable |= ~view.active | ~(score <= self._policies.common.gravity_critical)
+        is_notable |= ~view.active | (score > self._policies.common.gravity_critical)
         is_notable[list(failing)] = True
         indices = np.flatnonzero(is_notable).tolist()
         statuses = (self._server(draft, view, index, failing.get(index), foresee) for index in indices)
@@ -123,7 +123,7 @@ class StatusKeeper:
         record, state = draft.state.nodes.get(server), _state(draft, view, index, finding)
         if record is not None and record.status in OUT:
             refusal = None if server in draft.state.in_flight() else self._of_returns.get(server)
-        elif state in _MAY_BE_ISOLATED or server in draft.state.requests or failing_share is not None:
+        elif state in _MAY_BE_ISOLATED or server in draft.state.requests:
             refusal = self._refusal_to_isolate(server, foresee)
         else:
             refusal = self._of_isolations.get(server)

@@ -143,9 +143,9 @@ class Daemon(DaemonQueries):
         self._stopping = False
         self._refused_requests: dict[str, int] = {}
         self._refused_lock = threading.Lock()
+        self._status = self._new_status(None)
         self._metrics: ExportSnapshot = self._snapshot()
         self._metrics_s = 0.0
-        self._status = self._new_status(None)
         self.notifier = Notifier(self, lambda: self._config.notify, journal.noted(NOTIFY_NOTE), self._store_notices)
         if leadership is not None:
             leadership.lease.keep(lambda: self._time.now_s, self._fail)
@@ -618,8 +618,9 @@ class Daemon(DaemonQueries):
 
     def _snapshot(self) -> ExportSnapshot:
         was_deposed = isinstance(self.error, errors.NotLeaderError) or self.connection.lease.refused_by != ""
+        is_leader = not (was_deposed or self._undecided)
         return replace(
-            self.connection.metrics(self._config, self._loop, leader=not (was_deposed or self._undecided)),
+            self.connection.metrics(self._config, self._loop, leader=is_leader, status=self._status.decided),
             disk_free_bytes=self._space.free_bytes,
             disk_free_min_bytes=float(self._space.free_min_bytes),
             journal_shared=self._leadership is not None,

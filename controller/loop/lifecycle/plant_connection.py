@@ -52,6 +52,7 @@ from state.governor_inputs import PhaseEnded, ProbeEnded, Restarted, Started
 from state.journal.journal import Journal
 from state.journal.records import DurableState
 from state.machine.event import Event, Phase
+from state.status import Status
 
 if TYPE_CHECKING:
     from controller.cluster.plants.embedded import EmbeddedPlant, Scenario
@@ -380,20 +381,24 @@ class PlantConnection:
         ):
             self.publisher.event(Recorded(entry.seq, entry.hash, entry.event, entry.wall_time))
 
-    def metrics(self, config: Config, loop: Loop | None, *, leader: bool = True) -> ExportSnapshot:
+    def metrics(
+        self, config: Config, loop: Loop | None, *, leader: bool = True, status: Status | None = None
+    ) -> ExportSnapshot:
         """The current metrics for Prometheus; `loop` is None while no plant is connected.
 
         Their time of receipt is on the machine's clock in a daemon, which is scraped in real time whatever its plant,
-        and on `plant_clock` in a run.
+        and on `plant_clock` in a run. `status` is that of the governor, if the caller has it already.
         """
         governor = None if loop is None and not self._is_daemon else self.governor
         assessment = None if loop is None else loop.assessment
+        if status is None and governor is not None:
+            status = governor.status(assessment)
         values = snapshot(
             self.meter,
             self.record,
             config,
             state=None if governor is None else governor.state,
-            status=None if governor is None else governor.status(assessment),
+            status=status,
             assessment=assessment,
             parameters=None if loop is None else loop.parameters,
             stores={} if self.sinks is None else self.sinks.accounts(),

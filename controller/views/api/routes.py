@@ -31,6 +31,7 @@ from controller.views.report.event_text import refused_command, vocabulary
 from metrics.export.exporter import Exporter, Scrape, wants_openmetrics
 from state import action
 from state.governor_inputs import Answer
+from state.operator_commands import unknown_node
 
 ABORT = "iace.abort"
 LONG_LIVED = "iace.long_lived"
@@ -298,9 +299,7 @@ def _ordered(port: Port, call: Call, command: action.Command) -> Json:
     node, service = getattr(command, "node", None), getattr(command, "service", None)
     answer = result.answer
     if not answer.accepted and node is not None and not _is_among(node, names := port.names()):
-        # These check their node first; other commands have answers of their own.
-        is_unknown = isinstance(command, action.Isolate | action.Exempt) and not (answer.guard or answer.repeated)
-        text = f"there is no {vocabulary(port.system).node} {node}" if is_unknown else answer.text
+        text = unknown_node(node, vocabulary(port.system).node) if answer.text == unknown_node(node) else answer.text
         answer = replace(answer, text=f"{text}{did_you_mean(nearest(node, names))}")
     if not answer.accepted and service and (names := _service_names(port)) and service not in names:
         answer = replace(answer, text=f"there is no service {service}{suggestion(service, names)}")

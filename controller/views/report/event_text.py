@@ -29,7 +29,6 @@ _ROUNDING = 1.0015  # an answer has a third as 0.333
 _UNCHANGED = 0.75  # ratio of two shares of bad requests from which they show that nothing has improved
 NAMED_MAX = 10  # maximum number of names in a sentence
 _SLOW = {"requests": "{} of requests were slow", "the time": "responses were slow {} of the time"}
-_SINCE = re.compile(r"(?<=, )since (\d+(?:\.\d+)?) s\b")
 
 
 class _Figure(float):
@@ -207,9 +206,11 @@ def times(count: object) -> str:
     return "once" if count == 1 else f"{count:g} times" if isinstance(count, float) else f"{count} times"
 
 
-def with_times(text: str, format_time: Callable[[float], str]) -> str:
-    """Replace a plant time in a detector's reason, "since 207 s", by its time of day."""
-    return _SINCE.sub(lambda match: f"since {format_time(float(match[1]))}", text)
+def with_time(text: str, at_s: float | None, format_time: Callable[[float], str]) -> str:
+    """Write the plant time `at_s` in a detector's reason as a time of day; None leaves the text as it is."""
+    if at_s is None:
+        return text
+    return re.sub(rf"(?<![\d.]){re.escape(moment(at_s))}\b", lambda _: format_time(at_s), text)
 
 
 def printable(text: str) -> str:

@@ -23,6 +23,7 @@ from controller.views.report.event_text import compared, vocabulary
 from controller.views.report.run_record import Recorded, Refused, RunRecord
 from controller.views.report.timeline import PlantCalendar
 from metrics.assessment import Assessment
+from metrics.findings import Verdict
 from metrics.observation import ONE_SERVICE, BalancerNote, Floats, NodeId, Parameters, ServiceId
 from state.action import Approve, Command
 from state.governor_inputs import NodeView, view_nodes
@@ -147,15 +148,16 @@ class DaemonStatus:
         return np.zeros(0) if self.view is None else self.view.findings.shown_scores()
 
     def server(self, view: NodeView, index: int) -> ServerStatus:
-        """The status of the server at an index of the latest tick, also if it is simply healthy."""
+        """The status of the server at an index of the latest tick, also if it is simply healthy or without data."""
         topology = view.topology
         if (server := self.decided.servers.get(topology.nodes[index])) is not None:
             return server
+        finding = view.findings.finding(index, self.policies.common.gravity_critical)
         return ServerStatus(
             server=topology.nodes[index],
             service=topology.services[topology.service_of[index]],
-            state=ServerState.HEALTHY,
-            finding=view.findings.finding(index, self.policies.common.gravity_critical),
+            state=ServerState.NO_DATA if finding.verdict is Verdict.NO_DATA else ServerState.HEALTHY,
+            finding=finding,
             has_backup=topology.nodes[index] in view.servers.has_backup,
         )
 

@@ -217,6 +217,8 @@ class ServerTexts:
         if self.state in HELD_OUT:  # its own guard is about its return
             cases = [] if service.pause is None else [str(Guard.PAUSED)]
         else:
+            if guard is None and self._fails_like_peers and service.refusal is not None:
+                guard = service.refusal.guard
             cases = [] if guard is None else [*self._cases_of_guard(guard), guard]
         has_too_few = service.has_too_few and self.evidence is not None and not self.server.has_backup
         if has_too_few and guard not in (Guard.VETO, Guard.MAINTENANCE):
@@ -266,8 +268,7 @@ class ServerTexts:
         if self._is_bad or (server.blocked_by is not None and state in (ServerState.HEALTHY, ServerState.NO_DATA)):
             yield from (*self._obstacle, _row("bad"))
         elif self._fails_like_peers:
-            # The approval of a backup is only requested once the server's group is confirmed to be bad.
-            if self._is_only_observed and not (server.has_backup and self.guard == Guard.APPROVAL):
+            if self._is_only_observed:
                 yield from self._obstacle
             yield _row("healthy", "failing")
         elif self._is_only_observed and self._is_governed:

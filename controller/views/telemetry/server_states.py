@@ -39,6 +39,7 @@ def shown_status(server: ServerStatus) -> str:
 def status_codes(view: NodeView, status: Status) -> NDArray[np.int8]:
     """int8[N], each node's position in `STATUSES`."""
     codes = np.full(len(view.topology.nodes), _CODE[NodeStatus.HEALTHY], dtype=np.int8)
+    codes[view.findings.unseen()] = _CODE[NodeStatus.UNSEEN]
     for name, server in status.servers.items():
         if (index := view.topology.index.get(name)) is not None:
             is_down = server.state is ServerState.REDUCED and not view.active[index]
