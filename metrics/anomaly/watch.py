@@ -261,7 +261,7 @@ class AnomalyWatch:
             self._ignored_scores[name] = score
         reason = f"{name} = {verdict.value:.4g} is unusual: {scores.reason(index)}{meaning}"
         text = "critical" if severity is _Severity.CRITICAL else "warning"
-        since_s = float(scores.rows.since[index])
+        since_s = float(scores.rows.since[index]) if isinstance(scores, IncidentScores) else np.nan
         return severity, Anomaly(name, None, score, text, reason, at_s, None if np.isnan(since_s) else since_s)
 
 
