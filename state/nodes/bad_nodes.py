@@ -7,7 +7,7 @@ decides what is done about it.
 While all nodes of a QECS cluster drift apart, one that is only out of phase must look bad for much longer: stronger
 coupling gets the first try.
 
-Source: docs/model.md sections 3 and 5.
+Source: docs/qecs/model.md sections 3 and 5.
 """
 
 from __future__ import annotations
