@@ -23,7 +23,7 @@ class Affinity:
     def keeps_clients(self, group: Integers) -> Bools:
         """bool[N], the servers of the groups in which clients or routes nearly always return to the same server."""
         returns, to_same = (np.array([np.bincount(group, own) for own in self._returns[:, row]]) for row in (0, 1))
-        return np.asarray(((returns >= RETURNS_MIN) & (to_same >= SAME_SERVER * returns)).any(axis=0)[group])
+        return np.asarray(((returns >= RETURNS_MIN) & (to_same >= SAME_SERVER * returns))[:, group].any(axis=0))
 
     def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
