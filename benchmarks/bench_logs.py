@@ -4,7 +4,7 @@
 
 The traffic is generated: 8 servers, 100 requests a second, 60,000 clients, identifiers in the paths. CPU time is user
 and system time of the whole process, with its start. GoAccess runs as installed, and with only the three panels that
-are nearest to IACE's question. The lines for the memory come through a pipe, each with a new path and a new client.
+are nearest to IACE's question. The lines for the memory come through a pipe, with ever new paths and clients.
 """
 
 import argparse

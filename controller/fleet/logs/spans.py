@@ -99,7 +99,7 @@ class Text:
         words >>= starts & 7
         words |= 1 << (_BITS - 1)
         words ^= words - 1  # up to the lowest bit
-        return np.bitwise_count(words) - np.uint8(1)
+        return np.asarray(np.bitwise_count(words) - np.uint8(1))
 
     def _offsets(self, starts: Indices, wanted: bytes, width: int) -> Indices:
         windows = self.windows(starts, width)
