@@ -75,7 +75,8 @@ class ServerSums:
     def resize(self, servers: int) -> None:
         """Make room for so many servers."""
         if more := max(servers - len(self.answers), 0):
-            self.answers, self.durations = (np.pad(own, ((0, more), (0, 0))) for own in (self.answers, self.durations))
+            self.answers = np.pad(self.answers, ((0, more), (0, 0)))
+            self.durations = np.pad(self.durations, ((0, more), (0, 0)))
             self.first_s = np.append(self.first_s, np.full(more, np.inf))
             self.last_s = np.append(self.last_s, np.full(more, -np.inf))
 

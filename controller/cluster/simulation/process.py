@@ -104,12 +104,13 @@ class _ObservedAssessor(Assessor):
         topology, received_s = observation.topology, observation.received_s
         # The light world's own values are used, not the assessor's.
         nodes_shown = observation if isinstance(observation, LightObservation) else nodes
-        if topology is not None and nodes_shown.findings is not None and nodes_shown.active is not None:
+        findings = observation.reading if isinstance(observation, LightObservation) else nodes.findings
+        if topology is not None and findings is not None and nodes_shown.active is not None:
             view = TickView(
                 observation.tick,
                 received_s,
                 topology,
-                nodes_shown.findings,
+                findings,
                 nodes_shown.active,
                 nodes_shown.held,
                 coherence=observation.kpis["coherence"],

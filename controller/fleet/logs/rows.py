@@ -170,7 +170,7 @@ class LineReader:
     def _retry_counts(self, fields: Fields, count: int) -> NDArray[np.int16]:
         """Failed tries that a line only counts: negative if they went to other servers than the one that it names."""
         if "retries_elsewhere" in fields:
-            return np.negative(self._retries(fields["retries_elsewhere"]))
+            return np.asarray(-self._retries(fields["retries_elsewhere"]), np.int16)
         retries = np.zeros(count, np.int16)
         if (spans := fields.get("retries")) is not None:
             rows = np.flatnonzero(~spans.text.has(spans.ends - 2, b"/0"))
