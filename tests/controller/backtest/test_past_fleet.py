@@ -192,15 +192,15 @@ def test_a_selected_service_gives_the_same_verdicts():
     assert part.topology.nodes == ("s1", "s3", "s5", "s7")
     assert part.fleet.counts.requests[0].by_route[0].nodes.tolist() == [0, 1, 2]
     all_services, one_service = PeerComparison().update(observation), PeerComparison().update(part)
-    np.testing.assert_allclose(one_service.gravity, all_services.gravity[1::2], rtol=0.1)
-    assert (one_service.gravity > 1.5).tolist() == [False, True, False, False]
+    np.testing.assert_allclose(one_service.shown_scores(), all_services.shown_scores()[1::2], rtol=0.1)
+    assert (one_service.shown_scores() > 1.5).tolist() == [False, True, False, False]
 
 
 def test_routes_of_other_services_are_left_out():
     """Without them, a healthy service beside a bad one can be judged."""
     part = select_service(two_services(), "service-0")
     assert part.fleet.counts.requests[0].by_route == ()
-    assert (PeerComparison().update(part).gravity < 1.5).all()
+    assert (PeerComparison().update(part).shown_scores() < 1.5).all()
 
 
 def test_an_unknown_service_is_refused_with_the_known_ones():
