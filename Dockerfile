@@ -9,6 +9,7 @@ ENV PIP_CONSTRAINT=/src/constraints.txt \
 WORKDIR /src
 COPY constraints.txt pyproject.toml README.md LICENSE ./
 COPY controller controller
+COPY docs/glossary.md docs/glossary.md
 COPY docs/runbooks docs/runbooks
 COPY metrics metrics
 COPY prometheus/rules prometheus/rules

@@ -29,7 +29,7 @@ DOCS = HERE.parents[2] / "docs"
 
 
 def glossary() -> str:
-    """The terms, states and KPIs, in Markdown."""
+    """The terms of docs/glossary.md, which is part of the package, and the states and KPIs, in Markdown."""
     states = [f"- {phase.value}: {phase.meaning}" for phase in Phase]
     kpis = [
         f"- `{kpi.name}` ({kpi.unit}): {kpi.help}" + ("" if kpi.limit is None else f" Healthy {kpi.limit}.")
