@@ -624,7 +624,7 @@ def test_a_shutdown_undoes_tests(governed):
         apply(governed.daemon._governor.state, event)
     governed.daemon.stop(ExitCode.TERMINATED, "TERMINATED")
     assert governed.plant.parameters() == Parameters()
-    assert governed.daemon.connection.host.cluster.faults == ()
+    assert governed.daemon.connection.served_plant.host.cluster.faults == ()
 
 
 def test_queries_do_not_wait_for_a_tick(governed, monkeypatch):
@@ -651,7 +651,7 @@ def test_queries_do_not_wait_for_a_tick(governed, monkeypatch):
 def another(governed):
     """A run that takes the same plant over."""
     return PlantLease(
-        EmbeddedLeaseKeeper(governed.daemon.connection.host),
+        EmbeddedLeaseKeeper(governed.daemon.connection.served_plant.host),
         identity=Identity("b"),
         name="iace run on ci",
         monotonic_s=time.monotonic,

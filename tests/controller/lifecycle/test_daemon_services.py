@@ -127,7 +127,7 @@ def change_signals(monkeypatch, changes):
 @pytest.mark.parametrize(("failing", "share", "is_named"), [([2], 0.6, True), (range(1, 9), 0.06, False)])
 def test_a_server_that_has_most_errors_is_named_before_it_is_judged(governing, monkeypatch, failing, share, is_named):
     """In a crash loop it never runs for long enough to be compared. Errors of all servers have no single cause."""
-    change_signals(monkeypatch, lambda own: {"evidence_s": np.where(np.arange(16) == 1, 2.0, own.evidence_s)})
+    change_signals(monkeypatch, lambda own: {"evidence_s": np.where(np.arange(16) == 1, 2.0, own.counts.evidence_s)})
     faults = [ServerFault(1, 5000, "errors", [f"shop/web-{number}" for number in failing], share=share)]
     problem = governing("shop", "api", faults=faults).daemon.services()[0]["problem"]
     assert ("mostly at shop/web-2" in problem, "no single server" in problem) == (is_named, not is_named)
