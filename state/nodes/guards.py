@@ -250,13 +250,13 @@ def _exceeds_absolute_budget(removal: Removal) -> Objection:
 
 
 def _breaks_quorum(removal: Removal) -> Objection:
-    """Fewer than 3 servers of a group would stay in service."""
+    """Fewer than 3 servers of a group would stay in service, or fewer than 2 in a service of up to four."""
     remaining = removal.group_size - removal.group_out
     return remaining < removal.policy.quorum and Figures(remaining, removal.policy.quorum)
 
 
 def _has_too_few_to_compare(removal: Removal) -> Objection:
-    """Fewer than 5 servers can be judged."""
+    """Fewer than 5 servers can be judged; a [small service](#why-not) needs fewer."""
     limit = removal.policy.evidence_nodes_min
     return removal.assessed < limit and Figures(removal.assessed, limit)
 
@@ -412,7 +412,7 @@ class Guard(StrEnum):
     EVIDENCE_TICKS = Row(
         "evidence_ticks",
         readmission=_has_too_few_requests,
-        note="Nor is a server confirmed without a measurement in this interval, or a QECS node with fewer than 20.",
+        note="Nor is a server confirmed without a measurement in this interval.",
     )
     ZONE_SHIFT = Row("zone_shift", readmission=_is_in_shifted_zone)
     STILL_BAD = Row("still_bad", readmission=_is_still_bad)
@@ -421,7 +421,7 @@ class Guard(StrEnum):
     # The controller, and the mode of the service. They follow the limits, so that a dry run reports these.
     PAUSED = Row("paused", all_actions=_is_paused, note="The pause of one service stops the policy there.")
     STATE = Row("state", all_actions=_is_in_other_state)
-    STORM = Row("storm", all_actions=_is_in_storm, note="In a fleet, this applies to each group.")
+    STORM = Row("storm", all_actions=_is_in_storm, note="This applies to each group of servers.")
     SENSORS = Row("sensors_doubted", all_actions=_doubts_sensors)
     STALE = Row("stale_evidence", all_actions=_is_stale)
     TRIAL_OPEN = Row("trial_open", all_actions=_has_open_trial)

@@ -1,4 +1,4 @@
-"""Generates the table of guards in `docs/isolation.md` from the rows in `state/nodes/guards.py`.
+"""Generates the tables of guards in `docs/isolation.md` from the rows in `state/nodes/guards.py`.
 
 After a change run `python -m controller.views.report.guard_reference docs/isolation.md`; a test compares them.
 """
@@ -9,21 +9,28 @@ from pathlib import Path
 
 from state.nodes.guards import Guard, Row
 
-_HEAD = """\
-<!-- Generated from state/nodes/guards.py by controller/views/report/guard_reference.py. -->
-
+_SERVERS_MARK = "<!-- Generated from state/nodes/guards.py by controller/views/report/guard_reference.py. -->"
+_QECS_MARK = "<!-- Generated likewise: the guards that never apply to servers. -->"
+_COLUMNS = """\
 | guard | kind | forbids | when | exempt |
 |---|---|---|---|---|
 """
+_ONLY_QECS = frozenset({Guard.CLUSTER_WELL, Guard.NOT_CLEAN, Guard.SENSORS, Guard.TRIAL_OPEN, Guard.DRIFT})
 
 
 def with_guards(page: str) -> str:
-    """The page with a current table in place of its generated one."""
-    before, head, rest = page.partition(_HEAD)
-    if not head:
-        raise ValueError(f"expected a page with these lines, got one without them:\n{_HEAD}")
+    """The page with current tables in place of its generated ones."""
+    page = _with_table(page, _SERVERS_MARK, [guard for guard in Guard if guard not in _ONLY_QECS])
+    return _with_table(page, _QECS_MARK, [guard for guard in Guard if guard in _ONLY_QECS])
+
+
+def _with_table(page: str, mark: str, guards: list[Guard]) -> str:
+    head = f"{mark}\n\n{_COLUMNS}"
+    before, found_head, rest = page.partition(head)
+    if not found_head:
+        raise ValueError(f"expected a page with these lines, got one without them:\n{head}")
     _, _, after = rest.partition("\n\n")
-    rows = "\n".join(_table_row(guard.row) for guard in Guard)
+    rows = "\n".join(_table_row(guard.row) for guard in guards)
     return f"{before}{head}{rows}\n\n{after}"
 
 
