@@ -8,6 +8,7 @@ the environment make the runs short.
 import json
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -27,7 +28,7 @@ from haproxy_server import HAProxyServer, WebServer
 from repository import ROOT
 
 from controller.backtest.canary_data import Pattern
-from controller.cli import _parser
+from controller.cli import _parser, main
 from state.exit_codes import ExitCode
 
 PAGE = (ROOT / "docs" / "ci.md").read_text(encoding="utf-8")
@@ -308,6 +309,15 @@ def test_gitlab_can_refuse_an_outdated_deployment():
     job = yaml.safe_load(DEPLOYMENTS[1])["deploy"]
     assert job["environment"]
     assert f"resource_groups/{job['resource_group']} --field process_mode=newest_first" in PAGE
+
+
+def test_the_sample_release_is_stopped_as_the_page_shows(capsys, monkeypatch):
+    """The first command of the page prints the text below it, and its second pair of servers passes."""
+    monkeypatch.chdir(ROOT)
+    arguments = shlex.split(re.search(r"^iace (canary --from .*)$", PAGE, re.MULTILINE)[1])
+    assert main(arguments) == ExitCode.FINDING
+    assert capsys.readouterr().out.split() == re.search(r"```text\n(.*?)```", PAGE, re.DOTALL)[1].split()
+    assert main([*arguments[:3], "--new", "shop-2", "--old", "shop-1"]) == 0
 
 
 def test_the_job_of_argo_rollouts_always_ends():
