@@ -70,5 +70,5 @@ def false_names(services, size, bad_count, trials):
 def test_unrelated_servers_rarely_get_a_cause(services, size, bad_count):
     """The measured rate of false names is about the promised one, within the error of the simulation."""
     rate = false_names(services, size, bad_count, trials=2000)
-    print(f"{bad_count} bad of {services} x {size} servers: {rate:.1%} false names")  # noqa: T201 - for docs/alerting.md
+    print(f"{bad_count} bad of {services} x {size} servers: {rate:.1%} false names")  # noqa: T201 - for the docs
     assert rate < 2 * CHANCE_MAX
