@@ -19,7 +19,9 @@ def governed(size, serve, **options):
     def answer(server, client, second):
         return serve(server, client, second) or (80.0 * draw.lognormvariate(0.0, 0.3), 200)
 
-    return FleetStage(size, plant=CountedFleet(size, answer, rate=12.0 * size, **options))
+    # They are busy and have no weights: the check of capacity would keep a mildly slow one, excused or not.
+    plant = CountedFleet(size, answer, rate=12.0 * size, **options)
+    return FleetStage(size, plant=plant, policy={"checks_capacity": False})
 
 
 def acted_on(stage):

@@ -7,7 +7,7 @@ import pytest
 from controller.loop.plants.plant import CHANGING, READING, Plant, ReadOnlyPlant
 from metrics.errors import UnsupportedError
 
-PASSED_ON = {"info", "remember", "service_settings", "close"}
+PASSED_ON = {"info", "remember", "expect", "service_settings", "close"}
 
 
 def test_a_dry_run_reads_and_changes_nothing():

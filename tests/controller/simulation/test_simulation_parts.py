@@ -7,6 +7,7 @@ import pytest
 
 from controller.cluster.simulation.checks import ParameterChecks
 from controller.cluster.simulation.evidence import EvidenceRecord, TickView, ViolatedError
+from controller.cluster.simulation.world import reading_of
 from metrics.observation import ClusterId, NodeId, Parameters, Topology
 from state.machine.event import Event, EventKind as E
 from state.nodes.isolation import IsolationPolicy
@@ -120,7 +121,7 @@ SPARED = {"n9": (0.0, 1000.0)}
 def sight(tick, *bad):
     """A tick in which these nodes look bad."""
     gravity = np.array([3.0 if node in bad else 0.2 for node in TOPOLOGY.nodes])
-    return TickView(tick, float(tick), TOPOLOGY, SimpleNamespace(gravity=gravity, trusted=ALL), ALL)
+    return TickView(tick, float(tick), TOPOLOGY, reading_of(tick, gravity, ALL, len(TOPOLOGY.clusters)), ALL)
 
 
 @pytest.mark.parametrize(
