@@ -174,7 +174,7 @@ def test_a_node_with_a_part_of_its_requests_is_not_well_for_want_of_them():
     assert np.isnan(early.score).tolist() == [True, True, False, False]  # a window from before its return is none
     complete = read(some, in_flight([2, 2, 40, 2]))
     assert complete.trusted.all()
-    assert not complete.gets_part(0)
+    assert not complete.fleet.servers.gets_part(0)
 
 
 def test_a_restarted_node_gives_no_evidence_before_its_shortest_window():
