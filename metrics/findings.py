@@ -32,6 +32,7 @@ from metrics.observation import (
     Counts,
     Floats,
     MissingData,
+    MissingSource,
     NodeId,
     ServiceRequests,
 )
@@ -323,7 +324,7 @@ class Findings(ABC):
         """Whether the nodes get so few requests that there is nothing to assess."""
         return False
 
-    def missing_sources(self) -> Sequence[str]:
+    def missing_sources(self) -> Sequence[MissingSource]:
         """The sources of evidence that do not answer while others do, each with the reason."""
         return self.counts.missing
 

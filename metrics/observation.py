@@ -380,6 +380,24 @@ class BalancerNote:
 
 
 @dataclass(frozen=True, slots=True)
+class MissingSource:
+    """A source of evidence that does not answer, while others do.
+
+    Attributes:
+        name: its address, which stays the same when the reason changes.
+        text: a sentence that names the source and the reason.
+    """
+
+    name: str
+    text: str
+
+    @classmethod
+    def because(cls, name: str, reason: object) -> MissingSource:
+        """The source with a reason that does not name it."""
+        return cls(name, f"{name}: {reason}")
+
+
+@dataclass(frozen=True, slots=True)
 class MissingData:
     """Data that a source should have of some servers in service.
 
@@ -491,7 +509,7 @@ class Counts:
     repeated: Bools | None = None
     not_comparable: Mapping[NodeId, str] = field(default_factory=dict)
     not_judged: Mapping[NodeId, BalancerNote] = field(default_factory=dict)
-    missing: tuple[str, ...] = ()
+    missing: tuple[MissingSource, ...] = ()
     missing_data: tuple[MissingData, ...] = ()
     service_requests: ServiceRequests | None = None
     traffic: Traffic | None = None

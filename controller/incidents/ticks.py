@@ -11,6 +11,7 @@ from controller.incidents.incident import CounterContext, Tick
 from metrics.observation import (
     CounterTraits,
     Floats,
+    MissingSource,
     Observation,
     ServiceId,
     ServiceRequests,
@@ -54,7 +55,7 @@ def _tick(service: ServiceId, observed: Observed, start_s: float) -> Tick:
     if (activity := whole.counts.activity) is None:
         counts = replace(
             counts,
-            missing=("a source did not answer",) if counts.missing else (),
+            missing=(MissingSource("a source", "a source did not answer"),) if counts.missing else (),
             missing_data=tuple(replace(own, text="no data", to_do="") for own in counts.missing_data),
             not_judged={},
             service_requests=_of_service(whole.counts.service_requests, all_servers, service),

@@ -50,13 +50,15 @@ class NoAnswerError(PlantUnavailableError):
     """There was no complete answer, so the effect of the request is unknown.
 
     Attributes:
+        problem: the message without the method and address of the `request`.
         cause, mend: the reason, and the remedy.
     """
 
-    def __init__(self, message: str, cause: str, mend: str) -> None:
+    def __init__(self, message: str, cause: str, mend: str, *, request: str = "") -> None:
+        self.problem = message
         self.cause = cause
         self.mend = mend
-        super().__init__(message)
+        super().__init__(f"{request}: {message}" if request else message)
 
 
 class StatusError(Exception):
@@ -166,7 +168,7 @@ class Transport:
         end_time = time.monotonic() + deadline_s
         if not self._turn.acquire(timeout=max(0.0, deadline_s)):
             cause, mend = f"another request held the connection for all of {duration(deadline_s)}", "try again"
-            raise NoAnswerError(f"{request_}: {cause}", cause, mend)
+            raise NoAnswerError(cause, cause, mend, request=request_)
         try:
             with self._explained(request_, deadline_s):
                 request = self._request(method, route, body, {**typed, **(headers or {})})
@@ -238,7 +240,7 @@ class Transport:
             expected = (
                 f"an answer within {duration(deadline_s)}" if isinstance(error, TimeoutError) else "an HTTP answer"
             )
-            raise NoAnswerError(f"{request_}: expected {expected}, but {cause}; {mend}", cause, mend) from error
+            raise NoAnswerError(f"expected {expected}, but {cause}; {mend}", cause, mend, request=request_) from error
 
     def _connect(self) -> http.client.HTTPConnection:
         """A new connection, which is opened by its first request."""

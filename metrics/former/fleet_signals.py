@@ -14,6 +14,7 @@ from metrics.observation import (
     Floats,
     GaugeValues,
     MissingData,
+    MissingSource,
     NodeId,
     PerNode,
     RequestCounts,
@@ -58,6 +59,7 @@ class FleetSignals:
         """The same as today's code takes it."""
         values: dict[str, Any] = {item.name: getattr(self, item.name) for item in fields(self)}
         values["requests"] = self.counts
+        values["missing"] = tuple(MissingSource(text, text) for text in self.missing)
         servers, counts = (
             {item.name: values[item.name] for item in fields(part) if item.name in values} for part in (Servers, Counts)
         )

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from controller.fleet.signal_kinds import Labels, Placed, Signal
     from controller.loop.leadership.plant_lease import LeaseKeeper
-    from metrics.observation import Activity, BalancerNote, ServiceId
+    from metrics.observation import Activity, BalancerNote, MissingSource, ServiceId
 
 
 _MARK = "iace"
@@ -304,7 +304,7 @@ class ServerCounters(Protocol):
 
     name: str  # the address of the source
     # The balancers that did not answer the latest reading, while others did, each with the reason.
-    missing: tuple[str, ...] = ()
+    missing: tuple[MissingSource, ...] = ()
     sees_clients_leave: bool = False  # whether it counts every request that a client gives up before the answer
     counts_open_requests: bool = True  # False if it only sees requests that have ended: no `STARTED`, no `WAITING`
     # By how much a sum of durations may be too high. Smaller differences between servers prove nothing.

@@ -40,6 +40,7 @@ from metrics.observation import (
     Fleet,
     Floats,
     MissingData,
+    MissingSource,
     Observation,
     RequestCounts,
     Topology,
@@ -273,10 +274,11 @@ class LogEvidence(EvidenceSource):
         is_missing = not is_blind or self._known_s == -math.inf
         excuses = {node: own for node, own in fleet.excuses.items() if not is_covered[topology.index[node]]}
         excuses |= {topology.nodes[at]: _EXCUSES[own] for at, own in judge.excuses().items() if by_model[ERRORS][at]}
+        missing = [MissingSource.because(name, own.text) for name, own in problems.items()]
         return replace(fleet, excuses=excuses).with_counts(
             requests=judged,
             traffic=judge.traffic(signals.evidence_s) if is_alone else signals.traffic,
-            missing=(*signals.missing, *(f"{name}: {own.text}" for name, own in problems.items() if is_missing)),
+            missing=(*signals.missing, *(missing if is_missing else ())),
             missing_data=(*signals.missing_data, *self._missing_data(topology, problems if is_blind else {})),
         )
 

@@ -1,7 +1,6 @@
 """Combines metrics from Prometheus with a balancer's counters of the same servers."""
 
 import math
-import re
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import replace
@@ -12,6 +11,7 @@ from controller.fleet.balancers.kind import Member
 from controller.fleet.evidence_source import EvidenceSource, Pace, observe
 from controller.fleet.nodes import Admission, within_evidence
 from controller.fleet.prometheus_client import Span
+from controller.system.http_client import NoAnswerError
 from metrics.errors import NotPermittedError, PlantError, PlantUnavailableError, UnsupportedError
 from metrics.excuses import Excuse, Excused
 from metrics.fleet.peers import look_bad
@@ -20,6 +20,7 @@ from metrics.observation import (
     Bools,
     Capability,
     Fleet,
+    MissingSource,
     NodeId,
     Observation,
     RequestCounts,
@@ -116,7 +117,7 @@ class CombinedEvidence(EvidenceSource):
         except PlantError as error:
             if self._latest is None or self._problem:
                 raise
-            topology, missing = fleet_of(self._latest)[1], (f"{self._counters.name}: {error}",)
+            topology, missing = fleet_of(self._latest)[1], (MissingSource.because(self._counters.name, error),)
             always = np.full(len(topology.nodes), np.inf)
             counters = observe(span.end_s, topology, admission, always, requests=(), gauges=(), missing=missing)
         return [self._combined(counters, admission)]
@@ -132,7 +133,8 @@ class CombinedEvidence(EvidenceSource):
 
     def _retry_later(self, error: Exception) -> None:
         """Note why the metrics cannot be read, without the address of the request."""
-        self._problem, self._next_s = re.sub(r"^[A-Z]+ \S+: ", "", str(error)), self._monotonic_s() + RETRY_S
+        self._problem = error.problem if isinstance(error, NoAnswerError) else str(error)
+        self._next_s = self._monotonic_s() + RETRY_S
 
     def _read_metrics(self, at_s_by_counters: float, admission: Admission, ends_s: float) -> None:
         """Read the metrics if there are new ones; connect first if that has failed before.
@@ -160,12 +162,12 @@ class CombinedEvidence(EvidenceSource):
     def _combined(self, counters: Observation, admission: Admission) -> Observation:
         """Add the latest metrics to an observation of the counters."""
         fleet, topology = fleet_of(counters)
-        missing = [*fleet.counts.missing, *([f"{self.name}: {self._problem}"] if self._problem else [])]
+        missing = [*fleet.counts.missing, *([MissingSource.because(self.name, self._problem)] if self._problem else [])]
         pace, latest = self._pace, self._latest
         age_s = self._monotonic_s() - self._latest_s
         is_old = pace is not None and age_s > STALE_INTERVALS * pace.interval_s + pace.delay_s
         if latest is not None and is_old and not self._problem:
-            missing.append(f"{self.name}: its latest data is {age_s:.0f} s old")
+            missing.append(MissingSource.because(self.name, f"its latest data is {age_s:.0f} s old"))
         if latest is None or pace is None or is_old or fleet_of(latest)[1].nodes != topology.nodes:
             return replace(counters, fleet=fleet.with_counts(missing=tuple(missing)))
         scraped, topology_of_metrics = fleet_of(latest)

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from metrics.export.snapshot import ExportSnapshot
     from metrics.figures import SharedFault
     from metrics.kpi import KpiVerdict
-    from metrics.observation import MissingData
+    from metrics.observation import MissingData, MissingSource
     from metrics.store.writer import StoreAccounts
 
 Json = Mapping[str, Any]
@@ -112,7 +112,7 @@ class LiveStatus:
     safe_mode: SafeMode | None
     kpis: Mapping[str, KpiVerdict]
     catalogue: Mapping[str, Kpi]
-    missing_sources: Sequence[str]
+    missing_sources: Sequence[MissingSource]
     missing_data: Sequence[MissingData]
     causes: Sequence[Json]
     groups: Collection[str]
@@ -474,9 +474,7 @@ CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
         now.metrics.plant_up is False or not (now.connected or now.held_by), source=now.source
     ),
     "IaceObservationStale": _stale,
-    "IaceSourceMissing": lambda now: [
-        {"subject": source.partition(": ")[0], "source": source} for source in now.missing_sources
-    ],
+    "IaceSourceMissing": lambda now: [{"subject": own.name, "source": own.text} for own in now.missing_sources],
     "IaceJournalFailed": lambda now: when(now.increase("journal", now.metrics.journal_failures, _STORE_WINDOW_S)),
     "IaceDiskFull": lambda now: _disk(now, 0, 1),
     "IaceDiskFilling": lambda now: _disk(now, 1, 4),

@@ -159,7 +159,8 @@ def test_several_balancers_are_added_up(tmp_path):
         request(first, 3)
         assert counters.read(NAMES, 102.0, ends_s()).counts[Count.ENDED].tolist() == [1, 1, 1]
         (missing,) = counters.missing
-        assert missing.startswith(f"{second.socket}: no HAProxy listens there")
+        assert missing.name == str(second.socket)
+        assert missing.text.startswith(f"{second.socket}: no HAProxy listens there")
     with pytest.raises(PlantUnavailableError, match="no HAProxy listens there"):
         counters.read(NAMES, 103.0, ends_s())
 

@@ -3,6 +3,7 @@
 import time
 from dataclasses import replace
 from types import MappingProxyType
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -18,11 +19,12 @@ from controller.fleet.prometheus_client import Span
 from controller.fleet.settings import FleetSettings
 from controller.loop.plants.fleet_plant import FleetPlant
 from controller.loop.plants.plant import PlantInfo
+from controller.system.http_client import NoAnswerError
 from metrics.errors import PlantUnavailableError
 from metrics.fleet.activity_excuses import DIFFERENT
 from metrics.fleet.peers import PeerComparison, look_bad
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
-from metrics.observation import Activity, BalancerNote, Count, RequestCounts, Topology
+from metrics.observation import Activity, BalancerNote, Count, MissingSource, RequestCounts, Topology
 from metrics.store.activity_store import ActivityStore
 
 
@@ -311,10 +313,19 @@ def test_remaining_source_is_used_alone(fails):
     getattr(both, fails).problem = "it is away"
     signals = [both.tick() for _ in range(60)][-1]
     assert {signal.name for signal in signals.counts.requests} == ({"b"} if fails == "metrics" else {"a"})
-    assert "it is away" in signals.counts.missing[0]
+    assert "it is away" in signals.counts.missing[0].text
     getattr(both, fails).problem = ""
     signals = [both.tick() for _ in range(int(RETRY_S) + 16)][-1]
     assert (signals.counts.missing, len(signals.counts.requests)) == ((), 2)
+
+
+def test_a_missing_source_is_named_without_the_request(monkeypatch):
+    """The source has a name already, and the method and route tell an operator nothing."""
+    both = Both(metrics=[counts("a", ERROR_RATIO, 0.0)], counters=[counts("b", ERROR_RATIO, 0.0)])
+    error = NoAnswerError("it is away; start it", "it is away", "start it", request="POST http://source/api/v1/query")
+    monkeypatch.setattr(both.metrics, "now_s", Mock(side_effect=error))
+    assert str(error) == "POST http://source/api/v1/query: it is away; start it"
+    assert both.tick().counts.missing == (MissingSource("source", "source: it is away; start it"),)
 
 
 def test_metrics_that_do_not_fit_are_reported_at_the_start():

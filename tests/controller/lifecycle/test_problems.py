@@ -18,6 +18,7 @@ from metrics.errors import PlantUnavailableError
 from metrics.export.snapshot import Durations, ExportSnapshot
 from metrics.figures import SharedFault
 from metrics.kpi import CATALOGUE, KpiStatus, KpiVerdict
+from metrics.observation import MissingSource
 from metrics.store.writer import StoreAccounts
 from state import action as cmd
 from state.action import ExemptionKind
@@ -99,7 +100,8 @@ class Reading(SimpleNamespace):
         return []
 
     def missing_sources(self):
-        return ["http://127.0.0.1:9090: it does not answer"] if self.alert == "IaceSourceMissing" else []
+        source = MissingSource.because("http://127.0.0.1:9090", "it does not answer")
+        return [source] if self.alert == "IaceSourceMissing" else []
 
 
 def status_after(tick, *verdicts, alert="", catalogue=CATALOGUE, phase="GOVERNING", **fields):

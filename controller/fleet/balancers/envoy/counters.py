@@ -32,7 +32,7 @@ from controller.system.doctor_findings import listed
 from metrics.errors import PlantError, PlantUnavailableError
 from metrics.fleet.usual_durations import LEARN_S
 from metrics.number_text import counted
-from metrics.observation import ANSWER_S, Activity, BalancerNote, Count, Floats
+from metrics.observation import ANSWER_S, Activity, BalancerNote, Count, Floats, MissingSource
 
 SAMPLE_S = 0.2
 BUSY_SHARE = 0.1  # of the time that Envoy's main thread may spend on samples; with many servers there are fewer
@@ -281,7 +281,8 @@ class EnvoyCounters(ServerCounters):
     def read(self, servers: Sequence[str], at_s: float, ends_s: float) -> Activity:
         """The activity of these servers since the last call; NaN for those that no Envoy has."""
         readings = ask_each(self._balancers, _Balancer.read, ends_s, may_be_away=lambda _: True)
-        self.missing = tuple(f"{own.admin.url} does not answer" for own in self._balancers if own not in readings)
+        silent = (own.admin.url for own in self._balancers if own not in readings)
+        self.missing = tuple(MissingSource(url, f"{url} does not answer") for url in silent)
         totals: dict[str, Floats] = {}
         for reading in readings.values() if self._last_s is not None else ():
             for key, counts in reading.items():

@@ -32,7 +32,7 @@ from controller.system.doctor_findings import listed
 from controller.system.documents import expecting
 from metrics.errors import PlantError, PlantUnavailableError
 from metrics.number_text import counted
-from metrics.observation import ANSWER_S, Activity, BalancerNote, Count, Floats, ServiceId, columns_of
+from metrics.observation import ANSWER_S, Activity, BalancerNote, Count, Floats, MissingSource, ServiceId, columns_of
 
 # `req_tot` also counts answers, but HAProxy before 2.2 lacks it.
 _ANSWERS = ("hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx", "hrsp_5xx", "hrsp_other")
@@ -141,16 +141,16 @@ class HAProxyCounters(ServerCounters):
         Raises:
             PlantError: no balancer answers with statistics.
         """
-        counts, failed = [], list[PlantError]()
+        counts, failed = [], dict[str, PlantError]()
         for number, balancer in enumerate(self._balancers):
             share_s = (ends_s - time.monotonic()) / (len(self._balancers) - number)
             try:
                 counts.append(balancer.read(servers, time.monotonic() + share_s))
             except PlantError as error:
-                failed.append(error)
+                failed[balancer.socket.address] = error
         if failed and not counts:
-            raise failed[-1]
-        self.missing = tuple(map(str, failed))
+            raise failed.popitem()[1]
+        self.missing = tuple(MissingSource(address, str(error)) for address, error in failed.items())
         length_s = 0.0 if self._last_s is None else at_s - self._last_s
         self._last_s = at_s
         # A server that one balancer does not have, or has not counted before, is counted by the others.

@@ -40,7 +40,7 @@ def finding(governed, server="web1"):
 
 def missing(governed):
     findings = governed.latest.findings
-    return " ".join([*findings.missing_sources(), *(item.text for item in findings.missing_data())])
+    return " ".join(item.text for item in (*findings.missing_sources(), *findings.missing_data()))
 
 
 @pytest.mark.parametrize(
