@@ -55,9 +55,9 @@ versions: $(VENV)/installed  ## some tests with Python 3.11 to 3.14, and with th
 
 check: lint wheel deb versions  ## everything that CI runs
 	@/usr/bin/python3 .ci/deb.py
-	$(STEP) 'tests (budget: 6 minutes)'
+	$(STEP) 'tests (budget: 12 minutes)'
 	@$(MAKE) --no-print-directory test
-	$(STEP) 'proofs (budget: 25 minutes)'
+	$(STEP) 'proofs (budget: 35 minutes)'
 	@$(MAKE) --no-print-directory proof
 
 bench: $(VENV)/installed  ## what it costs, as ratios
