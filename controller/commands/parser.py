@@ -289,7 +289,8 @@ def add_options(parser: argparse._ActionsContainer, *flags: str) -> None:
 
 
 PROTECT = """protect every HTTP backend of this balancer, such as {}; needs no configuration file, but one may
-    select backends; repeat it for each balancer in front of the same servers"""
+    select backends"""
+_REPEAT = "repeat it for each balancer in front of the same servers"
 
 
 def add_balancer_options(parser: argparse.ArgumentParser, text: str = PROTECT, *, every_kind: bool = False) -> None:
@@ -300,8 +301,10 @@ def add_balancer_options(parser: argparse.ArgumentParser, text: str = PROTECT, *
     for kind, flag in BALANCER_FLAGS.items():
         if every_kind or flag.suffices:
             usage = f"{flag.flag} {flag.metavar}"
-            limit = f". {flag.limit}" if flag.limit and text == PROTECT else ""
-            add_argument(parser, usage, text.format(flag.example) + limit, dest=kind, action="append")
+            repeat = f"; {_REPEAT}" if flag.repeats else ""
+            limit = f". {flag.limit}" if flag.limit else ""
+            details = repeat + limit if text == PROTECT else ""
+            add_argument(parser, usage, text.format(flag.example) + details, dest=kind, action="append")
 
 
 def balancers_in(options: argparse.Namespace) -> dict[str, list[str]]:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class BalancerFlag:
-    """The flag of `iace init` for a kind of balancer; it can be repeated."""
+    """The flag of `iace init` for a kind of balancer."""
 
     flag: str
     metavar: str
@@ -18,6 +18,7 @@ class BalancerFlag:
     example: str
     suffices: bool = False  # whether it can replace the configuration, because such a balancer counts or logs requests
     limit: str = ""  # which of its servers IACE can drain, if not all
+    repeats: bool = True  # whether it may name several balancers in front of the same servers
 
 
 BALANCER_FLAGS: Mapping[str, BalancerFlag] = {
@@ -47,8 +48,8 @@ BALANCER_FLAGS: Mapping[str, BalancerFlag] = {
         "of its upstreams",
         example="/etc/nginx/nginx.conf",
         suffices=True,
-        limit="With nginx, name one only; each drain changes its configuration and reloads it: see "
-        "docs/balancers/nginx.md",
+        limit="Name one nginx only; each drain changes its configuration and reloads it: see docs/balancers/nginx.md",
+        repeats=False,
     ),
     "kubernetes": BalancerFlag(
         flag="--pods",

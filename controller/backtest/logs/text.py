@@ -105,7 +105,8 @@ def _lines(document: Json) -> Iterator[str]:
     yield ""
     yield from answer_lines(document)
     for remedy in log["remedies"]:
-        yield from ("", remedy["text"], *(_Verbatim(f"    {line}") for line in remedy["lines"]))
+        yield from ("", remedy["text"] + (":" if remedy["lines"] else "."))
+        yield from (_Verbatim(f"    {line}") for line in remedy["lines"])
     if log["servers"]:
         yield from ("", *_table(document))
     if log["findings"] and log["findings"][0]["lines"]:

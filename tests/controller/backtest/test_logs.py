@@ -135,6 +135,7 @@ def test_no_all_clear_without_evidence(iace, log, cause):
     """Too little traffic, unread lines and a log without servers end with exit code 61, and say why."""
     code, text = iace(log())
     assert (code, cause in text, "Nothing stands out" in text) == (61, True, False)
+    assert ("the new log: log_format iace" in " ".join(text.split())) == ("which server" in cause)
     assert ("log_format" in text and "access_log" in text) is ("which server" in cause)
     assert ("100 of 1,000 lines could not be read" in text) is ("lines" in cause)
 

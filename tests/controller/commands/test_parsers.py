@@ -48,6 +48,12 @@ def test_help_describes_every_command(monkeypatch, capsys):
     assert [name for name, summary, _ in commands_of(_parser()) if f"{name} {summary}" not in text] == []
 
 
+def test_help_offers_to_repeat_only_flags_that_may_be_repeated():
+    """One IACE governs several HAProxies or Envoys, but one nginx."""
+    helps = {action.dest: action.help for action in WHOLE["govern"]._actions}
+    assert [kind for kind in ("haproxy", "envoy", "nginx") if "repeat it" in helps[kind]] == ["haproxy", "envoy"]
+
+
 def test_the_help_of_run_has_the_exit_codes():
     """Each code is there, except that of a wrong command line and that of the commands that only check."""
     codes = re.findall(r"\d+", WHOLE["run"].format_help().partition("exit codes:")[2])
