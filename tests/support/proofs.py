@@ -18,7 +18,7 @@ import control_plane
 import pytest
 from repository import ROOT
 
-COMPUTING = ("controller/cluster/simulation/",)
+COMPUTING = ("controller/simulation/",)
 PROOFS = (*COMPUTING, "end_to_end/")
 LONG = (*COMPUTING, "state/journal/", "end_to_end/")
 PUNCTUAL = "punctual-"
