@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from hashlib import sha256
 from itertools import pairwise
+from operator import attrgetter
 from typing import Any
 
 import numpy as np
@@ -54,9 +55,11 @@ class Header:
 
     def to_dict(self) -> dict[str, int | str | None]:
         """Return the header as JSON-ready integers, strings and nulls."""
-        fields = {name: getattr(self, name) for name in _TYPES}
+        fields = dict(zip(_TYPES, _header_values(self), strict=True))
+        if self.inputs is None:
+            return fields | _NO_INPUTS
         for name in _INPUTS:
-            fields[name] = None if self.inputs is None else float(getattr(self.inputs, name)).hex()
+            fields[name] = float(getattr(self.inputs, name)).hex()
         return fields
 
     @classmethod
@@ -94,6 +97,8 @@ _TYPES: Mapping[str, Callable[[Any], Any]] = {
     "tick": int,
 }
 _INPUTS = tuple(EmissionInputs.__dataclass_fields__)
+_NO_INPUTS = dict.fromkeys(_INPUTS)
+_header_values = attrgetter(*_TYPES)
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -32,7 +32,18 @@ from zlib import crc32
 import numpy as np
 from numpy.typing import NDArray
 
-from qecs.block import FLOW_COLUMNS, NO_HASH, Block, BlockKind, Body, CommitEntry, Header, canonical_json, verified
+from qecs.block import (
+    FLOW_COLUMNS,
+    NO_HASH,
+    Block,
+    BlockKind,
+    Body,
+    CommitEntry,
+    Header,
+    canonical_json,
+    text_hash,
+    verified,
+)
 from qecs.errors import InvalidRequestError, LedgerCorruptError, LedgerWriteError, UnknownTargetError
 from qecs.flows import EmissionInputs, TickFlows
 from qecs.parameters import BURNED
@@ -262,8 +273,9 @@ class Ledger:
         inflation = self._inflation if kind is BlockKind.TICK else 0
         supply = self.supply + emission - burn + inflation
         header = Header(self.height + 1, kind, self.tip.hash, body.root(), supply, emission, burn, tick, inputs)
-        block = Block(header, header.hash(), body)
-        self._file.append(block)
+        header_text = header.canonical()
+        block = Block(header, text_hash(header_text), body)
+        self._file.append(block, header_text)
         self._count(block)
         self._extend_fork(header)
         return header
@@ -392,12 +404,15 @@ class ChainFile:
             balances += received + emitted - paid
         return balances
 
-    def append(self, block: Block) -> None:
-        """Store the next block, given with its body. Raises LedgerWriteError if it was not stored."""
+    def append(self, block: Block, header_text: str | None = None) -> None:
+        """Store the next block, given with its body. Raises LedgerWriteError if it was not stored.
+
+        `header_text` is the canonical text of its header, if the caller has it already.
+        """
         header, state, limit = block.header, self._state, self._state["bodies_max"]
         try:
             with self._connection:
-                _insert(self._connection, block)
+                _insert(self._connection, block, header_text or header.canonical())
                 if limit and header.kind is BlockKind.TICK and header.tick % limit == 0:
                     state = state | {"balances": self.balances(_OLD_BODIES, limit).tolist()}
                     self._connection.execute(f"DELETE {_OLD_BODIES}", (limit,))
@@ -451,7 +466,7 @@ def _fill(connection: sqlite3.Connection, state: dict[str, Any], blocks: Iterabl
     with connection:
         connection.execute("INSERT INTO chain VALUES (?, ?)", _row(state))
         for block in verified(blocks):
-            _insert(connection, block)
+            _insert(connection, block, block.header.canonical())
 
 
 def _row(state: dict[str, Any]) -> tuple[str, int]:
@@ -460,10 +475,10 @@ def _row(state: dict[str, Any]) -> tuple[str, int]:
     return text, crc32(text.encode())
 
 
-def _insert(connection: sqlite3.Connection, block: Block) -> None:
+def _insert(connection: sqlite3.Connection, block: Block, header_text: str) -> None:
     header, content = block.header, None if block.body is None else block.body.content
     is_tick = header.kind is BlockKind.TICK
-    row = (header.height, header.canonical(), block.hash, None if is_tick else content)
+    row = (header.height, header_text, block.hash, None if is_tick else content)
     connection.execute("INSERT INTO blocks VALUES (?, ?, ?, ?)", row)
     if is_tick and content is not None:
         connection.execute("INSERT INTO tick_bodies VALUES (?, ?)", (header.height, content))
