@@ -23,7 +23,7 @@ from metrics.gravity.node_comparison import FieldReading
 from metrics.gravity.sensor_check import SensorCrossCheck
 from metrics.haru.autoregression import KpiAhead
 from metrics.haru.environment import EnvironmentIdentifier
-from metrics.kpi import CATALOGUE, Kpi, Persistence
+from metrics.kpi import CATALOGUE, Kpi, KpiVerdict, Persistence
 from metrics.observation import ClusterId, Floats, NodeSignals, Observation, in_both
 from metrics.sensor_limits import DISAGREEMENT_MAX
 
@@ -114,7 +114,7 @@ class _Run:
         self.last = replace(
             nodes,
             kpis=MappingProxyType(verdicts),
-            anomalies=tuple(self._anomalies(observation, replace(nodes, kpis=verdicts), scores, gap_ticks)),
+            anomalies=tuple(self._anomalies(observation, nodes, verdicts, scores, gap_ticks)),
             scores=MappingProxyType(dict(zip(values, scores.score.tolist(), strict=True))),
             environment=self._identifier.environment(),
             costs=self._identifier.costs(),
@@ -123,10 +123,15 @@ class _Run:
         return self.last
 
     def _anomalies(
-        self, observation: Observation, assessed: Assessment, scores: DetectorScores, gap_ticks: int
+        self,
+        observation: Observation,
+        assessed: Assessment,
+        verdicts: Mapping[str, KpiVerdict],
+        scores: DetectorScores,
+        gap_ticks: int,
     ) -> Iterator[Anomaly]:
         watch, at_s, reading = self._watch, observation.plant_time_s, cast("FieldReading | None", assessed.findings)
-        yield from watch.of_kpis(assessed.kpis, scores, at_s)
+        yield from watch.of_kpis(verdicts, scores, at_s)
         yield from watch.of_sensors(assessed.disagreement, at_s)
         if reading is not None and assessed.topology is not None and assessed.active is not None:
             bad = assessed.active & reading.trusted & (reading.gravity > self._gravity_critical)

@@ -15,8 +15,9 @@ section 6, steps 1 to 3.
 
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, astuple, dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from functools import lru_cache
+from operator import attrgetter
 from typing import NamedTuple
 
 import numpy as np
@@ -51,6 +52,7 @@ NOISE_DOUBT = np.array([0.5, 2.0])  # standard deviation of this prior, relative
 _UNSMEARED = math.exp(
     plant_model.REPORT_NOISE**2 / 2.0
 )  # corrects an order parameter for the noise of the reported phases
+_bias_values = attrgetter("coherence", "gas", "action_cost")
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +85,7 @@ class _Tick(NamedTuple):
     lambda_opt: float  # as the plant has published it
     strength: float  # share of the couplings that the plant's limiter has left; 1 where unknown
     budget: float  # effort that I_lim allows for all nodes
+    effort: float  # of all nodes with the full couplings, at κ = 1
 
 
 class EnvironmentIdentifier:
@@ -158,7 +161,7 @@ class EnvironmentIdentifier:
         predicted = plant_model.predict(replace(environment, bias=plant_model.Bias()), parameters)
         actual = (*self._ticks[-1].order, kpis.get("action_cost", math.nan))
         error = np.array(actual) - [predicted.coherence, predicted.gas, predicted.action_cost]
-        bias, usual = np.array(astuple(environment.bias)), np.array(astuple(environment.usual_error))
+        bias, usual = np.array(_bias_values(environment.bias)), np.array(_bias_values(environment.usual_error))
         bias += gap_weight(EVERY_TICKS, FLOW_TICKS) * np.nan_to_num(np.clip(error, -BIAS_LIMIT, BIAS_LIMIT) - bias)
         usual += gap_weight(EVERY_TICKS, USUAL_TICKS) * np.nan_to_num(np.abs(error) - usual)
         self._know(bias=plant_model.Bias(*bias.tolist()), usual_error=plant_model.Bias(*usual.tolist()))
@@ -188,6 +191,7 @@ def _learned(
 
     figures = np.array([signals.arrivals, signals.commits, signals.retries, signals.shed, signals.invalid])
     valid = signals.active & (np.abs(figures) <= COUNT_MAX)
+    counted = np.where(valid, figures, 0.0)
     active = float(np.count_nonzero(signals.active))
     effort = active * (
         plant_model.EFFORT_LAMBDA1 * parameters.lambda1 + plant_model.EFFORT_LAMBDA2 * parameters.lambda2
@@ -226,11 +230,12 @@ def _learned(
         gain=k1**2 + k2**2,
         smear=smear,
         arrivals=np.where(valid[0], signals.arrivals, math.nan),
-        flows=np.append(np.where(valid, figures, 0.0).sum(axis=1), [active, effort]),
+        flows=np.array([*counted.sum(axis=1).tolist(), active, effort]),
         known=latest,
         lambda_opt=lambda_opt,
         strength=strength,
-        budget=parameters.action_cost_limit * float(np.where(valid[0], signals.arrivals, 0.0).sum()),
+        budget=parameters.action_cost_limit * float(counted[0].sum()),
+        effort=effort,
     )
 
 
@@ -309,7 +314,7 @@ def _flows(ticks: Sequence[_Tick]) -> list[float]:
 def _price(ticks: Sequence[_Tick], spent: float, effort: float, *, error: float) -> float:
     """κ, from the average effort `spent`, known to within `error`, and the `effort` of the full couplings at κ = 1."""
     weights = _weights(len(ticks), FLOW_TICKS)
-    budget, strength, full = np.array([(tick.budget, tick.strength, tick.flows[-1]) for tick in ticks]).T
+    budget, strength, full = np.array([(tick.budget, tick.strength, tick.effort) for tick in ticks]).T
     if not 0.0 < AT_LIMIT_SHARE * min(float(weights @ budget), float(budget[-1])) <= spent + error:
         return spent / effort
     if strength[-1] < 1.0:  # then the whole budget is spent, so that ticks before a change of κ need not count
