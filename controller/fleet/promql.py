@@ -11,6 +11,8 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
+from metrics.fleet.windows import USUAL_WINDOWS_S, WINDOW_SCRAPES
+
 _LABEL = r"[a-zA-Z_][a-zA-Z0-9_]*"
 _QUOTED = r'"(?:[^"\\\n]|\\.)*"|' + r"'(?:[^'\\\n]|\\.)*'|`[^`]*`"  # delimited as by Prometheus' own lexer
 _NAME = re.compile(r"\s*([a-zA-Z_:][a-zA-Z0-9_:]*)?\s*")
@@ -110,8 +112,6 @@ def _problem(text: str, at: int, expected: str) -> str:
     return f"{expected} at character {at + 1}, not {came!r}: {_REMEDY}{more}"
 
 
-# Least length of each window, s, and how many scrapes it spans: 2⅓ intervals contain two scrapes even if they are late.
-_WINDOWS = ((5.0, 7 / 3), (15.0, 4.0), (60.0, 12.0))
 TARGET = ("job", "instance")
 NAMES_MAX = 10_000  # characters that name series in a query; VictoriaMetrics takes queries of up to 16 KB
 _SPECIAL = frozenset(r"\.+*?()|[]{}^$")
@@ -122,7 +122,8 @@ def windows_s(scrape_interval_s: float) -> tuple[float, ...]:
 
     They are 5, 15 and 60 s at a scrape a second, and 35, 60 and 180 s at one every 15 s.
     """
-    return tuple(max(least_s, math.ceil(scrapes * scrape_interval_s - 1e-9)) for least_s, scrapes in _WINDOWS)
+    windows = zip(USUAL_WINDOWS_S, WINDOW_SCRAPES, strict=True)
+    return tuple(max(least_s, math.ceil(scrapes * scrape_interval_s - 1e-9)) for least_s, scrapes in windows)
 
 
 def increase(selector: Selector, window_s: float, labels: Sequence[str], also: Sequence[Selector] = ()) -> str:

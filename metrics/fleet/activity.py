@@ -20,11 +20,12 @@ from metrics.fleet.short_faults import ended_faults
 from metrics.fleet.slow_periods import BAD_SECONDS, SlowPeriods
 from metrics.fleet.statuses import Statuses, answered_errors
 from metrics.fleet.usual_durations import REQUESTS_MIN
+from metrics.fleet.windows import USUAL_WINDOWS_S
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import ANSWER_S, Activity, Count, Floats, RequestCounts, ServiceRequests, Traffic
 
 UNANSWERED, REJECTED = "unanswered", "rejected"  # names of signals
-WINDOWS_S = (5.0, 15.0, 60.0)
+WINDOWS_S = USUAL_WINDOWS_S
 GAP_MAX_S = 15.0  # between two readings; counts of a longer time say nothing about the latest seconds
 IDLE_S = 15.0  # without a request, after which a server is back in service and begins anew
 MISSED_MIN = 5.0  # requests that it would usually have had in that time

@@ -2,6 +2,7 @@
 
 import math
 
+from metrics.fleet.windows import WINDOW_SCRAPES
 from state.action import IsolateNode, RestoreNode
 from state.governor_inputs import Draft, known
 from state.journal.records import POLICY, Actor
@@ -85,7 +86,7 @@ def _window_s(candidate: Candidate) -> float:
     """The longest window of the evidence against a node."""
     parts = candidate.view.findings.parts(candidate.index)
     worst = reduction.Fault(max(parts, key=parts.__getitem__, default=""), 0.0)
-    return max(reduction.window_s(candidate.view, worst), isolation.WINDOW_TICKS * candidate.situation.evidence.tick_s)
+    return max(reduction.window_s(candidate.view, worst), WINDOW_SCRAPES[-1] * candidate.situation.evidence.tick_s)
 
 
 def _figures_to_judge(candidate: Candidate, benefit: BenefitWatch) -> dict[str, object]:

@@ -27,6 +27,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.findings import Findings
+from metrics.fleet.windows import USUAL_WINDOWS_S
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Floats, ServiceId, Topology
 from state.governor_inputs import ServicePart
@@ -36,8 +37,6 @@ ROUNDING = 1e-9  # tolerance, so that a third of six nodes is two
 SLOW_HARM = 0.1  # harm of a slow request, relative to a failed one
 KNOWN_MIN = 0.5  # share of the serving nodes that must report their load
 TICK_MAX_S = 15.0  # longest tick for which rules count ticks; with longer ticks fewer are enough
-USUAL_WINDOW_S = 60.0  # the longest window of a balancer's counters, and of scrapes up to 5 s apart
-WINDOW_TICKS = 12  # in the longest window of less frequent scrapes
 RENEW_BEFORE_S = 120.0  # a trial forbids renewals for some 70 s, and no isolation may expire meanwhile
 TICKS_MIN = 3  # fewest ticks that such a rule needs, however long they are
 
@@ -127,9 +126,9 @@ class IsolationPolicy:
 
         `window_s` is the longest window of the evidence against a drained node. If it is long, so is the time in which
         a node that is still bad serves after its return, and it takes the place of the base. A base below
-        `USUAL_WINDOW_S` was lowered on purpose, and stays.
+        the longest of `USUAL_WINDOWS_S` was lowered on purpose, and stays.
         """
-        is_slow = min(window_s - ROUNDING, self.backoff_base_s) >= USUAL_WINDOW_S
+        is_slow = min(window_s - ROUNDING, self.backoff_base_s) >= USUAL_WINDOWS_S[-1]
         base_s = max(self.backoff_base_s, window_s) if is_slow else self.backoff_base_s
         random_share = int.from_bytes(hashlib.sha256(f"{node}/{offences}".encode()).digest()[:8], "big") / 2**64
         return min(self.backoff_max_s, base_s * max(1, offences) * (1 + self.backoff_jitter * random_share))
