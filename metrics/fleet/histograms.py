@@ -16,7 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.fleet.routes import usual_on_routes
-from metrics.fleet.statistics import group_quantile
+from metrics.fleet.statistics import group_quantile, sum_of_others_along
 from metrics.observation import Bools, Floats, RouteCounts
 
 TIMES_SLOWER = 1.3
@@ -149,7 +149,7 @@ def _clear_surplus(bad: Floats, bad_of_peer: Floats, total: Floats) -> Floats:
 
 def _expected(slow: Floats, total: Floats) -> Floats:
     """float64[M], how many of each node's requests would be slow at the others; the arguments are float64[M, R]."""
-    others_slow, others_total = (np.maximum(values.sum(axis=0) - values, 0.0) for values in (slow, total))
+    others_slow, others_total = sum_of_others_along(slow, axis=0), sum_of_others_along(total, axis=0)
     return np.asarray((total * others_slow / np.maximum(others_total, 1.0)).sum(axis=1))
 
 

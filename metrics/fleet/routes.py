@@ -20,7 +20,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.findings import Check
-from metrics.fleet.statistics import BEST_QUARTER, best_quarter, has_requests, sum_of_peers
+from metrics.fleet.statistics import BEST_QUARTER, best_quarter, has_requests, sum_of_others_along, sum_of_peers
 from metrics.observation import Bools, ComparedCounts, Floats, Indices, PerNode, RequestCounts, RouteCounts
 
 PEER_REQUESTS_MIN = 5.0  # on a route, for it to count
@@ -154,7 +154,7 @@ def _failing_routes(counts: RouteCounts, bad_min: Floats) -> Iterator[tuple[str,
     The bad requests that are usual on a route do not count, or a node would look worse for getting less of that route.
     """
     surplus = np.maximum(counts.bad - usual_on_routes(counts.bad_of_peer, counts.of), 0.0)
-    others = np.maximum(counts.of.sum(axis=1, keepdims=True) - counts.of, 0.0)
+    others = sum_of_others_along(counts.of, axis=1)
     own_part = counts.of.sum(axis=2, keepdims=True) / np.maximum(others.sum(axis=2, keepdims=True), 1.0)
     good = counts.of - surplus
     bad = np.clip(others * own_part - good, 0.0, surplus)

@@ -46,6 +46,11 @@ def sum_of_others(values: Floats, group: NDArray[np.integer]) -> Floats:
     return np.asarray(np.maximum(np.bincount(group, values)[group] - values, 0.0))
 
 
+def sum_of_others_along(values: Floats, axis: int) -> Floats:
+    """The same as `sum_of_others` for the nodes of a single group, which lie along an axis."""
+    return np.asarray(np.maximum(values.sum(axis=axis, keepdims=True) - values, 0.0))
+
+
 def sum_of_peers(values: Floats, included: Floats | Bools, group: Indices) -> Floats:
     """The sum of the values of the other nodes in the group that are included; float64[N] or float64[N, routes]."""
     values = (values.T * included).T
