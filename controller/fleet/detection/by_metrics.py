@@ -7,7 +7,13 @@ from dataclasses import replace
 import numpy as np
 
 from controller.fleet.balancers.kind import Member
-from controller.fleet.detection.normal_slowness import ColdCaches, UsuallySlow, WarmUpTimes, only_slow_nodes
+from controller.fleet.detection.normal_slowness import (
+    ColdCaches,
+    UsuallySlow,
+    WarmUpTimes,
+    only_slow_nodes,
+    suspicious_nodes,
+)
 from controller.fleet.detection.other_statuses import with_other_statuses
 from controller.fleet.evidence_source import EvidenceSource, Pace
 from controller.fleet.nodes import Admission, Services
@@ -18,7 +24,7 @@ from controller.fleet.signal_kinds import Labels, Slow
 from controller.fleet.survey import Restarts
 from metrics.errors import PlantUnavailableError
 from metrics.fleet.peers import suspicious_services
-from metrics.observation import NodeId, Observation, ServiceId, fleet_of
+from metrics.observation import NodeId, Observation, RequestCounts, ServiceId, fleet_of
 
 WARM_UP_MAX_S = 1.0  # for measuring a service's warm-up time, since a tick waits for it
 TICKS_MAX = 20  # in one answer by route, which has a value for each bucket of each route
@@ -145,7 +151,7 @@ class PrometheusEvidence(EvidenceSource):
             fleet = fleet.with_counts(warm_up_s=self._warm_ups.limits(topology))
             counts = next(counts for counts in fleet.counts.requests if counts.name == slow.name)
             # Routes are read whenever a node may look bad.
-            is_due = counts.by_route and (not is_large or self._usually_slow.may_be_normal(observation, counts))
+            is_due = counts.by_route and (not is_large or self._may_be_normal(observation, counts))
             only_slow = only_slow_nodes(fleet, topology, counts) if is_due else []
             excuses = {
                 **self._cold_caches.among(observation, counts, only_slow),
@@ -153,6 +159,12 @@ class PrometheusEvidence(EvidenceSource):
             }
             completed.append(replace(observation, fleet=fleet.with_excuses(excuses)))
         return completed
+
+    def _may_be_normal(self, observation: Observation, counts: RequestCounts) -> bool:
+        """Whether a server that is suspicious by these counts may have a cold cache, or may have always been slower."""
+        is_suspicious = suspicious_nodes(observation, counts)
+        may_be_cold = self._cold_caches.may_excuse(counts, is_suspicious)
+        return may_be_cold or self._usually_slow.may_excuse(observation, is_suspicious)
 
 
 def _runs(flags: Sequence[bool]) -> list[tuple[int, int]]:

@@ -19,6 +19,7 @@ from metrics.fleet.peers import look_bad, possible_faults
 from metrics.fleet.statistics import BEST_QUARTER
 from metrics.fleet.warm_up import LONGEST_S, STARTS_MAX, STEP_S, longest_warm_up_s
 from metrics.observation import (
+    Bools,
     Fleet,
     Floats,
     NodeId,
@@ -169,15 +170,11 @@ class UsuallySlow:
                 usual[node] = ALWAYS_SLOWER
         return usual
 
-    def may_be_normal(self, observation: Observation, counts: RequestCounts) -> bool:
-        """Whether a server that is suspicious by these counts may have always been slower, or may have a cold cache."""
-        fleet, topology = fleet_of(observation)
-        is_suspicious = np.logical_or(*possible_faults(fleet, topology, counts))
+    def may_excuse(self, observation: Observation, is_suspicious: Bools) -> bool:
+        """Whether one of the suspicious servers, bool[N], may have always been slower."""
+        topology = fleet_of(observation)[1]
         nodes = [topology.nodes[number] for number in np.flatnonzero(is_suspicious).tolist()]
-        has_cold_cache = any((routes.like_cold_cache & is_suspicious[routes.nodes]).any() for routes in counts.by_route)
-        return has_cold_cache or any(
-            not self._is_known(node, observation.plant_time_s) or self._known[node][1] for node in nodes
-        )
+        return any(not self._is_known(node, observation.plant_time_s) or self._known[node][1] for node in nodes)
 
     def _is_known(self, node: NodeId, at_s: float) -> bool:
         """Whether the past of a server was read lately."""
@@ -242,6 +239,11 @@ class ColdCaches:
                 watched[node] = COLD_CACHE
         return watched
 
+    @staticmethod
+    def may_excuse(counts: RequestCounts, is_suspicious: Bools) -> bool:
+        """Whether one of the suspicious servers, bool[N], may have a cold cache."""
+        return any((routes.like_cold_cache & is_suspicious[routes.nodes]).any() for routes in counts.by_route)
+
 
 @dataclass(slots=True)
 class _Wait:
@@ -257,6 +259,11 @@ def _surplus(counts: RequestCounts, topology: Topology, number: int, window: int
     """By how much a server's share of bad requests exceeds that of its peers."""
     share = counts.bad[window, number] / max(counts.of[window, number], 1.0)
     return float(share - _peers_share(counts, topology, number, window))
+
+
+def suspicious_nodes(observation: Observation, counts: RequestCounts) -> Bools:
+    """bool[N], the nodes that may have a fault by these counts."""
+    return np.asarray(np.logical_or(*possible_faults(*fleet_of(observation), counts)))
 
 
 def only_slow_nodes(fleet: Fleet, topology: Topology, counts: RequestCounts) -> list[int]:
