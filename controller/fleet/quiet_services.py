@@ -72,12 +72,15 @@ class QuietServices:
         self._sent: dict[tuple[str, Span], Future[Table]] = {}  # by query and block
         self._queries: list[_Query] = []
         self._texts: Sequence[str] = ()
+        self._quiet_texts: dict[int, str] = {}  # the queries that replace `_texts` for quiet services, by position
         self._known_s = 0.0  # for how long the past has been read with these queries
         self._earlier: tuple[Floats, Sequence[str]] = np.zeros((0, 0, 0)), ()  # float64[queries, T, N], and the nodes
 
     def ask(self, all_queried: Sequence[Queried], texts: Sequence[str], part: Span, ends_s: float) -> list[Table]:
         """The answers to `texts`, the queries of `all_queried`; empty for those that `complete` fills in."""
-        self._queries, self._texts, self._known_s = [], texts, self._known_s if texts == self._texts else 0.0
+        if texts != self._texts:
+            self._known_s, self._quiet_texts = 0.0, {}
+        self._queries, self._texts = [], texts
         has_gauges = any(isinstance(own, Signal) and not own.counts_requests for own in all_queried)
         for queried in all_queried:
             begin, windows = len(self._queries), len(self._windows_s)
@@ -90,7 +93,12 @@ class QuietServices:
         self._blocks = [block for block in self._blocks if block.end_s + part.step_s / 2 > part.start_s]
         self._sent = {key: answer for key, answer in self._sent.items() if key[1] in self._blocks[:2]}
         due = {at: query for at, query in enumerate(self._queries) if query.shortest == at}
-        sent = [{at: self._send(query, block) for at, query in due.items()} for block in self._blocks[:2]]
+        if not self._quiet_texts:
+            self._quiet_texts = {at: self._quiet_text(query, part.step_s) for at, query in due.items()}
+        sent = [
+            {at: self._send(self._quiet_texts[at], query.ticks, block) for at, query in due.items()}
+            for block in self._blocks[:2]
+        ]
         ticks = round((part.start_s - self._blocks[0].start_s) / part.step_s) + np.arange(part.count)
         tables = [Table([], np.zeros((part.count, 0)))] * len(texts)
         for at, query in due.items():
@@ -102,16 +110,19 @@ class QuietServices:
         """The window in which a query is read of quiet services. It must include the scrape before its ticks."""
         return max(self._windows_s[0], (query.ticks + 1) * step_s)
 
-    def _send(self, query: _Query, block: Span) -> Future[Table]:
-        """Send a query for a block only once. A queued query for the current block is sent immediately."""
-        queried, window_s = query.queried, self._window_s(query, block.step_s)
-        text = queried.queries([window_s, *self._windows_s[1:]], self._services.labels)[query.number]
+    def _quiet_text(self, query: _Query, step_s: float) -> str:
+        """The text by which a query is read of quiet services."""
+        queried, window_s = query.queried, self._window_s(query, step_s)
         if isinstance(queried, Errors) and query.counts_errors:
-            text = promql.increase_if_any(queried.bad, window_s, queried.node, failed_calls(queried.bad))
+            return promql.increase_if_any(queried.bad, window_s, queried.node, failed_calls(queried.bad))
+        return queried.queries([window_s, *self._windows_s[1:]], self._services.labels)[query.number]
+
+    def _send(self, text: str, ticks: int, block: Span) -> Future[Table]:
+        """Send a query for every `ticks` ticks of a block, only once; a queued one for the current block goes now."""
         key, is_urgent = (text, block), block == self._blocks[0]
         if key not in self._sent or (is_urgent and self._sent[key].cancel()):
-            step_s = query.ticks * block.step_s
-            span = Span(block.start_s + step_s - block.step_s, step_s, -(-block.count // query.ticks))
+            step_s = ticks * block.step_s
+            span = Span(block.start_s + step_s - block.step_s, step_s, -(-block.count // ticks))
             ends_s = min(time.monotonic() + BLOCK_S, self._ends_s)
             self._sent[key] = self._prometheus.send(text, span, ends_s, is_urgent=is_urgent)
         return self._sent[key]
