@@ -24,7 +24,7 @@ from controller.config.files import FILE_BYTES_MAX, read_failure, read_start
 from controller.config.marks import System, system_of
 from controller.config.problem_text import problem_text, setting_type
 from controller.config.rules import rule_problems
-from controller.config.settings import Config
+from controller.config.settings import PAIR, Config, for_size
 from controller.config.tables import Nested, nested, settings_by_path
 from controller.system.clock import BOOT_ID_VARIABLE
 from controller.system.documents import DocumentError, load_json, load_toml
@@ -54,6 +54,8 @@ _WITHOUT_INFLUENCE = frozenset(
 _UNSET_BEFORE = frozenset({"services", "fleet.service"})  # if unset, they do not change the fingerprint
 
 
+# Unless they are set, these follow the size of a service, or the pace of the plant.
+_FITTED = {"isolation": {*for_size(PAIR), *for_size(PAIR, quorum=1)}, "schedule": {"deadline_s"}}
 _HIDDEN = "**********"  # what pydantic shows of a secret
 
 
@@ -166,9 +168,13 @@ def values(config: Config) -> dict[str, dict[str, object]]:
 def effective(config: Config, *, complete: bool = False) -> str:
     """Format the effective values as TOML that `load` accepts, with unset ones as comments.
 
+    Defaults that IACE fits to the system are comments too, as a value that is set would no longer be fitted.
     Unless `complete`, a fleet's text has only those settings of QECS clusters that are set.
     """
     tables, notes = values(config), []
+    for section, keys in _FITTED.items():
+        unset = keys - getattr(config, section).model_fields_set
+        tables[section] |= {key: _Fitted(tables[section][key]) for key in unset}
     if config.plant.kind == "fleet" and not complete:
         tables = {name: _without_qecs_defaults(config, name, table) for name, table in tables.items()}
         notes = ["# Settings of QECS clusters are left out unless they are set; `iace config show --all` has them.\n"]
@@ -304,16 +310,25 @@ def _paths(model: type[BaseModel] = Config, prefix: str = "") -> Iterator[str]:
             yield from _paths(table.model, f"{prefix}{key}.")
 
 
+@dataclass(frozen=True, slots=True)
+class _Fitted:
+    """The usual value of a setting that is not set, and that IACE fits to the system."""
+
+    usual: object
+
+
+def _line(key: str, value: object) -> str:
+    if isinstance(value, _Fitted):
+        return f"# {key} is not set: {toml_value(value.usual)}, unless IACE fits it to the system"
+    if value in (None, _HIDDEN):
+        return f"# {key} is {'not set' if value is None else 'set, and secret'}"
+    return f"{key} = {toml_value(value)}"
+
+
 def _printed(name: str, table: Mapping[str, object]) -> Iterator[str]:
     """Format a table as TOML, followed by the tables within it."""
     within = {key: value for key, value in table.items() if isinstance(value, dict)}
-    lines = [
-        f"# {key} is {'not set' if value is None else 'set, and secret'}"
-        if value in (None, _HIDDEN)
-        else f"{key} = {toml_value(value)}"
-        for key, value in table.items()
-        if key not in within
-    ]
+    lines = [_line(key, value) for key, value in table.items() if key not in within]
     if lines:
         yield "\n".join([f"[{name}]", *lines]) + "\n"
     for key, inner in within.items():

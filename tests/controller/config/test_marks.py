@@ -61,3 +61,18 @@ def test_a_fleet_shows_only_the_qecs_settings_that_are_set(tmp_path, capsys, own
 def test_a_cluster_shows_every_setting():
     """Nothing is left out for the other kinds of plant."""
     assert effective(Config()) == effective(Config(), complete=True)
+
+
+@pytest.mark.parametrize("complete", [False, True])
+@pytest.mark.parametrize("own", ["", "[isolation]\nquorum = 1\n", "[isolation]\nquorum = 3\nfraction_max = 0.3\n"])
+def test_shown_settings_still_fit_small_services(tmp_path, own, complete):
+    """Defaults that IACE fits to the system stay unset when the text is read again, and set values stay set."""
+    file, again = tmp_path / "iace.toml", tmp_path / "again.toml"
+    file.write_text(FLEET + own)
+    config = load(file)
+    again.write_text(effective(config, complete=complete))
+    reloaded = load(again)
+    for servers in range(1, 8):
+        assert reloaded.isolation_of("web", servers).model_dump() == config.isolation_of("web", servers).model_dump()
+    assert "deadline_s" not in reloaded.schedule.model_fields_set
+    assert "# evidence_nodes_min is not set: 5, " in again.read_text()
