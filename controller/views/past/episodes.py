@@ -21,7 +21,8 @@ _ENDED_BY = {
     E.DEPLOYMENT_STARTED: E.DEPLOYMENT_ENDED,
     E.NODE_EXEMPTED: E.EXEMPTION_ENDED,
 }
-_REFUSALS = {E.ISOLATION_BLOCKED, E.ACTION_REFUSED, E.ISOLATION_FAILED, E.COMMAND_REFUSED, E.STORM_DETECTED, *_ENDED_BY}
+_CONDITIONS = {E.STORM_DETECTED, *_ENDED_BY}
+_REFUSALS = {E.ISOLATION_BLOCKED, E.ACTION_REFUSED, E.ISOLATION_FAILED, E.COMMAND_REFUSED}
 # Events that name no server, but concern every server of their service.
 _SHARED = {E.RESTARTED, E.STOPPED, E.RUN_ENDED, E.PLANT_LOST, E.CONFIG_RELOADED, E.SAFE_MODE_LEFT, E.STORM_DETECTED}
 _SHARED |= {*_ENDED_BY, *_ENDED_BY.values()}
@@ -76,10 +77,16 @@ class Episode:
         within = [past for past in begun if past.time_for(period) >= period.start_s]
         return (within or begun[-1:] or self._isolations or self.events)[0]
 
-    def refusals(self) -> list[PastEvent]:
-        """What forbade or refused a change of the server."""
+    def refusals(self, decisive: PastEvent) -> list[PastEvent]:
+        """What refused a change of the server, or forbade one while it waited for the `decisive` event."""
         end = self.end or self.events[-1]
-        during = [past for past in self.events if past.event.kind in _REFUSALS and past.entry.seq <= end.entry.seq]
+        waited_until = end if decision_in(decisive.event) is Decision.KEPT_IN_SERVICE else decisive
+        during = [
+            past
+            for past in self.events
+            if (past.event.kind in _REFUSALS and past.entry.seq <= end.entry.seq)
+            or (past.event.kind in _CONDITIONS and past.entry.seq <= waited_until.entry.seq)
+        ]
         return [*self.conditions, *during]
 
     def distance_s(self, period: Period) -> float:

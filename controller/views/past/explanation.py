@@ -52,7 +52,8 @@ def _absence(started: Sequence[PastEvent], events: Sequence[PastEvent]) -> Json 
 
 
 def _of_episode(episode: Episode, period: Period) -> dict[str, Any]:
-    decisive, refusals, end = episode.decisive(period), episode.refusals(), episode.end
+    decisive = episode.decisive(period)
+    refusals, end = episode.refusals(decisive), episode.end
     seq, data = decisive.entry.seq, decisive.event.data
     listed = {seq, *(past.entry.seq for past in refusals)}
     rest = [past for past in episode.events if past.entry.seq not in listed]

@@ -17,6 +17,7 @@ from controller.incidents.replay import replay
 from controller.views.past.period import parse_period
 from metrics.findings import Finding, Measured, Verdict
 from metrics.time_text import date_time
+from state.action import Pause, Resume
 
 NOW_S = START_S + 8 * 3600
 
@@ -139,6 +140,16 @@ def test_each_decision_is_explained_with_what_refused(data_of, iace, scenario, s
     assert (answer["decision"], kinds(answer["refused"])) == (decision, refused)
     assert (answer["finding"] is None) == (decision == "none")
     assert iace(data_of(scenario), "explain", server, "--at", at)[0] == 0
+
+
+def test_only_a_pause_before_a_drain_has_refused_it(iace, tmp_path):
+    """A pause that begins while the server is drained is among what followed."""
+    scenario = SCENARIOS["counted-errors"]
+    steps = {12: Pause(600.0), 15: scenario.steps[15], 24: Resume(), 29: Pause(600.0)}
+    answer = explained(iace, govern(replace(scenario, seconds=32, steps=steps), tmp_path), "web2", "00:00")
+    assert (answer["decision"], kinds(answer["refused"])) == ("drain", ["PAUSE_REQUESTED"])
+    assert answer["refused"][0]["seq"] < answer["event"]["seq"]
+    assert "PAUSE_REQUESTED" in kinds(answer["followed"])
 
 
 def test_a_wrong_time_leads_to_the_right_one(data_of, iace):
