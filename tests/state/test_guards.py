@@ -1,8 +1,15 @@
 """Every candidate passes the one table of guards, whatever its origin."""
 
+import re
+import textwrap
+import tomllib
+
 import pytest
+from governed_fleet import FleetStage
 from governed_queues import GovernedQueues, by_counters
 from queueing_servers import Service
+from repository import ROOT
+from virtual_fleet import ServerFault
 from weighted_fleet import FAILING, WeightedStage
 
 from controller.config.settings import ServiceSettings
@@ -96,6 +103,35 @@ def test_a_new_row_applies_to_every_origin(origin, is_exempt, monkeypatch):
     situation, earlier = SITUATIONS[origin]
     isolations = [event for event in situation().of(EventKind.ISOLATION_INTENDED) if event.data["node"] == "web1"]
     assert (len(isolations) > earlier) == is_exempt
+
+
+@pytest.fixture
+def example_test(monkeypatch):
+    """Add the guard of CONTRIBUTING.md with its text, and return the page's test."""
+    section = (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8").partition("## Add a guard")[2]
+    check, row, text, test, *_ = map(textwrap.dedent, re.findall(r"```\w+\n(.*?) *```", section, re.DOTALL))
+    names = vars(guards) | {
+        "governed": lambda **changes: FleetStage(8, **changes),
+        "errors_of": lambda servers, first_s: ServerFault(first_s, 10_000, "errors", servers, share=0.3),
+    }
+    exec(check + row + test, names)  # noqa: S102 - the project's own page
+    name = names["YOUNG"].name
+    monkeypatch.setattr(guards, "_TABLE", (*guards._TABLE, (name, names["YOUNG"])))
+    monkeypatch.setitem(texts()["reasons"], name, tomllib.loads(text)[name])
+    return names["test_a_young_server_stays"]
+
+
+def test_the_example_of_a_guard_passes_its_test(example_test):
+    """It keeps a young server in service, and the status names it."""
+    example_test()
+
+
+@pytest.mark.usefixtures("example_test")
+@pytest.mark.parametrize("origin", Origin)
+def test_the_example_of_a_guard_leaves_other_tests_alone(origin):
+    """The servers of these situations have all just started, and are isolated nevertheless."""
+    situation, earlier = SITUATIONS[origin]
+    assert [event.data["node"] for event in situation().of(EventKind.ISOLATION_INTENDED)].count("web1") > earlier
 
 
 def test_an_operator_hears_of_a_pause_first():

@@ -31,6 +31,7 @@ from controller.config import loader as configuration
 from controller.loop.lifecycle import plant_connection
 from controller.system.clock import SystemClock, VirtualClock
 from controller.system.data_dir import journal_path
+from controller.views.status import daemon_status, servers as server_views
 from metrics.fleet.assessor import FleetAssessor
 from metrics.observation import Capability
 from state import invariants
@@ -339,6 +340,19 @@ class FleetStage:
     def isolated(self):
         """All servers that were ever isolated, in order."""
         return [event.data["node"] for event in self.of(EventKind.ISOLATION_INTENDED)]
+
+    def shown(self, server):
+        """The fields of a server in `iace status` and the API, such as `status`, `guard` and `why`."""
+        plant = {"kind": "fleet", "url": "http://127.0.0.1:9"}  # never asked
+        config = configuration.load(None, {"plant": plant, "fleet": {"signals": SIGNALS}}, {})
+        status = daemon_status.DaemonStatus(
+            record=plant_connection.new_record(config, "test", dry_run=self._settings.dry_run),
+            decided=self.governor.status(),
+            durable=self.state.as_plain(),
+            assessment=self.seen,
+            now_s=self.now_s,
+        )
+        return next(node for node in server_views.nodes(status) if node["node"] == server)
 
     def command(self, command, by="ada"):
         """Give an operator's command and return the answer."""
