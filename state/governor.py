@@ -122,6 +122,10 @@ class Governor:
         self._react(draft, stimulus)
         return draft.finish()
 
+    def skip(self, ticks: int) -> None:
+        """Count further ticks with the nodes' latest evidence, and decide nothing; for a replay of idle times."""
+        self._nodes.evidence.detector.nodes.repeat(ticks)
+
     def status(self, assessment: Assessment | None = None) -> Status:
         """The status of the servers and services after the latest step; it changes no later decision.
 

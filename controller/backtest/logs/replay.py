@@ -129,7 +129,7 @@ class _ServiceReplay(ShadowGovernor):
             due_s = [at_s for at_s in self._due_s(now_s, changed_s) if now_s < at_s <= end_s]
             skipped = math.ceil(min(due_s, default=end_s + 1)) - now_s - 1
             self._withheld.update(dict.fromkeys(self._withheld - withheld, skipped))
-            self._governor._nodes.evidence.detector.nodes.repeat(skipped)  # noqa: SLF001 - only backtests skip ticks
+            self._governor.skip(skipped)
             now_s += skipped + 1
         return self.outcome()
 
