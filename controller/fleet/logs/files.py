@@ -9,6 +9,7 @@ import lzma
 import math
 import os
 import re
+import statistics
 import zlib
 from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
@@ -125,7 +126,7 @@ class LogFiles:
                     heapq.heappush(started, (file.first_s, next(numbers), self._requests(file, block_bytes)))
                 reached_s, number, reader = heapq.heappop(started)
                 for requests, read_bytes in islice(reader, 1):
-                    reached_s = float(np.median(requests.end_s[-99:])) if len(requests) else reached_s
+                    reached_s = statistics.median(requests.end_s[-99:].tolist()) if len(requests) else reached_s
                     heapq.heappush(started, (reached_s, number, reader))
                     progress(done_bytes := done_bytes + read_bytes)
                     yield from filter(len, [requests])

@@ -1,19 +1,21 @@
 """Cuts lines into their fields: text by a template with $fields, and JSON by its keys."""
 
 import re
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NamedTuple
 
 import numpy as np
 
-from controller.fleet.logs.spans import COMMA, QUOTE, SPACE, WORD, Flags, Indices, Spans, key_code
+from controller.fleet.logs.spans import COMMA, QUOTE, SPACE, WORD, Flags, Indices, Spans, key_code, width_for
 
 VARIABLE = re.compile(r"\$(?:\{(\w+)(?::(\d+))?\}|(\w+))")
 LISTS = frozenset({"server", "server_status", "server_time", "list", "forwarded"})  # nginx has a value for each try
 FREE_TEXTS = frozenset({"any", "user"})  # these may contain the first character of what follows them
 FALSE_ENDS_MAX = 4
 ROUNDS_MAX = 64  # values of a list, or characters that only seem to end a field
+SEARCHES_MIN = 3  # for one byte in each line, from which a pass over the whole text pays
 
 _UNIT = re.compile(r"(.+)_([num]?s|days)")
 
@@ -112,9 +114,12 @@ class TextLayout:
             fits &= text.has(position, self.start) & (position <= lines.ends)
             position = np.minimum(position + len(self.start), lines.ends)
         pieces: list[Piece] = []
+        searches = Counter(step.literal[:1] for step in self.steps if step.literal)
         for step in self.steps:
             if not fits.any() and all(piece.field.name != "agent" for piece in pieces):
                 return Cut(fits, [])
+            if searches[step.literal[:1]] >= SEARCHES_MIN:
+                text.prepare(step.literal[:1], len(lines))
             if self.is_table or not step.literal or step.length_min:
                 fits &= position <= lines.ends
             if self.is_table:
@@ -146,9 +151,7 @@ class TextLayout:
             starts = np.minimum(starts + step.length_min, lines.ends)
             if step.literal and text.has(starts, wanted).all():
                 return starts
-        middle = len(starts) // 2
-        usual = text.data.find(wanted, starts[middle], lines.ends[middle]) - starts[middle]
-        ends = text.find(starts, lines.ends, wanted, 16 if usual < 8 else 64 if usual < 40 else 192)  # noqa: PLR2004
+        ends = text.find(starts, lines.ends, wanted, _usual_width(lines, starts, wanted))
         is_padded = step.literal.startswith((b" |", b" ;"))
         is_list = name in LISTS and wanted == b" " and not is_padded
         if not is_list and not (len(step.literal) > 1 and (name in FREE_TEXTS or wanted in b'",:' or is_padded)):
@@ -168,6 +171,13 @@ class TextLayout:
             ends[rows] = text.find(ends[rows] + skipped, lines.ends[rows], wanted)
             rows = rows[goes_on(ends[rows])]
         return ends
+
+
+def _usual_width(lines: Spans, starts: Indices, wanted: bytes) -> int:
+    """The width of a search for a byte, by three of the lines."""
+    rows = (0, len(starts) // 2, -1)
+    usual = max(lines.text.data.find(wanted, starts[row], lines.ends[row]) - starts[row] for row in rows)
+    return width_for(usual + usual // 2)
 
 
 def _cell(step: Step, lines: Spans, starts: Indices) -> tuple[Spans, Indices]:
@@ -232,8 +242,8 @@ def _values(key: Key, lines: Spans) -> Spans:
     starts = np.minimum(starts + is_string, lines.ends)
     ends = starts.copy()
     for rows, wanted in ((is_string, b'"'), (~is_string & (first != ord("n")), b",}")):
-        if rows.all():
-            ends = text.find(starts, lines.ends, wanted, 64 if wanted == b'"' else 32)
+        if rows.size and rows.all():
+            ends = text.find(starts, lines.ends, wanted, _usual_width(lines, starts, wanted[:1]))
         elif rows.any():
             ends[rows] = text.find(starts[rows], lines.ends[rows], wanted)
     return Spans(text, starts, ends)

@@ -12,6 +12,7 @@ from controller.fleet.logs import columns
 from controller.fleet.logs.formats import TABLE
 from controller.fleet.logs.layouts import Piece
 from controller.fleet.logs.requests import Route
+from controller.fleet.logs.spans import Spans
 
 HIDDEN = "*"
 NAME_MAX, LINE_MAX = 120, 400  # characters
@@ -67,17 +68,19 @@ def masked_text(line: str) -> str:
 class MaskedLines:
     """Keeps the text of lines that were cut, and in little memory where their fields are."""
 
-    def __init__(self, pieces: Sequence[Piece]) -> None:
-        self._data = pieces[0].spans.text.data
+    def __init__(self, lines: Spans, pieces: Sequence[Piece]) -> None:
+        self._data, self._starts = lines.text.data, lines.starts
         self._fields = [(piece.field.name, piece.before, piece.after) for piece in pieces]
-        self._bounds = np.empty((2, len(pieces), len(pieces[0].spans)), np.min_scalar_type(len(self._data)))
+        # The low bits of a position are enough to find it within its line.
+        self._bounds = np.empty((2, len(pieces), len(lines)), np.min_scalar_type(int(lines.lengths.max()) + 2))
         for index, piece in enumerate(pieces):
             self._bounds[0, index], self._bounds[1, index] = piece.spans.starts, piece.spans.ends
 
     def line(self, row: int, route: Route) -> str:
         """A line without its prefix: the fields that a verdict rests on, and the route in place of its path."""
-        parts = []
-        for (name, before, after), start, end in zip(self._fields, *self._bounds[:, :, row].tolist(), strict=True):
+        parts, first = [], self._starts[row]
+        bounds = first + (self._bounds[:, :, row] - first.astype(self._bounds.dtype))
+        for (name, before, after), start, end in zip(self._fields, *bounds.tolist(), strict=True):
             parts += [before, _shown(name, self._data[start:end][:LINE_MAX].decode(errors="replace"), route), after]
         return printable("".join(parts), LINE_MAX)
 

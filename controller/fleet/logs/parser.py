@@ -207,7 +207,8 @@ class _Block:
         if not self.left.size:
             return
         given, counts = self.left, self._counts
-        rows = reader.read(self.lines if len(given) == len(self.lines) else self.lines.take(given))
+        lines = self.lines if len(given) == len(self.lines) else self.lines.take(given)
+        rows = reader.read(lines)
         self.left = given[rows.is_unread]
         if not rows.columns:
             return
@@ -220,7 +221,7 @@ class _Block:
         counts.unread += rows.too_many
         self.has_too_many |= bool(rows.too_many)
         self._columns.append(rows.columns | {"line": given[rows.columns["line"]]})
-        self._pieces.append((given, MaskedLines(rows.pieces)))
+        self._pieces.append((given, MaskedLines(lines, rows.pieces)))
 
     def requests(self, names: Names) -> Requests:
         """All rows, in the order of their lines."""

@@ -273,4 +273,5 @@ def table_with(header: str, rows: Sequence[str], options: LogOptions) -> Recogni
 
 def sample_of(lines: Spans, size: int) -> list[str]:
     """Some lines from all parts of a block, the first one first."""
-    return lines.take(np.unique(np.linspace(0, len(lines) - 1, size).astype(np.intp))).strings()
+    rows = np.linspace(0, len(lines) - 1, size).astype(np.intp)
+    return lines.take(np.array(sorted(set(rows.tolist())), np.intp)).strings()

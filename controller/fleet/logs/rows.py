@@ -270,7 +270,8 @@ def _clients(fields: Fields, count: int, keys: Hashes) -> Hashes:
         is_colon = spans.text.windows(spans.ends - WORD, WORD) == COLON
         ends = spans.ends
         if is_colon.any():
-            behind = is_colon[:, ::-1].argmax(axis=1)  # 0 without a colon
+            bits = np.packbits(is_colon.ravel())  # the last byte has the lowest one
+            behind = np.bitwise_count(~bits & (bits - np.uint8(1))) % np.uint8(WORD)  # 0 without a colon
             ends = ends - (behind + 1) * ((behind > 0) & (behind < spans.lengths - 2))
         hashes = Spans(spans.text, spans.starts, ends).hashes(keys) * ~spans.is_missing()
     if (spans := fields.get("forwarded")) is not None and (rows := np.flatnonzero(~spans.is_missing())).size:

@@ -27,8 +27,9 @@ QUOTE, SPACE, NEWLINE, DASH, COMMA, COLON, ZERO = b'" \n-,:0'
 _KEYS = np.frombuffer(os.urandom(WIDTH_MAX), np.uint64) | np.uint64(1)
 _MIXER = np.uint64(0x9E3779B97F4A7C15)
 _SLOT_BITS = 16
-_BITS = 56  # of a word that may begin anywhere within a byte
-_FREQUENT = (b" ", b'"', b"/")  # these end several fields of a line
+_PACKED_WIDTHS = (16, 32, 64)  # windows that fit into a number with a bit for each byte
+_COLUMNS_MAX = 4  # words of a hash that are added one at a time
+_BITS = 48  # of a word, from any of its first 16 bits on
 _LINE_BYTES_USUAL = 1500  # at most; a search in fewer rows does not pay for a pass over the whole text
 
 
@@ -40,11 +41,11 @@ class Text:
         if b"\\" in self.data:  # of the same length, and no quote within a value is left
             self.data = self.data.replace(b"\\\\", b"__").replace(b'\\"', b"_'")
         self.bytes = np.frombuffer(self.data, np.uint8)
-        self._bits: dict[int, Indices] = {}
+        self._bits: dict[bytes, Indices] = {}
 
     def lines(self) -> "Spans":
         """All lines, without their ends and the spaces before these."""
-        ends = np.flatnonzero(self.bytes == NEWLINE)
+        ends = _rare_positions(self.bytes == NEWLINE)
         starts = np.append(len(MARGIN), ends + 1)[:-1]
         for _ in range(4):
             last = self.bytes.take(ends - 1)
@@ -72,40 +73,40 @@ class Text:
             matches &= words[:, column] & np.uint64((1 << 8 * len(part)) - 1) == int.from_bytes(part, "little")
         return matches
 
+    def prepare(self, byte: bytes, rows: int) -> None:
+        """Prepare for several searches for a byte in so many rows, by a bit for each byte of the text."""
+        if byte not in self._bits and rows * _LINE_BYTES_USUAL > len(self.data):
+            bits = np.packbits(self.bytes == byte[0], bitorder="little")
+            # The words overlap. numpy takes them several times as fast from a copy in which they are aligned.
+            self._bits[byte] = np.ndarray(((len(bits) - WORD) // 2,), "<i8", bits.data, 0, (2,)).copy()
+
     def find(self, starts: Indices, ends: Indices, wanted: bytes, width: int = 32) -> Indices:
         """The first of any of the `wanted` bytes from each start; its end if there is none before that.
 
         `width` is the distance within which it usually is.
         """
         offsets: NDArray[np.integer]
-        if wanted in _FREQUENT and width <= 2 * _BITS and len(starts) * _LINE_BYTES_USUAL > len(self.data):
-            offsets, width = self._offsets_by_bits(starts, wanted[0]), _BITS
+        if wanted in self._bits and width <= 2 * _BITS:
+            words = self._bits[wanted].take(starts >> 4)
+            words >>= starts & 15
+            offsets, width = _lowest_bits(words.view(np.uint64), _BITS), _BITS
         else:
             offsets = self._offsets(starts, wanted, width)
         positions = starts + offsets
-        rows = np.flatnonzero(offsets == width - 1)
+        (rows,) = (offsets == width - 1).nonzero()
         while rows.size and (rows := rows[positions[rows] < ends[rows]]).size:
             offsets = self._offsets(positions[rows], wanted, WIDTH_MAX)
             positions[rows] += offsets
             rows = rows[offsets == WIDTH_MAX - 1]
         return np.asarray(np.minimum(positions, ends, out=positions))
 
-    def _offsets_by_bits(self, starts: Indices, byte: int) -> NDArray[np.integer]:
-        """As `_offsets`, by a bit for each byte of the text: an eighth of the memory, which stays in the cache."""
-        if byte not in self._bits:
-            bits = np.packbits(self.bytes == byte, bitorder="little")
-            self._bits[byte] = np.ndarray((len(bits) - WORD + 1,), "<i8", bits.data, 0, (1,))
-        words = self._bits[byte][starts >> 3]
-        words >>= starts & 7
-        words |= 1 << (_BITS - 1)
-        words ^= words - 1  # up to the lowest bit
-        return np.asarray(np.bitwise_count(words) - np.uint8(1))
-
-    def _offsets(self, starts: Indices, wanted: bytes, width: int) -> Indices:
+    def _offsets(self, starts: Indices, wanted: bytes, width: int) -> NDArray[np.integer]:
         windows = self.windows(starts, width)
         hits = windows == wanted[0]
         for byte in wanted[1:]:
             hits |= windows == byte
+        if width in _PACKED_WIDTHS:
+            return _lowest_bits(np.packbits(hits.ravel(), bitorder="little").view(f"<u{width // 8}"), width)
         hits[:, -1] = True
         return np.asarray(hits.argmax(axis=1))
 
@@ -117,6 +118,29 @@ class Text:
         quotes = np.flatnonzero(colons)
         before = quotes - 2
         return quotes, self.bytes.take(before) * np.uint8(31) + self.bytes[1:].take(before)
+
+
+def _lowest_bits(words: NDArray[np.unsignedinteger], width: int) -> NDArray[np.uint8]:
+    """The place of the lowest bit of each word, at most `width` - 1. The words are overwritten."""
+    words |= 1 << (width - 1)
+    words ^= words - 1
+    return np.asarray(np.bitwise_count(words) - np.uint8(1))
+
+
+def _rare_positions(flags: Flags) -> Indices:
+    """As `np.flatnonzero` for the bytes of a text, but a word at a time. That is faster if no word has two flags."""
+    words = flags[: len(flags) - len(flags) % WORD].view("<u8")  # the rest is margin
+    (places,) = (words != 0).nonzero()
+    marked = words.take(places)
+    below = marked - np.uint64(1)
+    if (marked & below).any():
+        return np.flatnonzero(flags)
+    return np.asarray(places * WORD + (np.bitwise_count(below) >> 3))
+
+
+def width_for(distance: int) -> int:
+    """The width of a search that covers this distance, if it is short."""
+    return next((width for width in _PACKED_WIDTHS if distance < width - 1), 3 * _PACKED_WIDTHS[-1])
 
 
 def key_code(key: bytes) -> int:
@@ -164,6 +188,7 @@ class Spans:
 
     def before(self, wanted: bytes, width: int = 32) -> Self:
         """Each up to the first of the `wanted` bytes."""
+        width = min(width, width_for(int(self.lengths.max(initial=0))))
         return type(self)(self.text, self.starts, self.text.find(self.starts, self.ends, wanted, width))
 
     def after(self, head: "Spans", gap: int | Indices = 1) -> Self:
@@ -192,9 +217,12 @@ def hashes_of(padded: NDArray[np.uint8], keys: Hashes = _KEYS) -> Hashes:
     """The hash of each row, whatever the number of zeros at its end."""
     words = padded.view(np.uint64) * _MIXER
     words ^= words >> np.uint64(29)
-    if words.shape[1] == 1:
-        return np.asarray(words[:, 0] * keys[0])
-    return np.asarray(words @ keys[: words.shape[1]])
+    if words.shape[1] > _COLUMNS_MAX:
+        return np.asarray(np.einsum("ij,j->i", words, keys[: words.shape[1]]))
+    hashes = words[:, 0] * keys[0]
+    for column in range(1, words.shape[1]):
+        hashes += words[:, column] * keys[column]
+    return np.asarray(hashes)
 
 
 def combined(first: Hashes, second: Hashes) -> Hashes:

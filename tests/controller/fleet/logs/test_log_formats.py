@@ -358,3 +358,15 @@ def test_a_client_cannot_hide_its_lines_by_quotes(name):
     """These programs do not escape the quotes in the name of a browser."""
     block, _ = parsed(log_text(name, REQUESTS).replace("curl/8.11.0", 'a "b" "c" d'))
     assert rows_of(block) == EXPECTED
+
+
+@pytest.mark.parametrize("length", [14, 15, 31, 47, 48, 63, 300, 70_000])
+def test_fields_are_found_behind_a_text_of_any_length(length):
+    """The length of a line and empty lines beside it change neither its request nor how it is shown."""
+    lines = [log_lines.haproxy(request) for request in REQUESTS[:20]]
+    block, _ = parsed("".join(f"{line}\n" for line in lines))
+    longer, counts = parsed(
+        f"{lines[0]}\n" + "".join(f"{line}\n\n".replace("web~", "w" * length) for line in lines[1:])
+    )
+    assert (rows_of(longer), counts.unread) == (EXPECTED[:20], 0)
+    assert longer.masked_line(int(longer.line[-1])) == block.masked_line(int(block.line[-1]))
