@@ -9,6 +9,7 @@ Source: docs/backtest.md.
 
 import math
 import re
+import statistics
 from array import array
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence, Set as AbstractSet
@@ -125,7 +126,7 @@ class ShadowGovernor:
     def outcome(self) -> Outcome:
         """The result as JSON values. Each tick lasts until the next one, except before a long gap."""
         steps = np.diff(self._times_s)
-        usual = float(np.median(steps)) if steps.size else 0.0
+        usual = statistics.median(steps.tolist()) if steps.size else 0.0
         lasted_s = np.minimum(np.append(steps, usual), GAP_STEPS_MAX * usual)
         counts = Counter(decision["kind"] for decision in self._decisions)
         withheld = [{**asdict(refusal), "ticks": ticks} for refusal, ticks in self._withheld.items()]

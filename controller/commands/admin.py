@@ -97,7 +97,7 @@ def _simulate(options: argparse.Namespace) -> int:
 
     from controller.cluster.simulation.faults import FULL, LEAST_HOURS, LIGHT, load, schedules
     from controller.cluster.simulation.runner import simulate
-    from controller.commands.tables import progress_bar
+    from controller.commands.progress import progress_bar
 
     logging.getLogger("iace").addHandler(logging.NullHandler())  # the simulated controller's log is not for the user
     world, usual_hours, nodes_min = (FULL, 4.0, NODES_MIN + 1) if options.full else (LIGHT, 240.0, NODES_MIN)

@@ -1,42 +1,36 @@
-"""Runs `iace backtest`: what configurations would have done in the past of a fleet, a recording or a log."""
+"""Runs `iace backtest`: what configurations would have done in the past of a fleet, a recording or a log.
+
+What only a fleet, a recording or an option needs is imported where it is used: the start is much of the time for a log.
+"""
+
+from __future__ import annotations
 
 import argparse
-import gc
 import io
 import math
 import sys
 import time
 from collections.abc import Generator, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, redirect_stderr, redirect_stdout, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import islice
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from controller.backtest import backtest, recorded_fleet
+from controller.backtest import backtest
 from controller.backtest.evidence import Evidence, RequestedSuspects
-from controller.backtest.fleet import BadNodes, FleetReplay, select_service, would_be_isolated
 from controller.backtest.logs.document import document_of
-from controller.backtest.logs.reading import read_log
+from controller.backtest.logs.reading import LogPast, read_log
 from controller.backtest.logs.text import answer_lines, log_section, log_text
-from controller.backtest.logs.traffic import traffic_of
-from controller.backtest.rule_files import RuleFile, parse_rules, read_text
-from controller.backtest.rules import Traffic, TrafficLog
-from controller.commands import parser as cli, proposal
+from controller.commands import parser as cli
 from controller.commands.logs import open_logs, selected_requests
 from controller.commands.plant_options import balancer_overrides
-from controller.commands.tables import progress_bar
+from controller.commands.progress import progress_bar
 from controller.config import loader as configuration
 from controller.config.settings import Config
-from controller.loop.leadership.journal_access import open_stored
-from controller.loop.plants.factory import make_plant
-from controller.loop.plants.fleet_plant import FleetPlant
 from controller.recordings.notation import Hints, Times, parsed
-from controller.recordings.plant import open_source, resolve_source, source_exists
-from controller.recordings.recording import Recording
 from controller.recordings.samples import Intake
 from controller.system.clock import VirtualClock
 from controller.system.data_dir import JOURNAL, TELEMETRY, has_journal
@@ -56,6 +50,12 @@ from metrics.observation import Observation
 from metrics.time_text import duration_s, is_time_of_day, unix_time, without_age
 from state.exit_codes import CheckResult, CheckStatus, ExitCode
 
+if TYPE_CHECKING:
+    from controller.backtest.rule_files import RuleFile
+    from controller.backtest.rules import Traffic, TrafficLog
+    from controller.loop.plants.fleet_plant import FleetPlant
+    from controller.recordings.recording import Recording
+
 SCHEMA_VERSION = 1
 CHECKPOINT = "backtest.checkpoint.npz"
 FILES = ("backtest.json", "backtest.txt", "backtest.md", "junit.xml")
@@ -67,7 +67,6 @@ Report = dict[str, Any]
 
 def run(options: argparse.Namespace) -> int:
     """Backtest the configurations that the command line names, and print the result; returns the exit code."""
-    gc.set_threshold(cli.GARBAGE_OBJECTS)
     of_fleet = is_prometheus(options.source) and len(options.sources) <= 1
     if options.report is not None:
         remove_old(options.report, FILES)  # a pipeline would take them for the result if this backtest fails
@@ -80,13 +79,13 @@ def run(options: argparse.Namespace) -> int:
     except ValueError as error:
         return cli.usage_error("backtest", error)
     configs, own_rules = _contestants(options)
-    traffic_log = None if own_rules is None else TrafficLog()
+    traffic_log = None if own_rules is None else _traffic_log()
     traffic = None if traffic_log is None else traffic_log.traffic
     try:
         if logs is not None:
             past = read_log(selected_requests(logs, options, hints), logs.names, for_rules=own_rules is not None)
             report = document_of(past, logs.counts, logs.source, configs, _placed(at_s, past.last_s))
-            traffic = partial(traffic_of, past)
+            traffic = partial(_traffic_of_log, past)
         elif of_fleet:
             report = _of_fleet(options, configs, _placed(at_s, time.time()), traffic_log)
         else:
@@ -104,7 +103,7 @@ def run(options: argparse.Namespace) -> int:
         if traffic is not None and own_rules is not None and problem is None:
             plain["against"], rules = _against_rules(options, report, traffic(), own_rules)
             as_text = rules if comparison is None and logs is None else f"{as_text}\n{rules}"
-        checks = _checks(outcomes[0], problem)
+        checks = _checks(outcomes[0], problem) if options.report is not None or options.fail_on_isolation else []
         if options.report is not None:
             _write_report(options.report, plain, as_text, checks)
     except OSError as error:
@@ -115,6 +114,18 @@ def run(options: argparse.Namespace) -> int:
     if problem is not None:
         return int(ExitCode.INCONCLUSIVE)
     return _exit_code(options, outcomes, checks)
+
+
+def _traffic_log() -> TrafficLog:
+    from controller.backtest.rules import TrafficLog
+
+    return TrafficLog()
+
+
+def _traffic_of_log(past: LogPast) -> Traffic:
+    from controller.backtest.logs.traffic import traffic_of
+
+    return traffic_of(past)
 
 
 def _write_report(folder: Path, document: Report, as_text: str, checks: Sequence[CheckResult]) -> None:
@@ -140,7 +151,19 @@ def _exit_code(options: argparse.Namespace, outcomes: Sequence[Report], checks: 
 
 def _contestants(options: argparse.Namespace) -> tuple[dict[str, Config], RuleFile | None]:
     """The configurations by name, and the user's own rules; None for these if no rules are compared."""
-    against, overrides = options.against, balancer_overrides(options)
+    overrides = balancer_overrides(options)
+    other_configs, rules = _rivals(options, overrides) if options.against is not None or options.html else ({}, None)
+    config = _proposed(options) if options.prometheus else configuration.load(options.config, overrides)
+    return {str(options.config or "in force"): config, **other_configs}, rules
+
+
+def _rivals(
+    options: argparse.Namespace, overrides: dict[str, dict[str, object]]
+) -> tuple[dict[str, Config], RuleFile | None]:
+    """The configuration or the rules of --against; --html alone compares the usual rules."""
+    from controller.backtest.rule_files import RuleFile, parse_rules, read_text
+
+    against = options.against
     rules, other_configs = RuleFile() if options.html else None, {}
     if against == Path("rules") and not against.is_file():
         rules = RuleFile()
@@ -153,8 +176,7 @@ def _contestants(options: argparse.Namespace) -> tuple[dict[str, Config], RuleFi
         else:  # a pipe cannot be read again
             config = configuration.load(against, overrides) if against.is_file() else _config_of(text)
             other_configs[f"{against} (against)"] = config
-    config = _proposed(options) if options.prometheus else configuration.load(options.config, overrides)
-    return {str(options.config or "in force"): config, **other_configs}, rules
+    return other_configs, rules
 
 
 def _is_config(text: str, path: Path) -> bool:
@@ -168,6 +190,8 @@ def _is_config(text: str, path: Path) -> bool:
 
 def _proposed(options: argparse.Namespace) -> Config:
     """The configuration that `iace init` proposes for the same options."""
+    from controller.commands import proposal
+
     with redirect_stdout(io.StringIO()) as text, redirect_stderr(io.StringIO()):
         proposal.propose(options)
     return _config_of(text.getvalue())
@@ -201,6 +225,8 @@ def _against_rules(
 
 def _checks(outcome: Mapping[str, Any], problem: str | None) -> list[CheckResult]:
     """A check for each server that would have been isolated or has no verdict; one for all others, or the `problem`."""
+    from controller.backtest.fleet import would_be_isolated
+
     isolated = would_be_isolated(outcome)
     no_verdict = {node: reason for node, reason in outcome["no_verdict"].items() if node not in isolated}
     failed = [CheckResult(node, CheckStatus.FAILED, f"would be isolated: {why}") for node, why in isolated.items()]
@@ -225,7 +251,11 @@ def _check_options(options: argparse.Namespace, *, of_fleet: bool, of_log: bool)
 
 def is_prometheus(source: str) -> bool:
     """Whether `source` means the configured Prometheus and not a file named "prometheus"."""
-    return source == "prometheus" and not source_exists(source)
+    if source != "prometheus":
+        return False
+    from controller.recordings.plant import source_exists
+
+    return not source_exists(source)
 
 
 def _of_fleet(
@@ -242,6 +272,8 @@ def _of_fleet(
         BadDataError: nothing is remembered.
         PlantError: Prometheus or the balancer does not answer, or not as expected.
     """
+    from controller.backtest.fleet import BadNodes, FleetReplay, select_service
+
     alike: dict[str, list[str]] = {}  # the names of configurations that observe the same fleet in the same way
     for name, config in configs.items():
         alike.setdefault(config.model_dump_json(include={"plant", "fleet"}), []).append(name)
@@ -276,6 +308,8 @@ def _of_fleet(
 
 def _read_ahead(plant: FleetPlant, from_s: float, to_s: float) -> Generator[Observation, None, None]:
     """The ticks of a past; Prometheus works on the next ones while these are replayed."""
+    from concurrent.futures import ThreadPoolExecutor
+
     pasts = [plant.history(from_s, to_s)]
     with ThreadPoolExecutor(1) as pool:
         try:
@@ -290,6 +324,9 @@ def _read_ahead(plant: FleetPlant, from_s: float, to_s: float) -> Generator[Obse
 @contextmanager
 def connected(config: Config, data_dir: Path | None = None) -> Iterator[FleetPlant]:
     """Connect to the configured fleet, for reading only; `ConfigInvalidError` without one, or `PlantError`."""
+    from controller.loop.plants.factory import make_plant
+    from controller.loop.plants.fleet_plant import FleetPlant
+
     plant = make_plant(config, VirtualClock(), data_dir=data_dir) if config.plant.kind == "fleet" else None
     if not isinstance(plant, FleetPlant):
         problem = f'plant.kind: expected "fleet", got "{config.plant.kind}"'
@@ -309,6 +346,9 @@ def _of_recording(
     traffic: TrafficLog | None,
 ) -> Report:
     """Backtest the configurations on a recording; `traffic` gets its requests."""
+    from controller.backtest import recorded_fleet
+    from controller.recordings.plant import open_source, resolve_source
+
     source = resolve_source(options.source, options.data_dir)
     first_config = next(iter(configs.values()))
     with progress_bar(Path(source).stat().st_size if Path(source).is_file() else None) as progress:
@@ -377,9 +417,16 @@ def _calendar(options: argparse.Namespace) -> PlantCalendar | None:
     Raises:
         BadDataError: there is no such run, or its journal is damaged.
     """
-    source = Path(resolve_source(options.source, options.data_dir))
-    journal = source.parent / JOURNAL
-    return calendar_of(journal, open_stored(journal)) if source.name == TELEMETRY and has_journal(journal) else None
+    source = Path(options.source)
+    if not source.is_file():  # it may be the number of a run
+        from controller.recordings.plant import resolve_source
+
+        source = Path(resolve_source(options.source, options.data_dir))
+    if source.name != TELEMETRY or not has_journal(journal := source.parent / JOURNAL):
+        return None
+    from controller.loop.leadership.journal_access import open_stored
+
+    return calendar_of(journal, open_stored(journal))
 
 
 def _moment_s(text: str, zone: str | None, calendar: PlantCalendar | None) -> float | str:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import numpy as np
 
-from controller.commands.tables import progress_bar
+from controller.commands.progress import progress_bar
 from controller.fleet.logs.files import LogFiles
 from controller.fleet.logs.requests import Requests
 from controller.recordings.notation import Hints

@@ -1,6 +1,7 @@
 """The commands before IACE governs: `iace init`, `doctor`, `backtest` and `notify`; and `canary` for pipelines."""
 
 import argparse
+import gc
 import sys
 from typing import cast
 
@@ -176,6 +177,7 @@ def _backtest(options: argparse.Namespace) -> int:
       iace backtest --from recorded.csv --at 1661148120 --format json
       iace backtest --from influxdb:embedded --last 24h
     """
+    gc.set_threshold(cli.GARBAGE_OBJECTS)  # before the imports, which create many objects
     from controller.commands.backtest import run
 
     return run(options)

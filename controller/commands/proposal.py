@@ -11,7 +11,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 
 from controller.commands import parser as cli
-from controller.commands.tables import progress_bar
+from controller.commands.progress import progress_bar
 from controller.config.loader import load
 from controller.config.secrets import parse_headers, plant_headers
 from controller.config.settings import PAIR, SMALL, IsolationSettings

@@ -4,15 +4,12 @@ Text that came over the network loses its control characters and is never interp
 out.
 """
 
-import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from rich.console import Group, RenderableType
 from rich.padding import Padding
-from rich.progress import Progress
 from rich.table import Table
 from rich.text import Text
 
@@ -27,7 +24,6 @@ from controller.views.report.event_text import (
     vocabulary,
 )
 from controller.views.report.fitted_text import FittedTable, text_grid
-from controller.views.report.progress import rich_console
 from metrics.number_text import counted, moment, percent, quantity
 from metrics.shell_text import iace_command
 from metrics.time_text import date_time, date_time_and_age, duration, unix_time
@@ -44,18 +40,6 @@ _STANDINGS = {"finding": "{}", "advice": "advice", "ok": "passed", "skipped": "n
 _FLOWING = ("", "why", "title", "created", "expires", "reason")
 _OPTIONAL = ("cluster", "group", "kind", "created", "no data")  # left out in a narrow terminal, in this order
 _PAST = ("at", "since", "first", "last", "started")  # always in the past, even if the clocks differ
-
-
-@contextmanager
-def progress_bar(total: float | None) -> Iterator[Callable[[float], None]]:
-    """A progress bar on standard error, if that is a terminal; call the result with the completed part of `total`."""
-    console = rich_console(sys.stderr)
-    if not console.is_terminal:
-        yield lambda _completed: None
-        return
-    with Progress(console=console, transient=True) as progress:
-        task = progress.add_task("", total=total)
-        yield lambda completed: progress.update(task, completed=completed)
 
 
 def nodes(items: Sequence[Json], total: int, system: str = "") -> RenderableType:

@@ -18,13 +18,12 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, S
 from contextlib import suppress
 from dataclasses import dataclass, field, fields, replace
 from datetime import UTC, date, datetime, timedelta, timezone, tzinfo
-from functools import cache, lru_cache
+from functools import cache, lru_cache, partial
 from itertools import chain
 from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
 
-import dateutil.parser
 import numpy as np
 
 from controller.recordings.samples import Floats, Intake
@@ -426,18 +425,20 @@ class Times:
         return (second if self._is_second_pass else first).timestamp()
 
 
-class _Names(dateutil.parser.parserinfo):  # type: ignore[misc]  # dateutil has no types
-    MONTHS = tuple(tuple(names.split()) for names in WORDS["dates"]["months"])
+@cache
+def _date_parser() -> Callable[..., datetime]:
+    import dateutil.parser  # noqa: PLC0415 - it is slow to import, and logs do not need it
 
+    class Names(dateutil.parser.parserinfo):  # type: ignore[misc]  # dateutil has no types
+        MONTHS = tuple(tuple(names.split()) for names in WORDS["dates"]["months"])
 
-_NAMES = _Names()
+    return partial(dateutil.parser.parse, parserinfo=Names(), default=_NO_YEAR, tzinfos=_zone_of)
 
 
 def _moment_in(text: str) -> datetime | None:
     """A time as dateutil reads it; in the year 1 without one."""
     with suppress(ValueError, ArithmeticError):
-        moment: datetime = dateutil.parser.parse(text, _NAMES, default=_NO_YEAR, tzinfos=_zone_of)
-        return moment
+        return _date_parser()(text)
     return None
 
 

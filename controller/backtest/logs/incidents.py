@@ -89,7 +89,7 @@ def find_incidents(past: LogPast) -> list[Incident]:
     }
     tables, starts_s = {by: timeline.sums(by, len(own)) for by, own in services.items()}, timeline.starts_s()
     incidents: list[Incident] = []
-    for service in np.unique(services[By.ROUTE]).tolist():
+    for service in sorted({service for service, _ in past.sums.routes}):
         keys = {by: np.flatnonzero(own == service) for by, own in services.items()}
         own = _Service(past, service, starts_s, {by: (keys[by], tables[by][:, :, keys[by]]) for by in By})
         incidents += [incident for symptom in (Sum.FAILED, Sum.REJECTED, Sum.LOG_MS) for incident in own.find(symptom)]

@@ -296,3 +296,13 @@ def test_real_traffic_has_no_bad_server(iace, name):
     ]
     code, document = iace(requests, "--format", "json", writer="table")
     assert (code, isolations(document)) == (0, [])
+
+
+def test_a_log_does_not_wait_for_the_modules_of_other_sources(tmp_path):
+    """The start is much of the time for a log, so what only fleets, recordings and terminals need is not loaded."""
+    (tmp_path / "access.log").write_text(log_text("nginx", with_fault()))
+    program = "import sys, controller.cli as cli; cli.main(['backtest', '--from', 'access.log']); print(*sys.modules)"
+    done = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, env={}, capture_output=True, check=True)
+    *report, modules = done.stdout.decode().splitlines()
+    assert any(BAD in line for line in report)
+    assert {"rich", "dateutil", "http.client", "controller.backtest.rules"}.isdisjoint(modules.split())

@@ -317,7 +317,8 @@ def test_a_rule_applies_only_to_the_servers_that_it_covers(text, services, serve
 def test_the_parser_of_promql_is_loaded_only_for_alerts():
     """Other files, and all other commands, do not wait for it."""
     program = (
-        "import sys, controller.commands.backtest as command; command.parse_rules('backend a\\n server s h:1', 'file');"
+        "import sys, controller.commands.backtest, controller.backtest.rule_files as files;"
+        "files.parse_rules('backend a\\n server s h:1', 'file');"
         "sys.exit('promql_parser' in sys.modules)"
     )
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
