@@ -242,7 +242,10 @@ class ColdCaches:
     @staticmethod
     def may_excuse(counts: RequestCounts, is_suspicious: Bools) -> bool:
         """Whether one of the suspicious servers, bool[N], may have a cold cache."""
-        return any((routes.like_cold_cache & is_suspicious[routes.nodes]).any() for routes in counts.by_route)
+        return any(
+            routes.like_cold_cache is not None and (routes.like_cold_cache & is_suspicious[routes.nodes]).any()
+            for routes in counts.by_route
+        )
 
 
 @dataclass(slots=True)
