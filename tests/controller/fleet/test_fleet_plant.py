@@ -305,7 +305,7 @@ def test_servers_of_a_balancer_are_joined_with_their_metrics(tmp_path):
         evidence_from_s = restored.plant_time_s - restored.fleet.counts.evidence_s
         assert evidence_from_s[0] < isolated.plant_time_s <= evidence_from_s[1]
         balancer.ask("set server shop/s3 state maint")
-        manual = latest(plant).fleet
+        manual = latest(plant).fleet.servers
         assert [manual.admitted.tolist(), manual.held.tolist()] == [[True, True, False], [False, False, True]]
         for act in (plant.isolate, plant.restore):
             with pytest.raises(HeldByOthersError):
