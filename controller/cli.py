@@ -113,7 +113,7 @@ class _Overview(argparse.Action):
 
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
         """Print it and exit."""
-        sys.stdout.write(f"{parser.format_usage()}\n{overview()}")
+        sys.stdout.write(f"usage: iace [-h | --help] [--version] COMMAND ...\n\n{overview()}")
         parser.exit()
 
 

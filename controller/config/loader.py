@@ -319,7 +319,7 @@ class _Fitted:
 
 def _line(key: str, value: object) -> str:
     if isinstance(value, _Fitted):
-        return f"# {key} is not set: {toml_value(value.usual)}, unless IACE fits it to the system"
+        return f"# {key} = {toml_value(value.usual)}  # not set: IACE may fit it to the system"
     if value in (None, _HIDDEN):
         return f"# {key} is {'not set' if value is None else 'set, and secret'}"
     return f"{key} = {toml_value(value)}"

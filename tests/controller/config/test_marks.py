@@ -75,4 +75,4 @@ def test_shown_settings_still_fit_small_services(tmp_path, own, complete):
     for servers in range(1, 8):
         assert reloaded.isolation_of("web", servers).model_dump() == config.isolation_of("web", servers).model_dump()
     assert "deadline_s" not in reloaded.schedule.model_fields_set
-    assert "# evidence_nodes_min is not set: 5, " in again.read_text()
+    assert "# evidence_nodes_min = 5  # not set" in again.read_text()
