@@ -54,7 +54,6 @@ FAR_SLOWER = 3.0  # times the response time of its peers; a quicker node still a
 LARGE_FLEET = 1.05  # the factor by which a drain raises the requests of the others there at most
 DOUBT_MAX = 0.3  # the most that is added to the sensitivity if there are no steps, and the fault is serious
 MILD_LASTS = 0.5  # part of the harm that an action saves if the fault is mild or a queue: it may end by itself
-NO_QUEUE_MAX = 0.25  # the sensitivity of peers that show no queue
 CEILING_S = 300.0  # for which a service stays below a load that was too much
 SENSITIVITY_TICKS = 60  # for which an estimate is kept
 CAUGHT_UP_S = 120.0  # a node that looks bad again so soon after it has caught up was not only unlucky
@@ -145,7 +144,7 @@ class CapacityWatch:
         limits, is_in_doubt = [target], usual.open * load.at(target) > IDLE_MAX * load.at(present)
         if is_adjustable and present == 1.0 and usual.open >= MAY_QUEUE and not fault.is_errors:
             is_far_slower = fault.harm_s >= FAR_SLOWER * usual.harm_s
-            if is_in_doubt or not is_far_slower or self._sensitivity(draft, view, index).value >= NO_QUEUE_MAX:
+            if is_in_doubt or not is_far_slower or self._sensitivity(draft, view, index).may_queue:
                 limits.append(SHARE_MIN if fault.is_total else FIRST_SHARE)
         if is_in_doubt:
             shares = np.linspace(target, present, SHARES_TRIED if is_adjustable else 2)

@@ -23,6 +23,7 @@ NORMAL_RANGE = 2.563  # standard deviations between the 10 % and the 90 % quanti
 VARIANCE_ERROR = 1.8  # relative standard error of a variance from these quantiles, times the root of the samples
 ERROR_MAX = 1.0  # the standard error of a sensitivity where nothing is known
 CAUTION = 1.5  # standard errors by which it may be higher than its estimate
+NO_QUEUE_MAX = 0.25  # the sensitivity of servers that show no queue
 _BUSY = np.linspace(0.02, 0.98, 97)  # the shares of time for which workers may be busy
 _FULL = 0.999
 
@@ -32,6 +33,11 @@ class Sensitivity(NamedTuple):
 
     value: float = 0.0
     doubt: float = CAUTION * ERROR_MAX
+
+    @property
+    def may_queue(self) -> bool:
+        """Whether it shows a queue, or too little is known to rule one out."""
+        return self.value >= NO_QUEUE_MAX or self.doubt >= CAUTION * ERROR_MAX
 
 
 class Queue(NamedTuple):

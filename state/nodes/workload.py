@@ -73,10 +73,11 @@ class Workload:
         self._missed = 0  # ticks in a row without a measurement
         self._window_s = 1.0  # of the started ones
         self._tick_s = 1.0
+        self._estimates: dict[bytes, Sensitivity] = {}  # of this tick, by the mask of their nodes
 
     def update(self, view: NodeView, tick_s: float) -> None:
         """Take in a tick. A few without any measurement leave the latest one in force."""
-        self._tick_s = tick_s
+        self._tick_s, self._estimates = tick_s, {}
         self._missed = self._missed + 1 if view.findings.counts.traffic is None else 0
         if 0 < self._missed <= MISSED_MAX and view.topology.nodes == self._nodes:
             return
@@ -120,8 +121,11 @@ class Workload:
 
     def sensitivity(self, nodes: Bools) -> Sensitivity:
         """That of these nodes (see `queueing.py`); at least what a rise above their quiet level implies."""
-        estimate = self._sensitivity_by_history(nodes)
-        return estimate._replace(value=max(estimate.value, self.rise(nodes) - 1.0))
+        key = np.packbits(nodes).tobytes()
+        if key not in self._estimates:
+            estimate = self._sensitivity_by_history(nodes)
+            self._estimates[key] = estimate._replace(value=max(estimate.value, self.rise(nodes) - 1.0))
+        return self._estimates[key]
 
     def rise(self, nodes: Bools) -> float:
         """The factor by which these nodes' response time exceeds their quiet level and chance; else at most 1.
