@@ -110,9 +110,11 @@ def test_servers_of_a_slow_database_return_and_stay_in_service(new_stack, tmp_pa
         assert fleet.isolated() == []
         stack.ask_haproxy("experimental-mode on; set var proc.database int(1)")
         fleet.until_event(E.ISOLATION_JUDGED)
-        # The other server of the database can be drained before the first is judged.
+        # The other server of the database can be drained before the first is judged. It then has no verdict if the
+        # first returns meanwhile, and may be tried once more.
         fleet.until_out()
-        tried = fleet.isolated()
-        assert [event.data["helped"] for event in fleet.events(E.ISOLATION_JUDGED)] == [False] * len(tried)
+        tried, verdicts = fleet.isolated(), fleet.events(E.ISOLATION_JUDGED)
+        assert not any(event.data["helped"] for event in verdicts)
+        without_verdict = set(tried) - {event.data["node"] for event in verdicts}
         fleet.until_judged(30)
-        assert (fleet.isolated(), fleet.states()) == (tried, {}), fleet.output()
+        assert {*fleet.isolated()[len(tried) :], *fleet.states()} <= without_verdict, fleet.output()
