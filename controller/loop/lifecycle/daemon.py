@@ -585,10 +585,13 @@ class Daemon(DaemonQueries):
     # The status for queries.
 
     def _publish_status(self, *, at_once: bool = False) -> None:
-        self._status = self._new_status(self._status)
+        last, self._status = self._status, self._new_status(self._status)
         now_s = self._clock.monotonic_s()
-        if at_once or now_s - self._metrics_s >= METRICS_EVERY_S:
-            self._metrics, self._metrics_s = self._snapshot(), now_s
+        if is_due := now_s - self._metrics_s >= METRICS_EVERY_S:
+            self._metrics_s = now_s
+        # Problems and metrics may lag behind the measurements, but must not contradict the journal.
+        if at_once or is_due or last.tip != self._status.tip:
+            self._metrics = self._snapshot()
             self._detect_problems()
 
     def _new_status(self, last: DaemonStatus | None) -> DaemonStatus:

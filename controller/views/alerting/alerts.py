@@ -143,7 +143,8 @@ class Alert:
         does_not: what IACE does not do, although an operator may expect it, with the reason; continues "it ...".
         to_do: what the operator should do; NODE is replaced by the name of the worst server.
         check: finds the problem in the daemon's own status; returns the values of `sentence` for each match. These
-            values replace fields of the problem: `subject`, the KPI or store; `since_s`, a Unix time; `to_do`.
+            values replace fields of the problem: `subject`, the KPI or store; `since_s`, a Unix time; `to_do`;
+            `server`.
         sentence: the problem in `iace status`, as a format string without a full stop.
         remedies: the governor's rules that treat it: isolate, restore, heal; empty if it is not about servers or KPIs.
         implied_by: the name of a more severe alert that includes this one.
@@ -367,7 +368,8 @@ def servers_are(count: int, names: Collection[str]) -> str:
 
 def _bad(now: LiveStatus) -> Matches:
     count = now.metrics.nodes.get(NodeStatus.SUSPECT.value, 0)
-    return when(count, servers=servers_are(count, now.decided.confirmed), their="its" if count == 1 else "their")
+    names, their = now.decided.confirmed, "its" if count == 1 else "their"
+    return when(count, servers=servers_are(count, names), their=their, server=min(names, default=""))
 
 
 def _earliest_s(now: LiveStatus, subjects: Iterable[ServerStatus | IsolationRequest]) -> float | None:
@@ -377,7 +379,8 @@ def _earliest_s(now: LiveStatus, subjects: Iterable[ServerStatus | IsolationRequ
 def _out(now: LiveStatus) -> Matches:
     count = sum(now.metrics.nodes.get(status.value, 0) for status in OUT)
     drained = now.decided.in_state(ServerState.ISOLATING, ServerState.ISOLATED)
-    return when(count, servers=servers_are(count, drained), since_s=_earliest_s(now, drained.values()))
+    since_s = _earliest_s(now, drained.values())
+    return when(count, servers=servers_are(count, drained), since_s=since_s, server=min(drained, default=""))
 
 
 def reduced_text(shares: Mapping[str, float]) -> str:

@@ -142,6 +142,8 @@ def _problem(problem: Problem, status: DaemonStatus, out: Sequence[Mapping[str, 
             to_do = with_name(to_do, str(node["node"]))
     elif problem.alert == "IaceGravityWell" and (bad := bad_nodes(status)):
         to_do = with_name(to_do, bad[0])
+    elif problem.server:
+        to_do = with_name(to_do, problem.server)
     return {
         **fields,
         "to_do": to_do,

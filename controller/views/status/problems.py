@@ -32,6 +32,7 @@ class Problem:
     until_s: float | None = None  # when it ended; None while it lasts
     at_least: bool = False  # whether it may have begun earlier, because it existed when this controller started
     to_do: str = ""  # advice for this particular case; "" for the advice of the alert
+    server: str = ""  # one that it was about when it was last seen; the advice names it once no other is left
 
 
 class ProblemDetector:
@@ -57,7 +58,7 @@ class ProblemDetector:
             for match in alert.check(live):
                 subject, text = match.get("subject", ""), alert.sentence.format_map(match)
                 since_s, to_do = match.get("since_s") or now_s, match.get("to_do", "")
-                problem = Problem(alert.name, subject, text, since_s, to_do=to_do)
+                problem = Problem(alert.name, subject, text, since_s, to_do=to_do, server=match.get("server", ""))
                 if earlier := previous.get(_key(problem)):
                     problem = replace(problem, since_s=earlier.since_s, at_least=earlier.at_least)
                 elif not match.get("since_s"):

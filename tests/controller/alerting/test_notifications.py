@@ -231,6 +231,15 @@ def test_a_lower_weight_is_a_state_of_its_own(night, webhook, tmp_path, monkeypa
     assert client.get("/api/nodes?status=out").json["total"] == 0
 
 
+def test_problems_and_metrics_show_an_isolation_at_once(night, monkeypatch):
+    """They do not wait for their next refresh, so they agree with the list of servers."""
+    monkeypatch.setattr("controller.loop.lifecycle.daemon.METRICS_EVERY_S", 3600.0)
+    fleet = night(faults=[ServerFault(40, 900, "errors", ["api/web-2"], share=0.9)])
+    fleet.until(lambda: fleet.node("api/web-2")["status"] == "isolated")
+    assert "IaceNodeIsolated" in [problem["alert"] for problem in fleet.daemon.state()["problems"]]
+    assert fleet.daemon.metrics().nodes["isolated"] == 1
+
+
 def test_errors_during_a_deployment_have_a_remedy(night):
     """Each new server fails for 10 s, and none is isolated meanwhile."""
     faults = [
@@ -275,7 +284,6 @@ def test_a_name_says_nothing_about_the_service_and_stays_one_word(night, webhook
     (body,) = webhook.bodies
     assert (sample.service, body["service"], body["servers"]) == ("api", "api", [name])
     assert sample.command == iace_command("explain", name)
-    fleet.until(lambda: fleet.daemon.state()["problems"])  # they are refreshed by real time
     explained, problems = fleet.daemon.explain(name)["node"], fleet.daemon.state()["problems"]
     for text in (body["text"], sample.to_do, explained["to_do"], problems[0]["to_do"]):
         assert iace_command("restore", name, "--reason", "TEXT") in text
