@@ -29,7 +29,7 @@ ServiceId: TypeAlias = str
 PerNode: TypeAlias = float | Floats
 """A value for all nodes, or float64[N], one for each."""
 
-ONE_SERVICE: tuple[ServiceId, ...] = ("",)  # the services of a plant whose nodes all do the same work
+ONE_SERVICE: tuple[ServiceId, ...] = ("",)  # of a plant whose nodes all do the same work, if nothing names that
 
 
 class Capability(StrEnum):
@@ -90,6 +90,28 @@ PARAMETER_BOUNDS: Mapping[str, tuple[float, float]] = {
 }
 
 
+@dataclass(frozen=True, slots=True)
+class ServiceNaming:
+    """Translates between the full name of a service and its short one; they differ only for a single service.
+
+    With `backend = "shop"` the service is called "shop" in settings, measurements, decisions and statuses. Its short
+    name is "". That is the prefix of its servers' names, and what the journal, commands and some reports contain.
+
+    Attributes:
+        only: the name of the balancer's single service; "" if it has several, or no name for it.
+    """
+
+    only: ServiceId = ""
+
+    def short(self, service: ServiceId) -> str:
+        """The short name of a service."""
+        return "" if service == self.only else service
+
+    def full(self, short: str) -> ServiceId:
+        """The service with this short name; a full name stays as it is."""
+        return short or self.only
+
+
 @dataclass(frozen=True, slots=True, eq=False)
 class Topology:
     """The nodes, and the cluster and the service that each belongs to.
@@ -98,8 +120,9 @@ class Topology:
         nodes: names, in the order of every per-node array.
         clusters: names of the clusters.
         cluster_of: int32[N], index into `clusters` for each node.
-        services: names of the services; `ONE_SERVICE` where all nodes do the same work. A cluster is a part of one.
+        services: full names of the services. A cluster is a part of one.
         service_of: int32[N], index into `services` for each node.
+        naming: has the short names of the services.
         index: node name to its index in `nodes`.
         sizes: int64[M], nodes of each cluster, isolated ones included.
     """
@@ -109,6 +132,7 @@ class Topology:
     cluster_of: NDArray[np.int32]
     services: tuple[ServiceId, ...] = ONE_SERVICE
     service_of: NDArray[np.int32] = field(default_factory=lambda: np.zeros(0, np.int32))  # left out for a single one
+    naming: ServiceNaming = ServiceNaming()
     index: Mapping[NodeId, int] = field(init=False)
     sizes: NDArray[np.int64] = field(init=False)
 
@@ -119,6 +143,14 @@ class Topology:
         sizes = np.bincount(self.cluster_of, minlength=len(self.clusters)).astype(np.int64)
         object.__setattr__(self, "sizes", sizes)
 
+    def as_single_service(self, naming: ServiceNaming) -> Topology:
+        """The same nodes as the single service of a balancer."""
+        return Topology(self.nodes, self.clusters, self.cluster_of, (naming.only,), naming=naming)
+
+    def short_name(self, service: int) -> str:
+        """The short name of the service at this index."""
+        return self.naming.short(self.services[service])
+
     def cluster_service(self, cluster: int) -> int:
         """The index of the service that the cluster at this index is a part of."""
         return int(self.service_of[np.argmax(self.cluster_of == cluster)])
@@ -128,7 +160,7 @@ class Topology:
         return self is other or (
             self.nodes == other.nodes
             and self.clusters == other.clusters
-            and self.services == other.services
+            and (self.services, self.naming) == (other.services, other.naming)
             and bool((self.cluster_of == other.cluster_of).all())
             and bool((self.service_of == other.service_of).all())
         )

@@ -17,7 +17,7 @@ from metrics.findings import Findings
 from metrics.observation import NO_SERVERS, BalancerNote, Capability, NodeId, Parameters, Servers, ServiceId, Topology
 from state.action import RESTART, Action, Command, Refusal, Reply
 from state.exit_codes import Outcome, PhaseResult
-from state.journal.records import Actor, DurableState, IneffectiveIsolation, Intent, NodeRecord, operator
+from state.journal.records import Actor, DurableState, IneffectiveIsolation, Intent, NodeRecord, ServiceRecord, operator
 from state.journal.replay import apply
 from state.machine.event import Event, EventKind
 
@@ -376,8 +376,13 @@ class ServicePart:
 
     @property
     def name(self) -> ServiceId:
-        """The service's name; "" for a single service without a name."""
+        """The service's full name."""
         return self.view.topology.services[self.index]
+
+    @property
+    def journal_name(self) -> str:
+        """What events and the durable state call the service."""
+        return self.view.topology.short_name(self.index)
 
     @property
     def size(self) -> int:
@@ -385,6 +390,10 @@ class ServicePart:
         view = self.view
         drained = np.zeros_like(view.active) if view.held is None else view.held & ~view.active
         return int(np.count_nonzero(self.of(~drained)))
+
+    def record(self, state: DurableState) -> ServiceRecord | None:
+        """Its own record, which has its pause and its deployment; None if it has never had one."""
+        return state.services.get(self.journal_name)
 
     def nodes(self, state: DurableState) -> Mapping[NodeId, NodeRecord]:
         """The records of its nodes."""

@@ -25,7 +25,7 @@ def budgets_hold(
     for service, count in _counted(out, topology.service_of, topology, isolated).items():
         total = int(np.count_nonzero(topology.service_of == service))
         policy = policies.of_size(topology.services[service], total)
-        service_text = f" of {topology.services[service]}" if topology.services[service] else ""
+        service_text = f" of {short}" if (short := topology.short_name(service)) else ""
         if count > policy.fraction_max * total + ROUNDING:
             return f"{count} of {total} nodes{service_text} out, allowed {policy.fraction_max:.2f}"
         if policy.absolute_max is not None and count > policy.absolute_max:

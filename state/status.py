@@ -10,7 +10,7 @@ from enum import StrEnum
 
 from metrics.figures import SharedFault
 from metrics.findings import Finding, Verdict
-from metrics.observation import NodeId, ServiceId
+from metrics.observation import NodeId, ServiceId, ServiceNaming
 from state.action import Refusal
 from state.journal.records import POLICY, Actor, Exemption, IsolationRequest, PauseRecord, ZoneShift
 from state.nodes.isolation import Mode
@@ -136,8 +136,8 @@ class Status:
 
     Attributes:
         servers: those that are neither simply healthy nor simply without data, and isolated ones that the tick lacks.
-        services: all of them by name, in the order of the topology; none before the first tick. A single one has its
-            name here, too, although the journal and the measurements leave it out.
+        services: all of them by their full names, in the order of the topology; none before the first tick.
+        naming: has their short names, for events and commands.
         stopped_by: the guards that forbid every new action now, such as a pause or a dry run, in the order of guards.
         confirmed: the servers and groups that are confirmed to be bad, and still in service.
         blocked: those that a safety guard has kept in service, each with that guard.
@@ -149,6 +149,7 @@ class Status:
 
     servers: Mapping[NodeId, ServerStatus] = field(default_factory=dict)
     services: Mapping[ServiceId, ServiceStatus] = field(default_factory=dict)
+    naming: ServiceNaming = field(default_factory=ServiceNaming)
     stopped_by: tuple[str, ...] = ()
     confirmed: frozenset[str] = frozenset()
     blocked: Mapping[str, str] = field(default_factory=dict)

@@ -30,7 +30,6 @@ from metrics.fleet.peer_findings import PeerFindings
 from metrics.fleet.peers import SUSPICIOUS, PeerComparison
 from metrics.fleet.routes import may_fail_on_a_route
 from metrics.observation import (
-    ONE_SERVICE,
     Bools,
     Fleet,
     NodeId,
@@ -61,7 +60,7 @@ class BadNodes:
         self._reference_g = reference_g
         self._since_s: list[float] = []
         self._nodes: list[frozenset[NodeId]] = []
-        self.service_of: dict[NodeId, ServiceId] = {}  # of the nodes that gave evidence
+        self.service_of: dict[NodeId, str] = {}  # of the nodes that gave evidence: short names, as commands need them
         self.at_s: list[float] = []  # the times of the ticks with evidence of any node
         self._bad_s: dict[NodeId, list[float]] = {}
         self._measured: object = None  # which nodes gave evidence at the latest tick
@@ -81,7 +80,7 @@ class BadNodes:
         if (measured := (topology, moment.trusted.tobytes())) != self._measured:
             self._measured = measured
             for index in np.flatnonzero(moment.trusted).tolist():
-                self.service_of[topology.nodes[index]] = topology.services[int(topology.service_of[index])]
+                self.service_of[topology.nodes[index]] = topology.short_name(topology.service_of[index])
         if moment.trusted.any():
             self.at_s.append(moment.at_s)
             for node in nodes:
@@ -313,19 +312,17 @@ class _Candidate:
         return in_service.with_counts(evidence_s=evidence_s)
 
 
-def select_service(observation: Observation, service: str | None, only_service: str = "") -> Observation:
+def select_service(observation: Observation, service: str | None) -> Observation:
     """The same tick with the servers of `service` only; unchanged if `service` is None or names the only service.
 
     Raises:
         BadDataError: there is no such service.
     """
     topology, fleet = observation.topology, observation.fleet
-    if service is None or topology is None or fleet is None:
-        return observation
-    if topology.services == ONE_SERVICE and service == only_service:
+    if service is None or topology is None or fleet is None or topology.services == (service,):
         return observation
     if service not in topology.services:
-        names = [name or only_service for name in topology.services if name or only_service]
+        names = list(filter(None, topology.services))
         raise BadDataError(f"there is no service {service}{suggestion(service, names) or '; the servers have none'}")
     chosen = np.flatnonzero(topology.service_of == topology.services.index(service))
     clusters, cluster_of = np.unique(topology.cluster_of[chosen], return_inverse=True)

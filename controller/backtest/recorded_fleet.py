@@ -42,6 +42,7 @@ from metrics.observation import (
     Observation,
     RequestCounts,
     Servers,
+    ServiceNaming,
     Topology,
 )
 from metrics.time_text import duration
@@ -489,7 +490,7 @@ def judge(
     given_services = recording.services
     recording = with_roles(recording, worse)
     if traffic:
-        traffic.only_service = recording.only_service
+        traffic.naming = ServiceNaming(recording.only_service)
     fleet = RecordedFleet(recording, worse)
     sizes = [_usual_size(recording.values[:, servers]) for servers in fleet.members if len(servers) > 1]
     smallest = min(sizes, default=len(recording.nodes))

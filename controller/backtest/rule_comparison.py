@@ -221,4 +221,4 @@ class _Scorer:
             yield {**self._named(server), "from_s": from_s, "until_s": until_s, **sums, "taken_out": {}}
 
     def _named(self, server: int) -> Json:
-        return {"node": self.traffic.nodes[server], "service": self.traffic.services[server]}
+        return {"node": self.traffic.nodes[server], "service": self.traffic.naming.short(self.traffic.services[server])}

@@ -12,9 +12,8 @@ from controller.backtest.rule_formats.alert_series import SERVICE_LABEL
 from controller.backtest.rule_formats.found import FoundRule, LabelMatcher, LeftOut
 from controller.backtest.rules import OutlierDetection, Rule, Traffic
 from controller.views.report.event_text import named
-from metrics.observation import ONE_SERVICE
 
-UNNAMED = (FLEET, "all", *ONE_SERVICE)  # what a past calls its only service
+UNNAMED = (FLEET, "all")  # what a past calls servers of no known service
 OWN_RULES_MAX = 6
 REASONS_MAX = 20  # rules that are left out, each with its own note
 
@@ -54,7 +53,7 @@ def own_rules(traffic: Traffic, file: RuleFile) -> tuple[list[OwnRule], list[str
     members: defaultdict[str, dict[int, str]] = defaultdict(dict)
     for position, (service, node) in enumerate(zip(traffic.services, traffic.nodes, strict=True)):
         members[service][position] = node.rpartition("/")[2]
-    services = [_Service(traffic.only_service if name in UNNAMED else name, members[name]) for name in sorted(members)]
+    services = [_Service(traffic.naming.only if name in UNNAMED else name, members[name]) for name in sorted(members)]
     left_out = [f"not replayed: {own.reason}" for own in file.left_out if own.reason]
     if len(left_out) > REASONS_MAX:
         names = [own.names[0] for own in file.left_out if own.reason and own.names][REASONS_MAX:]

@@ -17,7 +17,7 @@ import math
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from enum import Enum
 from functools import cached_property
 from random import Random
@@ -30,7 +30,7 @@ from metrics.errors import BadDataError
 from metrics.fleet.peer_findings import PeerFindings
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.number_text import percent
-from metrics.observation import Bools, Floats, Indices, Observation, Topology, fleet_of
+from metrics.observation import Bools, Floats, Indices, Observation, ServiceNaming, Topology, fleet_of
 from metrics.time_text import duration
 
 WINDOW_S = 180.0  # around a step, in which a server is compared; bad steps that are closer belong to one period
@@ -48,7 +48,7 @@ class Traffic:
     """The requests of N servers in T steps; 0 where nothing is known."""
 
     nodes: Sequence[str]
-    services: Sequence[str]  # the service of each server
+    services: Sequence[str]  # the full name of each server's service
     edges_s: Floats  # float64[T + 1], the start of each step, and the end of the last one
     requests: Counts  # float32[N, T]
     errors: Counts  # float32[N, T]
@@ -56,7 +56,7 @@ class Traffic:
     slow_s: Floats  # float64[N], the duration above which a request counts as slow; 0 if that is unknown
     otherwise_bad: Bools  # bool[N, T], by a signal that counts no requests
     gaps: Sequence[int] = ()  # the steps between two measurements that are far apart, of which nothing is known
-    only_service: str = ""  # the users' name of the service if there is just one, and that name is known
+    naming: ServiceNaming = field(default_factory=ServiceNaming)  # has the short names, which reports contain
 
     @cached_property
     def lengths_s(self) -> Floats:
@@ -181,7 +181,7 @@ class TrafficLog:
     """Collects the traffic of a past, tick by tick."""
 
     def __init__(self) -> None:
-        self.only_service = ""  # as in `Traffic`
+        self.naming: ServiceNaming | None = None  # for ticks that have only short names, as those of a recording
         self._servers: dict[str, int] = {}  # the position of each
         self._services: dict[str, str] = {}
         self._slow_s: dict[str, float] = {}  # by service
@@ -231,13 +231,15 @@ class TrafficLog:
         services = [self._services[node] for node in self._servers]
         slow_s = np.array([self._slow_s.get(service, 0.0) for service in services])
         (requests, errors, slow), edges_s = counts, np.array(self._edges_s)
-        traffic = Traffic([*self._servers], services, edges_s, requests, errors, slow, slow_s, is_bad, self._gaps)
+        naming = self.naming or (ServiceNaming() if self._topology is None else self._topology.naming)
+        nodes, services = [*self._servers], list(map(naming.full, services))
+        traffic = Traffic(nodes, services, edges_s, requests, errors, slow, slow_s, is_bad, self._gaps, naming)
         if traffic.step_s > STEP_MAX_S and np.ptp(traffic.without_gaps(edges_s)) > LONG_PAST_S:
             raise BadDataError(
                 f"the rules of balancers act within seconds, and these rows are {duration(traffic.step_s)} apart: "
                 f"export a row at least every {duration(STEP_MAX_S)}, or at most {duration(LONG_PAST_S)}"
             )
-        return replace(traffic, only_service=self.only_service)
+        return traffic
 
     def _add_step(self, now_s: float, passed_s: float, known_s: float) -> float:
         """End a step now and return its length; after a gap it covers only the time that is known."""

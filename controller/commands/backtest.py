@@ -278,8 +278,6 @@ def _of_fleet(
     for name, config in configs.items():
         alike.setdefault(config.model_dump_json(include={"plant", "fleet"}), []).append(name)
     bad = BadNodes(next(iter(configs.values())).gravity.critical)
-    if traffic:
-        traffic.only_service = next(iter(configs.values())).only_service
     to_s = time.time()
     from_s = to_s - (options.last or LAST_S)
     outcomes: dict[str, dict[str, object]] = {}
@@ -296,7 +294,7 @@ def _of_fleet(
             )
             with connected(config, options.data_dir) as plant, closing(_read_ahead(plant, from_s, to_s)) as past:
                 for observation in past:
-                    selected = select_service(observation, options.service, config.only_service)
+                    selected = select_service(observation, options.service)
                     reading = replay.take(selected)
                     if traffic and not number:
                         traffic.add(selected, reading)

@@ -564,7 +564,7 @@ class Config(Section):
 
     def isolation_of(self, service: str, nodes: int | None = None) -> IsolationSettings:
         """The isolation settings of a service; budgets that are not configured fit a service of `nodes` nodes."""
-        own = [settings.isolation for settings in matching(self.services, service or self.only_service)]
+        own = [settings.isolation for settings in self.tables_of(service)]
         settings = merged(IsolationSettings, self.isolation, own)
         configured = self.isolation.model_fields_set.union(*(table.model_fields_set for table in own))
         fitted = {} if nodes is None else for_size(nodes, settings.quorum)
@@ -573,20 +573,22 @@ class Config(Section):
     def fleet_of(self, service: str) -> FleetSettings:
         """The settings by which the nodes of a service are compared."""
         fleet = self.fleet
-        for own in matching(self.services, service or self.only_service):
+        for own in self.tables_of(service):
             fleet = own.fleet.applied_to(fleet)
         return fleet
 
     def mode_of(self, service: str) -> str:
         """What IACE does about a bad server of a service: "observe", "approve" or "act"."""
-        tables = matching(self.services, service or self.only_service)
-        return next((own.mode for own in reversed(tables) if own.mode), "act")
+        return next((own.mode for own in reversed(self.tables_of(service)) if own.mode), "act")
+
+    def tables_of(self, service: str) -> list[ServiceSettings]:
+        """The tables that apply to a service, the strongest last; recordings and logs may have only its short name."""
+        return matching(self.services, self.fleet.naming.full(service))
 
     @property
     def only_service(self) -> str:
-        """The operators' name of the service if the balancer has a single one; else ""."""
-        balancer = self.fleet.actuator.balancer
-        return "" if balancer is None else balancer.service_name()
+        """The name of the balancer's service, if it governs a single one; else ""."""
+        return self.fleet.naming.only
 
     @property
     def backends(self) -> tuple[str, ...]:

@@ -243,19 +243,21 @@ class Services:
 
     Attributes:
         settings: returns the settings of a service.
+        naming: has the name of the balancer's single service.
         labels: the labels that identify services and groups, beginning with those of the service.
         roles: the work of each node, in services whose nodes do different work; see `role_finder.py`.
     """
 
     def __init__(self, fleet: FleetSettings, settings_of: SettingsOf | None = None) -> None:
         self.settings: SettingsOf = cache(settings_of or (lambda _: fleet))
+        self.naming = fleet.naming
         self.labels = tuple(dict.fromkeys((*fleet.service_labels, *fleet.group)))
         self.roles: Mapping[NodeId, str] = {}
         self._service_at = range(len(fleet.service_labels))  # in `labels`
         self._group_at = [self.labels.index(label) for label in fleet.group]
         self._values: dict[str, Values] = {}  # the values of `labels` by node
         self._index = NodeIndex()
-        self._topology = Topology((), (), np.zeros(0, np.int32))
+        self._topology = Topology((), (), np.zeros(0, np.int32)).as_single_service(self.naming)
         self._latest: GroupsOfNodes = (self._topology, None)
         self._latest_of: object = None  # the nodes and services of the latest groups; None if labels have changed
 
@@ -276,7 +278,7 @@ class Services:
     def configured_group(self, node: NodeId) -> Values:
         """What a node shares with its peers, apart from its role: its service and its labels."""
         index = self._topology.index.get(node)
-        service = "" if index is None else self._topology.services[self._topology.service_of[index]]
+        service = "" if index is None else self._topology.short_name(self._topology.service_of[index])
         return (service, *self._values.get(node, ()))
 
     def of_members(self, members: Sequence[Member]) -> GroupsOfNodes:
@@ -287,7 +289,7 @@ class Services:
         """The nodes with their groups, and for each node the next larger group.
 
         The larger group has the nodes of its service that differ only in the last label: int32[N], None without labels
-        for groups within a service. `services` has the service of each node at its balancer, "" if unknown.
+        for groups within a service. `services` has the short name of each node's service at its balancer.
         """
         nodes = tuple(nodes)
         if self._latest_of == (nodes, services):
@@ -308,6 +310,8 @@ class Services:
         if any(of_service):
             service_names, service_of = _numbered(of_service)
             topology = replace(topology, services=tuple(map(group_name, service_names)), service_of=service_of)
+        else:
+            topology = topology.as_single_service(self.naming)
         wider = _numbered([group[:-1] for group in groups])[1] if group_at else None
         self._latest, self._latest_of = (topology, wider), (nodes, services)
         self._values = {node: self._values[node] for node in nodes if node in self._values}

@@ -17,6 +17,7 @@ from controller.fleet.sources.kind import SourceKind
 from controller.fleet.sources.registry import SOURCE_KINDS
 from controller.system.settings_section import Section, number
 from metrics.kpi import ERROR_RATIO
+from metrics.observation import ServiceNaming
 
 _LABEL = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]*")
 # Labels that usually name a service, so that `fleet.group` with one of them separates services.
@@ -115,6 +116,12 @@ class FleetSettings(Section):
         """The KPIs that the signals measure."""
         own = {ERROR_RATIO} if self.counts_at_balancer else set()
         return own | {signal.kind.kpi for signal in self.signals.values() if signal.kind and signal.kind.kpi}
+
+    @property
+    def naming(self) -> ServiceNaming:
+        """Has the name of the balancer's service, if it governs a single one."""
+        balancer = self.actuator.balancer
+        return ServiceNaming("" if balancer is None else balancer.service_name())
 
     @property
     def service_labels(self) -> tuple[str, ...]:

@@ -11,7 +11,7 @@ from typing import Any
 from pydantic import ValidationError
 
 from controller.config.service_texts import annotated
-from controller.config.settings import Config, matching
+from controller.config.settings import Config
 from metrics.errors import BadDataError
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import ServiceId
@@ -30,7 +30,7 @@ def settings_of(config: Config, service: ServiceId, at_balancer: Mapping[str, st
     config = config.model_copy(update={"services": annotated(config.services, service, dict(at_balancer))})
     tables: dict[str, Any] = config.model_dump(mode="json", include=dict(_COMMON), exclude_unset=True)
     fleet, isolation = config.fleet_of(service), dict[str, Any]()
-    for own in matching(config.services, service or config.only_service):
+    for own in config.tables_of(service):
         isolation |= own.isolation.model_dump(mode="json", exclude_unset=True)
     limits = fleet.model_dump(include={"bad_min", "warm_up_s"}, exclude_none=True)
     if (slow := fleet.signals.get("slow")) is not None and slow.kind is None:  # that of a balancer's counters

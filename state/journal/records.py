@@ -115,6 +115,11 @@ class NodeRecord:
     is_needed: bool | None = None
 
     @property
+    def has_other_services(self) -> bool:
+        """Whether other services may be governed beside its own: the journal names none for a single one."""
+        return bool(self.service)
+
+    @property
     def is_reduced(self) -> bool:
         """Whether it is isolated by a lower weight, and so still gets some requests."""
         return self.weight_share is not None and self.status in OUT

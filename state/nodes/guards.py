@@ -147,7 +147,7 @@ def _exemption(candidate: Candidate) -> ExemptionKind | None:
 
 def _is_being_deployed(candidate: Candidate) -> Objection:
     """An announced [deployment](services.md#deployments) has started the server."""
-    service = candidate.state.services.get(candidate.situation.part.name)
+    service = candidate.situation.part.record(candidate.state)
     if service is None or service.deployment is None:
         return None
     running_s = candidate.now_s - service.deployment.since_s

@@ -49,7 +49,7 @@ def isolate(candidate: Candidate, benefit: BenefitWatch) -> None:
         by=order.actor,
         tokens=situation.budget.tokens,
         reason=reason,
-        **known(service=situation.part.name or None, approved_by=order.approver),
+        **known(service=situation.part.journal_name or None, approved_by=order.approver),
         **({} if planned is None else known(**planned._asdict())),
         **known(to_backup=candidate.has_backup or None),
         **({} if order.for_s is None else draft.on_clock(until=order.for_s)),
@@ -65,7 +65,7 @@ def request_approval(candidate: Candidate) -> None:
     candidate.situation.draft.record(
         EventKind.ISOLATION_REQUESTED,
         node=candidate.server,
-        service=candidate.situation.part.name,
+        service=candidate.situation.part.journal_name,
         cluster=candidate.view.topology.clusters[candidate.group],
         reason=_fault_text(candidate) or "",
         until_s=candidate.now_s + APPROVAL_MAX_S,

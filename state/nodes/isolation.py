@@ -230,7 +230,7 @@ def budget_state(
     not_serving = view.not_serving() & ~drained
     out = drained | ~(view.active | not_serving)
     budget = BudgetState(view.topology, out, assessed, 0.0, at_s, not_serving, part.members, reduced)
-    tokens, tokens_at_s = state.tokens_of(part.name)
+    tokens, tokens_at_s = state.tokens_of(part.journal_name)
     budget.tokens = policy.tokens(tokens, at_s - tokens_at_s, budget.count()[0])
     return budget
 

@@ -208,7 +208,7 @@ class NodeGovernance:
         if view is None or not draft.state.nodes:
             return
         for part in parts(view, draft.state.nodes):
-            service = draft.state.services.get(part.name)
+            service = part.record(draft.state)
             if service is not None and service.pause is not None and service.pause.by != POLICY:
                 continue
             if not np.count_nonzero(part.of(view.active)):
@@ -251,9 +251,9 @@ class NodeGovernance:
             return False
         return bool(self._view.findings.shown_score(index) >= self._detector.clean_below(index))
 
-    def has_service(self, service: ServiceId) -> bool:
-        """Whether the latest tick showed a service of that name."""
-        return self._view is not None and service in self._view.topology.services
+    def has_service(self, short: str) -> bool:
+        """Whether the latest tick showed a service with that short name, as commands have it."""
+        return self._view is not None and short in map(self._view.topology.naming.short, self._view.topology.services)
 
     def has_node(self, node: str) -> bool:
         """Whether the latest tick showed a node of that name."""

@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 from metrics.observation import Floats, NodeId, ServiceId
 from state.action import Refusal
 from state.governor_inputs import Draft, ServicePart, known
-from state.journal.records import POLICY, IntentKind, NodeStatus
+from state.journal.records import POLICY, IntentKind, NodeStatus, ServiceRecord
 from state.machine.event import EventKind
 from state.nodes import capacity_steps, guards, intents, isolation, reduction, zones
 from state.nodes.benefit import BenefitWatch
@@ -70,7 +70,7 @@ class ServiceGovernance:
 
     def isolate(self, draft: Draft, part: ServicePart, allowed: AllowedActions) -> None:
         """Check whether earlier isolations helped, and propose the candidates of this tick."""
-        stopped_by = allowed_in_service(draft, part.name, allowed).forbidden_by
+        stopped_by = allowed_in_service(part.record(draft.state), allowed).forbidden_by
         if stopped_by is None and not np.count_nonzero(part.of(self._detector.suspect)):
             self._benefit.advance(draft, part, has_price=self._capacity.is_in_debt)
         # Only confirmed bad nodes are isolated. A dry run must also update its simulated isolations at every tick.
@@ -96,7 +96,7 @@ class ServiceGovernance:
             first = (Guard.IN_FLIGHT, allowed.forbidden_by)
             refusal = min(guards.refusals(candidate), key=lambda item: item.guard not in first, default=None)
         else:
-            stopped_by = allowed_in_service(draft, part.name, allowed).forbidden_by
+            stopped_by = allowed_in_service(part.record(draft.state), allowed).forbidden_by
             candidate = Candidate(self._situation(draft, part, stopped_by), index, Origin.APPROVAL, order=order)
             refusal = guards.forbid(candidate)
             if not self._is_simulated(stopped_by) and (lower := self._lower_weight_instead(candidate, refusal)):
@@ -110,7 +110,7 @@ class ServiceGovernance:
 
         A limit counts only for a node that is known to be bad: for others it may well lead to a lower weight.
         """
-        situation = self._situation(draft, part, allowed_in_service(draft, part.name, allowed).forbidden_by)
+        situation = self._situation(draft, part, allowed_in_service(part.record(draft.state), allowed).forbidden_by)
         candidate = Candidate(situation, index, Origin.DETECTOR)
         if candidate.has_backup:
             candidate = replace(candidate, origin=Origin.BACKUP)
@@ -143,7 +143,7 @@ class ServiceGovernance:
 
     def readmit(self, draft: Draft, part: ServicePart, allowed: AllowedActions) -> None:
         """Restore isolated nodes, renew the isolation of others, and end probations."""
-        self.readmission.advance(draft, part, allowed_in_service(draft, part.name, allowed))
+        self.readmission.advance(draft, part, allowed_in_service(part.record(draft.state), allowed))
 
     def current_budget(self, draft: Draft, part: ServicePart) -> BudgetState:
         """The figures that the budgets check."""
@@ -343,9 +343,8 @@ class ServiceGovernance:
                 _refuse(draft, refusal, view.findings.shown_cluster_score(cluster))
 
 
-def allowed_in_service(draft: Draft, service: ServiceId, allowed: AllowedActions) -> AllowedActions:
-    """What the controller's state and a pause of this service allow."""
-    record = draft.state.services.get(service)
+def allowed_in_service(record: ServiceRecord | None, allowed: AllowedActions) -> AllowedActions:
+    """What the controller's state and a pause of the service with this record allow."""
     if allowed.forbidden_by is not None or record is None or record.pause is None:
         return allowed
     return replace(allowed, forbidden_by=Guard.PAUSED, static=True)

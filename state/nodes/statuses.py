@@ -10,7 +10,7 @@ from dataclasses import replace
 import numpy as np
 
 from metrics.findings import Finding, Verdict
-from metrics.observation import ONE_SERVICE, NodeId, ServiceId
+from metrics.observation import NodeId, ServiceId, ServiceNaming
 from state.action import Refusal
 from state.governor_inputs import Draft, NodeView
 from state.journal.records import OUT, POLICY, DurableState, NodeRecord, NodeStatus
@@ -40,15 +40,16 @@ def observed_status(state: DurableState, view: NodeView | None, policies: Servic
 
 
 def with_service_name(status: Status, name: ServiceId) -> Status:
-    """The status with this name for a single service, which the journal and the measurements call ""."""
-    if not name or (status.services and tuple(status.services) != ONE_SERVICE):
+    """The status with full names where the journal has short ones; before a tick, `name` is the single service's."""
+    naming = status.naming if status.services else ServiceNaming(name)
+    if not naming.only:
         return status
     return replace(
         status,
-        servers={key: replace(server, service=server.service or name) for key, server in status.servers.items()},
-        services={key or name: replace(service, service=name) for key, service in status.services.items()},
-        requests={key: replace(request, service=request.service or name) for key, request in status.requests.items()},
-        zones={key: replace(shift, service=shift.service or name) for key, shift in status.zones.items()},
+        naming=naming,
+        servers={key: replace(own, service=naming.full(own.service)) for key, own in status.servers.items()},
+        requests={key: replace(own, service=naming.full(own.service)) for key, own in status.requests.items()},
+        zones={key: replace(own, service=naming.full(own.service)) for key, own in status.zones.items()},
     )
 
 
@@ -92,6 +93,7 @@ class StatusKeeper:
         return Status(
             servers=servers,
             services={} if view is None else self._services(draft, view, allowed, errors_max),
+            naming=ServiceNaming() if view is None else view.topology.naming,
             confirmed=frozenset(state.wells),
             blocked=dict(state.blocked),
             groups_looking_bad=frozenset() if view is None else self._groups_looking_bad(view),
@@ -155,8 +157,8 @@ class StatusKeeper:
         self, draft: Draft, view: NodeView, allowed: AllowedActions, errors_max: float
     ) -> dict[ServiceId, ServiceStatus]:
         topology = view.topology
-        outages = {fault.service: fault for fault in view.findings.outages(errors_max)}
-        releases = {fault.service: fault for fault in view.findings.releases()}
+        outages = {topology.naming.full(fault.service): fault for fault in view.findings.outages(errors_max)}
+        releases = {topology.naming.full(fault.service): fault for fault in view.findings.releases()}
         bad_groups, storms = self._bad_groups(draft, view), self._storms(view)
         problems: Mapping[ServiceState, Mapping[ServiceId, object]] = {
             ServiceState.OUTAGE: outages,
@@ -170,7 +172,8 @@ class StatusKeeper:
         watched = _only_watched(view)
         statuses = {}
         for number, service in enumerate(topology.services):
-            guard, record = allowed_in_service(draft, service, allowed).forbidden_by, draft.state.services.get(service)
+            record = draft.state.services.get(topology.short_name(number))
+            guard = allowed_in_service(record, allowed).forbidden_by
             mode = self._policies.of_size(service, sizes[number]).mode
             if guard in (None, Guard.DRY_RUN) and mode is Mode.OBSERVE:
                 guard = Guard.OBSERVE_ONLY

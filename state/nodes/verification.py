@@ -155,7 +155,7 @@ class ActionVerification:
             self._abandon(draft, intent, reason)
             return
         record = draft.state.nodes.get(intent.node)
-        if record is not None and record.service and intent.kind is not IntentKind.RENEW:
+        if record is not None and record.has_other_services and intent.kind is not IntentKind.RENEW:
             # The cause may affect only this service, so the others are not paused.
             service = record.service
             self._abandon(draft, intent, reason)

@@ -50,7 +50,7 @@ class ZoneShifts:
                 self.draft.record(
                     EventKind.ISOLATION_REQUESTED,
                     node=zone,
-                    service=self.part.name,
+                    service=self.part.journal_name,
                     cluster=zone,
                     reason=view.findings.cluster_reason(cluster) or "",
                     until_s=self.draft.now_s + APPROVAL_MAX_S,
@@ -65,7 +65,7 @@ class ZoneShifts:
             self.draft.record(
                 EventKind.ZONE_SHIFT_STARTED,
                 zone=zone,
-                service=self.part.name,
+                service=self.part.journal_name,
                 by=actor,
                 reason=view.findings.cluster_reason(view.topology.clusters.index(zone)) or "",
                 fault_signal=first[1].fault_signal,
@@ -78,7 +78,7 @@ class ZoneShifts:
         draft, part, budget = self.draft, self.part, self.budget
         is_due = self.evidence.changes.quiet_s(part.name) >= reduction.settling_s(part.view, self.evidence.tick_s)
         for zone, shift in sorted(draft.state.zones.items()):
-            if shift.service != part.name:
+            if shift.service != part.journal_name:
                 continue
             members, fault = self._members(zone), reduction.fault_of(shift)
             is_bad = members.any() and not reduction.recovery(part.view, members, part.of(~members), fault).is_proven

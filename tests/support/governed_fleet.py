@@ -222,6 +222,11 @@ class NamedFleet(VirtualFleet):
         old = self._topology
         self._topology = type(old)(nodes, old.clusters, old.cluster_of, old.services, old.service_of)
 
+    def follow_naming(self, naming):
+        """Call a single service as its balancer does."""
+        if len(self._topology.services) == 1:
+            self._topology = self._topology.as_single_service(naming)
+
 
 class GoverningFleet(Governing):
     """A daemon that governs services.
@@ -243,6 +248,7 @@ class GoverningFleet(Governing):
         clock = PatientClock()
         monkeypatch.setattr(SystemClock, "monotonic_s", lambda _clock: clock.now_s())
         self.fleet = NamedFleet(list(names), **fleet)
+        self.fleet.follow_naming(self.load().fleet.naming)
         monkeypatch.setattr(plant_connection, "make_plant", lambda *_, **__: self.fleet)
         monkeypatch.setattr(plant_connection, "make_lease_keeper", lambda *_: None)
         super().__init__(directory)

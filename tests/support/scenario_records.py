@@ -146,7 +146,7 @@ class ScenarioRun(Governing):
             zones = scenario.fleet.get("zones", ())
         elif isinstance(scenario, Queued):
             self.servers = QueueingServers(scenario.service)
-        settings = FleetSettings(group=("zone",) if zones else ())
+        settings = FleetSettings(group=("zone",) if zones else (), actuator=self.load().fleet.actuator)
         services = Services(settings)
         for number, name in enumerate(self.servers.servers if zones else ()):
             services.learn(name, {"zone": zones[number % len(zones)]})

@@ -5,6 +5,7 @@ import numpy as np
 from controller.backtest.logs.reading import LogPast
 from controller.backtest.rules import Traffic
 from metrics.fleet.requests.faults import FaultKind
+from metrics.observation import ServiceNaming
 
 GAP_STEPS = 600  # without any request, after which the log is taken to have a gap
 
@@ -23,10 +24,9 @@ def traffic_of(past: LogPast) -> Traffic:
         if fault.kind is not FaultKind.ERRORS and not fault.kind.is_slowness:
             is_bad[rows[fault.server]] |= (edges_s[1:] > fault.since_s) & (edges_s[:-1] <= fault.until_s)
     services = [past.names.services[past.names.servers[server].service] for server in used]
-    only_service = services[0] if len(set(services)) == 1 else ""
     return Traffic(
         [nodes[server] for server in used],
-        [""] * len(used) if only_service else services,
+        services,
         edges_s,
         counts[0],
         counts[1],
@@ -34,5 +34,5 @@ def traffic_of(past: LogPast) -> Traffic:
         np.zeros(len(used)),
         is_bad,
         np.flatnonzero(np.diff(edges_s) > GAP_STEPS * timeline.step_s).tolist(),
-        only_service,
+        ServiceNaming(services[0] if len(set(services)) == 1 else ""),
     )

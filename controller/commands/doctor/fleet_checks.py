@@ -145,9 +145,8 @@ def check_services(doctor: Doctor) -> str:
     config, (topology, _) = doctor.config, doctor.latest
     if not config.services and not config.backends:
         raise NotApplicableError("no service has its own settings ([services])")
-    names = [service or config.only_service for service in topology.services]
     mend = "correct the name; or ignore this, if the service does not exist yet"
-    require_none(unused(config.services, config.backends, names), mend)
+    require_none(unused(config.services, config.backends, topology.services), mend)
     return "every backend and service in the configuration exists"
 
 

@@ -17,6 +17,7 @@ from controller.fleet.logs.requests import NO_SERVER, Requests
 from controller.system.doctor_findings import CheckFailedError, NotApplicableError, listed, remedy, require
 from metrics.errors import ConfigInvalidError
 from metrics.number_text import counted, percent
+from metrics.observation import ServiceNaming
 from metrics.time_text import duration
 
 LISTEN_S, PAUSE_S = 5.0, 0.25
@@ -43,12 +44,12 @@ def check_log(doctor: Doctor) -> str:
     if all(log.problem is IN_USE for log in logs.logs):
         raise NotApplicableError("another process listens for the log; if it is IACE, `iace status` says what arrives")
     checked = [(log, requests[log.name]) for log in logs.logs if log.problem is not IN_USE]
-    members, only_service = doctor.members or (), doctor.config.only_service
+    members, naming = doctor.members or (), doctor.config.fleet.naming
     # A pattern of configured logs may have some that are not in use.
     with_lines = [(log, own) for log, own in checked if log.counts.total or log.problem] or checked[:1]
     texts = [_check_lines(log, own) for log, own in with_lines]
     servers, *advice = _check_servers(
-        [Block(log.name, 0, part) for log, own in checked for part in own], members, only_service
+        [Block(log.name, 0, part) for log, own in checked for part in own], members, naming
     )
     advice += [f"no line has arrived from {log.name}" for log, own in checked if (log, own) not in with_lines]
     advice += [f"{log.name}: {_OLD}" for log, own in with_lines if _age_s(own) > LATE_S]
@@ -100,9 +101,9 @@ def _age_s(requests: Sequence[Requests]) -> float:
     return max(0.0, min((time.time() - float(own.end_s.max()) for own in requests if len(own)), default=0.0))
 
 
-def _check_servers(blocks: Sequence[Block], members: Sequence[Member], only_service: str) -> Iterator[str]:
+def _check_servers(blocks: Sequence[Block], members: Sequence[Member], naming: ServiceNaming) -> Iterator[str]:
     """Say which servers the lines name, then give advice."""
-    tries, requests = TryFinder(only_service).find(blocks, members), [block.requests for block in blocks]
+    tries, requests = TryFinder(naming).find(blocks, members), [block.requests for block in blocks]
     is_named = np.bincount(tries.requests.server, minlength=len(members)) > 0
     if not is_named.any():
         logged = {

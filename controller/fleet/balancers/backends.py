@@ -19,7 +19,6 @@ from controller.fleet.balancers.kind import Backend, BalancerKind, Member
 
 if TYPE_CHECKING:
     from controller.fleet.signal_kinds import Labels, Placed, Signal
-    from metrics.observation import ServiceId
 
 
 # A list of texts in the settings, or a single one.
@@ -74,8 +73,8 @@ class GovernedBackends:
         """The same server as HAProxy's commands name it: "backend/server"."""
         return node if self.patterns else f"{self.name}/{node}"
 
-    def service(self, backend: str) -> ServiceId:
-        """The service that the servers of a backend belong to."""
+    def service(self, backend: str) -> str:
+        """The short name of the service that the servers of a backend belong to; see `ServiceNaming`."""
         return backend if self.patterns else ""
 
     @property

@@ -182,8 +182,9 @@ class BalancerEvidence(EvidenceSource):
     ) -> Observation:
         """The observation at the time of the latest counts."""
         errors, *other_signals = evidence.signals()
-        counts = (replace(errors, meanings=self._counters.failures), *other_signals)
         topology, wider = self._services.of_members(members)
+        meanings = {topology.naming.full(short): text for short, text in self._counters.failures.items()}
+        counts = (replace(errors, meanings=meanings), *other_signals)
         traffic = evidence.traffic()
         observation = observe(
             at_s,

@@ -70,7 +70,6 @@ def with_logs(
     services: Services,
     counters: EvidenceSource | None,
     store: ActivityStore | None,
-    only_service: str,
     *,
     is_needed: bool,
 ) -> EvidenceSource | None:
@@ -89,7 +88,7 @@ def with_logs(
             raise
         return counters
     tells_method = fleet.actuator.balancer is not None and fleet.actuator.balancer.has_log
-    return LogEvidence(logs, services, counters, store, only_service=only_service, tells_method=tells_method)
+    return LogEvidence(logs, services, counters, store, tells_method=tells_method)
 
 
 class _LogCounters(ServerCounters):
@@ -117,7 +116,6 @@ class LogEvidence(EvidenceSource):
         services: has the limits of each service.
         counters: the evidence of the balancer's counters; None without these.
         store: stores the counts of a log without counters; None to store nothing.
-        only_service: the operators' name of the service, if the balancer has a single one.
         tells_method: whether the balancer says for which servers it `keeps_clients`.
         now_s: the clock, time of day in s; the default ignores clock changes.
         wall_s: the clock by which the lines are stamped.
@@ -130,7 +128,6 @@ class LogEvidence(EvidenceSource):
         counters: EvidenceSource | None = None,
         store: ActivityStore | None = None,
         *,
-        only_service: str = "",
         tells_method: bool = False,
         now_s: Callable[[], float] | None = None,
         wall_s: Callable[[], float] = time.time,
@@ -143,7 +140,7 @@ class LogEvidence(EvidenceSource):
             assert self._own is not None  # noqa: S101 - by the line above
             counters = BalancerEvidence(self._own, services, store, now_s=self._clock_s)
         self._counted, self.name = counters, counters.name
-        self._finder, self._judge = TryFinder(only_service), LogJudge()
+        self._finder, self._judge = TryFinder(services.naming), LogJudge()
         self._has_started = False
         self._gap_s = -math.inf  # the latest reading that lacked many lines
         self._arrived_s: dict[tuple[str, str | None], float] = {}  # when each server was first seen at its address

@@ -14,6 +14,7 @@ from controller.fleet.balancers.kind import Member
 from controller.fleet.logs.requests import NO_SERVER, Names, Requests
 from controller.fleet.nodes import host_of, normalised_address
 from metrics.fleet.requests.table import Indices
+from metrics.observation import ServiceNaming
 
 _Key = tuple[str, str, str | None, str | None, tuple[str, ...]]
 
@@ -23,11 +24,11 @@ class ServerMatcher:
 
     Args:
         names: those of the log.
-        only_service: the operators' name of the service, if the balancer has a single one.
+        naming: has the full names of the servers' services, which logs contain.
     """
 
-    def __init__(self, names: Names, only_service: str = "") -> None:
-        self.names, self._only_service = names, only_service
+    def __init__(self, names: Names, naming: ServiceNaming) -> None:
+        self.names, self._naming = names, naming
         self._keys: list[_Key] = []
         self._services: list[str] = []  # of each member
         self._by_name: dict[str, list[int]] = {}
@@ -41,7 +42,7 @@ class ServerMatcher:
         keys = [(own.name, own.service, own.address, own.alias, own.other_addresses) for own in members]
         if keys == self._keys:
             return
-        self._keys, self._services = keys, [member.service or self._only_service for member in members]
+        self._keys, self._services = keys, [self._naming.full(member.service) for member in members]
         self._by_name, self._by_address = defaultdict(list), defaultdict(list)
         for index, member in enumerate(members):
             self._by_name[member.name.removeprefix(f"{member.service}/")].append(index)

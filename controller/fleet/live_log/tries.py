@@ -11,7 +11,7 @@ from controller.fleet.live_log.matching import ServerMatcher
 from controller.fleet.logs.requests import NO_SERVER, Names, Outcome, Requests as LoggedRequests
 from metrics.fleet.requests.faults import ALL_ROUTES
 from metrics.fleet.requests.table import NO_ANSWER, Answer, Bools, Integers, Requests, answers_of
-from metrics.observation import Count, Floats
+from metrics.observation import Count, Floats, ServiceNaming
 
 REFUSED_MS = 1000.0  # a try that fails sooner without an answer found no process
 FINE_MS = 0.001  # the resolution of a duration that is no whole number of milliseconds
@@ -74,11 +74,11 @@ class TryFinder:
     """Finds the tries in the blocks of several logs, and gives their routes common numbers.
 
     Args:
-        only_service: the operators' name of the service, if the balancer has a single one.
+        naming: has the full names of the servers' services, which logs contain.
     """
 
-    def __init__(self, only_service: str = "") -> None:
-        self._only_service = only_service
+    def __init__(self, naming: ServiceNaming) -> None:
+        self._naming = naming
         self._matchers: dict[str, ServerMatcher] = {}  # by log
         self._log_routes: dict[str, Integers] = {}  # by log, the common number of each of its routes
         self._routes: dict[str, int] = {}
@@ -112,7 +112,7 @@ class TryFinder:
 
     def _matcher(self, log: str, names: Names) -> ServerMatcher:
         if log not in self._matchers or self._matchers[log].names is not names:
-            self._matchers[log], self._log_routes[log] = ServerMatcher(names, self._only_service), np.zeros(0, np.intp)
+            self._matchers[log], self._log_routes[log] = ServerMatcher(names, self._naming), np.zeros(0, np.intp)
         return self._matchers[log]
 
     def _route_numbers(self, log: str, names: Names) -> Integers:

@@ -287,7 +287,7 @@ class DaemonQueries:
 def _is_about(event: Event, service: str, status: DaemonStatus) -> bool:
     """Whether an event concerns a service or one of its servers."""
     if "service" in event.data:
-        return status.from_journal(event.data["service"]) == service
+        return status.decided.naming.full(event.data["service"]) == service
     node = event.data.get("node") or event.data.get("subject")
     return node is not None and status.service_of(str(node)) == service
 

@@ -96,7 +96,7 @@ def _evidence(session: Session, last: Assessment | None) -> CheckResult:
     for node in np.flatnonzero(active & reading.unseen()).tolist():
         unseen[topology.nodes[node]] = reading.reason(node)
         if (service := int(topology.service_of[node])) not in assessed_services:
-            services[topology.services[service]] = reading.reason(node)
+            services[topology.short_name(service)] = reading.reason(node)
     text = f"{assessed} of {len(topology.nodes)} servers have measurements"
     if len(services) > 1 or (services and assessed):
         text += f"; services that cannot be judged, and stay as they are: {first_nodes(services)}"

@@ -90,7 +90,7 @@ def make_evidence(config: Config, data_dir: Path | None) -> EvidenceSource:
     if fleet.has_log:
         from controller.fleet.detection.by_log import with_logs  # noqa: PLC0415 - the same
 
-        counters = with_logs(fleet, services, counters, store, config.only_service, is_needed=plant.url is None)
+        counters = with_logs(fleet, services, counters, store, is_needed=plant.url is None)
     if plant.url is not None:
         metrics = PrometheusEvidence(Prometheus(plant.url, headers=plant_headers(plant)), fleet, services)
     if metrics is not None and counters is not None:

@@ -323,7 +323,7 @@ class FleetPlant(Plant):
             plant_time_s=tick * self.info.interval_s,
             received_s=self._monotonic_s(),
             kpis={},
-            topology=Topology((), ("all",), np.zeros(0, np.int32)),
+            topology=Topology((), ("all",), np.zeros(0, np.int32)).as_single_service(self._fleet.naming),
             fleet=Fleet(replace(NO_SERVERS, **self._reported), NO_COUNTS),
         )
 

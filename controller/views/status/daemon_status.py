@@ -24,7 +24,7 @@ from controller.views.report.run_record import Recorded, Refused, RunRecord
 from controller.views.report.timeline import PlantCalendar
 from metrics.assessment import Assessment
 from metrics.findings import Verdict
-from metrics.observation import ONE_SERVICE, BalancerNote, Floats, NodeId, Parameters, ServiceId
+from metrics.observation import BalancerNote, Floats, NodeId, Parameters, ServiceId
 from state.action import Approve, Command
 from state.governor_inputs import NodeView, view_nodes
 from state.journal.journal import Entry
@@ -66,7 +66,7 @@ class DaemonStatus:
 
     With several services, a server is called "service/server", or "server" if that is unique. A single service has
     its name at the balancer: with `backend = "shop"` its servers are "web-1" or "shop/web-1", and the service is
-    "shop". Only the journal calls it "", see `from_journal` and `named`.
+    "shop". Events and commands have its short name, see `Status.naming`.
 
     Attributes:
         record: the names of the plant, and the events and refusals so far, which continue after this status.
@@ -81,7 +81,7 @@ class DaemonStatus:
         policies: the isolation policy of each service.
         held_by: the other controller that acts at the plant, so that this one does not; "" for none.
         undecided: why no decision is possible at the moment; "" if decisions are possible.
-        only_service: the name of a single service.
+        only_service: the balancer's single service, which users may put before the names of its servers.
         annotations: the settings of services that are stored at the balancer, as texts.
     """
 
@@ -104,10 +104,7 @@ class DaemonStatus:
     @cached_property
     def view(self) -> NodeView | None:
         """The nodes of the latest tick; None while none are known."""
-        view = None if self.assessment is None else view_nodes(self.assessment)
-        if view is None or not self.only_service or view.topology.services != ONE_SERVICE:
-            return view
-        return replace(view, topology=replace(view.topology, services=(self.only_service,)))
+        return None if self.assessment is None else view_nodes(self.assessment)
 
     @property
     def calendar(self) -> PlantCalendar:
@@ -211,15 +208,6 @@ class DaemonStatus:
         """
         return next((item.latest.observed for item in self.refused(subject=node) if item.latest.rule == "reduce"), None)
 
-    def from_journal(self, service: str) -> ServiceId:
-        """The name of a service that an event is about."""
-        return service or self.only_service
-
-    def _for_journal(self, service: ServiceId) -> str:
-        topology = None if self.assessment is None else self.assessment.topology
-        is_single = topology is None or topology.services == ONE_SERVICE
-        return ONE_SERVICE[0] if is_single and service == self.only_service else service
-
     def members(self, service: ServiceId) -> NDArray[np.bool_] | None:
         """bool[N], the servers of a service; None if no server is known."""
         if self.view is None:
@@ -238,12 +226,12 @@ class DaemonStatus:
     def service_of(self, node: NodeId) -> str:
         """The service of a server; for a missing one of several services it is taken from the server's name."""
         if self.view is None:
-            return self.only_service
+            return self.decided.naming.only
         topology = self.view.topology
         if (index := topology.index.get(node)) is not None:
             return topology.services[int(topology.service_of[index])]
-        is_single = self._for_journal(topology.services[0]) == ONE_SERVICE[0]
-        return self.only_service if is_single else node.rpartition(SEPARATOR)[0]
+        has_prefix = bool(topology.short_name(0))
+        return node.rpartition(SEPARATOR)[0] if has_prefix else self.decided.naming.only
 
     def node(self, name: str) -> NodeId:
         """The server with this name; `name` itself if there is none.
@@ -270,7 +258,7 @@ class DaemonStatus:
             waiting = [name for name in self.decided.requests if name.endswith(f"{SEPARATOR}{node}")]
             names["node"] = waiting[0] if isinstance(command, Approve) and len(waiting) == 1 else self.node(node)
         if isinstance(service := getattr(command, "service", None), str):
-            names["service"] = self._for_journal(service)
+            names["service"] = self.decided.naming.short(service)
         return replace(command, **names)
 
 

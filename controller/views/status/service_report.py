@@ -30,7 +30,7 @@ def service_report(
     groups = set(status.view.topology.clusters).difference(status.view.topology.nodes) if status.view else ()
     for event in events:
         data, node = event.data, str(event.data.get("node") or event.data.get("subject") or "")
-        if event.kind is EventKind.ZONE_SHIFT_STARTED and status.from_journal(data["service"]) == service:
+        if event.kind is EventKind.ZONE_SHIFT_STARTED and status.decided.naming.full(data["service"]) == service:
             zones.append({"zone": data["zone"], "at": iso(event.at_s), "by": data["by"], "reason": data["reason"]})
         if status.service_of(node) != service or node in groups:
             continue

@@ -78,11 +78,10 @@ def _node_samples(
             {figure.signal: (figure.own, figure.peers) for figure in figures},
             {(figure.kpi, figure.signal): figure.without for figure in figures},
             out_s,
-            service=service_names[topology.service_of[index]],
+            service=topology.services[topology.service_of[index]],
             weight_share=shares.get(node) or math.nan,
         )
 
-    service_names = tuple(status.services)
     shares = {node: item.weight_share for node, item in records.items() if item.weight_share and node in topology.index}
     listed = worst_nodes(node_view, config.prometheus.node_series_max).tolist()
     return tuple(map(sample, sorted({*listed, *(topology.index[node] for node in shares)})))

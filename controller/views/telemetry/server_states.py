@@ -58,7 +58,7 @@ def service_samples(
     Args:
         view: the servers of a tick.
         status: what the governor has decided about them.
-        avoidable: bad requests that isolating would have avoided, by the services of the topology.
+        avoidable: bad requests that isolating would have avoided, by service.
     """
     topology, shares = view.topology, view.findings.service_shares()
     if shares is None:
@@ -93,7 +93,7 @@ def service_samples(
             blocked=blocked[name] + sum(group in status.blocked for group in service.bad_groups),
             outage=service.outage is not None,
             release_failing=service.release is not None,
-            avoidable=avoidable.get(topology.services[index], 0.0),
+            avoidable=avoidable.get(name, 0.0),
         )
         for index, (name, service) in enumerate(status.services.items())
     )

@@ -13,7 +13,7 @@ from controller.config.settings import Config
 from controller.system.clock import VirtualClock
 from metrics.errors import BadDataError
 from metrics.fleet.peers import PeerComparison
-from metrics.observation import Observation, RequestCounts, RouteCounts, Topology
+from metrics.observation import Observation, RequestCounts, RouteCounts, ServiceNaming, Topology
 
 PLANT = {"kind": "fleet", "url": "http://127.0.0.1:9090"}
 SIGNALS = {"errors": {"bad": "e", "of": "r"}}
@@ -212,9 +212,10 @@ def test_an_unknown_service_is_refused_with_the_known_ones():
 
 
 def test_the_only_service_has_the_name_of_its_backend():
-    """The observation itself has no name for it."""
+    """Selecting it changes nothing."""
     observation = seen(errors([0.0, 0.0], [100.0, 100.0]))
-    assert select_service(observation, "shop", "shop") is observation
+    observation = replace(observation, topology=observation.topology.as_single_service(ServiceNaming("shop")))
+    assert select_service(observation, "shop") is observation
 
 
 @pytest.mark.proof

@@ -357,3 +357,20 @@ def test_former_pods_have_the_same_deployment():
     member = Member("web-5d8f7c9b64-x7k2p", "10.0.0.1:8080", **SERVING)
     names = ["web-6c9d8b7f5-bcdfg", "web-api-6c9d8b7f5-bcdfg", "web-0", "other-6c9d8b7f5-bcdfg"]
     assert [pod.name for pod in KubernetesKind().former_members(names, [member])] == names[:1]
+
+
+@pytest.mark.parametrize(
+    ("governed", "at_balancer", "full", "short"),
+    [
+        ({"backend": "shop"}, ["", ""], ("shop",), [""]),
+        ({"backends": ("all",)}, ["shop", "shop"], ("shop",), ["shop"]),
+        ({"backends": ("all",)}, ["api", "shop"], ("api", "shop"), ["api", "shop"]),
+    ],
+)
+def test_every_service_has_its_name(governed, at_balancer, full, short):
+    """Only that of a single backend has an empty short name, which is what the journal contains."""
+    fleet = FleetSettings.model_validate({"actuator": {"kind": "haproxy", "sockets": ("/none",), **governed}})
+    topology, _ = Services(fleet).topology(["a", "b"], at_balancer)
+    assert topology.services == full
+    assert [topology.short_name(number) for number in range(len(full))] == short
+    assert tuple(map(topology.naming.full, short)) == full

@@ -498,7 +498,7 @@ def test_a_unique_short_name_is_accepted(governing):
 
 
 def test_the_only_service_is_called_by_its_backend(governing):
-    """Pauses, deployments and its servers accept that name, although it has none internally."""
+    """Pauses, deployments and its servers accept that name, although the journal has none for it."""
     fleet = governing("shop", settings=ONLY_SHOP)
     assert fleet.submit(Pause(60.0, "shop")).accepted
     assert not fleet.submit(Pause(60.0, "api")).accepted
@@ -508,6 +508,7 @@ def test_the_only_service_is_called_by_its_backend(governing):
     assert fleet.submit(StartDeployment("shop", 60.0)).accepted
     assert fleet.daemon.explain("shop/web-3")["node"]["node"] == "web-3"
     assert {node["service"] for node in fleet.daemon.nodes()} == {"shop"}
+    assert {event["data"].get("service", "") for event in fleet.daemon.journal(0, 1000)} == {""}
 
 
 @pytest.mark.proof

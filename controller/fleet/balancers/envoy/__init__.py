@@ -14,6 +14,7 @@ from controller.fleet.balancers.kind import Actuator, Backend, BalancerKind, Mem
 from controller.system.doctor_findings import listed, remedy, require
 from controller.system.settings_section import number
 from metrics.errors import PlantError
+from metrics.observation import ServiceNaming
 
 if TYPE_CHECKING:
     from controller.fleet.balancers.envoy.counters import EnvoyCounters
@@ -89,11 +90,12 @@ class EnvoyKind(BalancerKind):
         with remedy(to_do, PlantError):
             members = self.read_members(deadline_s)
         require(members, f"{', '.join(self.admin)}: no governed cluster has a server", "see fleet.actuator.clusters")
-        problems = {member.service or self.service_name(): member.drain_problem for member in members}
+        naming = ServiceNaming(self.service_name())
+        problems = {naming.full(member.service): member.drain_problem for member in members}
         watched = "; ".join(f"{name} is only watched: {problem}" for name, problem in problems.items() if problem)
         drainable = [name for name, problem in problems.items() if not problem]
         require(drainable, watched, to_do)
-        unweighted = {own.service or self.service_name() for own in members if not own.has_weight} & {*drainable}
+        unweighted = {naming.full(own.service) for own in members if not own.has_weight} & {*drainable}
         weights = (
             f"IACE lowers no weights in {listed(sorted(unweighted))}, where Envoy would not follow them: use "
             "ROUND_ROBIN or LEAST_REQUEST, without weights of localities"

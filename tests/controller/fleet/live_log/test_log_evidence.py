@@ -15,6 +15,7 @@ from controller.fleet.live_log.tries import TryFinder
 from controller.fleet.logs.parser import LogOptions, LogParser
 from metrics.excuses import Excuse
 from metrics.findings import Unjudged, Verdict
+from metrics.observation import ServiceNaming
 from state.machine.event import EventKind
 
 FAULT_S = 20.0
@@ -306,7 +307,7 @@ MEMBERS = (
 def test_lines_are_matched_with_servers(service, server, expected):
     """By name within a service, by any address, and by host only where the balancer knows no port."""
     requests = LogParser(LogOptions()).feed(log_line(START_S, server, 200, 0.01, service=service).encode() * 3)
-    tries = TryFinder().find([Block("log", 0, requests)], MEMBERS)
+    tries = TryFinder(ServiceNaming()).find([Block("log", 0, requests)], MEMBERS)
     assert [MEMBERS[index].name for index in np.unique(tries.requests.server)] == expected
 
 
