@@ -147,7 +147,7 @@ def _say(text: str) -> None:
 
 
 def _crash_file(error: Exception) -> str:
-    from controller.system import processes as crash_report
+    from controller.system import crash_report
 
     return crash_report.write(Path(), [error])
 

@@ -35,7 +35,8 @@ def _govern(options: argparse.Namespace) -> int:
       iace status; iace explain shop/web3              # ask it, from another terminal
       iace govern --nodes 50                           # a simulated QECS cluster
     """
-    from controller.system.processes import ReloadSignals, end_at_sigterm, set_up_log
+    from controller.system.log import set_up_log
+    from controller.system.signals import ReloadSignals, end_at_sigterm
 
     end_at_sigterm()  # before the imports, which take more than a second
     hangups = ReloadSignals()

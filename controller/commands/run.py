@@ -110,7 +110,8 @@ def _run(options: argparse.Namespace) -> int:
       iace run --dry-run --ticks 60 --format json     # the servers of iace.toml
       iace run --plant replay --from recorded.csv
     """
-    from controller.system.processes import end_at_sigterm, set_up_log
+    from controller.system.log import set_up_log
+    from controller.system.signals import end_at_sigterm
 
     end_at_sigterm()  # before the imports, and until the run takes its signals itself
     gc.set_threshold(cli.GARBAGE_OBJECTS)

@@ -38,7 +38,7 @@ from controller.loop.plant_time import PlantTime
 from controller.recordings.recording import Recording
 from controller.system.clock import PROCESS_STARTED_S
 from controller.system.data_dir import DAEMON, PROPOSALS, TELEMETRY
-from controller.system.processes import set_up_log
+from controller.system.log import set_up_log
 from controller.views.alerting.notifications import Notifier
 from controller.views.api.telemetry import COMMAND_WAIT_S, BusyError, Commanded, FailedError, RequestError
 from controller.views.report import report_files

@@ -22,7 +22,7 @@ from controller.loop.lifecycle.daemon import Daemon, GovernJob
 from controller.loop.lifecycle.late_api import LateApi, serve_api
 from controller.loop.lifecycle.shared_leadership import SharedLeadership
 from controller.loop.lifecycle.standby import stand_by
-from controller.system import processes
+from controller.system import crash_report, restart, signals
 from controller.system.data_dir import DAEMON, JOURNAL, TELEMETRY
 from controller.system.scheduler import Job, JobScheduler
 from controller.system.threads import ThreadFailures
@@ -53,7 +53,7 @@ def govern(job: GovernJob, console: RunConsole) -> ExitCode:
         directory = job.data_dir / DAEMON
         leadership: SharedLeadership | None = None
         if job.config.journal.url:
-            waited = stand_by(job, console, yielding=processes.stepped_down(), failures=failures)
+            waited = stand_by(job, console, yielding=restart.stepped_down(), failures=failures)
             if isinstance(waited, ExitCode):
                 return waited
             leadership = waited
@@ -77,7 +77,7 @@ def govern(job: GovernJob, console: RunConsole) -> ExitCode:
         code = _live(job, daemon, console, failures, None if leadership is None else leadership.port)
     if leadership is not None and daemon.is_replaced:
         # In a new process, so that no thread of the old leader can act any more.
-        processes.stand_by_again(stepped_down=bool(daemon.stepping_down))
+        restart.stand_by_again(stepped_down=bool(daemon.stepping_down))
     return code
 
 
@@ -95,7 +95,7 @@ def _live(
         Job(REPORT, lambda: daemon.write_report(job.report_dir), schedule.report_s, at_once=False),
     ]
     stopped: list[ExitCode] = []
-    with processes.stopping(stopped.append):
+    with signals.stopping(stopped.append):
         try:
             with ExitStack() as stack:
                 api = LateApi(
@@ -134,7 +134,7 @@ def _live(
     code = code_of(daemon.error)
     console.say(f"{code.name}: {daemon.error}")
     if code is ExitCode.INTERNAL_ERROR:
-        console.say(f"this is a bug: please report it with {processes.write(job.report_dir, [daemon.error])}")
+        console.say(f"this is a bug: please report it with {crash_report.write(job.report_dir, [daemon.error])}")
     return code
 
 

@@ -26,7 +26,7 @@ from controller.loop.phases.checks import checks_of
 from controller.loop.phases.improvement import final_facts, improvement, still_isolated, unseen_nodes
 from controller.loop.phases.session import Session, Ticking
 from controller.loop.plants.plant import PlantInfo
-from controller.system import processes
+from controller.system import crash_report, signals
 from controller.system.data_dir import JOURNAL, PROPOSALS, TELEMETRY, new_run, remove_old_runs, run_directory
 from controller.system.text import joined
 from controller.views.report import report_files
@@ -101,7 +101,7 @@ class _Run:
         self._fail_on_isolation = fail_on_isolation
         failures: list[BaseException] = []
         connection = self._connection
-        with processes.stopping(self._driver.stop, hangup=True):
+        with signals.stopping(self._driver.stop, hangup=True):
             with _kept(failures):
                 self._drive()
             self._conclude(failures)
@@ -257,7 +257,7 @@ class _Run:
             # The recording is processed to its end nevertheless, but a verdict needs the ledger.
             self._undecided.append("a recording shows no ledger: its required checks were skipped")
         self._console.phase_started(Phase.GOVERNING, self._config.schedule.ticks)
-        processes.fail_if_asked()
+        crash_report.fail_if_asked()
         faults.begin(Phase.GOVERNING)
         yield from self._govern(session)
         self._console.phase_started(Phase.PHASE_IV)
@@ -353,8 +353,8 @@ class _Run:
             self._console.say(f"not pushed: {failure}")
         document = report_files.document(record, journal_tip=tip, proposals=proposals)
         self._console.finish(record, paths)
-        if bugs := processes.bugs(failures):
-            path = processes.write(self._job.report_dir, bugs)
+        if bugs := crash_report.bugs(failures):
+            path = crash_report.write(self._job.report_dir, bugs)
             self._console.say(f"internal error, this is a bug: please report it with {path}")
         return Finished(outcome, document)
 

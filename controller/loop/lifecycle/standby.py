@@ -22,7 +22,7 @@ from controller.loop.lifecycle.daemon import GovernJob
 from controller.loop.lifecycle.late_api import LateApi, serve_api
 from controller.loop.lifecycle.plant_connection import new_record
 from controller.loop.lifecycle.shared_leadership import SharedLeadership
-from controller.system import processes
+from controller.system import signals
 from controller.system.clock import PROCESS_STARTED_S, SystemClock
 from controller.system.threads import ThreadFailures
 from controller.views.api.auth import ApiError
@@ -95,7 +95,7 @@ def stand_by(
     config, data_dir = job.config, job.data_dir
     port = StandbyPort(config, SystemClock().monotonic_s)
     with ExitStack() as stack:
-        stack.enter_context(processes.stopping(stopped.append))
+        stack.enter_context(signals.stopping(stopped.append))
         server = LateApi(lambda: serve_api(port, config, data_dir), console.say, "the standby's API")
         stack.callback(server.stop)
         api_port = None
