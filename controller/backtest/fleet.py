@@ -22,7 +22,7 @@ from controller.backtest.backtest import PEERS, ShadowGovernor, isolations_in
 from controller.backtest.evidence import Moment, Outcome, RequestedSuspects, Suspects
 from controller.config.policies import assessor
 from controller.config.settings import Config
-from controller.system.text import suggestion
+from controller.system.suggestions import suggestion
 from metrics.assessment import Assessment
 from metrics.errors import BadDataError
 from metrics.findings import SHOWN_CRITICAL

@@ -37,7 +37,8 @@ from controller.system.data_dir import JOURNAL, TELEMETRY, has_journal
 from controller.system.documents import DocumentError, load_toml
 from controller.system.files import json_bytes, jsonable, write_atomically
 from controller.system.terminal import wrapped
-from controller.system.text import NotTextError, toml_text
+from controller.system.text import NotTextError
+from controller.system.toml_text import toml_text
 from controller.views.report.event_text import named, visible
 from controller.views.report.junit import junit_of_checks
 from controller.views.report.report_files import remove_old, write_files, writing

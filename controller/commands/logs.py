@@ -13,7 +13,7 @@ from controller.fleet.logs.files import LogFiles
 from controller.fleet.logs.requests import Requests
 from controller.recordings.notation import Hints
 from controller.recordings.request_logs import find_logs
-from controller.system.text import suggestion
+from controller.system.suggestions import suggestion
 from metrics.errors import BadDataError
 
 

@@ -202,7 +202,7 @@ class Parser(argparse.ArgumentParser):
 
 def _suggestion(misspelt: str, existing: Iterable[str]) -> str:
     """The end of a sentence that suggests similar names; "" without any."""
-    from controller.system.text import did_you_mean, nearest
+    from controller.system.suggestions import did_you_mean, nearest
 
     return did_you_mean(nearest(misspelt, existing))
 

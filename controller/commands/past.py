@@ -13,8 +13,8 @@ from typing import Any
 from controller.commands import parser as cli
 from controller.loop.leadership.journal_access import open_stored
 from controller.system.data_dir import DAEMON, SERVERS, has_journal, journal_path, run_numbers
+from controller.system.suggestions import did_you_mean, nearest, suggestion
 from controller.system.terminal import wrapped
-from controller.system.text import did_you_mean, nearest, suggestion
 from controller.views.past.episodes import Episode, closest, episodes_of
 from controller.views.past.events import PastEvent, full_name, past_events
 from controller.views.past.explanation import as_text, explanation, saved_text

@@ -23,7 +23,7 @@ from controller.fleet.discovery import Choice, Counted
 from controller.fleet.prometheus_client import Moment, Prometheus, TokenRefusedError
 from controller.fleet.request_labels import ISTIO_GRPC_LABEL, failed_calls
 from controller.system.doctor_findings import listed
-from controller.system.text import toml_string, toml_value
+from controller.system.toml_text import toml_string, toml_value
 from controller.views.report.event_text import printable
 from metrics.errors import BadDataError, NotPermittedError
 from metrics.number_text import counted

@@ -223,7 +223,7 @@ def _show(options: argparse.Namespace) -> int:
 
 def _selected(journal: Journal, options: argparse.Namespace) -> Iterator[PastEvent]:
     """The events that match --server, --since and --until."""
-    from controller.system.text import did_you_mean, nearest
+    from controller.system.suggestions import did_you_mean, nearest
     from controller.views.past.events import full_name, past_events
 
     server, since, until = options.server, options.since, options.until

@@ -29,7 +29,9 @@ from controller.config.tables import Nested, nested, settings_by_path
 from controller.system.clock import BOOT_ID_VARIABLE
 from controller.system.documents import DocumentError, load_json, load_toml
 from controller.system.settings_section import as_table
-from controller.system.text import NotTextError, suggestion, toml_key, toml_text, toml_value
+from controller.system.suggestions import suggestion
+from controller.system.text import NotTextError
+from controller.system.toml_text import toml_key, toml_text, toml_value
 from metrics.errors import ConfigInvalidError
 
 DEFAULT_FILE = Path("iace.toml")

@@ -8,7 +8,7 @@ from pydantic_core import ErrorDetails
 
 from controller.config.settings import Config
 from controller.system.settings_section import as_table
-from controller.system.text import suggestion
+from controller.system.suggestions import suggestion
 
 _SHOWN_CHARACTERS = 60
 # Errors for a value in the place of a table.

@@ -16,7 +16,7 @@ from controller.fleet.settings import FleetSettings
 from controller.fleet.signal_settings import SignalKind, SignalSettings
 from controller.system.endpoint import Endpoint
 from controller.system.settings_section import Section, number as _number
-from controller.system.text import suggestion
+from controller.system.suggestions import suggestion
 from metrics.kpi import CATALOGUE, ERROR_RATIO, FLEET_CATALOGUE, SLOW_RATIO, SLOW_TIME, Kpi, with_limits
 
 PAIR = 2

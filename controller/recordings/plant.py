@@ -26,7 +26,8 @@ from controller.recordings.samples import GRAVITY, Intake, Series
 from controller.system.clock import VirtualClock
 from controller.system.data_dir import DAEMON, TELEMETRY, journal_path
 from controller.system.pipes import STANDARD_INPUT, opened
-from controller.system.text import NotTextError, OtherEncodingError, did_you_mean, nearest
+from controller.system.suggestions import did_you_mean, nearest
+from controller.system.text import NotTextError, OtherEncodingError
 from metrics.errors import BadDataError, ConfigInvalidError, NotPermittedError, RecordingEndedError, StoreFailedError
 from metrics.observation import SIGNAL_NAMES, Capability, NodeSignals, Observation, Topology
 from metrics.store.rollups import Reader

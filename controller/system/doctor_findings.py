@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
-from controller.system.text import joined
+from controller.system.suggestions import joined
 from metrics.errors import ConfigInvalidError
 
 SHOWN = 5

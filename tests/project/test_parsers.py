@@ -16,7 +16,7 @@ from controller.fleet.balancers.kind import Mark, WeightNote
 from controller.fleet.promql import Selector, parse_selector
 from controller.recordings.notation import Hints, Numbers, Times
 from controller.recordings.plant import load
-from controller.system.text import toml_string
+from controller.system.toml_text import toml_string
 from metrics import time_text
 
 SEEDED = settings(derandomize=True, database=None, deadline=None, max_examples=60)

@@ -19,7 +19,7 @@ from controller.cluster.plants.wire import as_fields, read_ledger, require_ours
 from controller.loop.leadership.plant_lease import Claim, LeaseKeeper, PlantHeldError
 from controller.loop.plants.plant import CommitAnswer, LedgerState, Plant, PlantInfo
 from controller.system.clock import VirtualClock
-from controller.system.text import toml_text
+from controller.system.toml_text import toml_text
 from metrics.errors import BadDataError, ConfigInvalidError, PlantRefusedError, PlantUnavailableError
 from metrics.observation import Capability, ClusterId, NodeId, NodeSignals, Observation, Parameters, Topology
 from qecs import parameters as qecs_parameters, scenario

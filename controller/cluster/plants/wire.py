@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 from controller.loop.leadership.plant_lease import Claim, Holder, PlantHeldError
 from controller.loop.plants.plant import LedgerState, LedgerTip
 from controller.system.documents import load_json
-from controller.system.text import unique_keys
+from controller.system.strict_json import unique_keys
 from metrics.errors import PlantUnavailableError
 from metrics.observation import Floats, NodeId
 

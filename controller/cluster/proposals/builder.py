@@ -29,7 +29,7 @@ from controller.cluster.proposals.findings import TRIAL, Finding, Situation
 from controller.system.documents import check_json, read_file
 from controller.system.files import jsonable, write_atomically
 from controller.system.format_version import check_version
-from controller.system.text import parse_object
+from controller.system.strict_json import parse_object
 from controller.views.report.report_files import writing
 from controller.views.report.run_record import RunRecord
 from controller.views.report.run_summary import grouped, would_isolate

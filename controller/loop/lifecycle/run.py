@@ -28,7 +28,7 @@ from controller.loop.phases.session import Session, Ticking
 from controller.loop.plants.plant import PlantInfo
 from controller.system import crash_report, signals
 from controller.system.data_dir import JOURNAL, PROPOSALS, TELEMETRY, new_run, remove_old_runs, run_directory
-from controller.system.text import joined
+from controller.system.suggestions import joined
 from controller.views.report import report_files
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_summary import ROWS_MAX, would_isolate

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from flask import Response, g, request
 from werkzeug.wsgi import ClosingIterator
 
-from controller.system.text import did_you_mean, nearest, suggestion
+from controller.system.suggestions import did_you_mean, nearest, suggestion
 from controller.views.alerting import alerts
 from controller.views.api import models, routing, telemetry
 from controller.views.api.auth import Access, ApiError, Rule

@@ -24,7 +24,7 @@ from pydantic import BaseModel, ValidationError, create_model
 from spectree import Response as Responses, SecurityScheme, SpecTree
 from spectree.models import SecureType, SecuritySchemeData
 
-from controller.system.text import parse_object
+from controller.system.strict_json import parse_object
 from controller.views.api.auth import ApiError, Rule
 from controller.views.api.models import Answer, CommandAnswer, Error, IdempotencyHeaders
 from metrics.shell_text import shell_command

@@ -33,7 +33,7 @@ from werkzeug.exceptions import HTTPException, NotFound
 from controller.config.settings import ApiSettings
 from controller.system.files import RenewedFile
 from controller.system.http_server import StrictChannel, StrictServer
-from controller.system.text import did_you_mean, nearest
+from controller.system.suggestions import did_you_mean, nearest
 from controller.views.api import routes as api_routes, telemetry
 from controller.views.api.auth import FILE, READING, Access, ApiError, Role, TokenFile, TokenStatus, is_loopback
 from controller.views.api.routing import JOURNAL_STREAM, JSON_TYPE, PROBED, Routes, error

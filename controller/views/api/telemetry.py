@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import numpy as np
 
-from controller.system.text import did_you_mean, nearest
+from controller.system.suggestions import did_you_mean, nearest
 from controller.views.api.auth import ApiError
 from controller.views.report.event_text import named
 from metrics.export.snapshot import ExportSnapshot

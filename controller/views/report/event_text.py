@@ -11,7 +11,7 @@ from pathlib import Path
 from string import Formatter
 from typing import TYPE_CHECKING, Any
 
-from controller.system.text import joined
+from controller.system.suggestions import joined
 from controller.views.report.former_answers import former_refusal
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO, SLOW_TIME, Kpi
 from metrics.number_text import counted, moment, percent, quantity

@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from controller.system.suggestions import nearest
 from controller.system.terminal import terminal_width
-from controller.system.text import nearest
 from controller.views.report.event_text import visible
 from controller.views.report.run_summary import FLEET_COUNTS, sparkline
 from controller.views.report.timeline import PlantCalendar

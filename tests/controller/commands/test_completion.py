@@ -16,7 +16,7 @@ from controller.cli import _parser, main
 from controller.commands.improvements import PROPOSAL_STATUSES
 from controller.commands.parser import commands_of, manual_page
 from controller.commands.status_names import NODE_STATUSES
-from controller.system.text import nearest
+from controller.system.suggestions import nearest
 from controller.views.api.models import NodesQuery, ProposalsQuery
 
 START = {"bash": ["bash", "--norc", "--noprofile", "-i"], "zsh": ["zsh", "-f", "-i"]}

@@ -19,7 +19,7 @@ from controller.system.documents import (
     load_yaml_documents,
     read_file,
 )
-from controller.system.text import toml_value
+from controller.system.toml_text import toml_value
 
 SEEDED = settings(derandomize=True, database=None, deadline=None, max_examples=100)
 TEXTS = st.text("[]{}\"'\\,.#:&* \naü", max_size=12)

@@ -6,7 +6,8 @@ import io
 import pytest
 
 from controller.system.documents import load_toml
-from controller.system.text import NotTextError, TextInput, decoded, toml_text
+from controller.system.text import NotTextError, TextInput, decoded
+from controller.system.toml_text import toml_text
 
 TEXT = "time,node\n1,süd\n2,北\n"
 
