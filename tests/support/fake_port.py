@@ -4,7 +4,7 @@ import threading
 from pathlib import Path
 from types import SimpleNamespace
 
-from controller.views.api.telemetry import BusyError, Commanded
+from controller.views.api.port import BusyError, Commanded
 from controller.views.report.timeline import PlantCalendar
 from metrics.export.snapshot import Durations, ExportSnapshot
 from metrics.kpi import CATALOGUE
@@ -38,7 +38,7 @@ def frame(tick, **kpis):
 
 
 class FakePort:
-    """Implements `controller.views.api.telemetry.Port` and records the commands."""
+    """Implements `controller.views.api.port.Port` and records the commands."""
 
     def __init__(self, directory: Path):
         self.telemetry = Telemetry()

@@ -40,7 +40,7 @@ from controller.system.clock import PROCESS_STARTED_S
 from controller.system.data_dir import DAEMON, PROPOSALS, TELEMETRY
 from controller.system.log import set_up_log
 from controller.views.alerting.notifications import Notifier
-from controller.views.api.telemetry import COMMAND_WAIT_S, BusyError, Commanded, FailedError, RequestError
+from controller.views.api.port import COMMAND_WAIT_S, BusyError, Commanded, FailedError, RequestError
 from controller.views.report import report_files
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import Recorded
@@ -83,7 +83,7 @@ class GovernJob(Job):
 
 
 class Daemon(DaemonQueries):
-    """Governs one plant until it is stopped; implements `controller.views.api.telemetry.Port`.
+    """Governs one plant until it is stopped; implements `controller.views.api.port.Port`.
 
     Args:
         job: the options of the command line.

@@ -26,7 +26,7 @@ from controller.system import crash_report, restart, signals
 from controller.system.data_dir import DAEMON, JOURNAL, TELEMETRY
 from controller.system.scheduler import Job, JobScheduler
 from controller.system.threads import ThreadFailures
-from controller.views.api.telemetry import RequestError
+from controller.views.api.port import RequestError
 from controller.views.report.progress import RunConsole
 from controller.views.telemetry.counters import TICK
 from metrics import errors

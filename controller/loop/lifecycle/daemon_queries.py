@@ -25,7 +25,7 @@ from controller.loop.phases.improvement import unseen_nodes
 from controller.system.data_dir import PROPOSALS, TELEMETRY
 from controller.views.alerting.alerts import by_name
 from controller.views.alerting.notifications import Notifier
-from controller.views.api.telemetry import Json
+from controller.views.api.port import Json
 from controller.views.report import terms
 from controller.views.report.run_record import RunRecord
 from controller.views.report.timeline import PlantCalendar
@@ -54,7 +54,7 @@ HEALTHY_LISTED = 40  # a number of healthy services up to which the state names 
 
 
 class DaemonQueries:
-    """Implements the queries of `controller.views.api.telemetry.Port`.
+    """Implements the queries of `controller.views.api.port.Port`.
 
     Args:
         record: the events and KPIs so far.

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from controller.config.settings import Config
-from controller.views.api.telemetry import Port
+from controller.views.api.port import Port
 from metrics import errors
 
 if TYPE_CHECKING:

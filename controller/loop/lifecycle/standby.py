@@ -37,7 +37,7 @@ RETRY_AFTER_S = 5
 
 
 class StandbyPort:
-    """Implements `controller.views.api.telemetry.Port` for a standby controller."""
+    """Implements `controller.views.api.port.Port` for a standby controller."""
 
     def __init__(self, config: Config, now_s: Callable[[], float]) -> None:
         self.leader: LeaseRow | None = None  # the latest lease; None while the database does not answer

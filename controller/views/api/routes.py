@@ -17,16 +17,9 @@ from controller.views.alerting import alerts
 from controller.views.api import models, routing, telemetry
 from controller.views.api.auth import Access, ApiError, Rule
 from controller.views.api.event_selection import Selection
+from controller.views.api.port import AmbiguousNameError, BusyError, FailedError, Port
 from controller.views.api.routing import EVENTS_TYPE, JSON_TYPE, Call, Json, Routes, View
-from controller.views.api.telemetry import (
-    AmbiguousNameError,
-    BusyError,
-    FailedError,
-    FullError,
-    Port,
-    StreamHub,
-    Subscriber,
-)
+from controller.views.api.stream import FullError, StreamHub, Subscriber
 from controller.views.report.event_text import refused_command, vocabulary
 from metrics.export.exporter import Exporter, Scrape, wants_openmetrics
 from state import action

@@ -36,8 +36,9 @@ from controller.system.http_server import StrictChannel, StrictServer
 from controller.system.suggestions import did_you_mean, nearest
 from controller.views.api import routes as api_routes, telemetry
 from controller.views.api.auth import FILE, READING, Access, ApiError, Role, TokenFile, TokenStatus, is_loopback
+from controller.views.api.port import Port
 from controller.views.api.routing import JOURNAL_STREAM, JSON_TYPE, PROBED, Routes, error
-from controller.views.api.telemetry import Port, StreamHub
+from controller.views.api.stream import StreamHub
 from metrics.errors import AddressInUseError, ConfigInvalidError, NotPermittedError, StoreFailedError
 from metrics.store.frame_stream import Frame
 

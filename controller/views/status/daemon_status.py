@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 
 from controller.loop.phases.improvement import unseen_nodes
 from controller.views.alerting.alerts import SafeMode, safe_mode_exit
-from controller.views.api.telemetry import AmbiguousNameError
+from controller.views.api.port import AmbiguousNameError
 from controller.views.report.event_text import compared, vocabulary
 from controller.views.report.run_record import Recorded, Refused, RunRecord
 from controller.views.report.timeline import PlantCalendar

@@ -23,7 +23,7 @@ from controller.loop.phases import improvement
 from controller.system import clock as system_clock
 from controller.system.clock import SystemClock
 from controller.system.data_dir import new_run
-from controller.views.api.telemetry import BusyError, FailedError
+from controller.views.api.port import BusyError, FailedError
 from metrics import errors
 from metrics.observation import Parameters
 from state import action as cmd

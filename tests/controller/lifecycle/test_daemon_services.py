@@ -15,7 +15,7 @@ from controller.commands import tables
 from controller.commands.screens.explanation import explanation as explanation_screen
 from controller.commands.screens.services import one_service, overview
 from controller.commands.screens.status import status as status_screen
-from controller.views.api.telemetry import AmbiguousNameError
+from controller.views.api.port import AmbiguousNameError
 from metrics.errors import PlantRefusedError
 from metrics.fleet.peer_findings import PeerFindings
 from metrics.observation import Capability, ServiceRequests
