@@ -42,7 +42,7 @@ HOMES = {
     ),
     "transitions": ("state/machine/event.py",),
     "urllib3": ("metrics/store/influx.py",),
-    "waitress": ("controller/system/http_server.py", "controller/views/api/server.py"),
+    "waitress": ("controller/system/http_server.py", "controller/views/api/connections.py"),
     "yaml": (
         "controller/system/documents.py",
         "controller/fleet/balancers/",

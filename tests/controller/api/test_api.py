@@ -65,7 +65,7 @@ def api(tmp_path, monkeypatch):
         client = SocketClient(server)
         return SimpleNamespace(app=server._app, client=client, port=port, tokens=tokens, remake=remake)
 
-    monkeypatch.setattr("controller.views.api.server.REST_RATIO", 0.0)  # readers need not wait for one another
+    monkeypatch.setattr("controller.views.api.connections.REST_RATIO", 0.0)  # readers need not wait for one another
     port, tokens, apps = fake_port.FakePort(tmp_path), TokenFile(tmp_path / FILE), []
     port.fill(100)
     yield remake()
