@@ -7,8 +7,8 @@ from typing import Any, Protocol
 
 import numpy as np
 
+from controller.fleet.admission import Admission, all_admitted
 from controller.fleet.balancers.kind import Member
-from controller.fleet.nodes import Admission, all_admitted
 from controller.fleet.prometheus_client import Span
 from metrics.observation import Counts, Fleet, Observation, PerNode, Servers, Topology
 

@@ -17,16 +17,18 @@ from functools import reduce
 import numpy as np
 
 from controller.fleet import promql, quiet_services
+from controller.fleet.admission import Admission, all_admitted
 from controller.fleet.attributes import LabelAttributes
 from controller.fleet.balancers.kind import BalancerKind, Member
 from controller.fleet.evidence_source import Pace, observe
 from controller.fleet.missing_data import MissingDataFinder, Scrape
-from controller.fleet.nodes import Admission, NodeIndex, NodeSeries, NodesOfSeries, Services, all_admitted
+from controller.fleet.nodes import NodeIndex, NodeSeries, NodesOfSeries
 from controller.fleet.prometheus_client import Moment, Prometheus, Span, Table, TokenRefusedError, scrape_interval_s
 from controller.fleet.prometheus_traffic import with_traffic
 from controller.fleet.quiet_services import QuietServices
 from controller.fleet.role_finder import RoleFinder
 from controller.fleet.server_notes import ServerNotes
+from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
 from controller.fleet.signal_kinds import READ_EVERY_S, RouteCube, Signal
 from controller.fleet.survey import Survey, falling_counters, survey

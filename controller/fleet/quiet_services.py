@@ -16,9 +16,10 @@ from dataclasses import dataclass
 import numpy as np
 
 from controller.fleet import promql
-from controller.fleet.nodes import NodesOfSeries, Services
+from controller.fleet.nodes import NodesOfSeries
 from controller.fleet.prometheus_client import Prometheus, Span, Table
 from controller.fleet.request_labels import failed_calls
+from controller.fleet.services import Services
 from controller.fleet.signal_kinds import Errors, Queried, Signal, Slow
 from controller.fleet.survey import Restarts
 from metrics.fleet.routes import route_surplus_min

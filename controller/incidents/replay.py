@@ -13,10 +13,11 @@ import numpy as np
 
 from controller.config.policies import assessor, governor_settings
 from controller.config.settings import Config
+from controller.fleet.admission import Admission
 from controller.fleet.balancers.kind import Member, ServerCounters
 from controller.fleet.detection.by_counters import BalancerEvidence
-from controller.fleet.nodes import Admission, GroupsOfNodes, Services
 from controller.fleet.prometheus_client import Span
+from controller.fleet.services import GroupsOfNodes, Services
 from controller.incidents.incident import Incident, Outcome, Tick, outcome_in
 from controller.incidents.settings import config_of
 from metrics.errors import BadDataError

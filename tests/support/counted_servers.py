@@ -19,7 +19,7 @@ from fleet_stack import FleetStack
 from controller.fleet.balancers.haproxy.durations import SAMPLES, total_duration_ms
 from controller.fleet.balancers.kind import Actuator, Member, ServerCounters
 from controller.fleet.detection.by_counters import BalancerEvidence
-from controller.fleet.nodes import Services
+from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
 from controller.loop.plants.fleet_plant import FleetPlant
 from controller.system.clock import VirtualClock

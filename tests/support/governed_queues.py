@@ -11,7 +11,7 @@ from controller.config.policies import assessor, governor_settings
 from controller.config.settings import Config
 from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.evidence_source import EvidenceSource
-from controller.fleet.nodes import Services
+from controller.fleet.services import Services
 from controller.loop.plants.fleet_plant import FleetPlant
 from state import invariants
 from state.action import IsolateNode, Refusal, Reply

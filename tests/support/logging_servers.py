@@ -18,7 +18,7 @@ from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.detection.by_log import LogEvidence
 from controller.fleet.live_log.follower import NewLines
 from controller.fleet.live_log.lines import LiveLog, LiveLogs
-from controller.fleet.nodes import Services
+from controller.fleet.services import Services
 
 START_S = 1_800_000_000.0  # the time of day at which a simulation starts
 BY_LOG = {

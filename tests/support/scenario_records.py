@@ -30,7 +30,7 @@ from controller.commands.screens.explanation import explanation as explanation_s
 from controller.commands.screens.status import status as status_screen
 from controller.config import loader
 from controller.fleet.detection.by_counters import BalancerEvidence
-from controller.fleet.nodes import Services
+from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
 from controller.loop.leadership import plant_lease
 from controller.loop.lifecycle import cleanup, daemon, plant_connection

@@ -9,7 +9,7 @@ from governed_fleet import FleetStage
 from controller.config.settings import for_size
 from controller.fleet.balancers.kind import Weight, WeightTable
 from controller.fleet.detection.by_counters import BalancerEvidence
-from controller.fleet.nodes import Services
+from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
 from controller.loop.plants.fleet_plant import FleetPlant
 

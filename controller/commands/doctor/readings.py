@@ -12,8 +12,8 @@ from controller.config.settings import Config
 from controller.fleet import promql
 from controller.fleet.balancers.kind import BalancerKind, Member
 from controller.fleet.detection.by_metrics import PrometheusEvidence
-from controller.fleet.nodes import Services
 from controller.fleet.prometheus_client import Moment, Prometheus
+from controller.fleet.services import Services
 from controller.fleet.survey import Survey, survey
 from controller.loop.plants.factory import make_actuator
 from controller.loop.plants.fleet_plant import FleetPlant

@@ -11,10 +11,11 @@ from itertools import takewhile
 import numpy as np
 from numpy.typing import NDArray
 
+from controller.fleet.admission import Admission
 from controller.fleet.balancers.kind import Member, ServerCounters
 from controller.fleet.evidence_source import EvidenceSource, Pace, observe
-from controller.fleet.nodes import Admission, Services
 from controller.fleet.prometheus_client import Span
+from controller.fleet.services import Services
 from controller.system.clock import SteadyClock
 from metrics.errors import IaceError, PlantError, PlantUnavailableError, UnsupportedError
 from metrics.fleet.activity import ActivityEvidence

@@ -13,6 +13,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from controller.fleet.admission import Admission
 from controller.fleet.balancers.kind import Member, ServerCounters
 from controller.fleet.detection.by_counters import BalancerEvidence, slower_by_ms
 from controller.fleet.evidence_source import EvidenceSource, Pace
@@ -21,8 +22,8 @@ from controller.fleet.live_log.lines import REMEMBERED_S, LiveLogs, LogReading
 from controller.fleet.live_log.opening import open_logs
 from controller.fleet.live_log.settings import NAME_PREFIX
 from controller.fleet.live_log.tries import Tries, TryFinder
-from controller.fleet.nodes import Admission, Services
 from controller.fleet.prometheus_client import Span
+from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
 from controller.system.clock import SteadyClock
 from metrics.errors import ConfigInvalidError

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from controller.fleet.admission import Admission
 from controller.fleet.balancers.kind import Member
 from controller.fleet.detection.normal_slowness import (
     ColdCaches,
@@ -16,9 +17,9 @@ from controller.fleet.detection.normal_slowness import (
 )
 from controller.fleet.detection.other_statuses import with_other_statuses
 from controller.fleet.evidence_source import EvidenceSource, Pace
-from controller.fleet.nodes import Admission, Services
 from controller.fleet.prometheus_client import Moment, Prometheus, Span
 from controller.fleet.prometheus_source import PART_S, PrometheusCounts
+from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
 from controller.fleet.signal_kinds import Labels, Slow
 from controller.fleet.survey import Restarts

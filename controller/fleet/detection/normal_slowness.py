@@ -9,8 +9,8 @@ from typing import NamedTuple
 import numpy as np
 
 from controller.fleet import promql
-from controller.fleet.nodes import Services
 from controller.fleet.prometheus_client import Moment, Span
+from controller.fleet.services import Services
 from controller.fleet.signal_kinds import READ_EVERY_S, Labels, Slow, SlowBound
 from controller.fleet.survey import Restarts
 from metrics.errors import PlantError

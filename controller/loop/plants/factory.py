@@ -76,8 +76,8 @@ def make_evidence(config: Config, data_dir: Path | None) -> EvidenceSource:
     from controller.fleet.detection.by_counters import BalancerEvidence  # noqa: PLC0415 - the same
     from controller.fleet.detection.by_metrics import PrometheusEvidence  # noqa: PLC0415 - the same
     from controller.fleet.detection.combined import CombinedEvidence  # noqa: PLC0415 - the same
-    from controller.fleet.nodes import Services  # noqa: PLC0415 - the same
     from controller.fleet.prometheus_client import Prometheus  # noqa: PLC0415 - the same
+    from controller.fleet.services import Services  # noqa: PLC0415 - the same
     from metrics.store.activity_store import ActivityStore  # noqa: PLC0415 - the same
 
     plant, fleet = config.plant, config.fleet

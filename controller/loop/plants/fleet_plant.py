@@ -14,12 +14,12 @@ from typing import Any
 
 import numpy as np
 
+from controller.fleet.admission import Admission, Admissions, remaining_requests
 from controller.fleet.attributes import ServerAttributes
 from controller.fleet.balancers.kind import Actuator, Mark, Member
 from controller.fleet.balancers.weights import Reductions
 from controller.fleet.detection.by_metrics import PrometheusEvidence
 from controller.fleet.evidence_source import EvidenceSource, Pace
-from controller.fleet.nodes import Admission, Admissions, remaining_requests
 from controller.fleet.prometheus_client import Prometheus, Span
 from controller.fleet.release import LeftIsolations
 from controller.fleet.settings import FleetSettings

@@ -27,7 +27,7 @@ sources.__path__.append(sys.argv[1])
 
 from controller.config.loader import load
 from controller.fleet.balancers.kind import Member
-from controller.fleet.nodes import all_admitted
+from controller.fleet.admission import all_admitted
 from controller.fleet.prometheus_client import Span
 from controller.loop.plants.factory import make_evidence
 from metrics.fleet.peers import PeerComparison

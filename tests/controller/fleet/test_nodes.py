@@ -7,13 +7,15 @@ import numpy as np
 import pytest
 from fleet_nodes import seen, slow
 
+from controller.fleet.admission import Admission, Admissions, remaining_requests
 from controller.fleet.balancers.kind import Member
 from controller.fleet.balancers.kubernetes import KubernetesKind
 from controller.fleet.balancers.kubernetes.pod_series import by_pod, of_namespace
 from controller.fleet.detection.normal_slowness import WarmUpTimes
-from controller.fleet.nodes import NO_NODE, WARM_UP_S, Admission, Admissions, NodeIndex, Services, remaining_requests
+from controller.fleet.nodes import NO_NODE, NodeIndex
 from controller.fleet.prometheus_client import Moment, Table
 from controller.fleet.promql import Selector, parse_selector
+from controller.fleet.services import WARM_UP_S, Services
 from controller.fleet.settings import FleetSettings
 from controller.fleet.signal_kinds import SignalSettings, SlowBound, make_signal
 from controller.fleet.survey import Restarts

@@ -11,9 +11,10 @@ import pytest
 
 from controller.fleet import promql
 from controller.fleet.balancers.kind import Member
-from controller.fleet.nodes import NodeIndex, Services
+from controller.fleet.nodes import NodeIndex
 from controller.fleet.prometheus_client import Span, Table
 from controller.fleet.promql import parse_selector
+from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
 from controller.fleet.signal_kinds import READINGS, Errors, Gauge, Slow, SlowBound, find_bound, make_signal
 from controller.fleet.signal_settings import SignalSettings

@@ -9,13 +9,14 @@ import numpy as np
 import pytest
 from counted_servers import CountedServers
 
+from controller.fleet.admission import Admissions, all_admitted
 from controller.fleet.balancers.kind import Actuator, Member, ServerCounters
 from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.detection.combined import READINGS_REQUIRED, RETRY_S, CombinedEvidence
 from controller.fleet.detection.normal_slowness import ALWAYS_SLOWER
 from controller.fleet.evidence_source import EvidenceSource, Pace, observe
-from controller.fleet.nodes import WARM_UP_S, Admissions, Services, all_admitted
 from controller.fleet.prometheus_client import Span
+from controller.fleet.services import WARM_UP_S, Services
 from controller.fleet.settings import FleetSettings
 from controller.loop.plants.fleet_plant import FleetPlant
 from controller.loop.plants.plant import PlantInfo

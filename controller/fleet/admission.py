@@ -1,0 +1,210 @@
+"""Follows which nodes of a fleet are in service and since when, and notes why the others are not."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+import numpy as np
+from numpy.typing import NDArray
+
+from controller.fleet.balancers.kind import Member
+from metrics.observation import ANSWER_S, BalancerNote, Floats, NodeId, RequestCounts, Topology
+
+PATIENCE_S = 15.0  # how long a balancer may need to take a node out: 3 checks at intervals of 5 s
+MEMORY_S = 60.0  # after which a check that fails again is a new failure
+
+Bools = NDArray[np.bool_]
+
+# Used if the balancer gives no reason.
+_HELD = BalancerNote(
+    "drained at its load balancer, not by IACE",
+    "Nothing, if that is intended. Otherwise put it back into service at the load balancer",
+    needs_action=False,
+)
+_DOWN = BalancerNote(
+    "down: its health check fails", "Repair it; the load balancer readmits it automatically", fails_check=True
+)
+_FAILING = BalancerNote(
+    "its health check has begun to fail, so its load balancer may take it out",
+    "Nothing yet. If the check keeps failing, repair it",
+    needs_action=False,
+)
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Admission:
+    """Which nodes are in service, bool[N] each, as in `Servers`; and since when, float64[N], time of day, s.
+
+    `let_in_s` is the same, but minus infinity for nodes that this controller has readmitted, as they were not
+    restarted. `notes` has the balancers' notes on nodes out of service. `replaced` names nodes whose address has
+    changed, and `restarted` those isolated by this controller that have stopped since, and pass their health check
+    again. `members` are the balancers' servers, in the order of the arrays.
+
+    A node whose health check has just begun to fail has no evidence, because its balancer is about to take it out.
+    """
+
+    admitted: Bools
+    serving: Bools
+    held: Bools
+    partly: Bools
+    since_s: Floats
+    let_in_s: Floats
+    notes: Mapping[NodeId, BalancerNote] = field(default_factory=dict)
+    replaced: frozenset[NodeId] = frozenset()
+    restarted: frozenset[NodeId] = frozenset()
+    members: Sequence[Member] = ()
+
+    def later(self, by_s: float) -> Admission:
+        """The same by a clock that is ahead by so many seconds."""
+        return replace(self, since_s=self.since_s + by_s, let_in_s=self.let_in_s + by_s)
+
+
+@dataclass(slots=True)
+class _History:
+    """What is remembered of a server; all times are times of day, s."""
+
+    served: bool | None = None  # when last looked at
+    since_s: float = -math.inf  # since when it has been in service, or out of it
+    is_readmitted: bool = False  # by this controller, and without a restart
+    # Its latest failure of a health check while it was in service or isolated; None without one.
+    failed_s: float | None = None
+    passed_s: float | None = None  # the end of that
+    fails_again: bool = False  # it has passed for a short time only
+    has_stopped: bool = False  # a check of that failure has found no process
+    has_restarted: bool = False  # it has stopped since it was isolated, and its check passes again
+
+    def check(self, member: Member, *, is_isolated: bool, now_s: float) -> float:
+        """Take the latest health check in, and return from which time on there is evidence of the server.
+
+        A load balancer takes a node out after several failed checks in a row. Meanwhile a node that is being restarted
+        refuses all requests, and would be isolated although its balancer is about to take it out, and to readmit it
+        after the restart. So there is no evidence while the balancer may need time, and none from before the end of the
+        failure. A check that fails repeatedly has no influence, because the balancer may never take that node out.
+
+        A node that `still_runs` is not being restarted: it hangs or is overloaded, and its check passes again as soon
+        as it gets no requests. If its check hangs like its requests, and it has not stopped before, that is no reason
+        to wait at all.
+        """
+        passes, still_runs = member.passes_check, member.still_runs
+        passes = None if member.check_hangs and not self.has_stopped else passes
+        if self.failed_s is not None and self.passed_s is not None and now_s - self.failed_s >= MEMORY_S:
+            self.failed_s, self.passed_s, self.fails_again, self.has_stopped = None, None, False, False
+        if passes is False and not still_runs and not self.has_stopped:  # a restart, whatever failed before
+            self.failed_s, self.passed_s, self.fails_again, self.has_stopped = None, None, False, True
+        is_over = bool(passes) and self.failed_s is not None and self.passed_s is None
+        self.has_restarted = is_isolated and (self.has_restarted or (is_over and self.has_stopped))
+        if is_over:
+            self.passed_s = now_s
+        if passes is False:
+            self.failed_s = now_s if self.failed_s is None else self.failed_s
+            self.fails_again |= self.passed_s is not None
+        if self.failed_s is None or self.fails_again:
+            return -math.inf
+        if self.passed_s is not None:
+            return self.passed_s
+        return now_s if now_s - self.failed_s < PATIENCE_S else -math.inf
+
+
+class Admissions:
+    """Remembers since when each server of a fleet has been in service.
+
+    The balancers know this best: a server may have left and returned between two observations, and if all servers fail,
+    the last one takes all requests. What a balancer does not report is remembered here.
+    """
+
+    def __init__(self) -> None:
+        self._servers: dict[str, _History] = {}
+        self._addresses: dict[str, str] = {}  # also of servers that have left
+        self._ours: frozenset[str] = frozenset()
+
+    def look(self, members: Sequence[Member], ours: frozenset[str], now_s: float) -> Admission:
+        """Return which nodes are in service at `now_s` (time of day); `ours` are the nodes that IACE has isolated."""
+        self._servers = {member.name: self._servers.get(member.name) or _History() for member in members}
+        notes, replaced = dict[NodeId, BalancerNote](), set[NodeId]()
+        since_s, let_in_s = np.empty((2, len(members)))
+        for number, member in enumerate(members):
+            name, server, is_isolated = member.name, self._servers[member.name], member.name in ours
+            if member.address is not None:
+                if self._addresses.get(name, member.address) != member.address:
+                    replaced.add(name)
+                self._addresses[name] = member.address
+            if name in replaced or server.served not in (None, member.serving):
+                server.since_s = now_s
+            server.served = member.serving
+            server.is_readmitted |= name in self._ours and not is_isolated and not server.has_restarted
+            server.is_readmitted &= name not in replaced and (member.serving or is_isolated)
+            measured_from_s = server.check(member, is_isolated=is_isolated, now_s=now_s)
+            in_service_s = max(server.since_s, now_s - member.unchanged_s)
+            since_s[number] = max(in_service_s, measured_from_s)
+            let_in_s[number] = -math.inf if server.is_readmitted else in_service_s
+            if note := _note(member):
+                notes[name] = note
+            elif member.serving and not member.passes_check and measured_from_s == now_s:
+                notes[name] = _FAILING
+        self._ours = ours
+        flags = [
+            # An isolation that only some balancers have carried out leaves the node admitted.
+            (
+                member.admitted or (member.name in ours and not member.drained and not member.held),
+                member.serving,
+                member.held,
+                member.partly,
+            )
+            for member in members
+        ]
+        admitted, serving, held, partly = np.array(flags, np.bool_).reshape(-1, 4).T
+        restarted = frozenset(name for name, server in self._servers.items() if server.has_restarted)
+        standing = admitted, serving, held, partly, since_s, let_in_s
+        return Admission(*standing, notes, frozenset(replaced), restarted, members)
+
+
+def all_admitted(nodes: Sequence[Member] | int) -> Admission:
+    """The values of servers, or of a number of nodes, that have always been in service."""
+    members, count = ((), nodes) if isinstance(nodes, int) else (nodes, len(nodes))
+    yes, always = np.ones(count, np.bool_), np.full(count, -np.inf)
+    return Admission(yes, yes, ~yes, ~yes, always, always, members=members)
+
+
+def within_evidence(counts: RequestCounts, evidence_s: Floats) -> RequestCounts:
+    """The counts without windows that are longer than a server's evidence."""
+    is_valid = np.array(counts.windows_s)[:, None] <= evidence_s
+    return replace(counts, of=np.where(is_valid, counts.of, np.nan))
+
+
+def _note(member: Member) -> BalancerNote | None:
+    """The note on a member that is out of service; None if it serves, or if IACE has isolated it."""
+    if member.held:
+        return member.note or _HELD
+    return member.note if member.serving or not member.admitted else member.note or _DOWN
+
+
+_SHARE_MIN = 0.1  # of the usual requests of a serving node; fewer may be health checks
+
+
+def remaining_requests(
+    counts: Sequence[RequestCounts], topology: Topology, admission: Admission, at_s: float
+) -> Mapping[NodeId, BalancerNote]:
+    """A note for each node that IACE has isolated and that still gets requests over open connections.
+
+    `counts` are the nodes' own counters at the time `at_s`, s.
+    """
+    notes: dict[NodeId, BalancerNote] = {}
+    # Requests that end now may be old ones that time out. So count those that began, or else those that succeeded.
+    began = [signal for signal in counts if signal.name == "unanswered"]  # its windows end `ANSWER_S` ago
+    for signal in began or counts:
+        new = signal.of if began else signal.of - np.nan_to_num(signal.bad)
+        for requests, window_s in zip(new, signal.windows_s, strict=True):  # the longest suitable window is used
+            serving = requests[admission.serving]
+            usual = float(np.nanmedian(serving)) if np.isfinite(serving).any() else 0.0
+            # If the balancer does not report since when a node is out, a window may include earlier requests.
+            isolated = ~(admission.admitted | admission.serving | admission.held) & np.isfinite(admission.since_s)
+            fits = (admission.since_s + window_s + ANSWER_S * bool(began) <= at_s) & (usual > 0.0)
+            for index in np.flatnonzero(isolated & fits & (requests > _SHARE_MIN * usual)).tolist():
+                notes[topology.nodes[index]] = BalancerNote(
+                    f"{requests[index]:.0f} requests in the last {window_s:.0f} s still reached it, over connections "
+                    "that were open before, or by a cookie",
+                    "Close idle connections at the server, or restart the clients that keep them open",
+                )
+    return notes
