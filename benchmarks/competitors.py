@@ -27,7 +27,8 @@ from numpy.typing import NDArray
 from ordinary_fleets import CODES, Counts, Fleet
 
 from controller.backtest.rule_files import parse_rules
-from controller.backtest.rules import Case, Ejections, OutlierDetection, Period, Traffic
+from controller.backtest.rules import Case, Ejections, OutlierDetection, Period
+from controller.backtest.traffic import Traffic
 from metrics.observation import NodeSignals
 
 Bools = NDArray[np.bool_]

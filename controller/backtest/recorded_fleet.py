@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 from controller.backtest import backtest
 from controller.backtest.backtest import base_name, names_of_servers
 from controller.backtest.fleet import BadNodes, FleetReplay
-from controller.backtest.rules import TrafficLog
+from controller.backtest.traffic import TrafficLog
 from controller.config import loader as configuration
 from controller.config.settings import SMALL, Config, for_size
 from controller.fleet.promql import windows_s

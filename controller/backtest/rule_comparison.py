@@ -18,7 +18,8 @@ from controller.backtest.fleet import ACTION_LAG_TICKS
 from controller.backtest.rule_coverage import Parts, own_rules
 from controller.backtest.rule_files import RuleFile, parse_rules
 from controller.backtest.rule_formats.found import FoundRule
-from controller.backtest.rules import WINDOW_S, Case, OutlierDetection, Period, Traffic
+from controller.backtest.rules import Case, OutlierDetection, Period
+from controller.backtest.traffic import WINDOW_S, Traffic
 from controller.views.report.event_text import named
 from metrics.observation import Floats
 from state.machine.event import EventKind

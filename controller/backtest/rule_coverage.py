@@ -10,7 +10,8 @@ from controller.backtest.recorded_fleet import FLEET
 from controller.backtest.rule_files import RuleFile
 from controller.backtest.rule_formats.alert_series import SERVICE_LABEL
 from controller.backtest.rule_formats.found import FoundRule, LabelMatcher, LeftOut
-from controller.backtest.rules import OutlierDetection, Rule, Traffic
+from controller.backtest.rules import OutlierDetection, Rule
+from controller.backtest.traffic import Traffic
 from controller.views.report.event_text import named
 
 UNNAMED = (FLEET, "all")  # what a past calls servers of no known service

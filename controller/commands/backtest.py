@@ -53,7 +53,7 @@ from state.exit_codes import CheckResult, CheckStatus, ExitCode
 
 if TYPE_CHECKING:
     from controller.backtest.rule_files import RuleFile
-    from controller.backtest.rules import Traffic, TrafficLog
+    from controller.backtest.traffic import Traffic, TrafficLog
     from controller.loop.plants.fleet_plant import FleetPlant
     from controller.recordings.recording import Recording
 
@@ -118,7 +118,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _traffic_log() -> TrafficLog:
-    from controller.backtest.rules import TrafficLog
+    from controller.backtest.traffic import TrafficLog
 
     return TrafficLog()
 

@@ -21,8 +21,8 @@ from controller.backtest.rules import (
     OutlierDetection,
     Target,
     Threshold,
-    Traffic,
 )
+from controller.backtest.traffic import Traffic
 from metrics.errors import ConfigInvalidError
 
 PAGE = HealthCheck(Target.PAGE, 2.0, 2.0, 3, 2, 2.0)

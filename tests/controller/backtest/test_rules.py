@@ -23,8 +23,8 @@ from controller.backtest.rules import (
     OutlierDetection,
     Target,
     Threshold,
-    Traffic,
 )
+from controller.backtest.traffic import Traffic
 from controller.cli import main
 from controller.commands import backtest as command
 from controller.fleet import quiet_services
