@@ -21,7 +21,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 REWORDED = (
-    *("controller/commands/screens/", "controller/commands/client.py", "controller/fleet/nodes.py"),
+    *("controller/commands/screens/", "controller/commands/client.py", "controller/fleet/admission.py"),
     *("controller/loop/", "controller/views/alerting/", "controller/views/report/", "controller/views/status/"),
     *("metrics/fleet/", "metrics/gravity/", "state/"),
 )

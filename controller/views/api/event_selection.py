@@ -7,9 +7,10 @@ import json
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from controller.views.api import models, stream, telemetry
+from controller.views.api import models, telemetry
 from controller.views.api.port import Port
 from controller.views.api.routing import Json
+from controller.views.api.stream import HEARTBEAT
 from state.machine.event import EventKind
 
 SCANNED_MAX = 2000  # events that are read for one page, however few of them match
@@ -48,7 +49,7 @@ class Selection:
     def stream(self, ticks: Iterable[bytes], after: int) -> Iterator[bytes]:
         """The matches after a sequence number as server-sent events; the journal is checked at each of the `ticks`."""
         for _ in ticks:
-            yield stream.HEARTBEAT
+            yield HEARTBEAT
             previous = None
             while previous != after < self._port.journal_end():
                 previous, (selected, after) = after, self.page(after, SCANNED_MAX)
