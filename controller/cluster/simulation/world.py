@@ -86,7 +86,7 @@ def reading_of(
 
 
 class LightAssessor:
-    """Replaces `metrics.assessment.Assessor`: the verdict on a tick is taken from the world."""
+    """Replaces `metrics.cluster_assessor.Assessor`: the verdict on a tick is taken from the world."""
 
     def __init__(self) -> None:
         self._low_ticks = 0

@@ -127,7 +127,7 @@ def _comparison_rows(comparison: Json) -> Rows:
                 "-" if rule["delay_s"] is None else _length(rule["delay_s"]),
                 f"{rule['spared_failed']:,.0f}",
                 f"{rule['spared_slow']:,.0f}" if comparison["counts_slow"] else "no data",
-                f"{100 * rule['spared']:.0f} %" + f" ({least} to {most})" * (least != most),
+                f"{100 * rule['spared']:.0f} %" + ("" if least == most else f" ({least} to {most})"),
                 _length(rule["recovered_s"]) if rule["found"] else "-",
                 healthy if rule["healthy_ejections"] else "never",
             ]

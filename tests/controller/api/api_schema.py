@@ -1,4 +1,4 @@
-"""schemathesis on the whole API; test_api_schema.py starts it in a separate process.
+"""schemathesis on the whole API; test_api.py starts it in a separate process.
 
 schemathesis generates its cases during the collection of tests, which takes seconds, and other test runs should not pay
 for that. IACE_TEST_DIR is the directory for the application's files.
