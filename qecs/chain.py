@@ -19,7 +19,7 @@ import sqlite3
 import struct
 import weakref
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from fcntl import LOCK_EX, LOCK_NB, flock
 from itertools import chain
@@ -411,7 +411,8 @@ class ChainFile:
         """
         header, state, limit = block.header, self._state, self._state["bodies_max"]
         try:
-            with self._connection:
+            # Only this connection sees a temporary database, so a commit would just take time.
+            with nullcontext() if self._directory is None else self._connection:
                 _insert(self._connection, block, header_text or header.canonical())
                 if limit and header.kind is BlockKind.TICK and header.tick % limit == 0:
                     state = state | {"balances": self.balances(_OLD_BODIES, limit).tolist()}

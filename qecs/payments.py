@@ -153,7 +153,7 @@ class Transactions:
         active = standing.active
         # A sum instead of a dot product: BLAS splits those over threads, which changes their last bits.
         mean = float(np.add.reduce(balances * active)) / max(standing.active_nodes, 1)
-        rate = np.clip(balances * (1.0 / max(mean, 1.0)), 0.5, 1.5) * active
+        rate = np.minimum(np.maximum(balances * (1.0 / max(mean, 1.0)), 0.5), 1.5) * active
         total = float(np.add.reduce(rate))
         if total > 0.0:
             rate *= OFFERED_LOAD * demand * rate.size / total

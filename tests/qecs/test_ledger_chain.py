@@ -152,6 +152,14 @@ def test_a_header_that_was_not_written_by_us_is_refused(change):
         Header.from_text(canonical_json(fields))
 
 
+def test_the_text_of_a_header_is_the_json_of_its_fields():
+    """With and without the inputs of an emission, and whatever a damaged hash contains."""
+    ledger = grow(new_ledger(), 1)
+    genesis, tick = ledger.block(0).header, ledger.block(1).header
+    for header in (genesis, tick, replace(tick, root='"ü', previous_hash="\\")):
+        assert header.canonical() == canonical_json(header.to_dict())
+
+
 def test_every_leaf_can_be_proved():
     """Each cluster's leaf of each block has a proof to the root in the header."""
     ledger = grow(new_ledger(), 2)
