@@ -144,12 +144,15 @@ class Governor:
 
     def blocked(self) -> tuple[str, ...]:
         """The bad nodes that a safety guard keeps in service, as "subject (guard)"."""
-        blocked = {
+        return tuple(f"{subject} ({guard})" for subject, guard in self.blocking_guards().items())
+
+    def blocking_guards(self) -> dict[str, str]:
+        """The safety guard that keeps each bad node or cluster in service, in the order of their names."""
+        return {
             subject: guard
-            for subject, guard in self.state.blocked.items()
+            for subject, guard in sorted(self.state.blocked.items())
             if subject in self.state.wells and guard in SAFETY_GUARDS
         }
-        return tuple(f"{subject} ({guard})" for subject, guard in sorted(blocked.items()))
 
     def _react(self, draft: Draft, stimulus: inputs.Stimulus) -> None:  # noqa: C901, PLR0912 - a list of cases
         match stimulus:
@@ -206,9 +209,12 @@ class Governor:
         self._enter_safe_mode_if_suspect(draft, assessment)
         self._leave_safe_mode(draft)
         # An outage ends whatever an operator may overrule, and also in a closing window.
-        if self._allowed_to_operators(assessment).forbidden_by in (None, Guard.CLOSING):
+        guards = self._forbidding_guards(assessment)
+        if self._forbids_operators(guards)[0] in (None, Guard.CLOSING):
             self._nodes.end_outages(draft)
-        self._nodes.govern(draft, assessment, self._allowed_actions(assessment))
+        if draft.events:  # they have changed the state
+            guards = self._forbidding_guards(assessment)
+        self._nodes.govern(draft, assessment, self._allowed_under(guards, assessment))
         self._nodes.statuses.keep(draft)
 
     def _assessed(self, draft: Draft, assessed: inputs.Assessed) -> None:
@@ -272,10 +278,13 @@ class Governor:
         return phase is Phase.PHASE_III and any(probe.get("node") for probe in self.state.probes.values())
 
     def _allowed_actions(self, assessment: Assessment) -> AllowedActions:
-        static, guards = self.state.phase in STATIC, self._forbidding_guards(assessment)
+        return self._allowed_under(self._forbidding_guards(assessment), assessment)
+
+    def _allowed_under(self, guards: tuple[Guard, ...], assessment: Assessment) -> AllowedActions:
+        static = self.state.phase in STATIC
         return AllowedActions(
             static or self._isolates_in(self.state.phase),
-            self._forbids_actions(assessment),
+            next(iter(guards), None),
             static=static,
             suspected_by=self._suspected_by(assessment),
             renewals_forbidden_by=next((guard for guard in guards if guard in ALWAYS_FORBID), None),
@@ -283,15 +292,21 @@ class Governor:
 
     def _allowed_to_operators(self, assessment: Assessment) -> AllowedActions:
         """What an operator may do: doubts about the evidence, and a SAFE_MODE due to these alone, do not apply."""
-        state, guards = self.state, self._forbidding_guards(assessment)
+        guards = self._forbidding_guards(assessment)
+        forbidden_by, doubts = self._forbids_operators(guards)
+        allowed = self._allowed_under(guards, assessment)
+        return replace(allowed, forbidden_by=forbidden_by, overruled=tuple(sorted(doubts)))
+
+    def _forbids_operators(self, guards: tuple[Guard, ...]) -> tuple[Guard | None, set[Guard]]:
+        """The first of `guards` that also stops operators, and the doubts that they overrule."""
+        state = self.state
         doubts = {guard for guard in guards if guard in DOUBTS.values()}
         overruled = set(doubts)
         if state.phase is Phase.SAFE_MODE and state.safe_mode_cause in DOUBTS:
             doubts.add(DOUBTS[state.safe_mode_cause])
             if self._isolates_in(state.machine.came_from):
                 overruled |= {*doubts, Guard.STATE}
-        forbidden_by = next((guard for guard in guards if guard not in overruled), None)
-        return replace(self._allowed_actions(assessment), forbidden_by=forbidden_by, overruled=tuple(sorted(doubts)))
+        return next((guard for guard in guards if guard not in overruled), None), doubts
 
     def _under_maintenance(self, draft: Draft) -> frozenset[str]:
         return frozenset(
@@ -304,9 +319,6 @@ class Governor:
         if self._nodes.storm is not None:
             return Guard.STORM
         return Guard.SENSORS if assessment.sensors_doubted else None
-
-    def _forbids_actions(self, assessment: Assessment) -> Guard | None:
-        return next(iter(self._forbidding_guards(assessment)), None)
 
     def _forbidding_guards(self, assessment: Assessment | None) -> tuple[Guard, ...]:
         """Every guard that forbids the policy to start actions on nodes; the first is reported."""

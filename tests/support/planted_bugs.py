@@ -7,7 +7,7 @@ from state.nodes.guards import Guard
 from state.nodes.isolation import BudgetState
 from state.nodes.service_governance import ServiceGovernance
 
-real_forbids_actions, real_act = Governor._forbids_actions, Draft.act
+real_forbidding_guards, real_act = Governor._forbidding_guards, Draft.act
 real_current_budget, real_count = ServiceGovernance.current_budget, BadNodeDetector.count
 real_removal = BudgetState.removal
 
@@ -35,13 +35,13 @@ def count_missing_as_bad(counters, value, _trusted, **_doubts):
 
 
 def ignore_pause(governor, assessment):
-    guard = real_forbids_actions(governor, assessment)
-    return None if guard == Guard.PAUSED else guard
+    guards = real_forbidding_guards(governor, assessment)
+    return () if guards[:1] == (Guard.PAUSED,) else guards
 
 
 def overrule_doubts(governor, assessment):
     """Lets the policy overrule doubts about the evidence, which only an operator may do."""
-    return next((guard for guard in governor._forbidding_guards(assessment) if guard not in DOUBTS.values()), None)
+    return tuple(guard for guard in real_forbidding_guards(governor, assessment) if guard not in DOUBTS.values())
 
 
 def count_despite_doubts(watch, *arguments, **doubts):
@@ -69,9 +69,9 @@ def require_health_check(assessment, node):
 BUGS = {
     "the budget is counted before the action": [("state.nodes.isolation.BudgetState.removal", count_before)],
     "nan counts as bad": [("state.nodes.confirmation.Confirmation.update", count_missing_as_bad)],
-    "a pause is ignored": [("state.governor.Governor._forbids_actions", ignore_pause)],
+    "a pause is ignored": [("state.governor.Governor._forbidding_guards", ignore_pause)],
     "the policy overrules doubts": [
-        ("state.governor.Governor._forbids_actions", overrule_doubts),
+        ("state.governor.Governor._forbidding_guards", overrule_doubts),
         ("state.nodes.bad_nodes.BadNodeDetector.count", count_despite_doubts),
     ],
     "storms are ignored": [("state.nodes.bad_nodes.suspect_nodes", lambda _policy, _nodes, bad, _, **_by: bad & ~bad)],
