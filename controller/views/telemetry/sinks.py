@@ -16,6 +16,8 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING
 
+import numpy as np
+
 from controller.config.secrets import renewed_secret
 from controller.config.settings import Config
 from controller.system.clock import utc_ns
@@ -32,7 +34,7 @@ from metrics.store.frame_stream import Frame, Telemetry
 from metrics.store.rollups import Point
 from metrics.store.sqlite import BYTES_A_MIB, DiskSpace, SqliteStore
 from metrics.store.writer import NS_PER_S, StoreAccounts, StoreWriter
-from state.governor_inputs import view_nodes
+from state.governor_inputs import NodeView, view_nodes
 from state.journal.records import DurableState
 from state.machine.event import EventKind, Phase
 from state.status import Status
@@ -45,6 +47,7 @@ CLOSE_S = 5.0  # for InfluxDB
 DAEMON_CLOSE_S = 0.5  # the same for a daemon, which restarts soon, and sends the rest then
 LATE_MAX_NS = 60 * NS_PER_S
 _SEQ_NS_MAX = 1_000_000
+VIRTUAL_BATCH_TICKS = 200  # in virtual time they pass within a second, and each batch writes a page for every series
 
 _log = logging.getLogger(f"iace.{__name__}")
 
@@ -91,12 +94,14 @@ class Sinks:
     ) -> None:
         self.telemetry = telemetry or Telemetry()
         self.store = store
-        self.writer = StoreWriter(
-            self.telemetry, store, batch_frames=config.store.flush_ticks, tidy=self._tidy, space=space
-        )
+        is_fixed = real_time or "flush_ticks" in config.store.model_fields_set
+        batch_frames = config.store.flush_ticks if is_fixed else VIRTUAL_BATCH_TICKS
+        self.writer = StoreWriter(self.telemetry, store, batch_frames=batch_frames, tidy=self._tidy, space=space)
         self._calendar = calendar
         self._in_background = in_background
         self._node_series_max = config.prometheus.node_series_max
+        self._nodes: tuple[str, ...] = ()
+        self._node_series = np.zeros(0, dtype=object)  # the name of each one's series
         self._influx: InfluxSink | None = None
         if config.influxdb.url is None:
             return
@@ -121,13 +126,19 @@ class Sinks:
         if self._influx is not None:
             self._influx.tick(observation, assessment, points)
         if (node_view := view_nodes(assessment)) is not None:
-            gravity = node_view.findings.shown_scores()
-            for node in worst_nodes(node_view, self._node_series_max).tolist():
-                points[f"node.{node_view.topology.nodes[node]}.gravity"] = float(gravity[node])
+            points.update(self._node_points(node_view))
+        points.update(counters)
         at_s = observation.plant_time_s if self._calendar is None else self._calendar.sample_s(observation.plant_time_s)
-        self.telemetry.publish(Frame(observation.tick, at_s, phase.value, {**points, **counters}))
+        self.telemetry.publish(Frame(observation.tick, at_s, phase.value, points))
         if not self._in_background:
             self.writer.flush_when_due()
+
+    def _node_points(self, node_view: NodeView) -> Iterator[tuple[str, float]]:
+        """The series and the score of each node that is stored."""
+        nodes, worst = node_view.topology.nodes, worst_nodes(node_view, self._node_series_max)
+        if nodes != self._nodes:
+            self._nodes, self._node_series = nodes, np.array([f"node.{node}.gravity" for node in nodes], dtype=object)
+        return zip(self._node_series[worst].tolist(), node_view.findings.shown_scores()[worst].tolist(), strict=True)
 
     def event(self, recorded: Recorded) -> None:
         """Publish an event that has just become durable."""
