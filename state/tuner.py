@@ -18,6 +18,7 @@ import numpy as np
 from metrics.assessment import Assessment
 from metrics.averages import Ewma
 from metrics.haru import plant_model, tuning
+from metrics.haru.autoregression import KpiForecasts
 from metrics.haru.plant_model import Environment
 from metrics.kpi import KpiStatus
 from metrics.observation import PARAMETER_BOUNDS, Parameters
@@ -550,6 +551,8 @@ class TrialGate:
 
 def _drifting(assessment: Assessment) -> set[str]:
     """Tuned KPIs within their limits now whose whole forecast interval is outside them."""
+    if isinstance(assessment.forecasts, KpiForecasts) and assessment.forecasts.are_surely_healthy:
+        return set()
     return {
         name
         for name, forecast in assessment.forecasts.items()

@@ -154,10 +154,13 @@ class AnomalyWatch:
         """
         self._has_nodes = True
         (worst,) = bad.nonzero()
+        if not worst.size:
+            self._bad_since = {}
+            return
         worst = worst[np.argsort(-reading.score[worst], kind="stable")]
         index = {topology.nodes[i]: int(i) for i in worst}
         self._bad_since = {node: self._bad_since.get(node, (self._tick, at_s)) for node in index}
-        if self._bad_since and self._severity:
+        if self._severity:
             self._latest_tick = self._tick
         new = [
             node
@@ -198,6 +201,8 @@ class AnomalyWatch:
         if self._sensors_suspect:
             return
         (contradicting,) = (size > CONTRADICTION_MAX).nonzero()
+        if not contradicting.size:
+            return
         worst = [topology.nodes[i] for i in contradicting[np.argsort(-size[contradicting], kind="stable")]]
         new = [node for node in worst if node not in self._contradicting | self._reported_nodes]
         for node in new[:CONTRADICTIONS_MAX]:

@@ -13,6 +13,7 @@ import math
 
 import numpy as np
 
+from metrics.averages import mean
 from metrics.gravity.node_comparison import FieldReading
 from metrics.observation import Bools, Floats, NodeSignals, Observation, Topology
 
@@ -46,7 +47,7 @@ class CommonDrift:
         if not count:
             return None
         self._ticks += 1
-        latest = _distances(topology, signals.phase, counted).mean()
+        latest = mean(_distances(topology, signals.phase, counted))
         self._dispersion += (latest - self._dispersion) / np.minimum(TAU_TICKS, self._ticks)
         present, recent, usual = self._dispersion.tolist()
         is_wide = present > max(DISPERSION_MAX, SAMPLE_BASE + SAMPLE_NOISE / math.sqrt(count)) or reading.spread > 1.0

@@ -27,7 +27,7 @@ from typing import ClassVar
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.averages import NORMAL_MAD, median
+from metrics.averages import NORMAL_MAD, clipped, median
 from metrics.findings import SILENT_TICKS, Check, Finding, Findings, Verdict
 from metrics.observation import Bools, Floats, Indices, NodeSignals, Observation, Topology, in_both
 from metrics.sensor_limits import COUNT_MAX
@@ -144,6 +144,7 @@ class GravityField:
         # last tick; its ticks of evidence; and the latest of them.
         self._nodes: Floats = np.zeros((9, 0))
         self._clusters: Floats = np.zeros((2, 0))  # h and q of each cluster within the system
+        self._sums = _ClusterSums(np.zeros(0, dtype=np.intp), 0)
 
     def update(self, observation: Observation) -> FieldReading | None:
         """Compute the field of one observation; None for a plant without nodes.
@@ -161,53 +162,47 @@ class GravityField:
         for counts in (signals.arrivals, signals.commits):
             usable &= (counts >= 0.0) & (counts <= COUNT_MAX)  # NaN fails every comparison
         included = signals.active & usable
-        amplitude = np.where(usable, np.clip(signals.participation, 0.0, 1.0), 0.0)
+        amplitude = np.where(usable, clipped(signals.participation, 0.0, 1.0), 0.0)
         vectors = amplitude * np.exp(1j * np.where(usable, signals.phase, 0.0))
-        count, peers = _sums(topology, included, np.ones(len(usable)))
-        re, others_re = _sums(topology, included, vectors.real)
-        im, others_im = _sums(topology, included, vectors.imag)
+        (count, re, im), (peers, others_re, others_im) = self._sums(included, included, vectors.real, vectors.imag)
 
         gap = self._new_ticks(usable & (peers > 0.0), tick)
         new_h, new_q = _leave_one_out(vectors, others_re + 1j * others_im, peers)
-        for average, value in ((h, new_h), (q, new_q), (commits, signals.commits), (arrivals, signals.arrivals)):
-            _move(average, value, gap, TAU_TICKS)
-        self._learn_shortfall(topology, signals, included, gap)
+        _move(self._nodes[:4], np.array([new_h, new_q, signals.commits, signals.arrivals]), gap, TAU_TICKS)
+        self._learn_shortfall(signals, included, gap)
 
         present = count > 0.0
         fields: Vectors = np.divide(re + 1j * im, np.maximum(count, 1.0))
         peer_count = max(int(np.count_nonzero(present)) - 1, 0)
         cluster_gap = present * (tick - self._tick if peer_count else 0)
-        for average, value in zip(
-            self._clusters, _leave_one_out(fields, fields.sum() - fields, peer_count), strict=True
-        ):
-            _move(average, value, cluster_gap, TAU_TICKS)
+        of_clusters = np.array(_leave_one_out(fields, fields.sum() - fields, peer_count))
+        _move(self._clusters, of_clusters, cluster_gap, TAU_TICKS)
         self._tick = tick
 
         # A cluster without any service stands out, although its nodes are all alike.
-        served, others_served = _sums(topology, included, commits)
-        work, others_work = _sums(topology, included, arrivals)
+        (served, work), (others_served, others_work) = self._sums(included, commits, arrivals)
         deficit = np.maximum(_deficit(commits, arrivals, others_served, others_work), 0.0)
         cluster_deficit = np.maximum(_deficit(served, work, served.sum() - served, work.sum() - work), 0.0)
         new = samples < self._evidence_ticks
         failing = (shortfall >= FAILING_MIN) | (deficit >= FAILING_MIN)
         spread = _spread(q, included if new.all() else included & ~new, failing)
         unit = self._g0 * max(1.0, spread / REFERENCE_SPREAD)
-        components = np.stack([np.maximum(h, 0.0), q, deficit]) / unit
-        gravity = np.linalg.norm(components, axis=0)
+        components = np.array([np.maximum(h, 0.0), q, deficit]) / unit
+        gravity = _lengths(components)
         sudden = shortfall * (SHORTFALL_SHARE / unit)
         if spread > SETTLED_SPREAD_MAX:
             sudden *= stood_out
         stood_out[:] = sudden >= np.maximum(gravity, GRAVITY_CRITICAL)
         components[:, sudden > gravity] = 0.0
         np.copyto(components[2], sudden, where=sudden > gravity)
-        cluster_components = [np.maximum(self._clusters[0], 0.0), self._clusters[1], cluster_deficit]
+        cluster_components = np.array([np.maximum(self._clusters[0], 0.0), self._clusters[1], cluster_deficit])
         return FieldReading(
             tick=tick,
             gravity=np.maximum(gravity, sudden),
             components=components.T,
             samples=samples.astype(np.int32),
             trusted=(gap > 0) & ~new,
-            cluster_gravity=np.linalg.norm(cluster_components, axis=0) / unit,
+            cluster_gravity=_lengths(cluster_components) / unit,
             cluster_order=np.where(present, np.abs(fields), math.nan),
             mean_field=complex(re.sum(), im.sum()) / count.sum() if present.any() else complex(math.nan, math.nan),
             unit=unit,
@@ -229,6 +224,7 @@ class GravityField:
                 source, target = in_both(before.clusters, topology.clusters)
                 clusters[:, target] = self._clusters[:, source]
             self._topology, self._nodes, self._clusters = topology, nodes, clusters
+            self._sums = _ClusterSums(topology.cluster_of, len(topology.clusters))
 
     def _new_ticks(self, comparable: Bools, tick: int) -> Indices:
         """intp[N]: ticks since the last evidence of each comparable node, 0 where this tick brings none.
@@ -244,7 +240,7 @@ class GravityField:
         seen_tick[gap > 0] = tick
         return gap
 
-    def _learn_shortfall(self, topology: Topology, signals: NodeSignals, included: Bools, gap: Indices) -> None:
+    def _learn_shortfall(self, signals: NodeSignals, included: Bools, gap: Indices) -> None:
         """Update the CUSUM of how much worse each node serves than the others of its cluster.
 
         Service is the share of a tick's work that is committed. Work is the larger of attempts and arrivals, so that
@@ -258,18 +254,32 @@ class GravityField:
         working = included & valid
         work = np.where(working, np.maximum(attempts, signals.arrivals), 0.0)
         served = np.where(working, np.minimum(signals.commits, work), 0.0)
-        worse = _deficit(served, work, _sums(topology, working, served)[1], _sums(topology, working, work)[1])
+        _, (others_served, others_work) = self._sums(working, served, work)
+        worse = _deficit(served, work, others_served, others_work)
         excess = worse - np.maximum(usual, 0.0) - SHORTFALL_ALLOWED
-        np.copyto(shortfall, np.clip(shortfall + excess, 0.0, SHORTFALL_MAX), where=valid)
+        np.copyto(shortfall, clipped(shortfall + excess, 0.0, SHORTFALL_MAX), where=valid)
         _move(usual, worse, gap * valid, USUAL_TICKS)
         shortfall[~signals.active] = usual[~signals.active] = 0.0
 
 
-def _sums(topology: Topology, included: Bools, values: Floats) -> tuple[Floats, Floats]:
-    """Sums over the counted nodes of each cluster, float64[M], and for each node without itself, float64[N]."""
-    own = values * included
-    totals: Floats = np.bincount(topology.cluster_of, own, len(topology.clusters)).astype(np.float64, copy=False)
-    return totals, totals[topology.cluster_of] - own
+class _ClusterSums:
+    """Sums up to three figures of N nodes by their M clusters, all in one pass."""
+
+    def __init__(self, cluster_of: NDArray[np.integer], clusters: int) -> None:
+        self._clusters = clusters
+        self._bins = cluster_of + clusters * np.arange(3)[:, np.newaxis]  # each figure has its own M bins
+
+    def __call__(self, included: Bools, *figures: Floats | Bools) -> tuple[Floats, Floats]:
+        """Sums over the included nodes of each cluster, float64[K, M], and for each node without itself, [K, N]."""
+        own, bins = np.array(figures, dtype=np.float64) * included, self._bins[: len(figures)]
+        totals = np.bincount(bins.ravel(), own.ravel(), len(figures) * self._clusters).astype(np.float64, copy=False)
+        return totals.reshape(len(figures), self._clusters), totals[bins] - own
+
+
+def _lengths(columns: Floats) -> Floats:
+    """The Euclidean length of each column."""
+    lengths: Floats = np.sqrt(np.add.reduce(columns * columns))
+    return lengths
 
 
 def _leave_one_out(own: Vectors, peer_sums: Vectors, peers: Floats | int) -> tuple[Floats, Floats]:

@@ -16,11 +16,12 @@ used. Left out: the response to doubtful sensors, which the governor decides.
 Source: docs/qecs/model.md sections 1 and 5. This D takes the place of C_svc − C, which static errors at N = 5 escape.
 """
 
+import cmath
 import math
 
 import numpy as np
 
-from metrics.averages import gap_weight
+from metrics.averages import gap_weight, mean
 from metrics.gravity.node_comparison import FieldReading
 from metrics.observation import Floats, NodeSignals, Observation, Topology, in_both
 from metrics.sensor_limits import SENSOR_TAU_TICKS
@@ -57,7 +58,8 @@ class SensorCrossCheck:
         assessable = signals.active & (self._excess[2] >= KNOWN_AFTER_TICKS)
         if not np.count_nonzero(assessable):
             return math.nan
-        return float(np.maximum(self._excess[:2, assessable], 0.0).mean(axis=1).min())
+        absolute, relative = np.maximum(self._excess[:2].compress(assessable, axis=1), 0.0)
+        return min(mean(absolute), mean(relative))
 
     def contradictions(self) -> Floats:
         """float64[N]: share of attempts by which each node serves better (negative: worse) than its phase allows.
@@ -75,8 +77,10 @@ class SensorCrossCheck:
         has_attempts &= np.isfinite(attempts) & np.isfinite(signals.phase)
         phase = signals.phase[has_attempts]
         served = signals.commits[has_attempts] / attempts[has_attempts]
-        direction = float(np.angle(mean_field)) if abs(mean_field) > 0.0 else 0.0
+        direction = cmath.phase(mean_field) if abs(mean_field) > 0.0 else 0.0
         half = (1.0 + np.cos([phase, phase - direction])) / 2.0
         promised = SUCCESS_MAX * half * half * half  # a power takes ten times as long as products
-        self._excess[:2, has_attempts] += weight * (served - promised - self._excess[:2, has_attempts])
+        for excess, latest in zip(self._excess[:2], served - promised, strict=True):  # rows are quicker to index
+            before = excess[has_attempts]
+            excess[has_attempts] = before + weight * (latest - before)
         self._excess[2] += len(phase) > 0 and weight > 0.0

@@ -15,9 +15,11 @@ plant's equations (`environment.py` uses those). A restarted plant needs a new i
 Source: docs/qecs/haru.md.
 """
 
+import copy
 import math
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from types import MappingProxyType
 from typing import Any
 
@@ -25,8 +27,9 @@ import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
 from metrics.anomaly.detector import Persistent, StateMismatchError, state_version
+from metrics.averages import clipped
 from metrics.haru.environment import BACK_TICKS, SETTLED_TICKS
-from metrics.kpi import Kpi, Limit
+from metrics.kpi import Kpi, KpiStatus, Limit
 from metrics.observation import PARAMETER_BOUNDS, Floats, Observation
 from metrics.spectrum import strongest_periods
 
@@ -156,8 +159,8 @@ class HarmonicAutoregression(Persistent):
         first = np.isnan(last)
         fast, slow = np.where(first, value, fast), np.where(first, value, slow)
         count = count + is_new
-        rate = 1.0 / np.clip(count, 1.0, SLOW_TICKS)
-        self.history[:-1] = self.history[1:]
+        rate = 1.0 / clipped(count, 1.0, SLOW_TICKS)
+        _drop_oldest(self.history)
         self.history[-1] = (
             value,
             fast + (value - fast) / FAST_TICKS,
@@ -167,8 +170,8 @@ class HarmonicAutoregression(Persistent):
         )
         self.input_mean += (inputs - self.input_mean) / SLOW_TICKS
         away = (inputs - self.input_mean) / np.maximum(np.abs(self.input_mean), INPUT_UNIT_MIN)
-        self.inputs[:-1] = self.inputs[1:]
-        self.inputs[-1] = np.clip(away, -INPUT_MAX, INPUT_MAX)
+        _drop_oldest(self.inputs)
+        self.inputs[-1] = clipped(away, -INPUT_MAX, INPUT_MAX)
 
     def forget(self, ticks: int) -> None:
         """Forget the latest ticks, as if they had brought no values."""
@@ -184,6 +187,22 @@ class HarmonicAutoregression(Persistent):
         if horizon < 1:
             raise ValueError(f"expected a horizon of at least 1 tick, got {horizon}")
         return self._forecast(horizon)[0]
+
+    def reach(self, horizon: int) -> tuple[Floats, Floats]:
+        """float64[K] each: bounds of the forecast's mean, found much faster than it; NaN for a series without a value.
+
+        A forecast never expects a series to move further than it has within `horizon` ticks.
+        """
+        value, horizon = self.history[:, 0].T.copy(), min(horizon, WINDOW_TICKS - 1)
+        furthest = np.fmax.reduce(np.abs(value[:, horizon:] - value[:, :-horizon]), axis=1, initial=0.0)
+        furthest *= 1.0 + 1e-9  # for rounding errors
+        return value[:, -1] - furthest, value[:, -1] + furthest
+
+    def copy(self) -> "HarmonicAutoregression":
+        """A forecaster in the present state, which later updates of this one do not change."""
+        twin = copy.copy(self)
+        vars(twin).update({name: array.copy() for name, array in self._arrays().items()})
+        return twin
 
     def convergence(self) -> Convergence:
         """Return how far the regression has converged."""
@@ -294,6 +313,12 @@ class HarmonicAutoregression(Persistent):
         return theta[:, :, 0]
 
 
+def _drop_oldest(rows: Floats) -> None:
+    """Move all rows up by one, in place. As a flat array, they are moved without a temporary copy."""
+    flat, width = rows.reshape(-1), rows.size // len(rows)
+    flat[: rows.size - width] = flat[width:]
+
+
 def _summed(theta: Floats, horizon: int) -> Floats:
     """float64[K, d], the coefficients of the change within `horizon` ticks, from those of the next tick's."""
     series, size = theta.shape
@@ -326,6 +351,45 @@ class KpiForecast:
     limit: Limit | None  # the KPI's limit, None if it has none
 
 
+class KpiForecasts(Mapping[str, KpiForecast]):
+    """The forecasts of one tick by KPI. They are computed when first read, which in a healthy plant is seldom."""
+
+    def __init__(self, kpis: Sequence[Kpi], model: HarmonicAutoregression) -> None:
+        self._kpis, self._model = kpis, model.copy()
+
+    @cached_property
+    def are_surely_healthy(self) -> bool:
+        """Whether no expected value can be outside its limits, by a quick bound that computes no forecast."""
+        low, high = (bound.tolist() for bound in self._model.reach(HORIZON_TICKS))
+        return all(
+            kpi.limit is None or kpi.limit.status(value) is KpiStatus.HEALTHY
+            for kpi, *bounds in zip(self._kpis, low, high, strict=True)
+            for value in bounds
+        )
+
+    def __getitem__(self, name: str) -> KpiForecast:
+        """The forecast of one KPI."""
+        return self._by_name[name]
+
+    def __iter__(self) -> Iterator[str]:
+        """The KPIs that have a forecast."""
+        return iter(self._by_name)
+
+    def __len__(self) -> int:
+        """Their number."""
+        return len(self._by_name)
+
+    @cached_property
+    def _by_name(self) -> dict[str, KpiForecast]:
+        forecast = self._model.forecast(HORIZON_TICKS)
+        bounds = zip(self._kpis, forecast.mean.tolist(), forecast.low.tolist(), forecast.high.tolist(), strict=True)
+        return {
+            kpi.name: KpiForecast(mean, low, high, kpi.limit)
+            for kpi, mean, low, high in bounds
+            if math.isfinite(low) and math.isfinite(high)
+        }
+
+
 class KpiAhead:
     """Forecasts of one plant's KPIs, for each assessment.
 
@@ -356,14 +420,5 @@ class KpiAhead:
             values = [float(observation.kpis.get(kpi.name, math.nan)) for kpi in self._kpis]
             self._model.update(observation.tick, values, inputs)
             if observation.tick % EVERY_TICKS == 0:
-                self._forecasts = MappingProxyType(self._forecast())
+                self._forecasts = KpiForecasts(self._kpis, self._model)
         return self._forecasts
-
-    def _forecast(self) -> dict[str, KpiForecast]:
-        forecast = self._model.forecast(HORIZON_TICKS)
-        bounds = zip(self._kpis, forecast.mean.tolist(), forecast.low.tolist(), forecast.high.tolist(), strict=True)
-        return {
-            kpi.name: KpiForecast(mean, low, high, kpi.limit)
-            for kpi, mean, low, high in bounds
-            if math.isfinite(low) and math.isfinite(high)
-        }

@@ -15,14 +15,14 @@ section 6, steps 1 to 3.
 
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from operator import attrgetter
 from typing import NamedTuple
 
 import numpy as np
 
-from metrics.averages import gap_weight, median
+from metrics.averages import clipped, gap_weight, mean, median
 from metrics.haru import plant_model
 from metrics.observation import Floats, NodeSignals, Observation, Parameters, Topology, columns_of
 
@@ -52,6 +52,8 @@ NOISE_DOUBT = np.array([0.5, 2.0])  # standard deviation of this prior, relative
 _UNSMEARED = math.exp(
     plant_model.REPORT_NOISE**2 / 2.0
 )  # corrects an order parameter for the noise of the reported phases
+_FLOWS = 7  # figures in `_Tick.flows`
+_HEALTHY = plant_model.Environment()
 _bias_values = attrgetter("coherence", "gas", "action_cost")
 
 
@@ -66,7 +68,16 @@ class CostShares:
 
     def as_dict(self) -> dict[str, float]:
         """The components by name."""
-        return asdict(self)
+        return {"effort": self.effort, "retries": self.retries, "shed": self.shed, "invalid": self.invalid}
+
+
+class _Known(NamedTuple):
+    """The parts of an `Environment` that each tick passes on to the next."""
+
+    price: float = _HEALTHY.price
+    balance: float = _HEALTHY.balance
+    bias: plant_model.Bias = _HEALTHY.bias
+    usual_error: plant_model.Bias = _HEALTHY.usual_error
 
 
 class _Tick(NamedTuple):
@@ -81,7 +92,7 @@ class _Tick(NamedTuple):
     smear: float  # variance of the surplus that comes from the noise of reported phases
     arrivals: Floats  # float64[N]
     flows: Floats  # arrivals, commits, retries, shed and invalid transactions of all; active nodes, and their effort
-    known: plant_model.Environment  # the latest price, balance and errors of the model
+    known: _Known
     lambda_opt: float  # as the plant has published it
     strength: float  # share of the couplings that the plant's limiter has left; 1 where unknown
     budget: float  # effort that I_lim allows for all nodes
@@ -100,6 +111,7 @@ class EnvironmentIdentifier:
     def __init__(self) -> None:
         self._topology: Topology | None = None
         self._ticks: list[_Tick] = []
+        self._flows: Floats = np.zeros((0, _FLOWS))  # those of `_ticks` in one array, as every tick averages them
         self._settling_ticks = 0  # for how long κ is kept: the plant's I_eff averages over ticks that the flows lack
         self._costs: CostShares | None = None
         self._environment: plant_model.Environment | None = None
@@ -130,13 +142,13 @@ class EnvironmentIdentifier:
             earlier_ticks = [tick for tick in self._ticks if tick.tick <= observation.tick - BACK_TICKS]
             if len(earlier_ticks) < len(self._ticks):
                 self._ticks, self._environment = earlier_ticks, _estimated(earlier_ticks)
+                self._flows = self._flows[: len(earlier_ticks)]
             self._settling_ticks = SETTLED_TICKS
         elif observation.tick != last_tick:
             last = self._ticks[-1] if self._ticks else None
-            self._ticks = [
-                *self._ticks[1 - WINDOW_TICKS :],
-                _learned(observation, topology, signals, parameters, last),
-            ]
+            latest = _learned(observation, topology, signals, parameters, last)
+            self._ticks = [*self._ticks[1 - WINDOW_TICKS :], latest]
+            self._flows = np.concatenate([self._flows[1 - WINDOW_TICKS :], latest.flows[np.newaxis]])
             self._learn_costs(observation.kpis.get("action_cost", math.nan))
             if self._environment is None or observation.tick % EVERY_TICKS == 0:
                 self._environment = _estimated(self._ticks)
@@ -145,7 +157,7 @@ class EnvironmentIdentifier:
 
     def _learn_costs(self, action_cost: float) -> None:
         """Learn κ and the components of the action cost."""
-        _, commits, retries, shed, invalid, _, effort = _flows(self._ticks)
+        _, commits, retries, shed, invalid, _, effort = _average_flows(self._flows)
         spent = action_cost * commits - (plant_model.RETRY_COST * retries + shed + invalid)
         self._settling_ticks = max(0, self._settling_ticks - 1)
         if math.isfinite(spent) and not self._settling_ticks:
@@ -162,7 +174,8 @@ class EnvironmentIdentifier:
         actual = (*self._ticks[-1].order, kpis.get("action_cost", math.nan))
         error = np.array(actual) - [predicted.coherence, predicted.gas, predicted.action_cost]
         bias, usual = np.array(_bias_values(environment.bias)), np.array(_bias_values(environment.usual_error))
-        bias += gap_weight(EVERY_TICKS, FLOW_TICKS) * np.nan_to_num(np.clip(error, -BIAS_LIMIT, BIAS_LIMIT) - bias)
+        change = clipped(error, -BIAS_LIMIT, BIAS_LIMIT) - bias
+        bias += gap_weight(EVERY_TICKS, FLOW_TICKS) * np.where(np.isnan(change), 0.0, change)
         usual += gap_weight(EVERY_TICKS, USUAL_TICKS) * np.nan_to_num(np.abs(error) - usual)
         self._know(bias=plant_model.Bias(*bias.tolist()), usual_error=plant_model.Bias(*usual.tolist()))
         latest = self._ticks[-1].known
@@ -170,7 +183,7 @@ class EnvironmentIdentifier:
 
     def _know(self, **changes: float | plant_model.Bias) -> None:
         last = self._ticks[-1]
-        self._ticks[-1] = last._replace(known=replace(last.known, **changes))  # type: ignore[arg-type]
+        self._ticks[-1] = last._replace(known=last.known._replace(**changes))  # type: ignore[arg-type]
 
 
 def _learned(
@@ -180,31 +193,44 @@ def _learned(
     number, lambda_opt = observation.tick, observation.kpis.get("lambda_opt", math.nan)
     cluster_of, size, weight = topology.cluster_of, len(topology.clusters), signals.participation
     usable = signals.active & (np.abs(signals.phase) <= PHASE_MAX) & (weight >= 0.0) & (weight <= 1.0)
-    phase = np.where(usable, signals.phase, math.nan)
-    direction = np.exp(1j * np.where(usable, phase, 0.0))
-    vectors = np.where(usable, weight, 0.0) * direction
+    usable_count = int(np.count_nonzero(usable))
+    if usable_count == len(usable):
+        phase = angle = signals.phase.copy()
+    else:
+        phase, angle = np.where(usable, signals.phase, math.nan), np.where(usable, signals.phase, 0.0)
+        weight = np.where(usable, weight, 0.0)
+    direction = np.exp(1j * angle)
+    vectors = weight * direction
     counts = np.maximum(np.bincount(cluster_of, usable, size), 1.0)
     fields = np.bincount(cluster_of, vectors.real, size) + 1j * np.bincount(cluster_of, vectors.imag, size)
-    total = max(int(np.count_nonzero(usable)), 1)
-    system = fields.sum() / total
-    pull = np.array([(fields / counts)[cluster_of], np.full(len(phase), 0.5 * (system + 1.0))]) * direction.conj()
+    total = max(usable_count, 1)
+    system = np.add.reduce(fields) / total
+    pull = np.empty((2, len(phase)), np.complex128)
+    pull[0], pull[1] = (fields / counts)[cluster_of], 0.5 * (system + 1.0)
+    pull *= direction.conj()
+    lengths = np.abs(fields)
 
     figures = np.array([signals.arrivals, signals.commits, signals.retries, signals.shed, signals.invalid])
     valid = signals.active & (np.abs(figures) <= COUNT_MAX)
-    counted = np.where(valid, figures, 0.0)
+    sums = np.add.reduce(np.where(valid, figures, 0.0), axis=1).tolist()
     active = float(np.count_nonzero(signals.active))
     effort = active * (
         plant_model.EFFORT_LAMBDA1 * parameters.lambda1 + plant_model.EFFORT_LAMBDA2 * parameters.lambda2
     )
-    latest = plant_model.Environment() if last is None else last.known
+    latest = _Known() if last is None else last.known
     holders = signals.active & (signals.balance >= 0.0) & (signals.balance <= COUNT_MAX)
-    if holders.any():
-        latest = replace(latest, balance=float(signals.balance[holders].mean()))
+    if np.count_nonzero(holders):
+        latest = latest._replace(balance=mean(signals.balance[holders]))
 
-    gains, smear = plant_model.limited_gains(latest, parameters), 0.0
-    k1, k2 = float(gains.k1), float(gains.k2)
-    surplus, strength = np.full(len(phase), math.nan), 1.0
-    if last is not None and number == last.tick + 1:
+    limit = parameters.action_cost_limit
+    gains = plant_model.gains_at(
+        parameters.lambda1, parameters.lambda2, price=latest.price, load=_HEALTHY.load, action_cost_limit=limit
+    )
+    k1, k2, smear = float(gains.k1), float(gains.k2), 0.0
+    strength = 1.0
+    if last is None or number != last.tick + 1:
+        surplus = np.full(len(phase), math.nan)
+    else:
         surplus = phase - last.phase - k1 * last.pull[0] - k2 * last.pull[1]
         surplus -= 2.0 * math.pi * np.rint(surplus / (2.0 * math.pi))
         coherence, gas = last.order
@@ -212,31 +238,36 @@ def _learned(
         smear = 0.5 * plant_model.REPORT_NOISE**2 * (1.0 + (1.0 + remaining) ** 2 + remaining**2)
         # This tick's contraction, from the step of its average, and what it would be with the full couplings.
         realised = last.lambda_opt + LAMBDA_OPT_TICKS * (lambda_opt - last.lambda_opt)
-        of_clusters = parameters.lambda1 * float((np.abs(fields) ** 2 / counts).sum()) / total
+        of_clusters = parameters.lambda1 * float(np.add.reduce(lengths**2 / counts)) / total
         global_part = plant_model.GLOBAL_COUPLING * parameters.lambda2 * float(abs(system)) ** 2
         full = float((of_clusters + global_part) * _UNSMEARED**2)
         if 0.0 < realised < UNLIMITED_SHARE * full:
             strength = realised / full
-    moved = np.isfinite(surplus)
-    with np.errstate(invalid="ignore"):
-        of_cluster = np.bincount(cluster_of, np.where(moved, surplus, 0.0), size) / np.bincount(cluster_of, moved, size)
-        of_system = np.array([surplus[moved].sum() / np.count_nonzero(moved)])
     return _Tick(
         tick=number,
         phase=phase,
         pull=pull.imag,
-        order=(abs(system) * _UNSMEARED, float(np.abs(fields).sum() / total) * _UNSMEARED),
-        surplus=(surplus - of_cluster[cluster_of], of_cluster - of_system, of_system),
+        order=(abs(system) * _UNSMEARED, float(np.add.reduce(lengths) / total) * _UNSMEARED),
+        surplus=_by_level(surplus, topology),
         gain=k1**2 + k2**2,
         smear=smear,
         arrivals=np.where(valid[0], signals.arrivals, math.nan),
-        flows=np.array([*counted.sum(axis=1).tolist(), active, effort]),
+        flows=np.array([*sums, active, effort]),
         known=latest,
         lambda_opt=lambda_opt,
         strength=strength,
-        budget=parameters.action_cost_limit * float(counted[0].sum()),
+        budget=limit * sums[0],
         effort=effort,
     )
+
+
+def _by_level(surplus: Floats, topology: Topology) -> tuple[Floats, Floats, Floats]:
+    """The surplus of each node within its cluster, of each cluster within the system, and of the system."""
+    cluster_of, size, moved = topology.cluster_of, len(topology.clusters), np.isfinite(surplus)
+    with np.errstate(invalid="ignore"):
+        of_cluster = np.bincount(cluster_of, np.where(moved, surplus, 0.0), size) / np.bincount(cluster_of, moved, size)
+        of_system = np.array([np.add.reduce(surplus[moved]) / np.count_nonzero(moved)])
+    return surplus - of_cluster[cluster_of], of_cluster - of_system, of_system
 
 
 def _of_members(tick: _Tick, before: Topology, now: Topology) -> _Tick:
@@ -270,20 +301,20 @@ def _estimated(ticks: Sequence[_Tick]) -> plant_model.Environment | None:
     typical = (MAD_OF_NORMAL * median(np.abs(frequencies))) ** 2
 
     demand, demand_left = _average(np.array([tick.arrivals for tick in ticks]), DEMAND_TICKS)
-    load = float(demand.mean()) if demand.size else 0.0
+    load = mean(demand) if demand.size else 0.0
     # Arrivals are Poisson: their variance equals their mean, and averaging reduces it.
     load_spread = max(float(demand.var()) - load * demand_left, 0.0) / load**2 if load > 0.0 else 0.0
-    arrivals, commits, _, _, invalid, active, _ = _flows(ticks)
-    return replace(
-        ticks[-1].known,
+    arrivals, commits, _, _, invalid, active, _ = _average_flows(np.array([tick.flows for tick in ticks]))
+    return plant_model.Environment(
+        **ticks[-1].known._asdict(),
         nodes=nodes,
         clusters=clusters,
         phase_noise=phase_noise,
         sensing_noise=sensing_noise,
-        frequency_spread=max(float(np.square(frequencies).mean()) - node_left * noise, 0.0),
+        frequency_spread=max(mean(np.square(frequencies)) - node_left * noise, 0.0),
         typical_spread=max(typical - node_left * noise, 0.0),
         cluster_noise=max(noise_of_clusters - noise * clusters / nodes, 0.0),
-        cluster_spread=max(float(np.square(cluster_frequencies).mean()) - cluster_left * noise_of_clusters, 0.0),
+        cluster_spread=max(mean(np.square(cluster_frequencies)) - cluster_left * noise_of_clusters, 0.0),
         system_noise=max(noise_of_system - noise_of_clusters / clusters, 0.0),
         drift=float(drift[0]),
         load=arrivals / max(active, 1.0),
@@ -305,18 +336,19 @@ def _latest(values: Floats) -> float:
     return float(values @ _weights(len(values), NOISE_TICKS))
 
 
-def _flows(ticks: Sequence[_Tick]) -> list[float]:
+def _average_flows(rows: Floats) -> list[float]:
     """The average flows, which the plant's own I_eff averages likewise; never 0."""
-    flows: Floats = _weights(len(ticks), FLOW_TICKS) @ np.array([tick.flows for tick in ticks])
+    flows: Floats = _weights(len(rows), FLOW_TICKS) @ rows
     return [max(flow, 1e-9) for flow in flows.tolist()]
 
 
 def _price(ticks: Sequence[_Tick], spent: float, effort: float, *, error: float) -> float:
     """κ, from the average effort `spent`, known to within `error`, and the `effort` of the full couplings at κ = 1."""
     weights = _weights(len(ticks), FLOW_TICKS)
-    budget, strength, full = np.array([(tick.budget, tick.strength, tick.effort) for tick in ticks]).T
+    budget = np.array([tick.budget for tick in ticks])
     if not 0.0 < AT_LIMIT_SHARE * min(float(weights @ budget), float(budget[-1])) <= spent + error:
         return spent / effort
+    strength, full = np.array([(tick.strength, tick.effort) for tick in ticks]).T
     if strength[-1] < 1.0:  # then the whole budget is spent, so that ticks before a change of κ need not count
         weights = weights * (strength < 1.0)
         spent = float(weights @ budget)
@@ -329,7 +361,7 @@ def _average(rows: Floats, tau_ticks: float) -> tuple[Floats, float]:
     is_known = np.isfinite(rows)
     weights = _weights(len(rows), tau_ticks)[:, np.newaxis] * is_known
     weights /= weights.sum(axis=0)
-    return (weights * np.where(is_known, rows, 0.0)).sum(axis=0), float(np.square(weights).sum(axis=0).mean())
+    return (weights * np.where(is_known, rows, 0.0)).sum(axis=0), mean(np.square(weights).sum(axis=0))
 
 
 def _level(surplus: Floats, tau_ticks: float, scale: float) -> tuple[Floats, float, Floats]:
@@ -338,7 +370,7 @@ def _level(surplus: Floats, tau_ticks: float, scale: float) -> tuple[Floats, flo
     `scale` corrects variances for the mean that was taken off the surplus.
     """
     means, left = _average(surplus, min(TAU_MAX_TICKS, max(TAU_MIN_TICKS, tau_ticks)))
-    changes = np.diff(surplus, axis=0)
+    changes = surplus[1:] - surplus[:-1]
     is_known = np.isfinite(changes)
     value_count = np.maximum(is_known.sum(axis=1), 1)
     squares = np.square(np.where(is_known, changes, 0.0)).sum(axis=1)

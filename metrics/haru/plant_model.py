@@ -26,6 +26,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import ArrayLike
 
+from metrics.averages import clipped
 from metrics.former_names import former_arguments, former_call, former_fields
 from metrics.observation import Floats, Parameters
 
@@ -108,7 +109,8 @@ class Gains:
     effort: Floats
 
 
-def _gains(lambda1: ArrayLike, lambda2: ArrayLike, *, price: float, load: float, action_cost_limit: float) -> Gains:
+def gains_at(lambda1: ArrayLike, lambda2: ArrayLike, *, price: float, load: float, action_cost_limit: float) -> Gains:
+    """Like `limited_gains`, from only the figures that the limiter uses."""
     # [()] makes a number of an array without axes, which costs several times as much in every operation.
     lambda1, lambda2 = np.asarray(lambda1, np.float64)[()], np.asarray(lambda2, np.float64)[()]
     effort = price * (EFFORT_LAMBDA1 * lambda1 + EFFORT_LAMBDA2 * lambda2)
@@ -116,7 +118,7 @@ def _gains(lambda1: ArrayLike, lambda2: ArrayLike, *, price: float, load: float,
     return Gains(scale * lambda1, scale * GLOBAL_COUPLING * lambda2, scale * effort)
 
 
-@former_call(_gains)
+@former_call(gains_at)
 def limited_gains(
     environment: Environment, parameters: Parameters, lambda1: ArrayLike | None = None, lambda2: ArrayLike | None = None
 ) -> Gains:
@@ -128,7 +130,7 @@ def limited_gains(
         lambda1: candidates for λ1; None takes that of `parameters`.
         lambda2: likewise λ2, broadcast against `lambda1`.
     """
-    return _gains(
+    return gains_at(
         parameters.lambda1 if lambda1 is None else lambda1,
         parameters.lambda2 if lambda2 is None else lambda2,
         price=environment.price,
@@ -209,7 +211,7 @@ def _unbiased(environment: Environment, gains: Gains) -> Prediction:
     spread = 1.0 + 1.5 * (variance[_NODES] + variance[_CLUSTER] + variance[_SYSTEM])
     from_beacon, spread = np.concatenate([lag - upper[::-1], lag + upper]), np.concatenate([spread[::-1], spread])
     success = np.moveaxis(SUCCESS_MAX * np.exp(-0.75 * from_beacon**2 / spread) / np.sqrt(spread), 0, -1)
-    return Prediction(coherence, gas, _cost(environment, gains, success), success.mean(axis=-1))
+    return Prediction(coherence, gas, _cost(environment, gains, success), _mean_of_rows(success))
 
 
 def _cost(environment: Environment, gains: Gains, success: Floats) -> Floats:
@@ -218,14 +220,19 @@ def _cost(environment: Environment, gains: Gains, success: Floats) -> Floats:
     Load is independent of frequency, so every octile of the one is combined with every octile of the other. A node is
     offered load in proportion to its balance.
     """
-    relative = np.clip(1.0 + np.sqrt(environment.load_spread) * _LOADS, *LOAD_RANGE)
+    relative = clipped(1.0 + np.sqrt(environment.load_spread) * _LOADS, *LOAD_RANGE)
     load, success = environment.load * relative, success.repeat(len(_OCTILES), axis=-1)
     attempts_max = np.minimum(ATTEMPTS_MAX, SPENDABLE * environment.balance * relative)
     attempts = np.minimum(load / np.maximum(success, _TINY), attempts_max)
     commits = attempts * success
     wasted = RETRY_COST * (attempts - commits) + np.maximum(load - commits, 0.0)
-    cost: Floats = (gains.effort + wasted.mean(axis=-1)) / np.maximum(commits.mean(axis=-1), _TINY)
+    cost: Floats = (gains.effort + _mean_of_rows(wasted)) / np.maximum(_mean_of_rows(commits), _TINY)
     return cost + environment.invalid
+
+
+def _mean_of_rows(values: Floats) -> Floats:
+    means: Floats = np.add.reduce(values, axis=-1) / values.shape[-1]
+    return means
 
 
 TIMES_USUAL = 5.0  # by so many usual errors a plant may do better than predicted

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 import numpy as np
 from numpy.typing import NDArray
 
+from metrics.averages import clipped
 from metrics.observation import Floats, in_both
 from state.nodes.isolation import IsolationPolicy
 
@@ -36,7 +37,7 @@ class UsualGravity:
         ticks, mean, latest, settled = self._levels
         healthy = healthy & np.isfinite(gravity)
         ticks += healthy
-        mean += np.where(healthy, gravity - mean, 0.0) / np.clip(ticks, 1.0, LEVEL_TICKS)
+        mean += np.where(healthy, gravity - mean, 0.0) / clipped(ticks, 1.0, LEVEL_TICKS)
         span_ended = healthy & (ticks % LAG_TICKS == 0)
         np.copyto(settled, latest, where=span_ended)
         np.copyto(latest, mean, where=span_ended)
@@ -44,7 +45,7 @@ class UsualGravity:
     def clean_below(self) -> Floats:
         """float64[N]: the common limit, raised by as much as each node's own level is above the typical one."""
         common, critical = self._policy.readmit_gravity, self._policy.gravity_critical
-        return np.asarray(common + np.clip(self._levels[-1] - TYPICAL_GRAVITY, 0.0, RAISE_MAX * (critical - common)))
+        return common + clipped(self._levels[-1] - TYPICAL_GRAVITY, 0.0, RAISE_MAX * (critical - common))
 
     def moved_to(self, before: Sequence[str], now: Sequence[str]) -> UsualGravity:
         """Levels for the nodes `now` instead of `before`: remaining ones keep theirs, new ones have none."""

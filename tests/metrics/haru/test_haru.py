@@ -6,7 +6,8 @@ import numpy as np
 import pytest
 
 from metrics.anomaly.detector import StateMismatchError
-from metrics.haru.autoregression import HarmonicAutoregression
+from metrics.haru.autoregression import HarmonicAutoregression, KpiForecasts
+from metrics.kpi import CATALOGUE
 
 
 def noise(ticks, seed=1):
@@ -150,3 +151,25 @@ def test_invalid_arguments_are_refused(values, inputs):
         haru.update(0, values, inputs)
     with pytest.raises(ValueError, match="expected a horizon of at least 1 tick, got 0"):
         haru.forecast(0)
+
+
+def test_the_quick_bound_contains_every_forecast():
+    """Also in a drift, and with gaps; the tuner relies on it to skip forecasts."""
+    series = autoregressive(200) + np.maximum(np.arange(200) - 100.0, 0.0) ** 1.5
+    series[60:75] = np.nan
+    haru = HarmonicAutoregression(series=1)
+    for tick, value in enumerate(series):
+        haru.update(tick, [value])
+        low, high = haru.reach(15)
+        assert low[0] <= haru.forecast(15).mean[0] <= high[0]
+
+
+@pytest.mark.parametrize(("fall", "is_healthy"), [(0.0, True), (0.0005, False)])
+def test_forecasts_that_are_read_later_are_those_of_their_tick(fall, is_healthy):
+    """Only a KPI that cannot reach its limit is surely healthy."""
+    haru = HarmonicAutoregression(series=1)
+    for tick, value in enumerate(0.001 * noise(110)):
+        haru.update(tick, [0.96 + value - fall * tick])
+    forecasts, expected = KpiForecasts([CATALOGUE["coherence"]], haru), haru.forecast(15).mean[0]
+    haru.update(110, [0.955])
+    assert (forecasts["coherence"].mean, forecasts.are_surely_healthy) == (expected, is_healthy)
