@@ -15,11 +15,12 @@ from controller.commands.progress import progress_bar
 from controller.config.loader import load
 from controller.config.secrets import parse_headers, plant_headers
 from controller.config.settings import PAIR, SMALL, IsolationSettings
-from controller.fleet import discovery
+from controller.fleet import discovery, fleet_choice
 from controller.fleet.balancer_flags import BALANCER_FLAGS
 from controller.fleet.balancers.kind import Backend
 from controller.fleet.balancers.settings import KINDS
-from controller.fleet.discovery import Choice, Counted
+from controller.fleet.discovery import Counted
+from controller.fleet.fleet_choice import Choice
 from controller.fleet.prometheus_client import Moment, Prometheus, TokenRefusedError
 from controller.fleet.request_labels import ISTIO_GRPC_LABEL, failed_calls
 from controller.system.doctor_findings import listed
@@ -56,7 +57,7 @@ class Proposal:
     url: str  # of Prometheus
     access: Mapping[str, object]  # the settings of [plant] for access to it
     choice: Choice
-    grouping: discovery.Grouping
+    grouping: fleet_choice.Grouping
     has_balancer: bool  # whether a balancer was named
     left_out: Mapping[str, str] = field(default_factory=dict)  # backends that are not proposed, each with the reason
 
@@ -97,9 +98,9 @@ def _propose_without_metrics(options: argparse.Namespace) -> int:
         problem = "--prometheus URL is required, except with --haproxy SOCKET, --nginx FILE or --envoy URL"
         return cli.usage_error("init", f"error: {problem}")
     backends = _find_backends(options)
-    left_out = discovery.why_not_judged(backends, None)
+    left_out = fleet_choice.why_not_judged(backends, None)
     comparable = [backend for backend in backends if backend.name not in left_out]
-    fleet = discovery.united_backend(comparable, left_out) if comparable else None
+    fleet = fleet_choice.united_backend(comparable, left_out) if comparable else None
     if fleet is None:
         reasons = "; ".join(f"{name} {reason}" for name, reason in left_out.items())
         raise BadDataError(f"IACE can judge none of the backends: {reasons or 'none has a server'}")
@@ -131,25 +132,25 @@ def find_proposal(prometheus: Prometheus, options: argparse.Namespace, access: M
             pods=frozenset(member.alias or member.name for backend in backends for member in backend.members),
             progress=lambda done, total: progress(done / total),
         )
-    left_out = discovery.why_not_judged(backends, counters) if len(backends) > 1 else {}
+    left_out = fleet_choice.why_not_judged(backends, counters) if len(backends) > 1 else {}
     comparable = [backend for backend in backends if backend.name not in left_out]
-    united = discovery.united_backend(comparable, left_out) if len(comparable) > 1 else None
+    united = fleet_choice.united_backend(comparable, left_out) if len(comparable) > 1 else None
     metrics = counters
     if united is not None:
-        metrics, backends = discovery.united_metrics(counters, comparable), [united]
+        metrics, backends = fleet_choice.united_metrics(counters, comparable), [united]
     elif "kubernetes" in balancers:  # each Service may have its own PodMonitor, and so its own job
-        metrics = discovery.united_metrics(counters, backends) or counters
-    choice = discovery.choose(metrics, backends)
+        metrics = fleet_choice.united_metrics(counters, backends) or counters
+    choice = fleet_choice.choose(metrics, backends)
     if choice is None:
         raise BadDataError(_no_usable_metric(prometheus.url, options.job, [item.metric.counter for item in counters]))
     if choice.services:
-        groups = discovery.Grouping((), choice.services, {})
+        groups = fleet_choice.Grouping((), choice.services, {})
     else:
         ends_s = time.monotonic() + DEADLINE_S
         own = next((item for item in reversed(choice.signals) if item.backend is None), choice.signals[0])
         values_by_label = discovery.traits(own, Moment(prometheus, prometheus.now_s(ends_s), ends_s))
         names = {node: server for server, node in choice.joined.items()}
-        groups = discovery.grouping(
+        groups = fleet_choice.grouping(
             choice.nodes,
             {
                 label: {names.get(node, node): value for node, value in own.items()}
@@ -303,7 +304,7 @@ def _facts(counter: Counted, service_term: str) -> Iterator[str]:
         dict.fromkeys(f"{figure(counter.requests.values(), default=0.0):.0f}" for figure in (min, max))
     )
     backend = "" if counter.backend is None else f"{service_term} {counter.backend} of "
-    backend = f"all {service_term}s of " if counter.backend == discovery.EVERY_BACKEND else backend
+    backend = f"all {service_term}s of " if counter.backend == fleet_choice.EVERY_BACKEND else backend
     who = f"{backend}job {counter.job}"
     yield _comment(f"{who}: {counted(len(counter.requests), 'server')}, {traffic} requests a minute each")
     if why := counter.metric.why or _PREFERRED[counter.metric.whose]:

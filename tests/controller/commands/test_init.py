@@ -11,10 +11,11 @@ from hypothesis import given, strategies as st
 from served import AnswersServer
 
 from controller.cli import main
-from controller.fleet import discovery
+from controller.fleet import discovery, fleet_choice
 from controller.fleet.balancers.haproxy import HAProxyKind
 from controller.fleet.balancers.kind import Backend, Member
-from controller.fleet.discovery import Counted, Status, find_status, united_backend, why_not_judged
+from controller.fleet.discovery import Counted, Status, find_status
+from controller.fleet.fleet_choice import united_backend, why_not_judged
 from controller.fleet.promql import parse_selector
 from controller.system.toml_text import toml_string
 
@@ -76,7 +77,7 @@ def test_nodes_are_grouped_by_what_they_do():
         "version": dict(zip("abcdef", "111112", strict=True)),
         "pod": dict(zip("abcdef", "abcdef", strict=True)),
     }
-    groups = discovery.grouping(tuple("abcdef"), traits)
+    groups = fleet_choice.grouping(tuple("abcdef"), traits)
     assert (groups.labels, groups.sizes) == (("service",), {"x": 3, "y": 3})
     assert groups.finer == {"version": {"x/1": 3, "y/1": 2, "y/2": 1}}
 
@@ -285,10 +286,10 @@ def test_metrics_of_several_jobs_and_backends_become_one_signal():
     """The signal covers the nodes of all services, without jobs of other servers."""
     united = united_backend([SHOP, API], ["new"])
     assert united.balancer == HAProxyKind(sockets=("/h",), backends=("all", "!new"))
-    own, balancers = discovery.united_metrics(METRICS, [SHOP, API])
+    own, balancers = fleet_choice.united_metrics(METRICS, [SHOP, API])
     assert str(own.of) == 'http_requests_total{job=~"api|shop"}'
     assert str(balancers.bad) == 'haproxy_server_http_responses_total{job="haproxy",code="5xx"}'
-    choice = discovery.choose([own, balancers], [united])
+    choice = fleet_choice.choose([own, balancers], [united])
     assert choice.errors == balancers  # which also knows the requests that no server has answered
     assert choice.services == {"shop": 3, "api": 4}
     assert choice.joined["shop/s0"] == choice.joined["api/s0"] == "10.0.0.1:80"
