@@ -30,7 +30,8 @@ from controller.loop.phases.checks import CHECKED_PHASES, checks_of
 from controller.loop.phases.session import Session, Ticking
 from controller.loop.plant_time import PlantTime
 from controller.loop.plants.factory import make_lease_keeper, make_plant
-from controller.loop.plants.plant import BoundedPlant, MeteredPlant, Plant, PlantInfo, ReadOnlyPlant
+from controller.loop.plants.plant import Plant, PlantInfo
+from controller.loop.plants.wrappers import BoundedPlant, MeteredPlant, ReadOnlyPlant
 from controller.loop.publisher import Publisher
 from controller.system.clock import Clock, SystemClock, VirtualClock
 from controller.system.data_dir import settle_run

@@ -1,4 +1,4 @@
-"""Defines the protocol to which every governed system is adapted, its values, and wrappers around a plant.
+"""Defines the protocol to which every governed system is adapted, and its values.
 
 A plant states its capabilities. Unsupported calls raise `UnsupportedError`, as the protocol's own methods do, and the
 checks that need them are skipped with the reason. Every call has a total deadline and ends in an answer or in a
@@ -8,20 +8,12 @@ checks that need them are skipped with the reason. Every call has a total deadli
 
 from __future__ import annotations
 
-import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial
-from inspect import signature
-from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
-from metrics.errors import PlantUnavailableError, UnsupportedError
+from metrics.errors import UnsupportedError
 from metrics.observation import Capability, NodeId, Observation, Parameters, ServiceId
-
-if TYPE_CHECKING:
-    from controller.system.clock import Clock
-    from controller.views.telemetry.counters import Meter
 
 T = TypeVar("T")
 
@@ -233,173 +225,3 @@ class Plant(Protocol):
     def close(self) -> None:
         """Close the connection; the plant is left as it is."""
         ...
-
-
-READING = ("connect", "epoch_seen", "observe", "past", "isolated", "parameters", "ledger", "blocks", "balance")
-CHANGING = ("isolate", "reduce", "restore", "apply", "keep_trial", "inject", "clear", "commit")
-
-
-class WrappedPlant(Plant):
-    """Passes every call on to `plant`; subclasses override `_call` to wrap those of `READING` and `CHANGING`."""
-
-    def __init__(self, plant: Plant) -> None:
-        self._plant = plant
-
-    def _call(self, call: Callable[[], T], deadline_s: float | None = None) -> T:
-        """Make one call to the plant; `deadline_s` is None for calls without a deadline."""
-        del deadline_s
-        return call()
-
-    @property
-    def info(self) -> PlantInfo:
-        """The plant's name, system and capabilities."""
-        return self._plant.info
-
-    def remember(self, isolated: frozenset[NodeId]) -> None:
-        """Remember the nodes that the caller's journal holds isolated."""
-        self._plant.remember(isolated)
-
-    def expect(self, isolating: frozenset[NodeId], restoring: frozenset[NodeId]) -> None:
-        """Learn which calls follow now; this changes nothing."""
-        self._plant.expect(isolating, restoring)
-
-    def share_work(self, on_probation: frozenset[NodeId], deadline_s: float) -> None:
-        """Give every node its full share of the traffic, except those on probation."""
-        self._plant.share_work(on_probation, deadline_s)
-
-    def service_settings(self) -> Mapping[ServiceId, Mapping[str, str]]:
-        """The service settings stored in the system itself."""
-        return self._plant.service_settings()
-
-    def close(self) -> None:
-        """Close the plant."""
-        self._plant.close()
-
-
-def _passed_on(name: str) -> Callable[..., object]:
-    """A method that makes the same call to the wrapped plant, with the time limit that it was given, if it has one."""
-    _, *parameters = signature(getattr(Plant, name)).parameters
-
-    def call(wrapped: WrappedPlant, *args: object, **kwargs: object) -> object:
-        values: dict[str, Any] = dict(zip(parameters, args, strict=False)) | kwargs
-        method_call = partial(getattr(wrapped._plant, name), *args, **kwargs)  # noqa: SLF001 - this is one of its methods
-        return wrapped._call(method_call, values.get("deadline_s"))  # noqa: SLF001 - the same
-
-    return call
-
-
-for _name in (*READING, *CHANGING):
-    setattr(WrappedPlant, _name, _passed_on(_name))
-
-
-class MeteredPlant(WrappedPlant):
-    """Passes calls on to a plant and measures how long they take.
-
-    Args:
-        plant: the plant.
-        meter: records the durations.
-        clock: the machine's clock, also for a virtual plant.
-    """
-
-    def __init__(self, plant: Plant, meter: Meter, clock: Clock) -> None:
-        super().__init__(plant)
-        self._meter = meter
-        self._clock = clock
-
-    def _call(self, call: Callable[[], T], deadline_s: float | None = None) -> T:
-        del deadline_s
-        with self._meter.calling(self._clock):
-            return call()
-
-
-GRACE_S = 1.0  # adapters keep their own deadlines; this is for those that fail to
-
-
-class BoundedPlant(WrappedPlant):
-    """Passes calls on to a plant and ends each by its deadline, even if the adapter hangs.
-
-    Every call runs in a worker thread. A call that has not ended `GRACE_S` after its deadline is given up as
-    unavailable (its effect is unknown), and no other call is made until it ends, because two parallel calls would race
-    each other. `give_up` ends the call in progress immediately and refuses further ones, so that a stopping process
-    never waits for the plant.
-
-    Args:
-        plant: the plant.
-        deadline_s: for calls that have no deadline.
-    """
-
-    def __init__(self, plant: Plant, deadline_s: float) -> None:
-        super().__init__(plant)
-        self._deadline_s = deadline_s
-        self._work: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        self._idle = threading.Event()
-        self._idle.set()
-        self._done = threading.Event()  # of the latest call
-        self._given_up = False
-        self._thread = threading.Thread(target=self._serve, name="iace-plant", daemon=True)
-        self._thread.start()
-
-    def close(self) -> None:
-        """Close the plant, unless a call is still hanging."""
-        self._work.put(None)
-        if self._idle.is_set():
-            self._thread.join(GRACE_S)
-            self._plant.close()
-
-    def give_up(self) -> None:
-        """Stop waiting for calls; may be called from any thread."""
-        self._given_up = True
-        self._done.set()
-
-    def _call(self, call: Callable[[], T], deadline_s: float | None = None) -> T:
-        deadline_s = self._deadline_s if deadline_s is None else deadline_s
-        if self._given_up:
-            raise PlantUnavailableError("the request was not sent, because IACE is stopping")
-        if not self._idle.is_set():
-            raise PlantUnavailableError("an earlier request is still waiting for its answer")
-        answers: SimpleQueue[tuple[T | None, BaseException | None]] = SimpleQueue()
-        done = self._done = threading.Event()
-
-        def work() -> None:
-            try:
-                answers.put((call(), None))
-            except BaseException as error:  # noqa: BLE001 - raised again in the thread that asked
-                answers.put((None, error))
-            self._idle.set()
-            done.set()
-
-        self._idle.clear()
-        self._work.put(work)
-        if not done.wait(deadline_s + GRACE_S):
-            raise PlantUnavailableError(f"there was no answer within {deadline_s + GRACE_S:g} s, the call hangs")
-        if answers.empty():
-            raise PlantUnavailableError("the request was given up, because IACE is stopping")
-        answer, error = answers.get()
-        if error is not None:
-            raise error
-        return answer  # type: ignore[return-value]  # without an error this is the result of the call
-
-    def _serve(self) -> None:
-        while (work := self._work.get()) is not None:
-            work()
-
-
-class ReadOnlyPlant(WrappedPlant):
-    """Passes reading calls on to a plant, and refuses every call that would change it, for a dry run.
-
-    Callers should not try to act in a dry run; this refuses the calls of those that do.
-    """
-
-    def share_work(self, on_probation: frozenset[NodeId], deadline_s: float) -> None:
-        """Do nothing: a dry run does not change the shares of the nodes."""
-
-
-def _refused(name: str) -> Callable[..., NoReturn]:
-    def call(*_args: object, **_kwargs: object) -> NoReturn:
-        raise UnsupportedError(f"{name} to a dry run, which may not act")
-
-    return call
-
-
-for _name in CHANGING:
-    setattr(ReadOnlyPlant, _name, _refused(_name))
