@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from controller.cluster.simulation.faults import Schedule
     from controller.cluster.simulation.runner import Tally
     from controller.system.http_server import StrictServer
-    from controller.views.api.auth import TokenFile
+    from controller.views.api.tokens import TokenFile
     from qecs.cluster import Cluster
     from qecs.host import ClusterHost
 
@@ -175,14 +175,14 @@ def _json(tally: Tally, minimal: Schedule | None) -> str:
 
 
 def _file(options: argparse.Namespace) -> TokenFile:
-    from controller.views.api.auth import FILE, TokenFile
+    from controller.views.api.tokens import FILE, TokenFile
 
     return TokenFile(options.data_dir / FILE)
 
 
 def _create(options: argparse.Namespace) -> int:
     """Create a token and print it once to standard output."""
-    from controller.views.api.auth import Role
+    from controller.views.api.tokens import Role
 
     tokens = _file(options)
     first = not tokens.any()

@@ -25,7 +25,7 @@ from controller.config.loader import load
 from controller.fleet.balancers.settings import KINDS
 from controller.fleet.readmission_process import FILE_VERSION
 from controller.system.format_version import read_document
-from controller.views.api.auth import FILE, Role, TokenFile, TokenStatus
+from controller.views.api.tokens import FILE, Role, TokenFile, TokenStatus
 from metrics.store.activity_store import ActivityStore
 from metrics.store.spool import Outbox
 from metrics.store.sqlite import SqliteStore

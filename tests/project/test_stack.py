@@ -20,7 +20,7 @@ import yaml
 from repository import ROOT
 
 from controller.config import loader as configuration
-from controller.views.api.auth import Role, TokenFile, TokenStatus
+from controller.views.api.tokens import Role, TokenFile, TokenStatus
 from metrics.time_text import duration_s
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind

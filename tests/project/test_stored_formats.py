@@ -16,7 +16,7 @@ from controller.fleet.readmission_process import RELEASED, overwrite
 from controller.loop.leadership.journal_access import note_place, shared_place
 from controller.loop.lifecycle.cleanup import ReadmissionProcess
 from controller.system.format_version import NewerFormatError
-from controller.views.api.auth import OWNER_FILE, Role, TokenFile, owner_token
+from controller.views.api.tokens import OWNER_FILE, Role, TokenFile, owner_token
 from metrics.errors import IaceError
 from metrics.observation import Activity, Count
 from metrics.store.activity_store import ActivityStore

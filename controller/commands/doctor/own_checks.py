@@ -27,8 +27,8 @@ from controller.system.endpoint import parse_endpoint
 from controller.system.files import network_file_system
 from controller.system.http_client import NoAnswerError, Transport
 from controller.views.alerting.delivery import obstacle
-from controller.views.api.auth import FILE, Role, TokenFile, TokenStatus, rights_of_others
 from controller.views.api.client import ApiRefusedError, ApiUnreachableError
+from controller.views.api.tokens import FILE, Role, TokenFile, TokenStatus, rights_of_others
 from controller.views.telemetry.sinks import DIRECTORY, target
 from metrics.errors import ConfigInvalidError, IaceError, JournalAwayError, StoreFailedError
 from metrics.shell_text import shell_command

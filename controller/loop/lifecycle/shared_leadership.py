@@ -24,7 +24,7 @@ from controller.loop.leadership.plant_lease import Identity
 from controller.loop.leadership.shared_journal import SharedJournal, create_tables
 from controller.system.data_dir import DAEMON, JOURNAL, PROPOSALS
 from controller.system.files import write_atomically
-from controller.views.api.auth import FILE, TokenFile, token_of
+from controller.views.api.tokens import FILE, TokenFile, token_of
 from metrics import errors
 
 _TOKENS = "tokens"

@@ -19,7 +19,7 @@ from urllib.parse import quote, urlencode
 from controller.system.documents import load_json
 from controller.system.endpoint import Token, parse_endpoint
 from controller.system.http_client import Answer, NoAnswerError, StatusError, Transport
-from controller.views.api.auth import owner_token
+from controller.views.api.tokens import owner_token
 from controller.views.report.event_text import printable
 from metrics.errors import ConfigInvalidError, NotPermittedError, PlantUnavailableError, RequestRefusedError
 

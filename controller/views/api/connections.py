@@ -18,8 +18,8 @@ from controller.config.settings import ApiSettings
 from controller.system.files import RenewedFile
 from controller.system.http_server import StrictChannel, StrictServer
 from controller.views.api import routes as api_routes
-from controller.views.api.auth import Role, TokenFile, TokenStatus
 from controller.views.api.routing import JOURNAL_STREAM, PROBED
+from controller.views.api.tokens import Role, TokenFile, TokenStatus
 from metrics.errors import ConfigInvalidError
 
 READ_BYTES = 65_536  # more than a TLS record, so that no data remains where poll cannot see it

@@ -29,11 +29,12 @@ from werkzeug.exceptions import HTTPException, NotFound
 from controller.config.settings import ApiSettings
 from controller.system.suggestions import did_you_mean, nearest
 from controller.views.api import routes as api_routes, telemetry
-from controller.views.api.auth import FILE, READING, Access, ApiError, TokenFile, is_loopback
+from controller.views.api.auth import READING, Access, ApiError, is_loopback
 from controller.views.api.connections import ConnectionServer, tls_context
 from controller.views.api.port import Port
 from controller.views.api.routing import JSON_TYPE, PROBED, Routes, error
 from controller.views.api.stream import StreamHub
+from controller.views.api.tokens import FILE, TokenFile
 from metrics.errors import AddressInUseError, ConfigInvalidError, NotPermittedError, StoreFailedError
 from metrics.store.frame_stream import Frame
 

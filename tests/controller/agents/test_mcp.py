@@ -21,9 +21,9 @@ from controller.recordings.notation import parsed
 from controller.views.agents import tools as agent_tools
 from controller.views.agents.server import create_server
 from controller.views.agents.tools import BacktestSource, ToolError
-from controller.views.api.auth import FILE, OWNER_FILE, Role, TokenFile
 from controller.views.api.client import ApiClient
 from controller.views.api.server import ApiServer
+from controller.views.api.tokens import FILE, OWNER_FILE, Role, TokenFile
 from metrics.store.rollups import Point
 from metrics.store.sqlite import SqliteStore
 from state.governor_inputs import Answer

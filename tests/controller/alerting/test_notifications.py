@@ -19,8 +19,8 @@ from controller.config import loader as configuration
 from controller.views.alerting.delivery import deliver
 from controller.views.alerting.messages import Message
 from controller.views.alerting.notifications import TEST, Notifier
-from controller.views.api.auth import FILE, TokenFile
 from controller.views.api.server import create_app
+from controller.views.api.tokens import FILE, TokenFile
 from metrics.shell_text import iace_command
 from state.action import Isolate, Restore, StartDeployment
 

@@ -12,9 +12,9 @@ import schemathesis
 from hypothesis import HealthCheck, Phase, settings
 
 from controller.config.settings import ApiSettings
-from controller.views.api.auth import Role, TokenFile
 from controller.views.api.routing import JOURNAL_STREAM
 from controller.views.api.server import STREAM, create_app
+from controller.views.api.tokens import Role, TokenFile
 
 DIRECTORY = Path(os.environ["IACE_TEST_DIR"])
 EXAMPLES = 6

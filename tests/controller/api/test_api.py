@@ -21,12 +21,13 @@ from relays import SocketClient
 from repository import ROOT
 
 from controller.config.settings import ApiSettings
-from controller.views.api.auth import FILE, OWNER_FILE, PROXY_HEADERS, Role, TokenFile
+from controller.views.api.auth import PROXY_HEADERS
 from controller.views.api.client import ApiClient, ApiRefusedError
 from controller.views.api.models import OUT, NodeStanding, ProposalStanding
 from controller.views.api.port import FailedError
 from controller.views.api.routing import PATH_EXAMPLES, answer_example, body_example, curl
 from controller.views.api.server import COST_S, ApiServer, create_app
+from controller.views.api.tokens import FILE, OWNER_FILE, Role, TokenFile
 from controller.views.telemetry.server_states import OUT_ELSEWHERE, REDUCED
 from metrics.errors import NotPermittedError, StoreFailedError
 from metrics.store.rollups import Point, Retention

@@ -22,10 +22,10 @@ from controller.config.settings import ApiSettings
 from controller.loop.lifecycle import late_api
 from controller.loop.lifecycle.late_api import LateApi
 from controller.views.api import connections, server as api_server, stream
-from controller.views.api.auth import FILE, Role, TokenFile, TokenStatus
 from controller.views.api.connections import CONNECTIONS_APART, THREADS
 from controller.views.api.server import STREAM, ApiServer, RateLimit
 from controller.views.api.stream import FullError, StreamHub
+from controller.views.api.tokens import FILE, Role, TokenFile, TokenStatus
 from metrics.errors import BadDataError, ConfigInvalidError, NotPermittedError
 from metrics.store.frame_stream import Telemetry
 

@@ -17,10 +17,10 @@ from controller.commands.preparation import CHECKS
 from controller.commands.screens import watch
 from controller.config import loader as configuration
 from controller.config.settings import ApiSettings
-from controller.views.api.auth import FILE, OWNER_FILE, Role, TokenFile
 from controller.views.api.client import ApiClient
 from controller.views.api.port import AmbiguousNameError
 from controller.views.api.server import ApiServer
+from controller.views.api.tokens import FILE, OWNER_FILE, Role, TokenFile
 from metrics.errors import NotPermittedError
 from state.governor_inputs import Answer
 from state.journal.journal import Journal

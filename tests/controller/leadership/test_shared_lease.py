@@ -22,8 +22,8 @@ from controller.loop.lifecycle.journal_copy import copy_to_database, copy_to_fil
 from controller.loop.lifecycle.shared_leadership import SharedLeadership
 from controller.system.data_dir import DAEMON, JOURNAL, PROPOSALS, journal_path
 from controller.system.doctor_findings import CheckFailedError, NotApplicableError
-from controller.views.api.auth import FILE, Role, TokenFile, TokenStatus
 from controller.views.api.port import BusyError
+from controller.views.api.tokens import FILE, Role, TokenFile, TokenStatus
 from metrics.errors import BadDataError, ConfigInvalidError, JournalAwayError, NotLeaderError, StoreFailedError
 from state import action as cmd
 from state.journal.journal import Journal

@@ -14,9 +14,9 @@ from controller.loop.leadership.election import LeaseRow
 from controller.loop.lifecycle import late_api
 from controller.loop.lifecycle.standby import StandbyPort, stand_by
 from controller.system.threads import ThreadFailures
-from controller.views.api.auth import FILE, Role, TokenFile
 from controller.views.api.client import ApiClient, ApiRefusedError
 from controller.views.api.server import ApiServer
+from controller.views.api.tokens import FILE, Role, TokenFile
 from metrics.errors import NotPermittedError
 from state.exit_codes import ExitCode
 
