@@ -41,7 +41,7 @@ COMMANDS = {
     "improvements": ("proposals",),
     "records": ("history", "journal", "diagram", "influxdb"),
     "admin": ("token", "mcp", "qecs", "simulate"),
-    "parser": ("completion", "help", "man"),
+    "manual": ("completion", "help", "man"),
 }
 
 NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO})
@@ -71,7 +71,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     # Set before pydantic is imported: it would search the metadata of every installed package for plugins.
     os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "__all__")
     if "_ARGCOMPLETE" in os.environ:  # a shell requests completions
-        from controller.commands.parser import answer
+        from controller.commands.manual import answer
 
         answer(_parser())
     arguments_ = sys.argv[1:] if arguments is None else arguments
@@ -138,7 +138,7 @@ def _parser(command: str | None = None) -> argparse.ArgumentParser:
         return parser
     for name in [name for name, added in COMMANDS.items() if command in added] or COMMANDS:
         module = import_module(f"controller.commands.{name}")
-        module.add_commands(commands, *([_parser] if name == "parser" else []))  # the manual describes all commands
+        module.add_commands(commands, *([_parser] if name == "manual" else []))  # the manual describes all commands
     return parser
 
 

@@ -17,7 +17,7 @@ MODULES = sorted(path.relative_to(ROOT).as_posix() for package in PACKAGES for p
 HOMES = {
     "anyio": ("controller/views/agents/",),
     "apprise": ("controller/views/alerting/apprise_process.py",),
-    "argcomplete": ("controller/commands/parser.py",),
+    "argcomplete": ("controller/commands/manual.py",),
     "apscheduler": ("controller/system/scheduler.py",),
     "flask": ("controller/cluster/plants/embedded.py", "qecs/routes.py", "controller/views/api/"),
     "influxdb_client": ("metrics/store/influx.py",),

@@ -14,7 +14,8 @@ from waiting import PATIENCE_S
 
 from controller.cli import _parser, main
 from controller.commands.improvements import PROPOSAL_STATUSES
-from controller.commands.parser import commands_of, manual_page
+from controller.commands.manual import manual_page
+from controller.commands.parser import commands_of
 from controller.commands.status_names import NODE_STATUSES
 from controller.system.suggestions import nearest
 from controller.views.api.models import NodesQuery, ProposalsQuery
