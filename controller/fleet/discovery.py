@@ -37,7 +37,7 @@ JOB_S = 30.0  # for all queries about one metric of one job, s
 _PLAIN_LABEL = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]*")  # others cannot be named in the configuration
 _NO_TRAIT = frozenset({"__name__", "instance", "le", "quantile"})
 _MINUTE_S = 60.0
-_ANY = Selector("", ())
+ANY_SERIES = Selector("", ())
 SELECTOR_KEYS = frozenset(key for kind in SignalKind for key in kind.keys)
 
 _log = logging.getLogger(f"iace.{__name__}")
@@ -216,7 +216,9 @@ def traits(metric: Counted, moment: Moment) -> Mapping[str, Mapping[str, str]]:
 
 def _jobs(moment: Moment, names: Iterable[str]) -> Mapping[str, list[str]]:
     """The jobs that have each of the metrics."""
-    (table,) = moment.ask(f"count by (__name__,job) ({_ANY.where('__name__', '=~', promql.one_of(sorted(names)))})")
+    (table,) = moment.ask(
+        f"count by (__name__,job) ({ANY_SERIES.where('__name__', '=~', promql.one_of(sorted(names)))})"
+    )
     jobs: dict[str, list[str]] = {}
     for labels in table.labels:
         jobs.setdefault(labels["__name__"], []).append(labels.get("job", ""))
@@ -227,7 +229,7 @@ def _counted(
     metric: RequestMetric, job: str, moment: Moment, pods: AbstractSet[str], exported: AbstractSet[str]
 ) -> Iterator[Counted]:
     """Yield the requests that a job counts with one of its `exported` metrics; for a balancer, of each backend."""
-    requests = like(metric.counter + metric.where, _ANY.where("job", "=", job))
+    requests = like(metric.counter + metric.where, ANY_SERIES.where("job", "=", job))
     (examples,) = moment.ask(f"topk({EXAMPLES}, {requests})")
     if not examples.labels:
         return

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 
 from controller.fleet import promql
 from controller.fleet.balancers.kind import Backend
-from controller.fleet.discovery import _ANY, USUAL, Counted, ServerKind, like
+from controller.fleet.discovery import ANY_SERIES, USUAL, Counted, ServerKind, like
 from controller.fleet.nodes import NodeIndex
 from controller.fleet.promql import Selector
 from metrics.number_text import counted
@@ -193,7 +193,8 @@ def united_metrics(metrics: Sequence[Counted], backends: Sequence[Backend]) -> l
 
 def _united(metrics: Sequence[Counted]) -> Counted:
     first, jobs = metrics[0], sorted({metric.job for metric in metrics})
-    of_jobs = _ANY.where("job", "=", jobs[0]) if len(jobs) == 1 else _ANY.where("job", "=~", promql.one_of(jobs))
+    operator, value = ("=", jobs[0]) if len(jobs) == 1 else ("=~", promql.one_of(jobs))
+    of_jobs = ANY_SERIES.where("job", operator, value)
 
     def select(selector: Selector | None) -> Selector | None:
         return selector and like(str(_anywhere(selector)), of_jobs)

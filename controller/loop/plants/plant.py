@@ -10,12 +10,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from metrics.errors import UnsupportedError
 from metrics.observation import Capability, NodeId, Observation, Parameters, ServiceId
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)

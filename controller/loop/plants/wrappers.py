@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from inspect import signature
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
-from controller.loop.plants.plant import Plant, PlantInfo, T
+from controller.loop.plants.plant import Plant, PlantInfo
 from metrics.errors import PlantUnavailableError, UnsupportedError
 from metrics.observation import NodeId, ServiceId
 
@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from controller.system.clock import Clock
     from controller.views.telemetry.counters import Meter
 
+
+T = TypeVar("T")
 
 READING = ("connect", "epoch_seen", "observe", "past", "isolated", "parameters", "ledger", "blocks", "balance")
 CHANGING = ("isolate", "reduce", "restore", "apply", "keep_trial", "inject", "clear", "commit")
