@@ -4,6 +4,7 @@ A request is logged when it ends, so a server that hangs has no lines. Neither h
 that the model has proven is a hang only if the balancer should have sent requests, and seems to have done so:
 
 - the server has been in service with the same weight, and the balancer keeps no clients with their servers;
+- if the balancer does not tell that, the servers have had even shares of the requests;
 - its last try did not fail, since balancers pause a server after that;
 - the file, socket or pod that had its lines goes on, and no line is known to be missing;
 - its peers did not get its requests instead.
@@ -19,6 +20,7 @@ import numpy as np
 
 from metrics.fleet.logged.recent import RecentCounts, Tally, rearranged
 from metrics.fleet.logged.servers import LoggedServers
+from metrics.fleet.logged.shares import EvenShares
 from metrics.fleet.requests.faults import Fault, FaultKind
 from metrics.fleet.requests.silence import KNOWN_REQUESTS
 from metrics.fleet.requests.table import Indices, Integers, Requests
@@ -54,6 +56,7 @@ class Hangs:
         self._expected: Floats = np.zeros(0)  # the requests that it should have got since then
         self._failed_s: Floats = np.zeros(0)  # the reading with its latest failed try
         self._stream: Indices = np.zeros(0, np.intp)  # of its latest line
+        self._shares = EvenShares()
 
     def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
@@ -62,6 +65,7 @@ class Hangs:
             for values in (self._rate, self._tries, self._share, self._changed_s, self._expected, self._failed_s)
         )
         self._stream = rearranged(self._stream, positions, 0)
+        self._shares.rearrange(positions)
         moved = enumerate(positions.tolist())
         self.faults = {new: replace(self.faults[old], server=new) for new, old in moved if old in self.faults}
 
@@ -79,6 +83,7 @@ class Hangs:
         self._changed_s[is_changed], self._tries[is_changed], self._expected[is_changed] = at_s, 0.0, 0.0
         tries, weight = counts[Tally.TRIES], np.abs(share)
         self._tries += tries
+        self._shares.add(at_s, tries, weight, servers.group)
         peers_weight = sum_of_others(weight, servers.group)
         self._expected += weight * sum_of_others(tries, servers.group) / np.where(peers_weight, peers_weight, np.inf)
         self._failed_s[counts[Tally.FAILED] > 0.0] = at_s
@@ -103,13 +108,15 @@ class Hangs:
     ) -> None:
         """Find new hangs among the model's `silences`. `streams_s` has the time of the latest line of each stream."""
         self.unexplained = []
+        is_even = self._shares.are_even(servers.group) if silences and not servers.tells_method else True
+        gets_requests = is_even & ~servers.keeps_clients
         for fault in silences:
             server = fault.server
             is_explained = servers.partly[server] or self._failed_s[server] > fault.since_s - PAUSED_S
             if server in self.faults or is_explained or not servers.serving[server]:
                 continue
             goes_on = streams_s.get(int(self._stream[server]), -math.inf) >= fault.until_s - LAG_S
-            is_expected = self._tries[server] >= KNOWN_REQUESTS and not servers.keeps_clients[server]
+            is_expected = self._tries[server] >= KNOWN_REQUESTS and gets_requests[server]
             if goes_on and is_expected and (rate := _lost_rate(fault, servers, recent)):
                 self.faults[server], self._rate[server] = fault, rate
             else:

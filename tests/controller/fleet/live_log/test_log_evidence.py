@@ -114,6 +114,18 @@ def test_the_peers_show_whether_a_silent_server_gets_requests(hangs):
     assert [server for server, _ in isolations(governed.run())] == ["web1"] * hangs
 
 
+def test_even_shares_show_that_a_silent_server_hangs():
+    """Silence alone decides where each server has had its share of the requests."""
+
+    class NoTimeouts(UnknownMethod):
+        def log(self, server, status, took_s):
+            if status != 499:
+                super().log(server, status, took_s)
+
+    governed = govern(shop("hangs", length_s=FAULT_S + 20.0), simulate=NoTimeouts).run()
+    assert [server for server, _ in isolations(governed)] == ["web1"]
+
+
 def test_the_log_shows_that_clients_stay_with_their_servers():
     """Then a server whose clients have all left does not hang."""
 
@@ -123,6 +135,34 @@ def test_the_log_shows_that_clients_stay_with_their_servers():
                 super().log(server, status, took_s, f"203.0.{server[3:]}.{self._draw.randrange(5)}")
 
     assert not isolations(govern(shop(), simulate=ByClient).run())
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        lambda number, _second: (8, 16, 4, 12, 20, 6)[number - 1],
+        lambda number, second: 24 if (number + second) % 4 == 0 else 3,
+    ],
+    ids=["uneven", "in bursts"],
+)
+@pytest.mark.parametrize("from_s", [1.0, 30.0])
+def test_a_server_whose_sticky_clients_have_left_is_only_reported(sent, from_s):
+    """Behind a proxy the log shows no cookies and no clients, but neither does it show even shares."""
+
+    class ByCookie(UnknownMethod):
+        second = 0
+
+        def log(self, *_line):
+            while self.second < self.now_s:
+                self.second += 1
+                for number in range(1 + (self.second > 60), 7):
+                    count = sent(number, self.second)
+                    ends_s = (START_S + self.second - 1 + part / count for part in range(count))
+                    self.lines += [log_line(end_s, f"web{number}:80", 200, 0.02) for end_s in ends_s]
+
+    governed = govern(shop(length_s=95.0), simulate=ByCookie, from_s=from_s).run()
+    assert not isolations(governed)
+    assert finding(governed).no_data is Unjudged.NO_ANSWERS
 
 
 def test_a_silence_that_a_hash_may_explain_is_reported():
