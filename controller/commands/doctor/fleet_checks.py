@@ -20,7 +20,7 @@ from controller.fleet.survey import falling_counters
 from controller.system.doctor_findings import NotApplicableError, remedy, require, require_none
 from controller.views.report.event_text import named
 from metrics.errors import BadDataError, PlantError
-from metrics.number_text import counted
+from metrics.number_text import counted, percent
 
 _QUIET_TICKS = 120  # the latest ones are all judged, and as many of the older ones, since each takes milliseconds
 
@@ -228,10 +228,10 @@ def check_load(doctor: Doctor) -> str:
     mend = "let Prometheus scrape the gauge of every server; if half of them have none, no server is isolated"
     require_none([f"{topology.nodes[index]} does not report its load" for index in silent], mend)
     busy = float(np.mean(fleet.counts.load[fleet.servers.serving])) if fleet.servers.serving.any() else 0.0
-    text = f"the servers are {busy:.0%} busy on average"
+    text = f"the servers are {percent(busy)} busy on average"
     mend = "add servers, or correct the gauge, which must be a share of the capacity; until then IACE isolates none"
     require(busy <= settings.limit, f"{text}, above fleet.load.limit ({settings.limit:g})", mend)
-    return f"{text}, and may be {settings.limit:.0%}"
+    return f"{text}, and may be {percent(settings.limit)}"
 
 
 def check_quiet(doctor: Doctor) -> str:

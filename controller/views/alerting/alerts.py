@@ -294,7 +294,7 @@ def _not_leading(now: LiveStatus) -> Matches:
 def _missed_ticks(now: LiveStatus) -> Matches:
     count = now.increase("missed", sum(now.metrics.ticks_missed.values()), _TICKS_WINDOW_S)
     share = count * (now.metrics.tick_interval_s or 0.0) / _TICKS_WINDOW_S
-    return when(share if share > _MISSED_SHARE else 0)
+    return when(share if share > _MISSED_SHARE else 0, share=percent(share))
 
 
 def _safe_mode(now: LiveStatus) -> Matches:
