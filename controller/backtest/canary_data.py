@@ -24,6 +24,7 @@ from controller.backtest.canary_routes import (
     without_routes,
 )
 from controller.backtest.canary_work import Answers
+from controller.backtest.logs.recording import DURATIONS, REQUESTS
 from controller.backtest.recorded_fleet import Meaning, RecordedSignal, as_share, counts_in, meaning_of, summed
 from controller.fleet.balancers.kind import Actuator, Member, ServerCounters
 from controller.fleet.discovery import USUAL, Counted, discover
@@ -144,7 +145,19 @@ def of_log(recording: Recording, selection: Selection) -> Versions:
     """The versions in the counted requests of a log; `BadDataError` as for `Selection.split`."""
     period = " to ".join(moment(float(recording.times_s[row])) for row in (0, -1))
     versions = _of_recording(recording, selection)
-    return replace(versions, notes=(f"logged: {recording.rows:,} requests, {period}", *versions.notes))
+    return replace(
+        versions,
+        measures=[replace(own, name=_name_in_log(own)) for own in versions.measures],
+        answers=[replace(own, name="") for own in versions.answers],
+        notes=(f"logged: {recording.rows:,} requests, {period}", *versions.notes),
+    )
+
+
+def _name_in_log(measure: Measure) -> str:
+    """Without the metric as which the log was counted, since its user has never seen that."""
+    if measure.kind is Kind.DURATION:
+        return "duration"
+    return measure.name.removesuffix(f" ({REQUESTS})").removesuffix(f" ({DURATIONS})")
 
 
 def _of_recording(recording: Recording, selection: Selection, worse: str | None = None) -> Versions:
@@ -173,9 +186,7 @@ def _of_answers(answers: Answers) -> Iterator[Measure]:
     counts = answers.counts[:, :, ~answers.is_probe].sum(axis=2)
     for text, answer in (("status 4xx", Answer.REJECTION), ("status 3xx", Answer.REDIRECT)):
         if (amounts := counts[:, :, answer]).any():
-            yield Measure(
-                f"{text} ({answers.name})", Kind.CLIENT_ERRORS, amounts, counts.sum(axis=2), counts_requests=True
-            )
+            yield Measure(answers.title(text), Kind.CLIENT_ERRORS, amounts, counts.sum(axis=2), counts_requests=True)
 
 
 def _limits(answers: Sequence[Answers]) -> tuple[str, ...]:

@@ -37,6 +37,10 @@ class Answers:
     unassigned: float = 0.0  # answers with 3xx or 4xx of unknown servers, which `counts` has as successes
     has_statuses: bool = True  # otherwise all answers but errors count as successes
 
+    def title(self, measure: str) -> str:
+        """The name of a measure, with that of the metric if it has one."""
+        return f"{measure} ({self.name})" if self.name else measure
+
 
 class Difference(NamedTuple):
     """A way in which the new version did other work."""
@@ -77,7 +81,7 @@ def differences(answers: Answers, is_new: Bools) -> Iterator[Difference]:
         if probes := np.flatnonzero(answers.counts[:, is_new].any(axis=(0, 1, 3))).tolist():
             routes = named([answers.routes[route] for route in probes])
             reason = f"the new version has answered only probes ({routes}): check that users' requests reach it"
-            yield Difference(f"routes ({answers.name})", is_worse=False, reason=reason)
+            yield Difference(answers.title("routes"), is_worse=False, reason=reason)
         return
     if not (counts := answers.counts[of_old & of_new]).size:
         return
@@ -112,7 +116,7 @@ def _shifted(answers: Answers, versions: Floats, shift: _Shift) -> Iterator[Diff
     is_worse = shift.is_bad and max(excess, recent_excess) >= 1.0 and recent_excess >= DOUBT
     reason = f"{name}: {percent(new)} with the new version, {percent(old)} with the old one"
     reason += f" ({total[1]:,.0f} requests of the new one){'' if is_worse else ', so it may not do the same work'}"
-    yield Difference(f"{name} ({answers.name})", is_worse, reason, old, new, round(total[0]), round(total[1]))
+    yield Difference(answers.title(name), is_worse, reason, old, new, round(total[0]), round(total[1]))
 
 
 def _by_route(answers: Answers, sums: Floats, shift: _Shift) -> RouteCounts:
@@ -147,4 +151,4 @@ def _missing_routes(answers: Answers, counts: Floats, is_new: Bools) -> Iterator
             f"the new version has had {new[missing].sum():,.0f} requests on {routes}, where "
             f"{expected[missing].sum():,.0f} were expected: send it these too, or add --ignore-route PATTERN"
         )
-        yield Difference(f"routes ({answers.name})", is_worse=False, reason=reason)
+        yield Difference(answers.title("routes"), is_worse=False, reason=reason)

@@ -11,6 +11,7 @@ from controller.fleet.logs.requests import NO_SERVER, Names, Requests as LoggedR
 from controller.recordings.recording import Recording
 from metrics.fleet.requests.table import Answer, answers_of
 
+REQUESTS, DURATIONS = "requests_total", "request_duration_seconds"  # the names of the metrics
 STEPS_MAX, STEPS_MIN = 240, 40
 STEP_REQUESTS = 5  # of a server on average, so that a step without any is no gap in its data
 ROUTES_MAX = 40  # the most frequent ones at the start of the log; all others count as one
@@ -38,7 +39,7 @@ def recording_of(blocks: Iterable[LoggedRequests], names: Names, source: str) ->
     requests = by_route[..., : len(CODES)].sum(axis=(2, 3))
     used = np.flatnonzero(requests.any(axis=0))
     columns = {
-        f"request_duration_seconds_bucket{{le={bound_ms / 1000:g}}}": within
+        f"{DURATIONS}_bucket{{le={bound_ms / 1000:g}}}": within
         for bound_ms, within in zip(
             BOUNDS_MS, np.moveaxis(sums[:, :, : len(BOUNDS_MS)].cumsum(axis=2), 2, 0), strict=True
         )
@@ -46,9 +47,9 @@ def recording_of(blocks: Iterable[LoggedRequests], names: Names, source: str) ->
     for (_, route), own in zip(routes, np.moveaxis(by_route, 2, 0), strict=False):
         method, path = names.routes[route] if route >= 0 else ("", "(other)")
         labels = f"method={method},route={path.replace(',', ' ').replace('=', ' ') or '/'}"
-        columns |= {f"requests_total{{code={code},{labels}}}": own[..., at] for at, code in enumerate(CODES)}
-        columns[f"request_duration_seconds_count{{{labels}}}"] = own[..., _TIMED]
-        columns[f"request_duration_seconds_sum{{{labels}}}"] = own[..., _TOOK]
+        columns |= {f"{REQUESTS}{{code={code},{labels}}}": own[..., at] for at, code in enumerate(CODES)}
+        columns[f"{DURATIONS}_count{{{labels}}}"] = own[..., _TIMED]
+        columns[f"{DURATIONS}_sum{{{labels}}}"] = own[..., _TOOK]
     metrics = tuple(sorted(name for name, own in columns.items() if own.any()))
     starts_s = timeline.starts_s()
     merged = min(np.ceil(STEP_REQUESTS * len(used) * len(starts_s) / requests.sum()), len(starts_s) // STEPS_MIN)
