@@ -1,15 +1,18 @@
 """What a verdict on an access log costs: CPU time beside GoAccess and halog on the same file, and memory.
 
     python benchmarks/bench_logs.py [--lines 1000000] [--memory-lines 10000000] [--formats haproxy nginx_json]
+    python benchmarks/bench_logs.py --log haproxy FILE [--log FORMAT FILE ...]
 
 The traffic is generated: 8 servers, 100 requests a second, 60,000 clients, identifiers in the paths. CPU time is user
 and system time of the whole process, with its start. GoAccess runs as installed, and with only the three panels that
-are nearest to IACE's question. The lines for the memory come through a pipe, with ever new paths and clients.
+are nearest to IACE's question. IACE runs before, between and after these, and the median counts. The lines for the
+memory come through a pipe, with ever new paths and clients.
 """
 
 import argparse
 import os
 import shutil
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -75,19 +78,22 @@ def cost(command: Iterable[str], feed: Iterable[bytes] = (), source: Path | None
     return usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1000
 
 
-def compare(name: str, lines: int, folder: Path) -> None:
+def compare(name: str, path: Path, folder: Path) -> None:
     """Print a row of the table."""
-    path = folder / "access.log"
-    with path.open("wb") as file:
-        file.writelines(parts(name, lines))
-    iace_s, megabytes = cost((*IACE, str(path)))
-    row = f"{name:15}{path.stat().st_size / 1e6:6.0f} MB  IACE {iace_s:5.1f} s, {megabytes:.0f} MB"
+    runs, rivals_s = [cost((*IACE, str(path)))], []
     if shutil.which("goaccess"):
         log_format, times = GOACCESS[name]
-        command = ("goaccess", str(path), f"--log-format={log_format}", *times, "-q", "-o", str(folder / "out.json"))
-        fewest = (*command, *(f"--ignore-panel={panel}" for panel in OTHER_PANELS.split()))
-        row += f"  GoAccess takes {cost(command)[0] / iace_s:.1f} times as long"
-        row += f", with three panels {cost(fewest)[0] / iace_s:.1f}"
+        command = ("goaccess", str(path), f"--log-format={log_format}", *times, "-q", "--no-progress")
+        for panels in ([], [f"--ignore-panel={panel}" for panel in OTHER_PANELS.split()]):
+            rivals_s.append(cost((*command, *panels, "-o", str(folder / "out.json")))[0])
+            runs.append(cost((*IACE, str(path))))
+    times_s, megabytes = sorted(own for own, _ in runs), max(own for _, own in runs)
+    iace_s = statistics.median(times_s)
+    row = f"{name:15}{path.stat().st_size / 1e6:6.0f} MB"
+    row += f"  IACE {iace_s:5.1f} s ({times_s[0]:.1f} to {times_s[-1]:.1f}), {megabytes:.0f} MB"
+    if rivals_s:
+        row += f"  GoAccess takes {rivals_s[0] / iace_s:.1f} times as long"
+        row += f", with three panels {rivals_s[1] / iace_s:.1f}"
     if name == "haproxy" and shutil.which("halog"):
         row += f"  IACE takes {iace_s / cost(('halog', '-srv'), source=path)[0]:.0f} times as long as halog -srv"
     print(row, flush=True)
@@ -99,11 +105,18 @@ def main() -> None:
     parser.add_argument("--lines", type=int, default=300_000)
     parser.add_argument("--memory-lines", type=int, default=1_000_000)
     parser.add_argument("--formats", nargs="*", choices=GOACCESS, default=list(GOACCESS))
+    parser.add_argument("--log", nargs=2, action="append", default=[], metavar=("FORMAT", "FILE"), help="only this log")
     options = parser.parse_args()
+    if any(name not in GOACCESS for name, _ in options.log):
+        parser.error(f"--log: expected one of the formats {', '.join(GOACCESS)}")
     with tempfile.TemporaryDirectory() as folder:
-        for name in options.formats:
-            compare(name, options.lines, Path(folder))
-    if options.memory_lines:
+        for name, own in options.log:
+            compare(name, Path(own), Path(folder))
+        for name in () if options.log else options.formats:
+            with (path := Path(folder, "access.log")).open("wb") as file:
+                file.writelines(parts(name, options.lines))
+            compare(name, path, Path(folder))
+    if options.memory_lines and not options.log:
         cpu_s, megabytes = cost((*IACE, "-"), ever_new(parts("haproxy", options.memory_lines)))
         print(f"{options.memory_lines:,} lines with ever new paths and clients: {megabytes:.0f} MB, {cpu_s:.0f} s")
 

@@ -87,11 +87,11 @@ def find_incidents(past: LogPast) -> list[Incident]:
         By.ROUTE: np.array([service for service, _ in past.sums.routes], np.intp),
         By.CLIENT: np.repeat(np.arange(len(past.names.services)), CLIENT_GROUPS),
     }
-    tables, starts_s = {by: timeline.sums(by, len(own)) for by, own in services.items()}, timeline.starts_s()
+    starts_s = timeline.starts_s()
     incidents: list[Incident] = []
     for service in sorted({service for service, _ in past.sums.routes}):
         keys = {by: np.flatnonzero(own == service) for by, own in services.items()}
-        own = _Service(past, service, starts_s, {by: (keys[by], tables[by][:, :, keys[by]]) for by in By})
+        own = _Service(past, service, starts_s, {by: (keys[by], timeline.sums_of(by, keys[by])) for by in By})
         incidents += [incident for symptom in (Sum.FAILED, Sum.REJECTED, Sum.LOG_MS) for incident in own.find(symptom)]
     return incidents
 
@@ -100,6 +100,7 @@ class _Service:
     def __init__(self, past: LogPast, service: int, starts_s: Floats, tables: dict[By, tuple[Indices, Floats]]) -> None:
         self._past, self._service, self._starts_s, self._tables = past, service, starts_s, tables
         self._step_s = past.sums.timeline.step_s
+        self._known_series: dict[tuple[By, Sum], _Series] = {}
 
     def find(self, symptom: Sum) -> Iterator[Incident]:
         """The incidents of the whole service, then those of single routes and clients at other times."""
@@ -147,6 +148,11 @@ class _Service:
         return np.isin(self._tables[By.SERVER][0], [fault.server + 1 for fault in faults])
 
     def _series(self, by: By, symptom: Sum) -> _Series:
+        if (by, symptom) not in self._known_series:
+            self._known_series[by, symptom] = self._new_series(by, symptom)
+        return self._known_series[by, symptom]
+
+    def _new_series(self, by: By, symptom: Sum) -> _Series:
         keys, sums = self._tables[by]
         counts = sums[Sum.REQUESTS] - (sums[Sum.UNTIMED] if symptom is Sum.LOG_MS else 0.0)
         if by is By.ROUTE:

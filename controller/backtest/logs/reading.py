@@ -5,10 +5,11 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
+from itertools import pairwise
 
 import numpy as np
 
-from controller.backtest.logs.ordering import Batch, Tries, in_order
+from controller.backtest.logs.ordering import BATCH, Batch, Tries, in_order
 from controller.backtest.logs.sums import LogSums, ServerSums, spread
 from controller.backtest.logs.timeline import Timeline
 from controller.fleet.logs.requests import NO_SERVER, Names, Requests as LoggedRequests
@@ -132,22 +133,33 @@ class _Reader:
 
     def _judge(self, tries: Tries, batch: Batch) -> None:
         past, service_of, model = self._past, self._service_of, self._model
-        columns = tries.at_s, tries.server, tries.route, tries.status, tries.took_ms, tries.client
-        ended = model.add(Requests(*columns, tries.resolution_ms()), service_of)  # type: ignore[arg-type]  # float32
+        ended, was_slow = list[Fault](), np.empty(len(tries), np.bool_)
+        for rows in _parts(tries.at_s):
+            part = tries[rows]
+            columns = part.at_s, part.server, part.route, part.status, part.took_ms, part.client
+            ended += model.add(Requests(*columns, part.resolution_ms()), service_of)  # type: ignore[arg-type]  # float32
+            was_slow[rows] = model.was_slow
         self._judged_s = float(tries.at_s[-1])
         self._ended += ended
         for fault in (*ended, *model.open_faults()):
             key = fault.server, fault.kind, fault.since_s
             if key not in past.proofs and len(past.proofs) < PROOFS_MAX:
-                lines = (batch.masked_line(int(tries.line[row])) for row in _proof_rows(fault, tries, model.was_slow))
+                lines = (batch.masked_line(int(tries.line[row])) for row in _proof_rows(fault, tries, was_slow))
                 past.proofs[key] = list(filter(None, lines))
         own = np.bincount(tries.server, minlength=len(service_of))
         compared = np.minimum(own, np.bincount(service_of, own)[service_of] - own)
         past.compared = compared + np.pad(past.compared, (0, len(own) - len(past.compared)))
         if past.for_rules is not None:
             (cells,) = past.for_rules.cells(tries.at_s, [tries.server])
-            for measure, rows in enumerate((slice(None), answers_of(tries.status) == Answer.ERROR, model.was_slow)):
+            for measure, rows in enumerate((slice(None), answers_of(tries.status) == Answer.ERROR, was_slow)):
                 past.for_rules.add(0, measure, cells[rows])
+
+
+def _parts(at_s: Floats) -> list[slice]:
+    """Parts of about the usual size of a batch, which end at whole seconds. The last batch of a log is much larger."""
+    count = max(len(at_s) // BATCH, 1)
+    ends = at_s.searchsorted(np.ceil(at_s[np.arange(1, count) * len(at_s) // count])).tolist()
+    return [slice(*pair) for pair in pairwise(sorted({0, *ends, len(at_s)}))]
 
 
 def _proof_rows(fault: Fault, tries: Tries, was_slow: Bools) -> list[int]:

@@ -52,6 +52,16 @@ class Timeline:
         sums = self._tables[table][:, [self._rows[number] for number in sorted(self._rows)], :keys]
         return np.pad(sums, ((0, 0), (0, 0), (0, keys - sums.shape[2]))) if keys > sums.shape[2] else sums
 
+    def sums_of(self, table: int, keys: Indices) -> Floats:
+        """float64[measures, T, len(keys)], the same for some keys in ascending order."""
+        used = self._tables[table][:, : len(self._rows)]
+        is_known = keys < used.shape[2]
+        sums = np.zeros((*used.shape[:2], len(keys)))
+        for own, measure in zip(sums, used, strict=True):
+            own[:, : np.count_nonzero(is_known)] = measure.take(keys[is_known], axis=1)
+        rows = [self._rows[number] for number in sorted(self._rows)]
+        return sums if rows == sorted(rows) else sums.take(rows, axis=1)
+
     @property
     def _capacity(self) -> int:
         return int(self._tables[0].shape[1])
@@ -82,9 +92,12 @@ class Timeline:
             else:
                 kept[number // 2] = len(firsts)
                 firsts.append(row)
+        seconds = np.array([added.get(row, -1) for row in range(len(firsts))])
         for table in self._tables:
             for sums in table:
-                merged = sums.take(firsts, axis=0)
-                merged[list(added)] += sums.take(list(added.values()), axis=0)
-                sums[: len(firsts)], sums[len(firsts) : len(self._rows)] = merged, 0.0
+                if sums[: len(self._rows)].any():  # else the system need not provide its memory
+                    merged, more = sums.take(firsts, axis=0), sums.take(seconds, axis=0)
+                    more[seconds < 0] = 0.0
+                    np.add(merged, more, out=sums[: len(firsts)])
+                    sums[len(firsts) : len(self._rows)] = 0.0
         self._rows = kept

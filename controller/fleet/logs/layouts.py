@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from controller.fleet.logs.spans import COMMA, QUOTE, SPACE, WORD, Flags, Indices, Spans, key_code, width_for
+from controller.fleet.logs.spans import COLON, COMMA, QUOTE, SPACE, WORD, Flags, Indices, Spans, key_code, width_for
 
 VARIABLE = re.compile(r"\$(?:\{(\w+)(?::(\d+))?\}|(\w+))")
 LISTS = frozenset({"server", "server_status", "server_time", "list", "forwarded"})  # nginx has a value for each try
@@ -17,6 +17,7 @@ FALSE_ENDS_MAX = 4
 ROUNDS_MAX = 64  # values of a list, or characters that only seem to end a field
 SEARCHES_MIN = 3  # for one byte in each line, from which a pass over the whole text pays
 
+_PADDED = (b" |", b" ;")
 _UNIT = re.compile(r"(.+)_([num]?s|days)")
 
 
@@ -56,6 +57,17 @@ class Step:
     field: Field
     literal: bytes
     length_min: int = 0
+
+    @property
+    def is_list(self) -> bool:
+        """Whether a space may stand between the values of the field, and also ends it."""
+        return self.field.name in LISTS and self.literal[:1] in b" " and not self.literal.startswith(_PADDED)
+
+    @property
+    def is_free(self) -> bool:
+        """Whether the field may contain the first byte of its literal, so that only all of the literal ends it."""
+        may_contain = self.field.name in FREE_TEXTS or self.literal.startswith((b'"', b",", b":", *_PADDED))
+        return len(self.literal) > 1 and may_contain and not self.is_list
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +128,7 @@ class TextLayout:
         pieces: list[Piece] = []
         searches = Counter(step.literal[:1] for step in self.steps if step.literal)
         for step in self.steps:
-            if not fits.any() and all(piece.field.name != "agent" for piece in pieces):
+            if not np.count_nonzero(fits) and all(piece.field.name != "agent" for piece in pieces):
                 return Cut(fits, [])
             if searches[step.literal[:1]] >= SEARCHES_MIN:
                 text.prepare(step.literal[:1], len(lines))
@@ -133,12 +145,12 @@ class TextLayout:
             position = self._advance(step, lines, end, fits)
         return Cut(fits & (position == lines.ends), pieces)
 
-    @staticmethod
-    def _advance(step: Step, lines: Spans, ends: Indices, fits: Flags) -> Indices:
+    def _advance(self, step: Step, lines: Spans, ends: Indices, fits: Flags) -> Indices:
         """The position after the step's literal. Where that is missing, it is beyond the line, or `fits` is cleared."""
         position = ends + len(step.literal)
-        if len(step.literal) > 1:
-            fits &= lines.text.has(ends, step.literal)
+        is_compared = step.is_free and not self.is_table and step.field.name != "agent"  # by the search
+        if len(step.literal) > 1 and not is_compared:
+            fits &= lines.text.has(ends, step.literal, known=0 if self.is_table else 1)
         return np.minimum(position, lines.ends + 1) if len(step.literal) > WORD else position
 
     @staticmethod
@@ -149,19 +161,19 @@ class TextLayout:
         wanted = step.literal[:1] or b" "  # a last field is one word, so that a line with more fields does not fit
         if step.length_min:
             starts = np.minimum(starts + step.length_min, lines.ends)
-            if step.literal and text.has(starts, wanted).all():
+            if step.literal and text.has(starts, step.literal if step.is_free else wanted).all():
                 return starts
         ends = text.find(starts, lines.ends, wanted, _usual_width(lines, starts, wanted))
-        is_padded = step.literal.startswith((b" |", b" ;"))
-        is_list = name in LISTS and wanted == b" " and not is_padded
-        if not is_list and not (len(step.literal) > 1 and (name in FREE_TEXTS or wanted in b'",:' or is_padded)):
+        if not (is_list := step.is_list) and not step.is_free:
             return ends
 
         def goes_on(candidates: Indices) -> Flags:
             if is_list:
-                is_colon = text.has(candidates + 1, b": ") & (not step.literal.startswith(b" :"))
-                return np.asarray(is_colon | (text.bytes.take(candidates - 1) == COMMA))
-            return ~text.has(candidates, step.literal)
+                is_colon = text.at(candidates, 1) == COLON
+                if is_colon.any():
+                    is_colon &= (text.at(candidates, 2) == SPACE) & (not step.literal.startswith(b" :"))
+                return np.asarray(is_colon | (text.at(candidates - 1) == COMMA))
+            return ~text.has(candidates, step.literal, known=1)
 
         rows = np.flatnonzero(goes_on(ends))
         for _ in range(ROUNDS_MAX):
@@ -170,21 +182,27 @@ class TextLayout:
             skipped = 1 + 2 * (is_list & text.has(ends[rows], b" : "))
             ends[rows] = text.find(ends[rows] + skipped, lines.ends[rows], wanted)
             rows = rows[goes_on(ends[rows])]
+        if not is_list and name != "agent":  # the search for the end of an agent may go on from there
+            ends[rows] = lines.ends[rows]
         return ends
 
 
 def _usual_width(lines: Spans, starts: Indices, wanted: bytes) -> int:
     """The width of a search for a byte, by three of the lines."""
-    rows = (0, len(starts) // 2, -1)
-    usual = max(lines.text.data.find(wanted, starts[row], lines.ends[row]) - starts[row] for row in rows)
+    if lines.text.is_prepared(wanted):
+        return 0
+    usual = 0
+    for row in (0, len(starts) // 2, -1):
+        start = starts.item(row)
+        usual = max(usual, lines.text.data.find(wanted, start, lines.ends.item(row)) - start)
     return width_for(usual + usual // 2)
 
 
 def _cell(step: Step, lines: Spans, starts: Indices) -> tuple[Spans, Indices]:
     """A cell of a table without its quotes and leading space, and the position of the separator after it."""
     text = lines.text
-    starts = np.minimum(starts + (text.bytes.take(starts) == SPACE), lines.ends)
-    is_quoted = (text.bytes.take(starts) == QUOTE) & (starts < lines.ends)
+    starts = np.minimum(starts + (text.at(starts) == SPACE), lines.ends)
+    is_quoted = (text.at(starts) == QUOTE) & (starts < lines.ends)
     earliest = np.minimum(starts + step.length_min, lines.ends)
     ends = text.find(earliest, lines.ends, step.literal) if step.literal else lines.ends.copy()
     rows = np.flatnonzero(is_quoted)
@@ -218,7 +236,7 @@ class JsonLayout:
 
     def cut(self, lines: Spans) -> Cut:
         """The fields of all lines."""
-        fits = lines.text.bytes.take(lines.ends - 1) == ord("}")
+        fits = lines.text.at(lines.ends - 1) == ord("}")
         if not fits.any():
             return Cut(fits, [])
         pieces = [Piece(field, _values(key, lines), f', "{key.name}": "', '"') for field, key in self.keys]
@@ -230,14 +248,19 @@ class JsonLayout:
 def _values(key: Key, lines: Spans) -> Spans:
     text, name = lines.text, key.name.encode()
     quotes, codes = text.key_ends
-    quotes = quotes[np.flatnonzero(codes == key_code(name))]
-    quotes = quotes[text.has(quotes - len(name) - 1, b'"' + name)]
+    quotes = quotes.compress(codes == key_code(name))
+    if len(quotes) > len(lines):  # other keys end alike, and most of them have another length
+        quotes = quotes.compress(text.at(quotes - (len(name) + 1)) == QUOTE)
+    if not (is_named := text.has(quotes - (len(name) + 1), b'"' + name)).all():
+        quotes = quotes.compress(is_named)
     if key.occurrence or len(quotes) != len(lines) or ((quotes < lines.starts) | (quotes > lines.ends)).any():
         quotes = np.append(quotes, len(text.data)).take(quotes.searchsorted(lines.starts) + key.occurrence, mode="clip")
     starts = np.minimum(quotes + 2, lines.ends)
+    first = text.at(starts)
     for skipped in b" [":
-        starts += text.bytes.take(starts) == skipped
-    first = text.bytes.take(starts)
+        if (is_skipped := first == skipped).any():
+            starts += is_skipped
+            first = text.at(starts)
     is_string = first == QUOTE
     starts = np.minimum(starts + is_string, lines.ends)
     ends = starts.copy()

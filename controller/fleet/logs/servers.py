@@ -3,6 +3,7 @@
 import re
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
+from functools import lru_cache
 from typing import Any
 
 import numpy as np
@@ -123,6 +124,7 @@ class Places:
         return self._services[name]
 
 
+@lru_cache(4096)
 def _plain(name: str, rules: str) -> str:
     name = name.strip()[:1000]
     for pattern, replacement in TABLE["lines"][rules]:

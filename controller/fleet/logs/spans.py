@@ -26,10 +26,13 @@ QUOTE, SPACE, NEWLINE, DASH, COMMA, COLON, ZERO = b'" \n-,:0'
 
 _KEYS = np.frombuffer(os.urandom(WIDTH_MAX), np.uint64) | np.uint64(1)
 _MIXER = np.uint64(0x9E3779B97F4A7C15)
+_ALL_BITS = ~np.uint64(0)
 _SLOT_BITS = 16
 _PACKED_WIDTHS = (16, 32, 64)  # windows that fit into a number with a bit for each byte
 _COLUMNS_MAX = 4  # words of a hash that are added one at a time
 _BITS = 48  # of a word, from any of its first 16 bits on
+_ROUNDS, _FEW = 4, 5  # a search by bits goes on in all rows, until no more than one in so many is left
+_PIECE_BYTES = 1 << 17  # of a pass over the whole text, so that its flags stay in the processor's cache
 _LINE_BYTES_USUAL = 1500  # at most; a search in fewer rows does not pay for a pass over the whole text
 
 
@@ -42,30 +45,36 @@ class Text:
             self.data = self.data.replace(b"\\\\", b"__").replace(b'\\"', b"_'")
         self.bytes = np.frombuffer(self.data, np.uint8)
         self._bits: dict[bytes, Indices] = {}
+        self._windows: dict[int, NDArray[Any]] = {}
 
     def lines(self) -> "Spans":
         """All lines, without their ends and the spaces before these."""
-        ends = _rare_positions(self.bytes == NEWLINE)
+        ends = self._rare_positions(NEWLINE)
         starts = np.append(len(MARGIN), ends + 1)[:-1]
         for _ in range(4):
-            last = self.bytes.take(ends - 1)
+            last = self.at(ends - 1)
             is_padded = ((last == SPACE) | (last == ord("\r"))) & (ends > starts)
             if not is_padded.any():
                 break
             ends = ends - is_padded
         return Spans(self, starts, ends)
 
-    def windows(self, starts: Indices, width: int) -> NDArray[np.uint8]:
-        """A copy of the `width` bytes from each start, as rows."""
-        every: NDArray[Any] = np.ndarray((len(self.data) - width + 1,), f"V{width}", self.data, 0, (1,))
-        return every[starts].view(np.uint8).reshape(-1, width)
+    def at(self, positions: Indices, offset: int = 0) -> NDArray[np.uint8]:
+        """The byte at an offset from each position."""
+        return self.bytes[offset:].take(positions, mode="wrap")  # the quickest mode; no position is beyond the margin
 
-    def has(self, starts: Indices, literal: bytes) -> Flags:
-        """Whether a literal stands at each start."""
+    def windows(self, starts: Indices, width: int) -> NDArray[np.uint8]:
+        """A copy of the `width` bytes from each start, as rows. Whatever the width, it costs four calls of `at`."""
+        if width not in self._windows:
+            self._windows[width] = np.ndarray((len(self.data) - width + 1,), f"V{width}", self.data, 0, (1,))
+        return self._windows[width][starts].view(np.uint8).reshape(-1, width)
+
+    def has(self, starts: Indices, literal: bytes, known: int = 0) -> Flags:
+        """Whether a literal stands at each start; its first `known` bytes need not be compared."""
         matches, literal = np.ones(len(starts), np.bool_), literal[:WIDTH_MAX]
-        if len(literal) < WORD // 2:
-            for offset, byte in enumerate(literal):
-                matches &= self.bytes[offset:].take(starts) == byte
+        if len(literal) - known <= WORD // 2:
+            for offset in range(known, len(literal)):
+                matches &= self.at(starts, offset) == literal[offset]
             return matches
         words = self.windows(starts, -(-len(literal) // WORD) * WORD).view("<u8")
         for column, offset in enumerate(range(0, len(literal), WORD)):
@@ -76,7 +85,7 @@ class Text:
     def prepare(self, byte: bytes, rows: int) -> None:
         """Prepare for several searches for a byte in so many rows, by a bit for each byte of the text."""
         if byte not in self._bits and rows * _LINE_BYTES_USUAL > len(self.data):
-            bits = np.packbits(self.bytes == byte[0], bitorder="little")
+            bits = self._packed(byte[0])
             # The words overlap. numpy takes them several times as fast from a copy in which they are aligned.
             self._bits[byte] = np.ndarray(((len(bits) - WORD) // 2,), "<i8", bits.data, 0, (2,)).copy()
 
@@ -85,20 +94,29 @@ class Text:
 
         `width` is the distance within which it usually is.
         """
-        offsets: NDArray[np.integer]
-        if wanted in self._bits and width <= 2 * _BITS:
-            words = self._bits[wanted].take(starts >> 4)
-            words >>= starts & 15
-            offsets, width = _lowest_bits(words.view(np.uint64), _BITS), _BITS
-        else:
-            offsets = self._offsets(starts, wanted, width)
-        positions = starts + offsets
-        (rows,) = (offsets == width - 1).nonzero()
+        is_prepared = wanted in self._bits
+        width, positions = _BITS if is_prepared else width, starts
+        for _ in range(_ROUNDS if is_prepared else 1):
+            offsets = self._bit_offsets(positions, wanted) if is_prepared else self._offsets(positions, wanted, width)
+            positions = np.minimum(offsets.astype(np.intp) + positions, ends)
+            (rows,) = (offsets == width - 1).nonzero()
+            if _FEW * len(rows) <= len(starts):
+                break
         while rows.size and (rows := rows[positions[rows] < ends[rows]]).size:
             offsets = self._offsets(positions[rows], wanted, WIDTH_MAX)
             positions[rows] += offsets
             rows = rows[offsets == WIDTH_MAX - 1]
-        return np.asarray(np.minimum(positions, ends, out=positions))
+            np.minimum(positions, ends, out=positions)
+        return positions
+
+    def _bit_offsets(self, starts: Indices, wanted: bytes) -> NDArray[np.uint8]:
+        words = self._bits[wanted].take(starts >> 4, mode="wrap")
+        words >>= starts & 15
+        return _lowest_bits(words.view(np.uint64), _BITS)
+
+    def is_prepared(self, byte: bytes) -> bool:
+        """Whether a search for this byte needs no width."""
+        return byte in self._bits
 
     def _offsets(self, starts: Indices, wanted: bytes, width: int) -> NDArray[np.integer]:
         windows = self.windows(starts, width)
@@ -110,6 +128,22 @@ class Text:
         hits[:, -1] = True
         return np.asarray(hits.argmax(axis=1))
 
+    def _packed(self, byte: int) -> NDArray[np.uint8]:
+        """A bit for each byte of the text, which is set where it has this value."""
+        pieces = (self.bytes[start : start + _PIECE_BYTES] for start in range(0, len(self.bytes), _PIECE_BYTES))
+        return np.concatenate([np.packbits(piece == byte, bitorder="little") for piece in pieces])
+
+    def _rare_positions(self, byte: int) -> Indices:
+        """Where a byte stands, found 32 bytes at a time. That is faster if it never stands twice among these."""
+        bits = self._packed(byte)
+        words = bits[: len(bits) - len(bits) % 4].view("<u4")  # the rest is margin
+        (places,) = (words != 0).nonzero()
+        marked = words[places]
+        below = marked - np.uint32(1)
+        if (marked & below).any():
+            return np.flatnonzero(self.bytes == byte)
+        return np.asarray(places * 32 + np.bitwise_count(below))
+
     @cached_property
     def key_ends(self) -> tuple[Indices, NDArray[np.uint8]]:
         """The closing quote of each key of JSON, and the `key_code` of the key."""
@@ -117,7 +151,7 @@ class Text:
         colons &= self.bytes[:-1] == QUOTE
         quotes = np.flatnonzero(colons)
         before = quotes - 2
-        return quotes, self.bytes.take(before) * np.uint8(31) + self.bytes[1:].take(before)
+        return quotes, self.at(before) * np.uint8(31) + self.at(before, 1)
 
 
 def _lowest_bits(words: NDArray[np.unsignedinteger], width: int) -> NDArray[np.uint8]:
@@ -127,20 +161,12 @@ def _lowest_bits(words: NDArray[np.unsignedinteger], width: int) -> NDArray[np.u
     return np.asarray(np.bitwise_count(words) - np.uint8(1))
 
 
-def _rare_positions(flags: Flags) -> Indices:
-    """As `np.flatnonzero` for the bytes of a text, but a word at a time. That is faster if no word has two flags."""
-    words = flags[: len(flags) - len(flags) % WORD].view("<u8")  # the rest is margin
-    (places,) = (words != 0).nonzero()
-    marked = words.take(places)
-    below = marked - np.uint64(1)
-    if (marked & below).any():
-        return np.flatnonzero(flags)
-    return np.asarray(places * WORD + (np.bitwise_count(below) >> 3))
-
-
 def width_for(distance: int) -> int:
     """The width of a search that covers this distance, if it is short."""
-    return next((width for width in _PACKED_WIDTHS if distance < width - 1), 3 * _PACKED_WIDTHS[-1])
+    for width in _PACKED_WIDTHS:
+        if distance < width - 1:
+            return width
+    return 3 * _PACKED_WIDTHS[-1]
 
 
 def key_code(key: bytes) -> int:
@@ -184,7 +210,10 @@ class Spans:
 
     def is_missing(self) -> Flags:
         """Whether each is empty or a dash."""
-        return np.asarray(self.lengths <= (self.text.bytes.take(self.starts) == DASH))
+        is_missing = self.lengths <= 1
+        if is_missing.any():
+            is_missing &= (self.lengths <= 0) | (self.text.at(self.starts) == DASH)
+        return is_missing
 
     def before(self, wanted: bytes, width: int = 32) -> Self:
         """Each up to the first of the `wanted` bytes."""
@@ -200,7 +229,13 @@ class Spans:
         if width is None:
             width = min(WIDTH_MAX, max(WORD, -(-int(self.lengths.max(initial=0)) // WORD) * WORD))
         windows = self.text.windows(self.starts, width)
-        windows &= _masks(width).take(self.lengths, axis=0, mode="clip")
+        if (shortest := self.lengths.min(initial=width)) >= width:
+            return windows
+        if shortest >= width - WORD:  # only the last word has more than the text
+            last = windows.view("<u8")[:, -1]
+            last &= ~(_ALL_BITS << ((self.lengths - (width - WORD)) << 3).view(np.uint64))
+        else:
+            windows &= _masks(width).take(self.lengths, axis=0, mode="clip")
         return windows
 
     def hashes(self, keys: Hashes = _KEYS) -> Hashes:
@@ -246,8 +281,8 @@ class Cache:
     def values(self, hashes: Hashes, compute: Callable[[Indices], Sequence[Any] | NDArray[Any]]) -> NDArray[Any]:
         """The value of each hash. `compute` gets the first row of each unknown hash, in the order of the rows."""
         slots = (hashes >> np.uint64(64 - _SLOT_BITS)).view(np.intp)
-        values = self._values.take(slots)
-        unknown = np.flatnonzero(self._hashes.take(slots) != hashes)
+        values = self._values.take(slots, mode="wrap")
+        (unknown,) = (self._hashes.take(slots, mode="wrap") != hashes).nonzero()
         if unknown.size:
             distinct, inverse = np.unique(hashes[unknown], return_inverse=True)
             first = np.empty(len(distinct), np.intp)

@@ -24,6 +24,7 @@ from controller.fleet.logs.spans import (
     combined,
 )
 from controller.fleet.request_labels import Answer, answer_of
+from metrics.fleet.requests.table import run_starts
 
 NO_STATUS, BAD_STATUS = 0, -1
 MS_IN_UNIT = {"ns": 1e-6, "us": 1e-3, "µs": 1e-3, "μs": 1e-3, "ms": 1.0, "s": 1e3}
@@ -98,6 +99,33 @@ def _decimals(spans: Spans) -> Floats:
     return numbers
 
 
+def _short_numbers(spans: Spans) -> Floats:
+    """The numbers of less than a word that have as many decimals as a sample; NaN for all others."""
+    samples = (spans.raw(row) for row in (0, len(spans) // 2, -1) if len(spans))
+    places = max((len(sample.partition(b".")[2]) for sample in samples), default=0)
+    zeros = (b"." + b"0" * places if places else b"").rjust(WORD, b"0")
+    # Each byte of a word becomes the value of a digit. The point becomes 0, and so do the bytes before the number.
+    digits = spans.text.windows(spans.ends - WORD, WORD).view("<u8")[:, 0]
+    digits ^= np.uint64(int.from_bytes(zeros, "little"))
+    unused = ((WORD - spans.lengths) << 3).view(np.uint64)
+    digits >>= unused
+    digits <<= unused
+    # Adding these sets the highest bit of a byte above 9, and of a point above 0.
+    limits = int.from_bytes(zeros.replace(b"0", b"\x76").replace(b".", b"\x7f"), "little")
+    is_other = ((digits + np.uint64(limits)) | digits) & np.uint64(0x8080_8080_8080_8080) != 0
+    is_other |= spans.lengths <= places
+    if places:
+        whole = digits & np.uint64((1 << 8 * (WORD - 1 - places)) - 1)
+        digits += whole * np.uint64(255)  # moves them into the place of the point
+    for width, mask in ((1, 0x00FF_00FF_00FF_00FF), (2, 0x0000_FFFF_0000_FFFF), (4, 0xFFFF_FFFF)):
+        digits *= np.uint64((10**width << 8 * width) + 1)  # joins neighbouring groups of so many digits
+        digits >>= np.uint64(8 * width)
+        digits &= np.uint64(mask)
+    numbers = digits.view(np.int64) / 10.0**places
+    numbers[is_other] = np.nan
+    return numbers
+
+
 class Times:
     """Converts stamps to Unix times, NaN for none.
 
@@ -141,45 +169,57 @@ class Times:
     def _by_minute(self, stamps: Spans, head_length: int, seconds_at: int) -> Floats:
         """Python converts each minute once, and numpy adds the seconds and milliseconds."""
         text, starts = stamps.text, stamps.starts
-        is_number = head_length == seconds_at
+        is_number, characters = head_length == seconds_at, text.windows(starts, 4 * WORD)
+        length = stamps.lengths.item(0)
+        is_even = WORD <= length <= 4 * WORD and (stamps.lengths == length).all()
+        ending = characters[:, length - WORD : length] if is_even else text.windows(stamps.ends - WORD, WORD)
+        zone_lengths = np.zeros(len(stamps), np.uint8) if is_number else _zone_lengths(ending)
+        # The last bytes before the zone, and the zone, each as a number.
+        zone_shifts = (np.uint8(WORD) - zone_lengths).astype(np.uint64) << np.uint64(3)
+        last = (ending.view("<u8")[:, 0] >> (zone_shifts - np.uint64(8))).astype(np.uint8)
+        zone_words = ending.view("<u8")[:, 0] >> zone_shifts
 
         def digit(offset: int) -> NDArray[np.uint8]:
-            return text.bytes[seconds_at + offset :].take(starts) - np.uint8(ZERO)
+            return characters[:, seconds_at + offset] - np.uint8(ZERO)
 
-        zones = Spans(text, stamps.ends if is_number else stamps.ends - _zone_lengths(stamps), stamps.ends)
-        tens, ones, last = digit(0), digit(1), text.bytes.take(zones.starts - 1)
-        extra = zones.starts - starts - (seconds_at + 2) - (last == SPACE)  # the point and the decimals
+        tens, ones = digit(0), digit(1)
+        extra = stamps.lengths - (zone_lengths + np.uint8(seconds_at + 2) + (last == SPACE))  # the point and decimals
         is_valid = (tens < 10) & (ones < 10) & (_is_digit(last) | (last == SPACE))  # noqa: PLR2004 - digits
         if not is_number:
-            is_valid &= text.bytes[head_length:].take(starts) == COLON
+            is_valid &= characters[:, head_length] == COLON
         seconds = (tens * np.uint8(10) + ones).astype(np.float64)
         if extra.any():
-            is_valid &= (extra == 0) | ((extra > 0) & (text.bytes[seconds_at + 2 :].take(starts) == ord(".")))
+            is_valid &= (extra == 0) | ((extra > 0) & (characters[:, seconds_at + 2] == ord(".")))
             for place in (1, 2, 3):
-                seconds += digit(2 + place) * (extra > place) * 10.0**-place
+                seconds += (digit(2 + place) * (extra > place)).astype(np.float64) * 10.0**-place
 
-        heads = Spans(text, starts, starts + head_length)
+        # Most lines have the minute of the line before.
+        words = characters.view("<u8").T[: head_length // WORD]
+        firsts = run_starts(zone_words, *words, *characters.T[len(words) * WORD : head_length])
+        heads = Spans(text, starts[firsts], starts[firsts] + head_length)
+        zones = Spans(text, stamps.ends[firsts] - zone_lengths[firsts], stamps.ends[firsts])
 
         def minutes(rows: Indices) -> list[float]:
             pairs = zip(heads.take(rows).strings(), zones.take(rows).strings(), strict=True)
             return [time_in(head + ("00" if is_number else f":00{zone}"), self._zone) for head, zone in pairs]
 
-        hashes = combined(heads.hashes(), zones.hashes()) if zones.lengths.any() else heads.hashes()
-        return np.where(is_valid, self._minutes.values(hashes, minutes) + seconds, np.nan)
+        minutes_s = self._minutes.values(combined(heads.hashes(), zones.hashes()), minutes)
+        seconds += np.repeat(minutes_s, np.append(firsts[1:], len(stamps)) - firsts)
+        seconds[~is_valid] = np.nan
+        return seconds
 
 
 def _is_digit(characters: NDArray[np.uint8]) -> Flags:
     return characters - np.uint8(ZERO) < 10  # noqa: PLR2004 - digits
 
 
-def _zone_lengths(stamps: Spans) -> NDArray[np.uint8]:
-    """The length of the Z, +01, +0100 or +01:00 at the end of each stamp, 0 without."""
-    before = stamps.ends - 6
-    lengths = (stamps.text.bytes[5:].take(before) == ord("Z")).astype(np.uint8)
+def _zone_lengths(ending: NDArray[np.uint8]) -> NDArray[np.uint8]:
+    """The length of the Z, +01, +0100 or +01:00 at the end of each row, 0 without."""
+    lengths = (ending[:, -1] == ord("Z")).astype(np.uint8)
     for length in (3, 5, 6):
-        sign = stamps.text.bytes[6 - length :].take(before)
-        lengths[(sign == ord("+")) | (sign == DASH)] = length
-    return np.asarray(lengths)
+        sign = ending[:, -length].copy()
+        np.maximum(lengths, ((sign == ord("+")) | (sign == DASH)) * np.uint8(length), out=lengths)
+    return lengths
 
 
 def duration_ms(text: str, unit: str = "ms") -> float:
@@ -199,12 +239,14 @@ class Durations:
 
     def __call__(self, spans: Spans) -> Floats:
         """All durations."""
-        if spans.lengths.max(initial=0) >= WORD - 1:  # so exact that few occur twice
+        if spans.lengths.max(initial=0) >= WORD - 1:
             durations_ms = _decimals(spans) * MS_IN_UNIT[self._unit]
-            others = np.flatnonzero(~(durations_ms < DURATION_MS_MAX))
+        else:
+            durations_ms = _short_numbers(spans) * MS_IN_UNIT[self._unit]
+        (others,) = (~(durations_ms < DURATION_MS_MAX)).nonzero()
+        if others.size:
             durations_ms[others] = self._remembered(spans.take(others))
-            return durations_ms
-        return self._remembered(spans)
+        return durations_ms
 
     def _remembered(self, spans: Spans) -> Floats:
         return self._cache.values(spans.hashes(), lambda rows: self._convert(spans.take(rows)))

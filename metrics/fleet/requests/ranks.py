@@ -14,7 +14,7 @@ SLACK = 0.3  # part of the service's typical duration; users notice no smaller d
 LEVELS_PER_NAT = 256  # durations are compared as whole numbers on a logarithmic scale, in steps of 0.4 %
 SHORTEST_MS, LONGEST_MS = 1e-4, 1e9
 LOWEST, HIGHEST = np.int16(-30_000), np.int16(30_000)  # the levels of a request without a duration
-PIECE = 16_384  # rows that are compared at a time, so that they stay in the processor's cache
+PIECE = 32_768  # rows that are compared at a time, so that they stay in the processor's cache
 
 Bytes = NDArray[np.uint8]
 Levels = NDArray[np.int16]

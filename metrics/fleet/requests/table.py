@@ -56,7 +56,10 @@ class Columns:
     """A table whose columns are arrays of the same length; other fields apply to all rows."""
 
     def __getitem__(self, rows: Indices | Bools | slice) -> Self:
-        return replace(self, **{name: column[rows] for name, column in self._columns().items()})
+        if isinstance(rows, slice):
+            return replace(self, **{name: column[rows] for name, column in self._columns().items()})
+        indices = rows.nonzero()[0] if rows.dtype == np.bool_ else rows
+        return replace(self, **{name: column.take(indices) for name, column in self._columns().items()})
 
     def followed_by(self, *others: Self) -> Self:
         """The rows of this table, then those of the others."""
@@ -110,8 +113,8 @@ class Requests(Columns):
 
 def stable_order(numbers: Integers) -> Indices:
     """The order that sorts numbers from 0 on, and keeps equal ones in their order."""
-    is_small = numbers.max(initial=0) <= np.iinfo(np.uint16).max  # numpy sorts these in linear time
-    return np.argsort(numbers.astype(np.uint16) if is_small else numbers, kind="stable")
+    smallest = np.min_scalar_type(numbers.max(initial=0))  # numpy sorts up to two bytes in a pass for each
+    return np.argsort(numbers.astype(smallest, copy=False), kind="stable")
 
 
 def run_starts(*columns: NDArray[Any]) -> Indices:
