@@ -7,6 +7,8 @@ field and no sensor cross-check either; the report says that both are left out.
 Source: docs/backtest.md.
 """
 
+from __future__ import annotations
+
 import math
 import re
 import statistics
@@ -15,7 +17,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence, Set as AbstractSet
 from dataclasses import asdict, replace
 from operator import itemgetter
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 import numpy as np
 
@@ -23,10 +25,8 @@ from controller.backtest.evidence import WARM_UP_ROWS, Evidence, Incidents, Last
 from controller.config import loader as configuration
 from controller.config.policies import assessor, governor_settings
 from controller.config.settings import Config
-from controller.recordings.recording import Recording
 from controller.recordings.samples import Loss
 from controller.views.report.event_text import Json, compared, named, reduced, texts, times, visible, with_time
-from controller.views.report.run_summary import grouped
 from metrics.assessment import Anomaly, Assessment
 from metrics.number_text import UNIX_FROM_S, counted, moment as as_text
 from metrics.observation import PARAMETER_BOUNDS, Capability, NodeId, Observation, Parameters
@@ -37,6 +37,9 @@ from state.governor import Governor
 from state.governor_inputs import Assessed, PhaseEnded, Replied, Started, Stimulus
 from state.machine.event import EventKind, Phase
 from state.nodes.isolation import ROUNDING, Mode
+
+if TYPE_CHECKING:
+    from controller.recordings.recording import Recording
 
 SHARE_MIN = 0.5  # of a recording's values, below which there is no verdict
 PEERS = "peers"  # the evidence of a fleet, which takes no rows
@@ -339,6 +342,10 @@ def names_of_servers(nodes: Sequence[str], services: Sequence[str] = ()) -> str:
 
 def _with_beginnings(anomalies: Sequence[Anomaly]) -> list[dict[str, object]]:
     """The anomalies in groups, each with the plant time that its reason names, if it names one."""
+    if not anomalies:
+        return []
+    from controller.views.report.run_summary import grouped  # noqa: PLC0415 - the replay of a log does without it
+
     since_s: dict[object, float | None] = {anomaly.reason: anomaly.since_s for anomaly in anomalies}
     return [{**group, "since_s": since_s[group["reason"]]} for group in grouped(anomalies)]
 

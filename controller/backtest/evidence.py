@@ -23,13 +23,12 @@ from contextlib import suppress
 from dataclasses import fields
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 from zipfile import BadZipFile
 
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.recordings.recording import Recording
 from controller.recordings.samples import GRAVITY, Floats
 from controller.system.files import write_atomically
 from metrics.anomaly.detector import (
@@ -46,6 +45,9 @@ from metrics.errors import BadDataError
 from metrics.findings import SILENT_TICKS
 from metrics.number_text import moment as as_text
 from metrics.observation import NodeId, Topology
+
+if TYPE_CHECKING:
+    from controller.recordings.recording import Recording
 
 Outcome = dict[str, object]
 

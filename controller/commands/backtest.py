@@ -40,10 +40,6 @@ from controller.system.terminal import wrapped
 from controller.system.text import NotTextError
 from controller.system.toml_text import toml_text
 from controller.views.report.event_text import named, visible
-from controller.views.report.junit import junit_of_checks
-from controller.views.report.report_files import remove_old, write_files, writing
-from controller.views.report.rules_page import rules_html, rules_text
-from controller.views.report.run_summary import inline, markdown_table
 from controller.views.report.timeline import PlantCalendar, calendar_of
 from metrics.errors import BadDataError, ConfigInvalidError, unwritable
 from metrics.number_text import UNIX_FROM_S, moment
@@ -70,6 +66,8 @@ def run(options: argparse.Namespace) -> int:
     """Backtest the configurations that the command line names, and print the result; returns the exit code."""
     of_fleet = is_prometheus(options.source) and len(options.sources) <= 1
     if options.report is not None:
+        from controller.views.report.report_files import remove_old
+
         remove_old(options.report, FILES)  # a pipeline would take them for the result if this backtest fails
     try:
         hints = parsed(options.reading)
@@ -130,6 +128,10 @@ def _traffic_of_log(past: LogPast) -> Traffic:
 
 
 def _write_report(folder: Path, document: Report, as_text: str, checks: Sequence[CheckResult]) -> None:
+    from controller.views.report.junit import junit_of_checks
+    from controller.views.report.report_files import write_files
+    from controller.views.report.run_summary import inline, markdown_table
+
     rows = [("server", "result", "why"), *((check.name, check.status, check.message) for check in checks)]
     answer = [f"{inline(line.strip())}\n" for line in answer_lines(document)] if "log" in document else []
     page = "\n".join(["## Backtest", "", *answer, *markdown_table(rows), ""]).replace("report.json", FILES[0])
@@ -208,6 +210,8 @@ def _against_rules(
 ) -> tuple[Report, str]:
     """Compare the first configuration with other rules, and write the page; returns JSON values and the text."""
     from controller.backtest.rule_comparison import compare_rules  # it loads PromQL's parser
+    from controller.views.report.report_files import writing
+    from controller.views.report.rules_page import rules_html, rules_text
 
     outcome, recording = report["configurations"][0], report["recording"]
     with progress_bar(1.0) as progress:

@@ -10,7 +10,6 @@ from controller.backtest.backtest import NO_DATA, comparison_lines, isolations_i
 from controller.backtest.logs.incidents import Scope
 from controller.system.terminal import terminal_width
 from controller.views.report.event_text import compared, named, times, visible
-from controller.views.report.rules_page import preface_html
 from metrics.fleet.requests.faults import FaultKind, milliseconds
 from metrics.number_text import counted, moment, percent
 from metrics.time_text import duration
@@ -46,6 +45,8 @@ def log_section(document: Json) -> str:
     """The same answer, table and proof as a part of a page."""
     findings, (lead, *others) = document["log"]["findings"], answer_lines(document)
     rows, lines = server_rows(document, SERVERS_ON_PAGE), findings[0]["lines"] if findings else []
+    from controller.views.report.rules_page import preface_html  # noqa: PLC0415 - only --html needs it
+
     return preface_html(lead, [*others, *_notes(document)], rows, lines)
 
 

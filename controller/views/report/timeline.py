@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from controller.system.clock import utc_ns
 from controller.system.data_dir import TELEMETRY
@@ -21,12 +21,13 @@ from controller.views.report.blocked import Blocked
 from controller.views.report.event_text import benefit, harm, printable, sentence, why_refused
 from metrics.errors import IaceError
 from metrics.number_text import UNIX_FROM_S, moment, quantity
-from metrics.store.sqlite import SqliteStore
 from metrics.time_text import date_time, duration, iso_time
-from state.journal.journal import Journal
 from state.journal.records import EXPIRY, POLICY
 from state.machine.event import Event, EventKind
 from state.nodes.verification import BACK_IN_SERVICE
+
+if TYPE_CHECKING:
+    from state.journal.journal import Journal
 
 
 @dataclass(frozen=True, slots=True)
@@ -411,7 +412,7 @@ def _pace(plant_s: Sequence[float], ours_s: Sequence[float], index: int) -> floa
     return max(1.0, (plant_s[index + 1] - plant_s[index]) / (ours_s[index + 1] - ours_s[index]))
 
 
-def calendar_of(path: Path, journal: Journal | None = None) -> PlantCalendar:
+def calendar_of(path: Path, journal: "Journal | None" = None) -> PlantCalendar:
     """The calendar of a stored journal, and of the telemetry beside it, which continues after the last event.
 
     Args:
@@ -421,6 +422,9 @@ def calendar_of(path: Path, journal: Journal | None = None) -> PlantCalendar:
     Raises:
         BadDataError: there is no journal, or it is damaged.
     """
+    from metrics.store.sqlite import SqliteStore  # noqa: PLC0415 - the report on a log does without stores
+    from state.journal.journal import Journal  # noqa: PLC0415 - the same
+
     with closing(journal or Journal(path, read_only=True)) as opened:
         events = [(entry.event, entry.wall_time) for entry in opened.entries()]
     calendar, telemetry = PlantCalendar(events), path.with_name(TELEMETRY)
