@@ -79,12 +79,12 @@ class LiveLog:
         is_whole: whether no line of the latest reading is known to be missing.
     """
 
-    def __init__(self, follower: Follower, log_format: str = "") -> None:
+    def __init__(self, follower: Follower, log_format: str = "", destination: str = "") -> None:
         self.name = follower.name
         self.problem: LogProblem | None = None
         self.is_whole = True
         self._follower = follower
-        self._options = LogOptions(format=log_format)
+        self._options = LogOptions(format=log_format, destination=destination)
         self._parser = LogParser(self._options)
         self._offsets_s: dict[str, float | None] = {}  # that the times of each stream lack, once that is known
         self._latest: deque[_Lines] = deque()

@@ -10,7 +10,7 @@ from controller.fleet.live_log.follower import Follower
 from controller.fleet.live_log.lines import LiveLog, LiveLogs
 from controller.fleet.live_log.settings import SourceKind, parse_source
 from controller.fleet.live_log.syslog import SyslogSocket
-from controller.fleet.logs.formats import LogOptions, format_problem
+from controller.fleet.logs.formats import LogOptions, format_problem, new_log_beside
 from controller.fleet.settings import FleetSettings
 from metrics.errors import ConfigInvalidError
 
@@ -35,7 +35,24 @@ def open_logs(fleet: FleetSettings, *, earlier_bytes: int = 0, earlier_lines: in
     for log in logs:
         if problem := format_problem(LogOptions(format=log.format)):
             raise ConfigInvalidError("fleet.log.format", [problem])
-    return LiveLogs([LiveLog(_follower(log.source, fleet, earlier_bytes, earlier_lines), log.format) for log in logs])
+    return LiveLogs(
+        [
+            LiveLog(_follower(log.source, fleet, earlier_bytes, earlier_lines), log.format, _destination(log.source))
+            for log in logs
+        ]
+    )
+
+
+def _destination(text: str) -> str:
+    """Where nginx is to write a better log than this one, in the words of its `access_log`."""
+    source = parse_source(text)
+    if source.kind is SourceKind.FILES:
+        return new_log_beside(Path(source.place))
+    if source.kind is SourceKind.UNIX:
+        return f"syslog:server=unix:{Path(source.place).absolute()}"
+    if source.kind is SourceKind.UDP:
+        return f"syslog:server={f'[{source.place}]' if ':' in source.place else source.place}:{source.port}"
+    return "/dev/stdout"
 
 
 def _follower(text: str, fleet: FleetSettings, earlier_bytes: int, earlier_lines: int) -> Follower:

@@ -14,7 +14,7 @@ import zlib
 from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from io import BufferedIOBase, BufferedReader, BytesIO
 from itertools import chain, count, islice
 from pathlib import Path
@@ -22,7 +22,7 @@ from typing import IO, cast
 
 import numpy as np
 
-from controller.fleet.logs.formats import TABLE, LogOptions
+from controller.fleet.logs.formats import TABLE, LogOptions, new_log_beside
 from controller.fleet.logs.masking import printable
 from controller.fleet.logs.parser import LogParser
 from controller.fleet.logs.requests import Requests
@@ -79,7 +79,8 @@ class LogFiles:
     """
 
     def __init__(self, paths: Sequence[Path], options: LogOptions | None = None, encoding: str | None = None) -> None:
-        self._options, self._encoding = options or LogOptions(), encoding
+        destination = "" if paths[0] == pipes.STANDARD_INPUT else new_log_beside(paths[0])
+        self._options, self._encoding = replace(options or LogOptions(), destination=destination), encoding
         self._parser = LogParser(self._options)
         self.names, self.counts = self._parser.names, self._parser.counts
         self.source = _title(paths[0]) + (f" and {len(paths) - 1} more" if paths[1:] else "")

@@ -1,5 +1,6 @@
 """The table of formats in formats.toml, and the templates that follow from nginx' `log_format`."""
 
+import os
 import re
 import tomllib
 from collections.abc import Callable, Mapping, Sequence
@@ -13,8 +14,10 @@ from controller.fleet.logs.requests import Format
 
 TABLE: Mapping[str, Any] = tomllib.loads(Path(__file__).with_name("formats.toml").read_text(encoding="utf-8"))
 NGINX_LOG_FORMAT: str = TABLE["formats"]["nginx"]["lines_to_add"][0].split("'")[1]  # the one that we recommend
+USUAL_DESTINATION: str = TABLE["formats"]["nginx"]["lines_to_add"][1].split()[1]
 TEMPLATE_MAX = 4000  # characters
 
+_SEPARATOR, _SPECIAL = re.compile(r"[ ;{}#']"), re.compile(r'["$\\]')  # in nginx.conf; quotes do not cover the latter
 _BARE_REQUEST = re.compile(r"(?<![^ ])\$request(?= |$)")  # outside quotes, it is three words
 
 
@@ -35,14 +38,27 @@ class Dialect:
     remedy: str = ""
     lines_to_add: Sequence[str] = ()
 
-    def format(self, fields: Sequence[Field]) -> Format:
-        """What users are told about lines with these fields."""
+    def format(self, fields: Sequence[Field], destination: str = "") -> Format:
+        """What users are told about lines with these fields; `destination` is as in `LogOptions`."""
         names = {own.name for own in fields}
         names_servers, has_durations = "server" in names, not names.isdisjoint({"server_time", "total_time"})
         if names_servers and has_durations:
             return Format(self.name, self.title, names_servers, has_durations)
         remedy = self.remedy or "Add the address of the server that answered, and its time, to the format of the log"
-        return Format(self.name, self.title, names_servers, has_durations, remedy, tuple(self.lines_to_add))
+        word = f'"{destination}"' if _SEPARATOR.search(destination) else destination
+        is_usable = destination and destination.isprintable() and not _SPECIAL.search(destination)
+        lines = (line.replace(USUAL_DESTINATION, word) if is_usable else line for line in self.lines_to_add)
+        return Format(self.name, self.title, names_servers, has_durations, remedy, tuple(lines))
+
+
+def new_log_beside(log: Path) -> str:
+    """The path for a new log in the folder of a log, or in a folder of logs; "" if that is no place for one."""
+    log, name = log.absolute(), Path(USUAL_DESTINATION).name
+    folder = log if os.path.isdir(log) else log.parent  # noqa: PTH112 - it raises no error
+    is_stream = folder == Path("/dev") or folder.name == "fd"  # such as /dev/stdin, or a pipe from the shell
+    if is_stream or not os.path.isdir(folder):  # noqa: PTH112 - the same
+        return ""
+    return os.path.normpath(folder / (f"new-{name}" if log.name.startswith(name) else name))
 
 
 def dialects_in(formats: Mapping[str, Any]) -> dict[str, Dialect]:
@@ -65,6 +81,7 @@ class LogOptions:
         columns: the column or key of some fields, if the user named it.
         header: the columns of a table without a header, with commas between them.
         other_time: converts a stamp in a notation that logs do not have; NaN if it is none.
+        destination: where a remedy tells the balancer to write a better log; "" for the usual place.
         dialects: the formats that are known.
     """
 
@@ -75,6 +92,7 @@ class LogOptions:
     columns: Mapping[str, str] = field(default_factory=dict)
     header: str = ""
     other_time: Callable[[str], float] | None = None
+    destination: str = ""
     dialects: Mapping[str, Dialect] = field(default_factory=lambda: DIALECTS)
 
 

@@ -73,7 +73,7 @@ class LineReader:
 
     def __init__(self, recognised: Recognised, numbering: Numbering, options: LogOptions) -> None:
         self.layout = recognised.layout
-        self.format = recognised.dialect.format(self.layout.fields)
+        self.format = recognised.dialect.format(self.layout.fields, options.destination)
         self.lines_read = 0
         self._dialect = recognised.dialect
         self._numbering = numbering
@@ -142,7 +142,8 @@ class LineReader:
             columns["end_s"] = columns["end_s"] + np.fmax(elapsed_ms, 0) / 1000
         columns["retries"] = self._retry_counts(fields, len(line))[of_try]
 
-        kinds = np.where(is_other[of_try], Kind.IGNORED, kinds)
+        kinds = kinds.copy()
+        kinds[is_other[of_try]] = Kind.IGNORED
         is_duplicate = np.zeros(len(kinds), np.bool_)
         if "request_id" in fields and kinds.any():
             requests = combined(fields["request_id"].hashes(), self._addresses(fields).hashes())[of_try]
@@ -150,9 +151,9 @@ class LineReader:
         is_last = ~columns["is_retried"]
         counts = [
             int(np.count_nonzero(own & is_last))
-            for own in (kinds == Kind.IGNORED, is_duplicate, kinds == Kind.TOO_MANY)
+            for own in (kinds == Kind.IGNORED.value, is_duplicate, kinds == Kind.TOO_MANY.value)
         ]
-        if not (is_kept := (kinds < Kind.IGNORED) & ~is_duplicate).all():
+        if not (is_kept := (kinds < Kind.IGNORED.value) & ~is_duplicate).all():
             columns = {name: column[is_kept] for name, column in columns.items()}
         return Rows(~fits, _with_counted_retries(columns), pieces, *counts)
 
@@ -207,7 +208,7 @@ class LineReader:
         own_status = self._statuses(tried["server_status"]) if "server_status" in tried else None
         own_ms = self._duration(tried, "server_time", count)
         is_unknown = np.isnan(own_ms) & ~columns["is_retried"]
-        columns["duration_ms"] = np.where(is_unknown, columns["duration_ms"], own_ms)
+        columns["duration_ms"] = np.where(is_unknown, columns["duration_ms"], own_ms) if is_unknown.any() else own_ms
         if isinstance(of_try, np.ndarray):  # a try ends when the next one begins
             elapsed_ms = np.cumsum(np.fmax(own_ms, 0))
             columns["end_s"] -= (elapsed_ms[np.searchsorted(of_try, of_try, "right") - 1] - elapsed_ms) / 1000
@@ -226,9 +227,12 @@ class LineReader:
         status, is_retried = columns["status"], columns["is_retried"]
         # Flags may also tell how the transfer of a valid answer ended.
         outcome = columns["outcome"] * ((status == NO_STATUS) | (status >= REJECTIONS))
-        is_abandoned = (outcome == Outcome.ABANDONED) | (status == GAVE_UP) | (status == self._dialect.abandoned_status)
-        is_failed = (outcome == Outcome.FAILED) | ((status == NO_STATUS) & has_status)
-        is_unserved = (outcome == Outcome.REFUSED) | ((columns["server"] == NO_SERVER) & self.format.names_servers)
+        is_abandoned = (status == GAVE_UP) | (status == self._dialect.abandoned_status)
+        is_abandoned |= outcome == Outcome.ABANDONED.value
+        is_failed = (outcome == Outcome.FAILED.value) | ((status == NO_STATUS) & has_status)
+        is_unserved = (outcome == Outcome.REFUSED.value) | (
+            (columns["server"] == NO_SERVER) & self.format.names_servers
+        )
         if own_status is not None:
             is_failed |= (own_status <= NO_STATUS) & (status >= ERRORS)
             status = np.where(own_status > NO_STATUS, own_status, status)

@@ -140,6 +140,18 @@ def test_no_all_clear_without_evidence(iace, log, cause):
     assert ("100 of 1,000 lines could not be read" in text) is ("lines" in cause)
 
 
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [("logs/access.log", "{}/logs/iace.log"), ("my logs/a", '"{}/my logs/iace.log"'), ("iace.log", "{}/new-iace.log")],
+)
+def test_the_remedy_puts_the_new_log_beside_the_old_one(iace, tmp_path, name, expected):
+    """The balancer can write there, wherever it is installed."""
+    (tmp_path / name).parent.mkdir(exist_ok=True)
+    (tmp_path / name).write_text("".join(f"{log_lines.combined(r)}\n" for r in healthy()[:100]))
+    _, document = iace("", "--format", "json", source=(name,))
+    assert document["log"]["remedies"][0]["lines"][1] == f"access_log {expected.format(tmp_path)} iace;"
+
+
 def test_a_server_that_falls_silent_has_no_verdict(iace):
     """A server whose lines end early may have been removed: it is named, and not isolated."""
     requests = [r for r in healthy() if r.server != BAD or r.end_s < ZERO_S + 280]
@@ -273,6 +285,8 @@ def test_a_canary_is_judged_by_a_log(iace, share, change, expected):
     )
     code, document = iace(requests, "--new", "10.0.0.3", "--format", "json", command="canary")
     assert (code, document["new"], len(document["old"])) == (expected, [BAD], 5), document["causes"]
+    assert {"errors", "duration"} <= {own["measure"] for own in document["comparisons"]}
+    assert not any(metric in json.dumps(document) for metric in ("requests_total", "request_duration"))
 
 
 @pytest.mark.parametrize("name", ["newspaper", "portal", "mesh", "shop", "api"])
@@ -305,4 +319,5 @@ def test_a_log_does_not_wait_for_the_modules_of_other_sources(tmp_path):
     done = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, env={}, capture_output=True, check=True)
     *report, modules = done.stdout.decode().splitlines()
     assert any(BAD in line for line in report)
-    assert {"rich", "dateutil", "http.client", "controller.backtest.rules"}.isdisjoint(modules.split())
+    own = {"controller.backtest.rules", "controller.recordings.recording", "controller.views.report.run_summary"}
+    assert {"rich", "dateutil", "http.client", *own}.isdisjoint(modules.split())
