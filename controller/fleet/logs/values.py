@@ -219,7 +219,7 @@ def _zone_lengths(ending: NDArray[np.uint8]) -> NDArray[np.uint8]:
     for length in (3, 5, 6):
         sign = ending[:, -length].copy()
         np.maximum(lengths, ((sign == ord("+")) | (sign == DASH)) * np.uint8(length), out=lengths)
-    return lengths
+    return np.asarray(lengths)
 
 
 def duration_ms(text: str, unit: str = "ms") -> float:
