@@ -186,8 +186,9 @@ class Facts:
         signal: the code of the signal that stopped the run, or None.
         undecided: reasons why the run has no verdict (deadline, an isolation that was never verified, ...).
         safe_mode: why SAFE_MODE held at the end, or None.
-        blocked: bad nodes that a guard still forbade to isolate at the end, each as "node: guard".
+        blocked: bad nodes that a guard still forbade to isolate at the end, each as "node (guard)".
         unhealthy: KPIs persistently outside their limits at the end.
+        blocked_subjects: the names of the nodes and clusters in `blocked`.
     """
 
     phases: tuple[PhaseResult, ...] = ()
@@ -197,6 +198,7 @@ class Facts:
     safe_mode: str | None = None
     blocked: tuple[str, ...] = ()
     unhealthy: tuple[str, ...] = ()
+    blocked_subjects: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,11 +209,13 @@ class Outcome:
         code: the exit code.
         causes: every cause as text, the deciding one first.
         phase: the phase whose result is the deciding cause; None for another cause.
+        blocked_subjects: the bad nodes and clusters that a guard kept in service at the end.
     """
 
     code: ExitCode
     causes: tuple[str, ...]
     phase: Phase | None = field(default=None, compare=False)
+    blocked_subjects: tuple[str, ...] = field(default=(), compare=False)
 
     @property
     def coherent(self) -> bool:
@@ -248,7 +252,7 @@ def decide(facts: Facts) -> Outcome:
         return Outcome(ExitCode.INCONCLUSIVE, ("the run ended before Phase IV",))
     if not causes:
         return Outcome(ExitCode.COHERENT_LOCK, ("every phase passed, and no KPI stayed outside its limits",))
-    return Outcome(causes[0].code, tuple(cause.text for cause in causes), causes[0].phase)
+    return Outcome(causes[0].code, tuple(cause.text for cause in causes), causes[0].phase, facts.blocked_subjects)
 
 
 class _Cause(NamedTuple):

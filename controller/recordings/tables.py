@@ -254,7 +254,8 @@ class _Table:
             name = column if layout.metric is None else columns[layout.metric][row].strip()
             is_infinite = notation.is_number(cells[row]) and re.search("inf|∞", cells[row].lower()) is not None
             problem = "is infinite" if is_infinite else f"is not a number: {cells[row].strip()[:40]!r}"
-            self._intake.lose(f"{problem[:8]} {name}", int(lines[row]), f"{name} {problem}", 1, rows=0)
+            kind = f"infinite {name}" if is_infinite else f"unreadable {name}"
+            self._intake.lose(kind, int(lines[row]), f"{name} {problem}", 1, rows=0)
             self._unreadable[column] += not is_infinite
         self._unreadable[column] -= int(np.isfinite(values).sum())
         return values

@@ -182,7 +182,7 @@ def unseen_nodes(assessment: Assessment | None) -> tuple[NodeId, ...]:
     return tuple(view.topology.nodes[index] for index in missing if not view.findings.watched_because(index))
 
 
-def unjudged(assessment: Assessment | None) -> str | None:
+def unjudged(assessment: Assessment | None, *, is_fleet: bool = False) -> str | None:
     """Why there is no verdict on the nodes: more than half of some cluster have no evidence; else None."""
     view, nodes = None if assessment is None else view_nodes(assessment), unseen_nodes(assessment)
     if view is None or not nodes:
@@ -192,14 +192,14 @@ def unjudged(assessment: Assessment | None) -> str | None:
     serving = np.bincount(topology.cluster_of[view.active], minlength=clusters)
     if not (2 * unseen > serving).any():
         return None
-    return f"{len(nodes)} of {int(serving.sum())} nodes have no evidence: {named(nodes)}"
+    lack = "servers have no data" if is_fleet else "nodes have no evidence"
+    return f"{len(nodes)} of {int(serving.sum())} {lack}: {named(nodes)}"
 
 
-def explain_missing_evidence(blocked: Sequence[str], nodes: Sequence[str]) -> tuple[str, ...]:
+def describe_blocked(guards: Mapping[str, str], unseen: Sequence[str]) -> tuple[str, ...]:
     """The bad nodes in service, each as "subject (guard)", with the nodes whose missing evidence is the reason."""
-    guard = f"({Guard.EVIDENCE_NODES})"
-    with_nodes = f"({Guard.EVIDENCE_NODES}: no evidence of {named(nodes)})"
-    return tuple(well.replace(guard, with_nodes) if nodes else well for well in blocked)
+    details: dict[str, str] = {Guard.EVIDENCE_NODES: f": no evidence of {named(unseen)}"} if unseen else {}
+    return tuple(f"{subject} ({guard}{details.get(guard, '')})" for subject, guard in guards.items())
 
 
 def final_facts(record: RunRecord, governor: Governor, config: Config, loop: Loop) -> Facts:
@@ -211,17 +211,18 @@ def final_facts(record: RunRecord, governor: Governor, config: Config, loop: Loo
         f"{name} is not known at the end: " + (f"no value for {ticks} {unit}" if ticks else "most values are missing")
         for name, ticks in missing.items()
     ]
-    if nodes := unjudged(loop.assessment):
-        undecided.append(nodes.replace("nodes have no evidence", "servers have no data") if is_fleet else nodes)
-    unhealthy = loop.unhealthy()
+    if nodes := unjudged(loop.assessment, is_fleet=is_fleet):
+        undecided.append(nodes)
+    unhealthy, guards = loop.unhealthy(), governor.blocking_guards()
     if is_fleet and governor.state.wells and loop.assessment is not None:  # with a bad server, one value is no chance
         outside = (kpi.name for kpi in loop.assessment.kpis.values() if kpi.status in _OUTSIDE)
         unhealthy = tuple(dict.fromkeys((*unhealthy, *outside)))
     return Facts(
         undecided=tuple(undecided),
         safe_mode=governor.state.safe_mode,
-        blocked=explain_missing_evidence(governor.blocked(), unseen_nodes(loop.assessment)),
+        blocked=describe_blocked(guards, unseen_nodes(loop.assessment)),
         unhealthy=unhealthy,
+        blocked_subjects=tuple(guards),
     )
 
 
@@ -240,7 +241,9 @@ def frozen(record: RunRecord, governor: Governor, config: Config, loop: Loop | N
     now_s = record.history.plant_time_s[-1] if record.history.plant_time_s else 0.0
     proposals = CheckResult("improvement.proposal", CheckStatus.PASSED, "proposals are written with each report")
     phases = (*latest.values(), PhaseResult(Phase.PHASE_IV, (proposals,), now_s, now_s))
-    facts = Facts(safe_mode=state.safe_mode, blocked=tuple(governor.blocked()))
+    facts = Facts(
+        safe_mode=state.safe_mode, blocked=governor.blocked(), blocked_subjects=tuple(governor.blocking_guards())
+    )
     if loop is not None:
         facts = final_facts(record, governor, config, loop)
     undecided = (*(f"{phase} is not over" for phase in dict.fromkeys(open_phases)), *facts.undecided)

@@ -268,11 +268,12 @@ def advice(record: RunRecord, *, daemon: bool, escape: Callable[[str], str] = pr
     if record.outcome is None:
         return ""
     spared, reasons = would_isolate(record)
-    code, cause = record.outcome.code, record.outcome.causes[0]
-    if reasons and (code is ExitCode.CRITICAL_DISSONANCE or record.outcome.coherent or spared["heading"] in cause):
+    code, blocked = record.outcome.code, record.outcome.blocked_subjects
+    fails_on_isolation = code is ExitCode.ISOLATION_BLOCKED and not blocked  # no guard but --fail-on-isolation
+    if reasons and (code is ExitCode.CRITICAL_DISSONANCE or record.outcome.coherent or fails_on_isolation):
         return spared["advice"]
     latest = {item.subject: item for item in record.timeline().blocked}
-    left = [item for item in latest.values() if f" {item.subject} (" in cause]
+    left = [item for item in latest.values() if item.subject in blocked]
     is_whole = [item.guard == Guard.BUDGET_CLUSTER and item.observed >= 1.0 for item in left]
     if code is ExitCode.ISOLATION_BLOCKED and left and all(is_whole):
         groups = escape(named([item.subject for item in left]))

@@ -14,7 +14,7 @@ from controller.commands.screens.status import status
 from controller.config.loader import load
 from controller.loop.lifecycle.plant_connection import new_record
 from controller.loop.phases.improvement import (
-    explain_missing_evidence as explained,
+    describe_blocked,
     final_facts,
     unjudged,
     unseen_nodes,
@@ -133,6 +133,6 @@ def test_a_few_nodes_without_evidence_are_tolerated(stage):
 
 def test_a_blocked_node_is_reported_with_the_nodes_without_evidence():
     """The guard alone does not say which nodes to repair."""
-    blocked = (f"n0 ({Guard.EVIDENCE_NODES})", f"n1 ({Guard.QUORUM})")
-    assert explained(blocked, ("n4",)) == ("n0 (evidence_nodes: no evidence of n4)", "n1 (quorum)")
-    assert explained(blocked, ()) == blocked
+    blocked = {"n0": Guard.EVIDENCE_NODES, "n1": Guard.QUORUM}
+    assert describe_blocked(blocked, ("n4",)) == ("n0 (evidence_nodes: no evidence of n4)", "n1 (quorum)")
+    assert describe_blocked(blocked, ()) == ("n0 (evidence_nodes)", "n1 (quorum)")

@@ -28,7 +28,7 @@ from controller.views.report.event_text import printable, sentence, texts
 from controller.views.report.junit import junit_xml
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import KpiHistory
-from controller.views.report.run_summary import ROWS_MAX, next_step, sparkline
+from controller.views.report.run_summary import ROWS_MAX, advice, next_step, sparkline
 from controller.views.report.timeline import PlantCalendar, timeline
 from metrics.errors import NotPermittedError, StoreFailedError
 from metrics.number_text import quantity
@@ -238,6 +238,17 @@ def test_junit_fails_with_the_run(healthy_run):
     failure = root.find("testsuite[@name='iace.run']/testcase/failure")
     assert failure.get("message") == "exit code 51 ISOLATION_BLOCKED"
     assert failure.text == "isolation blocked by a guard: n1 (quorum)"
+
+
+@pytest.mark.parametrize(("subjects", "is_named"), [(("c2",), True), (("n1",), False)])
+def test_the_advice_for_a_bad_group_does_not_depend_on_the_words_of_the_cause(healthy_run, subjects, is_named):
+    """It follows from the subjects that the outcome lists."""
+    data = {"subject": "c2", "gravity": 3.0, "guard": "budget_cluster", "observed": 1.0, "limit": 0.34}
+    healthy_run.events.append(
+        dataclasses.replace(healthy_run.events[-1], event=Event(E.ISOLATION_BLOCKED, 541.0, data))
+    )
+    healthy_run.outcome = Outcome(ExitCode.ISOLATION_BLOCKED, ("other words",), blocked_subjects=subjects)
+    assert ("servers of c2 share" in advice(healthy_run, daemon=False)) is is_named
 
 
 def test_junit_is_valid_with_any_text(healthy_run):
