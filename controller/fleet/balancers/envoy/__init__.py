@@ -14,7 +14,6 @@ from controller.fleet.balancers.kind import Actuator, Backend, BalancerKind, Mem
 from controller.system.doctor_findings import listed, remedy, require
 from controller.system.settings_section import number
 from metrics.errors import PlantError
-from metrics.observation import ServiceNaming
 
 if TYPE_CHECKING:
     from controller.fleet.balancers.envoy.counters import EnvoyCounters
@@ -86,6 +85,8 @@ class EnvoyKind(BalancerKind):
             return counters.describe(deadline_s)
 
     def check_access(self, deadline_s: float) -> str:
+        from metrics.observation import ServiceNaming
+
         to_do = "see docs/balancers/envoy.md: IACE drains only servers in a file of endpoints, and reports all others"
         with remedy(to_do, PlantError):
             members = self.read_members(deadline_s)
