@@ -159,8 +159,10 @@ class _Run:
             same_clusters[target] = self._orders[source]
             self._clusters, self._orders = clusters, same_clusters
         step = gap_weight(gap_ticks, STABLE_TAU_TICKS) * (orders - self._orders)
-        moved = np.where(np.isnan(step), self._orders, self._orders + step)  # clusters without a value now keep theirs
-        self._orders = np.where(np.isnan(self._orders), orders, moved)
+        moved, is_unknown = self._orders + step, np.isnan(step)
+        if np.count_nonzero(is_unknown):  # a cluster keeps its value, or gets its first one
+            moved[is_unknown] = np.where(np.isnan(self._orders), orders, self._orders)[is_unknown]
+        self._orders = moved
         assessed = signals.active & reading.trusted
         if not np.count_nonzero(assessed):
             return math.nan, math.nan

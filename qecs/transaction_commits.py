@@ -22,7 +22,6 @@ import math
 import re
 from collections import OrderedDict
 from collections.abc import Mapping
-from contextlib import suppress
 from enum import StrEnum
 from hashlib import sha256
 from typing import Any
@@ -178,9 +177,10 @@ class CommitExecutor:
 
     def _node(self, account: str) -> int | None:
         """Return the index of the node with that name, None if there is none."""
-        with suppress(UnknownTargetError):
+        try:
             return self._cluster.node(account)
-        return None
+        except UnknownTargetError:
+            return None
 
 
 def _require_well_formed(request: Mapping[str, Any]) -> None:

@@ -152,20 +152,23 @@ class HarmonicAutoregression(Persistent):
         """Append one tick to the history."""
         last, fast, slow, size, count = self.history[-1]
         change = np.abs(values - last)
-        is_outlier = (change > OUTLIER * size) & (count >= WARM_UP_TICKS)
-        self.outliers[:] = np.where(is_outlier, self.outliers + 1.0, 0.0)
-        is_new = np.isfinite(values) & ((self.outliers == 0.0) | (self.outliers > PATIENCE_TICKS))
-        value = np.where(is_new, values, last)
-        first = np.isnan(last)
-        fast, slow = np.where(first, value, fast), np.where(first, value, slow)
-        count = count + is_new
+        if np.count_nonzero(change <= OUTLIER * size) == len(values):  # the usual tick: no gap, no outlier
+            self.outliers[:] = 0.0
+            value, count, growth = values, count + 1.0, change - size
+        else:
+            is_outlier = (change > OUTLIER * size) & (count >= WARM_UP_TICKS)
+            self.outliers[:] = np.where(is_outlier, self.outliers + 1.0, 0.0)
+            is_new = np.isfinite(values) & ((self.outliers == 0.0) | (self.outliers > PATIENCE_TICKS))
+            value, first = np.where(is_new, values, last), np.isnan(last)
+            fast, slow = np.where(first, value, fast), np.where(first, value, slow)
+            count, growth = count + is_new, np.where(is_new & ~first, change - size, 0.0)
         rate = 1.0 / clipped(count, 1.0, SLOW_TICKS)
         _drop_oldest(self.history)
         self.history[-1] = (
             value,
             fast + (value - fast) / FAST_TICKS,
             slow + (value - slow) * rate,
-            size + np.where(is_new & ~first, (change - size) * rate, 0.0),
+            size + growth * rate,
             count,
         )
         self.input_mean += (inputs - self.input_mean) / SLOW_TICKS
@@ -357,9 +360,13 @@ class KpiForecasts(Mapping[str, KpiForecast]):
     def __init__(self, kpis: Sequence[Kpi], model: HarmonicAutoregression) -> None:
         self._kpis, self._model = kpis, model.copy()
 
-    @cached_property
+    @property
     def are_surely_healthy(self) -> bool:
         """Whether no expected value can be outside its limits, by a quick bound that computes no forecast."""
+        return self._is_reach_healthy
+
+    @cached_property
+    def _is_reach_healthy(self) -> bool:
         low, high = (bound.tolist() for bound in self._model.reach(HORIZON_TICKS))
         return all(
             kpi.limit is None or kpi.limit.status(value) is KpiStatus.HEALTHY

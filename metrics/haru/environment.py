@@ -80,7 +80,8 @@ class _Known(NamedTuple):
     usual_error: plant_model.Bias = _HEALTHY.usual_error
 
 
-class _Tick(NamedTuple):
+@dataclass(slots=True, eq=False, repr=False)
+class _Tick:
     """What one tick has shown, with N nodes in M clusters; NaN where unknown."""
 
     tick: int
@@ -183,7 +184,7 @@ class EnvironmentIdentifier:
 
     def _know(self, **changes: float | plant_model.Bias) -> None:
         last = self._ticks[-1]
-        self._ticks[-1] = last._replace(known=last.known._replace(**changes))  # type: ignore[arg-type]
+        last.known = last.known._replace(**changes)  # type: ignore[arg-type]
 
 
 def _learned(
@@ -277,7 +278,7 @@ def _of_members(tick: _Tick, before: Topology, now: Topology) -> _Tick:
     phase, *pull, of_nodes, arrivals = columns_of(by_node, before.nodes, now.nodes)
     (of_clusters,) = columns_of(of_clusters[np.newaxis], before.clusters, now.clusters)
     surplus = of_nodes, of_clusters, of_system
-    return tick._replace(phase=phase, pull=np.array(pull), surplus=surplus, arrivals=arrivals)
+    return replace(tick, phase=phase, pull=np.array(pull), surplus=surplus, arrivals=arrivals)
 
 
 def _estimated(ticks: Sequence[_Tick]) -> plant_model.Environment | None:
@@ -339,7 +340,7 @@ def _latest(values: Floats) -> float:
 def _average_flows(rows: Floats) -> list[float]:
     """The average flows, which the plant's own I_eff averages likewise; never 0."""
     flows: Floats = _weights(len(rows), FLOW_TICKS) @ rows
-    return [max(flow, 1e-9) for flow in flows.tolist()]
+    return list(np.maximum(flows, 1e-9).tolist())
 
 
 def _price(ticks: Sequence[_Tick], spent: float, effort: float, *, error: float) -> float:

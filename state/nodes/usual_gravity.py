@@ -39,8 +39,9 @@ class UsualGravity:
         ticks += healthy
         mean += np.where(healthy, gravity - mean, 0.0) / clipped(ticks, 1.0, LEVEL_TICKS)
         span_ended = healthy & (ticks % LAG_TICKS == 0)
-        np.copyto(settled, latest, where=span_ended)
-        np.copyto(latest, mean, where=span_ended)
+        if np.count_nonzero(span_ended):
+            np.copyto(settled, latest, where=span_ended)
+            np.copyto(latest, mean, where=span_ended)
 
     def clean_below(self) -> Floats:
         """float64[N]: the common limit, raised by as much as each node's own level is above the typical one."""

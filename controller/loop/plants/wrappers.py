@@ -64,11 +64,12 @@ class WrappedPlant(Plant):
 def _passed_on(name: str) -> Callable[..., object]:
     """A method that makes the same call to the wrapped plant, with the time limit that it was given, if it has one."""
     _, *parameters = signature(getattr(Plant, name)).parameters
+    position = parameters.index("deadline_s") if "deadline_s" in parameters else len(parameters)
 
-    def call(wrapped: WrappedPlant, *args: object, **kwargs: object) -> object:
-        values: dict[str, Any] = dict(zip(parameters, args, strict=False)) | kwargs
+    def call(wrapped: WrappedPlant, *args: Any, **kwargs: Any) -> object:  # noqa: ANN401 - those of any method
+        deadline_s = args[position] if position < len(args) else kwargs.get("deadline_s")
         method_call = partial(getattr(wrapped._plant, name), *args, **kwargs)  # noqa: SLF001 - this is one of its methods
-        return wrapped._call(method_call, values.get("deadline_s"))  # noqa: SLF001 - the same
+        return wrapped._call(method_call, deadline_s)  # noqa: SLF001 - the same
 
     return call
 

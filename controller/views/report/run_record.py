@@ -94,9 +94,10 @@ class KpiHistory:
         """
         unknown = {}
         for name, series in self.values.items():
-            kpi, missing = catalogue.get(name), [not math.isfinite(value) for value in series]
-            if kpi is None or kpi.limit is None or all(missing):
+            kpi = catalogue.get(name)
+            if kpi is None or kpi.limit is None or not any(map(math.isfinite, series)):
                 continue
+            missing = [not math.isfinite(value) for value in series]
             ticks_missing, window = missing[::-1].index(False), missing[-window_ticks:]
             if ticks_missing >= UNKNOWN_TICKS or 2 * sum(window) > window_ticks:
                 unknown[name] = ticks_missing
