@@ -13,10 +13,10 @@ from dataclasses import replace
 
 from controller.fleet import promql
 from controller.fleet.balancers.kind import Member
-from controller.fleet.missing_data import Scrape
 from controller.fleet.nodes import host_of
 from controller.fleet.prometheus_client import Moment
 from controller.fleet.signal_kinds import LOOK_S, Labels
+from controller.fleet.sources.prometheus.scrape import Scrape
 from metrics.errors import PlantError
 from metrics.fleet.common_causes import Attribute, Attributes
 from metrics.observation import NodeId, Observation, fleet_of

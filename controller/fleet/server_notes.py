@@ -8,9 +8,9 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 
-from controller.fleet.missing_data import LOOK_EVERY_S, Scrape
 from controller.fleet.prometheus_client import Moment
 from controller.fleet.signal_kinds import Labels
+from controller.fleet.sources.prometheus.scrape import LOOK_EVERY_S, Scrape
 from metrics.errors import PlantError
 from metrics.observation import BalancerNote, NodeId, Observation, fleet_of
 

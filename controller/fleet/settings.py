@@ -5,20 +5,23 @@ each other. Every command that reads the configuration imports this module, so i
 """
 
 import re
-from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, TypeVar
 
 from pydantic import Field, create_model
 
 from controller.fleet.balancers.settings import ActuatorSettings, balancer_problems
 from controller.fleet.live_log.settings import AccessLogSettings
 from controller.fleet.signal_settings import SignalSettings, selector_problems
-from controller.fleet.sources.kind import SourceKind
-from controller.fleet.sources.registry import SOURCE_KINDS
+from controller.fleet.sources.kind import MetricsKind, Source, SourceKind
+from controller.fleet.sources.registry import METRICS_KINDS, SOURCE_KINDS
 from controller.system.settings_section import Section, number
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import ServiceNaming
 
+if TYPE_CHECKING:
+    from metrics.observation import ServiceNaming
+
+_Kind = TypeVar("_Kind", bound=Source)
 _LABEL = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]*")
 # Labels that usually name a service, so that `fleet.group` with one of them separates services.
 _SERVICE_LABELS = frozenset(
@@ -89,11 +92,16 @@ class FleetSettings(Section):
     def sources(self) -> list[SourceKind]:
         """The sources in use that count each second; a valid configuration has one at most."""
         balancer = self.actuator.balancer
-        kinds = (
-            getattr(self, name) if kind.model_fields else kind.model_construct() for name, kind in SOURCE_KINDS.items()
-        )
-        used = [source for source in kinds if source.is_used(balancer)]
-        return [source for source in used if not source.is_fallback] or used
+        return _preferred([source for source in self._tables_of(SOURCE_KINDS) if source.is_used(balancer)])
+
+    @property
+    def metrics_sources(self) -> list[MetricsKind]:
+        """The kinds of server that `plant.url` may name; a valid configuration has exactly one."""
+        return _preferred([source for source in self._tables_of(METRICS_KINDS) if source.is_used()])
+
+    def _tables_of(self, kinds: Mapping[str, type[_Kind]]) -> list[_Kind]:
+        """The settings of each of these kinds of source."""
+        return [getattr(self, name) if kind.model_fields else kind.model_construct() for name, kind in kinds.items()]
 
     @property
     def has_counters(self) -> bool:
@@ -118,8 +126,10 @@ class FleetSettings(Section):
         return own | {signal.kind.kpi for signal in self.signals.values() if signal.kind and signal.kind.kpi}
 
     @property
-    def naming(self) -> ServiceNaming:
+    def naming(self) -> "ServiceNaming":
         """Has the name of the balancer's service, if it governs a single one."""
+        from metrics.observation import ServiceNaming  # noqa: PLC0415 - it needs numpy
+
         balancer = self.actuator.balancer
         return ServiceNaming("" if balancer is None else balancer.service_name())
 
@@ -133,7 +143,7 @@ class FleetSettings(Section):
 # The settings of each kind of source are a further table.
 _SOURCE_TABLES = {
     name: (kind, Field(default_factory=kind, description="A separate table."))
-    for name, kind in SOURCE_KINDS.items()
+    for name, kind in {**SOURCE_KINDS, **METRICS_KINDS}.items()
     if kind.model_fields and name not in FleetSettings.model_fields
 }
 if _SOURCE_TABLES and not TYPE_CHECKING:
@@ -168,16 +178,22 @@ def fleet_problems(fleet: FleetSettings, *, needs_signal: bool) -> Iterator[tupl
     if fleet.log.sources and fleet.actuator.balancer is None:
         flags = "name it in [fleet.actuator], or with a flag such as --haproxy"
         yield "fleet.log.sources", f"needs the balancer that writes it: {flags}. `iace backtest --from FILE` needs none"
-    yield from _source_problems(fleet)
+    yield from _source_problems(fleet, fleet.sources)
+    yield from _source_problems(fleet, fleet.metrics_sources)
     yield from balancer_problems(fleet.actuator)
 
 
-def _source_problems(fleet: FleetSettings) -> Iterator[tuple[str, str]]:
-    """Yield the problems of the sources that count each second."""
-    for source in fleet.sources:
+def _preferred(used: list[_Kind]) -> list[_Kind]:
+    """The sources without the fallback, if there is another one."""
+    return [source for source in used if not source.is_fallback] or used
+
+
+def _source_problems(fleet: FleetSettings, sources: Sequence[Source]) -> Iterator[tuple[str, str]]:
+    """Yield the problems of the sources of one sort."""
+    for source in sources:
         path = f"fleet.{source.kind}"
         yield from ((f"{path}.{key}", problem) for key, problem in source.problems())
-        if fleet.actuator.balancer is None:
+        if isinstance(source, SourceKind) and fleet.actuator.balancer is None:
             yield path, "needs a balancer, which names the servers: set it in [fleet.actuator]"
-        if source.kind != fleet.sources[0].kind:
-            yield path, f"counts the same requests as [fleet.{fleet.sources[0].kind}]: remove one of them"
+        if source.kind != sources[0].kind:
+            yield path, f"counts the same requests as [fleet.{sources[0].kind}]: remove one of them"

@@ -19,6 +19,8 @@ ONLY_FOR_QECS = (
     "state.trials",
     "state.tuner",
     "controller.cluster.plants",
+    "controller.cluster.proposals.next_trial",
+    "controller.cluster.proposals.predicted_effects",
     "controller.cluster.simulation",
     "controller.loop.phases.field_security",
     "controller.loop.phases.transaction_security",

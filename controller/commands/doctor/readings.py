@@ -57,7 +57,8 @@ class Doctor(ExitStack):
         if plant.url is None:
             used = "the balancer's own counters are" if self.config.fleet.has_counters else "the access log is"
             raise NotApplicableError(f"no Prometheus is configured (plant.url): {used} used")
-        return self.enter_context(closing(Prometheus(plant.url, headers=plant_headers(plant))))
+        source = self.config.fleet.metrics_sources[0]
+        return self.enter_context(closing(source.make_client(plant.url, plant_headers(plant))))
 
     @cached_property
     def members(self) -> Sequence[Member] | None:

@@ -3,11 +3,14 @@
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 
 from controller.fleet.admission import Admission
 from controller.fleet.balancers.kind import Member
+from controller.fleet.detection.differing_servers import differing_nodes
+from controller.fleet.detection.missing_data import MissingDataFinder
 from controller.fleet.detection.normal_slowness import (
     ColdCaches,
     UsuallySlow,
@@ -16,12 +19,13 @@ from controller.fleet.detection.normal_slowness import (
     suspicious_nodes,
 )
 from controller.fleet.detection.other_statuses import with_other_statuses
+from controller.fleet.detection.role_finder import RoleFinder
 from controller.fleet.evidence_source import EvidenceSource, Pace
 from controller.fleet.prometheus_client import Moment, Prometheus, Span
-from controller.fleet.prometheus_source import PART_S, PrometheusCounts
 from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
 from controller.fleet.signal_kinds import Labels, Slow
+from controller.fleet.sources.prometheus.counts import PART_S, Judgements, PrometheusCounts
 from controller.fleet.survey import Restarts
 from metrics.errors import PlantUnavailableError
 from metrics.fleet.peers import suspicious_services
@@ -40,7 +44,13 @@ class PrometheusEvidence(EvidenceSource):
         self._prometheus = prometheus
         self._services = services or Services(fleet)
         self._warm_ups = WarmUpTimes(self._services, Restarts())
-        self._source = PrometheusCounts(prometheus, fleet, self._services, self._warm_ups.limits)
+        judgements = Judgements(
+            warm_up_s=self._warm_ups.limits,
+            regroup=RoleFinder(self._services).update,
+            differing=partial(differing_nodes, services=self._services),
+        )
+        self._source = PrometheusCounts(prometheus, fleet, self._services, judgements)
+        self._missing_data = MissingDataFinder(can_isolate=fleet.actuator.balancer is not None)
         self._usually_slow = UsuallySlow()
         self._cold_caches = ColdCaches()
 
@@ -81,7 +91,8 @@ class PrometheusEvidence(EvidenceSource):
         ends_s = min(ends_s, time.monotonic() + WARM_UP_MAX_S)
         moment = Moment(self._prometheus, observations[-1].plant_time_s, ends_s)
         observations = self._with_habits(observations, observations[-1:], moment)
-        observations[-1] = self._source.described(observations[-1], moment, has_balancer=admission is not None)
+        latest = self._missing_data.added_to(observations[-1], self._source.scrape, moment)
+        observations[-1] = self._source.described(latest, moment, has_balancer=admission is not None)
         return observations
 
     def past(self, span: Span, members: Sequence[Member] | None, ends_s: float) -> Iterator[Observation]:

@@ -13,10 +13,10 @@ import numpy as np
 
 from controller.fleet import promql
 from controller.fleet.detection.normal_slowness import only_slow_nodes
-from controller.fleet.missing_data import Scrape
 from controller.fleet.prometheus_client import Prometheus, Span
 from controller.fleet.promql import Selector
 from controller.fleet.signal_kinds import Errors, Slow
+from controller.fleet.sources.prometheus.scrape import Scrape
 from controller.system.doctor_findings import listed
 from metrics.excuses import Excuse, Excused
 from metrics.fleet.peers import look_bad

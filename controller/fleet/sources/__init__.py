@@ -1,1 +1,1 @@
-"""Sources that count each server's requests second by second: a module for each kind."""
+"""Sources that count each server's requests, and judge nothing: a module or folder for each kind."""

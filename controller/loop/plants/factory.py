@@ -76,7 +76,6 @@ def make_evidence(config: Config, data_dir: Path | None) -> EvidenceSource:
     from controller.fleet.detection.by_counters import BalancerEvidence  # noqa: PLC0415 - the same
     from controller.fleet.detection.by_metrics import PrometheusEvidence  # noqa: PLC0415 - the same
     from controller.fleet.detection.combined import CombinedEvidence  # noqa: PLC0415 - the same
-    from controller.fleet.prometheus_client import Prometheus  # noqa: PLC0415 - the same
     from controller.fleet.services import Services  # noqa: PLC0415 - the same
     from metrics.store.activity_store import ActivityStore  # noqa: PLC0415 - the same
 
@@ -92,7 +91,8 @@ def make_evidence(config: Config, data_dir: Path | None) -> EvidenceSource:
 
         counters = with_logs(fleet, services, counters, store, is_needed=plant.url is None)
     if plant.url is not None:
-        metrics = PrometheusEvidence(Prometheus(plant.url, headers=plant_headers(plant)), fleet, services)
+        client = fleet.metrics_sources[0].make_client(plant.url, plant_headers(plant))
+        metrics = PrometheusEvidence(client, fleet, services)
     if metrics is not None and counters is not None:
         prefixes = ("haproxy_", "envoy_")
         by_balancer = [name for name, signal in fleet.signals.items() if (signal.of or "").startswith(prefixes)]

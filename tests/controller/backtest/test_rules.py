@@ -27,8 +27,8 @@ from controller.backtest.rules import (
 from controller.backtest.traffic import Traffic
 from controller.cli import main
 from controller.commands import backtest as command
-from controller.fleet import quiet_services
 from controller.fleet.prometheus_client import Prometheus
+from controller.fleet.sources.prometheus import quiet_services
 
 START_S, STEP_S, STEPS, FAULT = 1_772_524_800, 15, 120, slice(40, 80)
 OBSERVE = HealthCheck(Target.ENDPOINT, 2.0, 2.0, 3, 2, 2.0, error_limit=10)

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from controller.fleet.missing_data import silent_periods
+from controller.fleet.detection.missing_data import silent_periods
 
 STEADY = np.full((60, 5), 100.0)
 

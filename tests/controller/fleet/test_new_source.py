@@ -56,3 +56,44 @@ def test_one_module_adds_a_source(tmp_path):
     findings = json.loads(ended.stdout)
     assert [finding["verdict"] for finding in findings] == [*["healthy"] * 2, "suspect", *["healthy"] * 2, "no_data"]
     assert (findings[2]["signal"], findings[2]["own"]["value"]) == ("errors", 0.4)
+
+
+TENANT_SOURCE = """
+from controller.fleet.sources.kind import MetricsKind
+
+
+class TenantMetrics(MetricsKind):
+    kind = "tenant"
+    name: str = ""
+
+    def make_client(self, url, headers):
+        from controller.fleet.prometheus_client import Prometheus
+
+        return Prometheus(f"{url}/{self.name}", headers=headers)
+"""
+TENANT_PROGRAM = """
+import sys
+from controller.fleet import sources
+sources.__path__.append(sys.argv[1])
+
+from controller.config.loader import load
+from controller.loop.plants.factory import make_evidence
+
+plant = {"kind": "fleet", "url": "http://metrics.invalid:9090"}
+signals = {"errors": {"bad": "failed_total", "of": "requests_total"}}
+for own in ({}, {"tenant": {"name": "shop"}}):
+    config = load(None, overrides={"plant": plant, "fleet": {"signals": signals, **own}}, environ={})
+    print(config.fleet.metrics_sources[0].kind, make_evidence(config, None).name)
+"""
+
+
+def test_one_module_replaces_prometheus(tmp_path):
+    """Prometheus is the source of metrics until another kind is configured. Nothing is sent to either."""
+    (tmp_path / "tenant.py").write_text(TENANT_SOURCE, encoding="utf-8")
+    command = [sys.executable, "-c", TENANT_PROGRAM, tmp_path]
+    ended = subprocess.run(command, capture_output=True, text=True, cwd=ROOT, timeout=120, check=False)
+    assert ended.returncode == 0, ended.stderr
+    assert ended.stdout.split() == [
+        *("prometheus", "http://metrics.invalid:9090"),
+        *("tenant", "http://metrics.invalid:9090/shop"),
+    ]

@@ -9,28 +9,29 @@ Nodes may join and leave: without balancers, the nodes of a tick are those for w
 import logging
 import math
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import reduce
+from typing import NamedTuple
 
 import numpy as np
 
-from controller.fleet import promql, quiet_services
+from controller.fleet import promql
 from controller.fleet.admission import Admission, all_admitted
 from controller.fleet.attributes import LabelAttributes
 from controller.fleet.balancers.kind import BalancerKind, Member
 from controller.fleet.evidence_source import Pace, observe
-from controller.fleet.missing_data import MissingDataFinder, Scrape
 from controller.fleet.nodes import NodeIndex, NodeSeries, NodesOfSeries
 from controller.fleet.prometheus_client import Moment, Prometheus, Span, Table, TokenRefusedError, scrape_interval_s
-from controller.fleet.prometheus_traffic import with_traffic
-from controller.fleet.quiet_services import QuietServices
-from controller.fleet.role_finder import RoleFinder
 from controller.fleet.server_notes import ServerNotes
 from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
 from controller.fleet.signal_kinds import READ_EVERY_S, RouteCube, Signal
+from controller.fleet.sources.prometheus import quiet_services
+from controller.fleet.sources.prometheus.quiet_services import Estimate, QuietServices
+from controller.fleet.sources.prometheus.scrape import Scrape
+from controller.fleet.sources.prometheus.traffic import with_traffic
 from controller.fleet.survey import Survey, falling_counters, survey
 from metrics.errors import NotPermittedError, PlantError
 from metrics.observation import (
@@ -54,6 +55,17 @@ CHANGE_MIN = 1.4  # a change from 15 s to 10 s, or back, counts; a late scrape d
 _log = logging.getLogger(f"iace.{__name__}")
 
 
+class Judgements(NamedTuple):
+    """What the detector decides while counts are read."""
+
+    # For how long after a start slowness is normal, which each observation carries.
+    warm_up_s: Callable[[Topology], PerNode]
+    # Groups the nodes by their work; returns whether the groups have changed, so that the part is read again.
+    regroup: Callable[[Sequence[Signal], NodeIndex, Moment], bool]
+    # bool[N], the nodes whose services are read in full in the past of a large fleet.
+    differing: Callable[[Iterable[Estimate], Topology], Bools]
+
+
 class PrometheusCounts:
     """The configured signals of a fleet. A tick is read one scrape interval late, when every target has been scraped.
 
@@ -63,21 +75,17 @@ class PrometheusCounts:
         prometheus: answers the queries.
         fleet: has the signals.
         services: has the groups and limits of each service.
-        warm_up_s: returns for how long after a start slowness is normal, which each observation carries.
+        detector: answers the questions that need a judgement.
     """
 
-    def __init__(
-        self, prometheus: Prometheus, fleet: FleetSettings, services: Services, warm_up_s: Callable[[Topology], PerNode]
-    ) -> None:
+    def __init__(self, prometheus: Prometheus, fleet: FleetSettings, services: Services, detector: Judgements) -> None:
         self.name = prometheus.name
         self._prometheus = prometheus
         self._fleet = fleet
         self._services = services
-        self._warm_up_s = warm_up_s
+        self._detector = detector
         self._survey: Survey  # the latest one; there is none before the connection
         self._next_check_s = math.inf  # of the scrape interval
-        self._roles = RoleFinder(self._services)
-        self._missing_data = MissingDataFinder(can_isolate=fleet.actuator.balancer is not None)
         self._notes = ServerNotes()
         self._attributes = LabelAttributes(fleet.group)
         # Those of the latest part: the nodes in the answers, the signals as queried, and the series of each by its
@@ -139,8 +147,8 @@ class PrometheusCounts:
             yield self._read_by_role(part, admission, ends_s)
 
     def described(self, latest: Observation, moment: Moment, *, has_balancer: bool) -> Observation:
-        """The latest tick with what only it needs: missing data, notes, attributes, and the work of each server."""
-        for addition in (self._missing_data, self._notes, self._attributes):
+        """The latest tick with what only it needs: notes, attributes, and the work of each server."""
+        for addition in (self._notes, self._attributes):
             latest = addition.added_to(latest, self.scrape, moment)
         return with_traffic(latest, self.scrape, moment) if has_balancer and not self._fleet.has_counters else latest
 
@@ -156,7 +164,9 @@ class PrometheusCounts:
         balancer, parts, quiet = self._fleet.actuator.balancer, list(self._parts(span)), None
         if self.skips_quiet(span):
             blocks, windows_s = quiet_services.in_blocks(parts, self._ticks_max), self._survey.scraped[0].windows_s
-            quiet = QuietServices(self._prometheus, self._services, windows_s, blocks, ends_s)
+            quiet = QuietServices(
+                self._prometheus, self._services.labels, windows_s, blocks, ends_s, differing=self._detector.differing
+            )
         for part in parts:
             part_ends_s = min(time.monotonic() + PART_S, ends_s)
             nodes = [*(members or ())]
@@ -216,7 +226,7 @@ class PrometheusCounts:
         """The same as `_read`, but again if its nodes turn out to do different work."""
         observations = self._read(part, admission, ends_s, quiet)
         moment = Moment(self._prometheus, part.end_s, (time.monotonic() + ends_s) / 2)
-        has_changed = self._roles.update(self._signals, self._nodes.index, moment)
+        has_changed = self._detector.regroup(self._signals, self._nodes.index, moment)
         return self._read(part, admission, ends_s, quiet) if has_changed else observations
 
     def _read(
@@ -275,7 +285,7 @@ class PrometheusCounts:
                 nodes = [names[position] for position in np.flatnonzero(present).tolist()]
                 topology, wider = self._services.topology(nodes, _services(members))
                 self._services.follow(self._nodes.index, topology)
-                bad_min, warm_up_s = self._services.bad_min(topology), self._warm_up_s(topology)
+                bad_min, warm_up_s = self._services.bad_min(topology), self._detector.warm_up_s(topology)
                 limits = [self._services.worse_by(signal, topology) for signal in signals]
             rows = rows.compress(present, axis=1)  # an index would order them by column, which slows every comparison
             values = [

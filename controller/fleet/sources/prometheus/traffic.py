@@ -9,9 +9,9 @@ from dataclasses import replace
 import numpy as np
 
 from controller.fleet import promql
-from controller.fleet.missing_data import Scrape
 from controller.fleet.prometheus_client import Moment
 from controller.fleet.signal_kinds import Slow
+from controller.fleet.sources.prometheus.scrape import Scrape
 from metrics.errors import PlantError
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Observation, Traffic, fleet_of

@@ -1,17 +1,19 @@
 """Reads the past of a large fleet quickly, by leaving out what quiet services do not need.
 
-A service is *quiet* in a part of the past if none of its servers differs from the others by nearly enough to look bad.
-Only the shortest window is read of it, and the longer ones are estimated from that. Its durations are read for several
-scrapes together; its requests and errors are read for each, because the rules of balancers are replayed on them. All
-other services are read in full, so the same servers look bad, with the same figures.
+A service is *quiet* in a part of the past if none of its servers differs from the others by nearly enough to look bad;
+the detector says which do. Only the shortest window is read of it, and the longer ones are estimated from that. Its
+durations are read for several scrapes together; its requests and errors are read for each, because the rules of
+balancers are replayed on them. All other services are read in full, so the same servers look bad, with the same
+figures.
 
 Prometheus answers the queries for the next *block* of parts while this one is replayed.
 """
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import numpy as np
 
@@ -19,19 +21,25 @@ from controller.fleet import promql
 from controller.fleet.nodes import NodesOfSeries
 from controller.fleet.prometheus_client import Prometheus, Span, Table
 from controller.fleet.request_labels import failed_calls
-from controller.fleet.services import Services
 from controller.fleet.signal_kinds import Errors, Queried, Signal, Slow
 from controller.fleet.survey import Restarts
-from metrics.fleet.routes import route_surplus_min
-from metrics.fleet.statistics import sum_of_others
 from metrics.observation import Bools, Floats, Topology, in_both
 
 NODES_MIN = 100  # with fewer, a second round of queries takes longer than it saves
-MARGIN = 0.7  # part of the limits in `evidence.py` from which a server is not quiet, as estimates are not exact
-DEVIATIONS = 4.0  # of a server's bad requests from its peers'; less is never enough evidence
 DURATION_TICKS = 3  # for which durations are read together; a confirmation takes as long by default
 BLOCK_PARTS_MAX = 6
 BLOCK_S = 300.0  # timeout of the queries for a block
+
+
+class Estimate(NamedTuple):
+    """The requests of all nodes by one signal and window in a part of the past, as far as they were read."""
+
+    signal: Signal
+    bad: Floats  # float64[T, N]
+    total: Floats  # float64[T, N]
+    window_s: float
+    is_longest: bool  # whether it is the signal's longest window
+    ticks: int  # that were read together
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,17 +67,25 @@ class QuietServices:
 
     Args:
         prometheus: the server to query.
-        services: has the limits of each service.
+        labels: those by which the nodes are grouped.
         windows_s: the windows of the signals, ascending.
         blocks: the past, each block with whole parts; see `in_blocks`.
         ends_s: when all queries time out, `time.monotonic()`.
+        differing: returns bool[N], the nodes whose services are read in full.
     """
 
     def __init__(
-        self, prometheus: Prometheus, services: Services, windows_s: Sequence[float], blocks: list[Span], ends_s: float
+        self,
+        prometheus: Prometheus,
+        labels: Sequence[str],
+        windows_s: Sequence[float],
+        blocks: list[Span],
+        ends_s: float,
+        *,
+        differing: Callable[[Iterable[Estimate], Topology], Bools],
     ) -> None:
-        self._prometheus, self._services, self._windows_s = prometheus, services, windows_s
-        self._blocks, self._ends_s = blocks, ends_s
+        self._prometheus, self._labels, self._windows_s = prometheus, labels, windows_s
+        self._blocks, self._ends_s, self._differing = blocks, ends_s, differing
         self._sent: dict[tuple[str, Span], Future[Table]] = {}  # by query and block
         self._queries: list[_Query] = []
         self._texts: Sequence[str] = ()
@@ -116,7 +132,7 @@ class QuietServices:
         queried, window_s = query.queried, self._window_s(query, step_s)
         if isinstance(queried, Errors) and query.counts_errors:
             return promql.increase_if_any(queried.bad, window_s, queried.node, failed_calls(queried.bad))
-        return queried.queries([window_s, *self._windows_s[1:]], self._services.labels)[query.number]
+        return queried.queries([window_s, *self._windows_s[1:]], self._labels)[query.number]
 
     def _send(self, text: str, ticks: int, block: Span) -> Future[Table]:
         """Send a query for every `ticks` ticks of a block, only once; a queued one for the current block goes now."""
@@ -149,14 +165,13 @@ class QuietServices:
                 row[:] = times * _moving_mean(recent[query.shortest], ticks)[-part.count :]
         is_read = np.isfinite(answers[[query.ticks > 1 and not query.window for query in self._queries]])
         comes_or_goes = (is_read.any(axis=1) & ~is_read.all(axis=1)).any(axis=0)
-        differs = np.isin(topology.service_of, topology.service_of[self._differing(answers, topology) | comes_or_goes])
+        chosen = self._differing(self._estimates(answers), topology) | comes_or_goes
+        differs = np.isin(topology.service_of, topology.service_of[chosen])
         if differs.any():
             self._read_in_full(answers, nodes, differs, part, ends_s)
 
-    def _differing(self, answers: Floats, topology: Topology) -> Bools:
-        """bool[N], the nodes that are clearly better or worse than the others of their service at some tick."""
-        differs, bad_min = np.zeros(len(topology.nodes), np.bool_), self._services.bad_min(topology)
-        peers = (topology.service_of + len(topology.services) * np.arange(answers.shape[1])[:, None]).ravel()
+    def _estimates(self, answers: Floats) -> Iterator[Estimate]:
+        """The counts of each signal and window."""
         for at, query in enumerate(self._queries):
             signal = query.queried
             if not isinstance(signal, Signal) or not signal.counts_requests or query.number < len(self._windows_s):
@@ -164,18 +179,8 @@ class QuietServices:
             total = np.fmax(answers[at - query.number + query.window], 0.0)
             selected = np.fmin(np.fmax(answers[at], 0.0), total)
             bad = total - selected if isinstance(signal, Slow) else selected
-            others_bad, others = (sum_of_others(own.ravel(), peers).reshape(own.shape) for own in (bad, total))
-            share = others_bad / np.maximum(others, 1.0)
-            deviation = np.sqrt(np.abs(total * share * (1.0 - share)) + 1.0)
-            worse_by = self._services.worse_by(signal, topology)
-            # A fault may begin in the last of the ticks that are read together.
-            least = np.maximum(DEVIATIONS * deviation, MARGIN * worse_by * total / query.ticks)
-            if query.window == len(self._windows_s) - 1:
-                slow_window_s = self._windows_s[-1] if isinstance(signal, Slow) else None
-                on_route = route_surplus_min(total * share, total, worse_by, bad_min, slow_window_s)
-                least = np.minimum(least, MARGIN * on_route)
-            differs |= (np.abs(bad - total * share) > least).any(axis=0)
-        return differs
+            is_longest = query.window == len(self._windows_s) - 1
+            yield Estimate(signal, bad, total, self._windows_s[query.window], is_longest, query.ticks)
 
     def _read_in_full(self, answers: Floats, nodes: NodesOfSeries, chosen: Bools, part: Span, ends_s: float) -> None:
         """Replace the estimates of the `chosen` nodes, bool[N], by answers."""
