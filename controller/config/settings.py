@@ -417,7 +417,7 @@ class StoreSettings(Section):
     keep_runs_days: float = _number(30.0, "days", gt=0)
     """Time after which `iace run` removes the files of earlier runs; the latest run stays."""
     flush_ticks: int = _number(20, "ticks", ge=1)
-    """Ticks that are written to the store in one batch."""
+    """Ticks that are written to the store in one batch. Not set: 200 in virtual time."""
     free_min_mib: int = _number(128, "MiB", ge=0, le=1_048_576)
     """Free disk space reserved for the journal: with less, no telemetry is stored, and `/readyz` reports it."""
 
