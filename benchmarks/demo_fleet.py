@@ -20,8 +20,8 @@ from pathlib import Path
 
 import numpy as np
 
-from controller.views.report import plots as chart
-from controller.views.report.plots import DASHED, DPI, INK, LABEL_PT, PT, SOFT, Axis, Box, Canvas, text_width
+from controller.views.report import chart
+from controller.views.report.chart import DASHED, DPI, INK, LABEL_PT, PT, SOFT, Axis, Box, Canvas, text_width
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "support"))
 import child_process

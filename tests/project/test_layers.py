@@ -22,7 +22,7 @@ HOMES = {
     "flask": ("controller/cluster/plants/embedded.py", "qecs/routes.py", "controller/views/api/"),
     "influxdb_client": ("metrics/store/influx.py",),
     "mcp": ("controller/views/agents/",),
-    "PIL": ("controller/views/report/plots.py",),
+    "PIL": ("controller/views/report/chart.py",),
     "promql_parser": ("controller/backtest/rule_formats/alerts.py",),
     "qecs": ("qecs/", "controller/commands/admin.py", "controller/cluster/plants/embedded"),
     "requests": ("controller/views/alerting/apprise_process.py",),

@@ -199,8 +199,8 @@ def as_png(history: History, path: Path) -> None:
     Raises:
         OSError: the file cannot be written.
     """
-    from controller.views.report import plots as chart  # noqa: PLC0415 - only pictures need Pillow
-    from controller.views.report.plots import DPI, PT, Axis, Box, Canvas  # noqa: PLC0415 - as above
+    from controller.views.report import chart  # noqa: PLC0415 - only pictures need Pillow
+    from controller.views.report.chart import DPI, PT, Axis, Box, Canvas  # noqa: PLC0415 - as above
 
     canvas = Canvas(10 * DPI, 3 * DPI)
     box = Box(0.7 * DPI, 0.35 * DPI, 9.6 * DPI, 2.5 * DPI)

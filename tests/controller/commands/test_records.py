@@ -20,7 +20,7 @@ from waiting import sent
 
 from controller.cli import main
 from controller.system.data_dir import TELEMETRY, run_directory
-from controller.views.report import plots as chart
+from controller.views.report import chart
 from controller.views.telemetry import history
 from metrics.store.influx import InfluxClient, InfluxStore, InfluxTarget
 from metrics.store.rollups import Point, Sample

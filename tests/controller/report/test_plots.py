@@ -8,8 +8,9 @@ import pytest
 from PIL import Image
 
 from controller.config.settings import Config, PlantSettings
-from controller.views.report import plots
-from controller.views.report.plots import MARKS, PLOTTED, Axis, kpis_png, spans
+from controller.views.report import chart
+from controller.views.report.chart import Axis
+from controller.views.report.plots import MARKS, PLOTTED, kpis_png, spans
 from controller.views.report.run_record import KpiHistory
 from controller.views.report.run_summary import limit_text
 from metrics.kpi import CATALOGUE
@@ -38,7 +39,7 @@ def test_a_run_with_a_bad_server_is_not_green(healthy_run, eventful_run):
     """A successful run has a green title only if no bad node was isolated; test faults do not count."""
 
     def has_green_title(record):
-        title = pixels(kpis_png(record))[: plots.DPI // 2].astype(int)
+        title = pixels(kpis_png(record))[: chart.DPI // 2].astype(int)
         return bool(np.any(title[..., 1] - title[..., 0] > 60))
 
     assert healthy_run.outcome.coherent
@@ -81,7 +82,7 @@ def test_the_font_has_every_character_in_use():
     texts = {f"{kpi.name}{kpi.unit}{kpi.meaning}{limit_text(kpi)}" for catalogue in kinds for kpi in catalogue.values()}
     texts |= {mark.label for mark in MARKS.values()} | {"·λΔσ−≤≥äéßж"}
     for bold in (False, True):
-        font = plots.font(9.0, bold=bold)
+        font = chart.font(9.0, bold=bold)
         missing = bytes(font.getmask("\uffff"))
         assert [sign for sign in set("".join(texts)) - {" "} if bytes(font.getmask(sign)) == missing] == []
 
@@ -90,10 +91,10 @@ def test_a_time_axis_has_round_times():
     """Unix time has labels at full minutes, hours or days, plant time at round seconds."""
     start_s = 1_766_200_000.0
     for span_s, step_s in ((45.0, 5), (86_400.0, 10_800), (7 * 86_400.0, 86_400), (30 * 86_400.0, 4 * 86_400)):
-        ticks = plots.named_times(plots.time_axis(start_s, start_s + span_s, 0, 100))
+        ticks = chart.named_times(chart.time_axis(start_s, start_s + span_s, 0, 100))
         assert 2 <= len(ticks) <= 10
         assert {tick % step_s for tick in ticks} == {0.0}
-    assert plots.named_times(plots.time_axis(0.0, 45.0, 0, 100)) == [5.0 * step for step in range(10)]
+    assert chart.named_times(chart.time_axis(0.0, 45.0, 0, 100)) == [5.0 * step for step in range(10)]
 
 
 @pytest.mark.parametrize(
