@@ -25,7 +25,10 @@ DEVIATIONS = 3.0  # by which a share may differ by chance
 MOST = 0.5  # of its answers must be rejections beyond the usual ones, for a server to be bad
 QUICKER = 0.6  # of the usual duration; a quicker server may be the one that rejects, where that is not counted
 
-_REJECTIONS = slice(2)  # the rows of 3xx and 4xx in `_by_status`
+# The rows of `_by_status`.
+_REJECTIONS = slice(2)  # 3xx and 4xx
+_NOT_GOOD = slice(3)  # these, and errors
+_ALL = 3
 
 
 class Statuses:
@@ -53,14 +56,15 @@ class Statuses:
     def add(self, length_s: float, latest: Floats, windows: Sequence[Floats], service_of: NDArray[np.int32]) -> None:
         """Take in the `latest` counts. `windows` has their sums over a few seconds; all are float64[len(Count), N]."""
         by_window = [_by_status(window) for window in windows]
+        longest = by_window[-1]
         self._usual = np.array([group_quantile(share, service_of, 0.5)[service_of] for share in self._own_past()])
         usual = np.nan_to_num(self._usual)
         self.is_other_kind = np.any([_differs(answers, usual, service_of) for answers in by_window], axis=0)
-        self.looks_quicker = by_window[-1][:-1].sum(axis=0) > usual.sum(axis=0) * by_window[-1][-1]
-        rejects = [self._surplus(answers) > MOST * answers[-1] for answers in by_window]
+        self.looks_quicker = longest[_NOT_GOOD].sum(axis=0) > usual.sum(axis=0) * longest[_ALL]
+        rejects = [self._surplus(answers) > MOST * answers[_ALL] for answers in by_window]
         self.is_rejecting = self.is_other_kind & np.all(rejects, axis=0)
-        has_past = self._is_newcomer | (self._past[-1] >= PAST_MIN)
-        learns = ~(self.is_other_kind & self.looks_quicker & has_past) & (by_window[-1][-1] > 0.0)
+        has_past = self._is_newcomer | (self._past[_ALL] >= PAST_MIN)
+        learns = ~(self.is_other_kind & self.looks_quicker & has_past) & (longest[_ALL] > 0.0)
         fading = math.exp(-length_s / MEMORY_S)
         self._past = np.where(learns, self._past * fading + _by_status(latest), self._past)
         self._past_s = np.where(learns, self._past_s * fading + length_s, self._past_s)
@@ -84,10 +88,10 @@ class Statuses:
         A client that sends additional requests to one server, which rightly rejects them, proves no fault.
         """
         answers, surplus = _by_status(window), self.unusual(window)
-        good, is_peer = answers[-1] - surplus, (answers[-1] > 0.0) & ~self.is_rejecting
+        good, is_peer = answers[_ALL] - surplus, (answers[_ALL] > 0.0) & ~self.is_rejecting
         # Servers get different parts of the requests. One without a past is taken to get as many as its peers.
-        has_past = self._past[-1] >= PAST_MIN
-        rate = np.where(has_past, self._past[-1] / np.maximum(self._past_s, 1.0), np.nan)
+        has_past = self._past[_ALL] >= PAST_MIN
+        rate = np.where(has_past, self._past[_ALL] / np.maximum(self._past_s, 1.0), np.nan)
         rate = np.where(has_past, rate, np.nan_to_num(group_quantile(rate, service_of, 0.5)[service_of]))
         peers_good, peers_rate = (sum_of_others(values * is_peer, service_of) for values in (good, rate))
         expected = peers_good * rate / np.where(peers_rate > 0.0, peers_rate, np.inf)
@@ -101,11 +105,11 @@ class Statuses:
 
     def _own_past(self) -> Floats:
         """float64[3, N], each server's share of 3xx, 4xx and 5xx in its past; NaN while that is unknown."""
-        return np.asarray(self._past[:-1] / np.where(self._past[-1] >= PAST_MIN, self._past[-1], np.nan))
+        return np.asarray(self._past[_NOT_GOOD] / np.where(self._past[_ALL] >= PAST_MIN, self._past[_ALL], np.nan))
 
     def _surplus(self, answers: Floats) -> Floats:
         """The 3xx and 4xx among these answers beyond the usual ones; 0 while those are unknown."""
-        return np.asarray(np.fmax(answers[_REJECTIONS] - self._usual[_REJECTIONS] * answers[-1], 0.0).sum(axis=0))
+        return np.asarray(np.fmax(answers[_REJECTIONS] - self._usual[_REJECTIONS] * answers[_ALL], 0.0).sum(axis=0))
 
 
 def of_same_kind(answers: Floats, server: int) -> Bools:
@@ -113,9 +117,9 @@ def of_same_kind(answers: Floats, server: int) -> Bools:
 
     `answers` is float64[4, N]: those with 3xx, with 4xx and with 5xx, and all.
     """
-    total = np.maximum(answers[-1], 1.0)
-    shares, pair = answers[:-1] / total, answers + answers[:, [server]]
-    common = (pair[:-1].sum(axis=0) / np.maximum(pair[-1], 1.0)).clip(max=1.0)
+    total = np.maximum(answers[_ALL], 1.0)
+    shares, pair = answers[_NOT_GOOD] / total, answers + answers[:, [server]]
+    common = (pair[_NOT_GOOD].sum(axis=0) / np.maximum(pair[_ALL], 1.0)).clip(max=1.0)
     chance = DEVIATIONS * np.sqrt(common * (1.0 - common) * (1.0 / total + 1.0 / total[server]))
     return np.asarray(np.abs(shares - shares[:, [server]]).sum(axis=0) <= OTHER_KIND + chance)
 
@@ -135,10 +139,9 @@ def _by_status(counts: Floats) -> Floats:
 
 def _differs(answers: Floats, usual: Floats, service_of: NDArray[np.int32]) -> Bools:
     """The servers whose answers are clearly further from the usual shares than those of some peer."""
-    total = np.maximum(answers[-1], 1.0)
-    distance = np.where(answers[-1] >= ANSWERS_MIN, np.abs(answers[:-1] / total - usual).sum(axis=0), np.nan)
-    common = (np.bincount(service_of, answers[:-1].sum(axis=0)) / np.maximum(np.bincount(service_of, total), 1.0))[
-        service_of
-    ].clip(max=1.0)
+    total = np.maximum(answers[_ALL], 1.0)
+    distance = np.where(answers[_ALL] >= ANSWERS_MIN, np.abs(answers[_NOT_GOOD] / total - usual).sum(axis=0), np.nan)
+    not_good = np.bincount(service_of, answers[_NOT_GOOD].sum(axis=0))
+    common = (not_good / np.maximum(np.bincount(service_of, total), 1.0))[service_of].clip(max=1.0)
     chance = DEVIATIONS * np.sqrt(common * (1.0 - common) / total)
     return np.asarray(distance - group_quantile(distance, service_of, 0.0)[service_of] > OTHER_KIND + chance)

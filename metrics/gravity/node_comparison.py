@@ -22,7 +22,7 @@ Source: docs/qecs/model.md section 3.
 
 import math
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import ClassVar, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -125,6 +125,23 @@ class FieldReading(Findings):
         )
 
 
+class _NodeRows(NamedTuple):
+    """What the field remembers of the nodes: the rows of one array, float64[N] each, which are changed in place."""
+
+    h: Floats  # the average of what the cluster's order would gain without the node
+    q: Floats  # the average direction of its pull
+    commits: Floats  # on average
+    arrivals: Floats  # on average
+    shortfall: Floats  # S, the CUSUM of service worse than the peers': ticks of work above the allowance and `usual`
+    usual: Floats  # its usual difference from the peers
+    stood_out: Floats  # whether S made it a well in the last tick
+    samples: Floats  # its ticks of evidence
+    seen_tick: Floats  # the latest of them
+
+
+_AVERAGES = slice(_NodeRows._fields.index("shortfall"))  # the rows before it
+
+
 class GravityField:
     """Computes the field of one plant from successive observations.
 
@@ -138,11 +155,7 @@ class GravityField:
         self._evidence_ticks = evidence_ticks
         self._topology: Topology | None = None
         self._tick = 0
-        # float64[9, N]. The averages of h and q (what the cluster's order would gain without the node, and the
-        # direction of its pull), commits and arrivals. Then S, the CUSUM of service worse than the peers', in ticks of
-        # work above the allowance and the node's usual difference; that difference; whether S made it a well in the
-        # last tick; its ticks of evidence; and the latest of them.
-        self._nodes: Floats = np.zeros((9, 0))
+        self._nodes: Floats = np.zeros((len(_NodeRows._fields), 0))
         self._clusters: Floats = np.zeros((2, 0))  # h and q of each cluster within the system
         self._sums = _ClusterSums(np.zeros(0, dtype=np.intp), 0)
 
@@ -157,7 +170,7 @@ class GravityField:
         if topology is None or signals is None:
             return None
         self._follow(topology, tick)
-        h, q, commits, arrivals, shortfall, _, stood_out, samples, seen_tick = self._nodes
+        h, q, commits, arrivals, shortfall, _, stood_out, samples, seen_tick = rows = _NodeRows(*self._nodes)
         usable = np.isfinite(signals.phase) & np.isfinite(signals.participation)
         for counts in (signals.arrivals, signals.commits):
             usable &= (counts >= 0.0) & (counts <= COUNT_MAX)  # NaN fails every comparison
@@ -166,10 +179,10 @@ class GravityField:
         vectors = amplitude * np.exp(1j * np.where(usable, signals.phase, 0.0))
         (count, re, im), (peers, others_re, others_im) = self._sums(included, included, vectors.real, vectors.imag)
 
-        gap = self._new_ticks(usable & (peers > 0.0), tick)
+        gap = self._new_ticks(rows, usable & (peers > 0.0), tick)
         new_h, new_q = _leave_one_out(vectors, others_re + 1j * others_im, peers)
-        _move(self._nodes[:4], np.array([new_h, new_q, signals.commits, signals.arrivals]), gap, TAU_TICKS)
-        self._learn_shortfall(signals, included, gap)
+        _move(self._nodes[_AVERAGES], np.array([new_h, new_q, signals.commits, signals.arrivals]), gap, TAU_TICKS)
+        self._learn_shortfall(rows, signals, included, gap)
 
         present = count > 0.0
         fields: Vectors = np.divide(re + 1j * im, np.maximum(count, 1.0))
@@ -214,8 +227,9 @@ class GravityField:
         """Start afresh, or continue with the nodes and clusters of another topology that were there before."""
         before = self._topology if tick >= self._tick else None
         if before is None or not before.same_as(topology):
-            nodes, clusters = np.zeros((9, len(topology.nodes))), np.zeros((2, len(topology.clusters)))
-            nodes[-1] = tick - 1
+            nodes = np.zeros((len(_NodeRows._fields), len(topology.nodes)))
+            clusters = np.zeros((2, len(topology.clusters)))
+            _NodeRows(*nodes).seen_tick[:] = tick - 1
             if before is None:
                 self._tick = tick - 1
             else:
@@ -226,12 +240,12 @@ class GravityField:
             self._topology, self._nodes, self._clusters = topology, nodes, clusters
             self._sums = _ClusterSums(topology.cluster_of, len(topology.clusters))
 
-    def _new_ticks(self, comparable: Bools, tick: int) -> Indices:
+    def _new_ticks(self, rows: _NodeRows, comparable: Bools, tick: int) -> Indices:
         """intp[N]: ticks since the last evidence of each comparable node, 0 where this tick brings none.
 
         After a long gap a node starts afresh: its one new value would outweigh all the rest.
         """
-        samples, seen_tick = self._nodes[-2:]
+        samples, seen_tick = rows.samples, rows.seen_tick
         gap: Indices = (comparable * (tick - seen_tick)).astype(np.intp)
         stale = gap > self._evidence_ticks
         self._nodes[:, stale] = 0.0
@@ -240,14 +254,14 @@ class GravityField:
         seen_tick[gap > 0] = tick
         return gap
 
-    def _learn_shortfall(self, signals: NodeSignals, included: Bools, gap: Indices) -> None:
+    def _learn_shortfall(self, rows: _NodeRows, signals: NodeSignals, included: Bools, gap: Indices) -> None:
         """Update the CUSUM of how much worse each node serves than the others of its cluster.
 
         Service is the share of a tick's work that is committed. Work is the larger of attempts and arrivals, so that
         failing, slow and idle nodes are all detected. An isolated node has no work, and returns with a sum of 0.
         Invalid counts are no evidence, neither for nor against a node.
         """
-        shortfall, usual = self._nodes[4:6]
+        shortfall, usual = rows.shortfall, rows.usual
         with np.errstate(over="ignore", invalid="ignore"):  # what is not finite is left out in the next lines
             attempts = signals.commits + signals.retries + signals.invalid
         valid = (gap > 0) & (signals.retries >= 0.0) & (signals.invalid >= 0.0) & (attempts <= COUNT_MAX)
