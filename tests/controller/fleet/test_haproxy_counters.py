@@ -67,6 +67,7 @@ def request(haproxy, count=30, path="/"):
     for _ in range(count):
         with contextlib.suppress(urllib.error.HTTPError):
             urllib.request.urlopen(haproxy.fronts["shop"] + path, timeout=60).close()
+    until(lambda: " be=shop " not in haproxy.ask("show sess"))  # it counts a request after the client has the answer
 
 
 def test_requests_errors_and_durations_are_counted(tmp_path):
