@@ -27,7 +27,7 @@ from typing import ClassVar, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.averages import NORMAL_MAD, clipped, median
+from metrics.averages import NORMAL_MAD, clipped, gap_weight, median
 from metrics.findings import SILENT_TICKS, Check, Finding, Findings, Verdict
 from metrics.observation import Bools, Floats, Indices, NodeSignals, Observation, Topology, in_both
 from metrics.sensor_limits import COUNT_MAX
@@ -175,9 +175,12 @@ class GravityField:
         for counts in (signals.arrivals, signals.commits):
             usable &= (counts >= 0.0) & (counts <= COUNT_MAX)  # NaN fails every comparison
         included = signals.active & usable
-        amplitude = np.where(usable, clipped(signals.participation, 0.0, 1.0), 0.0)
-        vectors = amplitude * np.exp(1j * np.where(usable, signals.phase, 0.0))
-        (count, re, im), (peers, others_re, others_im) = self._sums(included, included, vectors.real, vectors.imag)
+        amplitude, phase = clipped(signals.participation, 0.0, 1.0), signals.phase
+        if np.count_nonzero(usable) < len(usable):
+            amplitude, phase = np.where(usable, amplitude, 0.0), np.where(usable, phase, 0.0)
+        vectors = amplitude * np.exp(1j * phase)
+        totals, (peers, others_re, others_im) = self._sums(included, included, vectors.real, vectors.imag)
+        (count, re, im), (all_count, all_re, all_im) = totals, np.add.reduce(totals, axis=1)
 
         gap = self._new_ticks(rows, usable & (peers > 0.0), tick)
         new_h, new_q = _leave_one_out(vectors, others_re + 1j * others_im, peers)
@@ -188,17 +191,18 @@ class GravityField:
         fields: Vectors = np.divide(re + 1j * im, np.maximum(count, 1.0))
         peer_count = max(int(np.count_nonzero(present)) - 1, 0)
         cluster_gap = present * (tick - self._tick if peer_count else 0)
-        of_clusters = np.array(_leave_one_out(fields, fields.sum() - fields, peer_count))
+        of_clusters = np.array(_leave_one_out(fields, np.add.reduce(fields) - fields, peer_count))
         _move(self._clusters, of_clusters, cluster_gap, TAU_TICKS)
         self._tick = tick
 
         # A cluster without any service stands out, although its nodes are all alike.
         (served, work), (others_served, others_work) = self._sums(included, commits, arrivals)
         deficit = np.maximum(_deficit(commits, arrivals, others_served, others_work), 0.0)
-        cluster_deficit = np.maximum(_deficit(served, work, served.sum() - served, work.sum() - work), 0.0)
+        elsewhere = np.add.reduce(served) - served, np.add.reduce(work) - work
+        cluster_deficit = np.maximum(_deficit(served, work, *elsewhere), 0.0)
         new = samples < self._evidence_ticks
         failing = (shortfall >= FAILING_MIN) | (deficit >= FAILING_MIN)
-        spread = _spread(q, included if new.all() else included & ~new, failing)
+        spread = _spread(q, included if np.count_nonzero(new) == len(new) else included & ~new, failing)
         unit = self._g0 * max(1.0, spread / REFERENCE_SPREAD)
         components = np.array([np.maximum(h, 0.0), q, deficit]) / unit
         gravity = _lengths(components)
@@ -206,8 +210,8 @@ class GravityField:
         if spread > SETTLED_SPREAD_MAX:
             sudden *= stood_out
         stood_out[:] = sudden >= np.maximum(gravity, GRAVITY_CRITICAL)
-        components[:, sudden > gravity] = 0.0
-        np.copyto(components[2], sudden, where=sudden > gravity)
+        if np.count_nonzero(is_sudden := sudden > gravity):
+            components[:2, is_sudden], components[2, is_sudden] = 0.0, sudden[is_sudden]
         cluster_components = np.array([np.maximum(self._clusters[0], 0.0), self._clusters[1], cluster_deficit])
         return FieldReading(
             tick=tick,
@@ -217,7 +221,7 @@ class GravityField:
             trusted=(gap > 0) & ~new,
             cluster_gravity=_lengths(cluster_components) / unit,
             cluster_order=np.where(present, np.abs(fields), math.nan),
-            mean_field=complex(re.sum(), im.sum()) / count.sum() if present.any() else complex(math.nan, math.nan),
+            mean_field=complex(all_re, all_im) / all_count if all_count else complex(math.nan, math.nan),
             unit=unit,
             spread=unit / self._g0,
             silent=new | (tick - seen_tick > SILENT_TICKS),
@@ -247,11 +251,12 @@ class GravityField:
         """
         samples, seen_tick = rows.samples, rows.seen_tick
         gap: Indices = (comparable * (tick - seen_tick)).astype(np.intp)
-        stale = gap > self._evidence_ticks
-        self._nodes[:, stale] = 0.0
-        gap[stale] = 1
-        samples += gap > 0
-        seen_tick[gap > 0] = tick
+        if np.count_nonzero(stale := gap > self._evidence_ticks):
+            self._nodes[:, stale] = 0.0
+            gap[stale] = 1
+        is_new = gap > 0
+        samples += is_new
+        seen_tick[is_new] = tick
         return gap
 
     def _learn_shortfall(self, rows: _NodeRows, signals: NodeSignals, included: Bools, gap: Indices) -> None:
@@ -273,7 +278,8 @@ class GravityField:
         excess = worse - np.maximum(usual, 0.0) - SHORTFALL_ALLOWED
         np.copyto(shortfall, clipped(shortfall + excess, 0.0, SHORTFALL_MAX), where=valid)
         _move(usual, worse, gap * valid, USUAL_TICKS)
-        shortfall[~signals.active] = usual[~signals.active] = 0.0
+        if np.count_nonzero(signals.active) < len(usual):
+            shortfall[~signals.active] = usual[~signals.active] = 0.0
 
 
 class _ClusterSums:
@@ -314,8 +320,10 @@ def _deficit(served: Floats, work: Floats, others_served: Floats, others_work: F
 
 def _move(average: Floats, value: Floats, gap: Indices, tau_ticks: float) -> None:
     """Move an average towards the new value, in place, by as much as so many ticks; after none a value may be NaN."""
-    weight = 1.0 - (1.0 - 1.0 / tau_ticks) ** gap
-    average += weight * (np.where(gap > 0, value, average) - average)
+    if np.count_nonzero(gap != 1):
+        average += (1.0 - (1.0 - 1.0 / tau_ticks) ** gap) * (np.where(gap > 0, value, average) - average)
+    else:
+        average += gap_weight(1, tau_ticks) * (value - average)
 
 
 def _spread(q: Floats, included: Bools, failing: Bools) -> float:
