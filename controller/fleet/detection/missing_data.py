@@ -16,7 +16,6 @@ from dataclasses import replace
 import numpy as np
 
 from controller.fleet import promql
-from controller.fleet.missing_data import signals_with_data
 from controller.fleet.nodes import NodeIndex
 from controller.fleet.prometheus_client import Moment, Span, Table
 from controller.fleet.promql import parse_selector
@@ -67,6 +66,12 @@ def silent_periods(requests: Floats, server: int) -> int | None:
 
 def _is_even(requests: Floats, usual: Floats) -> Bools:
     return np.asarray((requests >= EVEN * usual) & (requests * EVEN <= usual) & (usual > 0.0))
+
+
+def signals_with_data(fleet: Fleet) -> dict[str, Bools]:
+    """For each signal bool[N], of which servers it has data."""
+    has_data = {counts.name: np.isfinite(counts.of[counts.middle]) for counts in fleet.counts.requests}
+    return has_data | {gauge.name: np.isfinite(gauge.value) for gauge in fleet.counts.gauges}
 
 
 class MissingDataFinder:
