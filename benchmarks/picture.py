@@ -23,9 +23,9 @@ from controller.config import loader as configuration
 from controller.config.settings import Config
 from controller.loop.lifecycle.run import Job, execute
 from controller.views.report import progress
+from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import KpiHistory, RunRecord
-from controller.views.report.timeline import PlantCalendar
 from state.machine.event import Event, EventKind, Phase
 
 SCENARIO = "byzantine-node"

@@ -40,7 +40,7 @@ from controller.system.terminal import wrapped
 from controller.system.text import NotTextError
 from controller.system.toml_text import toml_text
 from controller.views.report.event_text import named, visible
-from controller.views.report.timeline import PlantCalendar, calendar_of
+from controller.views.report.plant_calendar import PlantCalendar, calendar_of
 from metrics.errors import BadDataError, ConfigInvalidError, unwritable
 from metrics.number_text import UNIX_FROM_S, moment
 from metrics.observation import Observation

@@ -29,7 +29,7 @@ from metrics.shell_text import harmless
 
 if TYPE_CHECKING:
     from controller.views.past.events import PastEvent
-    from controller.views.report.timeline import PlantCalendar
+    from controller.views.report.plant_calendar import PlantCalendar
     from metrics.store.rollups import Reader
     from state.journal.journal import Entry, Journal
 
@@ -123,7 +123,7 @@ def _history(options: argparse.Namespace) -> int:
 def _of_run(options: argparse.Namespace, stack: ExitStack) -> tuple[Reader, PlantCalendar | None]:
     """The telemetry of a run, open until `stack` is closed, and the times of day if its journal has them."""
     from controller.loop.leadership.journal_access import open_stored
-    from controller.views.report.timeline import calendar_of
+    from controller.views.report.plant_calendar import calendar_of
     from metrics.store.sqlite import SqliteStore
 
     _choose_latest(options)
@@ -263,7 +263,7 @@ def _copy(options: argparse.Namespace) -> int:
 
 def _dated(journal: Journal) -> Iterator[tuple[Entry, PlantCalendar]]:
     """The events, each with the calendar as of that event."""
-    from controller.views.report.timeline import PlantCalendar
+    from controller.views.report.plant_calendar import PlantCalendar
 
     calendar = PlantCalendar()
     for entry in journal.entries():

@@ -24,8 +24,8 @@ from controller.system.data_dir import DAEMON, DATA_DIR, JOURNAL, has_journal, j
 from controller.system.format_version import NewerFormatError, read_document
 from controller.views.alerting.alerts import by_name
 from controller.views.report.event_text import printable
+from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_summary import next_step
-from controller.views.report.timeline import PlantCalendar
 from metrics.errors import ConfigInvalidError, IaceError, PlantError
 from metrics.shell_text import harmless
 from metrics.time_text import date_time_and_age

@@ -20,7 +20,7 @@ from repository import DOCS
 from waiting import until
 
 from controller.views.report.event_text import printable, sentence
-from controller.views.report.timeline import PlantCalendar
+from controller.views.report.plant_calendar import PlantCalendar
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind
 

@@ -5,7 +5,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from controller.views.api.port import BusyError, Commanded
-from controller.views.report.timeline import PlantCalendar
+from controller.views.report.plant_calendar import PlantCalendar
 from metrics.export.snapshot import Durations, ExportSnapshot
 from metrics.kpi import CATALOGUE
 from metrics.store.frame_stream import Frame, Telemetry

@@ -30,10 +30,11 @@ from controller.system.documents import check_json, read_file
 from controller.system.files import jsonable, write_atomically
 from controller.system.format_version import check_version
 from controller.system.strict_json import parse_object
+from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.report_files import writing
 from controller.views.report.run_record import RunRecord
 from controller.views.report.run_summary import grouped, would_isolate
-from controller.views.report.timeline import PlantCalendar, Timeline
+from controller.views.report.timeline import Timeline
 from metrics.errors import BadDataError, IaceError
 from state.governor_inputs import ProposalWritten
 from state.journal.journal import Journal

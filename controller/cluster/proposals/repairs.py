@@ -15,8 +15,9 @@ from controller.config.settings import Config
 from controller.system.doctor_findings import listed
 from controller.views.report.blocked import Blocked
 from controller.views.report.event_text import Vocabulary, changes, vocabulary
+from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import Refused, RunRecord
-from controller.views.report.timeline import Isolation, PlantCalendar, TrialSummary
+from controller.views.report.timeline import Isolation, TrialSummary
 from controller.views.telemetry.counters import heaviest
 from metrics.number_text import quantity
 from state.healing import TUNABLE_KPIS

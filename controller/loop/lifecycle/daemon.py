@@ -42,9 +42,9 @@ from controller.system.log import set_up_log
 from controller.views.alerting.notifications import Notifier
 from controller.views.api.port import COMMAND_WAIT_S, BusyError, Commanded, FailedError, RequestError
 from controller.views.report import report_files
+from controller.views.report.plant_calendar import RESTART_S
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import Recorded
-from controller.views.report.timeline import RESTART_S
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.telemetry.counters import TICK
 from metrics import errors

@@ -27,8 +27,8 @@ from controller.views.alerting.alerts import by_name
 from controller.views.alerting.notifications import Notifier
 from controller.views.api.port import Json
 from controller.views.report import terms
+from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import RunRecord
-from controller.views.report.timeline import PlantCalendar
 from controller.views.status import daemon_status, groups, problem_summary, problems, servers, services, shared_causes
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.status.service_report import service_report

@@ -7,8 +7,8 @@ from contextlib import suppress
 
 from controller.loop.lifecycle.plant_connection import Job, new_record
 from controller.system.clock import SteadyClock
+from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import Recorded, RunRecord
-from controller.views.report.timeline import PlantCalendar
 from metrics.store.sqlite import SqliteStore
 from metrics.store.writer import NS_PER_S
 from metrics.time_text import unix_time

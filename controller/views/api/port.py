@@ -15,7 +15,7 @@ from state.action import Command
 from state.governor_inputs import Answer
 
 if TYPE_CHECKING:
-    from controller.views.report.timeline import PlantCalendar
+    from controller.views.report.plant_calendar import PlantCalendar
 
 
 COMMAND_WAIT_S = 5.0

@@ -25,7 +25,7 @@ from metrics.time_text import unix_time
 
 if TYPE_CHECKING:
     from controller.views.api.models import HistoryQuery
-    from controller.views.report.timeline import PlantCalendar
+    from controller.views.report.plant_calendar import PlantCalendar
 
 
 SCREEN_SAMPLES = 2_000  # about the width of a screen: the default without a step

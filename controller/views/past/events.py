@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from controller.views.past.period import Period
-from controller.views.report.timeline import PlantCalendar
+from controller.views.report.plant_calendar import PlantCalendar
 from metrics.errors import BadDataError
 from metrics.time_text import iso_time, unix_time
 from state.journal.journal import Entry, Journal

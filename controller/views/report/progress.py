@@ -31,9 +31,9 @@ from controller.views.report.event_text import (
     vocabulary,
 )
 from controller.views.report.fitted_text import FittedTable
+from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import KpiHistory, RunRecord
 from controller.views.report.run_summary import limit_text, sparkline
-from controller.views.report.timeline import PlantCalendar
 from metrics.kpi import Kpi, KpiStatus, shown
 from metrics.time_text import date_time
 from state.exit_codes import CheckStatus, PhaseResult, PhaseVerdict

@@ -11,7 +11,8 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
-from controller.views.report.timeline import PlantCalendar, Timeline, timeline
+from controller.views.report.plant_calendar import PlantCalendar
+from controller.views.report.timeline import Timeline, timeline
 from metrics.assessment import Anomaly, Assessment
 from metrics.kpi import Kpi
 from state.exit_codes import Outcome, PhaseResult

@@ -20,8 +20,8 @@ from controller.loop.phases.improvement import unseen_nodes
 from controller.views.alerting.alerts import SafeMode, safe_mode_exit
 from controller.views.api.port import AmbiguousNameError
 from controller.views.report.event_text import compared, vocabulary
+from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import Recorded, Refused, RunRecord
-from controller.views.report.timeline import PlantCalendar
 from metrics.assessment import Assessment
 from metrics.findings import Verdict
 from metrics.observation import BalancerNote, Floats, NodeId, Parameters, ServiceId

@@ -15,8 +15,8 @@ from pathlib import Path
 from controller.system.suggestions import nearest
 from controller.system.terminal import terminal_width
 from controller.views.report.event_text import visible
+from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_summary import FLEET_COUNTS, sparkline
-from controller.views.report.timeline import PlantCalendar
 from metrics.errors import BadDataError
 from metrics.kpi import ERROR_RATIO, FLEET_CATALOGUE, SLOW_RATIO
 from metrics.number_text import moment, percent

@@ -23,8 +23,8 @@ from controller.config.settings import Config
 from controller.system.clock import utc_ns
 from controller.system.endpoint import proxy_for_url
 from controller.views.report.event_text import printable, sentence
+from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import Recorded
-from controller.views.report.timeline import PlantCalendar
 from controller.views.telemetry.prometheus_snapshot import worst_nodes
 from controller.views.telemetry.server_states import STATUSES, status_codes
 from metrics.assessment import Assessment

@@ -12,7 +12,7 @@ from statuses import durable_state, status_of
 from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.views.alerting.alerts import SafeMode, by_name
 from controller.views.report.event_text import because
-from controller.views.report.timeline import PlantCalendar
+from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.status.problems import ProblemDetector
 from metrics.errors import PlantUnavailableError
 from metrics.export.snapshot import Durations, ExportSnapshot

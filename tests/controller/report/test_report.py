@@ -26,10 +26,11 @@ from controller.system.files import write_atomically
 from controller.views.report import report_files
 from controller.views.report.event_text import printable, sentence, texts
 from controller.views.report.junit import junit_xml
+from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import KpiHistory
 from controller.views.report.run_summary import ROWS_MAX, advice, next_step, sparkline
-from controller.views.report.timeline import PlantCalendar, timeline
+from controller.views.report.timeline import timeline
 from metrics.errors import NotPermittedError, StoreFailedError
 from metrics.number_text import quantity
 from metrics.time_text import iso_time
