@@ -12,7 +12,7 @@ from typing import Protocol, Self
 
 import numpy as np
 
-from controller.backtest import recorded_fleet
+from controller.backtest import recorded_signals
 from controller.backtest.backtest import base_name
 from controller.backtest.canary import Bools, Kind, Measure, Versions, duration_text
 from controller.backtest.canary_routes import (
@@ -25,7 +25,7 @@ from controller.backtest.canary_routes import (
 )
 from controller.backtest.canary_work import Answers
 from controller.backtest.logs.recording import DURATIONS, REQUESTS
-from controller.backtest.recorded_fleet import Meaning, RecordedSignal, as_share, counts_in, meaning_of, summed
+from controller.backtest.recorded_signals import Meaning, RecordedSignal, as_share, counts_in, meaning_of, summed
 from controller.fleet.balancers.kind import Actuator, Member, ServerCounters
 from controller.fleet.discovery import USUAL, Counted, discover
 from controller.fleet.prometheus_client import NODE_LABELS, Prometheus, Span
@@ -394,14 +394,14 @@ START_JITTER_S = 2.0  # by which the start time of one process varies between re
 
 def measures_in(recording: Recording, is_new: Bools, worse: str | None = None) -> Iterator[Measure]:
     """What users notice of the servers, and the metric `worse`, of which the user says that more is worse."""
-    columns = recorded_fleet.columns_by_name(recording.metrics)
+    columns = recorded_signals.columns_by_name(recording.metrics)
     restarts = list(_restarts(recording, columns))
     values = np.where(recording.values >= 0.0, recording.values, np.nan)  # some tools write -1 for no data
     values[summed(values, columns.get("up", ())) == 0.0] = np.nan
     recording = replace(recording, values=values)
     request_names = [name for name in columns if meaning_of(name) is Meaning.REQUESTS and not _SUCCESS.search(name)]
     requests = counts_in(recording, columns[request_names[0]]) if request_names else None
-    signals = recorded_fleet.signals_in(recording.metrics, worse)
+    signals = recorded_signals.signals_in(recording.metrics, worse)
     for name, own in columns.items():
         if _SUCCESS.search(name):
             failed = summed(np.maximum(1.0 - as_share(name, values[:, :, own]), 0.0), range(len(own)))
@@ -425,7 +425,7 @@ def _of_signal(recording: Recording, signal: RecordedSignal, requests: Floats | 
     if signal.meaning is Meaning.ERRORS and signal.requests:
         failed, every = counts_in(recording, signal.bad), counts_in(recording, signal.requests)
         yield Measure(name, Kind.ERRORS, failed, every, counts_requests=True)
-    elif signal.meaning is Meaning.ERRORS and recorded_fleet.is_share(name, recording.metrics, ()):
+    elif signal.meaning is Meaning.ERRORS and recorded_signals.is_share(name, recording.metrics, ()):
         yield _of_gauge(name, Kind.ERRORS, as_share(name, values), requests)
     elif signal.meaning is Meaning.ERRORS:
         yield _of_gauge(name, Kind.ERROR_COUNT, values, None)
@@ -462,7 +462,7 @@ def _of_buckets(recording: Recording, columns: Sequence[int], is_new: Bools, *, 
     by_bound: dict[float, list[int]] = {}
     for column in columns:
         with suppress(KeyError, ValueError):
-            by_bound.setdefault(float(recorded_fleet.labels_of(recording.metrics[column])["le"]), []).append(column)
+            by_bound.setdefault(float(recorded_signals.labels_of(recording.metrics[column])["le"]), []).append(column)
     bounds = np.array(sorted(by_bound))
     if len(bounds) < 2 or np.isfinite(bounds[-1]):  # noqa: PLR2004 - one bucket, and that of all requests
         return

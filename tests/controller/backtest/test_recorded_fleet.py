@@ -6,7 +6,7 @@ import json
 import numpy as np
 import pytest
 
-from controller.backtest.recorded_fleet import Meaning, meaning_of
+from controller.backtest.recorded_signals import Meaning, meaning_of
 from controller.cli import main
 
 ROWS, SERVERS, BAD, FROM = 80, 8, "web-4", 40
