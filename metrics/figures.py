@@ -40,7 +40,7 @@ class SharedFault:
         meaning: what makes a request bad, worded to follow a share.
         age_s: time since the first of them was started, s; infinite where it is no release.
         older_share: the share of the older servers; NaN where it is no release.
-        service: the short name of their service, which alerts contain; see `ServiceNaming`.
+        service: the service that they belong to.
         busy: how many servers of the service get requests; 0 where it is a release.
     """
 

@@ -43,7 +43,7 @@ def failing_releases(fleet: Fleet, topology: Topology) -> list[SharedFault]:
         for service in np.flatnonzero(failing).tolist():
             age_s = float(fleet.counts.up_s[new & (topology.service_of == service)].max())
             figures = int(count[service]), float(share[service]), counts.meaning, age_s, float(usual[service])
-            faults.setdefault(service, SharedFault(*figures, service=topology.short_name(service)))
+            faults.setdefault(service, SharedFault(*figures, service=topology.services[service]))
     return [faults[service] for service in sorted(faults)]
 
 
@@ -62,6 +62,6 @@ def outages(fleet: Fleet, topology: Topology, share_max: float) -> list[SharedFa
         for service in np.flatnonzero(is_outage & (failing >= MOST * count)).tolist():
             share = float(failed[service] / by_service(total)[service])
             figures = int(failing[service]), share, counts.meaning
-            fault = SharedFault(*figures, service=topology.short_name(service), busy=int(count[service]))
+            fault = SharedFault(*figures, service=topology.services[service], busy=int(count[service]))
             faults.setdefault(service, fault)
     return [faults[service] for service in sorted(faults)]

@@ -157,8 +157,8 @@ class StatusKeeper:
         self, draft: Draft, view: NodeView, allowed: AllowedActions, errors_max: float
     ) -> dict[ServiceId, ServiceStatus]:
         topology = view.topology
-        outages = {topology.naming.full(fault.service): fault for fault in view.findings.outages(errors_max)}
-        releases = {topology.naming.full(fault.service): fault for fault in view.findings.releases()}
+        outages = {fault.service: fault for fault in view.findings.outages(errors_max)}
+        releases = {fault.service: fault for fault in view.findings.releases()}
         bad_groups, storms = self._bad_groups(draft, view), self._storms(view)
         problems: Mapping[ServiceState, Mapping[ServiceId, object]] = {
             ServiceState.OUTAGE: outages,

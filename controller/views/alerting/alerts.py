@@ -437,12 +437,12 @@ def _waiting(now: LiveStatus) -> Matches:
     return when(waiting, servers=servers_are(len(waiting), waiting), their=their, since_s=since_s, to_do=to_do)
 
 
-def _of_service(fault: SharedFault) -> dict[str, str]:
+def _of_service(fault: SharedFault, now: LiveStatus) -> dict[str, str]:
     """The common values of faults that servers of a service share; the service is named if there are several."""
-    of_service = f" of {fault.service}" if fault.service else ""
+    short = now.decided.naming.short(fault.service)
     return {
-        "subject": fault.service,
-        "of_service": of_service,
+        "subject": short,
+        "of_service": f" of {short}" if short else "",
         "meaning": fault.meaning,
         "share": percent(fault.share),
     }
@@ -451,13 +451,13 @@ def _of_service(fault: SharedFault) -> dict[str, str]:
 def _outages(now: LiveStatus) -> Matches:
     for outage in filter(None, (service.outage for service in now.decided.services.values())):
         verb = "fails" if outage.busy == 1 else "fail"
-        yield {"value": outage.servers, "extent": outage.extent.capitalize(), "fail": verb, **_of_service(outage)}
+        yield {"value": outage.servers, "extent": outage.extent.capitalize(), "fail": verb, **_of_service(outage, now)}
 
 
 def _releases(now: LiveStatus) -> Matches:
     for release in filter(None, (service.release for service in now.decided.services.values())):
         began, older_share = date_time(now.now_s - release.age_s), percent(release.older_share)
-        yield {"servers": release.servers, "began": began, "older_share": older_share, **_of_service(release)}
+        yield {"servers": release.servers, "began": began, "older_share": older_share, **_of_service(release, now)}
 
 
 def _storm(now: LiveStatus) -> Matches:
