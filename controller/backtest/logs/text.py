@@ -178,7 +178,8 @@ def _table(document: Json) -> Iterator[str]:
     first, *widths = (max(map(len, column)) for column in zip(*rows, strict=True))
     for name, *cells in rows:
         yield _Verbatim("  ".join([name.ljust(first), *map(str.rjust, cells, widths)]))
-    more = f" {len(servers) - SERVERS_SHOWN:,} more servers: see --format json." * (len(servers) > SERVERS_SHOWN)
+    left_out = len(servers) - SERVERS_SHOWN
+    more = f" {left_out:,} more servers: see --format json." if left_out > 0 else ""
     marked = " * has a fault." if any(own["has_fault"] for own in servers) else ""
     yield f"Figures are of the whole log, and durations those of good answers.{marked}{more}"
 
