@@ -55,6 +55,7 @@ SILENT_STEPS = 3  # a server is silent after this many of its usual steps withou
 SILENT_SHARE_MAX = 0.25  # of the time since its first value, in which a server may have been silent
 FAILING_SHARE = 0.5  # of failed requests, from which on a version is not good, whatever the old one does
 BAD_SHARE_MAX = 0.25  # of the old servers, which may be left out as bad
+RISING_NATS = 1.0  # of a rise at the very end, which raises doubt about a version that is proven otherwise
 TINY = 1e-24  # a variance
 
 
@@ -164,8 +165,11 @@ class Verdict:
     notes: tuple[str, ...] = ()  # those of the versions
 
 
-def judge(versions: Versions, look: int | None = None) -> Verdict:
-    """Compare the versions once, or for the `look`-th of `LOOKS` times while the data grows."""
+def judge(versions: Versions, look: int | None = None, *, needs_proof: bool = True) -> Verdict:
+    """Compare the versions once, or for the `look`-th of `LOOKS` times while the data grows.
+
+    Unless it `needs_proof`, a version is good if its values are within the margins, however few they are.
+    """
     # Each look may err, so they share the error rates: the last one has half of them, and the others the rest.
     looks = {None: 1, LOOKS: 2}.get(look, 2 * (LOOKS - 1))
     new, old = (versions.names(new=of_new) for of_new in (True, False))
@@ -175,8 +179,9 @@ def judge(versions: Versions, look: int | None = None) -> Verdict:
         return Verdict(Result.UNCLEAR, (f"{problem}: {remedy}",), notes=versions.notes)
     measures = [measure for measure in versions.measures if _is_common(versions, measure)]
     measures.sort(key=lambda measure: list(Kind).index(measure.kind))
+    compare = partial(_compare, needs_proof=needs_proof)
     compared = tuple(
-        (_compare_restarts if item.kind is Kind.RESTARTS else _compare)(versions, item, looks) for item in measures
+        (_compare_restarts if item.kind is Kind.RESTARTS else compare)(versions, item, looks) for item in measures
     )
     compared = (*_other_work(versions, compared), *compared)
     reasons = {result: tuple(item.reason for item in compared if item.result is result) for result in Result}
@@ -274,7 +279,7 @@ class _Part(NamedTuple):
     freedom: float  # degrees of freedom of the first two variances together
 
 
-def _compare(versions: Versions, measure: Measure, looks: int) -> Comparison:
+def _compare(versions: Versions, measure: Measure, looks: int, *, needs_proof: bool) -> Comparison:
     has_data, is_new = measure.has_data, versions.is_new
     common = np.flatnonzero(has_data[:, is_new].any(axis=1) & has_data[:, ~is_new].any(axis=1))
     rows_min = ROWS_MIN // 2 if measure.counts_requests else ROWS_MIN  # as requests are evidence themselves
@@ -304,8 +309,8 @@ def _compare(versions: Versions, measure: Measure, looks: int) -> Comparison:
         return described(max([*suspect, overall], key=evidence) if is_clear else parts[0.0], Result.WORSE)
     if measure.kind is Kind.ERRORS and parts[0.0].new >= FAILING_SHARE:
         return described(parts[0.0], Result.UNCLEAR, "and so many failures hide any difference")
-    enough = math.log(looks * len(GOOD_FROM) / FALSE_PASSES)
-    is_rising = _nats(measure, parts[WORSE_FROM[-1]], measure.kind.good) > 0.0  # too lately to be sure
+    enough, rising = (math.log(looks * len(GOOD_FROM) / FALSE_PASSES), 0.0) if needs_proof else (0.0, RISING_NATS)
+    is_rising = _nats(measure, parts[WORSE_FROM[-1]], measure.kind.good) > rising  # too lately to be sure
     has_failed = from_start and overall.new > measure.kind.good.above(overall.old)
     for part in [parts[share] for share in GOOD_FROM if not (is_rising or has_failed)]:
         # A server with fewer requests also has fewer errors, so their number alone never shows a good version.

@@ -125,10 +125,10 @@ def _most_alike(servers: Sequence[str], services: Sequence[str], is_new: Bools, 
     return alike
 
 
-def of_file(path: Path, hints: Hints, selection: Selection) -> Versions:
-    """The versions in a file; `BadDataError` if it cannot be read, or as for `Selection.split`."""
+def of_file(path: Path, hints: Hints, selection: Selection, last_s: float | None = None) -> Versions:
+    """The versions in a file or its `last_s` seconds; `BadDataError` as for `load` and `Selection.split`."""
     label = selection.new.label
-    recording = load(path, replace(hints, totals="keep", service=label or hints.service))
+    recording = load(path, replace(hints, totals="keep", service=label or hints.service), last_s=last_s)
     if label and recording.services:  # read as the service, the label keeps both versions of one server apart
         pairs = zip(recording.nodes, recording.services, strict=True)
         aliases = {node: recording.aliases[node] | {f"{label}={value}"} for node, value in pairs}

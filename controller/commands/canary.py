@@ -21,15 +21,16 @@ from controller.backtest.canary_data import (
     of_file,
     of_log,
 )
+from controller.backtest.canary_latest import judge_file
 from controller.backtest.logs.document import UNREAD_MAX
-from controller.backtest.logs.recording import recording_of
+from controller.backtest.logs.recording import recordings_of
 from controller.commands import parser as cli
-from controller.commands.logs import open_logs, requests_in
+from controller.commands.logs import open_logs, selected_requests
 from controller.commands.plant_options import balancer_overrides
 from controller.commands.proposal import named_prometheus
 from controller.config import loader as configuration
 from controller.fleet.logs.files import LogFiles
-from controller.recordings.notation import parsed
+from controller.recordings.notation import Hints, parsed
 from controller.recordings.recording import EmptyRecordingError
 from controller.system.files import json_bytes, jsonable
 from controller.system.terminal import wrapped
@@ -75,11 +76,12 @@ def run(options: argparse.Namespace) -> int:
         with ExitStack() as stack:
             verdict, servers = wait(_source(options, selection, stack), options.within)
     elif (logs := open_logs(options, hints)) is not None:
-        verdict, servers = _of_logs(logs, selection)
+        verdict, servers = _of_logs(logs, selection, options, hints)
     else:
         try:
-            versions = of_file(Path(options.source), hints, selection)
-            verdict, servers = judge(versions), [versions.names(new=is_new) for is_new in (True, False)]
+            versions = of_file(Path(options.source), hints, selection, options.last)
+            verdict = judge_file(versions, options.within)
+            servers = [versions.names(new=is_new) for is_new in (True, False)]
         except EmptyRecordingError as error:
             verdict, servers = Verdict(Result.UNCLEAR, (str(error),)), [[], []]
     document = _document(verdict, *servers)
@@ -94,14 +96,20 @@ def run(options: argparse.Namespace) -> int:
     return int(CODES[verdict.result])
 
 
-def _of_logs(logs: LogFiles, selection: Selection) -> tuple[Verdict, list[list[str]]]:
+def _of_logs(
+    logs: LogFiles, selection: Selection, options: argparse.Namespace, hints: Hints
+) -> tuple[Verdict, list[list[str]]]:
     """The result for access logs, with the new and the old servers. Many unread lines forbid a good one."""
-    recording, counts = recording_of(requests_in(logs), logs.names, logs.source), logs.counts
-    if recording is None:
+    recordings = recordings_of(selected_requests(logs, options, hints), logs.names, logs.source, options.within)
+    if not recordings:
         remedy = f"`iace backtest --from {logs.source}` shows what to add"
         return Verdict(Result.UNCLEAR, (f"the log does not say which server answered: {remedy}",)), [[], []]
-    versions = of_log(recording, selection)
-    verdict = judge(versions)
+    versions, *latest = (of_log(recording, selection) for recording in recordings)
+    verdict, counts = judge_file(versions, options.within, *latest), logs.counts
+    if (label := selection.new.label) and label != "service" and not versions.is_new.any():
+        problem = "logs and tables of requests have no labels: select servers by name, as in --new 'canary-*'"
+        by_column = f"if {label} is a column, use --as service={label} --new service={selection.new.value}"
+        verdict = replace(verdict, causes=(problem, by_column))
     if counts.unread:
         unread = f"{counts.unread:,} of {counts.total:,} lines could not be read"
         verdict = replace(verdict, notes=(*verdict.notes, unread))
@@ -116,6 +124,8 @@ def _selection(options: argparse.Namespace) -> Selection:
         raise ValueError("nginx counts no requests: name its access log instead, with --from FILE")
     if sum(source is not None for source in (options.source, options.prometheus, options.haproxy, options.envoy)) != 1:
         raise ValueError("name one source: --prometheus URL, --haproxy SOCKET, --envoy URL or --from FILE")
+    if options.last is not None and options.source is None:
+        raise ValueError("--last works with --from FILE only: other sources are compared from now on")
     new, old = Pattern.parse(options.new), Pattern.parse(options.old) if options.old else None
     if old is not None and old.label != new.label:
         raise ValueError("--new and --old must both select servers by name, or by the same label")

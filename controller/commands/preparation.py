@@ -54,8 +54,13 @@ def add_commands(commands: cli.Commands) -> None:
     cli.add_balancer_options(canary, "compare what this balancer counts from now on, such as {}; may be repeated")
     recording = "access logs, or one recording that holds both versions, in any format that `iace backtest` reads"
     cli.add_argument(canary, "--from FILE", recording, action=_SourcesOnce, nargs="+")
-    canary.set_defaults(sources=())
-    cli.add_argument(canary, "--within DURATION", "wait this long at most (default %(default)s)", default="15m")
+    canary.set_defaults(sources=(), service=None)
+    within = (
+        "wait this long at most; of a longer file, this time at its end is also compared alone (default %(default)s)"
+    )
+    cli.add_argument(canary, "--within DURATION", within, default="15m")
+    last = "only the last 15m, 2h, ... of the file: the time since the deployment (default all)"
+    cli.add_argument(canary, "--last DURATION", last, type=cli.unless_empty(cli.duration))
     route = "do not compare this route, such as '/admin/*' or 'POST /v1/login'; may be repeated"
     cli.add_argument(canary, "--ignore-route PATTERN", route, dest="ignored_routes", action="append", default=[])
     cli.add_argument(canary, "--as")
@@ -76,7 +81,7 @@ def _add_backtest(commands: cli.Commands) -> None:
     cli.add_argument(backtest, "--as")
     cli.add_argument(backtest, "--prometheus URL", "read this Prometheus, as `iace init` would configure it")
     _add_prometheus_access(backtest)
-    cli.add_balancer_options(backtest)
+    cli.add_balancer_options(backtest, "read the past of the servers behind this balancer, such as {}; changes nothing")
     last = "only the last 15m, 24h, ... (default all; with prometheus 1h)"
     cli.add_argument(backtest, "--last DURATION", last, type=cli.unless_empty(cli.duration))
     cli.add_argument(backtest, "--service NAME", "only the servers of this service, with prometheus or a log")
@@ -221,6 +226,7 @@ def _canary(options: argparse.Namespace) -> int:
       iace canary --prometheus http://127.0.0.1:9090 --new version=2.4.1 --within 15m
       iace canary --haproxy /run/haproxy/admin.sock --new 'canary-*'
       iace canary --from metrics.json --new 'shop-canary-*'
+      iace canary --from access.log --last 15m --new 10.0.3.7:8080
 
     exit codes: 0 as good as the old version; 1 worse, so go back; 61 too little evidence, so do not continue yet;
     others: the comparison itself failed

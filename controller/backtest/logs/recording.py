@@ -1,6 +1,7 @@
 """Counts the requests of a log as an exporter would, so that `iace canary` can compare versions in it."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
 import numpy as np
 
@@ -9,7 +10,8 @@ from controller.backtest.logs.sums import RouteKeys
 from controller.backtest.logs.timeline import Timeline
 from controller.fleet.logs.requests import NO_SERVER, Names, Requests as LoggedRequests
 from controller.recordings.recording import Recording
-from metrics.fleet.requests.table import Answer, answers_of
+from metrics.fleet.requests.table import Answer, Indices, answers_of
+from metrics.observation import Floats
 
 REQUESTS, DURATIONS = "requests_total", "request_duration_seconds"  # the names of the metrics
 STEPS_MAX, STEPS_MIN = 240, 40
@@ -25,19 +27,58 @@ _ROUTE_COLUMNS = len(CODES) + 2
 _COLUMNS = len(BOUNDS_MS) + (ROUTES_MAX + 1) * _ROUTE_COLUMNS  # of a server
 
 
-def recording_of(blocks: Iterable[LoggedRequests], names: Names, source: str) -> Recording | None:
-    """The requests of each server by route, class of status and duration; None if no request has a server."""
+class _Sums(NamedTuple):
+    """The counted requests of some steps of time."""
+
+    starts_s: Floats  # float64[T]
+    step_s: float
+    values: Floats  # float64[T, servers, _COLUMNS]
+
+
+def recordings_of(blocks: Iterable[LoggedRequests], names: Names, source: str, latest_s: float) -> list[Recording]:
+    """The requests of each server by route, class of status and duration; no recording if no request has a server.
+
+    A log that is longer than `latest_s` gives a second recording with the same servers: that time at its end, in
+    shorter steps.
+    """
     timeline, routes = Timeline(1, 1, STEPS_MAX), list[tuple[int, int]]()
-    keys = RouteKeys(routes, ROUTES_MAX)
+    keys, end_s = RouteKeys(routes, ROUTES_MAX), -np.inf
+    periods: dict[
+        float, Timeline
+    ] = {}  # by their numbers, the last two of `latest_s` each, as the end is not known yet
     for batch in in_order(blocks):
-        if len(tries := batch.tries[batch.tries.server != NO_SERVER]):
-            _add(timeline, tries, keys)
+        if not len(tries := batch.tries[batch.tries.server != NO_SERVER]):
+            continue
+        _add(timeline, tries, keys)
+        end_s, numbers = max(end_s, float(tries.at_s.max())), tries.at_s // latest_s
+        last = end_s // latest_s
+        periods = {number: periods.get(number) or Timeline(1, 1, STEPS_MAX) for number in (last - 1, last)}
+        for number, period in periods.items():
+            if len(own := tries[(numbers == number) & (tries.at_s >= end_s - latest_s)]):
+                _add(period, own, keys)
     if not routes:
-        return None
-    sums = timeline.sums(0, len(names.servers) * _COLUMNS)[0].reshape(-1, len(names.servers), _COLUMNS)
+        return []
+    parts = [_sums([timeline], len(names.servers))]
+    if parts[0].starts_s[0] + parts[0].step_s <= end_s - latest_s:
+        parts.append(_sums(list(periods.values()), len(names.servers), end_s - latest_s))
+    used = np.flatnonzero(parts[0].values.any(axis=(0, 2)))
+    return [_recording(part, used, routes, names, source) for part in parts]
+
+
+def _sums(timelines: Sequence[Timeline], servers: int, from_s: float = -np.inf) -> _Sums:
+    """The steps of consecutive timelines that end after `from_s`, each with the start of the longest step around it."""
+    step_s = max(timeline.step_s for timeline in timelines)
+    starts_s = np.concatenate([timeline.starts_s() for timeline in timelines]) // step_s * step_s
+    values = np.concatenate([timeline.sums(0, servers * _COLUMNS)[0] for timeline in timelines])
+    first = (starts_s + step_s).searchsorted(from_s, side="right")
+    return _Sums(starts_s[first:], step_s, values[first:].reshape(-1, servers, _COLUMNS))
+
+
+def _recording(part: _Sums, used: Indices, routes: Sequence[tuple[int, int]], names: Names, source: str) -> Recording:
+    """The recording of the servers `used`."""
+    starts_s, step_s, sums = part
     by_route = sums[:, :, len(BOUNDS_MS) :].reshape(*sums.shape[:2], -1, _ROUTE_COLUMNS)
     requests = by_route[..., : len(CODES)].sum(axis=(2, 3))
-    used = np.flatnonzero(requests.any(axis=0))
     columns = {
         f"{DURATIONS}_bucket{{le={bound_ms / 1000:g}}}": within
         for bound_ms, within in zip(
@@ -51,9 +92,8 @@ def recording_of(blocks: Iterable[LoggedRequests], names: Names, source: str) ->
         columns[f"{DURATIONS}_count{{{labels}}}"] = own[..., _TIMED]
         columns[f"{DURATIONS}_sum{{{labels}}}"] = own[..., _TOOK]
     metrics = tuple(sorted(name for name, own in columns.items() if own.any()))
-    starts_s = timeline.starts_s()
-    merged = min(np.ceil(STEP_REQUESTS * len(used) * len(starts_s) / requests.sum()), len(starts_s) // STEPS_MIN)
-    step_s = timeline.step_s * max(merged, 1)
+    rows = len(np.unique(starts_s))
+    step_s *= max(min(np.ceil(STEP_REQUESTS * len(used) * rows / requests.sum()), rows // STEPS_MIN), 1)
     steps, firsts = np.unique((starts_s - starts_s[0]) // step_s, return_index=True)
     values = np.add.reduceat(np.stack([columns[name][:, used] for name in metrics], axis=2), firsts, axis=0)
     has_requests = np.asarray(values.any(axis=2))

@@ -314,7 +314,7 @@ def test_the_result_names_the_route_and_routes_can_be_ignored(canary):
     jsonschema.validate(result, json.loads((ROOT / "docs" / "canary.schema.json").read_text()))
     assert "0 requests on /checkout" in canary(missing)[1]["causes"][0]
     assert [canary(own, "--ignore-route", "/check*")[0] for own in (failing, missing)] == [GOOD, GOOD]
-    assert canary(old() + new())[1]["notes"][-1].endswith("routes, 3xx and 4xx")
+    assert any(note.endswith("routes, 3xx and 4xx") for note in canary(old() + new())[1]["notes"])
 
 
 @pytest.mark.parametrize(
@@ -585,3 +585,27 @@ def test_a_backtest_fails_on_isolations(recording, code, reason, tmp_path, capsy
     schema = json.loads((ROOT / "docs" / "backtest.schema.json").read_text())
     jsonschema.validate(json.loads((tmp_path / "backtest.json").read_text()), schema)
     assert bool(reason) == ("<failure" in (text := (tmp_path / "junit.xml").read_text()) or "<error" in text)
+
+
+@pytest.mark.parametrize(
+    ("before", "latest", "options", "expected"),
+    [
+        (0.002, 0.002, (), GOOD),
+        (0.002, 0.08, (), WORSE),
+        (0.002, 0.08, ("--last", "15m"), WORSE),
+        (0.08, 0.002, (), WORSE),
+        (0.08, 0.002, ("--last", "15m"), GOOD),
+    ],
+)
+def test_old_rows_do_not_pass_a_release(canary, before, latest, options, expected):
+    """The last 15 minutes of a day's recording are judged alone too, and with --last nothing else is."""
+    day = range(5760)
+    of_new = new(at_first(before, latest, len(day) - 60), rows=day)
+    code, result = canary([series(0.002, pod="web-1", rows=day), *of_new], *options)
+    assert code == expected, result["causes"]
+
+
+def test_last_needs_a_file(capsys, tmp_path):
+    """Other sources are compared from now on, so --last is refused before any is asked."""
+    assert main(["canary", "--haproxy", str(tmp_path / "admin.sock"), "--new", "web-canary", "--last", "15m"]) == 2
+    assert "--last works with --from" in capsys.readouterr().err
