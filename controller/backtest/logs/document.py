@@ -132,6 +132,7 @@ def _server_findings(past: LogPast) -> Iterator[Json]:
         steps = (starts_s + timeline.step_s > fault.since_s) & (starts_s <= fault.until_s)
         # It lasts if the server's requests since its last sign are too few to show that it is over.
         pause_s = (fault.until_s - fault.since_s) / max(fault.bad, 1)
+        period = ", at the time of detection" if fault.kind.is_slowness else ""
         yield {
             "scope": Scope.SERVER.value,
             "is_proven": True,
@@ -146,7 +147,8 @@ def _server_findings(past: LogPast) -> Iterator[Json]:
             "requests": fault.requests,
             "bad": fault.bad,
             "retried": 0 if fault.kind.is_slowness else min(round(retried[steps, fault.server + 1].sum()), fault.bad),
-            "text": (f"{silence.text()}; then " if silence else "") + past.text_of(fault),
+            "text": (f"{silence.text()}; then " if silence else "") + past.text_of(fault) + period,
+            "slow_above": fault.slow_above(),
             "lines": past.proofs[fault.server, fault.kind, fault.since_s],
         }
 
@@ -186,6 +188,7 @@ def _incident_finding(past: LogPast, incident: Incident) -> Json:
         "bad": None if incident.scope is Scope.CLIENT and incident.symptom is Sum.LOG_MS else incident.bad,
         "retried": 0,
         "text": _incident_text(incident),
+        "slow_above": None,
         "lines": incident.lines,
     }
 

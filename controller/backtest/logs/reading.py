@@ -129,7 +129,11 @@ class _Reader:
         requests, bad = sum(fault.requests for fault in counted), sum(fault.bad for fault in counted)
         # The few requests of a proof overstate a share.
         share = bad / requests if requests and first.route == ALL_ROUTES else first.share
-        return replace(first, since_s=since_s, until_s=until_s, requests=requests, bad=bad, share=share)
+        hypotheses = (fault.hypothesis for fault in counted if fault.hypothesis)
+        widest = min(hypotheses, key=lambda own: (own.kind is FaultKind.SLOW_TAIL, own.slower), default=None)
+        return replace(
+            first, since_s=since_s, until_s=until_s, requests=requests, bad=bad, share=share, hypothesis=widest
+        )
 
     def _judge(self, tries: Tries, batch: Batch) -> None:
         past, service_of, model = self._past, self._service_of, self._model

@@ -7,7 +7,9 @@ from textwrap import fill
 from typing import Any
 
 from controller.backtest.backtest import NO_DATA, comparison_lines, isolations_in, span_text
+from controller.backtest.logs.document import UNREAD_MAX
 from controller.backtest.logs.incidents import Scope
+from controller.fleet.logs.masking import HIDDEN
 from controller.system.terminal import terminal_width
 from controller.views.report.event_text import compared, named, times, visible
 from metrics.fleet.requests.faults import FaultKind, milliseconds
@@ -68,6 +70,10 @@ def answer_lines(document: Json) -> Iterator[str]:
         yield f"Nothing stands out. Of {servers}, none is worse than its peers, and no route or client has a problem."
     if log["no_verdict"] is not None:
         yield f"No verdict on servers: {log['no_verdict']}."
+        if log["requests"] and not log["findings"] and document["recording"]["used_share"] >= 1.0 - UNREAD_MAX:
+            yield "No route or client stands out."
+    if log["requests"] and "slow" not in document["recording"]["metrics"]:
+        yield "The log has no durations, so it cannot show slowness."
 
 
 def server_rows(document: Json, limit: int) -> list[list[str]]:
@@ -78,7 +84,7 @@ def server_rows(document: Json, limit: int) -> list[list[str]]:
         document["log"]["servers"],
         key=lambda own: (rank.get(own["service"], 0), own["service"], rank.get(own["server"], 0), own["server"]),
     )
-    rows = [["server", "requests", "errors", "peers", "4xx", "peers", "median", "peers", "99th", "peers"]]
+    rows = [["server", "requests", "errors", "peers", "4xx", "peers", "median", "peers", "p99", "peers"]]
     for server in servers[:limit]:
         sides, name = (server, server["peers"]), server["server"]
         cells = [
@@ -90,7 +96,7 @@ def server_rows(document: Json, limit: int) -> list[list[str]]:
         name = name if len(name) <= NAME_MAX else f"…{name[1 - NAME_MAX :]}"
         rows.append(
             [
-                name + " *" * server["has_fault"],
+                name + " !" * server["has_fault"],
                 f"{server['requests']:,}",
                 *(cell.replace("under ", "<") for cell in cells),
             ]
@@ -111,7 +117,8 @@ def _lines(document: Json) -> Iterator[str]:
     if log["servers"]:
         yield from ("", *_table(document))
     if log["findings"] and log["findings"][0]["lines"]:
-        yield from ("", "From the log:", *(_Verbatim(f"  {line}") for line in log["findings"][0]["lines"]))
+        yield from ("", f"From the log, with {HIDDEN} for what may be private:")
+        yield from (_Verbatim(f"  {line}") for line in log["findings"][0]["lines"])
     if notes := list(_notes(document)):
         yield from ("", *notes)
     for request in document["at"]:
@@ -147,7 +154,8 @@ def _cost(finding: Json) -> str:
         return f"That slowed {bad:,} requests."
     of = f" of {finding['requests']:,}" if finding["requests"] else ""
     retried = f"; the balancer tried {finding['retried']:,} of them again" if finding["retried"] else ""
-    return f"{bad:,}{of} requests {kind.meaning}{retried}."
+    meaning = f"took over {finding['slow_above']}" if finding["slow_above"] else kind.meaning
+    return f"{bad:,}{of} requests {meaning}{retried}."
 
 
 def _reaction(finding: Json, document: Json) -> str:
@@ -159,8 +167,11 @@ def _reaction(finding: Json, document: Json) -> str:
     outcome, server = document["configurations"][0], finding["server"]
     starts_s = [from_s for from_s, _, _ in isolations_in(outcome["decisions"]).get(server, ())]
     if starts_s := [at_s for at_s in starts_s if finding["since_s"] <= at_s <= finding["until_s"] + 1.0]:
-        again = f", and {times(len(starts_s) - 1)} more after letting it back in" if len(starts_s) > 1 else ""
-        return f"IACE would have drained it after {duration(round(starts_s[0] - finding['since_s']))}{again}."
+        drained = f"IACE would have drained it after {duration(round(starts_s[0] - finding['since_s']))}"
+        if retries := len(starts_s) - 1:
+            again = "each time" if retries > 1 else "again"
+            return f"{drained}, tried it again {times(retries)}, and drained it {again}."
+        return f"{drained}."
     for refusal in outcome["withheld"]:
         if refusal["subject"] == server and refusal["rule"] == "isolate":
             observed, limit = compared(refusal["rule"], refusal["guard"], refusal["observed"], refusal["limit"])
@@ -180,8 +191,9 @@ def _table(document: Json) -> Iterator[str]:
         yield _Verbatim("  ".join([name.ljust(first), *map(str.rjust, cells, widths)]))
     left_out = len(servers) - SERVERS_SHOWN
     more = f" {left_out:,} more servers: see --format json." if left_out > 0 else ""
-    marked = " * has a fault." if any(own["has_fault"] for own in servers) else ""
-    yield f"Figures are of the whole log, and durations those of good answers.{marked}{more}"
+    marked = " ! marks a fault." if any(own["has_fault"] for own in servers) else ""
+    legend = "Figures are of the whole log, and durations those of good answers; p99 is the 99th percentile."
+    yield f"{legend}{marked}{more}"
 
 
 def _notes(document: Json) -> Iterator[str]:

@@ -86,7 +86,7 @@ class Batch:
             ranks = self._ranks_from + self._ranks.faster[TIMES.index(hypothesis.slower)][self._comparison.is_new]
             edges, nats = self._every_edge, _rank_nats(hypothesis.power).take(ranks) * self._weight
         needs = self._needs_among_queues if hypothesis.kind.is_slowness else lambda *_: USUAL_NEEDS
-        describe = partial(self._describe, hypothesis.kind, is_bad)
+        describe = partial(self._describe, hypothesis, is_bad)
         return Evidence(self._requests, is_new_bad, edges, nats, needs, describe)
 
     def _bad_requests(self, hypothesis: MoreBad, is_bad: Bools, is_new_bad: Bools) -> _BadRequests:
@@ -122,10 +122,10 @@ class Batch:
         return Needs(round(LIMIT / min(independence / INDEPENDENT, 1.0)), lasts_s)
 
     def _describe(
-        self, kind: FaultKind, is_bad: Bools, request: int, since_s: float, bad: int, of: int
+        self, hypothesis: Hypothesis, is_bad: Bools, request: int, since_s: float, bad: int, of: int
     ) -> Fault | None:
         """The fault at a request, beside the peers' requests of the same time; None if these went no better."""
-        comparison, row = self._comparison, int(self._new[request])
+        comparison, row, kind = self._comparison, int(self._new[request]), hypothesis.kind
         at_s = float(comparison.at_s[row])
         own, peers = comparison.own_before(row), comparison.peers_of(row)
         own, peers = (rows[comparison.at_s[rows] >= min(since_s, at_s)] for rows in (own, peers))
@@ -138,7 +138,8 @@ class Batch:
         shares = float(is_bad[own].mean()), float(is_bad[peers].mean())
         timed = own[is_bad[own]] if kind is FaultKind.SLOW_TAIL else own
         medians = self._quantile_ms(timed, 0.5), self._quantile_ms(peers, 0.5)
-        return Fault(int(comparison.server[row]), kind, since_s, at_s, at_s, of, bad, *shares, *medians, route)
+        server = int(comparison.server[row])
+        return Fault(server, kind, since_s, at_s, at_s, of, bad, *shares, *medians, route, hypothesis)
 
     def _quantile_ms(self, rows: Indices, share: float) -> float:
         took_ms = self._comparison.table.took_ms[self._comparison.position[rows]]

@@ -134,6 +134,7 @@ class Fault:
         share, peers_share: of bad requests.
         took_ms, peers_ms: the median duration, for a slow tail that of the slow requests; NaN if it is unknown.
         route: the route that has nearly all bad requests, to which shares and durations then refer; or `ALL_ROUTES`.
+        hypothesis: the one by which requests were counted as `bad`; None for a silence.
     """
 
     server: int
@@ -148,6 +149,14 @@ class Fault:
     took_ms: float = math.nan
     peers_ms: float = math.nan
     route: int = ALL_ROUTES
+    hypothesis: Hypothesis | None = None
+
+    def slow_above(self) -> str | None:
+        """What the bad requests took longer than; None if the fault is no slowness."""
+        if self.hypothesis is None or not self.kind.is_slowness:
+            return None
+        statistic = "90th percentile" if self.hypothesis.kind is FaultKind.SLOW_TAIL else "median"
+        return f"{self.hypothesis.slower:g} times the peers' {statistic}"
 
     def text(self, route_name: str = "") -> str:
         """The server beside its peers, as a sentence without a full stop; `route_name` is that of `route`."""
@@ -155,8 +164,10 @@ class Fault:
         if self.kind is FaultKind.SILENT:
             return f"no answer for {duration(self.until_s - self.since_s)}, while its peers answered"
         own, peers = milliseconds(self.took_ms), milliseconds(self.peers_ms)
-        if self.kind is FaultKind.SLOW or (self.kind is FaultKind.SLOW_TAIL and self.route != ALL_ROUTES):
-            return f"response time{where} {own}, peers {peers}"
+        if self.kind is FaultKind.SLOW:
+            return f"median response time{where} {own}, peers {peers}"
+        if self.kind is FaultKind.SLOW_TAIL and self.route != ALL_ROUTES:
+            return f"slow requests{where} took about {own}, where peers usually take {peers}"
         shares = percent(self.share), percent(self.peers_share)
         if self.kind is FaultKind.SLOW_TAIL:
             return f"{shares[0]} of requests took about {own}, where peers usually take {peers}"

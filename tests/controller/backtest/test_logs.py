@@ -2,6 +2,7 @@
 
 import gzip
 import json
+import re
 import subprocess
 import sys
 from functools import cache
@@ -80,13 +81,26 @@ def test_the_first_screen_answers(iace):
     """The answer comes first, then the servers beside their peers, then three lines of the log."""
     _, text = iace(with_fault(until_s=np.inf, ms=400))
     lines = text.splitlines()
-    assert lines[2].startswith(f"It is a server, {BAD}: response time 400 ms, peers ")
+    assert lines[2].startswith(f"It is a server, {BAD}: median response time 400 ms, peers ")
+    assert lines[2].endswith("at the time of detection.")
     assert lines[3].startswith("  Since 2026-12-03 08:01:4")
-    assert lines[4].startswith("  IACE would have drained it after ")
-    assert " ".join(lines[6].split()) == "server requests errors peers 4xx peers median peers 99th peers"
-    assert lines[7].startswith(f"{BAD} *")
-    assert [BAD in line for line in lines[lines.index("From the log:") + 1 :]] == [True] * 3
+    assert re.search(r"requests took over [\d.]+ times the peers' median", " ".join(text.split()))
+    table = lines.index("", 2) + 1
+    assert lines[table - 2].startswith("  IACE would have drained it after ")
+    assert " ".join(lines[table].split()) == "server requests errors peers 4xx peers median peers p99 peers"
+    assert lines[table + 1].startswith(f"{BAD} !")
+    assert lines[-4].startswith("From the log")
+    assert [BAD in line for line in lines[-3:]] == [True] * 3
     assert len(lines) <= 24
+
+
+def test_a_log_without_servers_says_what_it_shows(iace):
+    """For nginx' default format, the answer names routes and clients, and the lack of durations."""
+    line = '198.51.100.{} - - [03/Dec/2026:08:{:02}:{:02} +0000] "GET / HTTP/1.1" 200 9 "-" "curl/8"\n'
+    code, text = iace("".join(line.format(at % 200, at // 60, at % 60) for at in range(600)))
+    assert code == 61
+    assert "No route or client stands out" in text
+    assert "no durations" in text
 
 
 @pytest.mark.parametrize(("change", "kind"), [({"status": 503}, "errors"), ({"ms": 900}, "slow")])
@@ -321,3 +335,34 @@ def test_a_log_does_not_wait_for_the_modules_of_other_sources(tmp_path):
     assert any(BAD in line for line in report)
     own = {"controller.backtest.rules", "controller.recordings.recording", "controller.views.report.run_summary"}
     assert {"rich", "dateutil", "http.client", *own}.isdisjoint(modules.split())
+
+
+@pytest.mark.parametrize(
+    ("change", "options", "expected"),
+    [
+        ({}, (), 0),
+        ({"status": 500}, (), 1),
+        ({"status": 500}, ("--last", "15m"), 1),
+        ({"ms": 400}, (), 1),
+        ({"server": "10.0.0.1:8080"}, (), 61),
+    ],
+)
+def test_old_requests_do_not_pass_a_canary(iace, change, options, expected):
+    """A server that was healthy for a week is judged by the last 15 minutes too, in which it has the new version."""
+    week = [r._replace(end_s=round(ZERO_S + (r.end_s - ZERO_S - 900) * 672, 3)) for r in healthy(3, 900, 20)]
+    one_in = 1 if "server" in change else 8
+    latest = [r._replace(**change) if r.server == BAD and not r.number % one_in else r for r in healthy(3, 900, 4)]
+    code, document = iace([*week, *latest], "--new", BAD, "--format", "json", *options, command="canary")
+    assert code == expected, document["causes"]
+    assert any("--last" in note for note in document["notes"]) == (not options)
+
+
+def test_a_canary_in_a_table_is_selected_by_its_column(iace):
+    """A label selects nothing in a table of requests, and the options that the message names do."""
+    rows = (f"{r.end_s},{r.server},v{2 if r.server == BAD else 1},200,{r.ms}\n" for r in healthy(3, 900, 6))
+    table = "time,server,version,status,duration_ms\n" + "".join(rows)
+    code, document = iace(table, "--new", "version=v2", "--format", "json", command="canary")
+    assert code == 61
+    options = document["causes"][1].partition("use ")[2].split()
+    code, document = iace(table, *options, "--format", "json", command="canary")
+    assert (code, document["new"]) == (0, [f"v2/{BAD}"])
