@@ -55,7 +55,7 @@ LARGE_FLEET = 1.05  # the factor by which a drain raises the requests of the oth
 DOUBT_MAX = 0.3  # the most that is added to the sensitivity if there are no steps, and the fault is serious
 MILD_LASTS = 0.5  # part of the harm that an action saves if the fault is mild or a queue: it may end by itself
 CEILING_S = 300.0  # for which a service stays below a load that was too much
-SENSITIVITY_TICKS = 60  # for which an estimate is kept
+SENSITIVITY_TICKS = 60  # for which an estimate, or a sign of queues, is kept
 CAUGHT_UP_S = 120.0  # a node that looks bad again so soon after it has caught up was not only unlucky
 
 
@@ -119,11 +119,16 @@ class CapacityWatch:
         self._isolations: dict[NodeId, _Isolation] = {}
         self._ceilings: dict[str, _Ceiling] = {}  # by group
         self._sensitivities: dict[str, _Estimate] = {}  # by group
+        self._queued_s: dict[str, float] = {}  # by group, when it last showed queues
         self._caught_up_s: dict[NodeId, float] = {}
 
     @property
     def _applies(self) -> bool:
         return self.policy.judges_benefit and self.policy.checks_capacity
+
+    @property
+    def _memory_s(self) -> float:
+        return min(SENSITIVITY_TICKS * self._evidence.tick_s, CEILING_S)
 
     @property
     def is_in_debt(self) -> bool:
@@ -172,6 +177,7 @@ class CapacityWatch:
         if (has_risen or sensitivity.value >= 1.0) and peers.duration_s > LONG_WAIT_S:
             yield 1.0
         has_queues = has_risen or sensitivity.value >= max(1.0, sensitivity.doubt)  # beyond chance
+        has_queues = self._queued_lately(draft, _group(view, index), has_queues=has_queues)
         are_errors_noticed = fault.is_errors and noticed_share(view, index) >= NOTICED_MIN
         is_mild = not are_errors_noticed and fault.harm_s < FAR_SLOWER * peers.harm_s
         rise = self._workload.above_quiet(healthy)
@@ -180,20 +186,33 @@ class CapacityWatch:
         else:  # the alternative is to leave a serious fault in service
             queue = Queue(peers.open, sensitivity.value + min(sensitivity.doubt, DOUBT_MAX), rise, peers.open)
         may_be_chance = has_queues and not fault.is_errors and not fault.is_total
-        yield choice.best_share(queue, MILD_LASTS if is_mild or may_be_chance else 1.0)
+        saved = MILD_LASTS if is_mild or may_be_chance else 1.0
+        if may_be_chance and not view.reduced[index]:
+            saved *= self._requests_left(index, peers)
+        yield choice.best_share(queue, saved)
         if has_steps:
             is_urgent = fault.is_total and not was_overloaded
             yield load.share_for((URGENT_STEP if is_urgent else STEP) * load.at(float(shares[-1])))
         if has_steps and is_mild and load.at(0.0) > LARGE_FLEET * load.at(1.0):
             yield FIRST_SHARE
 
+    def _queued_lately(self, draft: Draft, group: str, *, has_queues: bool) -> bool:
+        """Whether a group shows queues, or has for a while. A quiet moment of a busy service is no spare capacity."""
+        if has_queues:
+            self._queued_s[group] = draft.now_s
+        return draft.now_s - self._queued_s.get(group, -math.inf) < self._memory_s
+
+    def _requests_left(self, index: int, peers: Work) -> float:
+        """The part of a peer's requests that a node gets, at most 1; `leastconn` spares a slow one."""
+        work = self._workload.of(index)
+        return work.started / peers.started if work is not None and work.started < peers.started else 1.0
+
     def _sensitivity(self, draft: Draft, view: NodeView, index: int) -> Sensitivity:
         """That of a node's healthy peers. Its value is kept for a while, or a low one would come sooner or later."""
         known = self._sensitivities.get(group := _group(view, index))
         latest = self._workload.sensitivity(self._healthy_peers(view, index))
         if known is None or draft.now_s >= known.until_s or latest.value - latest.doubt > known.value:
-            until_s = draft.now_s + min(SENSITIVITY_TICKS * self._evidence.tick_s, CEILING_S)
-            known = self._sensitivities[group] = _Estimate(latest.value, until_s)
+            known = self._sensitivities[group] = _Estimate(latest.value, draft.now_s + self._memory_s)
         return latest._replace(value=float(np.clip(known.value, latest.value, latest.value + latest.doubt)))
 
     def begin(self, draft: Draft, view: NodeView, index: int, target: float | None) -> None:
@@ -210,8 +229,8 @@ class CapacityWatch:
             self._isolations.pop(node, None)
         else:
             gain_s = max(0.0, fault.harm_s - usual.harm_s) / (int(np.count_nonzero(peers)) + 1)
-            if not fault.is_total and (work := self._workload.of(index)) and work.started < usual.started:
-                gain_s *= work.started / usual.started  # the balancer spares it already
+            if not fault.is_total:
+                gain_s *= self._requests_left(index, usual)
             self._isolations[node] = _Isolation(usual.harm_s, min(gain_s, max(GAIN_MAX_S, usual.harm_s)), fault, target)
 
     def overloads(self, draft: Draft, part: ServicePart) -> list[Overload]:
