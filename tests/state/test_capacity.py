@@ -101,6 +101,15 @@ def test_nearly_full_servers_get_no_more_than_they_can_take(has_weights):
     assert Guard.CAPACITY in {refusal.guard for refusal in governed.refusals}
 
 
+def test_a_quiet_moment_of_a_busy_service_is_no_spare_capacity():
+    """`leastconn` already spares a slow server. It stays in service, also when its peers' queues are briefly short."""
+    service = Service(seed=3, servers=10, workers=1, rate=4.0, work="wide", balance="leastconn", has_weights=False)
+    service = replace(service, fault="five times as slow", fault_s=(90.0, 300.0), length_s=300.0)
+    governed = GovernedQueues(service).run(150.0)
+    assert not governed.drains()
+    assert Guard.CAPACITY in {refusal.guard for refusal in governed.refusals}
+
+
 @pytest.mark.usefixtures("blind_forecast")
 def test_a_drain_that_overloads_the_others_is_undone():
     """The server returns within its back-off, with all of its requests, and the report names the harm."""
