@@ -52,8 +52,9 @@ DEBT_MIN, DEBT_USUAL_S = 0.6, 1.5
 NOTICED_MIN = 0.5  # share of the errors that reach users; with fewer, retries hide the fault
 FAR_SLOWER = 3.0  # times the response time of its peers; a quicker node still adds capacity that they may need
 LARGE_FLEET = 1.05  # the factor by which a drain raises the requests of the others there at most
-DOUBT_MAX = 0.3  # the most that is added to the sensitivity if there are no steps, and the fault is serious
-MILD_LASTS = 0.5  # part of the harm that an action saves if the fault is mild or a queue: it may end by itself
+DOUBT_MAX = 0.3  # the most that is added to the sensitivity if there are no steps, and no queue explains a fault
+MILD_LASTS = 0.5  # part of a fault's harm that counts as saved if it is mild, or its peers queue: it may end by itself
+COSTLY = 0.5  # the sensitivity from which more requests cost the users of the peers noticeably
 CEILING_S = 300.0  # for which a service stays below a load that was too much
 SENSITIVITY_TICKS = 60  # for which an estimate, or a sign of queues, is kept
 CAUGHT_UP_S = 120.0  # a node that looks bad again so soon after it has caught up was not only unlucky
@@ -78,6 +79,11 @@ class _Fault(NamedTuple):
     harm_s: float  # of one of its requests
     is_errors: bool  # which no queue explains
     is_total: bool  # it does almost no useful work
+
+    @property
+    def may_be_a_queue(self) -> bool:
+        """Whether a healthy node with a long queue looks the same; its capacity would then be missed."""
+        return not self.is_errors and not self.is_total
 
 
 @dataclass(slots=True)
@@ -169,9 +175,9 @@ class CapacityWatch:
             yield load.share_for(ceiling.rate) if has_recovered else 1.0
         if self.policy.load_max is not None:  # a gauge says more
             return
-        if not fault.is_total and self.is_settling(draft, view, index):
-            yield 1.0
         sensitivity, has_steps = self._sensitivity(draft, view, index), len(shares) == SHARES_TRIED
+        if (not fault.is_total or sensitivity.value >= COSTLY) and self.is_settling(draft, view, index):
+            yield 1.0
         healthy = self._healthy_peers(view, index)
         has_risen = self._workload.rise(healthy) > 1.0
         if (has_risen or sensitivity.value >= 1.0) and peers.duration_s > LONG_WAIT_S:
@@ -181,13 +187,14 @@ class CapacityWatch:
         are_errors_noticed = fault.is_errors and noticed_share(view, index) >= NOTICED_MIN
         is_mild = not are_errors_noticed and fault.harm_s < FAR_SLOWER * peers.harm_s
         rise = self._workload.above_quiet(healthy)
-        if has_steps or is_mild or has_queues:  # at worst the peers share one queue, which shows its limit the latest
+        if has_steps or is_mild or has_queues or fault.may_be_a_queue:
+            # At worst the peers share one queue, which shows its limit the latest.
             queue = Queue(load.peers * peers.open, sensitivity.value + sensitivity.doubt, rise, peers.open)
         else:  # the alternative is to leave a serious fault in service
             queue = Queue(peers.open, sensitivity.value + min(sensitivity.doubt, DOUBT_MAX), rise, peers.open)
-        may_be_chance = has_queues and not fault.is_errors and not fault.is_total
-        saved = MILD_LASTS if is_mild or may_be_chance else 1.0
-        if may_be_chance and not view.reduced[index]:
+        is_costly = not fault.is_total and (has_queues or sensitivity.value >= COSTLY)
+        saved = MILD_LASTS if is_mild or is_costly else 1.0
+        if has_queues and fault.may_be_a_queue and not view.reduced[index]:
             saved *= self._requests_left(index, peers)
         yield choice.best_share(queue, saved)
         if has_steps:

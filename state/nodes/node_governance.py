@@ -92,7 +92,8 @@ class NodeGovernance:
         tick_s = self.evidence.tick_s if self.evidence.tick_s > 0.0 else 1.0  # the plant's clock may stand still
         workload.update(view, tick_s)
         if self._policy.checks_capacity and suspects.any():
-            self._detector.await_queues(workload.chance_s(view, suspects, self._policy.gravity_critical) / tick_s)
+            critical, acts = self._policy.gravity_critical, self._policy.judges_benefit
+            self._detector.await_queues(workload.chance_s(view, suspects, critical, acts=acts) / tick_s)
 
     def restart(self) -> None:
         """Reset the counters, so that every node must be confirmed again."""

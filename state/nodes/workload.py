@@ -143,8 +143,12 @@ class Workload:
         rises = rises[np.isfinite(rises)]
         return float(np.median(rises)) if rises.size else 1.0
 
-    def chance_s(self, view: NodeView, suspects: Bools, critical: float) -> Floats:
-        """float64[N], for how long the `suspects` may look bad by chance; 0 where no queue would explain a fault."""
+    def chance_s(self, view: NodeView, suspects: Bools, critical: float, *, acts: bool) -> Floats:
+        """float64[N], for how long the `suspects` may look bad by chance; 0 where no queue would explain a fault.
+
+        Means still show a busy period for a window after its end. If IACE `acts`, a node that has no weight for a small
+        first step must outlast that as well.
+        """
         chance_s, partly = np.zeros(len(suspects)), view.servers.partly
         suspects = suspects & ~self.fails(view, critical)
         if partly is not None:  # with a part of its requests a node has no queue by chance
@@ -156,6 +160,9 @@ class Workload:
                 # The busier a queue is, the longer are its busy periods. In them it still answers, unlike a hang.
                 longer = np.where(hanging(view), 1.0, 1.0 + self.sensitivity(nodes & ~suspects).value)
                 lasts_s = busy_period_s(usual.duration_s * longer)
+                if acts and not self._has_instants:
+                    has_weight = view.among(view.servers.adjustable)
+                    lasts_s = lasts_s + np.where(has_weight | hanging(view), 0.0, self._window_s + self._tick_s)
                 if len(self._history) < HISTORY_MIN:  # nothing is known of its queues yet
                     lasts_s = np.where(hanging(view), lasts_s, np.inf)
                 chance_s = np.where(nodes & suspects, lasts_s, chance_s)
