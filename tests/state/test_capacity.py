@@ -1,11 +1,14 @@
 """Isolations must not overload the remaining servers; simulated servers with workers and queues show the price."""
 
+import subprocess
+import sys
 from dataclasses import replace
 
 import numpy as np
 import pytest
 from governed_queues import GovernedQueues, by_counters
 from queueing_servers import QueueingServers, Service
+from repository import ROOT
 
 from controller.views.report.event_text import sentence
 from controller.views.report.timeline import timeline
@@ -148,3 +151,20 @@ def test_an_unlucky_server_gets_its_weight_back():
     assert withdrawn
     assert not governed.drains()
     assert not any(record.offences for record in governed.governor.state.nodes.values() if not record.is_reduced)
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(21075, id="a healthy server has a long queue"),
+        pytest.param(30239, id="two servers fail at once"),
+    ],
+)
+def test_busy_fleets_that_prometheus_shows_are_not_worse_off(need_programs, seed):
+    """Its means show queues late, and for longer than they last."""
+    need_programs("prometheus")
+    command = [sys.executable, ROOT / "benchmarks" / "bench_queues.py", "--only", str(seed)]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=800, check=False)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    assert "healthy servers drained 0" in ended.stdout
