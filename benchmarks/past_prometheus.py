@@ -40,6 +40,7 @@ NEAR = 1.1  # how far a window may extend beyond its samples to be filled by the
 _GROUPED = re.compile(r"(sum|min|max|count) by \(([^)]*)\) \((.*)\)")
 _OVER_TIME = re.compile(r"(increase|last_over_time)\((.*)\[(\d+)s\]\)")
 _CURRENT = re.compile(r"\((.*) and (last_over_time\(\1\[\d+s\]\))\) >= -Inf")
+_IF_ANY = " > 0"
 _SLOW_SHARE = re.compile(r"quantile\(([\d.]+), 1 - (.*) / \((.*) > ([\d.]+)\)\)")
 _GROUP = {"sum": np.add, "min": np.minimum, "max": np.maximum, "count": np.add}
 
@@ -165,6 +166,9 @@ class PastPrometheus(Prometheus):
             return _grouped(self._evaluate(match[3], times_s), match[1], match[2].split(",") if match[2] else [])
         if match := _CURRENT.fullmatch(query):
             return self._evaluate(match[2], times_s)
+        if query.endswith(_IF_ANY):
+            table = self._evaluate(query.removesuffix(_IF_ANY), times_s)
+            return Table(table.labels, np.where(table.values > 0.0, table.values, np.nan))
         if match := _OVER_TIME.fullmatch(query):
             columns, evaluate = self._columns(match[2]), self._increase if match[1] == "increase" else self._last
             labels = [self._series[column].labels for column in columns]
