@@ -48,7 +48,8 @@ def main() -> int:
             main_home = written[module] = known if known in available else counted.most_common(1)[0][0]
             written |= {f"{module}.{name}": home for name, home in homes.items() if home != f"{main_home}.{name}"}
         elif module in table:
-            written[module] = table[module]
+            target = table[module]  # which may have moved since
+            written[module] = target if target in available else table.get(target, target)
             written |= {f"{module}.{name}": home for name, home in homes.items()}
     for package in sorted({old.rpartition(".")[0] for old in written if old.count(".")} - available.keys()):
         written.setdefault(package, table.get(package, written[min(old for old in written if old.startswith(package))]))
