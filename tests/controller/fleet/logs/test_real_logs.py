@@ -198,18 +198,18 @@ def test_no_line_of_a_real_program_is_lost(need_programs, backends, tmp_path, na
         ended_s = time.time()
 
     logs = find_logs([log])
-    (block,) = logs.blocks()
+    all_rows = [(block, row) for block in logs.blocks() for row in range(len(block))]
     assert logs.counts.unread == 0, logs.counts.unread_samples
     assert not any(own.remedy for own in logs.counts.formats)
-    paths = [logs.names.routes[route].path for route in block.route]
-    rows = [row for row, path in enumerate(paths) if path != "/ready"]
-    served = Counter(logs.names.servers[block.server[row]].name for row in rows)
+    paths = [logs.names.routes[block.route[row]].path for block, row in all_rows]
+    rows = [(block, row, path) for (block, row), path in zip(all_rows, paths, strict=True) if path != "/ready"]
+    served = Counter(logs.names.servers[block.server[row]].name for block, row, _ in rows)
     assert served == {server: sum(path != "/ready" for path in own) for server, own in backends.items()}
-    assert Counter(block.status[row] for row in rows if not block.is_retried[row]) == Counter(statuses)
+    assert Counter(block.status[row] for block, row, _ in rows if not block.is_retried[row]) == Counter(statuses)
     assert Counter(paths)["/items/*"] == 4
-    for row in rows:
+    for block, row, path in rows:
         assert began_s - 1.1 < block.end_s[row] < ended_s + 0.1
-        assert SLOW_MS - 5 <= block.duration_ms[row] < 1000 * (ended_s - began_s) or paths[row] != "/slow"
-        assert (block.status[row] >= 502) == (paths[row] == "/reset")
-        assert block.outcome[row] == Outcome.ANSWERED or paths[row] == "/reset"
+        assert SLOW_MS - 5 <= block.duration_ms[row] < 1000 * (ended_s - began_s) or path != "/slow"
+        assert (block.status[row] >= 502) == (path == "/reset")
+        assert block.outcome[row] == Outcome.ANSWERED or path == "/reset"
         assert not any(word in block.proof(row) for word in ("s3cr3t", "c00k1e", "odd"))
