@@ -29,6 +29,7 @@ HOMES = {
     "rich": (
         "controller/views/report/fitted_text.py",
         "controller/views/report/progress.py",
+        "controller/commands/progress.py",
         "controller/commands/tables.py",
         "controller/commands/screens/",
     ),
