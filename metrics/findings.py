@@ -16,8 +16,8 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from enum import StrEnum
-from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeGuard
+from enum import IntEnum, StrEnum
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Self, TypeGuard
 
 import numpy as np
 
@@ -58,6 +58,7 @@ class Check(StrEnum):
     ROUTES = "routes"  # as `WINDOW`, against peers that are given the node's mix of routes
     ONE_ROUTE = "one_route"  # its share of bad requests on a single route
     FAR_SLOWER = "far_slower"  # its share of requests that are too slow for a slower machine
+    TRIAL = "trial"  # its requests since it returned from a drain show the same kind of fault again
     GAUGE = "gauge"  # a gauge, against the median of its peers
     GRAVITY = "gravity"  # the gravity field of a QECS cluster
 
@@ -73,6 +74,24 @@ class Unjudged(StrEnum):
     ONLY_SERVER = "only_server"  # of its service, without peers
     FEW_REQUESTS = "few_requests"
     NO_DATA = "no_data"
+
+
+class TrialResult(IntEnum):
+    """What the requests of a server show since it returned from a drain; higher is better."""
+
+    FAILED = 0  # it has its fault again
+    DOUBTFUL = 1  # more speaks for a fault than against it
+    OPEN = 2  # too few requests so far
+    RARELY_BAD = 3  # a frequent fault is ruled out, but more speaks for a rare one than against it
+    MOSTLY_GOOD = 4  # a frequent fault is ruled out
+    PASSED = 5  # so is a rare one, or it has had too few requests for one to matter
+
+
+class Trial(NamedTuple):
+    """The trial of a server so far, and its requests in it."""
+
+    result: TrialResult
+    requests: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -282,6 +301,10 @@ class Findings(ABC):
 
     def proven_nodes(self) -> Bools | None:
         """bool[N], nodes whose fault is known to last, so that no further tick must confirm it; None for no node."""
+        return None
+
+    def trial(self, _node: int, /) -> Trial | None:
+        """The trial of the node at this index; None unless it was seen to return lately."""
         return None
 
     def judged_clusters(self) -> Bools | None:

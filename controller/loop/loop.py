@@ -27,7 +27,7 @@ from state.journal.journal import Entry, Journal
 from state.journal.records import DurableState, IntentKind
 from state.machine.event import Event, EventKind, Phase
 from state.nodes.isolation import IsolationPolicy
-from state.nodes.readmission import nodes_with_partial_load
+from state.nodes.readmission import earned_shares, nodes_with_partial_load
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +127,10 @@ class Loop:
     def _new_ticks(self) -> Iterator[tuple[Observation, float]]:
         """The plant's new ticks, oldest first, each with its delay."""
         self.plant.remember(frozenset(self.governor.state.out_of_service()))
-        self.plant.share_work(self._nodes_with_partial_load(), self.deadline_s / 2)
+        on_probation = self._nodes_with_partial_load()
+        self.plant.share_work(on_probation, self.deadline_s / 2)
+        if shares := earned_shares(self.governor.state, on_probation):
+            self.plant.raise_shares(shares, self.deadline_s / 2)
         interval_s = self.plant.info.interval_s
         observations = self.plant.observe(self.deadline_s)
         if self.plant.info.interval_s != interval_s:

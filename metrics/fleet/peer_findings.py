@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import ClassVar, NamedTuple
 
@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from metrics.excuses import Excuse
 from metrics.figures import FleetFigure, NodeFigure, SharedFault
-from metrics.findings import Finding, Findings, Unjudged, Verdict
+from metrics.findings import Finding, Findings, Trial, Unjudged, Verdict
 from metrics.fleet import coverage
 from metrics.fleet.comparison import SignalComparison
 from metrics.fleet.failing_nodes import failing_nodes
@@ -64,6 +64,7 @@ class PeerFindings(Findings):
         groups: the result for each group as a whole.
         groups_judged: bool[M], groups about which this tick has evidence.
         by_service: the requests of each service.
+        trials: of the servers that have lately returned from a drain, by index.
     """
 
     critical: ClassVar[float] = 1.0
@@ -81,6 +82,7 @@ class PeerFindings(Findings):
     groups: GroupFigures
     groups_judged: Bools
     by_service: ServiceTotals
+    trials: Mapping[int, Trial] = field(default_factory=dict)
 
     @property
     def score(self) -> Floats:
@@ -132,6 +134,10 @@ class PeerFindings(Findings):
     def proven_nodes(self) -> Bools:
         """bool[N], servers whose fault a sequential test has proven."""
         return self.proven
+
+    def trial(self, node: int, /) -> Trial | None:
+        """The trial of the server at this index; None unless it was seen to return lately."""
+        return self.trials.get(node)
 
     def judged_clusters(self) -> Bools:
         """bool[M], groups in which some server is to take part; none if the tick is repeated."""

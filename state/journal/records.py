@@ -90,6 +90,7 @@ class NodeRecord:
         zone: the zone with which it was reduced; None if the fault is its own.
         to_backup: True if it served alone, and was drained in favour of a backup; else None.
         is_needed: True if it has returned because the others were overloaded, and so gets all of its requests at once.
+        earned_share: the share of its usual requests that it has earned on probation; None before the first step.
     """
 
     status: NodeStatus
@@ -113,6 +114,7 @@ class NodeRecord:
     zone: str | None = None
     to_backup: bool | None = None
     is_needed: bool | None = None
+    earned_share: float | None = None
 
     @property
     def has_other_services(self) -> bool:

@@ -227,6 +227,11 @@ def _on_probation(state: DurableState, node: str, event: Event) -> None:
         state.left_in[node].back_s = event.at_s
 
 
+@_on(E.PROBATION_ADVANCED)
+def _probation_advanced(state: DurableState, event: Event) -> None:
+    state.nodes[event.data["node"]].earned_share = event.data["earned_share"]
+
+
 @_on(E.OFFENCE_FORGIVEN)
 def _forgiven(state: DurableState, event: Event) -> None:
     record = state.nodes[event.data["node"]]

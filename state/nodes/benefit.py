@@ -22,7 +22,7 @@ from metrics.observation import NodeId, ServiceId
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, IneffectiveIsolation, IntentKind, NodeRecord, NodeStatus
 from state.machine.event import EventKind
-from state.nodes.benefit_verdict import ENOUGH, ExpectedEffect, Share, Verdict, healthy_share, is_cause, judge
+from state.nodes.benefit_verdict import ENOUGH, ExpectedEffect, Share, Verdict, by_node, healthy_share, is_cause, judge
 from state.nodes.evidence import LAG_TICKS, Evidence
 from state.nodes.isolation import IsolationPolicy
 from state.nodes.moved_errors import MovedErrors
@@ -172,8 +172,12 @@ class BenefitWatch:
             for node, record in part.nodes(draft.state).items()
             if record.status is NodeStatus.ISOLATED and record.signals and record.signals[0] == signal
         )
+        if not isolated:
+            return
         # Nodes added since may have bad requests of their own, which would hide that the isolation has helped.
-        latest_return_s = self._changes.latest_arrival_s(self._service)
+        scores = view.findings.signal_scores[:, view.findings.names.index(signal)]
+        like_peers = by_node(view, 1.0 * part.of(scores < view.findings.limit(self.policy.readmit_gravity)))
+        latest_return_s = self._changes.latest_arrival_s(self._service, ignoring=like_peers)
         effects = [
             ExpectedEffect(node, before, without)
             for isolated_s, node, before, without in isolated

@@ -422,7 +422,9 @@ def _share(draft: Draft, view: NodeView, index: int) -> float:
     record = draft.state.nodes.get(view.topology.nodes[index])
     if record is not None and record.is_reduced:
         return record.weight_share or 0.0
-    return 0.0 if not view.active[index] else SHARE_MIN if view.servers.gets_part(index) else 1.0
+    if view.active[index] and view.servers.gets_part(index):
+        return (record and record.earned_share) or SHARE_MIN
+    return 1.0 if view.active[index] else 0.0
 
 
 def _group(view: NodeView, index: int) -> str:

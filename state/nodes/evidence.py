@@ -1,6 +1,7 @@
 """Holds what is counted over several ticks for the nodes of all services together."""
 
 import math
+from collections.abc import Collection
 from dataclasses import dataclass, field
 
 import numpy as np
@@ -56,9 +57,10 @@ class ServingChanges:
         # The ticks of a backlog span many plant seconds but arrive together, and show the present set of active nodes.
         return min(self._now[0] - changed[0], self._now[1] - changed[1])
 
-    def latest_arrival_s(self, service: ServiceId) -> float:
+    def latest_arrival_s(self, service: ServiceId, ignoring: Collection[NodeId] = ()) -> float:
         """Plant time at which the latest node began to serve; -inf if that was never observed."""
-        return max(self._came_s.get(service, {}).values(), default=-math.inf)
+        came_s = self._came_s.get(service, {})
+        return max((at_s for node, at_s in came_s.items() if node not in ignoring), default=-math.inf)
 
 
 @dataclass(slots=True)

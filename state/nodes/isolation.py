@@ -38,6 +38,7 @@ SLOW_HARM = 0.1  # harm of a slow request, relative to a failed one
 KNOWN_MIN = 0.5  # share of the serving nodes that must report their load
 TICK_MAX_S = 15.0  # longest tick for which rules count ticks; with longer ticks fewer are enough
 RENEW_BEFORE_S = 120.0  # a trial forbids renewals for some 70 s, and no isolation may expire meanwhile
+PROBATION_TICKS = 60  # by default; a probation of another length was chosen on purpose, and is not taken in steps
 TICKS_MIN = 3  # fewest ticks that such a rule needs, however long they are
 
 
@@ -102,7 +103,7 @@ class IsolationPolicy:
     flap_offences: int = 6
     ttl_s: float = 900.0
     readmit_gravity: float = 0.75
-    probation_ticks: int = 60
+    probation_ticks: int = PROBATION_TICKS
     storm_fraction: float = 0.55
     storm_cooldown_s: float = 60.0
     doubt_ticks: int = 30
@@ -240,11 +241,13 @@ def harm(findings: Findings, node: int) -> float | None:
 
     It is the share that fails. Slow requests do less harm, and so does a bad gauge.
     """
-    harms = []
+    harms, is_on_trial = [], findings.trial(node) is not None
     for figure in findings.figures(node):
         if figure.kpi:
             bad, requests = (float(rates[node]) for rates in findings.latest_rates(figure.signal))
             share = bad / requests if requests else 0.0
+            if is_on_trial:  # its latest requests are too few
+                share = max(share, figure.own)
             harms.append(share if figure.kpi == ERROR_RATIO else SLOW_HARM * share)
     return max(harms, default=None)
 

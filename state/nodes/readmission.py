@@ -4,20 +4,22 @@ A node returns once it is clean and its back-off is over. At the end of a storm,
 become ready together, so one returns at a time, the healthiest first, at the rate of isolations, and none while there
 are more problems than when the last node returned.
 
-On probation a node gets only a part of its usual load, where the balancer supports weights. It then counts as isolated
-for the budgets, and gets its full load where they would not allow one more isolated node. It also gets its full load if
-its probation takes long, since it may have too few requests to prove its health. The probation continues either way.
+On probation a node gets only a part of its usual load, where the balancer supports weights, and more as its requests
+prove good: see `metrics/fleet/trials.py`. Until it has all of them it counts as isolated for the budgets, and gets its
+full load where they would not allow one more isolated node. It also gets its full load if its trial stays undecided for
+long. The probation continues either way.
 
 Source: docs/isolation.md.
 """
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import NamedTuple
 
 import numpy as np
 
+from metrics.findings import TrialResult
 from metrics.observation import NodeId
 from state.action import IsolateNode, Refusal
 from state.governor_inputs import Draft, NodeView, ServicePart, known, parts
@@ -29,9 +31,10 @@ from state.nodes.candidate import ReturnCandidate, Turn
 from state.nodes.evidence import Evidence
 from state.nodes.guards import AllowedActions, Guard
 from state.nodes.intents import restore
-from state.nodes.isolation import RENEW_BEFORE_S, IsolationPolicy, ServicePolicies
+from state.nodes.isolation import PROBATION_TICKS, RENEW_BEFORE_S, IsolationPolicy, ServicePolicies
 
 PROBATIONS_MAX = 2.0  # longest time on partial load, as a multiple of the shortest probation
+EARNED_SHARES = {TrialResult.RARELY_BAD: 0.5, TrialResult.MOSTLY_GOOD: 0.5, TrialResult.PASSED: 1.0}
 NO_OTHER = "no other node is in service"
 
 
@@ -125,16 +128,28 @@ class Readmission:
                 clean = calm if part.view.findings.totals(int(part.view.topology.service_of[index])) else 0
             self._forgive(draft, node, record, calm)
             if record.status is NodeStatus.PROBATION:
-                if clean >= self._probation_ticks:
-                    draft.record(EventKind.NODE_READMITTED, node=node)
-                elif node in draft.state.left_in:  # it stays in service although it is bad
-                    draft.record(EventKind.NODE_READMITTED, node=node, reason=NOT_EFFECTIVE)
+                self._advance_probation(draft, part.view, node, clean, allowed)
             elif record.status is NodeStatus.ISOLATED:
                 reason = self._return_reason(draft, node, part.view, allowed)
                 if reason is not None:
                     actor = record.by if record.by != POLICY and not record.flapping else POLICY
                     gravity = _gravity(part.view, index)
                     yield ReadmissionCandidate(gravity, record.offences, record.isolated_s, node, reason, actor)
+
+    def _advance_probation(self, draft: Draft, view: NodeView, node: str, clean: int, allowed: AllowedActions) -> None:
+        """End the probation of a node that has been `clean` for enough ticks, or give it what its trial has earned."""
+        record, index = draft.state.nodes[node], view.topology.index[node]
+        trial = view.findings.trial(index) if self.policy.probation_ticks == PROBATION_TICKS else None
+        may_be_bad = trial is not None and trial.result in (TrialResult.DOUBTFUL, TrialResult.RARELY_BAD)
+        if clean >= self._probation_ticks and not may_be_bad:
+            draft.record(EventKind.NODE_READMITTED, node=node)
+        elif node in draft.state.left_in:  # it stays in service although it is bad
+            draft.record(EventKind.NODE_READMITTED, node=node, reason=NOT_EFFECTIVE)
+        elif trial is not None and view.servers.gets_part(index) and allowed.forbidden_by is None:
+            share = EARNED_SHARES.get(trial.result, 0.0)
+            if share > (record.earned_share or 0.0):
+                requests = round(trial.requests)
+                draft.record(EventKind.PROBATION_ADVANCED, node=node, earned_share=share, requests=requests)
 
     def _return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
         """Why an isolated node may return; None if it stays isolated, which is recorded and renewed if necessary."""
@@ -294,9 +309,16 @@ def nodes_with_partial_load(
     return frozenset(coming)
 
 
+def earned_shares(state: DurableState, with_partial_load: Iterable[NodeId]) -> dict[NodeId, float]:
+    """The share of its usual load of each of these nodes that gets more than it did at first."""
+    records = {node: state.nodes[node] for node in with_partial_load if node in state.nodes}
+    return {node: own.earned_share for node, own in records.items() if own.earned_share and _is_on_trial(own)}
+
+
 def _is_on_trial(record: NodeRecord) -> bool:
-    """Whether a node is on probation after a drain, and can be spared; a reduced node has shown its health."""
-    return record.status is NodeStatus.PROBATION and record.weight_share is None and not record.is_needed
+    """Whether a node is on probation after a drain, can be spared, and has not shown its health; a reduced node has."""
+    is_unproven = record.weight_share is None and record.earned_share != 1.0
+    return record.status is NodeStatus.PROBATION and is_unproven and not record.is_needed
 
 
 def _latest_return_s(draft: Draft, part: ServicePart) -> float | None:

@@ -19,7 +19,7 @@ from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor import Governor
 from state.governor_inputs import Assessed, PhaseEnded, Replied, Started, Stimulus, view_nodes
 from state.machine.event import Event, EventKind, Phase
-from state.nodes.readmission import nodes_with_partial_load
+from state.nodes.readmission import earned_shares, nodes_with_partial_load
 
 BY_COUNTERS = {
     "plant": {"kind": "fleet"},
@@ -81,7 +81,9 @@ class GovernedQueues:
                 self.submit(Assessed(self._latest, None))
             view = None if self._latest is None else view_nodes(self._latest)
             state, policies = self.governor.state, self.governor.policies
-            self._plant.share_work(nodes_with_partial_load(state, policies, view, self._now_s, self._tick_s), 1.0)
+            on_probation = nodes_with_partial_load(state, policies, view, self._now_s, self._tick_s)
+            self._plant.share_work(on_probation, 1.0)
+            self._plant.raise_shares(earned_shares(state, on_probation), 1.0)
         return self
 
     def submit(self, stimulus: Stimulus) -> None:

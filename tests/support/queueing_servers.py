@@ -37,6 +37,7 @@ class Fault(NamedTuple):
     times: float = 1.0  # by which the work takes longer
     late_s: float = 0.0  # by which answers are late, without keeping a worker busy
     stuck: float = 0.0  # share of its workers that take no request
+    late_share: float = 1.0  # of its answers, which are late
 
 
 HEALTHY = Fault()
@@ -322,7 +323,7 @@ class QueueingServers(Actuator, ServerCounters):
     def _finish(self, request: _Request, server: _Server, is_error: bool) -> None:  # noqa: FBT001 - the same
         server.busy -= 1
         self._work(server)
-        if server.fault.late_s:
+        if server.fault.late_s and request.luck * 983 % 1 < server.fault.late_share:
             self._at(self.now_s + server.fault.late_s, self._answer, request, server, is_error)
         else:
             self._answer(request, server, is_error)
@@ -387,4 +388,9 @@ class QueueingServers(Actuator, ServerCounters):
     def weights(self, *_) -> Sequence[WeightTable]:
         """The only table."""
         table = {name: replace(weight, serves=not self._named[name].drained) for name, weight in self._table.items()}
-        return [WeightTable(table, 256, lambda weights, _: self._table.update(weights))] * self._service.has_weights
+        return [WeightTable(table, 256, self._write)] * self._service.has_weights
+
+    def _write(self, weights: Mapping[str, Weight], _ends_s: float) -> None:
+        self._table.update(weights)
+        for name in weights:
+            self._named[name].on_probation = False

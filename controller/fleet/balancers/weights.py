@@ -36,6 +36,7 @@ _NOT_FOLLOWED = (
     "Look for what bypasses its weight: clients that keep their server or their connection, a rule that selects it, or "
     "an algorithm that follows weights only while all servers are busy, such as `leastconn`"
 )
+PROBATION, PROBATION_S = "probation", 900.0  # the key and the time limit in the mark of a server on probation
 SCALING_S = 10.0  # after a server has joined or left, in which a program may set the weights of its backend
 
 _Wanted = Mapping[str, tuple[float, Mark]]  # the share and the mark of each reduced server
@@ -55,13 +56,24 @@ class Reductions:
     def shown(self, deadline_s: float) -> tuple[frozenset[str], frozenset[str]]:
         """The reduced servers at the latest reading, and those in whose backend an operator has changed a weight."""
         self._tables = tables = self._read((), deadline_s)
-        reduced = {node for table in tables for node in _reduced(table)}
+        reduced = {node for table in tables for node in _reduced(table)} - self.on_probation().keys()
         reweighted = {node for table in tables if _is_reweighted(table) for node in _reduced(table)}
         return frozenset(reduced - reweighted), frozenset(reweighted)
+
+    def on_probation(self) -> dict[str, float]:
+        """The share of its requests of each server that had a weight by `put_on_probation` at the latest `shown`."""
+        reduced = (item for table in self._tables for item in _reduced(table).items())
+        return {node: share for node, (share, mark) in reduced if mark.key == PROBATION}
+
+    def put_on_probation(self, node: str, share: float, deadline_s: float) -> None:
+        """Give a server that returns `share` of its usual requests, which is no isolation. `keep` ends that."""
+        if node not in self.refused():
+            self.reduce(node, share, Mark(PROBATION, 0, time.time() + PROBATION_S), deadline_s)
 
     def notes(self, signals: Sequence[RequestCounts], topology: Topology, at_s: float) -> dict[str, BalancerNote]:
         """A note for each server in `shown` that gets far more requests than by its weight, at the time `at_s`."""
         tables = {node: table for table in self._tables for node in _reduced(table) if node in topology.index}
+        tables = {node: tables[node] for node in tables.keys() - self.on_probation().keys()}
         self._since_s = {node: self._since_s.get(node, at_s) for node in tables}
         counts, notes = next((counts for counts in signals if counts.counts_requests), None), {}
         for node, table in tables.items():

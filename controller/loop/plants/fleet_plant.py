@@ -9,6 +9,7 @@ Without an actuator no node can be isolated, and all nodes count as in service.
 import math
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -24,7 +25,7 @@ from controller.fleet.prometheus_client import Prometheus, Span
 from controller.fleet.release import LeftIsolations
 from controller.fleet.settings import FleetSettings
 from controller.loop.plants.plant import Plant, PlantInfo
-from metrics.errors import PlantUnavailableError, UnsupportedError
+from metrics.errors import PlantError, PlantUnavailableError, UnsupportedError
 from metrics.fleet.failing_nodes import failing_nodes
 from metrics.number_text import percent
 from metrics.observation import (
@@ -81,6 +82,8 @@ class FleetPlant(Plant):
         # The fields of `Servers` that the balancers report: for any tick, and for the present only.
         self._reported: Mapping[str, Any] = {}
         self._present: Mapping[str, Any] = {}
+        self._probation_shares: dict[NodeId, float] = {}  # of their requests, which the nodes on probation get now
+        self._first_share: float = getattr(fleet.actuator, "readmit_share", 0.0)
         self._left_notes: Mapping[NodeId, BalancerNote] = {}
         self._drain_problems: Mapping[NodeId, str] = {}
         self._moving_clients: frozenset[NodeId] = frozenset()  # whose drain moves the clients of others
@@ -199,8 +202,17 @@ class FleetPlant(Plant):
         """
         if self._actuator is not None and self._left is not None and self._reductions is not None:
             self._left.end_expired(deadline_s)
-            self._actuator.complete(on_probation if self._fleet.kpis else frozenset(), deadline_s)
-            self._reductions.keep(self._ours(), deadline_s)
+            on_probation = on_probation if self._fleet.kpis else frozenset()
+            self._actuator.complete(on_probation, deadline_s)
+            self._reductions.keep(self._ours() | on_probation, deadline_s)
+
+    def raise_shares(self, shares: Mapping[NodeId, float], deadline_s: float) -> None:
+        """Give nodes on probation these shares of their requests, if that is more."""
+        for node, share in shares.items():
+            if self._probation_shares.get(node, 1.0) < share:
+                with suppress(PlantError):  # repeated at the next call
+                    self._weighted().put_on_probation(node, share, deadline_s)
+                    self._probation_shares[node] = share
 
     def service_settings(self) -> Mapping[ServiceId, Mapping[str, str]]:
         """The settings of services that are stored at the balancer."""
@@ -313,7 +325,11 @@ class FleetPlant(Plant):
         self._present = {"reduced": reduced, "reweighted": reweighted, "has_backup": has_backup}
         self._drain_problems = {own.name: own.drain_problem for own in members if own.drain_problem}
         self._moving_clients = frozenset(own.name for own in members if own.drain_moves_clients)
-        return [replace(member, partly=True) if member.name in reduced else member for member in in_use]
+        by_weights = self._weighted().on_probation()
+        by_balancer = {own.name: self._first_share for own in in_use if own.partly and own.serving and own.has_weight}
+        self._probation_shares = by_balancer | by_weights
+        partly = reduced | by_weights.keys()
+        return [replace(member, partly=True) if member.name in partly else member for member in in_use]
 
     def _empty_observation(self, tick: int) -> Observation:
         """The tick of a fleet that has no node at the moment."""

@@ -146,6 +146,10 @@ class Plant(Protocol):
         """
         del on_probation, deadline_s
 
+    def raise_shares(self, shares: Mapping[NodeId, float], deadline_s: float) -> None:
+        """Give nodes on probation these shares of their usual traffic. It follows `share_work`, if there are any."""
+        del shares, deadline_s
+
     def service_settings(self) -> Mapping[ServiceId, Mapping[str, str]]:
         """The service settings stored in the system itself, as texts by their names in [services.NAME]."""
         return {}

@@ -52,6 +52,10 @@ class WrappedPlant(Plant):
         """Give every node its full share of the traffic, except those on probation."""
         self._plant.share_work(on_probation, deadline_s)
 
+    def raise_shares(self, shares: Mapping[NodeId, float], deadline_s: float) -> None:
+        """Give nodes on probation these shares of their usual traffic."""
+        self._plant.raise_shares(shares, deadline_s)
+
     def service_settings(self) -> Mapping[ServiceId, Mapping[str, str]]:
         """The service settings stored in the system itself."""
         return self._plant.service_settings()
@@ -178,6 +182,9 @@ class ReadOnlyPlant(WrappedPlant):
 
     def share_work(self, on_probation: frozenset[NodeId], deadline_s: float) -> None:
         """Do nothing: a dry run does not change the shares of the nodes."""
+
+    def raise_shares(self, shares: Mapping[NodeId, float], deadline_s: float) -> None:
+        """Do nothing, likewise."""
 
 
 def _refused(name: str) -> Callable[..., NoReturn]:

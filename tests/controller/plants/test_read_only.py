@@ -28,10 +28,11 @@ def test_a_dry_run_reads_and_changes_nothing():
         with pytest.raises(UnsupportedError, match=f"{name} to a dry run, which may not act"):
             getattr(read_only, name)("node-0001", key="k", epoch=9)
     read_only.share_work(frozenset(), 1.0)
+    read_only.raise_shares({"node-0001": 0.5}, 1.0)
     assert plant.mock_calls == []
 
 
 def test_every_plant_call_is_classified():
     """Every method of the interface is either read-only or an action."""
     calls = {name for name in vars(Plant) if not name.startswith("_")}
-    assert calls == {*READING, *CHANGING, *PASSED_ON, "share_work"}
+    assert calls == {*READING, *CHANGING, *PASSED_ON, "share_work", "raise_shares"}

@@ -1,0 +1,316 @@
+"""Judges a server that returns after a drain by the requests that it has had since, however long they take to come.
+
+It was proven bad before. So `bad_min` bad requests of the same kind fail its trial, if its peers had clearly fewer in
+the same time: that needs neither a full window nor a confirmation. Wald's sequential test weighs its good requests. A
+few rule out that it fails often, and about ninety rule out a fault of one request in twenty.
+
+Counters have no single durations, so their sum is compared with what is tolerated for so many requests. Slow requests
+in a histogram must also show in the windows, since only these know routes and cold caches.
+
+Trials are volatile. After a restart of the controller, the windows alone judge a server on probation.
+
+Source: docs/isolation.md.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.findings import Check, Measured, Trial, TrialResult
+from metrics.fleet.comparison import Basis, SignalComparison
+from metrics.fleet.peer_findings import ComparedNodes, PeerFindings
+from metrics.fleet.statistics import nats_between
+from metrics.fleet.usual_durations import SLOWER_MS, SLOWER_SHARE
+from metrics.kpi import ERROR_RATIO, SLOW_RATIO
+from metrics.observation import Count, Counted, Floats, NodeId, RequestCounts, columns_of
+
+FAULT_NATS = 7.0  # evidence that fails a trial; a server without a past needs 10 + ln N, and a confirmation
+HEALTH_NATS = math.log(100.0)  # evidence that rules a fault out: one in a hundred gets past it
+RARE_SHARE = 0.05  # of the requests: the smallest fault that a trial rules out
+DEVIATIONS = 3.0  # standard deviations by which a sum of durations must exceed the tolerated one
+READING_SHARE_MAX = 0.6  # of that excess, which one reading may supply: a single long request is no fault
+PATIENCE_MIN_S = 15.0  # after which a server without bad requests gets more, however few it has had
+FULL_PATIENCE = 3.0  # times that time, after which it gets all of them
+LONGEST_WINDOWS = 2.0  # after which a trial ends without a result
+FAILED_EXCESS = 1.5
+_KINDS = (ERROR_RATIO, SLOW_RATIO)
+
+
+class Trials:
+    """The trials of the servers of one fleet."""
+
+    def __init__(self) -> None:
+        self._nodes: tuple[NodeId, ...] = ()
+        self._bad_s = np.zeros((len(_KINDS), 0))  # when each server last looked bad by each kind of signal, or NaN
+        self._trials: dict[NodeId, _Trial] = {}  # from the drain on
+        self._at_s = -math.inf
+
+    def update(self, findings: PeerFindings, at_s: float) -> PeerFindings:
+        """Add the trials to the findings of the tick at `at_s`; a server that has failed its trial is proven bad."""
+        servers, signals, topology = findings.fleet.servers, findings.counts.requests, findings.topology
+        self._bad_s, self._nodes = columns_of(self._bad_s, self._nodes, topology.nodes), topology.nodes
+        longest_s = max((counts.windows_s[-1] for counts in signals), default=0.0)
+        self._trials = {
+            node: trial
+            for node, trial in self._trials.items()
+            if node in topology.index and node not in servers.replaced and not servers.held[topology.index[node]]
+            if at_s >= self._at_s and (trial.is_drained or at_s - trial.began_s <= LONGEST_WINDOWS * longest_s)
+        }
+        is_new, self._at_s = at_s != self._at_s, at_s
+        is_drained = ~servers.admitted & ~servers.held
+        for index in np.flatnonzero(is_drained).tolist():
+            trial = self._trials.get(topology.nodes[index])
+            if trial is None or not trial.is_drained:
+                were_bad = self._bad_s[:, index] >= at_s - longest_s
+                faults = {kind for kind, was_bad in zip(_KINDS, were_bad, strict=True) if was_bad}
+                self._trials[topology.nodes[index]] = _Trial(faults, drained_s=at_s)
+        if self._trials:
+            tick = _Tick(findings, at_s)
+            for node, trial in self._trials.items() if is_new else ():
+                trial.follow(tick, topology.index[node], is_drained=bool(is_drained[topology.index[node]]))
+            findings = self._with_results(findings, is_new=is_new)
+        if np.count_nonzero(findings.score > 1.0):
+            for column, counts in enumerate(signals):
+                self._bad_s[_KINDS.index(counts.kpi), findings.signal_scores[:, column] > 1.0] = at_s
+        return findings
+
+    def _with_results(self, findings: PeerFindings, *, is_new: bool) -> PeerFindings:
+        nodes, has_failed, results = findings.nodes, np.zeros_like(findings.proven), {}
+        for node, trial in self._trials.items():
+            index = findings.topology.index[node]
+            if not trial.is_drained:
+                results[index] = trial.result
+            if trial.failure is not None:
+                nodes, has_failed[index] = _with_failure(nodes, index, trial.failure), True
+        trusted, proven = findings.trusted | (has_failed & is_new), findings.proven | has_failed
+        return replace(findings, nodes=nodes, trusted=trusted, proven=proven, trials=results)
+
+
+class _Failure(NamedTuple):
+    """Why a trial has failed."""
+
+    column: int  # of the signal
+    basis: Basis
+
+
+def _with_failure(nodes: ComparedNodes, index: int, failure: _Failure) -> ComparedNodes:
+    """The comparison in which the server at this index looks bad by its trial, unless the windows say more."""
+    column, basis = failure
+    if nodes.by_signal[index, column] >= FAILED_EXCESS:
+        return nodes
+    is_own, by_signal, comparisons = np.arange(len(nodes.excess)) == index, nodes.by_signal.copy(), [*nodes.comparisons]
+    by_signal[index, column] = FAILED_EXCESS
+    excess, own, peers = (np.full(len(is_own), value) for value in (FAILED_EXCESS, basis.own.value, basis.peers.value))
+    comparisons[column] = comparisons[column].replaced(is_own, SignalComparison(excess, own, peers, lambda _: basis))
+    worst = np.where(is_own, np.fmax(nodes.excess, FAILED_EXCESS), nodes.excess)
+    return ComparedNodes(worst, by_signal, comparisons, nodes.widely)
+
+
+class _Tick:
+    """What all trials need of one tick."""
+
+    def __init__(self, findings: PeerFindings, at_s: float) -> None:
+        self.fleet, self.topology, self.nodes, self.at_s = findings.fleet, findings.topology, findings.nodes, at_s
+        self._peers = self.fleet.servers.active() & ~(findings.score > 1.0)
+        self._sums: dict[str, tuple[Floats, Floats]] = {}
+
+    def of_peers(self, name: str, rows: Callable[[], Sequence[Floats]], index: int) -> Floats:
+        """The sums of some rows over the healthy peers of the server at this index; `name` identifies the rows."""
+        if name not in self._sums:
+            own = np.nan_to_num(np.array(rows()) * self._peers, posinf=0.0)
+            self._sums[name] = own, np.array([np.bincount(self.topology.cluster_of, row) for row in own])
+        own, sums = self._sums[name]
+        return np.asarray(np.maximum(sums[:, self.topology.cluster_of[index]] - own[:, index], 0.0))
+
+    def limit(self, limit: float | Floats, index: int) -> float:
+        """A limit of all servers or of each, for the server at this index."""
+        return float(np.broadcast_to(limit, len(self._peers))[index])
+
+
+@dataclass(slots=True)
+class _Trial:
+    """One server from its drain until the end of its trial.
+
+    Attributes:
+        faults: the kinds of signals by which it was bad, as the names of their KPIs.
+        drained_s, began_s: its first and its last tick out of service.
+        tests: by the name of their signal.
+    """
+
+    faults: set[str]
+    drained_s: float
+    began_s: float = 0.0
+    is_drained: bool = True
+    tests: dict[str, _RequestTest | _DurationTest] = field(default_factory=dict)
+    result: Trial = Trial(TrialResult.OPEN, 0.0)  # noqa: RUF009 - it is immutable
+    failure: _Failure | None = None
+
+    def follow(self, tick: _Tick, index: int, *, is_drained: bool) -> None:
+        """Count a tick, and judge the server if it has returned."""
+        servers, node = tick.fleet.servers, tick.topology.nodes[index]
+        up_s = math.inf if tick.fleet.counts.up_s is None else tick.fleet.counts.up_s[index]
+        # In its first tick, a readmission looks like a start.
+        if node in servers.restarted or (not self.is_drained and up_s < tick.at_s - self.drained_s):
+            self.faults.discard(SLOW_RATIO)  # a new process may warm up
+        self.is_drained, self.failure = is_drained, None
+        if is_drained:
+            self.began_s = tick.at_s
+        if self.result.result is TrialResult.PASSED:
+            return
+        judged = []
+        for column, counts in enumerate(tick.fleet.counts.requests):
+            if counts.kpi == SLOW_RATIO and SLOW_RATIO not in self.faults:
+                continue
+            test = self.tests.setdefault(counts.name, _RequestTest() if counts.counts_requests else _DurationTest())
+            if is_drained:
+                test.wait(tick, counts, index)
+            elif (verdict := test.add(tick, counts, index, self.began_s)) is not None:
+                judged.append(verdict.trial)
+                # A health check that has begun to fail comes first.
+                may_fail = counts.kpi in self.faults and servers.serving[index] and node not in servers.notes
+                may_fail &= not counts.bounds_s or tick.nodes.by_signal[index, column] > 1.0
+                if may_fail and verdict.fault is not None and self.failure is None:
+                    self.failure = _Failure(column, verdict.fault)
+        self.result = min(judged, default=Trial(TrialResult.OPEN, 0.0))
+        if self.failure is not None or tick.nodes.excess[index] > 1.0:
+            result = TrialResult.DOUBTFUL if self.failure is None else TrialResult.FAILED
+            self.result = self.result._replace(result=result)
+
+
+class _Verdict(NamedTuple):
+    """What one signal shows; `fault` is the evidence that would fail the trial."""
+
+    trial: Trial
+    fault: Basis | None = None
+
+
+def _progress(counts: RequestCounts, index: int, elapsed_s: float, frequent: float, rare: float) -> TrialResult:
+    """How far a server has come, by the log-likelihood ratios of a frequent and of a rare fault against none."""
+    patience_s = max(PATIENCE_MIN_S, counts.windows_s[0])
+    is_quiet = rare <= 0.0 and math.isfinite(counts.of[0, index])  # nothing speaks against it, and no data is missing
+    if rare <= -HEALTH_NATS or (is_quiet and elapsed_s >= FULL_PATIENCE * patience_s):
+        return TrialResult.PASSED
+    if frequent <= -HEALTH_NATS or (is_quiet and elapsed_s >= patience_s):
+        return TrialResult.MOSTLY_GOOD if rare <= 0.0 else TrialResult.RARELY_BAD
+    return TrialResult.OPEN if rare <= 0.0 else TrialResult.DOUBTFUL
+
+
+def _fault_nats(bad: float, good: float, usual: float, worse_by: float) -> tuple[float, float]:
+    """The log-likelihood ratios of a frequent and of a rare fault against the `usual` share of bad requests."""
+    frequent = (1.0 + usual) / 2.0
+    rare = min(frequent, usual + max(usual + RARE_SHARE, worse_by))
+
+    def nats(share: float) -> float:
+        return (bad * math.log(share / usual) if bad else 0.0) + good * math.log((1.0 - share) / (1.0 - usual))
+
+    return nats(frequent), nats(rare)
+
+
+class _RequestTest:
+    """Adds up the requests since a return, by a signal that counts them in windows."""
+
+    def __init__(self) -> None:
+        self._idle = np.zeros(2)  # bad and all requests in the last window of the drain, such as health checks
+        self._totals: deque[tuple[float, Floats]] = deque()  # at each time: bad and all requests, its own and of peers
+        self._has_failed = False
+
+    def wait(self, _tick: _Tick, counts: RequestCounts, index: int) -> None:
+        """Take in a tick of the drain."""
+        self._idle = np.nan_to_num([counts.bad[0, index], counts.of[0, index]], posinf=0.0)
+
+    def add(self, tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
+        """Take in a tick of the trial; None if the peers have no requests by this signal."""
+        window_s, elapsed_s = counts.windows_s[0], tick.at_s - began_s
+        own = np.nan_to_num([counts.bad[0, index], counts.of[0, index]], posinf=0.0)
+        own = np.maximum(own - self._idle * (elapsed_s < window_s), 0.0)
+        bad_before = self._totals[-1][1][0] if self._totals else 0.0
+        peers = tick.of_peers(counts.name, lambda: [counts.bad[0] * (counts.of[0] > 0.0), counts.of[0]], index)
+        totals = self._totals_at(tick.at_s - window_s, began_s) + np.append(own, peers)
+        self._totals.append((tick.at_s, totals))
+        bad, total, peers_bad, peers_total = totals.tolist()
+        if peers_total <= 0.0:
+            return None
+        total, peers_bad = max(total, bad), min(peers_bad, peers_total)
+        usual, worse_by = (peers_bad + 1.0) / (peers_total + 2.0), tick.limit(counts.worse_by, index)
+        good = max(0.0, total - bad - self._idle[1] * max(0.0, elapsed_s / window_s - 1.0))
+        trial = Trial(_progress(counts, index, elapsed_s, *_fault_nats(bad, good, usual, worse_by)), total)
+        self._has_failed = bool(
+            (bad > bad_before or (self._has_failed and own[0] > 0.0))
+            and bad + 0.5 >= tick.limit(tick.fleet.counts.bad_min, index)
+            and bad > (usual + worse_by) * total
+            and nats_between(*np.array([bad, total, peers_bad + 1.0, peers_total + 2.0])) >= FAULT_NATS
+        )
+        if not self._has_failed:
+            return _Verdict(trial)
+        measured = Measured(bad / total, bad, total), Measured(peers_bad / peers_total, peers_bad, peers_total)
+        return _Verdict(trial, Basis(Check.TRIAL, *measured, Counted.REQUESTS, elapsed_s))
+
+    def _totals_at(self, at_s: float, began_s: float) -> Floats:
+        """The totals at an earlier time, which is later at each call."""
+        while len(self._totals) > 1 and self._totals[1][0] <= at_s:
+            self._totals.popleft()
+        points = [(began_s, np.zeros(4)), *self._totals]
+        times_s, totals = [time_s for time_s, _ in points], np.array([own for _, own in points])
+        return np.array([np.interp(at_s, times_s, column) for column in totals.T])
+
+
+class _DurationTest:
+    """Adds up the durations since a return, by a signal that only knows their sum in each reading."""
+
+    def __init__(self) -> None:
+        self._of_peers = np.zeros(5)  # since the drain: answers, their time, and the products of both
+        self._answered = 0.0
+        self._surplus_ms: list[float] = []  # by which the answers of each reading took longer than is tolerated
+        self._slow_s = -math.inf  # the latest reading with a surplus
+
+    def wait(self, tick: _Tick, counts: RequestCounts, index: int) -> None:
+        """Take in a tick of the drain."""
+        if (activity := tick.fleet.counts.activity) is not None:
+
+            def rows() -> list[Floats]:
+                answered, took_ms = activity.counts[[Count.ANSWERED, Count.TOOK_MS]].astype(np.float64)
+                return [answered, took_ms, answered**2, answered * took_ms, took_ms**2]
+
+            self._of_peers += tick.of_peers(counts.name, rows, index)
+
+    def add(self, tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
+        """Take in a tick of the trial; None while the usual durations are unknown."""
+        self.wait(tick, counts, index)
+        activity, traits, times = tick.fleet.counts.activity, tick.fleet.counts.traits, counts.response_times
+        if activity is None or traits is None or times is None:
+            return None
+        if not math.isfinite(times.limit_ms[index]) or not self._of_peers[0]:
+            return None
+        answered, took_ms = np.nan_to_num(activity.counts[[Count.ANSWERED, Count.TOOK_MS], index]).tolist()
+        elapsed_s = tick.at_s - began_s
+        peers_ms = float(np.nan_to_num(times.peers_ms[index]))  # all servers may be slower than usual now
+        tolerated_ms = max(float(times.limit_ms[index]), peers_ms + max(SLOWER_MS, SLOWER_SHARE * peers_ms))
+        if answered:
+            self._answered += answered
+            self._surplus_ms.append(took_ms - answered * tolerated_ms)
+            self._slow_s = tick.at_s if self._surplus_ms[-1] > 0.0 else self._slow_s
+        if sum(self._surplus_ms) <= 0.0:
+            nats = _fault_nats(0.0, self._answered, 0.0, 0.0)
+            return _Verdict(Trial(_progress(counts, index, elapsed_s, *nats), self._answered))
+        trial = Trial(TrialResult.DOUBTFUL, self._answered)
+        by_chance_ms = max(traits.took_error_ms, DEVIATIONS * self._deviation_ms() * math.sqrt(self._answered))
+        has_failed = (
+            tick.at_s - self._slow_s < counts.windows_s[0]
+            and self._answered >= tick.limit(tick.fleet.counts.bad_min, index)
+            and np.minimum(self._surplus_ms, READING_SHARE_MAX * by_chance_ms).sum() > by_chance_ms
+        )
+        basis = Basis(Check.TRIAL, Measured(1.0, elapsed_s, elapsed_s), Measured(0.0), Counted.TIME, elapsed_s)
+        return _Verdict(trial, basis if has_failed else None)
+
+    def _deviation_ms(self) -> float:
+        """The standard deviation of one duration at the peers, with rounding errors; at least their mean."""
+        answered, took_ms, answered_squared, product, took_squared = self._of_peers.tolist()
+        mean_ms = took_ms / answered
+        variance = (took_squared - 2.0 * mean_ms * product + mean_ms**2 * answered_squared) / answered
+        return math.sqrt(max(variance, mean_ms**2))
