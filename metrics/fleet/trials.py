@@ -217,20 +217,29 @@ class _RequestTest:
 
     def __init__(self) -> None:
         self._idle = np.zeros(2)  # bad and all requests in the last window of the drain, such as health checks
+        self._peers_before = np.zeros(2)  # the same of its peers
         self._totals: deque[tuple[float, Floats]] = deque()  # at each time: bad and all requests, its own and of peers
         self._has_failed = False
 
-    def wait(self, _tick: _Tick, counts: RequestCounts, index: int) -> None:
+    def wait(self, tick: _Tick, counts: RequestCounts, index: int) -> None:
         """Take in a tick of the drain."""
-        self._idle = np.nan_to_num([counts.bad[0, index], counts.of[0, index]], posinf=0.0)
+        self._idle, self._peers_before = self._latest(tick, counts, index)
+
+    @staticmethod
+    def _latest(tick: _Tick, counts: RequestCounts, index: int) -> tuple[Floats, Floats]:
+        """The bad and all requests in the shortest window, of a server and of its peers."""
+        peers = tick.of_peers(counts.name, lambda: [counts.bad[0] * (counts.of[0] > 0.0), counts.of[0]], index)
+        return np.nan_to_num([counts.bad[0, index], counts.of[0, index]], posinf=0.0), peers
 
     def add(self, tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
         """Take in a tick of the trial; None if the peers have no requests by this signal."""
         window_s, elapsed_s = counts.windows_s[0], tick.at_s - began_s
-        own = np.nan_to_num([counts.bad[0, index], counts.of[0, index]], posinf=0.0)
-        own = np.maximum(own - self._idle * (elapsed_s < window_s), 0.0)
+        own, peers = self._latest(tick, counts, index)
+        if elapsed_s < window_s:  # it reaches back into the drain, which would dilute a new fault of all servers
+            own = np.maximum(own - self._idle, 0.0)
+            new_bad, new = np.maximum(peers - self._peers_before * (1.0 - elapsed_s / window_s), 0.0)
+            peers[0] = max(peers[0], peers[1] * min(1.0, new_bad / max(new, 1.0)))
         bad_before = self._totals[-1][1][0] if self._totals else 0.0
-        peers = tick.of_peers(counts.name, lambda: [counts.bad[0] * (counts.of[0] > 0.0), counts.of[0]], index)
         totals = self._totals_at(tick.at_s - window_s, began_s) + np.append(own, peers)
         self._totals.append((tick.at_s, totals))
         bad, total, peers_bad, peers_total = totals.tolist()
