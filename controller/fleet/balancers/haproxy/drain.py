@@ -28,6 +28,7 @@ from pathlib import Path
 
 from controller.fleet.balancers.backends import EVERY_BACKEND, GovernedBackends
 from controller.fleet.balancers.haproxy import servers as answers
+from controller.fleet.balancers.haproxy.ejections import Ejections
 from controller.fleet.balancers.haproxy.probations import Probations
 from controller.fleet.balancers.haproxy.routing import BY_RULES, Routing
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket, ask_each
@@ -87,6 +88,8 @@ class Balancer:
         self.routing = Routing(self.socket)
         self._standbys, self._idle_backends = Standbys(backends), IdleBackends(self.socket, backends)
         self.down_by_design: Mapping[str, BalancerNote] = {}
+        self._ejections = Ejections()
+        self._flapping: Mapping[str, Server] = {}
 
     def look(self, request: str, ends_s: float, nodes: AbstractSet[str] | None = None) -> None:
         """Read its servers; `request` says in messages what for.
@@ -104,6 +107,7 @@ class Balancer:
             self._find_old_drains(before, ends_s)
             if nodes is None:
                 self._read_details(ends_s)
+                self._flapping = self._ejections.flapping(self.servers)
                 self.down_by_design = {
                     **self._standbys.find(self.servers, self._statistics),
                     **self._idle_backends.find(self.servers, self._statistics, ends_s),
@@ -127,7 +131,7 @@ class Balancer:
         with_backup = {self.servers[name].backend for name in backups if self.servers[name].serving}
         waiting = (backups | answers.unused_entries(self.servers) | self.down_by_design.keys()) - ours
         members = {}
-        for name, server in self.servers.items():
+        for name, server in {**self.servers, **self._flapping}.items():
             is_ours = server.drained and name in ours and not server.drained_by_others
             is_held = not server.admitted and not is_ours
             if is_held and name not in self._old_drains:
@@ -182,6 +186,8 @@ class Balancer:
         """Why a server is out of service; None if it is not."""
         if node in self.down_by_design:
             return self.down_by_design[node]
+        if node in self._flapping and self.servers[node].admitted:
+            return None
         path = self._backends.path(node)
         check = self._statistics[path].check if path in self._statistics else ""
         return answers.explain_outage(self.servers[node], check, path, self.socket.address)

@@ -25,7 +25,8 @@ _NAME_SET_BY_COMMAND = 0x40
 INHERITED = _MAINTENANCE_INHERITED | _DRAIN_INHERITED
 _NOT_MANUAL = _DISABLED_IN_FILE | _NO_ADDRESS | _NAME_SET_BY_COMMAND
 
-_HEALTHY = (1, 2)  # values of `srv_op_state`: starting, with a growing share of the requests, and running
+_STARTING, RUNNING = 1, 2  # values of `srv_op_state`; a starting server gets a growing share of the requests
+_HEALTHY = (_STARTING, RUNNING)
 _STOPPING = 3  # finishes its sessions and gets no new ones
 _CHECK_ENABLED = 0x04  # a bit of `srv_agent_state`
 _PASSES = {"2": False, "3": True, "4": True}  # values of `srv_check_result`; 0 while a check is in progress
@@ -48,6 +49,7 @@ _CHECKS = {  # HAProxy's names for the results of health checks
 class CheckStatus(IntEnum):
     """Some values of `srv_check_status`."""
 
+    EJECTED = 4  # HANA: by `observe`, after failed requests
     REFUSED = 8  # L4CON
     NO_ANSWER = 12  # L7TOUT
     WRONG_ANSWER = 13  # L7RSP
