@@ -15,10 +15,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.fleet.recent_readings import RecentReadings
-from metrics.fleet.sequential import Hypothesis, SequentialTest, clearest
+from metrics.fleet.sequential import SIGN_EVERY_S, Hypothesis, SequentialTest, clearest
 from metrics.fleet.short_faults import ended_faults
-from metrics.fleet.slow_periods import BAD_SECONDS, SlowPeriods
-from metrics.fleet.statuses import Statuses, answered_errors, by_status, rejected_signal
+from metrics.fleet.slow_periods import BAD_SECONDS, SLOW, SlowPeriods
+from metrics.fleet.statistics import sum_of_others
+from metrics.fleet.statuses import REJECTED, Statuses, answered_errors, by_status, rejected_signal
 from metrics.fleet.usual_durations import REQUESTS_MIN
 from metrics.fleet.windows import USUAL_WINDOWS_S
 from metrics.kpi import ERROR_RATIO
@@ -31,11 +32,14 @@ IDLE_S = 15.0  # without a request, after which a server is back in service and 
 MISSED_MIN = 5.0  # requests that it would usually have had in that time
 ERRORS_WORSE_BY = 0.02
 RESTART_S = 2.5  # after the first reading with refused connections, in which they do not count yet
+ANSWERING_S = 1.0  # after an error of a server's own, in which its retried requests are taken for the same errors
+PILE_MIN, PILE_TIMES = 4.0, 3.0  # open requests of an early sign, and their multiple of the usual number
 
 BACKLOG_RISE_S, BACKLOG_FALL_S = 5.0, 120.0  # time constants with which a backlog follows the durations
 
 # A test of errors counts requests, and only those that the server has answered itself: refused connections may be a
-# restart, which the health check is about to see. The tests of hangs and slowness count seconds.
+# restart, which the health check is about to see. A balancer's retries hide which of the two a failure was, so they
+# count while the server answers other requests. The tests of hangs and slowness count seconds.
 ONLY_ERRORS = Hypothesis(added_share=0.9, lasts_s=1.5, worse_by=ERRORS_WORSE_BY)
 SOME_ERRORS = Hypothesis(added_share=0.05, lasts_s=0.0, worse_by=ERRORS_WORSE_BY, readings_min=4, once_a_reading=True)
 
@@ -63,7 +67,9 @@ class ActivityEvidence:
         self._late = RecentReadings(WINDOWS_S[-1])  # answers for which clients have hardly waited
         self._only_errors, self._some_errors = SequentialTest(ONLY_ERRORS), SequentialTest(SOME_ERRORS)
         self._hanging = SequentialTest(BAD_SECONDS)
-        self._tests = self._only_errors, self._some_errors, self._hanging
+        self._only_rejections = SequentialTest(ONLY_ERRORS)  # for early signs; the proof is up to `statuses`
+        self._tests = self._only_errors, self._some_errors, self._hanging, self._only_rejections
+        self._error_s = np.zeros(0)  # time of day of the latest reading in which it answered with an error
         self._backlog = np.zeros(0)  # open requests without an answer; downloads and WebSockets have one
         self._has_rejected = False  # whether any server has ever been found to reject requests
         self._refusing_s = np.zeros(0)  # time of day from which it has refused connections, with pauses below a minute
@@ -89,7 +95,7 @@ class ActivityEvidence:
     def look_closer(self, activity: Activity, group_of: NDArray[np.int32]) -> None:
         """Take in a part of a second, of the same servers. After its last part, `add` needs the whole second."""
         counts = np.nan_to_num(activity.counts).astype(np.float64)
-        self._only_errors.add(activity.at_s, activity.length_s, *answered_errors(counts), group_of)
+        self._test_only_errors(activity.at_s, activity.length_s, counts, group_of)
         self._looked_s = activity.at_s
 
     def add(self, activity: Activity, service_of: NDArray[np.int32], group_of: NDArray[np.int32] | None = None) -> None:
@@ -143,16 +149,49 @@ class ActivityEvidence:
 
     def _test(self, length_s: float, counts: Floats, group_of: NDArray[np.int32]) -> None:
         """Add the latest counts to the sequential tests."""
-        at_s, errors = self._at_s, answered_errors(counts)
+        at_s = self._at_s
         if self._looked_s != at_s:
-            self._only_errors.add(at_s, length_s, *errors, group_of)
-        self._some_errors.add(at_s, length_s, *errors, group_of)
+            self._test_only_errors(at_s, length_s, counts, group_of)
+        self._some_errors.add(at_s, length_s, *_with_retried(counts, counts[Count.ANSWERED] > 0.0), group_of)
+        rejections = counts[Count.REDIRECTED] + counts[Count.REJECTED]
+        self._only_rejections.add(at_s, length_s, rejections, np.maximum(counts[Count.ANSWERED], rejections), group_of)
 
         started = counts[Count.STARTED]
         is_stuck = (counts[Count.ENDED] <= counts[Count.ERRORS]) & (counts[Count.WAITING] >= started)
         # With few requests, the only one is often open at a reading. Its answer shows that this was no hang.
         self._hanging.begin_again((counts[Count.ENDED] > counts[Count.ERRORS]) & (self._backlog < started + 0.5))
         self._hanging.add(at_s, length_s, started * is_stuck, started, group_of)
+
+    def _test_only_errors(self, at_s: float, length_s: float, counts: Floats, group_of: NDArray[np.int32]) -> None:
+        """Add the counts of a second, or of a part of it, to the test for servers that fail all requests."""
+        self._error_s[answered_errors(counts)[0] > 0.0] = at_s
+        self._only_errors.add(at_s, length_s, *_with_retried(counts, at_s - self._error_s < ANSWERING_S), group_of)
+
+    def early_signs(self) -> dict[str, str]:
+        """The servers with a clear sign of a fault in the latest counts, each with the name of the signal."""
+        signs = {
+            SLOW: self.slowness.far_slower.has_sign,
+            UNANSWERED: self._hanging.has_sign | self._piles_up(),
+            REJECTED: self._only_rejections.has_sign,
+            "errors": self._only_errors.has_sign,
+        }
+        return {self.servers[index]: signal for signal, own in signs.items() for index in np.flatnonzero(own).tolist()}
+
+    def _piles_up(self) -> NDArray[np.bool_]:
+        """bool[N], the servers with more open requests than a Poisson distribution explains once in `SIGN_EVERY_S`.
+
+        Its mean is the server's usual number, or that of its peers now if that is higher.
+        """
+        backlog, window_s = self._backlog, WINDOWS_S[-1]
+        piles_up = (backlog >= PILE_MIN) & (self.evidence_s >= window_s)
+        if not piles_up.any():
+            return piles_up
+        counts = self._counts.total(self._at_s - window_s, self._at_s)
+        peers = sum_of_others((counts[Count.STARTED] > 0.0).astype(np.float64), self._service_of)
+        of_peers = (sum_of_others(backlog, self._service_of) + 1.0) / np.maximum(peers, 1.0)
+        mean = np.maximum(counts[Count.TOOK_MS] / (1000.0 * window_s), of_peers)
+        nats = backlog * np.log(np.maximum(backlog / mean, 1.0)) - backlog + mean
+        return np.asarray(piles_up & (backlog >= PILE_TIMES * mean) & (nats > np.log(SIGN_EVERY_S)))
 
     def note_trials(self, *, drained: NDArray[np.bool_], partly: NDArray[np.bool_]) -> None:
         """Note which servers the controller has drained, and which ones get only a part of their requests.
@@ -222,8 +261,9 @@ class ActivityEvidence:
         self._since_s, self._busy_s = (
             np.append(times_s, activity.at_s)[positions] for times_s in (self._since_s, self._busy_s)
         )
-        self._refusing_s, self._refused_s, self._down_s = (
-            np.append(times_s, -np.inf)[positions] for times_s in (self._refusing_s, self._refused_s, self._down_s)
+        self._refusing_s, self._refused_s, self._down_s, self._error_s = (
+            np.append(times_s, -np.inf)[positions]
+            for times_s in (self._refusing_s, self._refused_s, self._down_s, self._error_s)
         )
         self.statuses.rearrange(positions)
         self.slowness.rearrange(positions)
@@ -281,3 +321,10 @@ class ActivityEvidence:
             failures = ended_faults(at_s, failed, ended, ERRORS_WORSE_BY / 2.0)
             over[:, nodes] = [failures[at_s > self._at_s - window_s].sum(axis=0) for window_s in WINDOWS_S]
         return over
+
+
+def _with_retried(counts: Floats, answers: NDArray[np.bool_]) -> tuple[Floats, Floats]:
+    """As `answered_errors`, with the other failures of the servers that give `answers` and refuse no connection."""
+    errors, total = answered_errors(counts)
+    retried = (counts[Count.ERRORS] - errors) * (answers & (counts[Count.NOT_CONNECTED] == 0.0))
+    return errors + retried, total + retried

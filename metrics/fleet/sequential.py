@@ -9,6 +9,8 @@ minutes". A bad request raises the score and a good one lowers it; at 0 the test
 - it has lasted for longer than a pause does, and the latest reading still shows it.
 
 The error rate assumes that readings are independent. Real ones are not, which is what the last condition is for.
+
+A score that chance reaches once in `SIGN_EVERY_S` is an early sign, however briefly it has lasted.
 """
 
 from __future__ import annotations
@@ -23,6 +25,10 @@ from metrics.fleet.statistics import nats_between, sum_of_others
 from metrics.observation import Bools, ComparedCounts, Counted, Floats, Indices, ProvenFaults
 
 CHANCE_EVERY_S = 1000 * 3600.0
+SIGN_EVERY_S = 10 * 3600.0
+SIGN_BAD_MIN = 3.0  # bad requests of an early sign
+SIGN_PEERS_MAX = 0.25  # part of the server's share of bad requests that its peers may have in the same time
+SOON_S = 0.75  # until the next reading brings the proof anyway
 MEMORY_S = 600.0  # time constant of the usual share of bad requests
 SAME_TIME_NATS = 5.0  # evidence against the peers in the same time, in addition to the logarithm of their number
 PAIR, PAIR_COUNTS = 2.0, 1.5  # two bad requests in one reading count as 1.5, because they may have one cause
@@ -52,6 +58,7 @@ class SequentialTest:
     Attributes:
         faults: the result of the latest reading; None if no fault is proven.
         may_be_proven_soon: bool[N], servers with a fault that will be proven if it lasts a little longer.
+        has_sign: bool[N], servers with an early sign of the fault in the latest reading.
     """
 
     def __init__(self, hypothesis: Hypothesis) -> None:
@@ -61,7 +68,7 @@ class SequentialTest:
         self._last_bad_s = np.zeros(0)  # the end of each server's latest reading with a bad request
         self._last_request_s = np.zeros(0)  # and with any request
         self.faults: ProvenFaults | None = None
-        self.may_be_proven_soon = np.zeros(0, np.bool_)
+        self.may_be_proven_soon = self.has_sign = np.zeros(0, np.bool_)
 
     def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
@@ -101,7 +108,13 @@ class SequentialTest:
         required = self._required_score(at_s, usual, nats_of_bad)
         self.faults = self._proven(reading, is_bad & (usual < USUAL_MAX), required)
         goes_on = (at_s - self._last_bad_s < GAP_MAX_S) & ((bad == total) | is_first)
-        self.may_be_proven_soon = goes_on & (2.0 * attempt.score > required) & (attempt.lasted_s < hypothesis.lasts_s)
+        is_near = (attempt.lasted_s < hypothesis.lasts_s) & (attempt.lasted_s + SOON_S >= hypothesis.lasts_s)
+        self.may_be_proven_soon = goes_on & (2.0 * attempt.score > required) & is_near
+        self.has_sign = is_bad & (attempt.score > required - math.log(CHANCE_EVERY_S / SIGN_EVERY_S))
+        if self.has_sign.any():
+            own_bad, own_total, peers_bad, peers_total = attempt.counts
+            is_alone = peers_bad * own_total < SIGN_PEERS_MAX * own_bad * peers_total
+            self.has_sign &= is_alone & (attempt.bad_requests >= SIGN_BAD_MIN) & (usual < USUAL_MAX)
 
     def _gain(self, reading: _Reading, nats_of_bad: Floats) -> Floats:
         """float64[N], by how much a reading raises each score, if a bad request is worth `nats_of_bad`."""

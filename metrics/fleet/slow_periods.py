@@ -20,7 +20,7 @@ from metrics.fleet.sequential import Hypothesis, SequentialTest
 from metrics.fleet.single_clients import is_steadily_slow
 from metrics.fleet.statistics import best_quarter, group_quantile, sum_of_others
 from metrics.fleet.statuses import Statuses
-from metrics.fleet.usual_durations import REQUESTS_MIN, SLOWER_MS, SLOWER_SHARE, UsualDurations
+from metrics.fleet.usual_durations import REQUESTS_MIN, UsualDurations, alike_up_to_ms, least_difference_ms
 from metrics.kpi import SLOW_RATIO
 from metrics.observation import (
     Bools,
@@ -34,6 +34,7 @@ from metrics.observation import (
     ResponseTimes,
 )
 
+SLOW = "slow"  # name of a signal
 SLOW_WORSE_BY = 0.25  # of the seconds
 LATEST_S = 5.0  # over which a server's present mean duration is taken
 TRIAL_S = 60.0  # the same for one that gets few requests, or that is checked for an excuse
@@ -52,7 +53,7 @@ class _Periods(NamedTuple):
 
 
 _PERIODS = (
-    _Periods("slow", 1.0, (5.0, 15.0, 60.0)),
+    _Periods(SLOW, 1.0, (5.0, 15.0, 60.0)),
     _Periods("slightly slow", 5.0, (30.0, 60.0, 180.0)),
 )
 
@@ -135,7 +136,8 @@ class SlowPeriods:
             usual_ms = np.where(is_measure, mean_ms, np.nan)
             limit_ms = self._usual[periods].update(at_s, usual_ms, service_of, self.slower_by_ms)
             is_known &= np.isfinite(limit_ms)
-            self._overtaken_s[self._usual[periods].former_limit_ms > limit_ms + SLOWER_MS / 2.0] = at_s
+            fallen_ms = least_difference_ms(self._usual[periods].median_ms) / 2.0
+            self._overtaken_s[self._usual[periods].former_limit_ms > limit_ms + fallen_ms] = at_s
             # Periods that are longer than the time between two readings overlap, so each counts in part.
             part = min(1.0, length_s / periods.length_s)
             flags = np.array([is_known & (mean_ms > limit_ms), is_known], dtype=np.float32)
@@ -148,7 +150,9 @@ class SlowPeriods:
         recent, recent_ms = self._answers(at_s - LATEST_S)
         mean_ms = np.where((recent > 0.0) & ~self._statuses.is_other_kind, recent_ms / np.maximum(recent, 1.0), np.nan)
         usual_ms = np.fmax(group_quantile(mean_ms, group_of, 0.5)[group_of], self.usual_ms)
-        self._tolerated_ms = usual_ms + np.maximum(np.maximum(SLOWER_MS, self.slower_by_ms), usual_ms)
+        self._tolerated_ms = usual_ms + np.maximum(
+            least_difference_ms(usual_ms), np.maximum(self.slower_by_ms, usual_ms)
+        )
         surplus_ms = counts[Count.TOOK_MS] - answered * self._tolerated_ms
         self._surplus_ms = np.clip(self._surplus_ms, 0.0, self._took_error_ms) + surplus_ms
         is_slow = (surplus_ms > self._took_error_ms / 4.0) & (self._surplus_ms > self._took_error_ms)
@@ -264,7 +268,7 @@ class SlowPeriods:
         answered, took_ms = self._durations.total(self._at_s - window_s, self._at_s, servers).astype(np.float64)
         mean_ms, group = took_ms / np.maximum(answered, 1.0), self._service_of[servers].astype(np.intp)
         best_ms = best_quarter(mean_ms, group)[group]
-        is_alike = mean_ms <= best_ms + np.maximum(SLOWER_MS, SLOWER_SHARE * best_ms)
+        is_alike = mean_ms <= alike_up_to_ms(best_ms)
         alike, group = servers[is_alike], group[is_alike]
         all_slow, all_measured = (np.bincount(group, periods[alike])[group] for periods in (slow, measured))
         slow[alike] = measured[alike] * all_slow / all_measured

@@ -1,11 +1,12 @@
 """Learns which mean durations are usual for the servers of a service, from the last ten minutes.
 
-    limit = max(median over the servers of the 90 % quantile of each server's means, M + max(20 ms, M / 4))
+    limit = max(median over the servers of the 90 % quantile of each server's means, M + max(D, M / 4))
 
 A server whose own median has been above the limit since the first minute differs from the others, perhaps by design.
 
-M is the median of all means. Periods in which most servers were slow do not count, as the cause is not theirs. A
-usual server is above the limit in a tenth of its periods at most, and one bad server among several does not move it.
+M is the median of all means, and D is 2 M, from 5 to 20 ms. Periods in which most servers were slow do not count, as
+the cause is not theirs. A usual server is above the limit in a tenth of its periods at most, and one bad server among
+several does not move it.
 
 The limit also falls if most servers become quicker, by a better release or by an error page with status 200. For a
 server that stays as it was, the former limit is kept beside the new one.
@@ -23,9 +24,21 @@ MEMORY_S = 600.0
 LEARN_S = 60.0  # of counts before a duration can be unusual
 SAMPLE_S = 3.0  # between two stored periods, because adjacent ones are nearly equal
 LEARN_EVERY = 10  # ticks, in each of which a part of the services is due
-SLOWER_MS = 20.0  # always tolerated,
-SLOWER_SHARE = 0.25  # or this part of the median, if that is more
+SLOWER_MS = 20.0  # tolerated above the median, unless that is over `SLOWER_TIMES` the median itself
+SLOWER_TIMES = 2.0
+SLOWER_MIN_MS = 5.0  # always tolerated, since counters have whole milliseconds
+SLOWER_SHARE = 0.25  # of the median, which is always tolerated
 USUAL_SHARE = 0.9  # of a usual server's periods
+
+
+def least_difference_ms(usual_ms: PerNode) -> PerNode:
+    """The smallest difference to this duration that may matter to users, and that counters can show."""
+    return np.clip(SLOWER_TIMES * usual_ms, SLOWER_MIN_MS, SLOWER_MS)
+
+
+def alike_up_to_ms(usual_ms: PerNode) -> PerNode:
+    """The duration up to which a server is no slower than peers with this one."""
+    return usual_ms + np.maximum(least_difference_ms(usual_ms), SLOWER_SHARE * usual_ms)
 
 
 class UsualDurations:
@@ -88,14 +101,14 @@ class UsualDurations:
         servers = np.arange(len(due))
         highest = means[rank, servers]  # float32[n], what each server exceeds in a tenth of its periods
         median = means[np.maximum(samples - 1, 0) // 2, servers]
-        own_limit_ms = np.maximum(highest, median + np.maximum(SLOWER_MS, SLOWER_SHARE * median))
+        own_limit_ms = np.maximum(highest, alike_up_to_ms(median))
         self._own_limit_ms[due] = np.fmin(self._own_limit_ms[due], own_limit_ms)
         for service in np.unique(service_of[due]):
             own = (service_of[due] == service) & (samples > 0)
             if own.any():
                 self.median_ms[due[own]] = middle = float(_row_medians(means[:, own].reshape(1, -1))[0])
                 usual = float(np.median(highest[own]))
-                self.limit_ms[due[own]] = limit = max(usual, middle + max(SLOWER_MS, SLOWER_SHARE * middle))
+                self.limit_ms[due[own]] = limit = max(usual, float(alike_up_to_ms(middle)))
                 self.has_been_usual[due[own]] |= median[own] <= limit
                 kept_ms = np.minimum(self.former_limit_ms[due[own]], self._own_limit_ms[due[own]])
                 self.former_limit_ms[due[own]] = np.maximum(kept_ms, limit)
@@ -109,7 +122,7 @@ def _slow_for_all(means: NDArray[np.float32]) -> NDArray[np.bool_]:
     """
     medians = _row_medians(means)
     middle = float(_row_medians(medians.reshape(1, -1))[0])
-    return np.asarray(medians > middle + max(SLOWER_MS, SLOWER_SHARE * middle))
+    return np.asarray(medians > alike_up_to_ms(middle))
 
 
 def _row_medians(values: NDArray[np.float32]) -> NDArray[np.float32]:

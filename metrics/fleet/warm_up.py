@@ -9,7 +9,7 @@ from collections.abc import Iterable
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.fleet.usual_durations import REQUESTS_MIN, SLOWER_MS, SLOWER_SHARE
+from metrics.fleet.usual_durations import REQUESTS_MIN, alike_up_to_ms
 from metrics.observation import Activity, Count
 
 STEP_S = 30.0
@@ -42,7 +42,7 @@ def learned_warm_up_s(totals: Iterable[Activity], service_of: NDArray[np.int32])
             is_measured = np.isfinite(own_ms) & np.isfinite(peers_ms).any(axis=1)
             is_slow = np.full(len(after), not is_measured.any())  # without requests, a start shows nothing
             usual_ms = np.nanmedian(peers_ms[is_measured], axis=1)
-            is_slow[is_measured] = own_ms[is_measured] > usual_ms + np.maximum(SLOWER_MS, SLOWER_SHARE * usual_ms)
+            is_slow[is_measured] = own_ms[is_measured] > alike_up_to_ms(usual_ms)
             starts.append(is_slow)
     return longest_warm_up_s(starts, STEP_S)
 

@@ -386,3 +386,59 @@ def test_a_trial_with_few_very_slow_answers_fails():
         activity.counts[Count.TOOK_MS, 3] = 6000.0 * answers
         watch.take([activity])
     assert list(watch.found) == [3]
+
+
+def retried(activities, server, share):
+    """The same seconds behind a balancer that repeats this share of a server's failed requests elsewhere."""
+    for activity in activities:
+        activity.counts[Count.ANSWERED, server] -= np.floor(share * activity.counts[Count.ERRORS, server])
+        yield activity
+
+
+@pytest.mark.parametrize(("errors", "within_s"), [(1.0, 2), (0.3, 5)])
+def test_retries_do_not_delay_the_proof(errors, within_s):
+    """Users only see the errors of POSTs, but the retried requests count against the server as well."""
+    servers = CountedServers(seed=1, count=6, rate=48.0)
+    watch = Watch(servers).take(servers.seconds(30))
+    watch.take(retried(servers.seconds(within_s, errors={3: errors}), 3, 0.8))
+    assert list(watch.found) == [3]
+
+
+def test_a_restart_behind_retries_proves_nothing():
+    """The balancer repeats refused connections elsewhere, and does not count them as such."""
+    servers = CountedServers(seed=1, count=6, rate=48.0)
+    watch = Watch(servers).take(servers.seconds(30))
+    watch.take(retried(servers.seconds(2, errors={3: 1.0}), 3, 1.0)).take(servers.seconds(10))
+    assert watch.found == {}
+
+
+@pytest.mark.parametrize(("slower_ms", "bad"), [(3.0, []), (12.0, [3])])
+def test_a_quick_service_has_its_own_scale(slower_ms, bad):
+    """Among servers that answer in 3 ms, one that takes five times as long is slow."""
+    servers = CountedServers(seed=1, count=6, rate=240.0, draw=lambda *args: 0.15 * steady(*args))
+    watch = Watch(servers).take(servers.seconds(75)).take(servers.seconds(20, slower_ms={3: slower_ms}))
+    assert list(watch.found) == bad
+
+
+@pytest.mark.parametrize(
+    ("seconds", "fault", "signs"),
+    [
+        (1, {"errors": {3: 1.0}}, {"s3": "errors"}),
+        (1, {"rejects": {3: 1.0}}, {"s3": "rejected"}),
+        (1, {"hanging": 3}, {"s3": "unanswered"}),
+        (2, {"slower_ms": {3: 150.0}}, {"s3": "slow"}),
+        (1, {"slower_ms": {3: 150.0}}, {}),
+        (2, {"refusing": 3}, {}),
+        (2, {"errors": dict.fromkeys(range(6), 1.0)}, {}),
+    ],
+)
+def test_a_clear_fault_of_one_server_gives_an_early_sign(seconds, fault, signs):
+    """It comes before the proof. One slow second, a restart and a fault of all servers give none."""
+    servers = CountedServers(seed=1, count=6, rate=48.0)
+    evidence, service_of = ActivityEvidence(took_error_ms=512.0), np.zeros(6, np.int32)
+    for activity in servers.seconds(70):
+        evidence.add(activity, service_of)
+        assert evidence.early_signs() == {}
+    for activity in servers.seconds(seconds, **fault):
+        evidence.add(activity, service_of)
+    assert evidence.early_signs() == signs
