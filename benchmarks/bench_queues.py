@@ -50,6 +50,7 @@ RATE_MAX = 60.0  # requests a second of a service, unless its servers would have
 WORK_MAX_S = 1.2  # of the mean request
 FROM_S = 1_767_600_000.0  # Prometheus' time of day at the start of the first fleet
 SHOWN = {
+    EventKind.PRECAUTION_TAKEN,
     EventKind.ISOLATION_INTENDED,
     EventKind.RESTORATION_INTENDED,
     EventKind.ISOLATION_JUDGED,
@@ -87,6 +88,12 @@ def draw_fleet(seed: int) -> tuple[Service, float]:
         length_s=420.0 * stretch,
     )
     return service, scrape_s
+
+
+class SimulatedHAProxy(QueueingServers):
+    """Its weights are as cheap to change as those of a real one, so IACE takes precautions."""
+
+    has_cheap_weights = True
 
 
 class ScrapingPrometheus(Prometheus):
@@ -182,13 +189,14 @@ def compare(seed: int, number: int, prometheus: WritablePrometheus, *, shows_eve
     """Run the fleet of a seed with IACE and without it."""
     service, scrape_s = draw_fleet(seed)
     source = partial(by_prometheus, prometheus, number, scrape_s) if scrape_s else by_counters
-    with closing(GovernedQueues(service, source)) as governed:
+    with closing(GovernedQueues(service, source, simulate=SimulatedHAProxy)) as governed:
         with_iace = governed.run().servers.result()
     for event in (event for event in governed.events if shows_events and event.kind in SHOWN):
         facts = {name: event.data.get(name) for name in ("node", "weight_share", "reason", "helped", "guard")}
         print(f"{event.at_s:5.0f} s {event.kind}", *(value for value in facts.values() if value is not None))
     isolations = governed.of(EventKind.ISOLATION_INTENDED)
-    without = QueueingServers(service).result() if isolations else with_iace
+    has_acted = isolations or governed.of(EventKind.PRECAUTION_TAKEN)
+    without = QueueingServers(service).result() if has_acted else with_iace
     bound_s = without.cost_s + max(TOLERATED * without.cost_s, TOLERATED_MIN_S)
     if with_iace.cost_s > bound_s:
         reruns = [QueueingServers(service, shuffle + 1).result().cost_s for shuffle in range(RERUNS)]

@@ -541,6 +541,7 @@ class Counts:
         traffic: the work of each node; None if no source measures durations.
         activity, traits: the reading that the signals end with, for saved incidents; None unless all signals follow
             from such readings.
+        early_signs: nodes with a clear sign of a fault that is not proven yet, each with the name of the signal.
     """
 
     requests: tuple[RequestCounts, ...]
@@ -560,6 +561,7 @@ class Counts:
     traffic: Traffic | None = None
     activity: Activity | None = None
     traits: CounterTraits | None = None
+    early_signs: Mapping[NodeId, str] = field(default_factory=dict)
 
     def named(self, signal: str) -> RequestCounts | None:
         """The counts of the signal with this name; None if there is none, or if it is a gauge."""

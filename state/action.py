@@ -181,7 +181,8 @@ RESTART, RELOAD = "the controller was restarted", "the configuration was reloade
 class IsolateNode:
     """Isolate `node` for at most `ttl_s` plant seconds; renews the limit if it is already isolated.
 
-    With a `weight_share` the node is not drained: it keeps this share of its usual requests, by a lower weight.
+    With a `weight_share` the node is not drained: it keeps this share of its usual requests, by a lower weight. If that
+    `is_precaution`, it is no isolation, and the plant ends it after `ttl_s`.
     """
 
     key: str
@@ -189,6 +190,7 @@ class IsolateNode:
     ttl_s: float
     reason: str = field(default="", compare=False)  # for operators; "" for a renewal
     weight_share: float | None = None
+    is_precaution: bool = False
 
 
 @dataclass(frozen=True, slots=True)

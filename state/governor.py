@@ -161,7 +161,8 @@ class Governor:
             case inputs.Assessed():
                 self._assessed(draft, stimulus)
             case inputs.Replied(key, reply, reason, received_s):
-                governance = self._nodes if key in self.state.intents else self._trials
+                is_on_node = key in self.state.intents or any(own.key == key for own in self.state.precautions.values())
+                governance = self._nodes if is_on_node else self._trials
                 governance.replied(draft, key, reply, reason, received_s)
             case inputs.Commanded():
                 self._commanded(draft, stimulus)

@@ -52,6 +52,7 @@ ONLY_FOR = {
         "isolation.minute_share_max",
         "isolation.reduced_share",
         "isolation.checks_capacity",
+        "isolation.takes_precautions",
         "isolation.zone_mode",
         "isolation.backup_mode",
         "prometheus.service_series_max",

@@ -86,6 +86,8 @@ class IsolationSettings(Section):
     checks_capacity: bool = True
     """Whether IACE judges from open requests how much the other servers can take. It then waits out queues, lowers
     weights in steps, and undoes an isolation that overloads them. Turn it off only where servers never queue."""
+    takes_precautions: bool = True
+    """Whether a server gets a lower weight for some seconds at the first clear sign of a fault, before the proof."""
     zone_mode: Literal["observe", "approve", "act"] = "approve"
     """What IACE does about a group of `fleet.group` that is bad as a whole: nothing, or it moves the requests to the
     other groups of the service, after `iace approve` or automatically."""

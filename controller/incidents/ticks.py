@@ -58,6 +58,7 @@ def _tick(service: ServiceId, observed: Observed, start_s: float) -> Tick:
             missing=(MissingSource("a source", "a source did not answer"),) if counts.missing else (),
             missing_data=tuple(replace(own, text="no data", to_do="") for own in counts.missing_data),
             not_judged={},
+            early_signs={},
             service_requests=_of_service(whole.counts.service_requests, all_servers, service),
         )
         return replace(tick, counts=counts, excuses=_only(fleet.excuses, topology))

@@ -75,8 +75,8 @@ class ActionExecutor:
 
     def _send(self, action: Action, key: str, *, trial: bool) -> None:
         match action:
-            case IsolateNode(weight_share=float(share)):
-                self.plant.reduce(action.node, share, key=key, epoch=self.epoch, ttl_s=action.ttl_s)
+            case IsolateNode(node=node, ttl_s=ttl_s, weight_share=float(share), is_precaution=is_precaution):
+                self.plant.reduce(node, share, key=key, epoch=self.epoch, ttl_s=ttl_s, is_precaution=is_precaution)
             case IsolateNode():
                 self.plant.isolate(action.node, key=key, epoch=self.epoch, ttl_s=action.ttl_s, reason=action.reason)
             case RestoreNode():

@@ -26,7 +26,7 @@ from metrics.findings import Check, Measured, Trial, TrialResult
 from metrics.fleet.comparison import Basis, SignalComparison
 from metrics.fleet.peer_findings import ComparedNodes, PeerFindings
 from metrics.fleet.statistics import nats_between
-from metrics.fleet.usual_durations import SLOWER_MS, SLOWER_SHARE
+from metrics.fleet.usual_durations import alike_up_to_ms
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Count, Counted, Floats, NodeId, RequestCounts, columns_of
 
@@ -299,7 +299,7 @@ class _DurationTest:
         answered, took_ms = np.nan_to_num(activity.counts[[Count.ANSWERED, Count.TOOK_MS], index]).tolist()
         elapsed_s = tick.at_s - began_s
         peers_ms = float(np.nan_to_num(times.peers_ms[index]))  # all servers may be slower than usual now
-        tolerated_ms = max(float(times.limit_ms[index]), peers_ms + max(SLOWER_MS, SLOWER_SHARE * peers_ms))
+        tolerated_ms = max(float(times.limit_ms[index]), float(alike_up_to_ms(peers_ms)))
         if answered:
             self._answered += answered
             self._surplus_ms.append(took_ms - answered * tolerated_ms)

@@ -163,6 +163,15 @@ class IneffectiveIsolation:
 
 
 @dataclass(slots=True)
+class Precaution:
+    """A lower weight for some seconds, at the first sign of a fault; `until_s` is plant time."""
+
+    key: str
+    weight_share: float
+    until_s: float
+
+
+@dataclass(slots=True)
 class Intent:
     """An action on a node whose effect has not been read back yet."""
 
@@ -468,6 +477,7 @@ class DurableState:
         services: the state of each service, if there are several.
         requests: isolations that wait for an operator's approval, by node or zone.
         zones: the zones that requests are moved away from, by the names of their groups.
+        precautions: the nodes that have a lower weight for some seconds without being isolated, by name.
     """
 
     machine: PhaseMachine
@@ -504,6 +514,7 @@ class DurableState:
     services: dict[str, ServiceRecord] = field(default_factory=dict)
     requests: dict[str, IsolationRequest] = field(default_factory=dict)
     zones: dict[str, ZoneShift] = field(default_factory=dict)
+    precautions: dict[str, Precaution] = field(default_factory=dict)
 
     @property
     def phase(self) -> Phase:
@@ -522,7 +533,7 @@ class DurableState:
     def as_plain(self) -> dict[str, Any]:
         """The state as JSON values; `restored` is the way back."""
         values = {item.name: plain(getattr(self, item.name)) for item in fields(self)[1:]}
-        for name in ("left_in", "services", "requests", "zones"):
+        for name in ("left_in", "services", "requests", "zones", "precautions"):
             if not values[name]:  # added since version 4, and omitted so that older journals give the same bytes
                 del values[name]
         commands = [{"key": key, **command} for key, command in self.commands.items()]

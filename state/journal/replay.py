@@ -25,6 +25,7 @@ _EFFECTS: dict[E, Effect] = {
     E.CONFIG_RELOADED: lambda state, _: state.blocked.clear(),
     E.GRAVITY_WELL_CONFIRMED: lambda state, event: state.wells.add(event.data["subject"]),
     E.ISOLATION_BLOCKED: lambda state, event: state.blocked.update({event.data["subject"]: str(event.data["guard"])}),
+    E.PRECAUTION_ENDED: lambda state, event: state.precautions.pop(event.data["node"]),
     E.ISOLATION_EXPIRED: lambda state, event: _on_probation(state, event.data["node"], event),
     E.NODE_READMITTED: lambda state, event: _move(state, event.data["node"], NodeStatus.HEALTHY, event),
     E.LEFT_IN_ENDED: lambda state, event: state.left_in.pop(event.data["node"]),
@@ -96,6 +97,12 @@ def _well_gone(state: DurableState, event: Event) -> None:
     state.blocked.pop(event.data["subject"], None)
 
 
+@_on(E.PRECAUTION_TAKEN)
+def _precaution_taken(state: DurableState, event: Event) -> None:
+    state.precautions[event.data["node"]] = _record(records.Precaution, event)
+    state.actions += 1
+
+
 @_on(E.ISOLATION_INTENDED, E.RENEWAL_INTENDED, E.RESTORATION_INTENDED)
 def _action_intended(state: DurableState, event: Event) -> None:
     data, node, kind = event.data, event.data["node"], _INTENTS[event.kind]
@@ -115,6 +122,7 @@ def _action_intended(state: DurableState, event: Event) -> None:
     times = {"since_s": event.at_s, "isolated_s": event.at_s}
     state.nodes[node] = _record(NodeRecord, event, status=NodeStatus.ISOLATING, offences=offences, **times)
     state.requests.pop(node, None)
+    state.precautions.pop(node, None)
     bucket = _service(state, event) if "service" in data else state
     bucket.tokens, bucket.tokens_at_s = data["tokens"], event.at_s
 

@@ -145,8 +145,39 @@ class CapacityWatch:
         """The share of its requests that a node keeps for now, if it is to keep `target`; None if no step is safe."""
         if not self._applies:
             return target
-        node, servers = view.topology.nodes[index], view.servers
-        usual, present = self._workload.usual(_peers(view, index)), _share(draft, view, index)
+        precaution = draft.state.precautions.get(view.topology.nodes[index])
+        if precaution is not None and precaution.weight_share >= target:
+            present = precaution.weight_share
+            if self.spare_share(draft, view, index, present) == present:  # so it is the first step
+                share = self._step_from(draft, view, index, present, target)
+                return present if share is None else share
+        return self._step_from(draft, view, index, _share(draft, view, index), target)
+
+    def spare_share(self, draft: Draft, view: NodeView, index: int, lowest: float) -> float | None:
+        """The share of its requests, from `lowest` to a half, that a node keeps so that its peers hardly notice.
+
+        None if there is no such share, or if the group has shown any sign of queues.
+        """
+        if not self._applies:
+            return lowest
+        peers, group = _peers(view, index), _group(view, index)
+        usual, ceiling = self._workload.usual(peers), self._ceilings.get(group)
+        was_overloaded = ceiling is not None and draft.now_s < ceiling.until_s
+        has_queues = self._workload.rise(peers) > 1.0 or self._queued_lately(draft, group, has_queues=False)
+        if usual is None or was_overloaded or has_queues:
+            return None
+        load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
+        shares = np.append(np.linspace(lowest, FIRST_SHARE, SHARES_TRIED), 1.0)
+        if usual.open * load.more(shares)[0] < MAY_QUEUE:
+            return lowest
+        sensitivity = self._workload.sensitivity(peers)
+        queue = Queue(load.peers * usual.open, sum(sensitivity), self._workload.above_quiet(peers), usual.open)
+        spare = shares[:-1][queue.slowdown(load.more(shares)[:-1]) <= WORSE**2]
+        return float(spare[0]) if spare.size and not sensitivity.may_queue else None
+
+    def _step_from(self, draft: Draft, view: NodeView, index: int, present: float, target: float) -> float | None:
+        """The result of `share_to_keep` for a node that has the share `present` now."""
+        node, servers, usual = view.topology.nodes[index], view.servers, self._workload.usual(_peers(view, index))
         fault = None if usual is None else self._fault(view, index, usual)
         if usual is None or fault is None or node in servers.has_backup:
             return target

@@ -83,6 +83,7 @@ class IsolationPolicy:
         reduced_share: share of its requests that a slow node keeps if it may not be drained; over a half for all.
         mode, zone_mode, backup_mode: what is done about a bad node, a bad zone, and a bad node that has a backup.
         checks_capacity: whether the rules of `capacity.py` apply, which need `judges_benefit` too.
+        takes_precautions: whether a node gets a lower weight for some seconds at the first sign of a fault.
     """
 
     gravity_critical: float = 1.5
@@ -116,6 +117,7 @@ class IsolationPolicy:
     zone_mode: str = Mode.APPROVE
     backup_mode: str = Mode.APPROVE
     checks_capacity: bool = True
+    takes_precautions: bool = True
 
     def rate(self, nodes: int) -> tuple[float, float]:
         """Tokens a second, and the size of the bucket, for a plant of `nodes`."""

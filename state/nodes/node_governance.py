@@ -17,6 +17,7 @@ from state.action import RESTART, Refusal, Reply
 from state.governor_inputs import Draft, NodeView, ServicePart, parts, view_nodes
 from state.journal.records import POLICY, Actor, Intent, IntentKind, NodeStatus
 from state.machine.event import EventKind
+from state.nodes import precautions
 from state.nodes.bad_nodes import PULLED_MAX, BadNodeDetector
 from state.nodes.candidate import IsolationOrder
 from state.nodes.doubts import EvidenceDoubts
@@ -105,7 +106,10 @@ class NodeGovernance:
 
     def replied(self, draft: Draft, key: str, reply: Reply, reason: str, received_s: float) -> None:
         """Handle the plant's reply to an action on a node."""
-        self._verification.replied(draft, key, reply, reason, received_s)
+        if key in draft.state.intents:
+            self._verification.replied(draft, key, reply, reason, received_s)
+        else:
+            precautions.replied(draft, key, reply, reason)
 
     def reconcile(self, draft: Draft, now_received_s: float, cause: str = RESTART) -> None:
         """After a restart, or another `cause`, read back the actions in flight, since their results are unknown.
@@ -119,6 +123,7 @@ class NodeGovernance:
 
     def settle(self, draft: Draft, assessment: Assessment) -> None:
         """Complete actions whose effect the plant shows, and record changes made by others."""
+        precautions.end_expired(draft)
         view = view_nodes(assessment) if draft.state.intents or draft.state.nodes else None
         if view is None:
             return
@@ -177,6 +182,7 @@ class NodeGovernance:
         state, index = draft.state, view.topology.index
         nodes = {**state.nodes, **state.left_in, **dict.fromkeys(node for node in state.wells if node in index)}
         services = {view.topology.cluster_service(cluster) for cluster in self._detector.confirmed_clusters().tolist()}
+        services |= {int(view.topology.service_of[index[node]]) for node in view.findings.counts.early_signs}
         simulated = {name for name, service in self._services.items() if service.has_dry_run_isolations}
         shifting = {shift.service for shift in state.zones.values()}
         services |= {number for number, name in enumerate(view.topology.services) if name in simulated | shifting}

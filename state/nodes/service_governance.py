@@ -3,7 +3,8 @@
 Each cluster has one isolation at a time, and its other nodes are then confirmed again unless they exceed twice the
 critical value, because one bad node raises the gravity of its healthy peers. Services have separate budgets and rate
 limits, and are judged separately. Where a limit forbids a drain, the node gets a lower weight: see `reduction.py`.
-Where the others may lack the capacity, its weight is lowered in steps: see `capacity_steps.py`.
+Where the others may lack the capacity, its weight is lowered in steps: see `capacity_steps.py`. Before a fault is
+proven, the node may get a lower weight for some seconds: see `precautions.py`.
 
 Source: docs/qecs/model.md sections 3 and 5, docs/isolation.md.
 """
@@ -25,6 +26,7 @@ from state.nodes.capacity import CapacityWatch
 from state.nodes.evidence import Evidence
 from state.nodes.guards import BUDGET_GUARDS, LIMIT_GUARDS, SAFETY_GUARDS, WATCHING_GUARDS, AllowedActions, Guard
 from state.nodes.isolation import BudgetState, IsolationPolicy, Mode
+from state.nodes.precautions import Precautions
 from state.nodes.readmission import Readmission
 from state.nodes.reduction import ReductionWatch
 
@@ -52,6 +54,7 @@ class ServiceGovernance:
         self._reductions = ReductionWatch(policy, evidence)
         self._benefit = BenefitWatch(policy, service, evidence)
         self._capacity = CapacityWatch(policy, evidence)
+        self._precautions = Precautions()
         self.readmission = Readmission(policy, evidence, self._benefit)
 
     def change_policy(self, policy: IsolationPolicy) -> None:
@@ -83,6 +86,8 @@ class ServiceGovernance:
             if draft.state.zones or self._detector.confirmed_clusters().size:
                 self._propose_zones(draft, part)
                 self._propose_backups(draft, part)
+            if part.view.findings.counts.early_signs and self.policy.judges_benefit:
+                self._precautions.propose(self._situation(draft, part))
 
     def isolate_for_operator(
         self, draft: Draft, part: ServicePart, index: int, allowed: AllowedActions, order: IsolationOrder

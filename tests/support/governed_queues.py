@@ -99,7 +99,8 @@ class GovernedQueues:
             elif action.weight_share is None:
                 self._plant.isolate(action.node, key=action.key, epoch=1, ttl_s=action.ttl_s)
             else:
-                self._plant.reduce(action.node, action.weight_share, key=action.key, epoch=1, ttl_s=action.ttl_s)
+                limit = {"ttl_s": action.ttl_s, "is_precaution": action.is_precaution}
+                self._plant.reduce(action.node, action.weight_share, key=action.key, epoch=1, **limit)
             self.submit(Replied(action.key, Reply.APPLIED, "", self.servers.now_s))
 
     @property

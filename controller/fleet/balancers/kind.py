@@ -212,6 +212,8 @@ class Actuator(Protocol):
     The caller decides when to act, and whether it helped.
     """
 
+    has_cheap_weights: bool = False  # whether a weight changes within a second, without a reload or a remote service
+
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """All nodes, read now, in the balancer's order.
 

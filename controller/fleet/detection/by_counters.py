@@ -141,7 +141,9 @@ class BalancerEvidence(EvidenceSource):
         if isinstance(counters, CountsSizes):
             is_usual = fleet.servers.active() & ~self._evidence.statuses.is_other_kind
             reports += unusual_sizes(self._sizes, counters, topology, is_usual)
-        fleet = fleet.with_counts(activity=activity, traits=traits, missing_data=tuple(reports))
+        # A lower weight does not move the clients that stay with their server.
+        signs = {node: own for node, own in self._evidence.early_signs().items() if node not in traits.with_own_clients}
+        fleet = fleet.with_counts(activity=activity, traits=traits, missing_data=tuple(reports), early_signs=signs)
         return [replace(observation, fleet=fleet)]
 
     def _look_closer(self, latest: Activity, read_s: float, group_of: NDArray[np.int32], ends_s: float) -> None:

@@ -15,6 +15,7 @@ from controller.system.http_client import NoAnswerError
 from metrics.errors import NotPermittedError, PlantError, PlantUnavailableError, UnsupportedError
 from metrics.excuses import Excuse, Excused
 from metrics.fleet.peers import look_bad
+from metrics.fleet.slow_periods import SLOW
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import (
     Bools,
@@ -201,7 +202,10 @@ class CombinedEvidence(EvidenceSource):
         )
         excuses = _remaining_excuses(fleet, topology, has_histogram) | dict(scraped.excuses)
         both = fleet_of(combined)[0].with_servers(attributes=scraped.servers.attributes).with_excuses(excuses)
-        return replace(combined, fleet=both)
+        # Where a histogram judges slowness, no proof would follow in time.
+        signs = fleet.counts.early_signs
+        signs = {node: own for node, own in signs.items() if own != SLOW or not has_histogram[topology.index[node]]}
+        return replace(combined, fleet=both.with_counts(early_signs=signs))
 
 
 def _have_data(signals: Sequence[RequestCounts], topology: Topology) -> Bools:

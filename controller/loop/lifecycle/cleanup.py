@@ -196,19 +196,20 @@ class ReadmissionProcess:
         """
         ahead_s = time.time() - now_s
         drained = {node: record for node, record in state.nodes.items() if record.status in OUT}
-        by_policy = {node: record for node, record in drained.items() if record.by == POLICY}
+        limits_s = {node: precaution.until_s for node, precaution in state.precautions.items()}
+        limits_s |= {node: record.until_s for node, record in drained.items() if record.by == POLICY}
         by_operators = {node: record for node, record in drained.items() if record.by != POLICY}
         on_probation = [node for node, record in state.nodes.items() if record.status is NodeStatus.PROBATION]
         with self._calls:
             self._left |= {
                 "epoch": state.epoch,
-                "isolated": {node: round(record.until_s + ahead_s) for node, record in by_policy.items()},
+                "isolated": {node: round(until_s + ahead_s) for node, until_s in limits_s.items()},
                 "isolated_by_operators": {
                     node: round(record.until_clock_s or record.until_s + ahead_s)
                     for node, record in by_operators.items()
                 },
                 "on_probation": on_probation,
-                "reduced": sorted(state.reduced()),
+                "reduced": sorted(state.reduced() | state.precautions.keys()),
             }
             self._send()
 

@@ -89,6 +89,7 @@ class FleetPlant(Plant):
         self._moving_clients: frozenset[NodeId] = frozenset()  # whose drain moves the clients of others
         self._deadline_s = deadline_s
         self._isolated: frozenset[NodeId] = frozenset()
+        self._precautions: dict[NodeId, float] = {}  # monotonic time at which each ends
         self._ours = ours or (lambda: self._isolated)
         self._monotonic_s = monotonic_s
         self._admissions = Admissions()
@@ -204,7 +205,9 @@ class FleetPlant(Plant):
             self._left.end_expired(deadline_s)
             on_probation = on_probation if self._fleet.kpis else frozenset()
             self._actuator.complete(on_probation, deadline_s)
-            self._reductions.keep(self._ours() | on_probation, deadline_s)
+            now_s = self._monotonic_s()
+            self._precautions = {node: until_s for node, until_s in self._precautions.items() if now_s < until_s}
+            self._reductions.keep(self._ours().union(on_probation, self._precautions), deadline_s)
 
     def raise_shares(self, shares: Mapping[NodeId, float], deadline_s: float) -> None:
         """Give nodes on probation these shares of their requests, if that is more."""
@@ -267,13 +270,18 @@ class FleetPlant(Plant):
         self._balancer().isolate(node, Mark(key, epoch, time.time() + ttl_s, reason), self._deadline_s)
         self._weighted().end(node, self._deadline_s)
 
-    def reduce(self, node: NodeId, share: float, *, key: str, epoch: int, ttl_s: float) -> None:
-        """Send a node `share` of its usual requests.
+    def reduce(
+        self, node: NodeId, share: float, *, key: str, epoch: int, ttl_s: float, is_precaution: bool = False
+    ) -> None:
+        """Send a node `share` of its usual requests; if that `is_precaution`, `share_work` ends it after `ttl_s`.
 
         Raises:
             HeldByOthersError: others have changed the weights since it was reduced.
         """
-        self._isolated |= {node}
+        if is_precaution:
+            self._precautions[node] = self._monotonic_s() + ttl_s
+        else:
+            self._isolated |= {node}
         self._weighted().reduce(node, share, Mark(key, epoch, time.time() + ttl_s), self._deadline_s)
 
     def restore(self, node: NodeId, *, key: str, epoch: int) -> None:
@@ -346,6 +354,8 @@ class FleetPlant(Plant):
     def _completed(self, observation: Observation, standing: Admission | None, *, is_past: bool = False) -> Observation:
         """An observation of the source, with its tick and with what the balancers report."""
         (fleet, topology), at_s = fleet_of(observation), observation.plant_time_s
+        if fleet.counts.early_signs and not (self._actuator is not None and self._actuator.has_cheap_weights):
+            fleet = fleet.with_counts(early_signs={})
         remaining = remaining_requests(fleet.counts.requests, topology, standing, at_s) if standing else {}
         excess = self._weighted().notes(fleet.counts.requests, topology, at_s) if standing else {}
         failing = failing_nodes(fleet, WORTH_MOVING) if self._moving_clients else {}

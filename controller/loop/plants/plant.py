@@ -168,9 +168,11 @@ class Plant(Protocol):
         del node, key, epoch, ttl_s, reason
         raise UnsupportedError(Capability.ISOLATE)
 
-    def reduce(self, node: NodeId, share: float, *, key: str, epoch: int, ttl_s: float) -> None:
-        """Isolate a node in part: it keeps `share` of its usual requests until `restore`."""
-        del node, share, key, epoch, ttl_s
+    def reduce(
+        self, node: NodeId, share: float, *, key: str, epoch: int, ttl_s: float, is_precaution: bool = False
+    ) -> None:
+        """Let a node keep `share` of its usual requests until `restore`; for `ttl_s` if that `is_precaution`."""
+        del node, share, key, epoch, ttl_s, is_precaution
         raise UnsupportedError(Capability.ISOLATE)
 
     def restore(self, node: NodeId, *, key: str, epoch: int) -> None:

@@ -371,6 +371,8 @@ class HAProxy(Actuator):
     address or backend.
     """
 
+    has_cheap_weights = True
+
     def __init__(self, sockets: Sequence[str], backends: GovernedBackends | str, readmit_share: float = 1.0) -> None:
         if not sockets:
             raise ConfigInvalidError("fleet.actuator.sockets", ["expected the path of at least one `stats socket`"])

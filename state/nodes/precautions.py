@@ -1,0 +1,86 @@
+"""Lowers the weight of a node for some seconds at the first clear sign of a fault, before that is proven.
+
+A precaution needs less evidence than an isolation, because it costs little: the others have room, and the plant ends it
+by itself at its time limit. It is no isolation. The node is judged as before, and keeps enough requests for the proof.
+If that follows, the isolation takes the place of the precaution.
+
+Source: docs/isolation.md.
+"""
+
+import math
+
+import numpy as np
+
+from state.action import IsolateNode, Reply
+from state.governor_inputs import Draft, known
+from state.journal.records import NodeStatus
+from state.machine.event import EventKind
+from state.nodes import guards
+from state.nodes.candidate import Candidate, Origin, Situation
+from state.nodes.guards import Guard
+from state.nodes.isolation import ROUNDING
+from state.nodes.reduction import SHARE_MAX
+
+PRECAUTION_S = 12.0
+KEPT_PER_S = 2.0  # requests that a node keeps at least, so that the proof can follow within that time
+PAUSE_S = 600.0  # for which a service gets no further precaution after one that no isolation has followed
+
+
+class Precautions:
+    """The precautions in one service; its attributes are volatile."""
+
+    def __init__(self) -> None:
+        self._latest: tuple[str, float] = ("", -math.inf)  # the node and the time of the latest one
+
+    def propose(self, situation: Situation) -> None:
+        """Take a precaution if a single node shows a sign, and the guards would allow its drain."""
+        draft, part, view = situation.draft, situation.part, situation.part.view
+        if not situation.policy.takes_precautions or not self._is_due(situation):
+            return
+        signs, detector = view.findings.counts.early_signs, situation.evidence.detector
+        suspects = np.flatnonzero(part.of(view.among(signs) | detector.looking_bad)).tolist()
+        if len(suspects) != 1 or not detector.assessed_nodes[suspects[0]]:
+            return
+        drain = Candidate(situation, suspects[0], Origin.DETECTOR)
+        # `_share` asks more of the capacity than its guard does.
+        if drain.server not in signs or guards.forbid(drain, ignoring={Guard.CAPACITY}):
+            return
+        if (share := _share(drain)) is not None:
+            node, key = drain.server, f"precaution-{draft.state.actions + 1}"
+            facts = {"weight_share": share, "signal": signs[node], "until_s": draft.now_s + PRECAUTION_S}
+            draft.record(EventKind.PRECAUTION_TAKEN, key=key, node=node, **facts)
+            draft.act(IsolateNode(key, node, PRECAUTION_S, weight_share=share, is_precaution=True))
+            self._latest = node, draft.now_s
+
+    def _is_due(self, situation: Situation) -> bool:
+        """Whether all nodes of the service have their usual weights, and no recent precaution was in vain."""
+        state, (node, taken_s) = situation.draft.state, self._latest
+        if any(record.status is not NodeStatus.HEALTHY for record in situation.part.nodes(state).values()):
+            return False
+        was_isolated = node in state.nodes and state.nodes[node].isolated_s >= taken_s
+        return was_isolated or situation.draft.now_s - taken_s >= PAUSE_S
+
+
+def end_expired(draft: Draft) -> None:
+    """Record the end of the precautions whose time limit has passed."""
+    for node, precaution in sorted(draft.state.precautions.items()):
+        if draft.now_s >= precaution.until_s:
+            draft.record(EventKind.PRECAUTION_ENDED, node=node, reason="no fault was proven in its time")
+
+
+def replied(draft: Draft, key: str, reply: Reply, reason: str) -> None:
+    """Handle the plant's reply to a precaution. Nothing depends on its effect, so a refusal is no failure."""
+    for node, precaution in sorted(draft.state.precautions.items()):
+        if precaution.key == key and reply in (Reply.REFUSED, Reply.VOID):
+            draft.record(EventKind.PRECAUTION_ENDED, node=node, **known(reason=reason or None))
+
+
+def _share(drain: Candidate) -> float | None:
+    """The share of its requests that a node keeps; None if it would be so large that nothing is gained."""
+    situation, view = drain.situation, drain.view
+    usual = situation.evidence.workload.usual(view.among([drain.server]))
+    if drain.server not in view.servers.adjustable or usual is None or not usual.started:
+        return None
+    lowest = max(drain.policy.reduced_share, KEPT_PER_S / usual.started)
+    share = situation.capacity.spare_share(situation.draft, view, drain.index, lowest) if lowest <= SHARE_MAX else None
+    return None if share is None else math.ceil(100.0 * share - ROUNDING) / 100.0
