@@ -176,7 +176,8 @@ class BenefitWatch:
             return
         # Nodes added since may have bad requests of their own, which would hide that the isolation has helped.
         scores = view.findings.signal_scores[:, view.findings.names.index(signal)]
-        like_peers = by_node(view, 1.0 * part.of(scores < view.findings.limit(self.policy.readmit_gravity)))
+        is_like_peers = part.of(scores < view.findings.limit(self.policy.readmit_gravity))
+        like_peers = by_node(view, is_like_peers.astype(np.float64))
         latest_return_s = self._changes.latest_arrival_s(self._service, ignoring=like_peers)
         effects = [
             ExpectedEffect(node, before, without)
