@@ -93,7 +93,7 @@ def _summary(assessment: Assessment, need: Need) -> str:
     costliest = _costliest(assessment, need)
     parts = [f"{', '.join(need.breached)} outside limits"] if need.breached else []
     parts += [f"{', '.join(need.heading)} about to leave the limits"] if need.heading else []
-    parts += [f"{costliest} costs most"] if costliest else []
+    parts += [f"the largest part of the cost is {costliest}"] if costliest else []
     return "; ".join([*parts, *moved(assessment.environment)])
 
 
