@@ -43,6 +43,7 @@ from controller.recordings.notation import Hints
 from controller.recordings.plant import load
 from controller.recordings.recording import Recording, increase
 from controller.recordings.series_names import TOTALS
+from controller.system.suggestions import joined
 from controller.views.report.event_text import named
 from metrics.errors import BadDataError
 from metrics.number_text import moment
@@ -54,6 +55,7 @@ ROUTE_VALUES_MAX = 2_000_000  # servers times routes times scrapes, up to which 
 SEARCH_STEPS = 20  # times at which new servers are looked for
 QUERY_S = 30.0
 BALANCER_S = 5.0
+LABELS_SHOWN = 20  # in a message
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +130,9 @@ def _most_alike(servers: Sequence[str], services: Sequence[str], is_new: Bools, 
 def of_file(path: Path, hints: Hints, selection: Selection, last_s: float | None = None) -> Versions:
     """The versions in a file or its `last_s` seconds; `BadDataError` as for `load` and `Selection.split`."""
     label = selection.new.label
-    recording = load(path, replace(hints, totals="keep", service=label or hints.service), last_s=last_s)
+    service = (hints.service or label) if label == "service" else (label or hints.service)
+    recording = load(path, replace(hints, totals="keep", service=service), last_s=last_s)
+    values = sorted(set(recording.services) - {""})
     if label and recording.services:  # read as the service, the label keeps both versions of one server apart
         pairs = zip(recording.nodes, recording.services, strict=True)
         aliases = {node: recording.aliases[node] | {f"{label}={value}"} for node, value in pairs}
@@ -138,7 +142,12 @@ def of_file(path: Path, hints: Hints, selection: Selection, last_s: float | None
     )
     period = " to ".join(moment(float(recording.times_s[row])) for row in (0, -1))
     versions = _of_recording(recording, selection, hints.worse)
-    return replace(versions, notes=(f"recorded: {period}", f"read as cumulative counters: {counters}", *versions.notes))
+    notes = (f"recorded: {period}", f"read as cumulative counters: {counters}", *versions.notes)
+    if label and not versions.is_new.any():
+        others = sorted({*recording.labels, *map(base_name, recording.metrics)})
+        missing = f"the file has no label {service}: use a server's name, or one of {joined(others, LABELS_SHOWN)}"
+        notes = (f"the values of {service} are {named(values)}" if values else missing, *notes)
+    return replace(versions, notes=notes)
 
 
 def of_log(recording: Recording, selection: Selection) -> Versions:

@@ -11,7 +11,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
-from controller.backtest.canary import LOOKS, Kind, Result, Verdict, is_final, judge
+from controller.backtest.canary import LOOKS, Kind, Result, Verdict, Versions, is_final, judge
 from controller.backtest.canary_data import (
     BalancerSource,
     Pattern,
@@ -25,7 +25,7 @@ from controller.backtest.canary_latest import judge_file
 from controller.backtest.logs.document import UNREAD_MAX
 from controller.backtest.logs.recording import recordings_of
 from controller.commands import parser as cli
-from controller.commands.logs import open_logs, selected_requests
+from controller.commands.logs import can_be_read_again, open_logs, selected_requests
 from controller.commands.plant_options import balancer_overrides
 from controller.commands.proposal import named_prometheus
 from controller.config import loader as configuration
@@ -39,10 +39,12 @@ from controller.views.report.junit import junit_of_checks
 from controller.views.report.report_files import remove_old, write_files
 from controller.views.report.run_summary import inline, markdown_table
 from metrics.errors import PlantError
-from metrics.time_text import duration
+from metrics.number_text import UNIX_FROM_S
+from metrics.time_text import age, duration
 from state.exit_codes import CheckResult, CheckStatus, ExitCode
 
 SCHEMA_VERSION = 1
+FILE_AGE_MAX_S = 300.0  # of the last line, from which on --last gives a warning
 FILES = ("canary.json", "canary.md", "junit.xml")
 CODES = {Result.GOOD: 0, Result.WORSE: ExitCode.FINDING, Result.UNCLEAR: ExitCode.INCONCLUSIVE}
 STATUSES = {
@@ -77,10 +79,12 @@ def run(options: argparse.Namespace) -> int:
             verdict, servers = wait(_source(options, selection, stack), options.within)
     elif (logs := open_logs(options, hints)) is not None:
         verdict, servers = _of_logs(logs, selection, options, hints)
+        if selection.new.label not in {"", "service"} and not servers[0]:
+            verdict, servers = _of_logs_by_column(logs, selection, options, hints) or (verdict, servers)
     else:
         try:
             versions = of_file(Path(options.source), hints, selection, options.last)
-            verdict = judge_file(versions, options.within)
+            verdict = _with_age(judge_file(versions, options.within), versions, options.last)
             servers = [versions.names(new=is_new) for is_new in (True, False)]
         except EmptyRecordingError as error:
             verdict, servers = Verdict(Result.UNCLEAR, (str(error),)), [[], []]
@@ -105,17 +109,40 @@ def _of_logs(
         remedy = f"`iace backtest --from {logs.source}` shows what to add"
         return Verdict(Result.UNCLEAR, (f"the log does not say which server answered: {remedy}",)), [[], []]
     versions, *latest = (of_log(recording, selection) for recording in recordings)
-    verdict, counts = judge_file(versions, options.within, *latest), logs.counts
+    verdict, counts = _with_age(judge_file(versions, options.within, *latest), versions, options.last), logs.counts
     if (label := selection.new.label) and label != "service" and not versions.is_new.any():
-        problem = "logs and tables of requests have no labels: select servers by name, as in --new 'canary-*'"
-        by_column = f"if {label} is a column, use --as service={label} --new service={selection.new.value}"
-        verdict = replace(verdict, causes=(problem, by_column))
+        value = selection.new.value
+        problem = f"no request has {value} in a column {label}: select servers by name, as in --new 'canary-*'"
+        in_pipe = f"a pipe is read only once: if {label} is a column, use --as service={label} --new service={value}"
+        verdict = replace(verdict, causes=(problem if can_be_read_again(logs, options) else in_pipe,))
     if counts.unread:
         unread = f"{counts.unread:,} of {counts.total:,} lines could not be read"
         verdict = replace(verdict, notes=(*verdict.notes, unread))
         if verdict.result is Result.GOOD and counts.unread > UNREAD_MAX * (counts.total - counts.ignored):
             verdict = replace(verdict, result=Result.UNCLEAR, causes=(f"{unread}, and they may show a fault",))
     return verdict, [versions.names(new=is_new) for is_new in (True, False)]
+
+
+def _of_logs_by_column(
+    logs: LogFiles, selection: Selection, options: argparse.Namespace, hints: Hints
+) -> tuple[Verdict, list[list[str]]] | None:
+    """The result if the label of --new is a column of the logs, which are read again; None if it selects no server."""
+    hints = replace(hints, service=selection.new.label)
+    if not can_be_read_again(logs, options) or (again := open_logs(options, hints)) is None:
+        return None
+    old = selection.old and replace(selection.old, label="service")
+    by_service = replace(selection, new=replace(selection.new, label="service"), old=old)
+    verdict, servers = _of_logs(again, by_service, options, hints)
+    return (verdict, servers) if servers[0] else None
+
+
+def _with_age(verdict: Verdict, versions: Versions, last_s: float | None) -> Verdict:
+    """Add a warning if --last was counted back from a time that is long ago."""
+    end_s, now_s = float(versions.times_s[-1]), time.time()
+    if last_s is None or not UNIX_FROM_S <= end_s < now_s - FILE_AGE_MAX_S:
+        return verdict
+    warning = f"warning: the file ended {age(end_s, now_s)}, and --last counts back from its end"
+    return replace(verdict, notes=(*verdict.notes, f"{warning}: check that it has the requests since the deployment"))
 
 
 def _selection(options: argparse.Namespace) -> Selection:

@@ -28,6 +28,11 @@ def open_logs(options: argparse.Namespace, hints: Hints) -> LogFiles | None:
     return logs
 
 
+def can_be_read_again(logs: LogFiles, options: argparse.Namespace) -> bool:
+    """Whether the logs are files, and none is a pipe."""
+    return logs.size_bytes is not None and "-" not in options.sources
+
+
 def requests_in(logs: LogFiles) -> Iterator[Requests]:
     """The requests of the logs, with progress on a terminal."""
     with progress_bar(logs.size_bytes) as progress:
@@ -50,7 +55,7 @@ def selected_requests(logs: LogFiles, options: argparse.Namespace, hints: Hints)
 
 def _end_s(logs: LogFiles, options: argparse.Namespace, hints: Hints) -> float:
     """The time of the last request, for which the logs are read once more."""
-    again = None if logs.size_bytes is None or "-" in options.sources else open_logs(options, hints)
+    again = open_logs(options, hints) if can_be_read_again(logs, options) else None
     if again is None:
         raise BadDataError("--last needs files, since the end of a pipe is not known in advance: use `tail` instead")
     return max(float(block.end_s.max()) for block in requests_in(again))

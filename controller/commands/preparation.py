@@ -60,7 +60,7 @@ def add_commands(commands: cli.Commands) -> None:
         "wait this long at most; of a longer file, this time at its end is also compared alone (default %(default)s)"
     )
     cli.add_argument(canary, "--within DURATION", within, default="15m")
-    last = "only the last 15m, 2h, ... of the file: the time since the deployment (default all)"
+    last = "only the last 15m, 2h, ... before the file's end: the time since the deployment (default all)"
     cli.add_argument(canary, "--last DURATION", last, type=cli.unless_empty(cli.duration))
     route = "do not compare this route, such as '/admin/*' or 'POST /v1/login'; may be repeated"
     cli.add_argument(canary, "--ignore-route PATTERN", route, dest="ignored_routes", action="append", default=[])

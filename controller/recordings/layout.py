@@ -155,7 +155,8 @@ def _is_day(cell: str) -> bool:
 def _is_text(column: Column, name: str, hints: Hints) -> bool:
     """Whether a column holds names and not numbers; a status such as 503 is a name."""
     lower = name.lower()
-    if lower in _TEXT_NAMES or lower == (hints.node or "").lower() or name in hints.texts:
+    hinted = {hint.lower() for hint in (hints.node, hints.service) if hint}
+    if lower in _TEXT_NAMES or lower in hinted or name in hints.texts:
         return True
     cells = [cell for cell in column if cell.lower() not in notation.MISSING]
     if not cells:

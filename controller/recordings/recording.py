@@ -73,6 +73,7 @@ class Recording:
     unread_s: Mapping[tuple[str, str], float] = field(default_factory=dict)
     only_service: str = ""  # the name of the service if the file has just one
     totals: tuple[str, ...] = ()  # the first names of series that were left out as totals
+    labels: tuple[str, ...] = ()  # the names of the labels, except the one that names the node
 
     @property
     def share(self) -> float:
@@ -184,6 +185,7 @@ def recording_of(intake: Intake, source: str, hints: Hints, *, last_s: float | N
         by_status=frozenset(item.metric.partition("{")[0] for item in names if has_status(item)),
         aliases=dict(aliases),
         only_service=only_service(names),
+        labels=tuple(sorted({label for item in names for label in item.labels})),
         restarts=np.delete(restarts, sums, axis=1) if counters else None,
         unread_s=_unread_periods(names, times_s),
     )

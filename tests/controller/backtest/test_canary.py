@@ -306,6 +306,36 @@ def test_errors_that_stand_still_are_a_counter(servers, rows, tmp_path, capsys):
     assert "| restarts | 0 | 0 | 2 |" in (tmp_path / "canary.md").read_text()
 
 
+@pytest.mark.parametrize(
+    ("options", "expected", "note"),
+    [
+        ("--new version=2.1", WORSE, ""),
+        ("--new version=2.10 --old version=2.1", GOOD, ""),
+        ("--as service=version --new service=2.1", WORSE, ""),
+        ("--new version=3", UNCLEAR, "the values of version are 2.1"),
+        ("--new release=2.1", UNCLEAR, "errors, requests, version"),
+    ],
+)
+def test_a_column_of_numbers_selects_a_version(options, expected, note, tmp_path, capsys):
+    """Versions such as 2.1 and 2.10 are different names, and a selection of no server says what the file has."""
+    lines = ["time,server,version,requests,errors"]
+    for row in range(15):
+        lines += [f"{START_S + 60 * row},web-{at},2.10,{900 + row % 3},{row % 2}" for at in range(3)]
+        lines.append(f"{START_S + 60 * row},web-3,2.1,{900 + row % 3},{50 + row % 2}")
+    (tmp_path / "rows.csv").write_text("\n".join(lines))
+    assert main(["canary", "--from", str(tmp_path / "rows.csv"), "--format", "json", *options.split()]) == expected
+    assert note in json.loads(capsys.readouterr().out)["notes"][0].replace(" and ", ", ")
+
+
+@pytest.mark.parametrize(("age_s", "last", "warns"), [(60, "15m", False), (600, "15m", True), (600, "", False)])
+def test_last_warns_of_a_file_that_ended_long_ago(canary, monkeypatch, age_s, last, warns):
+    """--last counts back from the end of the file, which may be from before the deployment."""
+    clock = SimpleNamespace(time=lambda: START_S + STEP_S * ROWS + age_s)
+    monkeypatch.setattr("controller.commands.canary.time", clock)
+    code, result = canary(old() + new(), *(["--last", last] if last else []))
+    assert (code, any(note.startswith("warning") for note in result["notes"])) == (GOOD, warns)
+
+
 def test_the_result_names_the_route_and_routes_can_be_ignored(canary):
     """A route that was renamed on purpose need not stop every release."""
     failing, missing = counters(answering("/checkout", "500")), counters(WITHOUT_CHECKOUT)

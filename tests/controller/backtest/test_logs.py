@@ -354,18 +354,26 @@ def test_old_requests_do_not_pass_a_canary(iace, change, options, expected):
     latest = [r._replace(**change) if r.server == BAD and not r.number % one_in else r for r in healthy(3, 900, 4)]
     code, document = iace([*week, *latest], "--new", BAD, "--format", "json", *options, command="canary")
     assert code == expected, document["causes"]
-    assert any("--last" in note for note in document["notes"]) == (not options)
+    assert any("longer than --within" in note for note in document["notes"]) == (not options)
 
 
-def test_a_canary_in_a_table_is_selected_by_its_column(iace):
-    """A label selects nothing in a table of requests, and the options that the message names do."""
-    rows = (f"{r.end_s},{r.server},v{2 if r.server == BAD else 1},200,{r.ms}\n" for r in healthy(3, 900, 6))
+@pytest.mark.parametrize(
+    ("options", "new"),
+    [
+        ("--new version=2.1", [f"2.1/{BAD}"]),
+        ("--new version=2.1 --old version=2.10", [f"2.1/{BAD}"]),
+        ("--as service=version --new service=2.1", [f"2.1/{BAD}"]),
+        (f"--new server={BAD}", [BAD]),
+        ("--new version=3", []),
+        ("--new release=2.1", []),
+    ],
+)
+def test_a_canary_in_a_table_is_selected_by_its_column(iace, options, new):
+    """Any column of a table of requests can select the new version, also if it holds numbers."""
+    rows = (f"{r.end_s},{r.server},{2.1 if r.server == BAD else '2.10'},200,{r.ms}\n" for r in healthy(3, 900, 6))
     table = "time,server,version,status,duration_ms\n" + "".join(rows)
-    code, document = iace(table, "--new", "version=v2", "--format", "json", command="canary")
-    assert code == 61
-    options = document["causes"][1].partition("use ")[2].split()
-    code, document = iace(table, *options, "--format", "json", command="canary")
-    assert (code, document["new"]) == (0, [f"v2/{BAD}"])
+    code, document = iace(table, *options.split(), "--format", "json", command="canary")
+    assert (code, document["new"]) == (0 if new else 61, new)
 
 
 def test_the_text_replays_only_the_service_that_it_reports(iace, monkeypatch):
