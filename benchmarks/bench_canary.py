@@ -1,6 +1,7 @@
 """Measures the verdicts of `iace canary` on simulated releases, beside Kayenta's rule and a fixed threshold.
 
     python benchmarks/bench_canary.py --releases 390 --seed 9000    # never tune with seeds from 9000 on
+    python benchmarks/bench_canary.py --releases 1000 --seed 12000 --file-minutes 60    # iace canary --from
 
 A service gets 1 to 500 requests a second, on 2 to 12 old servers and 1 or 2 new ones. Its servers differ from each
 other, its traffic varies, and incidents affect one server or all of them. New processes are slow at first. Some
@@ -17,6 +18,9 @@ fault: without probes, with failed gRPC calls as errors, and with the shares of 
 - The threshold is that of Flagger's examples: each minute at least 99 % of the requests succeed, and 99 % take at most
   500 ms. The two further shares must be at most a half. Five failed minutes of 15, which includes those without
   requests, fail the release.
+
+With `--file-minutes`, all releases are good, and IACE alone judges a recording of that length: once as a whole, and
+once as `iace canary --from` does, which also compares the last 15 minutes alone.
 
 The exit code is 1 if IACE exceeds one of its stated error rates. That of wrong passes is stated for problems that have
 begun by the time of the verdict; the table counts the later ones as well.
@@ -35,8 +39,9 @@ os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # before numpy is imported
 
 import numpy as np
 
-from controller.backtest.canary import FALSE_ALARMS, FALSE_PASSES, LOOKS, Bools, Kind, Result, is_final, judge
+from controller.backtest.canary import FALSE_ALARMS, FALSE_PASSES, LOOKS, Bools, Kind, Result, Versions, is_final, judge
 from controller.backtest.canary_data import versions_in
+from controller.backtest.canary_latest import judge_file
 from controller.recordings.recording import Recording
 from metrics.observation import Floats
 
@@ -86,8 +91,8 @@ class Release:
         return np.column_stack([*queries, np.nansum(self.durations[:, servers], axis=1)])
 
 
-def simulate(seed: int) -> Release:
-    """A release; those of odd seeds are worse."""
+def simulate(seed: int, rows: int = ROWS) -> Release:
+    """A release with this number of scrapes, a multiple of `ROWS`; those of odd seeds are worse."""
     random = np.random.default_rng(seed)
 
     def between(low: float, high: float) -> float:
@@ -95,21 +100,22 @@ def simulate(seed: int) -> Release:
 
     old_servers, new_servers = int(random.integers(2, 13)), int(random.integers(1, 3))
     is_new = np.arange(old_servers + new_servers) >= old_servers
-    shape, times_s = (ROWS, len(is_new)), STEP_S * np.arange(1, ROWS + 1)[:, np.newaxis]
+    shape, times_s = (rows, len(is_new)), STEP_S * np.arange(1, rows + 1)[:, np.newaxis]
     rate, usual_errors, usual_s, width = between(1, 500), between(1e-4, 0.02), between(0.01, 0.3), between(0.3, 0.9)
 
     def drift(spread: float, columns: int) -> Floats:
         """A factor that changes from minute to minute."""
-        return np.repeat(random.lognormal(0.0, spread, (ROWS // 4, columns)), 4, axis=0)
+        return np.repeat(random.lognormal(0.0, spread, (rows // 4, columns)), 4, axis=0)
 
     errors = usual_errors * random.lognormal(0.0, 0.1, len(is_new)) * drift(0.3, 1) * drift(0.1, len(is_new))
     mean_s = usual_s * random.lognormal(0.0, 0.04, len(is_new)) * drift(0.1, 1) * drift(0.03, len(is_new))
     mean_s[:, is_new] *= 1.0 + random.uniform(0.0, 2.0) * np.exp(-times_s / between(10, 60))  # cold caches
-    for servers, rows in ((slice(None), 8), (random.integers(len(is_new)), 2)):  # a slow database; a busy neighbour
-        if random.random() < INCIDENT_CHANCE:
-            begin = random.integers(ROWS)
-            errors[begin : begin + rows, servers] += between(0.005, 0.1)
-            mean_s[begin : begin + rows, servers] *= between(1.2, 3.0)
+    for first in range(0, rows, ROWS):  # a slow database, and a busy neighbour
+        for servers, length in ((slice(None), 8), (random.integers(len(is_new)), 2)):
+            if random.random() < INCIDENT_CHANCE:
+                begin = first + random.integers(ROWS)
+                errors[begin : begin + length, servers] += between(0.005, 0.1)
+                mean_s[begin : begin + length, servers] *= between(1.2, 3.0)
 
     kind = FAULTS[seed // 2 % len(FAULTS)] if seed % 2 else GOOD
     tail, is_up, begin_s = np.zeros(shape), np.ones(shape, np.bool_), 0.0
@@ -176,15 +182,20 @@ def _durations(random: np.random.Generator, requests: np.ndarray, mean_s: Floats
     return np.dstack([sums_s, requests, buckets.cumsum(axis=2)])
 
 
+def versions_of(release: Release, rows: int) -> Versions:
+    """What IACE reads of the first scrapes."""
+    servers = tuple(f"web-{number}" for number in range(len(release.is_new)))
+    counts = np.dstack([release.answers[:rows].reshape(rows, len(servers), -1), release.durations[:rows]])
+    times_s = STEP_S * np.arange(rows, dtype=np.float64)
+    recording = Recording("simulation", times_s, servers, METRICS, counts / STEP_S, None, {}, {}, rows, (), ())
+    return versions_in(replace(recording, counters=METRICS), release.is_new)
+
+
 def iace(release: Release) -> Decision:
     """The verdict of `iace canary`, which looks at the growing data again and again."""
-    servers = tuple(f"web-{number}" for number in range(len(release.is_new)))
-    counts = np.dstack([release.answers.reshape(ROWS, len(servers), -1), release.durations])
     for look in range(1, LOOKS + 1):
         rows = look * ROWS // LOOKS
-        times_s, rates = STEP_S * np.arange(rows, dtype=np.float64), counts[:rows] / STEP_S
-        recording = Recording("simulation", times_s, servers, METRICS, rates, None, {}, {}, rows, (), ())
-        verdict = judge(versions_in(replace(recording, counters=METRICS), release.is_new), look)
+        verdict = judge(versions_of(release, rows), look)
         if is_final(verdict, rows * STEP_S, WITHIN_S):
             break
     return verdict.result, rows * STEP_S
@@ -255,12 +266,35 @@ def groups_of(release: Release) -> Iterable[str]:
     return {truth, f"{truth}, {low} to {high} requests/s", f"worse: {release.kind}" if truth != GOOD else truth}
 
 
+def judge_files(first_seed: int, number: int, minutes: int) -> int:
+    """Print the verdicts on recordings of good releases; returns the exit code."""
+    rows = round(60 * minutes / WITHIN_S) * ROWS
+    table: dict[str, list[tuple[Result, Result]]] = defaultdict(list)
+    first_even = first_seed + first_seed % 2
+    for seed in range(first_even, first_even + 2 * number, 2):
+        release = simulate(seed, rows)
+        versions = versions_of(release, rows)
+        results = judge(versions).result, judge_file(versions, WITHIN_S).result
+        for group in groups_of(release):
+            table[group].append(results)
+    lines = ["passed / called worse / no verdict", "", "| releases | number | the whole file | also its end |"]
+    lines.append("|---" * 4 + "|")
+    for group, pairs in sorted(table.items()):
+        cells = [" / ".join(str(own.count(result)) for result in Result) for own in zip(*pairs, strict=True)]
+        lines.append(f"| {group} | {len(pairs)} | {' | '.join(cells)} |")
+    sys.stdout.write("\n".join(lines) + "\n")
+    return int(sum(result is Result.WORSE for _, result in table[GOOD]) > FALSE_ALARMS * number)
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Print the table; returns the exit code."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--releases", type=int, default=390)
     parser.add_argument("--seed", type=int, default=0, help="of the first release")
+    parser.add_argument("--file-minutes", type=int, choices=range(30, 241, 15), metavar="N", help="30, 45, ... 240")
     options = parser.parse_args(arguments)
+    if options.file_minutes:
+        return judge_files(options.seed, options.releases, options.file_minutes)
     table: dict[str, dict[str, list[Decision]]] = defaultdict(lambda: defaultdict(list))
     too_late = 0  # bad releases that IACE passed before their problem began
     for seed in range(options.seed, options.seed + options.releases):
