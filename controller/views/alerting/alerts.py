@@ -14,7 +14,7 @@ from __future__ import annotations
 import math
 import tomllib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import cache, partial
 from pathlib import Path
@@ -140,6 +140,7 @@ class Alert:
         name: CamelCase, starts with `Iace`; also the name of its rule for Prometheus and of its page in docs/runbooks.
         severity, summary: how urgent it is, and the problem in one fixed sentence; the same as in Prometheus' rule.
         does: what IACE does about it; continues "IACE ...".
+        qecs_does: the same in a QECS cluster, if it differs.
         does_not: what IACE does not do, although an operator may expect it, with the reason; continues "it ...".
         to_do: what the operator should do; NODE is replaced by the name of the worst server.
         check: finds the problem in the daemon's own status; returns the values of `sentence` for each match. These
@@ -164,6 +165,11 @@ class Alert:
     implied_by: str = ""
     kpi: str = ""
     readers: tuple[Reader, ...] = (Reader.IACE,)
+    qecs_does: str = ""
+
+    def in_system(self, *, is_fleet: bool) -> Alert:
+        """The alert with the texts for servers behind a balancer, or for a QECS cluster."""
+        return self if is_fleet or not self.qecs_does else replace(self, does=self.qecs_does)
 
 
 @cache

@@ -110,7 +110,7 @@ def explained_alert(
     }.get(name)
     return {
         "alert": {
-            **advice(alert, idleness or ""),
+            **advice(alert.in_system(is_fleet=status.record.system == "fleet"), idleness or ""),
             "summary": alert.summary,
             "holds": bool(matches if concerned is None else concerned),
         },
@@ -131,7 +131,7 @@ def _problem(problem: Problem, status: DaemonStatus, out: Sequence[Mapping[str, 
     alert, idleness = by_name()[problem.alert], why_idle(status)
     kinds = ACTS if "heal" in alert.remedies or not alert.remedies else ACTS - TRIALS
     refused = [item for item in status.refused(status.now_s - HELD_BACK_S) if item.latest.rule in alert.remedies]
-    fields = advice(alert, idleness or "")
+    fields = advice(alert.in_system(is_fleet=status.record.system == "fleet"), idleness or "")
     to_do = problem.to_do or fields["to_do"]
     if problem.alert == "IaceNodeIsolated" and out:  # preferably a server that IACE has isolated
         node = next((node for node in out if node["status"] in OUT), out[0])

@@ -82,6 +82,11 @@ class ServerTexts:
         return ServerState.NO_DATA if server.finding.verdict is Verdict.NO_DATA else ServerState.HEALTHY
 
     @property
+    def is_fleet(self) -> bool:
+        """Whether it is a server behind a balancer, and no node of a QECS cluster."""
+        return self.status.record.system == "fleet"
+
+    @property
     def fails_check(self) -> bool:
         """Whether it is out of service because of its health check, and its balancer knows no particular remedy."""
         return self.state is ServerState.OUT_ELSEWHERE and self.note is not None and self.note.fails_check
@@ -120,7 +125,7 @@ class ServerTexts:
 
     def advice(self) -> Advice:
         """What IACE does about it, and what to do."""
-        rows = [_with_alert(row) for row in self._advice_rows()]
+        rows = [_with_advice(row, is_fleet=self.is_fleet) for row in self._advice_rows()]
         to_do = _first(rows, "to_do")
         is_noted = self.state is ServerState.OUT_ELSEWHERE and self.note is not None
         needs_action = self.note.needs_action if self.note and is_noted else to_do.get("needs_action", True)
@@ -313,10 +318,13 @@ def _first(rows: Sequence[Row], *names: str) -> Row:
     return next((row for row in rows if any(name in row for name in names)), {})
 
 
-def _with_alert(row: Row) -> Row:
+def _with_advice(row: Row, *, is_fleet: bool) -> Row:
+    """The row with the `does` and `to_do` of its alert, and of this kind of system."""
+    if not is_fleet and "qecs_to_do" in row:
+        row = {**row, "to_do": row["qecs_to_do"]}
     if "alert" not in row:
         return row
-    alert = by_name()[row["alert"]]
+    alert = by_name()[row["alert"]].in_system(is_fleet=is_fleet)
     return {"does": alert.does, "to_do": alert.to_do, **row}
 
 
@@ -338,6 +346,8 @@ def _by_hand(subject: ServerTexts) -> str:
 
 def _drain(subject: ServerTexts) -> str:
     """How an operator takes it out of service without IACE."""
+    if not subject.is_fleet:
+        return subject.clause("qecs_drain")
     is_pod = Attribute.NODE in subject.view.servers.attributes.get(subject.name, {})
     return subject.clause("delete_pod" if is_pod else "drain")
 
