@@ -78,8 +78,9 @@ class IsolationSettings(Section):
     """Score below which an isolated node counts as clean: half of the default `gravity.critical`, so that a node near
     that limit does not leave and return repeatedly. In a QECS cluster, the 99th percentile of healthy nodes' |g|."""
     probation_ticks: int = _number(60, "ticks", ge=1)
-    """Healthy ticks before a node is readmitted, and again before its probation ends: some faults do not show at first.
-    If ticks are longer than 15 s, the time that these would take at 15 s, but at least 3 of them."""
+    """Healthy ticks before a probation ends, as some faults do not show at first; a QECS node also needs them before it
+    is readmitted. If ticks are longer than 15 s, the time that these would take at 15 s, but at least 3 of them. With
+    another value than the default, a server keeps its first weight until the end, instead of getting more in steps."""
     reduced_share: float = _number(0.1, "1", gt=0, le=1)
     """Share of its usual requests that a slow server keeps, by a lower weight, if a limit forbids its drain; one that
     fails keeps fewer. Above 0.5 IACE lowers no weight."""

@@ -50,7 +50,7 @@ class EnvoyKind(BalancerKind):
     readmit_share: float = number(
         0.1,
         "1",
-        "The part of its `load_balancing_weight` that a readmitted server gets during its probation.",
+        "The part of its `load_balancing_weight` that a readmitted server gets at first.",
         gt=0,
         le=1,
     )

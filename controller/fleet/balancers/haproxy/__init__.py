@@ -43,7 +43,7 @@ class HAProxyKind(BalancerKind):
     readmit_share: float = number(
         0.1,
         "1",
-        "The part of its weight that a readmitted server gets during its probation. It needs weights, such "
+        "The part of its weight that a readmitted server gets at first. It needs weights, such "
         "as `default-server weight 100`; with 1 it gets all of it immediately.",
         gt=0,
         le=1,
