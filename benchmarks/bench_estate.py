@@ -40,6 +40,7 @@ ROOT = Path(__file__).resolve().parents[1]
 SCRAPE_S = 5
 REQUESTS_PER_S = 20.0  # of each server
 BUCKETS = {"0.1": 0.9, "0.25": 0.99, "1": 1.0, "+Inf": 1.0}  # share of requests within each bound, s
+MEAN_S = 0.05  # duration of a request, for the histogram's sum
 USUAL_ERRORS, BAD_ERRORS = 0.001, 0.3
 READY_S = 600.0
 
@@ -63,10 +64,11 @@ class Estate:
         self._series = [f'http_requests_total{{{own},code="{code}"}} ' for code in (200, 500) for own in labels]
         name = "http_request_duration_seconds"
         self._series += [f'{name}_bucket{{{own},le="{bound}"}} ' for bound in BUCKETS for own in labels]
-        self._series += [f"{name}_count{{{own}}} " for own in labels]
+        self._series += [f"{name}_{part}{{{own}}} " for part in ("count", "sum") for own in labels]
         self._starts = [f"process_start_time_seconds{{{own}}} {time.time():.0f}" for own in labels]
         self._errors = np.full(len(labels), USUAL_ERRORS)
         self._counters: NDArray[np.int64] = np.zeros((3 + len(BUCKETS), len(labels)), dtype=np.int64)
+        self._took_s = np.zeros(len(labels))
         self._rng, self._lock, self._advanced_s = np.random.default_rng(1), Lock(), time.time()
 
     def fail(self) -> None:
@@ -81,8 +83,9 @@ class Estate:
             failed = self._rng.binomial(requests, self._errors)
             within = [np.round(share * requests) for share in BUCKETS.values()]
             self._counters += np.array([requests - failed, failed, *within, requests], dtype=np.int64)
+            self._took_s += self._rng.gamma(requests, MEAN_S)
             self._advanced_s = now_s
-            values = self._counters.ravel().tolist()
+            values = [*self._counters.ravel().tolist(), *self._took_s.tolist()]
         lines = [f"{series}{value}" for series, value in zip(self._series, values, strict=True)]
         return "\n".join([*lines, *self._starts, ""]).encode()
 
