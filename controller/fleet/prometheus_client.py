@@ -93,7 +93,8 @@ def read_data(answer: Answer, request: str, url: str) -> Any:  # noqa: ANN401 - 
 
 
 # Much of an answer are labels, which rarely change from tick to tick, so they are parsed only once.
-_VALUE = re.compile(rb'"value":\[[0-9.e+]+,"([^"]*)"\]')  # no label contains this, as its quotes are escaped
+# No label contains `"value":[`, as its quotes are escaped. A pattern that begins with a rare character is found sooner.
+_VALUE = re.compile(rb'\[(?<="value":\[)[^"]*+"([^"]*+)"\]')
 _TOOK = re.compile(rb'"executionTimeMsec":\d+')  # at the end of VictoriaMetrics' answers
 _VALUES = re.compile(rb'"values":\[(\[[^}]*\])\](?=})')
 _DIGITS = b"0123456789.e+-"
@@ -114,12 +115,12 @@ _labels_in_use = WeakValueDictionary[bytes, _Labels]()
 
 def _parse(body: bytes) -> Any:  # noqa: ANN401 - as free as JSON
     """Parse JSON. If it has series, `read_table` and `_samples_in` find them, but not under `result`."""
-    is_range = b'"values":[[' in body and b'"histograms":' not in body
+    is_range = b'"value":[' not in body and b'"histograms":' not in body
     texts = (_VALUES if is_range else _VALUE).split(body)
     if len(texts) == 1:
         return from_json(body)
     texts[-1] = _TOOK.sub(b'"executionTimeMsec":0', texts[-1])
-    without_values, values = b'"value":0'.join(texts[::2]), texts[1::2]
+    without_values, values = (b'"value":0' if is_range else b"0").join(texts[::2]), texts[1::2]
     labels = _labels_in_use.get(without_values) or _labels_in_use.setdefault(without_values, _Labels(without_values))
     if len(labels) != len(values):
         raise ValueError("some series have no value")
