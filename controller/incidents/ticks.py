@@ -13,6 +13,7 @@ from metrics.observation import (
     Floats,
     MissingSource,
     Observation,
+    RequestCounts,
     ServiceId,
     ServiceRequests,
     Topology,
@@ -55,6 +56,7 @@ def _tick(service: ServiceId, observed: Observed, start_s: float) -> Tick:
     if (activity := whole.counts.activity) is None:
         counts = replace(
             counts,
+            requests=tuple(_without_other_services(own, service) for own in counts.requests),
             missing=(MissingSource("a source", "a source did not answer"),) if counts.missing else (),
             missing_data=tuple(replace(own, text="no data", to_do="") for own in counts.missing_data),
             not_judged={},
@@ -93,6 +95,14 @@ def _of_servers(record: Record, topology: Topology) -> Record:
 
 def _only(by_server: Mapping[str, Record], topology: Topology) -> dict[str, Record]:
     return {node: by_server[node] for node in topology.nodes if node in by_server}
+
+
+def _without_other_services(counts: RequestCounts, service: ServiceId) -> RequestCounts:
+    return replace(
+        counts,
+        meanings={service: counts.meanings[service]} if service in counts.meanings else {},
+        bounds_s={service: counts.bounds_s[service]} if service in counts.bounds_s else {},
+    )
 
 
 def _of_service(requests: ServiceRequests | None, topology: Topology, service: ServiceId) -> ServiceRequests | None:

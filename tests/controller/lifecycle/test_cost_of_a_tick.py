@@ -1,10 +1,12 @@
 """Counts the daemon's queries and work for each scrape, so that a step in its cost shows without a clock.
 
-Each limit is about 25 % above the present count. If a change needs more, measure it with `benchmarks/bench_estate.py
+Each limit is about 15 % above the present count. If a change needs more, measure it with `benchmarks/bench_estate.py
 --services 1000` before you raise the limit.
 """
 
+import gzip
 import itertools
+import re
 import sys
 import threading
 from pathlib import Path
@@ -12,11 +14,12 @@ from typing import NamedTuple
 
 import pytest
 from steady_estate import SCRAPE_S, SteadyEstate
+from waiting import until
 
 import controller
 
-QUERIES_MAX, LINES_MAX = 19, 57_000  # in one scrape interval
-BYTES_A_SERVER_MAX, LINES_A_SERVER_MAX = 1400, 110  # more for each further healthy server
+QUERIES_MAX, LINES_MAX = 17, 51_000  # in one scrape interval
+BYTES_A_SERVER_MAX, LINES_A_SERVER_MAX = 1250, 90  # more for each further healthy server
 
 SERVICES = (12, 36)  # of ten servers; both have more than the hundred servers that get their own metrics
 SECONDS = 60  # everything that is done regularly happens in this time
@@ -79,3 +82,17 @@ def test_healthy_servers_cost_little(tmp_path):
     assert small.lines <= LINES_MAX
     assert added.received_bytes <= BYTES_A_SERVER_MAX
     assert added.lines <= LINES_A_SERVER_MAX
+
+
+def test_an_incident_has_only_its_own_service(tmp_path, monkeypatch):
+    """The file with the counts before a decision does not grow with the number of other services."""
+    estate = SteadyEstate(tmp_path, monkeypatch, services=3)
+    try:
+        estate.run(4 * SCRAPE_S)
+        estate.fail(["s0001-0"])
+        estate.run(4 * SCRAPE_S)
+        until(lambda: any(tmp_path.rglob("*.json.gz")))
+    finally:
+        estate.close()
+    content = gzip.decompress(min(tmp_path.rglob("*.json.gz")).read_bytes()).decode()
+    assert set(re.findall(r"s000\d", content)) == {"s0001"}
