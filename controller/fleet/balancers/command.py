@@ -96,6 +96,7 @@ class Command(Actuator):
         self._unmarked: frozenset[str] = frozenset()  # held nodes that IACE had isolated
         self._unchanged: dict[str, _Node] = {}  # the nodes in the latest listing that were not changed since
         self._unchanged_until_s = 0.0
+        self._listing: tuple[str, Mapping[str, _Node]] = "", {}  # the latest output, and the nodes in it
         self._weights: dict[str, Weight] = {}  # as of the latest listing or change
 
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
@@ -106,7 +107,9 @@ class Command(Actuator):
         listed = self._listed(time.monotonic() + deadline_s)
         self._unmarked = frozenset(name for name in earlier | ours if name in listed and listed[name].member.held)
         note = BalancerNote(_UNMARKED, _UNMARKED_TO_DO, needs_action=False)
-        members = [replace(own, note=note) if name in self._unmarked else own for name, (own, *_) in listed.items()]
+        members = [node.member for node in listed.values()]
+        if self._unmarked:
+            members = [replace(own, note=note) if own.name in self._unmarked else own for own in members]
         return [replace(own, held=True) if own.drained and own.name not in ours else own for own in members]
 
     def isolate(self, node: str, mark: Mark, deadline_s: float) -> None:
@@ -147,7 +150,7 @@ class Command(Actuator):
     def _find(self, node: str, request: str, ends_s: float) -> _Node:
         """A node that was not drained by others."""
         if node not in self._unchanged or time.monotonic() > self._unchanged_until_s:
-            self._unchanged = self._listed(ends_s)
+            self._unchanged = dict(self._listed(ends_s))
             self._unchanged_until_s = time.monotonic() + _SHARED_S
         if node not in self._unchanged:
             raise BalancerRefusedError(
@@ -161,15 +164,22 @@ class Command(Actuator):
         reason = f"it was not isolated by IACE, according to {self._called('nodes')}"
         return HeldByOthersError(request, f"{reason}, or its mark was deleted: readmit it at the load balancer")
 
-    def _listed(self, ends_s: float) -> dict[str, _Node]:
-        lines = [line for line in self._run("to list the nodes", ends_s, "nodes").splitlines() if line.strip()]
+    def _listed(self, ends_s: float) -> Mapping[str, _Node]:
+        output, (previous, listed) = self._run("to list the nodes", ends_s, "nodes"), self._listing
+        if output != previous:
+            listed = self._parsed(output)
+            self._listing = output, listed
+        self._weights = {name: node.weight for name, node in listed.items() if node.weight}
+        return listed
+
+    def _parsed(self, output: str) -> Mapping[str, _Node]:
+        lines = [line for line in output.splitlines() if line.strip()]
         try:
             listed = {node[0].name: node for node in map(_parse, lines)}
         except ValueError as error:
             raise PlantUnavailableError(f"{self._called('nodes')}: {error}") from error
         if len(listed) < len(lines):
             raise PlantUnavailableError(f"{self._called('nodes')} lists a node twice: names must be unique")
-        self._weights = {name: node.weight for name, node in listed.items() if node.weight}
         return listed
 
     def _called(self, verb: str) -> str:

@@ -73,6 +73,7 @@ class DaemonQueries:
     notifier: Notifier
     _current_problems: Sequence[problems.Problem] = ()
     _causes: Sequence[Json] = ()  # of the latest query, such as the notifier's; finding them would delay a tick
+    _described: tuple[DaemonStatus, Sequence[Json]] | None = None  # the services at the latest query
 
     def __init__(self, record: RunRecord, journal: Journal, directory: Path) -> None:
         self._record = record
@@ -141,9 +142,12 @@ class DaemonQueries:
 
     def services(self) -> Sequence[Json]:
         """Each service of a fleet, those with a problem first."""
-        status = self._status
-        causes = self._causes = shared_causes.causes(status)
-        return [shared_causes.with_cause(service, causes) for service in services.services(status)]
+        status, described = self._status, self._described
+        if described is None or not status.has_same_services(described[0]):
+            causes = self._causes = shared_causes.causes(status)
+            all_services = [shared_causes.with_cause(service, causes) for service in services.services(status)]
+            described = self._described = status, all_services
+        return described[1]
 
     def service(self, name: str) -> Json | None:
         """One service, with its servers that are not healthy."""

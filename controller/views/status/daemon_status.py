@@ -144,6 +144,10 @@ class DaemonStatus:
         """float64[N], the score of each node as users see it; NaN without evidence."""
         return np.zeros(0) if self.view is None else self.view.findings.shown_scores()
 
+    def has_same_services(self, other: "DaemonStatus") -> bool:
+        """Whether servers and services are as in another status, with no measurement, event or command in between."""
+        return self.decided is other.decided and (self.held_by, self.undecided) == (other.held_by, other.undecided)
+
     def server(self, view: NodeView, index: int) -> ServerStatus:
         """The status of the server at an index of the latest tick, also if it is simply healthy or without data."""
         topology = view.topology
