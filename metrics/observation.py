@@ -295,6 +295,7 @@ class RequestCounts:
         excess_max: float64[N], the most that the windows can say against each node, where only `proven` may convict it.
         descriptions: sentences that describe the faults of some nodes better than their shares do, by index.
         bounds_s: the duration above which a request is slow, by service, where that is known.
+        is_rejection: whether its errors are redirects and 4xx, which a balancer passes on to users like good answers.
     """
 
     name: str
@@ -315,6 +316,7 @@ class RequestCounts:
     excess_max: Floats | None = None
     descriptions: Mapping[int, str] = field(default_factory=dict)
     bounds_s: Mapping[ServiceId, float] = field(default_factory=dict)
+    is_rejection: bool = False
 
     @property
     def counts_requests(self) -> bool:

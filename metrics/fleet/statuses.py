@@ -144,7 +144,9 @@ def rejected_signal(windows_s: Sequence[float], in_place: Floats, additional: Fl
     """The signal from the result of `Statuses.rejected`, and all requests that ended; float64[W, N] each."""
     total = np.where(ended > additional, ended - additional, ended)
     meaning = "answered with an unusual 3xx or 4xx"
-    return RequestCounts(REJECTED, meaning, ERROR_RATIO, tuple(windows_s), in_place, total, REJECTED_WORSE_BY)
+    return RequestCounts(
+        REJECTED, meaning, ERROR_RATIO, tuple(windows_s), in_place, total, REJECTED_WORSE_BY, is_rejection=True
+    )
 
 
 def answered_errors(counts: Floats) -> tuple[Floats, Floats]:

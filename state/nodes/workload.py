@@ -194,12 +194,14 @@ class Workload:
 
 
 def noticed_share(view: NodeView, index: int) -> float:
-    """The share of the errors in the service of this node that reach its users; the balancer retries the others."""
+    """The share of the errors of this node that reach its users; the balancer retries the others."""
     counts, service_of = view.findings.counts, view.topology.service_of
     if counts.service_requests is None:
         return 1.0
     longest_s, members = counts.service_requests.windows_s[-1], service_of == service_of[index]
-    counted = (own for own in counts.requests if own.kpi == ERROR_RATIO and not own.is_waiting)
+    counted = [own for own in counts.requests if own.kpi == ERROR_RATIO and not own.is_waiting]
+    if counted and max(counted, key=lambda own: np.nan_to_num(own.bad[-1, index])).is_rejection:
+        return 1.0
     errors = max((np.nansum(own.bad[-1, members]) for own in counted if own.windows_s[-1] == longest_s), default=0.0)
     return min(1.0, float(counts.service_requests.failed[-1, service_of[index]] + 1.0) / float(errors + 1.0))
 

@@ -22,7 +22,7 @@ from metrics.fleet.requests.faults import ALL_ROUTES, Fault, FaultKind
 from metrics.fleet.requests.model import RequestModel
 from metrics.fleet.requests.table import Bools, Indices, Integers, Requests
 from metrics.fleet.statistics import best_quarter
-from metrics.fleet.statuses import REJECTED, REJECTED_WORSE_BY
+from metrics.fleet.statuses import REJECTED, rejected_signal
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Floats, PerNode, ProvenFaults, RequestCounts, Traffic
 
@@ -152,8 +152,8 @@ class LogJudge:
         group, shares = self._servers.group.astype(np.intp), rejected / np.where(tries > 0.0, tries, np.nan)
         usual = np.nan_to_num([best_quarter(share, group)[group] for share in shares])
         is_suspect = (self._rejected_s > self._at_s - WINDOWS_S[-1]) | (self._servers.partly & (self._rejected_s > 0.0))
-        bad, meaning = np.maximum(rejected - usual * tries, 0.0) * is_suspect, "answered with an unusual 3xx or 4xx"
-        return RequestCounts(REJECTED, meaning, ERROR_RATIO, WINDOWS_S, bad, tries, REJECTED_WORSE_BY)
+        bad = np.maximum(rejected - usual * tries, 0.0) * is_suspect
+        return rejected_signal(WINDOWS_S, bad, np.zeros_like(bad), tries)
 
     def traffic(self, evidence_s: Floats) -> Traffic:
         """The work of each server in the shortest window. By Little's law, durations add up to open requests."""

@@ -21,6 +21,7 @@ WORSE_TIMES = 2.0  # by this factor,
 USUAL_MAX = 0.35  # from a share that its peers could have had
 QUICKER = math.log(1.25)  # by which the peers must have become quicker to have overtaken it
 PAST_MIN = 20.0  # answers
+FIRST_NATS = 6.0  # evidence that its first answers were better than the later ones; chance has only one try at that
 
 # The first requests of a log cannot be slow, as there is nothing to compare them with. A status needs no comparison.
 _TRIES_MIN = {Tally.SLOW: 10.0, Tally.REJECTED: 3.0}
@@ -39,12 +40,16 @@ class OwnPasts:
     def __init__(self) -> None:
         self._sums = np.zeros((len(Tally), 0))  # fading, of the counts that are older than the shortest window
         self._latest = np.zeros((len(Tally), 0))  # the shortest window
+        self._first = np.zeros(0)  # its tries before the first rejection
+        self._later = np.zeros((len(Tally), 0))  # the counts from then on
         self.was_usual = {row: np.zeros(0, np.bool_) for row in (Tally.SLOW, Tally.REJECTED)}
 
     def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
         is_newcomer = bool(self._sums.any())
-        self._sums, self._latest = (rearranged(values, positions, 0.0) for values in (self._sums, self._latest))
+        self._sums, self._latest, self._first, self._later = (
+            rearranged(values, positions, 0.0) for values in (self._sums, self._latest, self._first, self._later)
+        )
         self.was_usual = {row: rearranged(usual, positions, is_newcomer) for row, usual in self.was_usual.items()}
 
     def add(self, length_s: float, servers: LoggedServers, counts: Floats, windows: Floats) -> None:
@@ -63,6 +68,17 @@ class OwnPasts:
                 figures = (values[is_worse] for values in (windows[:, row], tries, pasts[:, row], past_tries))
                 is_worse[is_worse] = nats_between(*figures) > WORSE_NATS
                 was_usual[:] |= is_worse.any(axis=0)
+        self._compare_with_first(counts)
+
+    def _compare_with_first(self, counts: Floats) -> None:
+        """A server that its balancer starves has too short a past for the windows, but its first answers may do."""
+        has_rejected = self._later[Tally.REJECTED] + counts[Tally.REJECTED] > 0.0
+        self._first += counts[Tally.TRIES] * ~has_rejected
+        self._later += counts * has_rejected
+        was_usual = self.was_usual[Tally.REJECTED]
+        if (in_doubt := has_rejected & (self._first > 0.0) & ~was_usual).any():
+            (rejected, tries), first = self._later[[Tally.REJECTED, Tally.TRIES]][:, in_doubt], self._first[in_doubt]
+            was_usual[in_doubt] = nats_between(rejected, tries, np.zeros_like(first), first) > FIRST_NATS
 
     def overtaken(self, servers: LoggedServers, windows: Floats) -> Bools:
         """bool[N], the servers whose peers have become quicker by more than they have become slower themselves."""
