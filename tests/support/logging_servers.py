@@ -7,6 +7,7 @@ governed.run()
 
 from __future__ import annotations
 
+import math
 import random
 from dataclasses import replace
 
@@ -76,6 +77,54 @@ class LoggingServers(QueueingServers):
         if server := self._server_of.pop(request, None):
             self.log(server.name, 499, self.now_s - request.sent_s)
         super()._end(request, is_good=is_good)
+
+
+class LeastTime(LoggingServers):
+    """The same behind nginx' `least_time`, with a timeout of 5 s and `max_fails=3`.
+
+    It rounds the mean response times up to 20 ms. So a slow server gets hardly any requests, and a quick one most.
+
+    Attributes:
+        mean_s: by server, the fading mean of its response times.
+    """
+
+    TIMEOUT_S, FAILS_MAX, PAUSE_S, ROUNDED_S = 5.0, 3, 10.0, 0.02
+
+    def __init__(self, service):
+        super().__init__(service)
+        self.changes = {server.name: {"keeps_clients": True} for server in self.servers}
+        self.mean_s, self._fails, self._tried_s = (dict.fromkeys(self.changes, 0.0) for _ in range(3))
+
+    def log(self, server, status, took_s, client=None, path="/"):
+        super().log(server, status, took_s, client, path)
+        if status < 500:
+            self._fails[server] = 0
+            self.mean_s[server] = 0.95 * (self.mean_s[server] or took_s) + 0.05 * took_s
+        else:
+            self._fails[server], self._tried_s[server] = self._fails[server] + 1, self.now_s
+
+    def _choose(self, request):
+        weights = self._weights
+        waits = {server.name: self._expected_wait(server) / weight for server, weight in weights}
+        self._weights = [(server, weight) for server, weight in weights if waits[server.name] == min(waits.values())]
+        server, self._weights = super()._choose(request), weights
+        if self.now_s - self._tried_s[server.name] > self.PAUSE_S:
+            self._tried_s[server.name] = self.now_s
+        self._at(self.now_s + self.TIMEOUT_S, self._give_up, request, server)
+        return server
+
+    def _expected_wait(self, server):
+        pauses = (self.now_s - self._tried_s[server.name]) // (self.PAUSE_S + 1.0)
+        if self._fails[server.name] >= self.FAILS_MAX and not pauses:
+            return math.inf
+        waits_s = [self.now_s - own.sent_s for own, at in self._server_of.items() if at is server]
+        expected_s = max([self.mean_s[server.name] / 2.0**pauses, *waits_s])
+        return (expected_s // self.ROUNDED_S + 1.0) * (1 + len(waits_s))
+
+    def _give_up(self, request, server):
+        if self._server_of.pop(request, None):
+            self.log(server.name, 504, self.TIMEOUT_S)
+            self._time_out(request, server)
 
 
 class _Follower:

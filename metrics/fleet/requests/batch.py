@@ -29,6 +29,7 @@ BUSY_MAX_S = 300.0
 INDEPENDENT = 0.9  # the least `independence` that independent requests have by chance
 # What the peers did before a fault is no measure if all servers change together, so they are compared in its time too.
 SAME_TIME_TIMES, SAME_TIME_NATS = 1.25, 4.0
+SAME_TIME_PART = 0.7  # of a proof, which bad statuses must give beside those of the peers in that time
 ROUTE_BAD_SHARE, ROUTE_SHARE_MAX = 0.8, 0.6  # a route is named if it has most bad requests, but not most of all
 
 
@@ -77,10 +78,8 @@ class Batch:
         if isinstance(hypothesis, MoreBad):
             key = hypothesis.kind, hypothesis.slower
             bad = self._bad[key] = self._bad.get(key) or self._bad_requests(hypothesis, is_bad, is_new_bad)
-            tolerated = np.minimum(hypothesis.times * bad.peers_share + hypothesis.more, 1.0)
-            gains = np.minimum(np.log1p(hypothesis.added * (1.0 - tolerated) / tolerated), LIMIT / NAT / BAD_MIN)
             edges, nats = bad.edges, bad.good_weight * round(math.log1p(-hypothesis.added) * NAT / WEIGHT)
-            nats[bad.steps] = bad.weight * np.rint(gains * NAT / WEIGHT)
+            nats[bad.steps] = bad.weight * np.rint(_gains(hypothesis, bad.peers_share) * NAT / WEIGHT)
         else:
             ranks = self._ranks_from + self._ranks.faster[TIMES.index(hypothesis.slower)][self._comparison.is_new]
             edges, nats = self._every_edge, _rank_nats(hypothesis.power).take(ranks) * self._weight
@@ -128,7 +127,7 @@ class Batch:
         at_s = float(comparison.at_s[row])
         own, peers = comparison.own_before(row), comparison.peers_of(row)
         own, peers = (rows[comparison.at_s[rows] >= min(since_s, at_s)] for rows in (own, peers))
-        if not _is_worse(bad, of, int(is_bad[peers].sum()), len(peers)):
+        if not _is_worse(hypothesis, bad, of, int(is_bad[peers].sum()), len(peers)):
             return None
         own_route, peers_route = (comparison.table.route[comparison.position[rows]] for rows in (own, peers))
         route = _main_route(own_route, is_bad[own])
@@ -183,10 +182,20 @@ def _rank_nats(power: float) -> Nats:
     return np.asarray(np.rint(nats * NAT / WEIGHT).astype(np.int64).ravel())
 
 
-def _is_worse(bad: int, total: int, peers_bad: int, peers_total: int) -> bool:
-    """Whether a share of bad requests is clearly above the peers'."""
+def _gains(hypothesis: MoreBad, peers_share: Floats) -> Floats:
+    """The log-likelihood ratio of a bad request, beside peers with each of these shares of bad requests."""
+    tolerated = np.minimum(hypothesis.times * peers_share + hypothesis.more, 1.0)
+    return np.asarray(np.minimum(np.log1p(hypothesis.added * (1.0 - tolerated) / tolerated), LIMIT / NAT / BAD_MIN))
+
+
+def _is_worse(hypothesis: Hypothesis, bad: int, total: int, peers_bad: int, peers_total: int) -> bool:
+    """Whether a share of bad requests is clearly above the peers' in the same time."""
     if bad * peers_total <= SAME_TIME_TIMES * peers_bad * total:
         return False
+    if isinstance(hypothesis, MoreBad) and hypothesis.answer is not None:
+        gain = _gains(hypothesis, np.array(peers_bad / peers_total))
+        if bad * gain + (total - bad) * math.log1p(-hypothesis.added) < SAME_TIME_PART * LIMIT / NAT:
+            return False
     return bool(nats_between(*np.array([bad, total, peers_bad, peers_total], np.float64)) >= SAME_TIME_NATS)
 
 

@@ -105,7 +105,7 @@ Hypothesis = MoreBad | Slower
 
 # The smaller a difference, the longer it must last.
 HYPOTHESES: tuple[Hypothesis, ...] = (
-    MoreBad(FaultKind.ERRORS, added=0.5, lasts_s=1.25, times=1.25, more=0.01, answer=Answer.ERROR),
+    MoreBad(FaultKind.ERRORS, added=0.3, lasts_s=1.25, times=1.25, more=0.01, answer=Answer.ERROR),
     MoreBad(FaultKind.ERRORS, added=0.04, lasts_s=15.0, times=1.25, more=0.006, answer=Answer.ERROR),
     *(
         MoreBad(kind, added=0.4, lasts_s=3.0, times=1.5, more=0.03, answer=answer)
@@ -113,6 +113,8 @@ HYPOTHESES: tuple[Hypothesis, ...] = (
         if answer is not Answer.ERROR
     ),
     Slower(2.5, power=5.0, lasts_s=3.0),
+    # A balancer that goes by response times leaves a slow server so few requests that each must count for more.
+    MoreBad(FaultKind.SLOW, added=0.9, lasts_s=15.0, times=1.3, more=0.01, slower=2.5),
     Slower(1.6, power=2.5, lasts_s=30.0),
     Slower(1.25, power=2.0, lasts_s=200.0),
     # Where durations differ widely, or some routes are too quick to matter, ranks hardly rise above the middle.

@@ -19,6 +19,7 @@ ONE_SERVICE = np.zeros(6, int)
     [
         (1.0, {"status": 500}, FaultKind.ERRORS, 2),
         (1.0, {"status": 0}, FaultKind.ERRORS, 2),
+        (0.4, {"status": 500}, FaultKind.ERRORS, 4),
         (0.05, {"status": 503}, FaultKind.ERRORS, 120),
         (1.0, {"status": 404, "times": 0.05}, FaultKind.NOT_FOUND, 4),
         (1.0, {"status": 403}, FaultKind.DENIED, 4),
@@ -37,6 +38,14 @@ def test_a_fault_is_proven_in_time(seed, share, change, kind, within_s):
     assert {fault.server for fault in faults} == {0}
     assert faults[0].kind is kind
     assert ONSET_S < faults[0].proven_s <= ONSET_S + within_s
+
+
+def test_a_few_requests_prove_that_a_starved_server_is_far_slower():
+    """Six are enough, if all of them are far slower and they span a quarter of a minute."""
+    requests = healthy(length_s=ONSET_S + 30)
+    own = np.flatnonzero(hit(requests))
+    starved = requests[np.setdiff1d(np.arange(len(requests)), np.setdiff1d(own, own[:: len(own) // 6][:6]))]
+    assert [(fault.server, fault.bad) for fault in faults_in(changed(starved, hit(starved), plus_ms=150))] == [(0, 6)]
 
 
 @pytest.mark.parametrize("change", [{"times": 6}, {"status": 500}])
@@ -74,6 +83,13 @@ def test_a_fault_of_all_servers_is_none_of_one(change, share, routes):
     """No server is singled out when all begin to fail together."""
     requests = healthy(routes=routes)
     assert faults_in(changed(requests, hit(requests, share=share, server=range(6), until_s=300), **change)) == []
+
+
+def test_the_first_server_to_show_a_common_fault_is_not_blamed():
+    """The peers' past has no errors then, so only their requests of the same seconds tell."""
+    for seed in range(200, 250):
+        requests = healthy(seed, length_s=35)
+        assert faults_in(changed(requests, hit(requests, share=0.2, server=range(6), from_s=25), status=500)) == []
 
 
 @pytest.mark.parametrize("change", [{"plus_ms": 500}, {"status": 500}, {"status": 404}])

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
-from logging_servers import START_S, LoggingServers, governed_by_log, log_line
+from logging_servers import START_S, LeastTime, LoggingServers, governed_by_log, log_line
 from queueing_servers import QueueingServers, Service
 
 from controller.fleet.balancers.kind import Member
@@ -46,7 +46,7 @@ def missing(governed):
 
 @pytest.mark.parametrize(
     ("fault", "within_s"),
-    [("only errors", 2), ("30 % errors", 8), ("0.5 s late", 4), ("five times as slow", 4), ("hangs", 8)],
+    [("only errors", 2), ("30 % errors", 5), ("0.5 s late", 4), ("five times as slow", 4), ("hangs", 8)],
 )
 def test_a_bad_server_is_out_within_seconds(fault, within_s):
     """The log alone shows errors, slowness and a hang, a few seconds after IACE's start."""
@@ -63,8 +63,9 @@ def test_quick_wrong_answers_are_a_fault():
     assert "404" in str(governed.of(EventKind.ISOLATION_INTENDED)[0].data)
 
 
+@pytest.mark.parametrize("every_s", [3, 15])
 @pytest.mark.parametrize(("status_before", "drained"), [(200, ["web1"]), (404, [])])
-def test_a_few_good_answers_show_that_a_server_has_not_always_rejected(status_before, drained):
+def test_a_few_good_answers_show_that_a_server_has_not_always_rejected(status_before, drained, every_s):
     """With `least_time` a server may get hardly any requests, and most of them once it answers 404 at once."""
 
     class Starving(LoggingServers):
@@ -75,9 +76,30 @@ def test_a_few_good_answers_show_that_a_server_has_not_always_rejected(status_be
     governed = govern(shop(), from_s=1.0, simulate=Starving)
     for second in range(2, int(SHOP.length_s)):
         governed.run(second)
-        for _ in range(40 if second >= FAULT_S else int(second % 3 == 0)):
+        for _ in range(40 if second >= FAULT_S else int(second % every_s == 0)):
             governed.servers.log("web1", 404 if second >= FAULT_S else status_before, 0.001)
     assert [server for server, _ in isolations(governed.run())] == drained
+
+
+def test_a_server_that_attracts_requests_with_404_is_drained_at_once():
+    """No retry hides these answers from users, so they are no work for which its busy peers would need it."""
+
+    class QuickToReject(LeastTime):
+        def log(self, server, status, took_s):
+            super().log(server, *((404, 0.001) if server == "web1" and self.now_s > FAULT_S else (status, took_s)))
+
+    service = shop(rate=20.0, workers=2, load=0.6, length_s=FAULT_S + 5.0)
+    governed = govern(service, simulate=QuickToReject).run()
+    assert [event.data["node"] for event in governed.drains()] == ["web1"]
+
+
+@pytest.mark.parametrize(("fault", "within_s"), [("five times as slow", 40.0), ("hangs", 60.0)])
+def test_a_bad_server_that_its_balancer_starves_is_drained(fault, within_s):
+    """With `least_time` it gets a request every ten seconds or so, and a handful of them is proof."""
+    governed = govern(shop(fault, load=0.05, length_s=FAULT_S + within_s), simulate=LeastTime)
+    while not governed.drains() and governed.servers.now_s < FAULT_S + within_s:
+        governed.run(governed.servers.now_s + 1.0)
+    assert [server for server, _ in isolations(governed)] == ["web1"]
 
 
 @pytest.mark.parametrize("fault", ["only errors", "five times as slow", "hangs"])
