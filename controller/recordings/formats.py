@@ -56,7 +56,7 @@ def _read(blocks: Iterator[str], tables: Tables, hints: Hints) -> None:
     texts = _rewritten(beginning[:HEAD_MAX].split("\n"), replacements)
     head = [text.strip()[:SIGN_WITHIN] for text in texts if text.strip()][:HEAD_LINES]
     if not head:
-        raise BadDataError(f"it is empty; its first line must be {FORMS}")
+        raise BadDataError(f"it is empty; its first line must be {FORMS}, or a request of an access log")
     _refuse(head[0], FORMATS["refused"])
     if any(map(json_reader.BEGINNING.match, head[:JSON_WITHIN])):
         return tables.read_records(json_reader.read(blocks, tables.intake, hints))

@@ -42,6 +42,9 @@ def find_logs(paths: Sequence[Path], hints: Hints = NO_HINTS) -> LogFiles | None
         logs = _NotatedLogs(paths, again.hints)
     if logs.problem:
         raise BadDataError(logs.problem)
+    if logs.is_empty and (is_log or len(paths) > 1 or paths[0].is_dir() or "log" in paths[0].name.lower()):
+        remedy = "If the log has just been rotated, name its older files; else check that the balancer writes to it"
+        raise BadDataError(f"{logs.source} is empty, so there are no requests to judge. {remedy}")
     return logs if logs.has_requests or is_log else None
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from controller.backtest.backtest import NO_DATA, PEERS, names_of_servers
+from controller.backtest.backtest import NO_DATA, PEERS, names_of_servers, span_text
 from controller.backtest.logs.findings import SLOW_HARM, score_of
 from controller.backtest.logs.incidents import Incident, Scope, find_incidents
 from controller.backtest.logs.reading import PAUSE_MAX_S, LogPast
@@ -31,6 +31,7 @@ NOT_APPLIED = (
     "The limit on isolations in all services together is not applied.",
 )
 ALONE, TOO_FEW = "the only server of its service", f"fewer than {REQUESTS_MIN} requests beside as many of its peers"
+_AT_DETECTION = ", at the time of detection"  # durations are; shares are those of the whole fault
 _SYMPTOMS = {Sum.FAILED: FaultKind.ERRORS, Sum.REJECTED: FaultKind.REJECTED, Sum.LOG_MS: FaultKind.SLOW}
 
 
@@ -47,7 +48,8 @@ def document_of(
 
     With `only_text` it has only the decisions that `log_text` reports for one configuration: on the first finding.
     """
-    findings = [*_server_findings(past), *(_incident_finding(past, own) for own in find_incidents(past))]
+    incidents = find_incidents(past, may_lack_servers=not all(own.names_servers for own in lines.formats))
+    findings = [*_server_findings(past), *(_incident_finding(past, own) for own in incidents)]
     findings.sort(key=lambda finding: -_harm(finding))
     nodes, no_verdict, used = past.nodes(), _unjudged(past), past.used_servers()
     unseen = [{"node": nodes[own], "last_s": float(past.servers.last_s[own])} for own in _silent_at_end(past)]
@@ -83,7 +85,7 @@ def document_of(
         "judged_servers": judged,
         "findings": findings,
         "servers": list(_server_rows(past)),
-        "formats": [own.title for own in sorted(lines.formats, key=lambda own: -lines.formats[own])],
+        "formats": [*dict.fromkeys(own.title for own in sorted(lines.formats, key=lambda own: -lines.formats[own]))],
         "lines": {name: getattr(lines, name) for name in ("read", "duplicates", "ignored", "unread")},
         "unread_lines": [sample._asdict() for sample in lines.unread_samples],
         "remedies": [{"text": own.remedy, "lines": list(own.lines_to_add)} for own in lines.formats if own.remedy],
@@ -144,7 +146,7 @@ def _server_findings(past: LogPast) -> Iterator[Json]:
         steps = (starts_s + timeline.step_s > fault.since_s) & (starts_s <= fault.until_s)
         # It lasts if the server's requests since its last sign are too few to show that it is over.
         pause_s = (fault.until_s - fault.since_s) / max(fault.bad, 1)
-        period = ", at the time of detection" if fault.kind.is_slowness else ""
+        period = _AT_DETECTION if fault.kind.is_slowness else ""
         yield {
             "scope": Scope.SERVER.value,
             "is_proven": True,
@@ -266,7 +268,11 @@ def _suspects(past: LogPast, at_s: float) -> Json:
 
     def suspect(fault: Fault) -> Json:
         score = SHOWN_CRITICAL * score_of(fault)
-        return {"node": nodes[fault.server], "g": score, "at_s": at_s, "why": [{"text": past.text_of(fault)}]}
+        period = f", from {span_text(fault.since_s, fault.until_s, moment)}"
+        text = past.text_of(fault) + (
+            f"{_AT_DETECTION}, {moment(fault.proven_s)}" if fault.kind.is_slowness else period
+        )
+        return {"node": nodes[fault.server], "g": score, "at_s": at_s, "why": [{"text": text}]}
 
     suspects = [suspect(fault) for fault in past.faults if fault.since_s <= at_s <= fault.until_s]
     return {"at_s": at_s, "suspects": sorted(suspects, key=lambda own: -own["g"])}

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -31,6 +31,8 @@ CONFINED, CONFINED_TIMES = 0.7, 4.0  # one key has this part of the excess, at s
 OTHERS_MIN = 20.0  # requests of other keys that show this
 INCIDENTS_MAX = 20  # of one series
 
+_SYMPTOMS = (Sum.FAILED, Sum.REJECTED, Sum.LOG_MS)
+
 
 class Scope(StrEnum):
     """What a problem is confined to."""
@@ -39,6 +41,7 @@ class Scope(StrEnum):
     ROUTE = "route"
     CLIENT = "client"
     EVERYTHING = "everything"
+    UNKNOWN = "unknown"  # one server or everything, in a log that names no servers
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,8 +82,8 @@ class _Series(NamedTuple):
     usual: Floats  # float64[K], amount for each request
 
 
-def find_incidents(past: LogPast) -> list[Incident]:
-    """The incidents of all services."""
+def find_incidents(past: LogPast, *, may_lack_servers: bool = False) -> list[Incident]:
+    """The incidents of all services. A log `may_lack_servers` by its format; else the balancer has found none."""
     timeline, service_of = past.sums.timeline, past.service_of()
     services = {
         By.SERVER: np.append(-1, service_of),
@@ -92,7 +95,9 @@ def find_incidents(past: LogPast) -> list[Incident]:
     for service in sorted({service for service, _ in past.sums.routes}):
         keys = {by: np.flatnonzero(own == service) for by, own in services.items()}
         own = _Service(past, service, starts_s, {by: (keys[by], timeline.sums_of(by, keys[by])) for by in By})
-        incidents += [incident for symptom in (Sum.FAILED, Sum.REJECTED, Sum.LOG_MS) for incident in own.find(symptom)]
+        for incident in (incident for symptom in _SYMPTOMS for incident in own.find(symptom)):
+            is_unknown = may_lack_servers and incident.scope is Scope.EVERYTHING and not own.names_servers_in(incident)
+            incidents.append(replace(incident, scope=Scope.UNKNOWN) if is_unknown else incident)
     return incidents
 
 
@@ -129,6 +134,12 @@ class _Service:
             is_alone = _confined_to(excess, clients.counts[steps].sum(axis=0), float(excess.sum())) == client
             if is_alone and not self._is_faulty(steps).any():
                 yield self._described(Scope.CLIENT, symptom, steps, own_usual, client)
+
+    def names_servers_in(self, incident: Incident) -> bool:
+        """Whether most requests of an incident have a server."""
+        steps = (self._starts_s + self._step_s > incident.since_s) & (self._starts_s < incident.until_s)
+        with_server, total = (self._tables[by][1][Sum.REQUESTS, steps].sum() for by in (By.SERVER, By.ROUTE))
+        return bool(2.0 * with_server >= total)
 
     def _periods_of_keys(self, series: _Series, symptom: Sum, is_covered: Bools) -> Iterator[tuple[int, slice]]:
         """The periods of single keys, outside the steps that other incidents cover."""

@@ -13,6 +13,7 @@ from controller.backtest.logs.ordering import BATCH, Batch, Tries, in_order
 from controller.backtest.logs.sums import LogSums, ServerSums, spread
 from controller.backtest.logs.timeline import Timeline
 from controller.fleet.logs.requests import NO_SERVER, Names, Requests as LoggedRequests
+from metrics.fleet.requests.batch import BAD_MIN
 from metrics.fleet.requests.faults import ALL_ROUTES, BAD_ANSWERS, Fault, FaultKind
 from metrics.fleet.requests.model import RequestModel
 from metrics.fleet.requests.table import Answer, Bools, Indices, Requests, answers_of
@@ -87,6 +88,7 @@ class _Reader:
         self._service_of: Indices = np.zeros(0, np.intp)
         self._judged_s = -math.inf
         self._ended: list[Fault] = []  # in this pass over the time of the log
+        self._answers: dict[tuple[int, FaultKind, float], Floats] = {}  # sums of `_answers_during`, by fault
 
     def add(self, batch: Batch) -> None:
         past, tries = self._past, batch.tries
@@ -118,7 +120,8 @@ class _Reader:
 
     def _end_pass(self) -> None:
         faults, self._ended = [*self._ended, *self._model.open_faults()], []
-        self._past.faults += [self._merged(own, _with_other_requests(own)) for own in _overlapping(faults)]
+        for group in map(_without_wider, _overlapping(faults)):
+            self._past.faults.append(self._merged(group, _with_other_requests(group)))
 
     def _merged(self, faults: list[Fault], counted: list[Fault]) -> Fault:
         """One fault as it was first proven, with the requests of those that are `counted`."""
@@ -127,7 +130,11 @@ class _Reader:
         lines = (proofs.get((fault.server, fault.kind, fault.since_s)) for fault in (first, *faults))
         proofs[first.server, first.kind, since_s] = next(filter(None, lines), [])
         requests, bad = sum(fault.requests for fault in counted), sum(fault.bad for fault in counted)
-        # The few requests of a proof overstate a share.
+        # The few requests of a proof overstate the server's share, and hardly show that of its peers.
+        longest = max(counted, key=lambda fault: fault.bad)
+        own_bad, own, peers_bad, peers = self._answers.pop((first.server, longest.kind, longest.since_s), np.zeros(4))
+        if own and peers and longest.route == first.route:
+            first = replace(first, share=float(own_bad / own), peers_share=float(peers_bad / peers))
         share = bad / requests if requests and first.route == ALL_ROUTES else first.share
         hypotheses = (fault.hypothesis for fault in counted if fault.hypothesis)
         widest = min(hypotheses, key=lambda own: (own.kind is FaultKind.SLOW_TAIL, own.slower), default=None)
@@ -147,6 +154,8 @@ class _Reader:
         self._ended += ended
         for fault in (*ended, *model.open_faults()):
             key = fault.server, fault.kind, fault.since_s
+            if fault.kind in _ANSWERS and len(self._answers) < PROOFS_MAX:
+                self._answers[key] = self._answers.get(key, 0.0) + _answers_during(fault, tries, service_of)
             if key not in past.proofs and len(past.proofs) < PROOFS_MAX:
                 lines = (batch.masked_line(int(tries.line[row])) for row in _proof_rows(fault, tries, was_slow))
                 past.proofs[key] = list(filter(None, lines))
@@ -164,6 +173,17 @@ def _parts(at_s: Floats) -> list[slice]:
     count = max(len(at_s) // BATCH, 1)
     ends = at_s.searchsorted(np.ceil(at_s[np.arange(1, count) * len(at_s) // count])).tolist()
     return [slice(*pair) for pair in pairwise(sorted({0, *ends, len(at_s)}))]
+
+
+def _answers_during(fault: Fault, tries: Tries, service_of: Indices) -> Floats:
+    """The bad and all tries of a server, then of its peers, as far as a fault of statuses covers them."""
+    rows = slice(tries.at_s.searchsorted(fault.since_s), tries.at_s.searchsorted(fault.until_s, side="right"))
+    is_covered = tries.service[rows] == service_of[fault.server]
+    if fault.route != ALL_ROUTES:
+        is_covered &= tries.route[rows] == fault.route
+    covered = rows.start + np.flatnonzero(is_covered)
+    is_own, is_bad = tries.server[covered] == fault.server, answers_of(tries.status[covered]) == _ANSWERS[fault.kind]
+    return np.array([np.count_nonzero(own) for own in (is_own & is_bad, is_own, ~is_own & is_bad, ~is_own)], np.float64)
 
 
 def _proof_rows(fault: Fault, tries: Tries, was_slow: Bools) -> list[int]:
@@ -194,6 +214,17 @@ def _overlapping(faults: Iterable[Fault]) -> list[list[Fault]]:
         group.append(fault)
         latest[key] = group, max(until_s, fault.until_s)
     return groups
+
+
+def _without_wider(faults: list[Fault]) -> list[Fault]:
+    """Without those that only stretch the first proven fault to a few stray errors, as a test for rare ones does."""
+    first = min(faults, key=lambda fault: fault.proven_s)
+
+    def is_wider(fault: Fault) -> bool:
+        covers = fault is not first and fault.since_s <= first.since_s and fault.until_s >= first.until_s
+        return covers and fault.kind in _ANSWERS and fault.bad - first.bad < BAD_MIN
+
+    return [fault for fault in faults if not is_wider(fault)]
 
 
 def _start_s(faults: list[Fault], first: Fault) -> float:

@@ -136,6 +136,7 @@ def _subject(finding: Json, document: Json) -> str:
         Scope.ROUTE: f"a route{service}, {finding['route']}",
         Scope.CLIENT: f"a client{service}",
         Scope.EVERYTHING: f"everything{service.replace(' of ', ' in ', 1)}",
+        Scope.UNKNOWN: f"either a server or everything{service.replace(' of ', ' in ', 1)}",
     }[Scope(finding["scope"])]
 
 
@@ -161,7 +162,8 @@ def _cost(finding: Json) -> str:
 def _reaction(finding: Json, document: Json) -> str:
     """What IACE would have done about a finding."""
     if finding["scope"] != Scope.SERVER:
-        return "Draining a server would not help." if document["recording"]["nodes"] else _ANY_SERVER
+        has_servers = finding["scope"] != Scope.UNKNOWN and document["recording"]["nodes"]
+        return "Draining a server would not help." if has_servers else _ANY_SERVER
     if not finding["is_proven"]:
         return "That is too brief, or not clear enough, for IACE to drain it."
     outcome, server = document["configurations"][0], finding["server"]
@@ -170,7 +172,7 @@ def _reaction(finding: Json, document: Json) -> str:
         drained = f"IACE would have drained it after {duration(round(starts_s[0] - finding['since_s']))}"
         if retries := len(starts_s) - 1:
             again = "each time" if retries > 1 else "again"
-            return f"{drained}, tried it again {times(retries)}, and drained it {again}."
+            return f"{drained}, readmitted it on trial {times(retries)}, and drained it {again}."
         return f"{drained}."
     for refusal in outcome["withheld"]:
         if refusal["subject"] == server and refusal["rule"] == "isolate":
@@ -181,7 +183,7 @@ def _reaction(finding: Json, document: Json) -> str:
     return "IACE would not have drained it for this: it was warming up or out already, or the settings allow it."
 
 
-_ANY_SERVER = "It may come from a single server, which this log cannot show."
+_ANY_SERVER = "This log cannot show whether one server caused it."
 
 
 def _table(document: Json) -> Iterator[str]:
@@ -217,4 +219,5 @@ def _notes(document: Json) -> Iterator[str]:
 
 
 def _sentence(text: str) -> str:
-    return f"{text[:1].upper()}{text[1:].removesuffix('.')}."
+    is_word = text.partition(" ")[0].isalpha()  # and not the name of a file or a column
+    return f"{text[:1].upper() if is_word else text[:1]}{text[1:].removesuffix('.')}."

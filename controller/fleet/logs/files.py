@@ -36,6 +36,7 @@ SCOUTED_BYTES = 1 << 15  # at a time, in search of the first request
 REUSED_BYTES = 30 << 20
 AHEAD_BYTES = 1 << 23  # the blocks of all files that overlap in time, together
 FILES_MAX, OPEN_FILES_MAX = 100_000, 500
+ROTATION_S = 2.0  # that the times of a file may share with those of the next one
 UNREAD_MAX = 200_000  # lines of a file before its first request
 
 _Blocks = Generator[tuple[Requests, int], None, None]
@@ -59,9 +60,12 @@ class _File:
     path: Path
     size_bytes: int | None
     first_s: float = math.inf  # the time of its first request, if there is one near the beginning
-    problem: str = ""  # why it is not read, if it is a log of another kind
+    last_s: float = math.inf  # that of its last one, where it matters and is known
+    problem: str = ""  # why it is not read
     doubt: str = ""  # what to do about a log in an unknown format, whose lines count as unread
     is_other: bool = False  # it is no log, and only happens to be in the folder
+    is_empty: bool = False
+    names_servers: bool = False
 
 
 class LogFiles:
@@ -86,6 +90,8 @@ class LogFiles:
         self.source = _title(paths[0]) + (f" and {len(paths) - 1} more" if paths[1:] else "")
         scout = LogParser(self._options)
         self._files = sorted((self._examine(*own, scout) for own in _listed(paths)), key=lambda file: file.first_s)
+        if len({file.names_servers for file in self._files if file.first_s < math.inf}) > 1:
+            self._files = _without_repeated([self._with_end(file, scout) for file in self._files])
         sizes = [file.size_bytes for file in self._files if not (file.problem or file.is_other)]
         self.size_bytes = None if None in sizes else sum(filter(None, sizes))
 
@@ -93,6 +99,11 @@ class LogFiles:
     def has_requests(self) -> bool:
         """Whether any file has requests near its beginning. A table with a row for each interval has none."""
         return any(file.first_s < math.inf for file in self._files)
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether no file has a line."""
+        return all(file.is_empty for file in self._files)
 
     @property
     def problem(self) -> str:
@@ -168,7 +179,7 @@ class LogFiles:
         for mark, command in _OTHER_PACKERS.items():
             if start.startswith(mark):
                 return _File(path, size_bytes, problem=f"is no text: try `{command} FILE | iace backtest --from -`")
-        head, first_s, unread = b"", math.inf, scout.counts.unread
+        head, first_s, unread, with_servers = b"", math.inf, scout.counts.unread, _lines_with_servers(scout)
         with suppress(*_DAMAGE, BadDataError, OSError):  # its beginning alone may look damaged
             for data in _lines(BufferedReader(BytesIO(start)), self._encoding, lambda: SCOUTED_BYTES // 4):
                 if not head or _HINT_OF_REQUESTS.search(data):
@@ -178,13 +189,44 @@ class LogFiles:
                     break
         first_s = scout.finish().end_s.min(initial=first_s)
         if first_s < math.inf:
-            return _File(path, size_bytes, float(first_s))
+            return _File(path, size_bytes, float(first_s), names_servers=_lines_with_servers(scout) > with_servers)
         text = head[:SCOUTED_BYTES].decode(errors="replace")
         cause = next((cause for pattern, cause in TABLE["causes"].items() if re.search(pattern, text)), "")
         if not cause and re.search(TABLE["unknown"]["pattern"], text):
             return _File(path, size_bytes, doubt=TABLE["unknown"]["cause"])
         is_other = not is_named and not cause and scout.counts.unread > unread
-        return _File(path, size_bytes, problem=cause, is_other=is_other)
+        return _File(path, size_bytes, problem=cause, is_other=is_other, is_empty=not head.strip())
+
+    def _with_end(self, file: _File, scout: LogParser) -> _File:
+        """A file with what its last lines show; a format may have been changed on the way."""
+        if file.size_bytes is None or file.first_s == math.inf:
+            return file
+        with_servers, ends = _lines_with_servers(scout), deque[bytes](maxlen=2)
+        with _opened(file.path, SCOUTED_BYTES) as stored, suppress(*_DAMAGE):
+            pieces = _lines(stored, self._encoding, lambda: SCOUTED_BYTES)
+            head = next(pieces, b"")  # it may have the header of a table
+            ends.extend(pieces)
+        last_s = scout.feed(b"".join([head, *ends])).end_s.max(initial=file.first_s)
+        last_s = scout.finish().end_s.max(initial=last_s)
+        return replace(file, last_s=float(last_s), names_servers=_lines_with_servers(scout) > with_servers)
+
+
+def _lines_with_servers(parser: LogParser) -> int:
+    return sum(lines for own, lines in parser.counts.formats.items() if own.names_servers)
+
+
+def _without_repeated(files: Sequence[_File]) -> list[_File]:
+    """With a `problem` for each log that lacks the servers, if one of the same time has them: nginx writes both."""
+    better = [file for file in files if file.names_servers]
+
+    def marked(file: _File) -> _File:
+        for other in () if file.names_servers else better:
+            shared_s = min(file.last_s, other.last_s) - max(file.first_s, other.first_s)
+            if shared_s > min(ROTATION_S, (other.last_s - other.first_s) / 2.0):
+                return replace(file, problem=f"names no servers, and {_title(other.path)} does for the same time")
+        return file
+
+    return [marked(file) if file.first_s < math.inf else file for file in files]
 
 
 def _title(path: Path) -> str:

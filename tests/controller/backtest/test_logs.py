@@ -103,6 +103,56 @@ def test_a_log_without_servers_says_what_it_shows(iace):
     assert "no durations" in text
 
 
+def combined(requests):
+    return "".join(f"{log_lines.combined(r)}\n" for r in requests)
+
+
+def test_a_log_without_servers_does_not_blame_everything(iace):
+    """One server's errors look the same there, also where only a later part of the log names servers."""
+    early, late = ([r for r in with_fault() if (r.end_s < END_S + 20) == is_early] for is_early in (True, False))
+    for log in (combined(with_fault()), combined(early) + log_text("nginx", late)):
+        assert iace(log, "--format", "json")[1]["log"]["answer"] == "unknown"
+        text = iace(log)[1]
+        assert "It is either a server or everything: " in text
+        assert "would not help" not in text
+
+
+@pytest.mark.parametrize(("from_s", "is_left_out"), [(0, True), (50, True), (300, False)])
+@pytest.mark.parametrize("pack", [bytes, gzip.compress])
+def test_requests_in_two_logs_count_once(iace, from_s, is_left_out, pack):
+    """A log without servers is left out, with a note, if one with servers covers some of its time."""
+    requests = with_fault(requests=healthy(length_s=450), from_s=ZERO_S + 350, until_s=np.inf)
+    new = [r for r in requests if r.end_s >= ZERO_S + from_s]
+    Path("logs").mkdir()
+    Path("logs/access.log").write_bytes(pack(combined(requests[: None if is_left_out else -len(new)]).encode()))
+    Path("logs/iace.log").write_text(log_text("nginx", new))
+    document = iace("", "--format", "json", source=["logs"])[1]
+    log, notes = document["log"], " ".join(document["recording"]["notes"])
+    assert [own["server"] for own in log["findings"]] == [BAD]
+    assert log["requests"] == len(new if is_left_out else requests)
+    assert ("access.log is left out" in notes, not log["remedies"]) == (is_left_out, is_left_out)
+
+
+def test_figures_say_which_time_they_are_from(iace):
+    """The peers' share is that during the whole fault, and durations are those at the time of detection."""
+    usual = with_fault(lambda r: r.number % 200 == 0, from_s=0, until_s=np.inf)
+    text = " ".join(iace(with_fault(requests=usual), "--at", str(ONSET_S + 50))[1].split())
+    assert re.search(r"100 % of requests failed, peers 0\.[456] %\. .* peers 0\.[456] %, from 2026-12-03 08:01:4", text)
+    assert "readmitted it on trial once" in text
+    text = " ".join(iace(with_fault(ms=400), "--at", str(ONSET_S + 50))[1].split())
+    assert re.search(r"suspects at .* ms, at the time of detection, 2026-12-03 08:01:4", text)
+
+
+@pytest.mark.parametrize("content", [b"", b"\n", gzip.compress(b"")], ids=["nothing", "a blank line", "packed"])
+@pytest.mark.parametrize("source", ["logs", "logs/access.log.1"])
+def test_an_empty_log_is_called_so(iace, content, source):
+    """The message is about logs, and not about the header of a table."""
+    Path("logs").mkdir()
+    Path("logs/access.log.1").write_bytes(content)
+    code, text = iace("", source=[source])
+    assert (code, "is empty" in text, "rotated" in text) == (65, True, True)
+
+
 @pytest.mark.parametrize(("change", "kind"), [({"status": 503}, "errors"), ({"ms": 900}, "slow")])
 @pytest.mark.parametrize(
     ("scope", "where"),
@@ -142,7 +192,7 @@ def test_a_healthy_log_gets_an_all_clear(iace):
         (lambda: log_text("nginx", healthy()[:40]), "too little traffic"),
         (lambda: log_text("nginx", healthy(servers=1, length_s=20)), "no service has two servers"),
         (lambda: log_text("nginx", healthy()[:900]) + "something else\n" * 100, "10 % of the lines could not be read"),
-        (lambda: "".join(f"{log_lines.combined(r)}\n" for r in healthy()[:900]), "does not say which server"),
+        (lambda: combined(healthy()[:900]), "does not say which server"),
     ],
 )
 def test_no_all_clear_without_evidence(iace, log, cause):
@@ -161,7 +211,7 @@ def test_no_all_clear_without_evidence(iace, log, cause):
 def test_the_remedy_puts_the_new_log_beside_the_old_one(iace, tmp_path, name, expected):
     """The balancer can write there, wherever it is installed."""
     (tmp_path / name).parent.mkdir(exist_ok=True)
-    (tmp_path / name).write_text("".join(f"{log_lines.combined(r)}\n" for r in healthy()[:100]))
+    (tmp_path / name).write_text(combined(healthy()[:100]))
     _, document = iace("", "--format", "json", source=(name,))
     assert document["log"]["remedies"][0]["lines"][1] == f"access_log {expected.format(tmp_path)} iace;"
 

@@ -188,7 +188,7 @@ def test_hints_name_the_columns(tmp_path):
 )
 def test_a_table_of_intervals_is_no_log(tmp_path, text):
     """Counts and polled values go to the reader of recordings."""
-    assert find_logs([saved(tmp_path, text.format(at=ZERO_S))]) is None
+    assert find_logs([saved(tmp_path, text.format(at=ZERO_S), "table.csv")]) is None
 
 
 @pytest.mark.parametrize(
