@@ -89,8 +89,11 @@ class ActivityEvidence:
 
     @property
     def needs_closer_look(self) -> bool:
-        """Whether a server has just begun to fail all requests, so that the rest of this second may prove its fault."""
-        return bool(self._only_errors.may_be_proven_soon.any())
+        """Whether a server has just begun to fail all requests, so that the rest of this second may prove its fault.
+
+        A server on trial needs no such proof, and the wait would only delay its drain.
+        """
+        return bool((self._only_errors.may_be_proven_soon & ~self.slowness.on_trial).any())
 
     def look_closer(self, activity: Activity, group_of: NDArray[np.int32]) -> None:
         """Take in a part of a second, of the same servers. After its last part, `add` needs the whole second."""

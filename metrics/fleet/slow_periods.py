@@ -96,6 +96,7 @@ class SlowPeriods:
         self._usual = {periods: UsualDurations(periods.length_s) for periods in _PERIODS}
         self._tolerated_ms = np.zeros(0)  # the mean duration from which a server is far slower than its peers are now
         self._surplus_ms = np.zeros(0)  # by which its latest requests took longer than that
+        self._unconfirmed = np.zeros(0)  # its answers in the latest reading, if only rounding may have made them slow
         self._drained_s = np.zeros(0)  # time of day at which the controller still had drained it; -inf before that
         self._overtaken_s = np.zeros(0)  # the same for a limit of slowness that has fallen clearly below its former one
 
@@ -114,6 +115,7 @@ class SlowPeriods:
         self.far_slower.rearrange(positions)
         self.on_trial = np.append(self.on_trial, np.False_)[positions]
         self._surplus_ms = np.append(self._surplus_ms, 0.0)[positions]
+        self._unconfirmed = np.append(self._unconfirmed, 0.0)[positions]
         self._drained_s = np.append(self._drained_s, -np.inf)[positions]
         self._overtaken_s = np.append(self._overtaken_s, -np.inf)[positions]
 
@@ -155,8 +157,13 @@ class SlowPeriods:
         )
         surplus_ms = counts[Count.TOOK_MS] - answered * self._tolerated_ms
         self._surplus_ms = np.clip(self._surplus_ms, 0.0, self._took_error_ms) + surplus_ms
-        is_slow = (surplus_ms > self._took_error_ms / 4.0) & (self._surplus_ms > self._took_error_ms)
+        looks_slow = surplus_ms > self._took_error_ms / 4.0
+        is_slow = looks_slow & (self._surplus_ms > self._took_error_ms)
         is_counted = ~self._statuses.is_other_kind | (is_slow & self._statuses.looks_quicker)
+        # A second that rounding could explain was slow too, if it cannot explain the next one as well.
+        if (confirmed := self._unconfirmed * is_slow * is_counted).any():
+            self.far_slower.add(at_s - length_s, length_s, confirmed, confirmed, group_of)
+        self._unconfirmed = answered * (looks_slow & ~is_slow & is_counted)
         self.far_slower.add(at_s, length_s, answered * is_slow * is_counted, answered * is_counted, group_of)
 
     def note_trials(self, *, drained: Bools, partly: Bools) -> None:

@@ -113,6 +113,18 @@ def test_a_closer_look_tells_a_fault_from_a_pause_within_two_seconds(begins_s, l
     assert observation.fleet.counts.requests[0].of[1].tolist() == [300.0] * 5
 
 
+def test_a_server_on_trial_gets_no_closer_look():
+    """Its first failed requests end its trial, so the tick does not wait for more."""
+    counters, members = FailingCounters(1020.0, 1030.0), members_of(f"s{n}" for n in range(5))
+    members = (replace(members[0], partly=True), *members[1:])
+    evidence = BalancerEvidence(counters, Services(FleetSettings()), None, lambda: counters.now_s, counters.wait)
+    evidence.connect(members, np.inf)
+    for second in range(1001, 1026):
+        counters.now_s = float(second)
+        evidence.latest(Span(second, 1.0), all_admitted(members), np.inf)
+        assert counters.now_s == second
+
+
 def test_groups_by_labels_are_kept_without_metrics(source):
     """Only Prometheus has labels; while it does not answer, servers keep the groups that it has shown."""
     evidence, members = source

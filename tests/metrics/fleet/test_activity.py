@@ -388,6 +388,18 @@ def test_a_trial_with_few_very_slow_answers_fails():
     assert list(watch.found) == [3]
 
 
+@pytest.mark.parametrize(("pattern", "found"), [("sss", [3]), ("ss---", []), ("s-s-s-", [])])
+def test_the_first_slow_second_counts_once_rounding_cannot_explain_it(pattern, found):
+    """Each slow second raises HAProxy's average by one millisecond, which a single one may do by chance."""
+    servers = CountedServers(seed=1)
+    watch = Watch(servers).take(servers.seconds(120))
+    for second, activity in zip(pattern, servers.seconds(len(pattern)), strict=True):
+        activity.counts[[Count.STARTED, Count.ENDED, Count.ANSWERED], 3] = 4.0
+        activity.counts[Count.TOOK_MS, 3] = 600.0 if second == "s" else -400.0
+        watch.take([activity])
+    assert list(watch.found) == found
+
+
 def retried(activities, server, share):
     """The same seconds behind a balancer that repeats this share of a server's failed requests elsewhere."""
     for activity in activities:
