@@ -31,6 +31,7 @@ SLOW_WORSE_BY, UNANSWERED_WORSE_BY = 0.1, 0.02
 RESTART_S = 3.0  # for which refused connections may be a restart
 UNPROVEN_MAX = 0.99  # of the critical excess
 PROVEN_MIN = 1.5  # excess
+TAKEN_OVER = 0.75  # share of a group's requests
 
 _SIGNALS = {
     FaultKind.ERRORS: ERRORS,
@@ -78,6 +79,7 @@ class LogJudge:
         self._rejected_s = np.zeros(0)  # when each was last proven to reject requests
         self._faults: list[Fault] = []
         self._streams_s: dict[int, float] = {}
+        self._is_displaced = nothing
         self._at_s = -math.inf
 
     def add(
@@ -121,6 +123,8 @@ class LogJudge:
             *filterfalse(self._may_restart, self._by_index(self._model.faults())),
         ]
         self._rejected_s[[fault.server for fault in self._faults if fault.kind not in _SIGNALS]] = at_s
+        self._is_displaced = self._displaced()
+        self.hangs.unexplained = [own for own in self.hangs.unexplained if not self._is_displaced[own.server]]
 
     def interrupt(self) -> None:
         """Note that so many lines are missing that the others are no evidence."""
@@ -193,7 +197,7 @@ class LogJudge:
         # A server with a part of its requests must show that it is healthy, which takes more than a lack of proof.
         suspicion = np.where(self._servers.partly, 1.0, self._model.suspicion()[self._numbers])
         return replace(
-            counts,
+            _with_older_requests(counts, self._is_displaced),
             proven=ProvenFaults(*proven) if proven.any() else None,
             excess_max=np.where(by_model, UNPROVEN_MAX * suspicion, np.inf),
             descriptions=texts,
@@ -230,6 +234,14 @@ class LogJudge:
         self._model.forget(self._numbers[was_serving != servers.serving].tolist())
         self._servers = servers
 
+    def _displaced(self) -> Bools:
+        """bool[N], the servers whose requests a peer has attracted with its quick errors or rejections."""
+        tries, group = self.recent.windows[0, Tally.TRIES], self._servers.group
+        is_failing = np.zeros(len(tries), np.bool_)
+        is_failing[[own.server for own in self._faults if _SIGNALS.get(own.kind, ERRORS) == ERRORS]] = True
+        is_taken_over = np.bincount(group, tries * is_failing) > TAKEN_OVER * np.bincount(group, tries)
+        return np.asarray(is_taken_over[group] & ~is_failing & self._servers.serving)
+
     def _by_index(self, faults: Sequence[Fault]) -> list[Fault]:
         return [replace(fault, server=self._index_of[fault.server]) for fault in faults]
 
@@ -240,3 +252,14 @@ class LogJudge:
         return bool(
             is_refusing and fault.until_s - fault.since_s < RESTART_S and not self._servers.partly[fault.server]
         )
+
+
+def _with_older_requests(counts: RequestCounts, servers: Bools) -> RequestCounts:
+    """The counts in which each empty window of these servers has the requests of the next longer one."""
+    if not (counts.counts_requests and servers.any()):
+        return counts
+    bad, total = counts.bad.copy(), counts.of.copy()
+    for window in reversed(range(len(total) - 1)):
+        is_empty = servers & ~(total[window] > 0.0)
+        bad[window, is_empty], total[window, is_empty] = bad[window + 1, is_empty], total[window + 1, is_empty]
+    return replace(counts, bad=bad, of=total)

@@ -96,13 +96,17 @@ class Batch:
         steps, good_weight = np.flatnonzero(is_new_bad.take(edges[:-1])), np.diff(self._weight_sums.take(edges))
         weight, good_weight[steps] = good_weight[steps], 0
         is_new = comparison.is_new.take(bad)
-        rows, counts = bad[is_new], ~comparison.are_of_one_client(bad)[is_new]
-        share = comparison.peers_share(bad, rows)
+        rows, is_of_many = bad[is_new], ~comparison.are_of_one_client(bad)[is_new]
+        share, counts = comparison.peers_share(bad, rows), is_of_many
         if hypothesis.answer is not None:
             # The peers may have more on this route, or have just begun to fail. A single bad request shows neither.
             peers = ranks.peers.take(rows)
             share = np.maximum(share, (ranks.alike.take(rows) - 1.0) / np.maximum(peers - 1.0, 1.0))
-            counts &= (peers > 0) | (ranks.neighbours.take(rows) < OWN_ROUTE_REQUESTS)
+            counts = is_of_many & ((peers > 0) | (ranks.neighbours.take(rows) < OWN_ROUTE_REQUESTS))
+            for places, latest in comparison.takeovers(rows):
+                is_served, is_of_proxy = comparison.are_like(rows[places], latest[~is_bad[latest]])
+                share[places] = (np.count_nonzero(is_bad[latest]) + 0.5) / (len(latest) + 1.0)
+                counts[places] = is_served & (is_of_many[places] | is_of_proxy)
         return _BadRequests(edges, good_weight, steps, weight * counts, share)
 
     def _needs_among_queues(self, request: int, slow_s: float, earlier: Needs) -> Needs:
@@ -126,6 +130,8 @@ class Batch:
         comparison, row, kind = self._comparison, int(self._new[request]), hypothesis.kind
         at_s = float(comparison.at_s[row])
         own, peers = comparison.own_before(row), comparison.peers_of(row)
+        for _, latest in comparison.takeovers(np.array([row])):
+            peers = latest
         own, peers = (rows[comparison.at_s[rows] >= min(since_s, at_s)] for rows in (own, peers))
         if not _is_worse(hypothesis, bad, of, int(is_bad[peers].sum()), len(peers)):
             return None

@@ -6,13 +6,14 @@ returns all that they can reach. So a result is the same however the requests ar
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cached_property
 
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.fleet.requests.ranks import Bytes, Durations, Packed, Ranks, Singles, rank
+from metrics.fleet.requests.ranks import NEIGHBOURS, Bytes, Durations, Packed, Ranks, Singles, rank
 from metrics.fleet.requests.table import (
     UNKNOWN_CLIENT,
     Bools,
@@ -117,7 +118,7 @@ class Comparison:
         self.at_s, self.server = table.at_s.take(self.position), table.server.take(self.position)
         self.is_new: Bools = is_new.take(self.position)
         self.ranks = Ranks.unpacked(table.ranks.take(self.position))
-        self._starts = run_starts(self.server)
+        self._starts, self._service_of = run_starts(self.server), service_of
 
     def kept(self) -> Rows:
         """The requests that later ones can be compared with, by service and time."""
@@ -131,6 +132,28 @@ class Comparison:
         position = self.position[row]
         rows = np.sort(self._row_at[self._window_start[position] : position])
         return np.asarray(rows[self.server[rows] != self.server[row]])
+
+    def takeovers(self, rows: Indices) -> Iterator[tuple[Indices, Indices]]:
+        """Where among these ascending rows a server has had all requests for a while, and its peers' latest rows then.
+
+        A balancer that goes by response times does that to a server that fails at once. The windows lose its peers.
+        """
+        position, earlier = self.position.take(rows), np.maximum(rows - NEIGHBOURS, 0)
+        (alone,) = (self.position.take(earlier) == position - NEIGHBOURS).nonzero()
+        alone = alone[(self.server[earlier[alone]] == self.server[rows[alone]]) & (rows[alone] >= NEIGHBOURS)]
+        runs = run_starts(self.server[rows[alone]], position[alone] - rows[alone])
+        for places in np.split(alone, runs[1:]) if alone.size else ():
+            servers, own = self.server[self._starts], self.server[rows[places[0]]]
+            is_peer = (self._service_of[servers] == self._service_of[own]) & (servers != own)
+            ends = self._keys.searchsorted((servers[is_peer].astype(np.int64) << 32) + position[places[0]])
+            yield places, spans(np.maximum(ends - OWN_WINDOW, self._starts[is_peer]), ends)
+
+    def are_like(self, rows: Indices, peers: Indices) -> tuple[Bools, Bools]:
+        """Which of these rows have a route of the rows `peers`, and which have a client that sent many of them."""
+        table, own, others = self.table, self.position[rows], self.position[peers]
+        clients, counts = np.unique(table.client[others], return_counts=True)
+        proxies = clients[counts >= PROXY_SHARE * len(others)]
+        return np.isin(table.route[own], table.route[others]), np.isin(table.client[own], proxies)
 
     def own_before(self, row: int) -> Indices:
         """A server's latest requests, up to this one."""

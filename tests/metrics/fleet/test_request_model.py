@@ -123,6 +123,21 @@ def test_quick_wrong_answers_are_no_measure():
     assert 2 not in {fault.server for fault in faults}
 
 
+@pytest.mark.parametrize("batch_s", [1.0, 1000.0])
+@pytest.mark.parametrize(
+    ("usual", "change", "is_fault"),
+    [({}, {}, True), ({"client": 7}, {}, True), ({}, {"client": 999}, False), ({}, {"route": 9}, False)],
+    ids=["many clients", "a proxy", "one client", "its own route"],
+)
+def test_a_server_that_gets_all_requests_is_compared_with_the_last_of_its_peers(usual, change, is_fault, batch_s):
+    """A balancer may leave the peers nothing, for much longer than the window, once a server answers 404 at once."""
+    requests = healthy(rate=150.0, length_s=10.0)
+    requests = changed(requests, requests.at_s >= 0.0, **usual)
+    requests = changed(requests, requests.at_s > 5.1, server=0)
+    faults = faults_in(changed(requests, hit(requests, from_s=5.0), status=404, **change), batch_s=batch_s)
+    assert [(fault.server, round(fault.proven_s), round(fault.until_s)) for fault in faults] == [(0, 8, 10)] * is_fault
+
+
 def test_two_bad_servers_are_both_found():
     """A bad peer does not hide a fault."""
     requests = healthy(length_s=150)

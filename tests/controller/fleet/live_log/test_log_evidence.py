@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 from logging_servers import START_S, LeastTime, LoggingServers, governed_by_log, log_line
-from queueing_servers import QueueingServers, Service
+from queueing_servers import Fault, QueueingServers, Service
 
 from controller.fleet.balancers.kind import Member
 from controller.fleet.live_log.follower import TOO_MANY, NewLines
@@ -81,14 +81,18 @@ def test_a_few_good_answers_show_that_a_server_has_not_always_rejected(status_be
     assert [server for server, _ in isolations(governed.run())] == drained
 
 
-def test_a_server_that_attracts_requests_with_404_is_drained_at_once():
-    """No retry hides these answers from users, so they are no work for which its busy peers would need it."""
+@pytest.mark.parametrize(("workers", "load"), [(2, 0.6), (40, 0.05)], ids=["busy peers", "idle peers"])
+def test_a_server_that_attracts_requests_with_404_is_drained_at_once(workers, load):
+    """These answers are no work for which busy peers need it. Peers that get no requests are judged by their last."""
 
     class QuickToReject(LeastTime):
-        def log(self, server, status, took_s):
-            super().log(server, *((404, 0.001) if server == "web1" and self.now_s > FAULT_S else (status, took_s)))
+        def advance_to(self, until_s):
+            if self.now_s >= FAULT_S:
+                self.servers[0].fault = Fault(times=0.01)
+                self.status = lambda server: 404 if server == "web1" else 200
+            super().advance_to(until_s)
 
-    service = shop(rate=20.0, workers=2, load=0.6, length_s=FAULT_S + 5.0)
+    service = shop(rate=20.0, workers=workers, load=load, length_s=FAULT_S + 5.0)
     governed = govern(service, simulate=QuickToReject).run()
     assert [event.data["node"] for event in governed.drains()] == ["web1"]
 
