@@ -3,16 +3,11 @@
 from __future__ import annotations
 
 import argparse
-import gc
 import sys
 
 from controller.commands import parser as cli
 from controller.commands.plant_options import add_governing_options, add_plant_options, configured, release_command
 from metrics.shell_text import shell_command
-
-# New objects before Python looks for garbage. Its usual 700 take a seventh of the time with 10,000 servers. With far
-# more, the answers that a failed query leaves behind would stay in memory for long.
-_GARBAGE_OBJECTS = 5_000
 
 
 def add_commands(commands: cli.Commands) -> None:
@@ -41,11 +36,12 @@ def _govern(options: argparse.Namespace) -> int:
       iace govern --nodes 50                           # a simulated QECS cluster
     """
     from controller.system.log import set_up_log
+    from controller.system.memory import set_up_memory
     from controller.system.signals import ReloadSignals, end_at_sigterm
 
     end_at_sigterm()  # before the imports, which take more than a second
     hangups = ReloadSignals()
-    gc.set_threshold(_GARBAGE_OBJECTS)
+    set_up_memory()
     with cli.without_garbage_collection():
         from controller.loop.lifecycle.daemon import GovernJob
         from controller.loop.lifecycle.daemon_process import govern

@@ -1,0 +1,22 @@
+"""Sets up the garbage collector and the C library's allocator for a process that runs for long, with many threads."""
+
+import ctypes
+import gc
+import os
+
+# New objects before Python looks for garbage. Its usual 700 take a seventh of the time with 10,000 servers. With far
+# more, the answers that a failed query leaves behind would stay in memory for long.
+GARBAGE_OBJECTS = 5_000
+_M_ARENA_MAX = -8  # of glibc's malloc.h
+
+
+def set_up_memory() -> None:
+    """Look for garbage less often, and let all threads share one heap; call it before a thread is started.
+
+    glibc gives threads separate heaps, and each of them keeps what its largest answer or tick has needed. With 10,000
+    servers that is some 40 MB. Python's threads take turns, so they gain nothing from it.
+    """
+    gc.set_threshold(GARBAGE_OBJECTS)
+    set_option = getattr(ctypes.CDLL(None), "mallopt", None)
+    if set_option is not None and "MALLOC_ARENA_MAX" not in os.environ:
+        set_option(_M_ARENA_MAX, 1)
