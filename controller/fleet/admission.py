@@ -127,15 +127,19 @@ class Admissions:
     """
 
     def __init__(self) -> None:
+        self._names: list[str] = []  # of the latest members
+        self._in_order: list[_History] = []  # the history of each of these
         self._servers: dict[str, _History] = {}
         self._addresses: dict[str, str] = {}  # also of servers that have left
         self._ours: frozenset[str] = frozenset()
 
     def look(self, members: Sequence[Member], ours: frozenset[str], now_s: float) -> Admission:
         """Return which nodes are in service at `now_s` (time of day); `ours` are the nodes that IACE has isolated."""
-        self._servers = {member.name: self._servers.get(member.name) or _History() for member in members}
+        if (names := [member.name for member in members]) != self._names:
+            self._names, self._servers = names, {name: self._servers.get(name) or _History() for name in names}
+            self._in_order = [self._servers[name] for name in names]
         notes, replaced = dict[NodeId, BalancerNote](), set[NodeId]()
-        servers = [self._servers[member.name] for member in members]
+        servers = self._in_order
         unchanged_s = np.array([member.unchanged_s for member in members], np.float64)
         since_s = np.maximum(np.array([server.since_s for server in servers], np.float64), now_s - unchanged_s)
         let_in_s, recently_ours, addresses = since_s.copy(), ours | self._ours, self._addresses

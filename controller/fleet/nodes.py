@@ -11,7 +11,7 @@ of these nodes, and metrics with the name of a node count only for that node.
 from __future__ import annotations
 
 import ipaddress
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
@@ -26,6 +26,7 @@ from metrics.observation import Floats
 
 NO_NODE = -1
 _SEPARATOR = "/"
+_ANSWERS_KEPT = 4  # with different series; most answers of a tick have the same ones
 
 
 class NodeIndex:
@@ -42,6 +43,7 @@ class NodeIndex:
         self._places: dict[str, int] = {}
         self._hosts: dict[str, int] = {}
         self._processes: dict[int, list[int]] = {}  # the nodes of each process in several services, by the first node
+        self._answers = deque[tuple[Sequence[str], NodeSeries]](maxlen=_ANSWERS_KEPT)  # each after its node labels
         for position, member in enumerate(members or ()):
             addresses = [
                 normalised_address(address) for address in (member.address, member.alias) if address is not None
@@ -82,10 +84,12 @@ class NodeIndex:
 
     def series(self, series: Sequence[Labels], node_labels: Sequence[str]) -> NodeSeries:
         """The series of one answer with their nodes, which the `node_labels` identify."""
-        if len(node_labels) == 1:  # as usual; `node_text` takes ten times as long
-            (label,) = node_labels
-            return NodeSeries(series, *self.pairs([labels.get(label, "") for labels in series]))
-        return NodeSeries(series, *self.pairs([node_text(labels, node_labels) for labels in series]))
+        for labels, answer in self._answers:
+            if answer.labels is series and labels == node_labels:
+                return answer
+        answer = NodeSeries(series, *self.pairs(_node_texts(series, node_labels)))
+        self._answers.append((node_labels, answer))
+        return answer
 
     def unknown(self, answers: Iterable[tuple[Sequence[Labels], Sequence[str]]]) -> list[str]:
         """The names of nodes without a position, sorted; each answer has its series and the labels of a node."""
@@ -101,6 +105,7 @@ class NodeIndex:
             position = len(self.names)
             self.names.append(text)
             self._places[plain] = position
+            self._answers.clear()
         if position != NO_NODE:
             self._places[text] = position
         return position
@@ -109,6 +114,13 @@ class NodeIndex:
 def node_text(labels: Labels, node_labels: Sequence[str]) -> str:
     """The name of a series' node: the values of the labels that identify it; "" if it has none."""
     return _SEPARATOR.join(value for label in node_labels if (value := labels.get(label)))
+
+
+def _node_texts(series: Sequence[Labels], node_labels: Sequence[str]) -> list[str]:
+    if len(node_labels) == 1:  # as usual; `node_text` takes ten times as long
+        (label,) = node_labels
+        return [labels.get(label, "") for labels in series]
+    return [node_text(labels, node_labels) for labels in series]
 
 
 def with_unique_nodes(

@@ -248,7 +248,7 @@ class Daemon(DaemonQueries):
 
     def tick(self) -> None:
         """Observe the plant, decide and act; never raises."""
-        with suppress(RequestError), self._locked(deciding=False):
+        with suppress(RequestError), self._locked(deciding=False, is_routine=True):
             began_s = self._clock.monotonic_s()
             try:
                 self._advance()
@@ -280,7 +280,7 @@ class Daemon(DaemonQueries):
     def _store_notices(self, text: str) -> bool:
         """Store the notified problems, so that another process does not repeat them; returns whether that worked."""
         # A full disk must not stop governing because of this.
-        with suppress(RequestError), self._locked(COMMAND_WAIT_S), suppress(errors.StoreFailedError):
+        with suppress(RequestError), self._locked(COMMAND_WAIT_S, is_routine=True), suppress(errors.StoreFailedError):
             self._journal.note(NOTIFY_NOTE, text)
             return True
         return False
@@ -301,7 +301,7 @@ class Daemon(DaemonQueries):
             self._changed_config()  # it may be valid again
         with self._refused_lock:
             counts, self._refused_requests = self._refused_requests, {}
-        with suppress(RequestError), self._locked():
+        with suppress(RequestError), self._locked(is_routine=True):
             if counts:
                 self._submit(inputs.RequestsRefused(counts))
             self._record.trim(TRIM_TICKS)
@@ -544,10 +544,11 @@ class Daemon(DaemonQueries):
                 self._fail(error)
 
     @contextmanager
-    def _locked(self, wait_s: float = -1.0, *, deciding: bool = True) -> Iterator[None]:
+    def _locked(self, wait_s: float = -1.0, *, deciding: bool = True, is_routine: bool = False) -> Iterator[None]:
         """Hold the lock, after waiting for at most `wait_s`, and handle the errors raised meanwhile.
 
-        Callers that are `deciding` are refused while the shared journal does not answer.
+        Callers that are `deciding` are refused while the shared journal does not answer. Work that `is_routine`
+        changes the status of servers only by a measurement or an event, so without these that is not made again.
 
         Raises:
             BusyError: the lock was not free in time, or the daemon cannot decide now.
@@ -566,7 +567,7 @@ class Daemon(DaemonQueries):
                 self._handle_error(error)
                 raise FailedError(str(error)) from error
             finally:
-                self._publish_status(at_once=self.ended.is_set(), is_tick=not deciding)
+                self._publish_status(at_once=self.ended.is_set(), is_routine=is_routine)
         finally:
             self._lock.release()
 
@@ -586,8 +587,8 @@ class Daemon(DaemonQueries):
 
     # The status for queries.
 
-    def _publish_status(self, *, at_once: bool = False, is_tick: bool = False) -> None:
-        last, self._status = self._status, self._new_status(self._status, is_tick=is_tick)
+    def _publish_status(self, *, at_once: bool = False, is_routine: bool = False) -> None:
+        last, self._status = self._status, self._new_status(self._status, is_routine=is_routine)
         now_s = self._clock.monotonic_s()
         if is_due := now_s - self._metrics_s >= METRICS_EVERY_S:
             self._metrics_s = now_s
@@ -596,7 +597,7 @@ class Daemon(DaemonQueries):
             self._metrics = self._snapshot()
             self._detect_problems()
 
-    def _new_status(self, last: DaemonStatus | None, *, is_tick: bool = False) -> DaemonStatus:
+    def _new_status(self, last: DaemonStatus | None, *, is_routine: bool = False) -> DaemonStatus:
         loop = self._loop
         # Without a connection, queries show the last known state of the nodes.
         latest = last if loop is None or loop.assessment is None else loop
@@ -604,7 +605,7 @@ class Daemon(DaemonQueries):
         assessment = None if latest is None else latest.assessment
         # Where scrapes are seconds apart, most ticks bring neither a measurement nor an event.
         is_same = last is not None and last.connected and last.assessment is assessment and last.tip == tip
-        unchanged = last if is_same and is_tick and loop is not None else None
+        unchanged = last if is_same and is_routine and loop is not None else None
         return DaemonStatus(
             record=self._record,
             decided=self._governor.status(assessment) if unchanged is None else unchanged.decided,

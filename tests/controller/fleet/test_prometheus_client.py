@@ -63,6 +63,14 @@ def test_labels_of_repeated_answers_are_parsed_once(prometheus, server):
     assert tables[2].labels == [{"instance": "a"}, {"instance": "c"}]
 
 
+def test_labels_may_look_like_values(prometheus, server):
+    """Brackets and quotes in a label are text."""
+    names = ["[::1]:80", '"value":[10,"7"]', "["]
+    server.body = json.dumps(vector(*zip(names, "123", strict=True)), separators=(",", ":")).encode()
+    (table,) = ask(prometheus)
+    assert ([labels["instance"] for labels in table.labels], table.values.tolist()) == (names, [[1, 2, 3]])
+
+
 def test_query_is_sent_as_a_form(prometheus, server):
     """A query may be longer than a URL, and the path prefix of the URL is kept."""
     server.body = vector()
