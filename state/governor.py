@@ -88,6 +88,7 @@ class Governor:
         self._capabilities: frozenset[Capability] = frozenset()
         self._closing = False
         self._corrections = False
+        self._had_no_data = False  # in some tick since the checks of Phase I began
         self._now_s: float = 0.0
         self._clock_s: float | None = None
 
@@ -208,7 +209,7 @@ class Governor:
         if self.state.phase is Phase.ISOLATING and not self.state.intents:
             draft.record(EventKind.ACTIONS_SETTLED)
         self._enter_safe_mode_if_suspect(draft, assessment)
-        self._leave_safe_mode(draft)
+        self._leave_safe_mode(draft, assessment)
         # An outage ends whatever an operator may overrule, and also in a closing window.
         guards = self._forbidding_guards(assessment)
         if self._forbids_operators(guards)[0] in (None, Guard.CLOSING):
@@ -258,18 +259,26 @@ class Governor:
             )
             doubts.restart_clear_time()
 
-    def _leave_safe_mode(self, draft: Draft) -> None:
-        """Leave SAFE_MODE once its cause has cleared, or to retry a failed phase, if no action is in flight."""
+    def _leave_safe_mode(self, draft: Draft, assessment: Assessment) -> None:
+        """Leave SAFE_MODE once its cause has cleared, or to retry a failed phase, if no action is in flight.
+
+        If the phase was undecided while no node had data, as in an idle service, it is retried with the first data.
+        """
         policy, state = self._settings.isolation, self.state
+        has_data = assessment.findings is not None and not assessment.findings.unseen().all()
+        self._had_no_data = state.phase in (Phase.PHASE_I, Phase.SAFE_MODE) and (self._had_no_data or not has_data)
         if state.phase is not Phase.SAFE_MODE or self._closing or state.intents or state.trial is not None:
             return
         held_s = draft.now_s - state.safe_mode_since_s
         wait_s = min(RETRY_MAX_S, RETRY_BASE_S * 2.0 ** min(10, state.phase_failures - 1))
+        if state.safe_mode_cause is EventKind.PHASE_UNDECIDED and self._had_no_data and has_data:
+            wait_s = 0.0
         if policy.safe_mode_auto_clear and state.safe_mode_cause in SELF_ENDING and self._nodes.doubts.has_cleared:
             draft.record(EventKind.SAFE_MODE_LEFT, reason=f"quiet for {policy.storm_cooldown_s:g} s")
             self._nodes.restart()
         elif self._settings.daemon and state.safe_mode_cause in RETRIED and held_s >= wait_s:
             draft.record(EventKind.SAFE_MODE_LEFT, reason=f"{state.machine.came_from} is retried")
+            self._had_no_data = False
             self._nodes.restart()
 
     def _isolates_in(self, phase: Phase) -> bool:

@@ -182,7 +182,7 @@ class CountedFleet(Actuator, ServerCounters):
     ) -> None:
         self.servers = {f"web{number + 1}": Server(f"web{number + 1}") for number in range(size)}
         self.bad: list[tuple[float, str]] = []  # requests that failed or were slow, with second and server
-        self._serve, self._rate, self._clients, self._by_client = serve, rate, clients, by_client
+        self._serve, self.rate, self._clients, self._by_client = serve, rate, clients, by_client
         self._kept: dict[str, str] | None = {} if keeps_server else None  # the server of each client
         self._random, self.clock, self.now_s = random.Random(seed), VirtualClock(), 1000.0
         self._waiting: dict[str, list[float]] = {name: [] for name in self.servers}  # when each answer is due
@@ -249,7 +249,7 @@ class CountedFleet(Actuator, ServerCounters):
         counts = np.zeros((len(Count), len(names)), np.float32)
         for name, due_s in self._waiting.items():
             self._waiting[name] = [due for due in due_s if due > self.now_s]
-        for _ in range(round(self._random.gauss(self._rate, self._rate**0.5))):
+        for _ in range(round(self._random.gauss(self.rate, self.rate**0.5))):
             client = self._clients(self._random)
             name = self._choose(client)
             if name is None:

@@ -269,6 +269,7 @@ class FleetStage:
         own: further changes for single services, by name.
         dry_run: whether actions are only logged.
         plant: the fleet itself; by default a `VirtualFleet`.
+        passed: the phases that it has passed; by default those before governing.
         fleet: its faults, see `VirtualFleet`.
 
     Attributes:
@@ -277,7 +278,7 @@ class FleetStage:
         seen: the latest assessment.
     """
 
-    def __init__(self, size, *, policy=None, own=None, dry_run=False, services=None, plant=None, **fleet):
+    def __init__(self, size, *, policy=None, own=None, dry_run=False, services=None, plant=None, passed=None, **fleet):
         self.policy = IsolationPolicy(**{"judges_benefit": True, **(policy or {})})
         own_policy = None if own is None else lambda name, _: replace(self.policy, **own.get(name, {}))
         self._settings = GovernorSettings(
@@ -288,7 +289,7 @@ class FleetStage:
         self._assessor, self.governor = FleetAssessor(), Governor(self._settings)
         self._shadow = DurableState(PhaseMachine(daemon=True))
         self.submit(Started(1, CAPABILITIES, {}))
-        for phase in (Phase.PHASE_I, Phase.PHASE_II, Phase.PHASE_III):
+        for phase in (Phase.PHASE_I, Phase.PHASE_II, Phase.PHASE_III) if passed is None else passed:
             self.submit(PhaseEnded(PhaseResult(phase, (CheckResult("a.check", CheckStatus.PASSED, ""),))))
 
     @property
