@@ -11,6 +11,8 @@
 `slow_periods.py` has the two signals of slowness, and `activity_excuses.py` the reasons for which they prove no fault.
 """
 
+from dataclasses import replace
+
 import numpy as np
 from numpy.typing import NDArray
 
@@ -23,7 +25,7 @@ from metrics.fleet.statuses import REJECTED, Statuses, answered_errors, by_statu
 from metrics.fleet.usual_durations import REQUESTS_MIN
 from metrics.fleet.windows import USUAL_WINDOWS_S
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import ANSWER_S, Activity, Count, Floats, RequestCounts, ServiceRequests, Traffic
+from metrics.observation import ANSWER_S, Activity, Count, Floats, ProvenFaults, RequestCounts, ServiceRequests, Traffic
 
 UNANSWERED = "unanswered"  # name of a signal
 WINDOWS_S = USUAL_WINDOWS_S
@@ -67,10 +69,11 @@ class ActivityEvidence:
         self._late = RecentReadings(WINDOWS_S[-1])  # answers for which clients have hardly waited
         self._only_errors, self._some_errors = SequentialTest(ONLY_ERRORS), SequentialTest(SOME_ERRORS)
         self._hanging = SequentialTest(BAD_SECONDS)
-        self._only_rejections = SequentialTest(ONLY_ERRORS)  # for early signs; the proof is up to `statuses`
+        self._only_rejections = SequentialTest(ONLY_ERRORS)
         self._tests = self._only_errors, self._some_errors, self._hanging, self._only_rejections
         self._error_s = np.zeros(0)  # time of day of the latest reading in which it answered with an error
         self._backlog = np.zeros(0)  # open requests without an answer; downloads and WebSockets have one
+        self._proven_rejections: ProvenFaults | None = None  # by the latest counts
         self._has_rejected = False  # whether any server has ever been found to reject requests
         self._refusing_s = np.zeros(0)  # time of day from which it has refused connections, with pauses below a minute
         self._refused_s = np.zeros(0)  # and at which it last did; -inf if it never has
@@ -156,8 +159,7 @@ class ActivityEvidence:
         if self._looked_s != at_s:
             self._test_only_errors(at_s, length_s, counts, group_of)
         self._some_errors.add(at_s, length_s, *_with_retried(counts, counts[Count.ANSWERED] > 0.0), group_of)
-        rejections = counts[Count.REDIRECTED] + counts[Count.REJECTED]
-        self._only_rejections.add(at_s, length_s, rejections, np.maximum(counts[Count.ANSWERED], rejections), group_of)
+        self._test_only_rejections(length_s, counts, group_of)
 
         started = counts[Count.STARTED]
         is_stuck = (counts[Count.ENDED] <= counts[Count.ERRORS]) & (counts[Count.WAITING] >= started)
@@ -169,6 +171,16 @@ class ActivityEvidence:
         """Add the counts of a second, or of a part of it, to the test for servers that fail all requests."""
         self._error_s[answered_errors(counts)[0] > 0.0] = at_s
         self._only_errors.add(at_s, length_s, *_with_retried(counts, at_s - self._error_s < ANSWERING_S), group_of)
+
+    def _test_only_rejections(self, length_s: float, counts: Floats, group_of: NDArray[np.int32]) -> None:
+        """Add the latest counts to the test for servers that reject all requests, in place of their usual answers."""
+        at_s, rejections = self._at_s, counts[Count.REDIRECTED] + counts[Count.REJECTED]
+        self._only_rejections.add(at_s, length_s, rejections, np.maximum(counts[Count.ANSWERED], rejections), group_of)
+        self._proven_rejections, faults = None, self._only_rejections.faults
+        if faults is not None and (suspects := (faults.excess > 1.0) & self._only_rejections.has_sign).any():
+            answers = by_status(self._counts.total(at_s - min(float(faults.age_s[suspects].min()), WINDOWS_S[0]), at_s))
+            if (is_proven := self.statuses.has_stopped_answering(suspects, answers, self._service_of)).any():
+                self._proven_rejections, self._has_rejected = faults._replace(excess=faults.excess * is_proven), True
 
     def early_signs(self) -> dict[str, str]:
         """The servers with a clear sign of a fault in the latest counts, each with the name of the signal."""
@@ -208,7 +220,7 @@ class ActivityEvidence:
 
     def signals(self) -> tuple[RequestCounts, ...]:
         """The signals at the time of the latest counts; "rejected" only once a server has been found to reject."""
-        rejected = [self._rejected()] if self._has_rejected else []
+        rejected = [replace(self._rejected(), proven=self._proven_rejections)] if self._has_rejected else []
         return (self._errors(), self._unanswered(), *self.slowness.signals(), *rejected)
 
     def traffic(self) -> Traffic:

@@ -12,6 +12,7 @@ more than its peers. So it still says which side is broken when most servers hav
 
 import math
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -28,6 +29,7 @@ PAST_MIN = 20.0  # answers, from which on its past is known
 ANSWERS_MIN = 5.0  # in a window, for a statement about their mix
 OTHER_KIND = 0.15  # of its answers may differ from the usual mix, beyond those of the most usual server
 DEVIATIONS = 3.0  # by which a share may differ by chance
+MISSING_MIN = 10.0  # good answers, whose lack in a few seconds is no chance
 QUICKER = 0.6  # of the usual duration; a quicker server may be the one that rejects, where that is not counted
 
 ALWAYS_REJECTING = Excused(
@@ -38,6 +40,13 @@ ALWAYS_REJECTING = Excused(
 REJECTIONS = slice(2)  # 3xx and 4xx
 _NOT_GOOD = slice(3)  # these, and errors
 ALL = 3
+
+
+class _Rates(NamedTuple):
+    """The usual answers a second of each server, float64[N] each."""
+
+    as_suspect: Floats
+    as_peer: Floats
 
 
 class Statuses:
@@ -101,19 +110,26 @@ class Statuses:
 
         A client that sends additional requests to one server, which rightly rejects them, proves no fault.
         """
-        # Servers get different parts of the requests. One that had more than most may have had such a client before.
-        rate = np.where(self._past[ALL] >= PAST_MIN, self._past[ALL] / np.maximum(self._past_s, 1.0), np.nan)
-        usual_rate = np.nan_to_num(group_quantile(rate, service_of, 0.5)[service_of])
-        own_rate, rate = np.fmin(rate, usual_rate), np.where(np.isnan(rate), usual_rate, rate)
-        in_place, additional = np.zeros((2, len(windows), len(rate)))
+        rates = self._usual_rates(service_of)
+        in_place, additional = np.zeros((2, len(windows), len(service_of)))
         for number, answers in enumerate(windows):
             surplus = _surplus(answers, self._usual) * self.is_rejecting
-            good, is_peer = answers[ALL] - surplus, (answers[ALL] > 0.0) & ~self.is_rejecting
-            peers_good, peers_rate = (sum_of_others(values * is_peer, service_of) for values in (good, rate))
-            expected = peers_good * own_rate / np.where(peers_rate > 0.0, peers_rate, np.inf)
-            in_place[number] = np.clip(expected - good - DEVIATIONS * np.sqrt(good.clip(min=0.0)), 0.0, surplus)
+            in_place[number] = np.clip(_missing(answers, surplus, self.is_rejecting, rates, service_of), 0.0, surplus)
             additional[number] = surplus - in_place[number]
         return in_place, additional
+
+    def has_stopped_answering(self, suspects: Bools, answers: Floats, service_of: NDArray[np.int32]) -> Bools:
+        """The suspects that used to answer like their peers, and clearly lack good answers among these latest ones."""
+        surplus = _surplus(answers, self._usual) * suspects
+        missing = _missing(answers, surplus, suspects, self._usual_rates(service_of), service_of)
+        was_usual = (self._own_past() - self._usual)[REJECTIONS].clip(min=0.0).sum(axis=0) <= OTHER_KIND
+        return np.asarray(was_usual & (np.minimum(missing, surplus) >= MISSING_MIN))
+
+    def _usual_rates(self, service_of: NDArray[np.int32]) -> _Rates:
+        # Servers get different parts of the requests. One that had more than most may have had a client of its own.
+        rate = np.where(self._past[ALL] >= PAST_MIN, self._past[ALL] / np.maximum(self._past_s, 1.0), np.nan)
+        usual_rate = np.nan_to_num(group_quantile(rate, service_of, 0.5)[service_of])
+        return _Rates(np.fmin(rate, usual_rate), np.where(np.isnan(rate), usual_rate, rate))
 
     def has_always_rejected(self) -> Bools:
         """The rejecting servers that have answered like this from the start, perhaps by design."""
@@ -165,6 +181,14 @@ def by_status(counts: Floats) -> Floats:
 def _surplus(answers: Floats, usual: Floats) -> Floats:
     """The 3xx and 4xx among these answers beyond the usual shares; 0 while those are unknown."""
     return np.asarray(np.fmax(answers[REJECTIONS] - usual[REJECTIONS] * answers[ALL], 0.0).sum(axis=0))
+
+
+def _missing(answers: Floats, surplus: Floats, suspects: Bools, rates: _Rates, service_of: NDArray[np.int32]) -> Floats:
+    """The good answers that each server lacks beyond chance, judged by those of the peers that are no suspects."""
+    good, is_peer = answers[ALL] - surplus, (answers[ALL] > 0.0) & ~suspects
+    peers_good, peers_rate = (sum_of_others(values * is_peer, service_of) for values in (good, rates.as_peer))
+    expected = peers_good * rates.as_suspect / np.where(peers_rate > 0.0, peers_rate, np.inf)
+    return np.asarray(expected - good - DEVIATIONS * np.sqrt(good.clip(min=0.0)))
 
 
 def _differs(answers: Floats, usual: Floats, service_of: NDArray[np.int32]) -> Bools:

@@ -54,13 +54,21 @@ def test_the_last_working_server_stays(size, status, counts_statuses):
     assert stage.seen.findings.shown_score(0) < 0.5
 
 
-@pytest.mark.parametrize(("usual", "broken"), [(200, 404), (200, 307), (302, 404)])
-def test_a_server_that_rejects_everything_is_drained(usual, broken):
+@pytest.mark.parametrize(("usual", "broken", "within_s"), [(200, 404, 3), (200, 307, 3), (302, 404, 15)])
+def test_a_server_that_rejects_everything_is_drained(usual, broken, within_s):
     """Its own past and that of its peers say which status is the wrong one."""
     stage = governed(5, lambda server, _, second: (2.0, broken) if server == "web2" and second > 20 else (20.0, usual))
-    stage.tick(35)
+    stage.tick(20 + within_s)
     assert stage.plant.isolated() == {"web2"}
     assert "unusual 3xx or 4xx" in stage.of(E.ISOLATION_INTENDED)[0].data["reason"]
+
+
+@pytest.mark.parametrize(("broken", "until_s"), [({"web2"}, 21), ({"web1", "web2", "web3"}, 99)])
+def test_rejections_of_a_second_or_of_most_servers_drain_none(broken, until_s):
+    """A pause is no fault, and the rest might not take the load of most servers."""
+    stage = governed(5, lambda server, _, second: (2.0, 404) if server in broken and 20 < second <= until_s else None)
+    stage.tick(35)
+    assert acted_on(stage) == set()
 
 
 def test_servers_that_redirect_by_design_are_not_blamed_for_one_that_stops():
