@@ -25,7 +25,7 @@ from traefik_stage import TraefikServer
 TIMEOUT_S = 5  # of a try
 FAILURES_MAX, PAUSE_S = 3, 10  # of the passive checks of nginx and Traefik
 COUNTERS_WARM_UP_S = 70.0  # IACE learns the usual response times from counters in a minute
-LOG_WARM_UP_S, WARM_UP_S = 20.0, 5.0
+LOG_WARM_UP_S, WARM_UP_S = 25.0, 5.0
 
 
 class Balancer(NamedTuple):

@@ -85,16 +85,22 @@ class Row:
 
 
 class Requests:
-    """The requests of a row as parallel lists. Their times count from the start of the fault."""
+    """The requests of a row as parallel lists. Their times count from the start of the fault.
+
+    They are drawn backwards from the end, so those of the fault do not depend on the length of the warm-up.
+    """
 
     def __init__(self, row: Row, warm_up_s: float) -> None:
         random = np.random.default_rng([row.seed, [*FAULTS].index(row.fault)])
-        count = random.poisson(row.rate * SERVERS * (warm_up_s + row.fault_s))
-        self.at_s: list[float] = np.sort(random.uniform(-warm_up_s, row.fault_s, count)).tolist()
-        self.is_post: list[bool] = (random.random(count) < POST_SHARE).tolist()
-        self.is_search: list[bool] = (random.random(count) < SEARCH_SHARE).tolist()
-        self.work_s: list[float] = random.lognormal(math.log(MEDIAN_S), SPREAD, count).tolist()
-        self.luck: list[list[float]] = random.random((count, TRIES_MAX)).tolist()
+        times, methods, routes, work, luck = random.spawn(5)
+        rate = row.rate * SERVERS
+        at_s = row.fault_s - times.exponential(1.0 / rate, round(2 * rate * (warm_up_s + row.fault_s))).cumsum()
+        self.at_s: list[float] = at_s[at_s >= -warm_up_s][::-1].tolist()
+        count = len(self.at_s)
+        self.is_post: list[bool] = (methods.random(count) < POST_SHARE)[::-1].tolist()
+        self.is_search: list[bool] = (routes.random(count) < SEARCH_SHARE)[::-1].tolist()
+        self.work_s: list[float] = work.lognormal(math.log(MEDIAN_S), SPREAD, count)[::-1].tolist()
+        self.luck: list[list[float]] = luck.random((count, TRIES_MAX))[::-1].tolist()
 
 
 class Workers:
