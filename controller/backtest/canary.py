@@ -21,7 +21,7 @@ A good version must also have done the same work as the old one, which `canary_w
 """
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum, StrEnum
 from functools import partial
@@ -56,6 +56,7 @@ SILENT_SHARE_MAX = 0.25  # of the time since its first value, in which a server 
 FAILING_SHARE = 0.5  # of failed requests, from which on a version is not good, whatever the old one does
 BAD_SHARE_MAX = 0.25  # of the old servers, which may be left out as bad
 RISING_NATS = 1.0  # of a rise at the very end, which raises doubt about a version that is proven otherwise
+SHOWN_SHARE = 0.8  # of the clearest difference, which a longer time must have to be reported in its place
 TINY = 1e-24  # a variance
 
 
@@ -306,7 +307,7 @@ def _compare(versions: Versions, measure: Measure, looks: int, *, needs_proof: b
         suspect.append(_part(measure, is_new, is_old, common[times_s < settled_s]))
     is_clear = any(evidence(part) >= alarm for part in suspect)
     if is_clear or (measure.kind is Kind.ERRORS and _nats_of_bursts(measure, is_new, is_old, rows) >= alarm):
-        return described(max([*suspect, overall], key=evidence) if is_clear else parts[0.0], Result.WORSE)
+        return described(_worse_part([*suspect, overall], evidence) if is_clear else parts[0.0], Result.WORSE)
     if measure.kind is Kind.ERRORS and parts[0.0].new >= FAILING_SHARE:
         return described(parts[0.0], Result.UNCLEAR, "and so many failures hide any difference")
     enough, rising = (math.log(looks * len(GOOD_FROM) / FALSE_PASSES), 0.0) if needs_proof else (0.0, RISING_NATS)
@@ -320,6 +321,14 @@ def _compare(versions: Versions, measure: Measure, looks: int, *, needs_proof: b
     if measure.kind is Kind.ERROR_COUNT:
         doubt = "which says little, as the number of requests was not recorded"
     return described(overall, Result.UNCLEAR, doubt)
+
+
+def _worse_part(parts: Sequence[_Part], evidence: Callable[[_Part], float]) -> _Part:
+    """The longest part that is about as bad as the clearest one, so that a constant fault does not look brief."""
+    clearest = max(parts, key=evidence)
+    difference_min = SHOWN_SHARE * (clearest.new - clearest.old)
+    alike = (part for part in parts if part.new - part.old >= difference_min and evidence(part) > 0.0)
+    return max(alike, key=lambda part: len(part.rows), default=clearest)
 
 
 def _failure_before_end(
@@ -446,7 +455,7 @@ def _described(times_s: Floats, measure: Measure, part: _Part, result: Result, d
     evidence = f"{part.requests_new:,.0f} {'requests' if measure.counts_requests else 'values'}"
     # A row has the requests since the row before it.
     begin, end = (duration(float(times_s[row] - times_s[0])) for row in (max(part.rows[0] - 1, 0), part.rows[-1]))
-    evidence += f" of the new one, from {begin} to {end}"
+    evidence += f" of the new one, compared from {begin} to {end}"
     reason = f"{measure.name}: {new} with the new version, {old} with the old one ({evidence})"
     reason += f", {doubt}" if doubt else ""
     return Comparison(measure.name, result, reason, kind.unit, part.old, part.new, limit, *requests)

@@ -137,9 +137,7 @@ def of_file(path: Path, hints: Hints, selection: Selection, last_s: float | None
         pairs = zip(recording.nodes, recording.services, strict=True)
         aliases = {node: recording.aliases[node] | {f"{label}={value}"} for node, value in pairs}
         recording = replace(recording, services=(), aliases=aliases)
-    counters = (
-        ", ".join(dict.fromkeys(map(base_name, recording.counters))) or "none, each row is a separate measurement"
-    )
+    counters = ", ".join(dict.fromkeys(map(base_name, recording.counters))) or "none, each row covers its own interval"
     period = " to ".join(moment(float(recording.times_s[row])) for row in (0, -1))
     versions = _of_recording(recording, selection, hints.worse)
     notes = (f"recorded: {period}", f"read as cumulative counters: {counters}", *versions.notes)

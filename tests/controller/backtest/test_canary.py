@@ -290,6 +290,17 @@ def test_a_recording_shows_whether_the_new_version_is_worse(canary, situation):
     assert result["causes"]
 
 
+@pytest.mark.parametrize(("first_row", "begin"), [(0, "4 min 45 s"), (92, "23 min 30 s")])
+def test_the_result_names_the_time_of_the_difference(canary, first_row, begin):
+    """A constant fault is reported for all the compared time, even if its end is the clearest; a late one is not."""
+
+    def latency(row):
+        return 0.05 if row < first_row else 0.1 + (0.02 * (-1) ** (row // 5) if row < 92 else 0.0)
+
+    _, result = canary(old(0.05, LATENCY) + new(latency, LATENCY))
+    assert f"compared from {begin} to 29 min 45 s" in result["causes"][0]
+
+
 @pytest.mark.parametrize(("servers", "rows"), [(3, 15), (1, 5), (9, 15)], ids=["usual", "short", "idle servers"])
 def test_errors_that_stand_still_are_a_counter(servers, rows, tmp_path, capsys):
     """Errors of long ago do not hide those of the new version, and the output says how the file was read."""
