@@ -30,9 +30,9 @@ class WrappedPlant(Plant):
     def __init__(self, plant: Plant) -> None:
         self._plant = plant
 
-    def _call(self, call: Callable[[], T], deadline_s: float | None = None) -> T:
-        """Make one call to the plant; `deadline_s` is None for calls without a deadline."""
-        del deadline_s
+    def _call(self, name: str, call: Callable[[], T], deadline_s: float | None = None) -> T:
+        """Call the plant's method `name`; `deadline_s` is None for calls without a deadline."""
+        del name, deadline_s
         return call()
 
     @property
@@ -73,7 +73,7 @@ def _passed_on(name: str) -> Callable[..., object]:
     def call(wrapped: WrappedPlant, *args: Any, **kwargs: Any) -> object:  # noqa: ANN401 - those of any method
         deadline_s = args[position] if position < len(args) else kwargs.get("deadline_s")
         method_call = partial(getattr(wrapped._plant, name), *args, **kwargs)  # noqa: SLF001 - this is one of its methods
-        return wrapped._call(method_call, deadline_s)  # noqa: SLF001 - the same
+        return wrapped._call(name, method_call, deadline_s)  # noqa: SLF001 - the same
 
     return call
 
@@ -96,8 +96,8 @@ class MeteredPlant(WrappedPlant):
         self._meter = meter
         self._clock = clock
 
-    def _call(self, call: Callable[[], T], deadline_s: float | None = None) -> T:
-        del deadline_s
+    def _call(self, name: str, call: Callable[[], T], deadline_s: float | None = None) -> T:
+        del name, deadline_s
         with self._meter.calling(self._clock):
             return call()
 
@@ -141,7 +141,7 @@ class BoundedPlant(WrappedPlant):
         self._given_up = True
         self._done.set()
 
-    def _call(self, call: Callable[[], T], deadline_s: float | None = None) -> T:
+    def _call(self, name: str, call: Callable[[], T], deadline_s: float | None = None) -> T:
         deadline_s = self._deadline_s if deadline_s is None else deadline_s
         if self._given_up:
             raise PlantUnavailableError("the request was not sent, because IACE is stopping")
@@ -161,7 +161,10 @@ class BoundedPlant(WrappedPlant):
         self._idle.clear()
         self._work.put(work)
         if not done.wait(deadline_s + GRACE_S):
-            raise PlantUnavailableError(f"there was no answer within {deadline_s + GRACE_S:g} s, the call hangs")
+            raise PlantUnavailableError(
+                f"the call `{name}` to the governed system got no answer within {deadline_s + GRACE_S:g} s: "
+                "check whether that system or this machine is overloaded"
+            )
         if answers.empty():
             raise PlantUnavailableError("the request was given up, because IACE is stopping")
         answer, error = answers.get()
