@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import pairwise
 from textwrap import fill
 from typing import Any
 
@@ -60,8 +61,8 @@ def answer_lines(document: Json) -> Iterator[str]:
         yield f"It is {_subject(first, document)}: {first['text']}."
         yield f"  {_when(first)}. {_cost(first)}".rstrip()
         yield f"  {_reaction(first, document)}"
-        for other in others[:FINDINGS_SHOWN]:
-            yield f"Also {_subject(other, document)}: {other['text']}."
+        for previous, other in pairwise([first, *others[:FINDINGS_SHOWN]]):
+            yield f"{_further_subject(other, previous, document)}: {other['text']}."
             yield f"  {_when(other)}. {_cost(other)}".rstrip()
         if len(others) > FINDINGS_SHOWN:
             yield f"And {len(others) - FINDINGS_SHOWN} more: see --format json."
@@ -140,6 +141,16 @@ def _subject(finding: Json, document: Json) -> str:
     }[Scope(finding["scope"])]
 
 
+def _further_subject(finding: Json, previous: Json, document: Json) -> str:
+    if finding["server"] is None or finding["server"] != previous["server"]:
+        return f"Also {_subject(finding, document)}"
+    return (
+        "The same server was also slow"
+        if FaultKind(finding["kind"]).is_slowness
+        else "The same server had another fault"
+    )
+
+
 def _when(finding: Json) -> str:
     since_s, until_s = finding["since_s"], finding["until_s"]
     if finding["lasts"]:
@@ -155,7 +166,7 @@ def _cost(finding: Json) -> str:
         return f"That slowed {bad:,} requests."
     of = f" of {finding['requests']:,}" if finding["requests"] else ""
     retried = f"; the balancer tried {finding['retried']:,} of them again" if finding["retried"] else ""
-    meaning = f"took over {finding['slow_above']}" if finding["slow_above"] else kind.meaning
+    meaning = f"did not fail, but took over {finding['slow_above']}" if finding["slow_above"] else kind.meaning
     return f"{bad:,}{of} requests {meaning}{retried}."
 
 

@@ -13,6 +13,7 @@ from controller.fleet.logs.formats import TABLE
 from controller.fleet.logs.layouts import Piece
 from controller.fleet.logs.requests import Route
 from controller.fleet.logs.spans import Spans
+from metrics.number_text import moment
 
 HIDDEN = "*"
 NAME_MAX, LINE_MAX = 120, 400  # characters
@@ -32,6 +33,7 @@ _STAMP = (
     r"|(?:Jan|Feb|Ma[ry]|Apr|Ju[nl]|Aug|Sep|Oct|Nov|Dec) +\d\d? \d\d:\d\d:\d\d"
 )
 _TOKEN = re.compile(rf"(?P<stamp>{_STAMP})|(?P<query>\?[^\s\"]*)|(?P<word>(?:[\w%+@~$!]|[.:-]++(?=\w))++)")
+_UNIX_TIME = re.compile(r"(\d{10})(?:\d{3})*(?:\.\d+)?")  # in seconds, or in a smaller unit
 _SMALL_NUMBER = re.compile(r"[:+-]?\d{1,3}(?:\.\d{1,6})?")
 _PROSE = re.compile(r"(?:[A-Za-z]{1,12}[,.:;!]? +|\d{1,6} +)*+(?:[A-Za-z]{1,12}|\d{1,6})?[.!]? *")
 _ABOUT_PEOPLE = re.compile(
@@ -77,12 +79,18 @@ class MaskedLines:
             self._bounds[0, index], self._bounds[1, index] = piece.spans.starts, piece.spans.ends
 
     def line(self, row: int, route: Route) -> str:
-        """A line without its prefix: the fields that a verdict rests on, and the route in place of its path."""
-        parts, first = [], self._starts[row]
+        """A line without its prefix: the fields that a verdict rests on, and the route in place of its path.
+
+        A Unix time is repeated at the end as a date, as verdicts print it.
+        """
+        parts, first, date = [], self._starts[row], ""
         bounds = first + (self._bounds[:, :, row] - first.astype(self._bounds.dtype))
         for (name, before, after), start, end in zip(self._fields, *bounds.tolist(), strict=True):
-            parts += [before, _shown(name, self._data[start:end][:LINE_MAX].decode(errors="replace"), route), after]
-        return printable("".join(parts), LINE_MAX)
+            value = self._data[start:end][:LINE_MAX].decode(errors="replace")
+            parts += [before, _shown(name, value, route), after]
+            if name in {"time", "start"} and (unix_time := _UNIX_TIME.fullmatch(value)):
+                date = f"  ({moment(int(unix_time[1]))})"
+        return printable("".join(parts) + date, LINE_MAX)
 
 
 def _shown(name: str, value: str, route: Route) -> str:

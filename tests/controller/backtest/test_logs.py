@@ -84,7 +84,7 @@ def test_the_first_screen_answers(iace):
     assert lines[2].startswith(f"It is a server, {BAD}: median response time 400 ms, peers ")
     assert lines[2].endswith("at the time of detection.")
     assert lines[3].startswith("  Since 2026-12-03 08:01:4")
-    assert re.search(r"requests took over [\d.]+ times the peers' median", " ".join(text.split()))
+    assert re.search(r"requests did not fail, but took over [\d.]+ times the peers' median", " ".join(text.split()))
     table = lines.index("", 2) + 1
     assert lines[table - 2].startswith("  IACE would have drained it after ")
     assert " ".join(lines[table].split()) == "server requests errors peers 4xx peers median peers p99 peers"
@@ -92,6 +92,22 @@ def test_the_first_screen_answers(iace):
     assert lines[-4].startswith("From the log")
     assert [BAD in line for line in lines[-3:]] == [True] * 3
     assert len(lines) <= 24
+
+
+def test_two_faults_of_one_server_do_not_read_like_two_servers(iace):
+    """The second finding refers to the first one, and failed requests do not count as slow."""
+    requests = with_fault(lambda r: r.server == BAD and r.number % 3 == 0, requests=with_fault(ms=400))
+    text = " ".join(iace(requests)[1].split())
+    assert "The same server was also slow: median response time 400 ms" in text
+    slow = int(re.search(r"(\d+) of \d+ requests did not fail", text)[1])
+    assert slow == pytest.approx(sum(r.ms == 400 and r.status == 200 for r in requests), abs=10)
+
+
+def test_a_unix_time_in_the_proof_is_also_shown_as_a_date(iace):
+    """So the lines of IACE's own format for nginx can be matched with the verdict."""
+    line = '198.51.100.7 [{0.end_s:.3f}] "GET /" {0.status} 0.020 "shop" "{0.server}" "{0.status}" "0.020"\n'
+    text = iace("".join(map(line.format, with_fault())))[1]
+    assert re.search(rf"\[{ONSET_S:.0f}\.\d+\] .*  \(2026-12-03 08:01:40Z\)\n", text)
 
 
 def test_a_log_without_servers_says_what_it_shows(iace):
