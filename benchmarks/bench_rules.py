@@ -59,6 +59,7 @@ def writes(servers: int, services: int, hours: float, interval_s: int) -> Iterat
                 (f"{HISTOGRAM}_bucket", {"le": "0.1"}, every - late),
                 (f"{HISTOGRAM}_bucket", {"le": "+Inf"}, every),
                 (f"{HISTOGRAM}_count", {}, every),
+                (f"{HISTOGRAM}_sum", {}, 0.015 * quick + 0.05 * (every - late - quick) + 0.2 * late),
             ):
                 parts.append(series({"__name__": name, "service": service, **labels, **more}, times_ms, values))
         yield b"".join(parts)

@@ -196,7 +196,8 @@ class FleetReplay:
         if known is None and self._skips_quiet and self._unaffected is not None:
             at_s, latest = self._unaffected
             if now_s - at_s < QUIET_MAX_S and topology.same_as(latest.topology):
-                is_over = np.any([own[0] for own in _over_limits(fleet, 1.0)], axis=0)
+                proven = [own.proven.excess > 1.0 for own in fleet.counts.requests if own.proven is not None]
+                is_over = np.any([*(own[0] for own in _over_limits(fleet, 1.0)), *proven], axis=0)
                 if np.array_equal(is_over, latest.score > 1.0):
                     return latest
         self._unaffected = now_s, known or self._field.update(observation)

@@ -107,8 +107,7 @@ class PrometheusEvidence(EvidenceSource):
         is_large = self._source.skips_quiet(span)
         for part in self._source.past(span, members, ends_s):
             part_ends_s = min(time.monotonic() + PART_S, ends_s)
-            scrape = self._source.scrape
-            tested = part if is_large else self._slower_servers.added_to(part, scrape, span.step_s, part_ends_s)
+            tested = self._slower_servers.added_to(part, self._source.scrape, span.step_s, part_ends_s)
             observations = self._with_routes(tested, span.step_s, part_ends_s)
             moment = Moment(self._prometheus, self.now_s(part_ends_s), part_ends_s)
             yield from self._with_habits(observations, observations, moment, is_large=is_large)

@@ -5,6 +5,8 @@ import pytest
 from real_servers import need
 from virtual_fleet import RecordedFleet, Work, isolated
 
+from controller.fleet.sources.prometheus import quiet_services
+
 pytestmark = [pytest.mark.process, pytest.mark.proof]
 
 QUICK_S, FAULT_S = 0.004, 900
@@ -23,8 +25,13 @@ fleet.signals.slow.slower_by_s = 0.05
 """
 
 
-def test_only_slowness_without_an_explanation_is_a_fault(tmp_path, capsys):
-    """Each service has a server that takes three times as long as its peers, for another reason."""
+@pytest.mark.parametrize("is_large", [False, True])
+def test_only_slowness_without_an_explanation_is_a_fault(is_large, tmp_path, capsys, monkeypatch):
+    """Each service has a server that takes three times as long as its peers, for another reason.
+
+    The result is the same if less is read of quiet services, as in a large fleet.
+    """
+    monkeypatch.setattr(quiet_services, "NODES_MIN", 1 if is_large else 1000)
     need("prometheus", "promtool")
     fleet = RecordedFleet(tmp_path, span_s=6000.0, has_sums=True)
     lately, item = fleet.ago_s < FAULT_S, {"route": "/item"}

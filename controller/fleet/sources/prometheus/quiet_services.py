@@ -4,7 +4,7 @@ A service is *quiet* in a part of the past if none of its servers differs from t
 the detector says which do. Only the shortest window is read of it, and the longer ones are estimated from that. Its
 durations are read for several scrapes together; its requests and errors are read for each, because the rules of
 balancers are replayed on them. All other services are read in full, so the same servers look bad, with the same
-figures.
+figures. The test of mean durations has its own query, for all servers and every scrape.
 
 Prometheus answers the queries for the next *block* of parts while this one is replayed.
 """
@@ -98,12 +98,12 @@ class QuietServices:
         if texts != self._texts:
             self._known_s, self._quiet_texts = 0.0, {}
         self._queries, self._texts = [], texts
-        has_gauges = any(isinstance(own, Signal) and not own.counts_requests for own in all_queried)
+        # Gauges and mean durations are judged in quiet services too, and not right after a start.
+        needs_restarts = any(isinstance(own, Signal) and not isinstance(own, Errors) for own in all_queried)
         for queried in all_queried:
-            begin, windows = len(self._queries), len(self._windows_s)
+            begin, is_needed = len(self._queries), needs_restarts or not isinstance(queried, Restarts)
             for number in range(len(queried.queries(self._windows_s, ()))):
-                window = number % windows if isinstance(queried, Signal) and queried.counts_requests else 0
-                is_needed = has_gauges or not isinstance(queried, Restarts)
+                window = _window(queried, number, len(self._windows_s)) if is_needed else 0
                 self._queries.append(_Query(queried, number, begin + number - window if is_needed else None, window))
         if self._known_s < self._windows_s[-1]:  # until then the longest window cannot be estimated
             return self._prometheus.ask(texts, part, ends_s)
@@ -132,7 +132,8 @@ class QuietServices:
         queried, window_s = query.queried, self._window_s(query, step_s)
         if isinstance(queried, Errors) and query.counts_errors:
             return promql.increase_if_any(queried.bad, window_s, queried.node, failed_calls(queried.bad))
-        return queried.queries([window_s, *self._windows_s[1:]], self._labels)[query.number]
+        text = queried.queries([window_s, *self._windows_s[1:]], self._labels)[query.number]
+        return f"{text} > 0" if isinstance(queried, Restarts) else text  # few counters were reset
 
     def _send(self, text: str, ticks: int, block: Span) -> Future[Table]:
         """Send a query for every `ticks` ticks of a block, only once; a queued one for the current block goes now."""
@@ -188,7 +189,7 @@ class QuietServices:
         texts = []
         for at, query in missing.items():
             first = at - query.number
-            if query.shortest is None:  # restarts have the nodes of a signal
+            if isinstance(query.queried, Restarts):  # which have the nodes of a signal
                 first = [own.queried.node for own in self._queries].index(query.queried.node)
             narrowed = query.queried.among(nodes.answers[first].of(np.flatnonzero(chosen)))
             texts.append(narrowed.queries(self._windows_s, ())[query.number])
@@ -202,6 +203,13 @@ def in_blocks(parts: Sequence[Span], ticks_max: int) -> list[Span]:
     size = min(BLOCK_PARTS_MAX, ticks_max // max((part.count for part in parts), default=1))
     joined = (parts[first : first + size] for first in range(0, len(parts), size))
     return [Span(own[0].start_s, own[0].step_s, sum(part.count for part in own)) for own in joined]
+
+
+def _window(queried: Queried, number: int, windows: int) -> int:
+    """The index of the window of a query, by its number among those of `queried`; 0 for a current value."""
+    if isinstance(queried, Restarts):
+        return number if queried.starts is None else max(0, number - 1)
+    return number % windows if isinstance(queried, Signal) and queried.counts_requests else 0
 
 
 def _moving_mean(values: Floats, ticks: int) -> Floats:
