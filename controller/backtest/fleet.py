@@ -25,7 +25,7 @@ from controller.config.settings import Config
 from controller.system.suggestions import suggestion
 from metrics.assessment import Assessment
 from metrics.errors import BadDataError
-from metrics.findings import SHOWN_CRITICAL
+from metrics.findings import SHOWN_CRITICAL, TrialResult
 from metrics.fleet.peer_findings import PeerFindings
 from metrics.fleet.peers import SUSPICIOUS, PeerComparison
 from metrics.fleet.routes import may_fail_on_a_route
@@ -240,6 +240,7 @@ class _Candidate:
         self._bad_g, self._clean_g = config.gravity.critical, config.isolation.readmit_gravity
         self._last_s, self._tick_s = -math.inf, math.inf
         self._quiet: tuple[object, Assessment] | None = None  # the latest assessment with its `_quiet_state`, if any
+        self._skipped: Observation | None = None  # the previous tick, if it was not assessed while a node was out
 
     def assess(self, observation: Observation) -> tuple[Assessment, PeerFindings | None]:
         """Compare the nodes of a tick; BadDataError without fleet signals. No reading if our isolations affect it."""
@@ -248,12 +249,18 @@ class _Candidate:
         drained = self._drained(topology, fleet, now_s)
         state = self._quiet_state(topology, drained) if self._skips_quiet else None
         # The receipt time is the recorded time; otherwise the assessor would never see an action take effect.
+        observation = replace(observation, fleet=drained, received_s=now_s)
         if self._quiet and state == self._quiet[0] and now_s - self._quiet[1].plant_time_s < QUIET_MAX_S:
             tick = observation.tick
             assessment = replace(self._quiet[1], tick=tick, plant_time_s=now_s, received_s=now_s, anomalies=())
+            self._skipped = None if drained is fleet else observation
         else:
-            assessment = self._assessor.assess(replace(observation, fleet=drained, received_s=now_s))
-            self._quiet = (state, assessment) if state else None
+            if self._skipped is not None:  # the trial of a returning node begins at its last tick out of service
+                self._assessor.assess(self._skipped)
+            assessment, self._skipped = self._assessor.assess(observation), None
+            trials = cast("PeerFindings", assessment.findings).trials.values()
+            is_quiet = state and all(trial.result is TrialResult.PASSED for trial in trials)
+            self._quiet = (state, assessment) if is_quiet else None
         return assessment, cast("PeerFindings", assessment.findings) if drained is fleet else None
 
     def _quiet_state(self, topology: Topology, fleet: Fleet) -> object:
