@@ -178,7 +178,8 @@ class ActivityEvidence:
         self._only_rejections.add(at_s, length_s, rejections, np.maximum(counts[Count.ANSWERED], rejections), group_of)
         self._proven_rejections, faults = None, self._only_rejections.faults
         if faults is not None and (suspects := (faults.excess > 1.0) & self._only_rejections.has_sign).any():
-            answers = by_status(self._counts.total(at_s - min(float(faults.age_s[suspects].min()), WINDOWS_S[0]), at_s))
+            age_s = min(float(faults.age_s[suspects].min()), WINDOWS_S[0])
+            answers = by_status(self._counts.totals(at_s, [age_s])[0])
             if (is_proven := self.statuses.has_stopped_answering(suspects, answers, self._service_of)).any():
                 self._proven_rejections, self._has_rejected = faults._replace(excess=faults.excess * is_proven), True
 
@@ -217,6 +218,11 @@ class ActivityEvidence:
         self.slowness.note_trials(drained=drained, partly=partly)
         for test in self._tests:
             test.forget(drained | partly)
+
+    def note_admissions(self, since_s: Floats) -> None:
+        """Note since when each server has been in service, float64[N]. A test that began earlier can prove nothing."""
+        for test in (*self._tests, self.slowness.far_slower):
+            test.drop_before(since_s)
 
     def signals(self) -> tuple[RequestCounts, ...]:
         """The signals at the time of the latest counts; "rejected" only once a server has been found to reject."""

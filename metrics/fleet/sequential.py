@@ -85,6 +85,10 @@ class SequentialTest:
         """Drop the evidence against these servers, since it has another explanation; bool[N]."""
         self._attempt.score[servers] = 0.0
 
+    def drop_before(self, since_s: Floats) -> None:
+        """Drop the evidence that began before each server's time; float64[N]."""
+        self.begin_again(self._attempt.began_s < since_s)
+
     def add(self, at_s: float, length_s: float, bad: Floats, total: Floats, group: NDArray[np.int32]) -> None:
         """Take in a reading that ends at `at_s`: bad and all requests, float64[N] each. Equal groups are peers."""
         hypothesis, attempt = self._hypothesis, self._attempt

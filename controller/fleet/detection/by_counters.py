@@ -128,6 +128,8 @@ class BalancerEvidence(EvidenceSource):
             drained=np.array([member.drained and not member.held for member in members], np.bool_),
             partly=np.array([member.partly for member in members], np.bool_),
         )
+        if admission is not None:
+            self._evidence.note_admissions(admission.since_s)
         with suppress(PlantError):  # the next tick reports it
             self._look_closer(activity, read_s, group_of, ends_s)
         observation, counters = self._observation(self._evidence, activity.at_s, members, admission), self._counters

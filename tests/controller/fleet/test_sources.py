@@ -125,6 +125,20 @@ def test_a_server_on_trial_gets_no_closer_look():
         assert counters.now_s == second
 
 
+def test_errors_before_an_ejection_do_not_delay_the_proof():
+    """The balancer has taken the server out for a while, so only what it does after its return counts."""
+    counters, members = FailingCounters(1010.0, 1030.0), members_of(f"s{n}" for n in range(5))
+    evidence = BalancerEvidence(counters, Services(FleetSettings()), None, lambda: counters.now_s + 0.5)
+    evidence.connect(members, np.inf)
+    field, admission = PeerComparison(), all_admitted(members)
+    for second in range(1001, 1024):
+        counters.now_s = float(second)
+        if second == 1020:
+            admission = replace(admission, since_s=np.array([1020.0, *admission.since_s[1:]]))
+        reading = field.update(*evidence.latest(Span(second, 1.0), admission, np.inf))
+    assert reading.proven[0]
+
+
 def test_groups_by_labels_are_kept_without_metrics(source):
     """Only Prometheus has labels; while it does not answer, servers keep the groups that it has shown."""
     evidence, members = source
