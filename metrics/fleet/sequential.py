@@ -86,8 +86,10 @@ class SequentialTest:
         self._attempt.score[servers] = 0.0
 
     def drop_before(self, since_s: Floats) -> None:
-        """Drop the evidence that began before each server's time; float64[N]."""
-        self.begin_again(self._attempt.began_s < since_s)
+        """Drop the evidence that began before each server's time, float64[N]; its bad requests do not become usual."""
+        if (is_too_old := (self._attempt.began_s < since_s) & (self._attempt.score > 0.0)).any():
+            self.begin_again(is_too_old)
+            self.forget(is_too_old)
 
     def add(self, at_s: float, length_s: float, bad: Floats, total: Floats, group: NDArray[np.int32]) -> None:
         """Take in a reading that ends at `at_s`: bad and all requests, float64[N] each. Equal groups are peers."""

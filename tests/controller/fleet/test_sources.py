@@ -131,7 +131,7 @@ def test_errors_before_an_ejection_do_not_delay_the_proof():
     evidence = BalancerEvidence(counters, Services(FleetSettings()), None, lambda: counters.now_s + 0.5)
     evidence.connect(members, np.inf)
     field, admission = PeerComparison(), all_admitted(members)
-    for second in range(1001, 1024):
+    for second in range(1001, 1026):  # until the shortest window is full
         counters.now_s = float(second)
         if second == 1020:
             admission = replace(admission, since_s=np.array([1020.0, *admission.since_s[1:]]))
