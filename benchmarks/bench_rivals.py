@@ -136,14 +136,15 @@ def _for_all(function: Callable[[child_process.ChildProcess], object], processes
 
 
 def _results(instance: Instance, loads: dict[Row, Load], fault_at_s: float) -> Iterator[report.Result]:
-    events, is_ready = [], True
+    events, output, is_ready = [], "", True
     if SETUPS[instance.setup].is_governed:
         with closing(Journal(journal_of(instance.balancer), read_only=True)) as journal:
             events = [entry.event for entry in journal.entries()]
+        output = (instance.balancer.daemon.directory / "iace" / "output").read_text(encoding="utf-8")
         passed_s = [event.at_s for event in events if event.kind is EventKind.PHASE_PASSED]
         is_ready = max(passed_s, default=fault_at_s) < fault_at_s
     for row, service in instance.services.items():
-        steps = report.steps_of(events, service.addresses, fault_at_s)
+        steps = report.steps_of(events, service.addresses, fault_at_s, output)
         result = report.result_of(instance.setup, row, service, steps, loads[row].lag_s)
         yield result if is_ready else replace(result, flaw=f"{instance.setup} did not govern before the fault")
 

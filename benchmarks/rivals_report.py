@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import json
 import math
+import re
 import statistics
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
+from datetime import datetime
 from pathlib import Path
 from typing import NamedTuple
 
 from rivals_traffic import BAD_SERVER, FAULTS, LATE_S, SLOW_S, Row, Service
 
+from controller.fleet.detection import suspect_servers
 from state.machine.event import Event
 
 WITH_IACE = "+iace"
@@ -28,6 +31,7 @@ BEHIND_MAX = 0.2  # points that HAProxy with IACE may lose beside the best balan
 FEWER_404_MIN = 10.0
 LATE_SHARE_MAX = 0.001  # of the requests, which is half of `BEHIND_MAX`
 STUDENT_T = (12.71, 4.30, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26)  # for 95 %, from one degree of freedom on
+SUSPECT_LINE = re.compile(rf"^\[(.+?)\] WARNING iace\.{re.escape(suspect_servers.__name__)}: (\S+): (.*)", re.MULTILINE)
 
 
 class Step(NamedTuple):
@@ -87,8 +91,8 @@ class Result:
         return step.server == BAD_SERVER and step.at_s >= 0.0 and self.row.fault != "none"
 
 
-def steps_of(events: Iterable[Event], addresses: Sequence[str], fault_at_s: float) -> list[Step]:
-    """The steps in a journal that concern these servers. HAProxy's names have a dash in place of the colon."""
+def steps_of(events: Iterable[Event], addresses: Sequence[str], fault_at_s: float, output: str = "") -> list[Step]:
+    """The steps in a journal that concern these servers, and the suspects that IACE's `output` names."""
     kinds = {
         "GRAVITY_WELL_CONFIRMED": "finding",
         "PRECAUTION_TAKEN": "precaution",
@@ -97,12 +101,21 @@ def steps_of(events: Iterable[Event], addresses: Sequence[str], fault_at_s: floa
     }
     steps = []
     for event in events:
-        address = (event.data.get("node") or event.data.get("subject") or "").rpartition("/")[2].replace("-", ":")
+        address = _address(event.data.get("node") or event.data.get("subject") or "")
         if event.kind in kinds and address in addresses:
             kind = "weight" if kinds[event.kind] == "drain" and "weight_share" in event.data else kinds[event.kind]
             at_s = round(event.at_s - fault_at_s, 2)
             steps.append(Step(at_s, addresses.index(address), kind, event.data.get("reason", "")))
-    return steps
+    for stamp, node, reason in SUSPECT_LINE.findall(output):
+        if (address := _address(node)) in addresses:
+            at_s = round(datetime.fromisoformat(stamp).timestamp() - fault_at_s, 2)
+            steps.append(Step(at_s, addresses.index(address), "finding", reason))
+    return sorted(steps, key=lambda step: step.at_s)
+
+
+def _address(node: str) -> str:
+    """HAProxy's names have a dash in place of the colon."""
+    return node.rpartition("/")[2].replace("-", ":")
 
 
 def place_of(at_s: float, steps: Sequence[Step], *, reached_bad: bool) -> int:

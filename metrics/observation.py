@@ -451,7 +451,7 @@ class MissingData:
         text: what is missing and why, worded to follow the names of the servers and a colon.
         to_do: what to do about it, without a full stop.
         may_hang: whether the servers have stopped answering requests, while their peers go on.
-        may_be_wrong: whether their answers may be wrong, although all signals have data and show no fault.
+        may_be_wrong: whether their answers may be wrong or late, also where all signals have data and show no fault.
     """
 
     nodes: frozenset[NodeId]

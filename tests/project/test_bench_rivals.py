@@ -51,6 +51,14 @@ def test_requests_wait_for_a_worker(count, expected):
     assert [workers.end_time(0.0, 1.0) for _ in expected] == expected
 
 
+def test_a_suspect_in_the_output_is_named():
+    """That holds for a healthy server too."""
+    line = "[1970-01-01 00:02:00Z] WARNING iace.controller.fleet.detection.suspect_servers: shop/127.0.0.1:{}: slow\n"
+    addresses = [f"127.0.0.1:{port}" for port in range(6)]
+    steps = report.steps_of([], addresses, 100.0, "".join(map(line.format, (BAD, 5, 9))))
+    assert steps == [(20.0, BAD, "finding", "slow"), (20.0, 5, "finding", "slow")]
+
+
 def test_each_lost_request_has_its_place():
     """The journal's steps divide the losses at the bad server; the warm-up and other services do not count."""
     addresses = [f"127.0.0.1:{port}" for port in range(1, 7)]

@@ -16,6 +16,7 @@ import numpy as np
 from controller.fleet.admission import Admission
 from controller.fleet.balancers.kind import Member, ServerCounters
 from controller.fleet.detection.by_counters import BalancerEvidence, slower_by_ms
+from controller.fleet.detection.suspect_servers import SuspectReports
 from controller.fleet.evidence_source import EvidenceSource, Pace
 from controller.fleet.live_log.follower import LogProblem
 from controller.fleet.live_log.lines import REMEMBERED_S, LiveLogs, LogReading
@@ -143,6 +144,7 @@ class LogEvidence(EvidenceSource):
             counters = BalancerEvidence(self._own, services, store, now_s=self._clock_s)
         self._counted, self.name = counters, counters.name
         self._finder, self._judge = TryFinder(services.naming), LogJudge()
+        self._suspects = SuspectReports()
         self._has_started = False
         self._gap_s = -math.inf  # the latest reading that lacked many lines
         self._arrived_s: dict[tuple[str, str | None], float] = {}  # when each server was first seen at its address
@@ -274,11 +276,18 @@ class LogEvidence(EvidenceSource):
         excuses = {node: own for node, own in fleet.excuses.items() if not is_covered[topology.index[node]]}
         excuses |= {topology.nodes[at]: _EXCUSES[own] for at, own in judge.excuses().items() if by_model[ERRORS][at]}
         missing = [MissingSource.because(name, own.text) for name, own in problems.items()]
+        suspects = self._suspects.of(
+            {topology.nodes[at]: own for at, own in judge.suspects().items() if is_covered[at]}
+        )
         return replace(fleet, excuses=excuses).with_counts(
             requests=judged,
             traffic=judge.traffic(signals.evidence_s) if is_alone else signals.traffic,
             missing=(*signals.missing, *(missing if is_missing else ())),
-            missing_data=(*signals.missing_data, *self._missing_data(topology, problems if is_blind else {})),
+            missing_data=(
+                *signals.missing_data,
+                *suspects,
+                *self._missing_data(topology, problems if is_blind else {}),
+            ),
         )
 
     def _covered(self, errors: RequestCounts, topology: Topology) -> Bools:

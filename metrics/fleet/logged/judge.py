@@ -18,6 +18,7 @@ from metrics.fleet.logged.hangs import Hangs
 from metrics.fleet.logged.pasts import OwnPasts
 from metrics.fleet.logged.recent import OpenRequests, RecentCounts, Tally, rearranged, tally
 from metrics.fleet.logged.servers import LoggedServers
+from metrics.fleet.logged.suspects import Suspect, Suspects
 from metrics.fleet.requests.faults import ALL_ROUTES, Fault, FaultKind
 from metrics.fleet.requests.model import RequestModel
 from metrics.fleet.requests.table import Bools, Indices, Integers, Requests
@@ -71,6 +72,7 @@ class LogJudge:
         self.latest = np.zeros((len(Tally), 0))
         self.slower_by_ms: PerNode = 0.0
         self._model, self._pasts, self._open, self._affinity = RequestModel(), OwnPasts(), OpenRequests(), Affinity()
+        self._suspects = Suspects()
         nothing, no_numbers = np.zeros(0, np.bool_), np.zeros(0, np.intp)
         self._servers = LoggedServers((), no_numbers, (), nothing, nothing, nothing, nothing, np.zeros(0))
         self._server_numbers, self._group_numbers = _Numbers(), _Numbers()
@@ -118,6 +120,7 @@ class LogJudge:
         counts[Tally.MISSING] = self.hangs.missing(at_s, servers, counts[Tally.TRIES])
         self.recent.add(at_s - length_s, at_s, counts)
         self._pasts.add(length_s, servers, counts, self.recent.windows)
+        self._suspects.add(length_s, servers, requests, self._model.was_far_slower, self.recent.windows)
         self._faults = [
             *self.hangs.faults.values(),
             *filterfalse(self._may_restart, self._by_index(self._model.faults())),
@@ -203,6 +206,11 @@ class LogJudge:
             descriptions=texts,
         )
 
+    def suspects(self) -> Mapping[int, Suspect]:
+        """The servers that may be bad, and have no proven fault."""
+        proven = {fault.server for fault in self._faults}
+        return {server: own for server, own in self._suspects.by_index.items() if server not in proven}
+
     def excuses(self) -> Mapping[int, Excuse]:
         """Why some servers may have no fault, although the model has proven one."""
         excuses: dict[int, list[Excuse | None]] = {}
@@ -227,7 +235,7 @@ class LogJudge:
             self._model.forget(np.delete(self._numbers, positions[positions >= 0]).tolist())
             self._numbers = self._server_numbers.of(servers.keys)
             self._index_of = {number: index for index, number in enumerate(self._numbers.tolist())}
-            for part in (self.recent, self.hangs, self._pasts, self._open, self._affinity):
+            for part in (self.recent, self.hangs, self._pasts, self._open, self._affinity, self._suspects):
                 part.rearrange(positions)
             self._rejected_s = rearranged(self._rejected_s, positions, -math.inf)
             was_serving = rearranged(was_serving, positions, new=False)

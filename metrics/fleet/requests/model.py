@@ -21,7 +21,7 @@ from metrics.fleet.requests.silence import ended_silences, lasting_silences
 from metrics.fleet.requests.table import Bools, Integers, Requests
 from metrics.observation import Floats
 
-SLOW_TIMES = TIMES[1]  # for `was_slow`
+SLOW_TIMES, FAR_SLOWER_TIMES = TIMES[1], TIMES[-1]  # for `was_slow` and `was_far_slower`
 
 
 class RequestModel:
@@ -29,10 +29,12 @@ class RequestModel:
 
     Attributes:
         was_slow: for each row of the latest batch, whether it took clearly longer than nine in ten of the peers'.
+        was_far_slower: the same for several times as long.
     """
 
     def __init__(self) -> None:
         self.was_slow: Bools = np.zeros(0, np.bool_)
+        self.was_far_slower: Bools = np.zeros(0, np.bool_)
         nothing = np.zeros(0, np.int32)
         self._rows = Rows.of(Requests(np.zeros(0), nothing, nothing, nothing, np.zeros(0), nothing))
         self._service_of: Integers = nothing
@@ -52,6 +54,7 @@ class RequestModel:
         self.forget([*moved.tolist(), *range(len(service_of), len(self._service_of))])
         self._service_of = service_of = np.array(service_of)
         self.was_slow, order = np.zeros(len(requests), np.bool_), requests.in_order()
+        self.was_far_slower = self.was_slow.copy()
         if not len(new := Rows.of(requests[order])):
             return []
         has_new = np.bincount(service_of[new.server], minlength=service_of.max() + 1) > 0
@@ -59,8 +62,9 @@ class RequestModel:
         comparison = Comparison(self._rows[is_needed], new, service_of, tolerated_ms)
         self._rows = self._rows[~is_needed].followed_by(comparison.kept())
         batch, ended = Batch(comparison), list(ended_silences(comparison))
-        slow = comparison.source[comparison.position[batch.is_in_tail(SLOW_TIMES) & comparison.is_new]]
-        self.was_slow[slow if isinstance(order, slice) else order[slow]] = True
+        for was_slow, times in ((self.was_slow, SLOW_TIMES), (self.was_far_slower, FAR_SLOWER_TIMES)):
+            slow = comparison.source[comparison.position[batch.is_in_tail(times) & comparison.is_new]]
+            was_slow[slow if isinstance(order, slice) else order[slow]] = True
         for scores in self._scores:
             is_bad = batch.is_bad(scores.hypothesis)
             if scores.hypothesis.kind is FaultKind.SLOW or is_bad.any() or not scores.is_zero():
