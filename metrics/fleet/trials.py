@@ -4,8 +4,9 @@ It was proven bad before. So `bad_min` bad requests of the same kind fail its tr
 the same time: that needs neither a full window nor a confirmation. Wald's sequential test weighs its good requests. A
 few rule out that it fails often, and about ninety rule out a fault of one request in twenty.
 
-Counters have no single durations, so their sum is compared with what is tolerated for so many requests. Slow requests
-in a histogram must also show in the windows, since only these know routes and cold caches.
+Counters have no single durations, so their sum is compared with what is tolerated for so many requests. The first
+reading suffices if it is far slower than some hundred readings of the peers. Slow requests in a histogram must also
+show in the windows, since only these know routes and cold caches.
 
 Trials are volatile. After a restart of the controller, the windows alone judge a server on probation.
 
@@ -26,15 +27,17 @@ from metrics.findings import Check, Measured, Trial, TrialResult
 from metrics.fleet.comparison import Basis, SignalComparison
 from metrics.fleet.peer_findings import ComparedNodes, PeerFindings
 from metrics.fleet.statistics import nats_between
-from metrics.fleet.usual_durations import alike_up_to_ms
+from metrics.fleet.usual_durations import REQUESTS_MIN, alike_up_to_ms
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
-from metrics.observation import Count, Counted, Floats, NodeId, RequestCounts, columns_of
+from metrics.observation import Count, Counted, Floats, Indices, NodeId, RequestCounts, columns_of
 
 FAULT_NATS = 7.0  # evidence that fails a trial; a server without a past needs 10 + ln N, and a confirmation
 HEALTH_NATS = math.log(100.0)  # evidence that rules a fault out: one in a hundred gets past it
 RARE_SHARE = 0.05  # of the requests: the smallest fault that a trial rules out
 DEVIATIONS = 3.0  # standard deviations by which a sum of durations must exceed the tolerated one
 READING_SHARE_MAX = 0.6  # of that excess, which one reading may supply: a single long request is no fault
+RECORD_READINGS = 250  # of the peers; a healthy server's reading is slower than all of them once in so many
+RECORD_SHARE_MIN = 0.25  # of a peer's answers, below which a reading is too inaccurate to be compared with theirs
 PATIENCE_MIN_S = 15.0  # after which a server without bad requests gets more, however few it has had
 FULL_PATIENCE = 3.0  # times that time, after which it gets all of them
 LONGEST_WINDOWS = 2.0  # after which a trial ends without a result
@@ -127,6 +130,11 @@ class _Tick:
             self._sums[name] = own, np.array([np.bincount(self.topology.cluster_of, row) for row in own])
         own, sums = self._sums[name]
         return np.asarray(np.maximum(sums[:, self.topology.cluster_of[index]] - own[:, index], 0.0))
+
+    def peers_of(self, index: int) -> Indices:
+        """The healthy peers of the server at this index."""
+        peers = np.flatnonzero(self._peers & (self.topology.cluster_of == self.topology.cluster_of[index]))
+        return peers[peers != index]
 
     def limit(self, limit: float | Floats, index: int) -> float:
         """A limit of all servers or of each, for the server at this index."""
@@ -269,6 +277,30 @@ class _RequestTest:
         return np.array([np.interp(at_s, times_s, column) for column in totals.T])
 
 
+class _SlowestReading:
+    """The highest mean duration in any reading of a server's peers, which includes rounding and long requests."""
+
+    def __init__(self) -> None:
+        self._mean_ms = self._answered = 0.0
+        self._readings = 0
+
+    def add(self, answered: Floats, took_ms: Floats) -> None:
+        """Take in a reading of each peer."""
+        has_answers = answered > 0.0
+        means_ms = took_ms[has_answers] / np.maximum(answered[has_answers], REQUESTS_MIN)
+        self._mean_ms = max(self._mean_ms, float(means_ms.max(initial=0.0)))
+        self._answered += float(answered[has_answers].sum())
+        self._readings += len(means_ms)
+
+    def is_broken_by(self, answered: float, took_ms: float) -> bool:
+        """Whether this reading is clearly slower than all of the peers', and these were enough to rule chance out."""
+        return (
+            self._readings >= RECORD_READINGS
+            and answered >= max(REQUESTS_MIN, RECORD_SHARE_MIN * self._answered / self._readings)
+            and bool(took_ms / answered > alike_up_to_ms(self._mean_ms))
+        )
+
+
 class _DurationTest:
     """Adds up the durations since a return, by a signal that only knows their sum in each reading."""
 
@@ -277,6 +309,7 @@ class _DurationTest:
         self._answered = 0.0
         self._surplus_ms: list[float] = []  # by which the answers of each reading took longer than is tolerated
         self._slow_s = -math.inf  # the latest reading with a surplus
+        self._record = _SlowestReading()
 
     def wait(self, tick: _Tick, counts: RequestCounts, index: int) -> None:
         """Take in a tick of the drain."""
@@ -287,6 +320,7 @@ class _DurationTest:
                 return [answered, took_ms, answered**2, answered * took_ms, took_ms**2]
 
             self._of_peers += tick.of_peers(counts.name, rows, index)
+            self._record.add(*activity.counts[np.ix_([Count.ANSWERED, Count.TOOK_MS], tick.peers_of(index))])
 
     def add(self, tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
         """Take in a tick of the trial; None while the usual durations are unknown."""
@@ -300,6 +334,8 @@ class _DurationTest:
         elapsed_s = tick.at_s - began_s
         peers_ms = float(np.nan_to_num(times.peers_ms[index]))  # all servers may be slower than usual now
         tolerated_ms = max(float(times.limit_ms[index]), float(alike_up_to_ms(peers_ms)))
+        bad_min = tick.limit(tick.fleet.counts.bad_min, index)
+        is_record = not self._answered and 2.0 * answered > bad_min and self._record.is_broken_by(answered, took_ms)
         if answered:
             self._answered += answered
             self._surplus_ms.append(took_ms - answered * tolerated_ms)
@@ -309,9 +345,9 @@ class _DurationTest:
             return _Verdict(Trial(_progress(counts, index, elapsed_s, *nats), self._answered))
         trial = Trial(TrialResult.DOUBTFUL, self._answered)
         by_chance_ms = max(traits.took_error_ms, DEVIATIONS * self._deviation_ms() * math.sqrt(self._answered))
-        has_failed = (
+        has_failed = is_record or (
             tick.at_s - self._slow_s < counts.windows_s[0]
-            and self._answered >= tick.limit(tick.fleet.counts.bad_min, index)
+            and self._answered >= bad_min
             and np.minimum(self._surplus_ms, READING_SHARE_MAX * by_chance_ms).sum() > by_chance_ms
         )
         basis = Basis(Check.TRIAL, Measured(1.0, elapsed_s, elapsed_s), Measured(0.0), Counted.TIME, elapsed_s)

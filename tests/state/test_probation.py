@@ -1,6 +1,9 @@
 """What a return costs the users of a simulated service, with the default settings and HAProxy's counters."""
 
+from dataclasses import replace
+
 import pytest
+import queueing_servers
 from governed_queues import GovernedQueues
 from queueing_servers import HEALTHY, Fault, Service
 
@@ -9,9 +12,9 @@ from state.machine.event import EventKind as E
 IDLE = Service(seed=1, servers=6, workers=200, load=0.001, rate=8.0, work="steady", length_s=400.0)
 
 
-def returned(fault, afterwards):
+def returned(fault, afterwards, service=IDLE):
     """A service whose first server was drained for a fault, and is about to return; also that server."""
-    governed = GovernedQueues(IDLE).run(70.0)
+    governed = GovernedQueues(service).run(70.0)
     server = governed.servers.servers[0]
     server.fault = fault
     governed.run(100.0)
@@ -30,6 +33,18 @@ def test_a_broken_server_is_drained_again_after_a_few_requests(fault):
     assert len(governed.drains()) == 2
     assert server.answered - before <= 9
     assert not governed.of(E.PROBATION_ADVANCED)
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize(("afterwards", "drains"), [(Fault(late_s=0.15), 2), (HEALTHY, 1)], ids=["slower", "healthy"])
+def test_the_first_reading_can_end_a_trial_behind_leastconn(afterwards, drains, monkeypatch):
+    """That balancer ignores the lower weight of an idle server, so each second of the trial costs several requests."""
+    monkeypatch.setattr(queueing_servers, "PROBATION_SHARE", 1.0)
+    governed, server = returned(Fault(late_s=0.15), afterwards, replace(IDLE, balance="leastconn"))
+    before = server.answered
+    governed.run(governed.servers.now_s + 15.0)
+    assert len(governed.drains()) == drains
+    assert drains == 1 or server.answered - before <= 5
 
 
 def test_a_recovered_server_earns_its_weight_in_two_steps():
