@@ -13,7 +13,8 @@ With --check the exit code is 1 if a run is spoilt, or a line of the table misse
 
 - HAProxy at its best with IACE is within 0.2 points of the best balancer alone.
 - No balancer is worse with IACE than alone, by more than chance.
-- If a server answers only 404, ten times fewer requests fail with IACE than with any balancer alone.
+- If a server answers only 404, ten times fewer requests fail with IACE than with the same balancer alone. For HAProxy
+  that is any balancer alone.
 - IACE names the bad server in every run, and no other.
 
 It needs Linux, and the programs of `.ci/packages` and `.ci/conda-packages`.
@@ -24,6 +25,7 @@ from __future__ import annotations
 import argparse
 import gc
 import itertools
+import math
 import os
 import resource
 import sys
@@ -47,6 +49,7 @@ from state.journal.journal import Journal
 from state.machine.event import EventKind
 
 RATE_MAX, FAULT_MAX_S = 100.0, 3600.0
+STAGGER_S = 4.3  # between the rows that share an IACE, so that it does not handle all faults in the same second
 
 
 class Instance(NamedTuple):
@@ -87,24 +90,25 @@ def run_batch(rows: Sequence[Row], setups: Sequence[str], keep: Path | None = No
     resource.setrlimit(resource.RLIMIT_NOFILE, (open_files_max, open_files_max))
     warm_up_s = max(SETUPS[setup].warm_up_s for setup in setups)
     requests = {row: Requests(row, warm_up_s) for row in rows}
+    is_shared = any(SETUPS[setup].has_counters and SETUPS[setup].is_governed for setup in setups)
+    begins_s = {row: warm_up_s + number * STAGGER_S * is_shared for number, row in enumerate(rows)}  # of each fault
+    length_s = begins_s[rows[-1]] + rows[-1].fault_s + 2 * SLOW_S  # a request that is open then is lost anyway
     with tempfile.TemporaryDirectory() as temporary:
         directory = Path(tempfile.mkdtemp(dir=keep) if keep else temporary).resolve()
         with ExitStack() as balancers, closing(Loop()) as loop, ExitStack() as governors:
             instances = [own for setup in setups for own in _instances(setup, directory, loop, requests)]
             for instance in instances:
                 balancers.enter_context(instance.balancer.daemon)
-            _start_governors(instances, governors, warm_up_s + rows[0].fault_s)
+            _start_governors(instances, governors, length_s)
             gc.freeze()  # a collection of the drawn requests would stall the loop
-            fault_time = time.monotonic() + warm_up_s
-            fault_at_s = time.time() + fault_time - time.monotonic()
-            loads = {
-                row: Load(loop, own, [each.services[row] for each in instances if row in each.services], fault_time)
-                for row, own in requests.items()
-            }
+            start_time, start_at_s = time.monotonic(), time.time()
+            services = {row: [own.services[row] for own in instances if row in own.services] for row in rows}
+            loads = {row: Load(loop, requests[row], services[row], start_time + begins_s[row]) for row in rows}
             try:
-                loop.run_until(fault_time + rows[0].fault_s + 2 * SLOW_S)  # a request that is open then is lost anyway
+                loop.run_until(start_time + length_s)
             except OverloadError as error:
                 return [report.Result(setup, row, 0, 0, (), flaw=str(error)) for row in rows for setup in setups]
+        fault_at_s = {row: start_at_s + begin_s for row, begin_s in begins_s.items()}
         return [result for instance in instances for result in _results(instance, loads, fault_at_s)]
 
 
@@ -135,16 +139,17 @@ def _for_all(function: Callable[[child_process.ChildProcess], object], processes
         list(pool.map(function, processes))
 
 
-def _results(instance: Instance, loads: dict[Row, Load], fault_at_s: float) -> Iterator[report.Result]:
-    events, output, is_ready = [], "", True
+def _results(instance: Instance, loads: dict[Row, Load], fault_at_s: dict[Row, float]) -> Iterator[report.Result]:
+    events, output = [], ""
     if SETUPS[instance.setup].is_governed:
         with closing(Journal(journal_of(instance.balancer), read_only=True)) as journal:
             events = [entry.event for entry in journal.entries()]
         output = (instance.balancer.daemon.directory / "iace" / "output").read_text(encoding="utf-8")
-        passed_s = [event.at_s for event in events if event.kind is EventKind.PHASE_PASSED]
-        is_ready = max(passed_s, default=fault_at_s) < fault_at_s
+    ready_s = max((event.at_s for event in events if event.kind is EventKind.PHASE_PASSED), default=math.inf)
     for row, service in instance.services.items():
-        steps = report.steps_of(events, service.addresses, fault_at_s, output)
+        is_ready = not SETUPS[instance.setup].is_governed or ready_s < fault_at_s[row]
+        steps = report.steps_of(events, service.addresses, fault_at_s[row], output)
+        steps = [step for step in steps if step.at_s <= row.fault_s]
         result = report.result_of(instance.setup, row, service, steps, loads[row].lag_s)
         yield result if is_ready else replace(result, flaw=f"{instance.setup} did not govern before the fault")
 
