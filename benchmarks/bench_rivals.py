@@ -14,7 +14,7 @@ With --check the exit code is 1 if a run is spoilt, or a line of the table misse
 - HAProxy at its best with IACE is within 0.2 points of the best balancer alone.
 - No balancer is worse with IACE than alone, by more than chance.
 - If a server answers only 404, ten times fewer requests fail with IACE than with the same balancer alone. For HAProxy
-  that is any balancer alone.
+  at its best that is any balancer alone.
 - IACE names the bad server in every run, and no other.
 
 It needs Linux, and the programs of `.ci/packages` and `.ci/conda-packages`.

@@ -213,9 +213,10 @@ def _misses(row: Row, cells: Cells) -> Iterator[str]:
             continue
         if (rival := alone.get(setup.removesuffix(WITH_IACE))) and _is_worse(own, rival):
             yield f"{setup} is worse than the balancer alone: {_mean(own):.2f} % against {_mean(rival):.2f} %"
-        failed, fewest = _failed(own), min(map(_failed, alone.values()), default=math.inf)
+        rivals = alone.values() if setup == f"haproxy{WITH_IACE}" else [rival] if rival else []
+        failed, fewest = _failed(own), min(map(_failed, rivals), default=math.inf)
         if row.fault == "all-404" and FEWER_404_MIN * failed > fewest:
-            yield f"{setup} has {failed:.2f} % failed requests, and the best balancer alone {fewest:.2f} %"
+            yield f"{setup} has {failed:.2f} % failed requests, and a balancer alone {fewest:.2f} %"
         if row.fault != "none" and (unnamed := sum(not result.is_named for result in own)):
             yield f"{setup} did not name the bad server in {unnamed} of {len(own)} runs"
         if wrong := sum(len(result.wrongly_named) for result in own):
