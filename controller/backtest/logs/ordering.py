@@ -16,6 +16,7 @@ from metrics.observation import Floats
 
 BATCH = 50_000  # rows that are judged at a time; more would not fit into the processor's cache
 HELD = 150_000  # further rows, among which a line that comes late finds its place
+SAMPLES = 2000  # times that show where a batch ends
 FINE_MS = 0.001  # the resolution of a duration that is no whole number of milliseconds
 _LINE_BITS = 40
 
@@ -78,8 +79,8 @@ def in_order(blocks: Iterable[LoggedRequests]) -> Iterator[Batch]:
         waiting.append(_Block(number, _tries(logged, number), logged.masked_line))
         rows += len(logged)
         if rows >= BATCH + HELD:
-            times_s = np.concatenate([block.tries.at_s for block in waiting])
-            until_s = math.floor(np.partition(times_s, rows - HELD)[rows - HELD]) + 1.0
+            times_s = np.sort(np.concatenate([block.tries.at_s[:: rows // SAMPLES + 1] for block in waiting]))
+            until_s = math.floor(times_s[len(times_s) * (rows - HELD) // rows]) + 1.0
             due, waiting = _split(waiting, until_s)
             yield _batch(due, is_rewound=is_rewound)
             is_rewound, rows = False, sum(len(block.tries) for block in waiting)

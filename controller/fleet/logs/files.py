@@ -31,7 +31,7 @@ from controller.system import pipes
 from controller.system.text import UNPACKED_FREE_BYTES, UNPACKED_TIMES_MAX, encoding_of
 from metrics.errors import BadDataError, NotPermittedError
 
-BLOCK_BYTES = 1 << 21
+BLOCK_BYTES = 1 << 22
 SCOUTED_BYTES = 1 << 15  # at a time, in search of the first request
 REUSED_BYTES = 30 << 20
 AHEAD_BYTES = 1 << 23  # the blocks of all files that overlap in time, together
@@ -187,7 +187,9 @@ class LogFiles:
                 head += data
                 if first_s < math.inf or len(head) >= pipes.HEAD_BYTES:
                     break
-        first_s = scout.finish().end_s.min(initial=first_s)
+        if first_s == math.inf:
+            first_s = scout.finish().end_s.min(initial=first_s)
+        scout.forget()
         if first_s < math.inf:
             return _File(path, size_bytes, float(first_s), names_servers=_lines_with_servers(scout) > with_servers)
         text = head[:SCOUTED_BYTES].decode(errors="replace")

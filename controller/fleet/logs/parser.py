@@ -78,8 +78,12 @@ class LogParser:
     def finish(self, source: str = "") -> Requests:
         """The request in a last line without an end, if there is one. The source is forgotten."""
         requests = self._read(self._sources.setdefault(source, _Source()).stream.rest(), source)
-        del self._sources[source]
+        self.forget(source)
         return requests
+
+    def forget(self, source: str = "") -> None:
+        """Drop the cut line and the header of a source."""
+        self._sources.pop(source, None)
 
     def note(self, text: str) -> None:
         """Add a sentence to `counts.notes`, once."""

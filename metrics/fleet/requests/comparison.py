@@ -204,13 +204,11 @@ class Comparison:
     def _is_proxy(self, rows: Indices) -> Bools:
         """Whether the client of each of these rows has sent much of what the peers just got."""
         table, position = self.table, self.position.take(rows)
-        start, server, client = self._window_start.take(position), self.server.take(rows), table.client.take(position)
-        peers, same = np.zeros((2, len(rows)), np.uint8)
-        for _ in range(PROXY_WINDOW if rows.size else 0):
-            position = position - 1
-            is_peer = (position >= start) & (table.server.take(position, mode="clip") != server)
-            peers += is_peer
-            same += is_peer & (table.client.take(position, mode="clip") == client)
+        earlier = position - np.arange(1, PROXY_WINDOW + 1)[:, None]
+        is_peer = table.server.take(earlier, mode="clip") != self.server.take(rows)
+        is_peer &= earlier >= self._window_start.take(position)
+        is_same = is_peer & (table.client.take(earlier, mode="clip") == table.client.take(position))
+        peers, same = (own.sum(axis=0, dtype=np.uint8) for own in (is_peer, is_same))
         return np.asarray((same > 0) & (same >= PROXY_SHARE * peers))
 
     def _first_of_last(self, ends: Indices, count: int, rows: Indices) -> Indices:
