@@ -66,7 +66,8 @@ def has_nginx_names(names: Collection[str]) -> bool:
 
 def fits(name: str, values: Sequence[str], times: Times) -> bool:
     """Whether values can be those of the field with this name. Missing ones always can."""
-    present = [value for value in values if value not in MISSING]
+    missing = {""} if name == "flags" else MISSING  # a dash is the usual value of flags
+    present = [value for value in values if value not in missing]
     if name in {"time", "start"}:
         return _are(present[:10], lambda value: not math.isnan(times.time(value)))
     if name in {"status", "server_status"}:

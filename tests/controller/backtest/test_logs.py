@@ -149,6 +149,13 @@ def test_requests_in_two_logs_count_once(iace, from_s, is_left_out, pack):
     assert ("access.log is left out" in notes, not log["remedies"]) == (is_left_out, is_left_out)
 
 
+def test_one_damaged_flag_does_not_hide_the_format(iace):
+    """All other lines of Envoy's log have a dash there."""
+    first, second, *others = log_text("envoy", healthy()[:30]).splitlines(keepends=True)
+    _, document = iace("".join([first, second.replace(" - ", " \N{EN DASH} "), *others]), "--format", "json")
+    assert document["log"]["formats"] == ["Envoy"]
+
+
 def test_figures_say_which_time_they_are_from(iace):
     """The peers' share is that during the whole fault, and durations are those at the time of detection."""
     usual = with_fault(lambda r: r.number % 200 == 0, from_s=0, until_s=np.inf)
