@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -84,10 +84,10 @@ class LineReader:
             options.other_time if is_csv or recognised.dialect.name == "table" else None,
         )
         self._statuses = Converter(status_in, np.int16)
-        self._outcomes = Converter(self._outcome_of, np.uint8)
-        self._is_other_event = Converter(
-            lambda text: bool(re.fullmatch(self._dialect.other_events or "(?!)", text)), bool
-        )
+        # These must not refer to the reader: in a cycle, its large tables would wait for a garbage collection.
+        self._outcomes = Converter(partial(_outcome_of, self._dialect.outcomes), np.uint8)
+        other_events = re.compile(self._dialect.other_events or "(?!)")
+        self._is_other_event = Converter(lambda text: bool(other_events.fullmatch(text)), bool)
         self._retries = Converter(_retries_in, np.int16)
         self._durations = {
             field.name: Durations(field.unit) for field in self.layout.fields if field.unit in MS_IN_UNIT
@@ -163,10 +163,6 @@ class LineReader:
             if name in fields and name in self._durations
             else np.full(count, np.nan)
         )
-
-    def _outcome_of(self, flags: str) -> int:
-        patterns = self._dialect.outcomes
-        return next((_BY_FLAGS[name] for name in patterns if re.search(patterns[name], flags)), Outcome.ANSWERED)
 
     def _retry_counts(self, fields: Fields, count: int) -> NDArray[np.int16]:
         """Failed tries that a line only counts: negative if they went to other servers than the one that it names."""
@@ -252,6 +248,10 @@ class LineReader:
             columns["server"][is_unserved] = NO_SERVER
         outcome[is_abandoned], status[is_abandoned] = Outcome.ABANDONED, GAVE_UP
         columns["outcome"], columns["status"] = outcome, status
+
+
+def _outcome_of(patterns: Mapping[str, str], flags: str) -> int:
+    return next((_BY_FLAGS[name] for name in patterns if re.search(patterns[name], flags)), Outcome.ANSWERED)
 
 
 def _taken(fields: Fields, rows: Indices | Flags) -> dict[str, Spans]:

@@ -5,6 +5,7 @@ import re
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime, tzinfo
+from functools import partial
 
 import numpy as np
 from numpy.typing import NDArray
@@ -141,15 +142,11 @@ class Times:
         self._zone = zone
         self._other_time = other_time
         self._minutes = Cache(np.float64)
-        self._whole = Converter(self.time, np.float64)
+        self._whole = Converter(partial(_time_s, zone, other_time), np.float64)  # a method would form a cycle
 
     def time(self, text: str) -> float:
         """One stamp."""
-        time_s = time_in(text, self._zone)
-        if math.isnan(time_s) and self._other_time is not None:
-            time_s = self._other_time(text)
-            return time_s if 0 <= time_s < LATEST_S else math.nan
-        return time_s if EARLIEST_S < time_s < LATEST_S else math.nan
+        return _time_s(self._zone, self._other_time, text)
 
     def __call__(self, stamps: Spans) -> Floats:
         """All stamps."""
@@ -210,6 +207,14 @@ class Times:
         seconds += np.repeat(minutes_s, np.append(firsts[1:], len(stamps)) - firsts)
         seconds[~is_valid] = np.nan
         return seconds
+
+
+def _time_s(zone: tzinfo | None, other_time: Callable[[str], float] | None, text: str) -> float:
+    time_s = time_in(text, zone)
+    if math.isnan(time_s) and other_time is not None:
+        time_s = other_time(text)
+        return time_s if 0 <= time_s < LATEST_S else math.nan
+    return time_s if EARLIEST_S < time_s < LATEST_S else math.nan
 
 
 def _is_digit(characters: NDArray[np.uint8]) -> Flags:
