@@ -78,7 +78,7 @@ class LogJudge:
         self._server_numbers, self._group_numbers = _Numbers(), _Numbers()
         self._numbers: Indices = no_numbers  # of the servers in the model
         self._index_of: dict[int, int] = {}  # the inverse
-        self._rejected_s = np.zeros(0)  # when each was last proven to reject requests
+        self._rejected_s = np.zeros(0)  # when each was last proven to reject requests, or was out for that
         self._faults: list[Fault] = []
         self._streams_s: dict[int, float] = {}
         self._is_displaced = nothing
@@ -126,6 +126,7 @@ class LogJudge:
             *filterfalse(self._may_restart, self._by_index(self._model.faults())),
         ]
         self._rejected_s[[fault.server for fault in self._faults if fault.kind not in _SIGNALS]] = at_s
+        self._rejected_s[servers.isolated & (self._rejected_s > at_s - WINDOWS_S[-1])] = at_s  # its trial needs them
         self._is_displaced = self._displaced()
         self.hangs.unexplained = [own for own in self.hangs.unexplained if not self._is_displaced[own.server]]
 

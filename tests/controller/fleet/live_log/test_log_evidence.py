@@ -63,6 +63,21 @@ def test_quick_wrong_answers_are_a_fault():
     assert "404" in str(governed.of(EventKind.ISOLATION_INTENDED)[0].data)
 
 
+@pytest.mark.proof
+def test_the_first_wrong_answers_end_a_trial_without_a_lower_weight():
+    """Behind nginx it returns with all of its requests, later than the longest window reaches back."""
+
+    class WithoutProbation(LoggingServers):
+        def __init__(self, service):
+            super().__init__(service)
+            self.changes = {"web1": {"partly": False}}
+
+    governed = govern(shop(length_s=FAULT_S + 100.0), simulate=WithoutProbation).run(FAULT_S)
+    governed.servers.status = lambda server: 404 if server == "web1" else 200
+    _, again = governed.run().drains()
+    assert again.data["finding"]["test"] == "trial"
+
+
 @pytest.mark.parametrize("every_s", [3, 15])
 @pytest.mark.parametrize(("status_before", "drained"), [(200, ["web1"]), (404, [])])
 def test_a_few_good_answers_show_that_a_server_has_not_always_rejected(status_before, drained, every_s):
