@@ -31,7 +31,7 @@ NOT_APPLIED = (
     "The limit on isolations in all services together is not applied.",
 )
 ALONE, TOO_FEW = "the only server of its service", f"fewer than {REQUESTS_MIN} requests beside as many of its peers"
-_AT_DETECTION = ", at the time of detection"  # durations are; shares are those of the whole fault
+_AT_DETECTION = ", at the time of detection"  # a slow tail's figures are; others are those of the whole fault
 _SYMPTOMS = {Sum.FAILED: FaultKind.ERRORS, Sum.REJECTED: FaultKind.REJECTED, Sum.LOG_MS: FaultKind.SLOW}
 
 
@@ -146,7 +146,7 @@ def _server_findings(past: LogPast) -> Iterator[Json]:
         steps = (starts_s + timeline.step_s > fault.since_s) & (starts_s <= fault.until_s)
         # It lasts if the server's requests since its last sign are too few to show that it is over.
         pause_s = (fault.until_s - fault.since_s) / max(fault.bad, 1)
-        period = _AT_DETECTION if fault.kind.is_slowness else ""
+        period = _AT_DETECTION if fault.kind is FaultKind.SLOW_TAIL else ""
         yield {
             "scope": Scope.SERVER.value,
             "is_proven": True,
@@ -270,7 +270,7 @@ def _suspects(past: LogPast, at_s: float) -> Json:
         score = SHOWN_CRITICAL * score_of(fault)
         period = f", from {span_text(fault.since_s, fault.until_s, moment)}"
         text = past.text_of(fault) + (
-            f"{_AT_DETECTION}, {moment(fault.proven_s)}" if fault.kind.is_slowness else period
+            f"{_AT_DETECTION}, {moment(fault.proven_s)}" if fault.kind is FaultKind.SLOW_TAIL else period
         )
         return {"node": nodes[fault.server], "g": score, "at_s": at_s, "why": [{"text": text}]}
 

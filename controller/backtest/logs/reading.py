@@ -10,13 +10,13 @@ from itertools import pairwise
 import numpy as np
 
 from controller.backtest.logs.ordering import BATCH, Batch, Tries, in_order
-from controller.backtest.logs.sums import LogSums, ServerSums, spread
+from controller.backtest.logs.sums import BUCKETS, LogSums, ServerSums, buckets_of, quantile_ms, spread
 from controller.backtest.logs.timeline import Timeline
 from controller.fleet.logs.requests import NO_SERVER, Names, Requests as LoggedRequests
 from metrics.fleet.requests.batch import BAD_MIN
 from metrics.fleet.requests.faults import ALL_ROUTES, BAD_ANSWERS, Fault, FaultKind
 from metrics.fleet.requests.model import RequestModel
-from metrics.fleet.requests.table import Answer, Bools, Indices, Requests, answers_of
+from metrics.fleet.requests.table import Answer, Bools, Indices, Integers, Requests, answers_of
 from metrics.observation import Floats
 
 PROOF_LINES = 3
@@ -89,6 +89,7 @@ class _Reader:
         self._judged_s = -math.inf
         self._ended: list[Fault] = []  # in this pass over the time of the log
         self._answers: dict[tuple[int, FaultKind, float], Floats] = {}  # sums of `_answers_during`, by fault
+        self._durations: dict[tuple[int, float, int], Floats] = {}  # of `_durations_during`, by server, start and route
 
     def add(self, batch: Batch) -> None:
         past, tries = self._past, batch.tries
@@ -135,12 +136,33 @@ class _Reader:
         own_bad, own, peers_bad, peers = self._answers.pop((first.server, longest.kind, longest.since_s), np.zeros(4))
         if own and peers and longest.route == first.route:
             first = replace(first, share=float(own_bad / own), peers_share=float(peers_bad / peers))
+        first = self._with_medians(first, faults)
         share = bad / requests if requests and first.route == ALL_ROUTES else first.share
         hypotheses = (fault.hypothesis for fault in counted if fault.hypothesis)
         widest = min(hypotheses, key=lambda own: (own.kind is FaultKind.SLOW_TAIL, own.slower), default=None)
         return replace(
             first, since_s=since_s, until_s=until_s, requests=requests, bad=bad, share=share, hypothesis=widest
         )
+
+    def _with_medians(self, first: Fault, faults: list[Fault]) -> Fault:
+        """A slow server's fault with the medians of its whole time; the few requests of a proof overstate them."""
+        if first.kind is not FaultKind.SLOW:
+            return first
+        keys = ((fault.server, fault.since_s, first.route) for fault in faults)
+        counts = [self._durations.pop(key) for key in keys if key in self._durations]
+        longest = max(counts, key=lambda own: own[0].sum(), default=np.zeros((2, BUCKETS)))
+        took_ms, peers_ms = (quantile_ms(own, 0.5) for own in longest)
+        return first if took_ms is None or peers_ms is None else replace(first, took_ms=took_ms, peers_ms=peers_ms)
+
+    def _add_durations(self, faults: Iterable[Fault], tries: Tries) -> None:
+        by_end = sorted((fault for fault in faults if fault.kind is FaultKind.SLOW), key=lambda fault: fault.until_s)
+        slow = {(fault.server, fault.since_s, fault.route): fault for fault in by_end}  # several tests prove the same
+        if slow and len(self._durations) < PROOFS_MAX:
+            is_timed = (answers_of(tries.status) < Answer.GIVEN_UP) & (tries.took_ms >= 0.0)
+            buckets = np.where(is_timed, buckets_of(tries), BUCKETS)
+            for key, fault in slow.items():
+                counts = _durations_during(fault, tries, buckets, self._service_of)
+                self._durations[key] = self._durations.get(key, 0.0) + counts
 
     def _judge(self, tries: Tries, batch: Batch) -> None:
         past, service_of, model = self._past, self._service_of, self._model
@@ -152,7 +174,9 @@ class _Reader:
             was_slow[rows] = model.was_slow
         self._judged_s = float(tries.at_s[-1])
         self._ended += ended
-        for fault in (*ended, *model.open_faults()):
+        faults = [*ended, *model.open_faults()]
+        self._add_durations(faults, tries)
+        for fault in faults:
             key = fault.server, fault.kind, fault.since_s
             if fault.kind in _ANSWERS and len(self._answers) < PROOFS_MAX:
                 self._answers[key] = self._answers.get(key, 0.0) + _answers_during(fault, tries, service_of)
@@ -175,13 +199,26 @@ def _parts(at_s: Floats) -> list[slice]:
     return [slice(*pair) for pair in pairwise(sorted({0, *ends, len(at_s)}))]
 
 
-def _answers_during(fault: Fault, tries: Tries, service_of: Indices) -> Floats:
-    """The bad and all tries of a server, then of its peers, as far as a fault of statuses covers them."""
+def _rows_during(fault: Fault, tries: Tries, service_of: Indices) -> Indices:
+    """The tries of a server and its peers in the time of a fault, and on its route."""
     rows = slice(tries.at_s.searchsorted(fault.since_s), tries.at_s.searchsorted(fault.until_s, side="right"))
     is_covered = tries.service[rows] == service_of[fault.server]
     if fault.route != ALL_ROUTES:
         is_covered &= tries.route[rows] == fault.route
-    covered = rows.start + np.flatnonzero(is_covered)
+    covered: Indices = rows.start + np.flatnonzero(is_covered)
+    return covered
+
+
+def _durations_during(fault: Fault, tries: Tries, buckets: Integers, service_of: Indices) -> Floats:
+    """float64[2, BUCKETS], the tries of a server and of its peers by duration; `BUCKETS` marks those without one."""
+    covered = _rows_during(fault, tries, service_of)
+    cells = buckets[covered] + (BUCKETS + 1) * (tries.server[covered] != fault.server)
+    return np.bincount(cells, minlength=2 * (BUCKETS + 1)).reshape(2, -1)[:, :BUCKETS].astype(np.float64)
+
+
+def _answers_during(fault: Fault, tries: Tries, service_of: Indices) -> Floats:
+    """The bad and all tries of a server, then of its peers, as far as a fault of statuses covers them."""
+    covered = _rows_during(fault, tries, service_of)
     is_own, is_bad = tries.server[covered] == fault.server, answers_of(tries.status[covered]) == _ANSWERS[fault.kind]
     return np.array([np.count_nonzero(own) for own in (is_own & is_bad, is_own, ~is_own & is_bad, ~is_own)], np.float64)
 

@@ -67,8 +67,7 @@ class ServerSums:
         np.add.at(self.answers.reshape(-1), server * len(Answer) + answer, 1)
         np.minimum.at(self.first_s, server, tries.at_s)
         np.maximum.at(self.last_s, server, tries.at_s)
-        bucket = BUCKETS_PER_NAT * np.log(np.fmax(tries.took_ms, np.float32(SHORTEST_MS)) / np.float32(SHORTEST_MS))
-        cells = server * BUCKETS + np.minimum(bucket + np.float32(0.5), BUCKETS - 1).astype(np.intp)
+        cells = server * BUCKETS + buckets_of(tries)
         is_good = (answer <= np.uint8(Answer.NOT_MODIFIED)) & (tries.took_ms >= 0.0)
         np.add.at(self.durations.reshape(-1), cells[is_good], np.uint32(1))
 
@@ -79,6 +78,13 @@ class ServerSums:
             self.durations = np.pad(self.durations, ((0, more), (0, 0)))
             self.first_s = np.append(self.first_s, np.full(more, np.inf))
             self.last_s = np.append(self.last_s, np.full(more, -np.inf))
+
+
+def buckets_of(tries: Tries) -> Integers:
+    """The column of `ServerSums.durations` for the duration of each try."""
+    bucket = BUCKETS_PER_NAT * np.log(np.fmax(tries.took_ms, np.float32(SHORTEST_MS)) / np.float32(SHORTEST_MS))
+    buckets: Integers = np.minimum(bucket + np.float32(0.5), BUCKETS - 1).astype(np.intp)
+    return buckets
 
 
 def quantile_ms(durations: Integers, share: float) -> float | None:

@@ -194,7 +194,7 @@ class LogFiles:
             return _File(path, size_bytes, float(first_s), names_servers=_lines_with_servers(scout) > with_servers)
         text = head[:SCOUTED_BYTES].decode(errors="replace")
         cause = next((cause for pattern, cause in TABLE["causes"].items() if re.search(pattern, text)), "")
-        if not cause and re.search(TABLE["unknown"]["pattern"], text):
+        if not cause and _is_unknown_log(text, is_named=is_named):
             return _File(path, size_bytes, doubt=TABLE["unknown"]["cause"])
         is_other = not is_named and not cause and scout.counts.unread > unread
         return _File(path, size_bytes, problem=cause, is_other=is_other, is_empty=not head.strip())
@@ -211,6 +211,12 @@ class LogFiles:
         last_s = scout.feed(b"".join([head, *ends])).end_s.max(initial=file.first_s)
         last_s = scout.finish().end_s.max(initial=last_s)
         return replace(file, last_s=float(last_s), names_servers=_lines_with_servers(scout) > with_servers)
+
+
+def _is_unknown_log(text: str, *, is_named: bool) -> bool:
+    """Whether a text has requests. In a folder a quarter of its lines must, since scripts and notes quote a few."""
+    has_request = [bool(re.search(TABLE["unknown"]["pattern"], line)) for line in text.splitlines() if line.strip()]
+    return any(has_request) and (is_named or 4 * sum(has_request) >= len(has_request))
 
 
 def _lines_with_servers(parser: LogParser) -> int:

@@ -82,7 +82,6 @@ def test_the_first_screen_answers(iace):
     _, text = iace(with_fault(until_s=np.inf, ms=400))
     lines = text.splitlines()
     assert lines[2].startswith(f"It is a server, {BAD}: median response time 400 ms, peers ")
-    assert lines[2].endswith("at the time of detection.")
     assert lines[3].startswith("  Since 2026-12-03 08:01:4")
     assert re.search(r"requests did not fail, but took over [\d.]+ times the peers' median", " ".join(text.split()))
     table = lines.index("", 2) + 1
@@ -157,13 +156,14 @@ def test_one_damaged_flag_does_not_hide_the_format(iace):
 
 
 def test_figures_say_which_time_they_are_from(iace):
-    """The peers' share is that during the whole fault, and durations are those at the time of detection."""
+    """Shares and medians are those of the whole fault, even if it was worse when it was detected."""
     usual = with_fault(lambda r: r.number % 200 == 0, from_s=0, until_s=np.inf)
     text = " ".join(iace(with_fault(requests=usual), "--at", str(ONSET_S + 50))[1].split())
     assert re.search(r"100 % of requests failed, peers 0\.[456] %\. .* peers 0\.[456] %, from 2026-12-03 08:01:4", text)
     assert "readmitted it on trial once" in text
-    text = " ".join(iace(with_fault(ms=400), "--at", str(ONSET_S + 50))[1].split())
-    assert re.search(r"suspects at .* ms, at the time of detection, 2026-12-03 08:01:4", text)
+    requests = with_fault(requests=with_fault(ms=400), until_s=ONSET_S + 20, ms=900)
+    text = " ".join(iace(requests, "--at", str(ONSET_S + 50))[1].split())
+    assert re.search(r"time 400 ms, peers 20 ms\. .* suspects at .* 20 ms, from 2026-12-03 08:01:4", text)
 
 
 @pytest.mark.parametrize("content", [b"", b"\n", gzip.compress(b"")], ids=["nothing", "a blank line", "packed"])

@@ -70,6 +70,16 @@ def test_cut_lines_at_both_ends_are_counted(tmp_path, name):
     assert (rows, logs.counts.unread) == (EXPECTED[1:-1], 2)
 
 
+@pytest.mark.parametrize(("other_lines", "unread"), [(9, 0), (1, 2)], ids=["a script", "an unknown format"])
+def test_a_file_in_a_folder_that_only_quotes_a_request_is_left_out(tmp_path, other_lines, unread):
+    """It gets a note, whereas the lines of a log in an unknown format count as unread."""
+    saved(tmp_path, log_text("nginx", REQUESTS))
+    saved(tmp_path, "count += 1\n" * other_lines + 'print("GET /cart HTTP/1.1")\n', "other")
+    rows, logs = read(tmp_path)
+    assert (rows, logs.counts.unread) == (EXPECTED, unread)
+    assert any("other is left out" in note for note in logs.counts.notes) == (not unread)
+
+
 def test_a_folder_is_read_oldest_first(tmp_path):
     """Rotated files are sorted by their content, each counts once, and other files are named in the notes."""
     (tmp_path / "old").mkdir()
