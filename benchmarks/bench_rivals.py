@@ -124,9 +124,9 @@ def _instances(setup: str, directory: Path, loop: Loop, requests: dict[Row, Requ
 
 def _start_governors(instances: Sequence[Instance], running: ExitStack, seconds: float) -> None:
     """Start each IACE, and wait for all: their imports would delay the requests."""
+    child_process.mark()
     balancers = [instance.balancer for instance in instances if SETUPS[instance.setup].is_governed]
     processes = [iace_beside(balancer, seconds + child_process.START_TIMEOUT_S) for balancer in balancers]
-    child_process.mark()
     running.callback(child_process.end)  # the processes that IACE leaves behind to readmit servers
     running.callback(_for_all, child_process.ChildProcess.stop, processes)
     _for_all(child_process.ChildProcess.start, processes)
