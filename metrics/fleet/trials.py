@@ -134,7 +134,7 @@ class _Tick:
     def peers_of(self, index: int) -> Indices:
         """The healthy peers of the server at this index."""
         peers = np.flatnonzero(self._peers & (self.topology.cluster_of == self.topology.cluster_of[index]))
-        return peers[peers != index]
+        return np.asarray(peers[peers != index])
 
     def limit(self, limit: float | Floats, index: int) -> float:
         """A limit of all servers or of each, for the server at this index."""
@@ -320,7 +320,7 @@ class _DurationTest:
                 return [answered, took_ms, answered**2, answered * took_ms, took_ms**2]
 
             self._of_peers += tick.of_peers(counts.name, rows, index)
-            self._record.add(*activity.counts[np.ix_([Count.ANSWERED, Count.TOOK_MS], tick.peers_of(index))])
+            self._record.add(*activity.counts[:, tick.peers_of(index)][[Count.ANSWERED, Count.TOOK_MS]])
 
     def add(self, tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
         """Take in a tick of the trial; None while the usual durations are unknown."""
