@@ -28,7 +28,7 @@ stack:  ## start docker-compose.yml: a cluster, IACE, Prometheus, Alertmanager, 
 demo-fleet: has-haproxy $(VENV)/installed  ## in three minutes: a web server behind HAProxy fails, and IACE drains it
 	@$(BIN)/python benchmarks/demo_fleet.py
 
-test: compiled  ## what a change may break, in a few minutes
+test: compiled  ## what a change may break, in about ten minutes
 	@$(PYTEST) -n 3 -m 'not proof'
 
 proof: compiled  ## what takes longer: real servers end to end, crashes, simulated lives, planted bugs
