@@ -29,6 +29,7 @@ TITLES = {
 PLACES = ("before the first action", "at a lower weight", "in trials", "elsewhere")
 BEHIND_MAX = 0.2  # points that HAProxy with IACE may lose beside the best balancer alone
 FEWER_404_MIN = 10.0
+TICK_S = 1.0  # an event has the time at which its tick was due, and the counters are read later
 LATE_SHARE_MAX = 0.001  # of the requests, which is half of `BEHIND_MAX`
 STUDENT_T = (12.71, 4.30, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26)  # for 95 %, from one degree of freedom on
 SUSPECT_LINE = re.compile(rf"^\[(.+?)\] WARNING iace\.{re.escape(suspect_servers.__name__)}: (\S+): (.*)", re.MULTILINE)
@@ -88,7 +89,7 @@ class Result:
         return [step for step in self.steps if step.kind != "precaution"]
 
     def _is_right(self, step: Step) -> bool:
-        return step.server == BAD_SERVER and step.at_s >= 0.0 and self.row.fault != "none"
+        return step.server == BAD_SERVER and step.at_s > -TICK_S and self.row.fault != "none"
 
 
 def steps_of(events: Iterable[Event], addresses: Sequence[str], fault_at_s: float, output: str = "") -> list[Step]:
@@ -120,7 +121,7 @@ def _address(node: str) -> str:
 
 def place_of(at_s: float, steps: Sequence[Step], *, reached_bad: bool) -> int:
     """The index in `PLACES` of a lost request that was sent at this time."""
-    kinds = [step.kind for step in steps if step.server == BAD_SERVER and 0.0 <= step.at_s <= at_s]
+    kinds = [step.kind for step in steps if step.server == BAD_SERVER and -TICK_S < step.at_s <= at_s]
     if not reached_bad:
         return 3
     if "return" in kinds:
