@@ -4,7 +4,7 @@ It was proven bad before. So `bad_min` bad requests of the same kind fail its tr
 the same time: that needs neither a full window nor a confirmation. Wald's sequential test weighs its good requests. A
 few rule out that it fails often, and about ninety rule out a fault of one request in twenty.
 
-Counters have no single durations, so their sum is compared with what is tolerated for so many requests. The first
+Counters have no single durations, so their sum is compared with what is tolerated for so many requests. An early
 reading suffices if it is far slower than some hundred readings of the peers. Slow requests in a histogram must also
 show in the windows, since only these know routes and cold caches.
 
@@ -335,7 +335,7 @@ class _DurationTest:
         peers_ms = float(np.nan_to_num(times.peers_ms[index]))  # all servers may be slower than usual now
         tolerated_ms = max(float(times.limit_ms[index]), float(alike_up_to_ms(peers_ms)))
         bad_min = tick.limit(tick.fleet.counts.bad_min, index)
-        is_record = not self._answered and 2.0 * answered > bad_min and self._record.is_broken_by(answered, took_ms)
+        is_record = self._answered < bad_min < 2.0 * answered and self._record.is_broken_by(answered, took_ms)
         if answered:
             self._answered += answered
             self._surplus_ms.append(took_ms - answered * tolerated_ms)

@@ -50,7 +50,7 @@ class WeightedFleet(CountedFleet):
 
     def stop_clients(self):
         """Send no requests any more."""
-        self._rate = 0.0
+        self.rate = 0.0
 
     def observe(self):
         load = np.array([self._load(name) for name in self.servers]) if self.capacity and not self.overload else None
@@ -91,7 +91,7 @@ class WeightedFleet(CountedFleet):
 
     def _load(self, name):
         weights = {server: self.table[server].value for server in self._serving()}
-        return self._rate * weights.get(name, 0) / max(1, sum(weights.values())) / self.capacity
+        return self.rate * weights.get(name, 0) / max(1, sum(weights.values())) / self.capacity
 
     def _choose(self, _client):
         serving = self._serving()
