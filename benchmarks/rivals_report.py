@@ -85,7 +85,7 @@ class Result:
 
     @property
     def _naming_steps(self) -> list[Step]:
-        """A precaution names no server: it ends by itself, and nobody is told."""
+        """A precaution names no server: it expires, and causes no message."""
         return [step for step in self.steps if step.kind != "precaution"]
 
     def _is_right(self, step: Step) -> bool:
