@@ -41,7 +41,7 @@ from controller.views.report.event_text import named
 from controller.views.telemetry.counters import heaviest
 from metrics.fleet.evidence import LONGER_MAX
 from metrics.fleet.mean_durations import MeanDurations
-from metrics.fleet.statistics import NATS_MIN
+from metrics.fleet.model import limit_nats
 from metrics.kpi import ERROR_RATIO
 from metrics.number_text import moment
 from metrics.observation import (
@@ -74,7 +74,7 @@ class UsualLevel:
 
     def __init__(self, members: int, rounding: float, times: float) -> None:
         self._rounding = rounding
-        self._nats = NATS_MIN + math.log(members)
+        self._nats = float(limit_nats(members))
         self._tolerated = max(times - 1.0, 0.0)
         self._sum, self._squares, self._count = np.zeros(members), np.zeros(members), np.zeros(members)
         self._previous = np.full(members, np.nan)

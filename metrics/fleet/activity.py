@@ -16,6 +16,7 @@ from dataclasses import replace
 import numpy as np
 from numpy.typing import NDArray
 
+from metrics.fleet.positions import previous_positions, rearranged
 from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.sequential import SIGN_EVERY_S, Hypothesis, SequentialTest, clearest
 from metrics.fleet.short_faults import ended_faults
@@ -273,22 +274,20 @@ class ActivityEvidence:
         """Follow servers that came, went or changed positions."""
         if activity.servers == self.servers:
             return
-        previous = {name: position for position, name in enumerate(self.servers)}
-        positions = np.array([previous.get(name, -1) for name in activity.servers], dtype=np.intp)
+        positions = previous_positions(self.servers, activity.servers)
         if self.servers:
             self._counts.rearrange(positions)
             self._late.rearrange(positions)
-        # The place -1 is that of a new server.
         self._since_s, self._busy_s = (
-            np.append(times_s, activity.at_s)[positions] for times_s in (self._since_s, self._busy_s)
+            rearranged(times_s, positions, activity.at_s) for times_s in (self._since_s, self._busy_s)
         )
         self._refusing_s, self._refused_s, self._down_s, self._error_s = (
-            np.append(times_s, -np.inf)[positions]
+            rearranged(times_s, positions, -np.inf)
             for times_s in (self._refusing_s, self._refused_s, self._down_s, self._error_s)
         )
         self.statuses.rearrange(positions)
         self.slowness.rearrange(positions)
-        self._backlog = np.append(self._backlog, 0.0)[positions]
+        self._backlog = rearranged(self._backlog, positions)
         for test in self._tests:
             test.rearrange(positions)
         self.servers = activity.servers

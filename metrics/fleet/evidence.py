@@ -32,14 +32,8 @@ import numpy as np
 from metrics.findings import Check, Measured
 from metrics.fleet import routes
 from metrics.fleet.comparison import Basis, SignalComparison
-from metrics.fleet.statistics import (
-    TINY,
-    best_quarter,
-    has_requests,
-    nats_between,
-    nats_required,
-    sum_of_peers,
-)
+from metrics.fleet.model import limit_nats, nats_between, over_nats
+from metrics.fleet.statistics import TINY, best_quarter, group_sizes, has_requests, sum_of_peers
 from metrics.observation import Bools, ComparedCounts, Floats, Indices, PerNode, ProvenFaults, RequestCounts
 
 CHANCE_DEVIATIONS = 2.0  # standard deviations by which a reference node's bad requests may exceed the tolerated ones
@@ -126,7 +120,7 @@ def _compare_windows(
     counts: RequestCounts, group: Indices, able: Bools, evidence_s: Floats, bad_min: PerNode, from_s: float = 0.0
 ) -> SignalComparison:
     """Compare the nodes by all of their requests, window by window; windows shorter than `from_s` show no fault."""
-    chance = nats_required(group)
+    chance = limit_nats(group_sizes(group))
     worse_by = np.broadcast_to(counts.worse_by, len(group))
     has_evidence = able & (evidence_s >= np.array(counts.windows_s)[:, None]) & has_requests(counts.bad, counts.of)
     by_route = _expected_by_route(counts, group, has_evidence, worse_by) if counts.by_route else None
@@ -249,12 +243,9 @@ def _confirmed_excess(excess: Floats, window: _Window, shorter: Sequence[_Window
 
 def _is_over(recent: _Window, longer: _Window) -> Bools:
     """bool[n], where fewer of the bad requests in the longer window are recent than chance explains."""
-    latest, bad = np.minimum(recent.bad, longer.bad), longer.bad + TINY
+    latest = np.minimum(recent.bad, longer.bad)
     earlier = np.maximum(longer.total - recent.total, longer.bad - latest)
-    part, even = latest / bad, recent.total / (recent.total + earlier)
-    nats = latest * np.log(part / even + TINY)
-    nats += (longer.bad - latest) * np.log((1.0 - part) / (1.0 - even + TINY) + TINY)
-    return np.asarray((part < even) & (nats > OVER_NATS))
+    return over_nats(latest, longer.bad, recent.total / (recent.total + earlier)) > OVER_NATS
 
 
 def _effect_at_same_times(windows: Sequence[_Window]) -> Floats:

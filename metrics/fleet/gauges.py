@@ -8,7 +8,8 @@ import numpy as np
 from metrics.averages import NORMAL_MAD
 from metrics.findings import Check, Measured
 from metrics.fleet.comparison import Basis, SignalComparison
-from metrics.fleet.statistics import NATS_MIN, TINY, nats_required
+from metrics.fleet.model import NATS_MIN, limit_nats
+from metrics.fleet.statistics import TINY, group_quantile, group_sizes, middle_of_others
 from metrics.observation import Bools, Floats, GaugeValues, Indices
 
 GAUGE_DEVIATIONS = 6.0  # tolerated in a gauge for a single comparison, in robust standard deviations of the peers
@@ -25,25 +26,14 @@ def compare_gauge(gauge: GaugeValues, group: Indices, able: Bools, busy: Bools) 
         able: bool[N], nodes that can be judged.
         busy: bool[N], those of them that serve as peers: the value of an idle node is no reference.
     """
-    excess, own_values, medians = np.full((3, len(group)), np.nan)
     valid = able & np.isfinite(gauge.value)
-    peers, compared = np.flatnonzero(valid & busy), np.flatnonzero(valid)
-    sizes = np.bincount(group[peers], minlength=int(group.max(initial=-1)) + 1)
-    peers = peers[np.lexsort((gauge.value[peers], group[peers]))]
-    ordered, ordered_group = gauge.value[peers], group[peers]
-    compared = compared[sizes[group[compared]] > busy[compared]]  # a node is not its own peer
-    own, is_peer, own_group = gauge.value[compared], busy[compared], group[compared]
-    count, start = sizes[own_group] - is_peer, (np.cumsum(sizes) - sizes)[own_group]
-    low, high = start + (count - 1) // 2, start + count // 2
-    # Without the node itself, every value above its own moves down by a place.
-    median = (ordered[low + (is_peer & (own <= ordered[low]))] + ordered[high + (is_peer & (own <= ordered[high]))]) / 2
-    deviation = _deviation(ordered, ordered_group, sizes)[own_group]
-    tolerated = np.maximum(np.broadcast_to(gauge.worse_by, len(group))[compared], (gauge.times - 1.0) * median)
-    chance = GAUGE_DEVIATIONS * nats_required(group)[compared] / NATS_MIN
-    tolerated = np.maximum(np.maximum(tolerated, chance * deviation), TINY)
+    medians = np.where(valid, np.mean(middle_of_others(gauge.value, valid & busy, group), axis=0), np.nan)
+    own_values = np.where(np.isnan(medians), np.nan, gauge.value)
+    chance = GAUGE_DEVIATIONS * limit_nats(group_sizes(group)) / NATS_MIN
+    by_chance = chance * _deviation(np.where(valid & busy, gauge.value, np.nan), group)
+    tolerated = np.maximum(np.maximum(gauge.worse_by, (gauge.times - 1.0) * medians), np.maximum(by_chance, TINY))
     with np.errstate(over="ignore"):
-        excess[compared] = np.clip((own - median) / tolerated, 0.0, EXCESS_MAX)
-    own_values[compared], medians[compared] = own, median
+        excess = np.clip((own_values - medians) / tolerated, 0.0, EXCESS_MAX)
     is_lasting = np.zeros_like(able)
     if (lasting := gauge.lasting) is not None:
         is_lasting = (lasting.excess > 0.0) & (excess <= 1.0)
@@ -59,14 +49,11 @@ def compare_gauge(gauge: GaugeValues, group: Indices, able: Bools, busy: Bools) 
     return SignalComparison(excess, own_values, medians, basis)
 
 
-def _deviation(ordered: Floats, group: Indices, sizes: Indices) -> Floats:
-    """float64[groups], the robust standard deviation of values that are ordered by group, then by size."""
-    if not ordered.size:
-        return np.zeros(len(sizes))
-    start = np.cumsum(sizes) - sizes
-    low, high = start + np.maximum(sizes - 1, 0) // 2, start + sizes // 2
-    last = len(ordered) - 1  # an empty last group would point past the end
-    low, high = np.minimum(low, last), np.minimum(high, last)
-    distance = np.abs(ordered - ((ordered[low] + ordered[high]) / 2)[group])
-    distance = distance[np.lexsort((distance, group))]
-    return np.asarray(NORMAL_MAD * (distance[low] + distance[high]) / 2 * np.sqrt(sizes / (sizes + PRIOR_PEERS)))
+def _deviation(values: Floats, group: Indices) -> Floats:
+    """float64[N], the robust standard deviation of the known values in each one's group."""
+
+    def median(own: Floats) -> Floats:
+        return np.asarray((group_quantile(own, group, 0.5) - group_quantile(-own, group, 0.5))[group] / 2)
+
+    sizes = np.bincount(group, ~np.isnan(values))[group]
+    return np.asarray(NORMAL_MAD * median(np.abs(values - median(values))) * np.sqrt(sizes / (sizes + PRIOR_PEERS)))

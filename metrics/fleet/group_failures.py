@@ -8,13 +8,13 @@ critical.
 The usual share follows changes within an hour. A failure becomes normal only after it has lasted that long.
 """
 
-import math
 from collections.abc import Callable
 from typing import NamedTuple
 
 import numpy as np
 
-from metrics.fleet.statistics import NATS_MIN, TINY, group_limits, group_quantile, has_requests
+from metrics.fleet.model import limit_nats, nats_against
+from metrics.fleet.statistics import TINY, group_limits, group_quantile, has_requests
 from metrics.number_text import percent
 from metrics.observation import Fleet, Floats, Indices, RequestCounts, Topology, in_both
 
@@ -91,7 +91,7 @@ class GroupFailures:
         better = order[rank < (sizes[group[order]] + 1) // 2]
         bad, total = (np.bincount(group[better], values[better], groups) for values in (bad, total))
         total, has_data = np.maximum(total, TINY), sizes > 0
-        share, good = bad / total, total - bad
+        share = bad / total
 
         usual_share, known_s, failing_s = self._pasts[counts.name]
         is_known = known_s >= KNOWN_AFTER_S
@@ -103,12 +103,10 @@ class GroupFailures:
             best = group_quantile(((bad + 1.0) / (total + 2.0))[group], fleet.counts.wider[able], 0.0)
             unusual[group] = np.minimum(UNUSUAL, OTHER_ZONE_TIMES * best[fleet.counts.wider[able]] + OTHER_ZONE_MORE)
         usual, tolerated = np.where(is_known, usual_share, 0.0), np.where(is_known, worse_by, unusual)
-        expected = np.maximum(usual, 1.0 / (total + 2.0))
-        nats = bad * np.log(share / expected + TINY)
-        nats += good * np.log((1.0 - share) / np.maximum(1.0 - expected, TINY) + TINY) * (expected < 1.0)
+        nats = nats_against(bad, total, np.maximum(usual, 1.0 / (total + 2.0)))
         known_count = sum(np.count_nonzero(past.known_s >= 0.0) for past in self._pasts.values())
-        chance = NATS_MIN + math.log(max(known_count, np.count_nonzero(has_data), 1))
-        limits = (share - usual) / tolerated, np.abs(nats) / chance, bad / bad_min
+        chance = limit_nats(max(known_count, np.count_nonzero(has_data), 1))
+        limits = (share - usual) / tolerated, nats / chance, bad / bad_min
         excess = np.clip(np.minimum.reduce(limits), 0.0, EXCESS_MAX)
 
         failing_s = np.where(has_data, np.where(excess > 1.0, failing_s + passed_s, 0.0), failing_s)

@@ -18,14 +18,15 @@ import math
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.fleet.statistics import TINY, rank_nats, sum_of_others
+from metrics.fleet.model import INTERVAL_NATS, accumulated, independence, rank_nats
+from metrics.fleet.positions import rearranged
+from metrics.fleet.statistics import TINY, middle_of_others, sum_of_others
 from metrics.observation import Bools, Floats, Indices, PerNode, SlowerServers
 
 TOLERATED = 1.4  # multiple of the peers' mean that is never a fault; older machines and nightly jobs reach it
 LOSS_MIN_S = 80.0  # a minute at five times the peers' mean, 4 min at twice, 20 min at 1.5 times
 RANKED_TIMES = 1.1  # a mean is divided by this before it is ranked, since healthy servers differ too
 POWERS = (2.5, 8.0, 40.0)  # with a fault, a lag is like the largest of so many healthy ones
-SCORE_MIN = 12.0
 SURPLUS = 1.25  # multiple of its limit at which a sum stops, so that a verdict ends soon after its fault
 OVER = 0.75  # part of its limit below which a sum ends a proven fault; a new one then needs a whole proof
 LAG_MAX = math.log(12.0)  # one very long request proves no more than this
@@ -46,11 +47,10 @@ class MeanDurations:
 
     def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
-        self._lags = np.pad(self._lags, ((0, 0), (0, 1)), constant_values=np.nan)[:, positions]
-        self._scores = np.pad(self._scores, ((0, 0), (0, 1)))[:, positions]
-        self._is_proven = np.append(self._is_proven, values=False)[positions]
+        self._lags = rearranged(self._lags, positions, np.nan)
+        self._scores, self._is_proven = rearranged(self._scores, positions), rearranged(self._is_proven, positions)
         self._loss_s, self._age_s, self._own, self._peers, self._lag_now, self._lag_before = (
-            np.append(values, 0.0)[positions]
+            rearranged(values, positions)
             for values in (self._loss_s, self._age_s, self._own, self._peers, self._lag_now, self._lag_before)
         )
 
@@ -69,7 +69,8 @@ class MeanDurations:
             rounding: by how much two equal means may differ, in their unit.
         """
         own = np.log(np.where(np.isfinite(means) & (means > 0.0), means, np.nan))
-        peers = _median_of_others(own, group)
+        # Of two in the middle the larger one counts, so that a peer that fails quickly makes no server look slow.
+        _, peers = middle_of_others(own, ~np.isnan(own), group)
         lag = np.clip(own - peers, -LAG_MAX, LAG_MAX)
         is_known, is_first = ~np.isnan(lag), self._loss_s == 0.0
         # Servers that are already slow are no measure for a second one.
@@ -77,7 +78,7 @@ class MeanDurations:
 
         least = np.clip(np.log(np.maximum(means - rounding, TINY)) - peers, -LAG_MAX, LAG_MAX)
         lost_s = np.where(is_known, least - math.log(TOLERATED), 0.0) * length_s
-        self._loss_s = np.clip(self._loss_s + lost_s, 0.0, SURPLUS * LOSS_MIN_S)
+        self._loss_s = accumulated(self._loss_s, lost_s, SURPLUS * LOSS_MIN_S)
         self._age_s += length_s
         self.begin_again(self._loss_s == 0.0)
         np.copyto(self._lag_before, self._lag_now, where=is_known)
@@ -88,7 +89,7 @@ class MeanDurations:
             self._own[tested] += part * (own[tested] - self._own[tested])
             self._peers[tested] += part * (peers[tested] - self._peers[tested])
             gains = _gains(self._lags, group, tested, least[tested])
-            self._scores[:, tested] = np.clip(self._scores[:, tested] + gains, 0.0, SURPLUS * SCORE_MIN)
+            self._scores[:, tested] = accumulated(self._scores[:, tested], gains, SURPLUS * INTERVAL_NATS)
         progress = self._progress()
         self._is_proven |= progress > 1.0
         self.begin_again(self._is_proven & (progress < OVER))
@@ -101,20 +102,7 @@ class MeanDurations:
 
     def _progress(self) -> Floats:
         """float64[N], the smaller of each server's two sums, as a part of its limit."""
-        return np.asarray(np.minimum(self._scores.max(axis=0) / SCORE_MIN, self._loss_s / LOSS_MIN_S))
-
-
-def _median_of_others(values: Floats, group: Indices) -> Floats:
-    """float64[N], the median of the other known values in each one's group; NaN if it is unknown, or the only one.
-
-    Of two in the middle the larger one counts, so that a peer that fails quickly makes no server look slow.
-    """
-    is_known = ~np.isnan(values)
-    sizes, others = np.bincount(group), np.bincount(group, is_known).astype(np.intp)[group] - 1
-    ordered = np.append(values[np.lexsort((values, group))], np.nan)  # unknown ones come last in each group
-    middle = (np.cumsum(sizes) - sizes)[group] + np.maximum(others, 0) // 2
-    median = ordered[middle + (values <= ordered[middle])]  # without its own value, the later ones move down
-    return np.where(is_known & (others > 0), median, np.nan)
+        return np.asarray(np.minimum(self._scores.max(axis=0) / INTERVAL_NATS, self._loss_s / LOSS_MIN_S))
 
 
 def _gains(recent: NDArray[np.float32], group: Indices, tested: Indices, lag: Floats) -> Floats:
@@ -131,14 +119,10 @@ def _gains(recent: NDArray[np.float32], group: Indices, tested: Indices, lag: Fl
 
 
 def _independence(lags: Floats, group: Indices) -> Floats:
-    """float64[N], how much an interval is worth as evidence, by von Neumann's ratio of the peers' lags.
-
-    A busy period lasts for several intervals, so the lags of servers that queue change less from one to the next than
-    over many.
-    """
+    """float64[N], how much an interval is worth as evidence, by the peers' lags."""
     count = np.count_nonzero(~np.isnan(lags), axis=0)
     deviations = lags - np.nansum(lags, axis=0) / np.maximum(count, 1)
     steps = np.diff(deviations, axis=0) ** 2
     spread = deviations[1:] ** 2 + deviations[:-1] ** 2  # what `steps` is on average without dependence
     near, far = (sum_of_others(np.nansum(values, axis=0), group) + TINY for values in (steps, spread))
-    return np.asarray(np.clip(near / far, WEIGHT_MIN, 1.0))
+    return independence(near, far, WEIGHT_MIN)

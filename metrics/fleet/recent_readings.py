@@ -6,6 +6,7 @@ from collections.abc import Sequence
 import numpy as np
 from numpy.typing import NDArray
 
+from metrics.fleet.positions import rearranged
 from metrics.observation import Floats
 
 _ALL = slice(None)
@@ -52,8 +53,5 @@ class RecentReadings:
 
     def rearrange(self, positions: NDArray[np.intp]) -> None:
         """Reorder the servers by their previous positions; -1 is a new server, which gets zeros."""
-        rearranged = [
-            (at_s, np.where(positions < 0, 0.0, row[..., positions]).astype(row.dtype)) for at_s, row in self._rows
-        ]
-        self._rows = deque(rearranged)
+        self._rows = deque((at_s, rearranged(row, positions)) for at_s, row in self._rows)
         self._sums.clear()

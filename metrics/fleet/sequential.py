@@ -21,7 +21,9 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.fleet.statistics import nats_between, sum_of_others
+from metrics.fleet.model import accumulated, bad_nats, good_nats, limit_nats, nats_between
+from metrics.fleet.positions import rearranged
+from metrics.fleet.statistics import group_sizes, sum_of_others
 from metrics.observation import Bools, ComparedCounts, Counted, Floats, Indices, ProvenFaults
 
 CHANCE_EVERY_S = 1000 * 3600.0
@@ -74,8 +76,8 @@ class SequentialTest:
         """Reorder the servers by their previous positions; -1 is a new server."""
         self._attempt.rearrange(positions)
         self._usual.rearrange(positions)
-        self._last_bad_s = _rearranged(self._last_bad_s, positions)
-        self._last_request_s = _rearranged(self._last_request_s, positions)
+        self._last_bad_s = rearranged(self._last_bad_s, positions)
+        self._last_request_s = rearranged(self._last_request_s, positions)
 
     def forget(self, servers: Bools) -> None:
         """Leave the past of these servers out of the usual share, since they were found to be bad; bool[N]."""
@@ -102,8 +104,8 @@ class SequentialTest:
         reading = _Reading(at_s, length_s, bad, total, group, is_first)
 
         usual = self._usual.share(attempt.counts, group)
-        nats_of_bad = np.log1p(hypothesis.added_share * (1.0 - usual) / usual)
-        attempt.score = np.minimum(attempt.score + self._gain(reading, nats_of_bad), SCORE_MAX)
+        nats_of_bad = bad_nats(hypothesis.added_share, usual)
+        attempt.score = accumulated(attempt.score, self._gain(reading, nats_of_bad), SCORE_MAX)
         attempt.began_s[is_first] = at_s - length_s
         attempt.lasted_s += self._bad_time_s(reading)
         attempt.readings += is_bad
@@ -124,7 +126,7 @@ class SequentialTest:
 
     def _gain(self, reading: _Reading, nats_of_bad: Floats) -> Floats:
         """float64[N], by how much a reading raises each score, if a bad request is worth `nats_of_bad`."""
-        of_good = (reading.total - reading.bad) * math.log1p(-self._hypothesis.added_share)
+        of_good = (reading.total - reading.bad) * good_nats(self._hypothesis.added_share)
         if not self._hypothesis.once_a_reading:
             return reading.bad * nats_of_bad + of_good
         of_bad = np.where(reading.bad > PAIR, 1.0, np.minimum(reading.bad, PAIR_COUNTS)) * nats_of_bad
@@ -134,7 +136,7 @@ class SequentialTest:
         """float64[N], for how long all requests of each server were bad in a reading."""
         bad, total, group = reading.bad, reading.total, reading.group
         # A fault begins somewhere within its first reading, which few requests show only roughly.
-        mean_total = np.bincount(group, total)[group] / np.bincount(group)[group]
+        mean_total = np.bincount(group, total)[group] / group_sizes(group)
         first_s = reading.length_s * bad / (np.maximum(total, mean_total) + 1.0)
         further_s = np.minimum(reading.at_s - self._last_request_s, GAP_MAX_S) * bad / np.maximum(total, 1.0)
         return np.where(reading.is_first, first_s, further_s)
@@ -143,7 +145,7 @@ class SequentialTest:
         """float64[N], the score that a healthy server reaches once in `CHANCE_EVERY_S`."""
         # The first bad request only starts a test. That happens `usual` times as often as a request comes.
         rate = self._attempt.counts.total / np.maximum(at_s - self._attempt.began_s, GAP_MAX_S)
-        required: Floats = np.log1p(CHANCE_EVERY_S * usual * rate) + nats_of_bad
+        required = limit_nats(1.0 + CHANCE_EVERY_S * usual * rate, nats_of_bad)
         if self._hypothesis.once_a_reading:  # rare, large steps overshoot the limit, which Wald's bound ignores
             required -= np.log1p(nats_of_bad)
         return required
@@ -161,7 +163,7 @@ class SequentialTest:
         nats_min = SAME_TIME_NATS + PEERS_FAIL_NATS * (peers_fail & (not hypothesis.by_seconds))
         limits = (
             attempt.score[accused] / required[accused],
-            nats_between(*counts) / (nats_min + np.log(np.bincount(group)[group[accused]])),
+            nats_between(*counts) / limit_nats(group_sizes(group)[accused], nats_min),
             (share - peers_share) / hypothesis.worse_by,
         )
 
@@ -238,9 +240,9 @@ class _Attempt:
 
     def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
-        self.counts = ComparedCounts(*(_rearranged(values, positions) for values in self.counts))
+        self.counts = ComparedCounts(*(rearranged(values, positions) for values in self.counts))
         self.score, self.bad_requests, self.readings, self.lasted_s, self.began_s = (
-            _rearranged(values, positions)
+            rearranged(values, positions)
             for values in (self.score, self.bad_requests, self.readings, self.lasted_s, self.began_s)
         )
 
@@ -269,9 +271,4 @@ class _UsualShare:
 
     def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
-        self._bad, self._total = _rearranged(self._bad, positions), _rearranged(self._total, positions)
-
-
-def _rearranged(values: Floats, positions: Indices) -> Floats:
-    """The values of the servers that had these positions; 0 for the position -1."""
-    return np.append(values, 0.0)[positions]
+        self._bad, self._total = rearranged(self._bad, positions), rearranged(self._total, positions)

@@ -6,11 +6,11 @@ to isolate it.
 
 import numpy as np
 
+from metrics.fleet.model import over_nats
 from metrics.observation import Floats
 
 FAULT_S = 5.0  # the longest short fault
 SHORT_FAULT_OVER_NATS = 3.0  # evidence that it is over: e⁻³ is 1 in 20
-_TINY_SHARE = 1e-9  # prevents division by 0 and the logarithm of 0
 
 
 def ended_faults(at_s: Floats, failed: Floats, ended: Floats, tolerated: float) -> Floats:
@@ -34,15 +34,6 @@ def ended_faults(at_s: Floats, failed: Floats, ended: Floats, tolerated: float) 
     at_end = failed[last, np.arange(len(last))], ended[last, np.arange(len(last))]
     share = (failures - at_end[0]) / (requests - at_end[1] + 1.0)
     good = np.sum(ended - failed, axis=0, where=rows > last)
-    nats = _fewer(*at_end, share) - good * np.log1p(-failures / (requests + 1.0))
+    nats = over_nats(*at_end, share) + over_nats(np.zeros_like(good), good, failures / (requests + 1.0))
     is_over = (nats > SHORT_FAULT_OVER_NATS) & (other_failures <= 1.0 + tolerated * other_requests)
     return np.where(in_fault & is_over, failed, 0.0)
-
-
-def _fewer(failed: Floats, ended: Floats, share: Floats) -> Floats:
-    """Evidence in nats that fewer requests failed than by this share; 0 where as many did."""
-    own = failed / np.maximum(ended, 1.0)
-    nats = failed * np.log((own + _TINY_SHARE) / (share + _TINY_SHARE)) + (ended - failed) * np.log(
-        (1.0 - own + _TINY_SHARE) / (1.0 - share)
-    )
-    return np.where(own < share, nats, 0.0)

@@ -15,6 +15,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from metrics.fleet.positions import rearranged
 from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.sequential import Hypothesis, SequentialTest
 from metrics.fleet.single_clients import is_steadily_slow
@@ -113,11 +114,11 @@ class SlowPeriods:
             for usual in self._usual.values():
                 usual.rearrange(positions)
         self.far_slower.rearrange(positions)
-        self.on_trial = np.append(self.on_trial, np.False_)[positions]
-        self._surplus_ms = np.append(self._surplus_ms, 0.0)[positions]
-        self._unconfirmed = np.append(self._unconfirmed, 0.0)[positions]
-        self._drained_s = np.append(self._drained_s, -np.inf)[positions]
-        self._overtaken_s = np.append(self._overtaken_s, -np.inf)[positions]
+        self.on_trial = rearranged(self.on_trial, positions)
+        self._surplus_ms = rearranged(self._surplus_ms, positions)
+        self._unconfirmed = rearranged(self._unconfirmed, positions)
+        self._drained_s = rearranged(self._drained_s, positions, -np.inf)
+        self._overtaken_s = rearranged(self._overtaken_s, positions, -np.inf)
 
     def add(
         self,

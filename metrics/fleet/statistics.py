@@ -1,4 +1,4 @@
-"""Computes the sums, quantiles and likelihood ratios that all comparisons of peers share.
+"""Computes the sums and quantiles that all comparisons of peers share.
 
 `group` is always an array with a number for each node, which is equal for peers. Every function takes a fixed number of
 passes and sorts.
@@ -9,11 +9,8 @@ from numpy.typing import NDArray
 
 from metrics.observation import Bools, Floats, Indices, PerNode
 
-NATS_MIN = 10.0  # evidence against chance that a single comparison needs: e⁻¹⁰ is 1 in 22,000
 BEST_QUARTER = 0.25
-OUTLIERS = 0.1  # share of a slow server's values that may be as low as ever
 TINY = 1e-300  # prevents division by 0 and the logarithm of 0
-_TINY_SHARE = 1e-9  # the same for a share and its complement
 
 
 def has_requests(bad: Floats, total: Floats) -> Bools:
@@ -62,28 +59,19 @@ def sum_of_peers(values: Floats, included: Floats | Bools, group: Indices) -> Fl
     return np.asarray(np.maximum(sums[group] - values, 0.0))
 
 
-def rank_nats(low: Floats, high: Floats, power: Floats | float) -> Floats:
-    """The log-likelihood ratio of a rank, known to lie between two shares of the peers' values, against a uniform one.
+def group_sizes(group: NDArray[np.integer]) -> Indices:
+    """intp[N], the number of nodes in each one's group."""
+    return np.bincount(group)[group]
 
-    With a fault, a value is like the largest of `power` values of a peer, apart from `OUTLIERS`.
+
+def middle_of_others(values: Floats, is_peer: Bools, group: Indices) -> tuple[Floats, Floats]:
+    """float64[N] each, the two middle values of the other peers in each one's group; NaN without any.
+
+    Both are the same for an odd number. The values of peers must be known.
     """
-    return np.asarray(np.log(OUTLIERS + (1.0 - OUTLIERS) * (high**power - low**power) / (high - low)))
-
-
-def nats_required(group: Indices) -> Floats:
-    """float64[N], the evidence against chance that each node needs: more in a larger group, whatever others exist."""
-    return np.asarray(NATS_MIN + np.log(np.bincount(group)[group]))
-
-
-def nats_between(bad: Floats, total: Floats, peers_bad: Floats, peers_total: Floats) -> Floats:
-    """The log-likelihood ratio of two different shares of bad requests against a common one."""
-    common = np.clip((bad + peers_bad) / (total + peers_total), _TINY_SHARE, 1.0 - _TINY_SHARE)
-    nats = _likelihood(bad, total, common) + _likelihood(peers_bad, peers_total, common)
-    return np.asarray(np.abs(nats))  # rounding may make it negative
-
-
-def _likelihood(bad: Floats, total: Floats, common: Floats) -> Floats:
-    """Log-likelihood ratio, in nats, of `bad` among `of` requests: under their own share against the common one."""
-    good = np.maximum(total - bad, 0.0)
-    worse = bad * np.log(bad / (total * common) + TINY)
-    return np.asarray(worse + good * np.log(good / (total * (1.0 - common)) + TINY))
+    sizes, others = np.bincount(group), np.bincount(group, is_peer).astype(np.intp)[group] - is_peer
+    of_peers = np.where(is_peer, values, np.nan)
+    ordered = np.append(of_peers[np.lexsort((of_peers, group))], np.nan)  # unknown ones come last in each group
+    middle = (np.cumsum(sizes) - sizes)[group] + np.maximum([others - 1, others], 0) // 2
+    low, high = np.where(others > 0, ordered[middle + (of_peers <= ordered[middle])], np.nan)  # skipping its own
+    return low, high

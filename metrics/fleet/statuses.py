@@ -18,6 +18,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.excuses import Excuse, Excused
+from metrics.fleet.positions import rearranged
 from metrics.fleet.statistics import group_quantile, sum_of_others
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Bools, Count, Floats, RequestCounts
@@ -68,9 +69,8 @@ class Statuses:
 
     def rearrange(self, positions: NDArray[np.intp]) -> None:
         """Reorder the servers by their previous positions; -1 is a new server. `compare` or `add` must follow."""
-        self._is_newcomer = np.append(self._is_newcomer, self._past.size > 0)[positions]
-        self._past = np.pad(self._past, ((0, 0), (0, 1)))[:, positions]
-        self._past_s = np.append(self._past_s, 0.0)[positions]
+        self._is_newcomer = rearranged(self._is_newcomer, positions, self._past.size > 0)
+        self._past, self._past_s = rearranged(self._past, positions), rearranged(self._past_s, positions)
 
     def compare(self, windows: Sequence[Floats], service_of: NDArray[np.int32]) -> None:
         """Set the attributes by the latest answers, in windows of ascending length."""

@@ -25,13 +25,12 @@ import numpy as np
 
 from metrics.findings import Check, Measured, Trial, TrialResult
 from metrics.fleet.comparison import Basis, SignalComparison
+from metrics.fleet.model import TRIAL_NATS, nats_between, share_nats
 from metrics.fleet.peer_findings import ComparedNodes, PeerFindings
-from metrics.fleet.statistics import nats_between
 from metrics.fleet.usual_durations import REQUESTS_MIN, alike_up_to_ms
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Count, Counted, Floats, Indices, NodeId, RequestCounts, columns_of
 
-FAULT_NATS = 7.0  # evidence that fails a trial; a server without a past needs 10 + ln N, and a confirmation
 HEALTH_NATS = math.log(100.0)  # evidence that rules a fault out: one in a hundred gets past it
 RARE_SHARE = 0.05  # of the requests: the smallest fault that a trial rules out
 DEVIATIONS = 3.0  # standard deviations by which a sum of durations must exceed the tolerated one
@@ -213,11 +212,7 @@ def _fault_nats(bad: float, good: float, usual: float, worse_by: float) -> tuple
     """The log-likelihood ratios of a frequent and of a rare fault against the `usual` share of bad requests."""
     frequent = (1.0 + usual) / 2.0
     rare = min(frequent, usual + max(usual + RARE_SHARE, worse_by))
-
-    def nats(share: float) -> float:
-        return (bad * math.log(share / usual) if bad else 0.0) + good * math.log((1.0 - share) / (1.0 - usual))
-
-    return nats(frequent), nats(rare)
+    return float(share_nats(bad, bad + good, frequent, usual)), float(share_nats(bad, bad + good, rare, usual))
 
 
 class _RequestTest:
@@ -261,7 +256,7 @@ class _RequestTest:
             (bad > bad_before or (self._has_failed and own[0] > 0.0))
             and bad + 0.5 >= tick.limit(tick.fleet.counts.bad_min, index)
             and bad > (usual + worse_by) * total
-            and nats_between(*np.array([bad, total, peers_bad + 1.0, peers_total + 2.0])) >= FAULT_NATS
+            and nats_between(bad, total, peers_bad + 1.0, peers_total + 2.0) >= TRIAL_NATS
         )
         if not self._has_failed:
             return _Verdict(trial)

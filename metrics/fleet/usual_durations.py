@@ -17,6 +17,7 @@ from collections import deque
 import numpy as np
 from numpy.typing import NDArray
 
+from metrics.fleet.positions import rearranged
 from metrics.observation import Floats, PerNode
 
 REQUESTS_MIN = 3  # in a period, or its mean is too uncertain
@@ -78,13 +79,12 @@ class UsualDurations:
 
     def rearrange(self, positions: NDArray[np.intp]) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
-        is_new = positions < 0
-        self._means = deque((at_s, np.where(is_new, np.float32(np.nan), row[positions])) for at_s, row in self._means)
-        self.limit_ms = np.where(is_new, np.inf, self.limit_ms[positions])
-        self.median_ms = np.where(is_new, 0.0, self.median_ms[positions])
-        self.former_limit_ms = np.where(is_new, 0.0, self.former_limit_ms[positions])
-        self._own_limit_ms = np.where(is_new, np.inf, self._own_limit_ms[positions])
-        self.has_been_usual = is_new | self.has_been_usual[positions]  # a new server is expected to be like the others
+        self._means = deque((at_s, rearranged(row, positions, np.nan)) for at_s, row in self._means)
+        self.limit_ms = rearranged(self.limit_ms, positions, np.inf)
+        self.median_ms = rearranged(self.median_ms, positions)
+        self.former_limit_ms = rearranged(self.former_limit_ms, positions)
+        self._own_limit_ms = rearranged(self._own_limit_ms, positions, np.inf)
+        self.has_been_usual = rearranged(self.has_been_usual, positions, new=True)  # it should be like the others
 
     def _learn(self, service_of: NDArray[np.int32]) -> None:
         """Renew the limits of the services that are due."""

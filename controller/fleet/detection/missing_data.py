@@ -22,7 +22,7 @@ from controller.fleet.promql import parse_selector
 from controller.fleet.signal_kinds import TOO_FEW, Signal
 from controller.fleet.sources.prometheus.scrape import LOOK_EVERY_S, Scrape
 from metrics.errors import PlantError
-from metrics.fleet.statistics import NATS_MIN
+from metrics.fleet.model import limit_nats
 from metrics.observation import Bools, Fleet, Floats, MissingData, NodeId, Observation, Topology, fleet_of
 from metrics.shell_text import iace_command
 from metrics.time_text import duration
@@ -54,7 +54,7 @@ def silent_periods(requests: Floats, server: int) -> int | None:
     before = slice(max(0, last - BEFORE), last)
     if not own[before].any():
         return None
-    if np.median(peers[last + 1 :].sum(axis=0)) * EVEN < NATS_MIN + math.log(requests.shape[1]):
+    if np.median(peers[last + 1 :].sum(axis=0)) * EVEN < limit_nats(requests.shape[1]):
         return 0
     is_busy = usual[before] >= BUSY_MIN
     was_steady = np.count_nonzero((own[before] > FEW * usual[before])[is_busy]) >= STEADY * np.count_nonzero(is_busy)

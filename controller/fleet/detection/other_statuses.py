@@ -24,6 +24,7 @@ from metrics.errors import PlantError
 from metrics.excuses import Excuse, Excused
 from metrics.fleet.activity_excuses import always_rejecting
 from metrics.fleet.peers import look_bad
+from metrics.fleet.positions import previous_positions
 from metrics.fleet.statistics import sum_of_others
 from metrics.fleet.statuses import (
     ALL,
@@ -155,8 +156,7 @@ class _ServiceStatuses:
     def _arrange(self, nodes: tuple[NodeId, ...]) -> None:
         """Follow nodes that came, went or changed positions."""
         if nodes != self._nodes:
-            previous = {node: position for position, node in enumerate(self._nodes)}
-            self._statuses.rearrange(np.array([previous.get(node, -1) for node in nodes], np.intp))
+            self._statuses.rearrange(previous_positions(self._nodes, nodes))
             self._nodes = nodes
 
 

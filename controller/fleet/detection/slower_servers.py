@@ -20,6 +20,7 @@ from controller.fleet.signal_kinds import READ_EVERY_S, Slow
 from controller.fleet.sources.prometheus.scrape import Scrape
 from metrics.fleet.mean_durations import RANKED_TIMES, TOLERATED, MeanDurations
 from metrics.fleet.peers import SETTLE_S
+from metrics.fleet.positions import previous_positions
 from metrics.fleet.statistics import TINY
 from metrics.observation import (
     Bools,
@@ -100,8 +101,7 @@ class SlowerServerFinder:
     def _follow(self, nodes: tuple[NodeId, ...]) -> None:
         """Follow servers that came, went or changed positions."""
         if nodes != self._nodes:
-            previous = {node: position for position, node in enumerate(self._nodes)}
-            self._test.rearrange(np.array([previous.get(node, -1) for node in nodes], np.intp))
+            self._test.rearrange(previous_positions(self._nodes, nodes))
             self._nodes, self._result = nodes, self._test.result()
 
     def _add(self, observation: Observation, slow: Slow, means: Floats, length_s: float) -> None:

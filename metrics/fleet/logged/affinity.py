@@ -4,7 +4,7 @@ import math
 
 import numpy as np
 
-from metrics.fleet.logged.recent import rearranged
+from metrics.fleet.positions import rearranged
 from metrics.fleet.requests.table import UNKNOWN_CLIENT, Bools, Indices, Integers, Requests
 
 SLOTS = 16_381  # for the latest server of clients and routes; a prime

@@ -18,9 +18,11 @@ from dataclasses import replace
 
 import numpy as np
 
-from metrics.fleet.logged.recent import RecentCounts, Tally, rearranged
+from metrics.fleet.logged.recent import RecentCounts, Tally
 from metrics.fleet.logged.servers import LoggedServers
 from metrics.fleet.logged.shares import EvenShares
+from metrics.fleet.model import share_nats
+from metrics.fleet.positions import rearranged
 from metrics.fleet.requests.faults import Fault, FaultKind
 from metrics.fleet.requests.silence import KNOWN_REQUESTS
 from metrics.fleet.requests.table import Indices, Integers, Requests
@@ -149,10 +151,10 @@ def _lost_rate(silence: Fault, servers: LoggedServers, recent: RecentCounts) -> 
         return 0.0
     own, peers_before = float(before[silence.server]), float(before[is_peer].sum())
     # The log-likelihood ratio of the peers' requests before and since: at the same rate, or with those of the server.
-    more = 1.0 + own / peers_before
-    nats_each = math.log((more * during_s + before_s) / (during_s + before_s))
+    with_moved_s = (1.0 + own / peers_before) * during_s
+    shares = during_s / (during_s + before_s), with_moved_s / (with_moved_s + before_s)
     nats, expected_nats = (
-        (tries + peers_before) * nats_each - tries * math.log(more)
+        float(share_nats(tries, tries + peers_before, *shares))
         for tries in (float(during[is_peer].sum()), peers_before * during_s / before_s)
     )
     may_decide = servers.tells_method or during_s >= UNDECIDED_S

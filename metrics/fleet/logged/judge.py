@@ -16,9 +16,10 @@ from metrics.fleet.activity import UNANSWERED, WINDOWS_S
 from metrics.fleet.logged.affinity import Affinity
 from metrics.fleet.logged.hangs import Hangs
 from metrics.fleet.logged.pasts import OwnPasts
-from metrics.fleet.logged.recent import OpenRequests, RecentCounts, Tally, rearranged, tally
+from metrics.fleet.logged.recent import OpenRequests, RecentCounts, Tally, tally
 from metrics.fleet.logged.servers import LoggedServers
 from metrics.fleet.logged.suspects import Suspect, Suspects
+from metrics.fleet.positions import previous_positions, rearranged
 from metrics.fleet.requests.faults import ALL_ROUTES, Fault, FaultKind
 from metrics.fleet.requests.model import RequestModel
 from metrics.fleet.requests.table import Bools, Indices, Integers, Requests
@@ -231,8 +232,7 @@ class LogJudge:
         """Follow servers that came, went, or were taken out of service."""
         was_serving = self._servers.serving
         if servers.keys != self._servers.keys:
-            previous = {key: position for position, key in enumerate(self._servers.keys)}
-            positions = np.array([previous.get(key, -1) for key in servers.keys], np.intp)
+            positions = previous_positions(self._servers.keys, servers.keys)
             self._model.forget(np.delete(self._numbers, positions[positions >= 0]).tolist())
             self._numbers = self._server_numbers.of(servers.keys)
             self._index_of = {number: index for index, number in enumerate(self._numbers.tolist())}

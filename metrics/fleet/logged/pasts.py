@@ -9,10 +9,12 @@ import math
 import numpy as np
 
 from metrics.fleet.activity import WINDOWS_S
-from metrics.fleet.logged.recent import Tally, rearranged
+from metrics.fleet.logged.recent import Tally
 from metrics.fleet.logged.servers import LoggedServers
+from metrics.fleet.model import nats_between
+from metrics.fleet.positions import rearranged
 from metrics.fleet.requests.table import Bools, Indices
-from metrics.fleet.statistics import nats_between, sum_of_others
+from metrics.fleet.statistics import sum_of_others
 from metrics.observation import Floats
 
 MEMORY_S = 600.0  # time constant of a server's past

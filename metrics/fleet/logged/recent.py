@@ -1,12 +1,11 @@
 """Counts the logged requests of each server in the last minute, and derives its work from them."""
 
 from enum import IntEnum
-from typing import TypeVar
 
 import numpy as np
-from numpy.typing import NDArray
 
 from metrics.fleet.activity import WINDOWS_S
+from metrics.fleet.positions import rearranged
 from metrics.fleet.requests.table import NO_ANSWER, Answer, Bools, Indices, Requests, answers_of
 from metrics.observation import Floats
 
@@ -14,8 +13,6 @@ READINGS = 64  # more than the longest window has
 JITTER_S = 0.5  # by which a reading may be early or late
 OPEN_DELAY_S = 10  # after which nearly all requests that were open at an instant have been logged
 _GOLDEN = (5.0**0.5 - 1.0) / 2.0
-
-_Number = TypeVar("_Number", bound=np.generic)
 
 
 class Tally(IntEnum):
@@ -52,11 +49,6 @@ def tally(requests: Requests, was_slow: Bools, servers: int) -> Floats:
     for row, weight in weights.items():
         counts[row] = np.bincount(requests.server, weight, servers)
     return counts
-
-
-def rearranged(values: NDArray[_Number], positions: Indices, new: float) -> NDArray[_Number]:
-    """The values of servers, on the last axis, by their previous positions; -1 is a new server."""
-    return np.concatenate([values, np.full((*values.shape[:-1], 1), new, values.dtype)], axis=-1)[..., positions]
 
 
 class RecentCounts:

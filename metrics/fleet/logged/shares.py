@@ -9,7 +9,7 @@ from enum import IntEnum
 
 import numpy as np
 
-from metrics.fleet.logged.recent import rearranged
+from metrics.fleet.positions import rearranged
 from metrics.fleet.requests.silence import KNOWN_REQUESTS
 from metrics.fleet.requests.table import Bools, Indices, Integers
 from metrics.observation import Floats

@@ -12,8 +12,9 @@ from typing import NamedTuple
 import numpy as np
 
 from metrics.fleet.activity import WINDOWS_S
-from metrics.fleet.logged.recent import Tally, rearranged
+from metrics.fleet.logged.recent import Tally
 from metrics.fleet.logged.servers import LoggedServers
+from metrics.fleet.positions import rearranged
 from metrics.fleet.requests.batch import BAD_MIN
 from metrics.fleet.requests.faults import milliseconds
 from metrics.fleet.requests.silence import KNOWN_REQUESTS, MISSED_REQUESTS

@@ -8,12 +8,12 @@ from typing import NamedTuple
 
 import numpy as np
 
+from metrics.fleet.model import bad_nats, good_nats, nats_between, rank_nats
 from metrics.fleet.requests.comparison import Comparison
 from metrics.fleet.requests.faults import ALL_ROUTES, TIMES, Fault, FaultKind, Hypothesis, MoreBad, Slower
 from metrics.fleet.requests.ranks import NEIGHBOURS
 from metrics.fleet.requests.scores import LIMIT, NAT, USUAL_NEEDS, Evidence, Nats, Needs, NewRequests
 from metrics.fleet.requests.table import Answer, Bools, Indices, Integers, run_starts
-from metrics.fleet.statistics import nats_between, rank_nats
 from metrics.observation import Floats
 
 STEP_S = 0.25
@@ -78,7 +78,7 @@ class Batch:
         if isinstance(hypothesis, MoreBad):
             key = hypothesis.kind, hypothesis.slower
             bad = self._bad[key] = self._bad.get(key) or self._bad_requests(hypothesis, is_bad, is_new_bad)
-            edges, nats = bad.edges, bad.good_weight * round(math.log1p(-hypothesis.added) * NAT / WEIGHT)
+            edges, nats = bad.edges, bad.good_weight * round(good_nats(hypothesis.added) * NAT / WEIGHT)
             nats[bad.steps] = bad.weight * np.rint(_gains(hypothesis, bad.peers_share) * NAT / WEIGHT)
         else:
             ranks = self._ranks_from + self._ranks.faster[TIMES.index(hypothesis.slower)][self._comparison.is_new]
@@ -191,7 +191,7 @@ def _rank_nats(power: float) -> Nats:
 def _gains(hypothesis: MoreBad, peers_share: Floats) -> Floats:
     """The log-likelihood ratio of a bad request, beside peers with each of these shares of bad requests."""
     tolerated = np.minimum(hypothesis.times * peers_share + hypothesis.more, 1.0)
-    return np.asarray(np.minimum(np.log1p(hypothesis.added * (1.0 - tolerated) / tolerated), LIMIT / NAT / BAD_MIN))
+    return np.asarray(np.minimum(bad_nats(hypothesis.added, tolerated), LIMIT / NAT / BAD_MIN))
 
 
 def _is_worse(hypothesis: Hypothesis, bad: int, total: int, peers_bad: int, peers_total: int) -> bool:
@@ -200,9 +200,9 @@ def _is_worse(hypothesis: Hypothesis, bad: int, total: int, peers_bad: int, peer
         return False
     if isinstance(hypothesis, MoreBad) and hypothesis.answer is not None:
         gain = _gains(hypothesis, np.array(peers_bad / peers_total))
-        if bad * gain + (total - bad) * math.log1p(-hypothesis.added) < SAME_TIME_PART * LIMIT / NAT:
+        if bad * gain + (total - bad) * good_nats(hypothesis.added) < SAME_TIME_PART * LIMIT / NAT:
             return False
-    return bool(nats_between(*np.array([bad, total, peers_bad, peers_total], np.float64)) >= SAME_TIME_NATS)
+    return bool(nats_between(bad, total, peers_bad, peers_total) >= SAME_TIME_NATS)
 
 
 def _main_route(route: Integers, is_bad: Bools) -> int:

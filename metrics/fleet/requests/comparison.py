@@ -13,6 +13,7 @@ from functools import cached_property
 import numpy as np
 from numpy.typing import NDArray
 
+from metrics.fleet.model import independence
 from metrics.fleet.requests.ranks import NEIGHBOURS, Bytes, Durations, Packed, Ranks, Singles, rank
 from metrics.fleet.requests.table import (
     UNKNOWN_CLIENT,
@@ -183,11 +184,7 @@ class Comparison:
         return is_repeated
 
     def independence(self, row: int) -> float:
-        """How much a duration is worth as evidence at this row, 0 to 1.
-
-        Requests that wait in one queue are alike. The peers show by how much: their ranks then change less from one
-        request to the next than over many. This is von Neumann's ratio, which is 1 for independent requests.
-        """
+        """How much a duration is worth as evidence at this row, 0 to 1, by the peers' ranks."""
         peers = self.peers_of(row)
         if not peers.size:
             return 1.0
@@ -199,7 +196,7 @@ class Comparison:
         is_pair = server[LAG:] == server[:-LAG]
         prior = STEADY * (np.count_nonzero(is_pair) + 1)
         near, far = (np.sum((share[LAG:] - other)[is_pair] ** 2) for other in (share[LAG - 1 : -1], share[:-LAG]))
-        return min(float((near + prior) / (far + prior)), 1.0)
+        return float(independence(near + prior, far + prior))
 
     def _is_proxy(self, rows: Indices) -> Bools:
         """Whether the client of each of these rows has sent much of what the peers just got."""

@@ -15,14 +15,15 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from metrics.fleet.model import REQUEST_NATS, accumulated_steps
 from metrics.fleet.requests.faults import Fault, Hypothesis
 from metrics.fleet.requests.ranks import Singles
 from metrics.fleet.requests.table import Bools, Indices, Integers, spans
 from metrics.observation import Floats
 
 NAT = 1 << 24  # scores are whole numbers, so that their sums do not depend on the batches
-LIMIT = 14 * NAT
-OVER = 10 / 14  # of the limit
+LIMIT = REQUEST_NATS * NAT
+OVER = 10 / REQUEST_NATS  # of the limit
 RISING = 2 * NAT  # a score that is so close to its peak still rises
 SLICE = 2048  # steps that are followed at a time, so that many short faults take linear time
 
@@ -114,7 +115,7 @@ class Scores:
         if (missing := int(servers.max()) + 1 - len(self._low)) > 0:
             self._low = np.concatenate([self._low, np.zeros(missing, _RISE)])
         before = self._low[servers]
-        scores = _scores(evidence.nats, firsts[:-1], before["score"])
+        scores = accumulated_steps(evidence.nats, firsts[:-1], before["score"])
         self._low[servers] = _last_rises(evidence, firsts, scores, before)
         is_high = np.maximum.reduceat(scores, firsts[:-1]) >= LIMIT
         if self._high:
@@ -188,7 +189,7 @@ def _sums(rise: _Rise, evidence: Evidence, steps: slice) -> _Sums:
 
 def _climb(rise: _Rise, evidence: Evidence, steps: slice) -> tuple[_Rise, int]:
     """Follow a score up to the step at which it reaches `LIMIT`; returns it, and that step."""
-    scores = _scores(evidence.nats[steps], np.zeros(1, np.intp), np.array([rise.score]))
+    scores = accumulated_steps(evidence.nats[steps], np.zeros(1, np.intp), np.array([rise.score]))
     high = np.flatnonzero(scores >= LIMIT)
     count = int(high[0]) if high.size else len(scores)
     zeros = np.flatnonzero(scores[:count] == 0)
@@ -196,18 +197,6 @@ def _climb(rise: _Rise, evidence: Evidence, steps: slice) -> tuple[_Rise, int]:
     if first < count:
         rise = _sums(rise, evidence, slice(steps.start + first, steps.start + count)).rise(rise, -1, scores[count - 1])
     return replace(rise, peak=LIMIT if high.size else 0), steps.start + count
-
-
-def _scores(nats: Nats, firsts: Indices, before: Nats) -> Nats:
-    """The score after each step, for servers that begin at the steps `firsts` with the scores `before`."""
-    sums = nats.copy()
-    # Each server begins lower than the last one has ever been, which restarts the running minimum.
-    sums[firsts[1:]] -= np.add.reduceat(np.abs(nats), firsts)[:-1] + np.abs(nats[firsts[1:]]) + before[:-1]
-    np.cumsum(sums, out=sums)
-    lowest = sums.copy()
-    lowest[firsts] -= np.maximum(before + nats[firsts], 0)
-    sums -= np.minimum.accumulate(lowest, out=lowest)
-    return sums
 
 
 def _last_rises(evidence: Evidence, firsts: Indices, scores: Nats, before: NDArray[np.void]) -> NDArray[np.void]:

@@ -1,0 +1,108 @@
+"""States the model by which servers are judged from every source; docs/detection.md explains it.
+
+A server is compared with its peers. The evidence is a log-likelihood ratio in *nats*, of "it has a fault" against "it
+is as good as its peers, within a tolerance". There are two kinds of observations, and neither has a unit of time:
+
+- a *share* of bad requests, or of bad seconds: `share_nats`,
+- the *rank* of a duration among the peers' durations: `rank_nats`.
+
+Evidence counts less where observations depend on each other (`independence`). It is added up by Page's test
+(`accumulated`), or over a window with the fault's share estimated from that window (`nats_between`). A healthy server
+reaches x nats in at most one of eˣ attempts, so a limit is the logarithm of a number of attempts (`limit_nats`).
+
+| source | applies it in | limit |
+|---|---|---|
+| counts in windows | `evidence.py` | `NATS_MIN`, for each server of the group |
+| a balancer's counters | `sequential.py` | the attempts in 1,000 hours |
+| mean durations | `mean_durations.py` | `INTERVAL_NATS` |
+| single requests | `requests/` | `REQUEST_NATS` |
+| a server that was proven bad, and returns | `trials.py` | `TRIAL_NATS` |
+"""
+
+import math
+
+import numpy as np
+from numpy.typing import NDArray
+
+from metrics.fleet.statistics import TINY
+from metrics.observation import Floats, PerNode
+
+NATS_MIN = 10.0  # one of 22,000 windows
+INTERVAL_NATS = 12.0  # one of 160,000 intervals
+REQUEST_NATS = 14  # one of 1.2 million requests
+TRIAL_NATS = 7.0  # one of 1,100 trials
+OUTLIERS = 0.1  # share of a slow server's values that may be as low as ever
+
+
+def share_nats(bad: PerNode, total: PerNode, share: PerNode, usual: PerNode) -> Floats:
+    """The evidence in `bad` of `total` requests for this `share` of bad ones, against the `usual` share."""
+    of_bad = np.log(share / (usual + TINY) + TINY)
+    of_good = np.log(np.maximum(1.0 - share, 0.0) / (1.0 - usual + TINY) + TINY)
+    return np.asarray(bad * of_bad + np.maximum(total - bad, 0.0) * of_good)
+
+
+def bad_nats(added: float, usual: Floats) -> Floats:
+    """`share_nats` of one bad request, for a fault that makes the part `added` of the usual good requests bad."""
+    return np.log1p(added * (1.0 - usual) / usual)
+
+
+def good_nats(added: float) -> float:
+    """The same of one good request, whatever the usual share is."""
+    return math.log1p(-added)
+
+
+def nats_against(bad: PerNode, total: PerNode, usual: PerNode) -> Floats:
+    """`share_nats` for the observed share: the evidence that the `usual` one is not the true one."""
+    return np.abs(share_nats(bad, total, bad / np.maximum(total, TINY), usual))  # rounding may make it negative
+
+
+def nats_between(bad: PerNode, total: PerNode, peers_bad: PerNode, peers_total: PerNode) -> Floats:
+    """The evidence for two different shares of bad requests, against a common one."""
+    common = np.minimum((bad + peers_bad) / (total + peers_total), 1.0)
+    return np.asarray(nats_against(bad, total, common) + nats_against(peers_bad, peers_total, common))
+
+
+def over_nats(bad: Floats, total: Floats, share: Floats) -> Floats:
+    """The evidence that a fault with this `share` of bad requests is over; 0 where as many of the latest are bad."""
+    return np.where(bad < share * total, nats_against(bad, total, share), 0.0)
+
+
+def rank_nats(low: Floats, high: Floats, power: PerNode) -> Floats:
+    """The evidence in a rank, known to lie between two shares of the peers' values, against a uniform one.
+
+    With a fault, a value is like the largest of `power` values of a peer, apart from `OUTLIERS`.
+    """
+    return np.asarray(np.log(OUTLIERS + (1.0 - OUTLIERS) * (high**power - low**power) / (high - low)))
+
+
+def independence(near: PerNode, far: PerNode, least: float = 0.0) -> Floats:
+    """What an observation is worth as evidence, from `least` to 1, by von Neumann's ratio.
+
+    In a busy period, the peers' values change less from one to the next than over many. `near` and `far` are the sums
+    of the squares of these changes, which are equal for independent values.
+    """
+    return np.asarray(np.clip(np.divide(near, far), least, 1.0))
+
+
+def accumulated(scores: Floats, nats: Floats, most: float) -> Floats:
+    """A step of Page's test (CUSUM). A score begins again at 0, and stops at `most` to fall soon after its fault."""
+    return np.clip(scores + nats, 0.0, most)
+
+
+def accumulated_steps(
+    nats: NDArray[np.int64], firsts: NDArray[np.intp], before: NDArray[np.int64]
+) -> NDArray[np.int64]:
+    """The score after each of many steps, for servers that begin at the steps `firsts` with the scores `before`."""
+    sums = nats.copy()
+    # Each server begins lower than the last one has ever been, which restarts the running minimum.
+    sums[firsts[1:]] -= np.add.reduceat(np.abs(nats), firsts)[:-1] + np.abs(nats[firsts[1:]]) + before[:-1]
+    np.cumsum(sums, out=sums)
+    lowest = sums.copy()
+    lowest[firsts] -= np.maximum(before + nats[firsts], 0)
+    sums -= np.minimum.accumulate(lowest, out=lowest)
+    return sums
+
+
+def limit_nats(attempts: PerNode | NDArray[np.intp], nats: PerNode = NATS_MIN) -> Floats:
+    """The evidence that any of so many attempts needs, where a single one needs `nats` (Bonferroni's bound)."""
+    return np.asarray(nats + np.log(attempts))

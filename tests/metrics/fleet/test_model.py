@@ -1,0 +1,50 @@
+"""The arithmetic that all sources share, beside its definitions."""
+
+import numpy as np
+import pytest
+
+from metrics.fleet import model
+from metrics.fleet.statistics import middle_of_others
+
+
+@pytest.mark.parametrize(("usual", "added"), [(0.001, 0.05), (0.3, 0.9)])
+def test_single_requests_add_up_to_the_evidence_of_their_counts(usual, added):
+    """So it does not matter whether a source shows each request, or their sums."""
+    one_by_one = 7 * model.bad_nats(added, np.array(usual)) + 93 * model.good_nats(added)
+    assert one_by_one == pytest.approx(model.share_nats(7, 100, usual + added * (1 - usual), usual))
+
+
+@pytest.mark.parametrize(("power", "peers"), [(2.0, 3), (5.0, 32), (40.0, 200)])
+def test_the_likelihood_ratio_of_a_healthy_rank_is_one_on_average(power, peers):
+    """The bound on chance rests on this."""
+    edges = np.linspace(0.0, 1.0, peers + 2)
+    assert np.exp(model.rank_nats(edges[:-1], edges[1:], power)).mean() == pytest.approx(1.0)
+
+
+def test_chance_reaches_a_limit_at_most_once_in_so_many_requests():
+    """Of 200,000 requests with the usual share of errors, fewer than one in 400 starts a score that reaches ln 400."""
+    is_bad = np.random.default_rng(1).random((200, 1000)) < 0.05
+    scores, alarms = np.zeros(1000), 0
+    for nats in np.where(is_bad, model.bad_nats(0.3, np.array(0.05)), model.good_nats(0.3)):
+        scores = model.accumulated(scores, nats, np.inf)
+        is_over = scores > model.limit_nats(400, 0.0)
+        alarms, scores[is_over] = alarms + is_over.sum(), 0.0
+    assert 0 < alarms < is_bad.size / 400
+
+
+def test_many_steps_at_once_give_the_same_scores():
+    """Each of three servers has ten steps, and a score from before."""
+    nats, scores = np.random.default_rng(1).integers(-9, 9, (3, 10)), [np.array([0, 30, 4])]
+    for step in nats.T:
+        scores.append(model.accumulated(scores[-1], step, np.inf))
+    at_once = model.accumulated_steps(nats.ravel(), np.array([0, 10, 20]), scores[0])
+    assert at_once.tolist() == np.transpose(scores[1:]).ravel().tolist()
+
+
+def test_the_median_of_the_peers_leaves_a_server_out():
+    """That holds for equal values too, and a server that is no peer is compared with all of them."""
+    dice = np.random.default_rng(1)
+    values, is_peer, group = dice.integers(5, size=200) * 1.0, dice.random(200) < 0.7, dice.integers(60, size=200)
+    others = [values[is_peer & (group == group[own]) & (np.arange(200) != own)] for own in range(200)]
+    expected = [np.median(own) if own.size else np.nan for own in others]
+    np.testing.assert_array_equal(np.mean(middle_of_others(values, is_peer, group), axis=0), expected)
