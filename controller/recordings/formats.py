@@ -13,6 +13,7 @@ from itertools import chain, islice, pairwise
 from statistics import mode
 from typing import IO
 
+from controller.fleet.logs.masking import quoted
 from controller.recordings import json_reader, sections
 from controller.recordings.layout import NoTableError, is_time_name
 from controller.recordings.notation import FORMATS, Hints, ReadAgainError
@@ -70,7 +71,7 @@ def _read(blocks: Iterator[str], tables: Tables, hints: Hints) -> None:
     except NoTableError:
         _refuse(head[0], FORMATS["no_table"])
         remedy = "if the table has no header, say --as header=NAME,NAME,..."
-        raise BadDataError(f"its first line must be {FORMS}, not {head[0][:80]!r}; {remedy}") from None
+        raise BadDataError(f"its first line must be {FORMS}, not {quoted(head[0], 80)}; {remedy}") from None
 
 
 def _rewritten(texts: list[str], replacements: Sequence[Sequence[str]]) -> list[str]:
@@ -127,7 +128,7 @@ def _records_of_pairs(lines: Texts, intake: Intake) -> Iterator[tuple[int, dict[
         elif heading := heading_in(text):
             headings |= heading
         elif text.strip():
-            intake.lose("record", number, f"no key=value: {text[:40]!r}", 1)
+            intake.lose("record", number, f"no key=value: {quoted(text, 40)}", 1)
 
 
 RECORD_LINES_MAX = 20  # a cell with more line breaks is a quote that is never closed

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from controller.fleet.logs.masking import quoted
 from controller.recordings import failed_queries
 from controller.recordings.layout import is_time_name
 from controller.recordings.notation import Hints, Numbers, Times, is_moment, plain_name
@@ -282,7 +283,7 @@ def _heading(text: str, line: int, intake: Intake) -> Mapping[str, str]:
     """The time, the file or the name in a line between the answers; any other text is reported."""
     heading = heading_in(f"==> {text} <==" if _NAME.fullmatch(text) else text)
     if not heading:
-        intake.lose("text", line, f"is not JSON: {text[:40]!r}", 1)
+        intake.lose("text", line, f"is not JSON: {quoted(text, 40)}", 1)
     return heading
 
 

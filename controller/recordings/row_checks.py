@@ -52,9 +52,10 @@ def refuse_requests(names: Sequence[Names], samples: Samples, columns: set[str])
     """Raise BadDataError if each row is one request; `samples` are ordered by time, `columns` are those of the file."""
     if sign := _sign_of_requests(names, samples[:SAMPLES_MAX], columns):
         raise BadDataError(
-            f"it has a row for each request ({sign}), and IACE cannot judge servers by such rows: count the requests "
-            "and the errors of each server and minute, and save them as time,node,requests,errors. A column with the "
-            "mean duration may follow"
+            f"it has a row for each request ({sign}), but IACE finds no columns with the time, the server and the "
+            "status of HTTP: name them as in time,server,status,duration_ms, or with --as header=NAME,NAME,... if the "
+            "file has no header. Or count the requests and the errors of each server and minute, and save them as "
+            "time,node,requests,errors"
         )
 
 

@@ -14,6 +14,7 @@ from collections.abc import Iterator, Sequence
 from itertools import chain, groupby, islice
 from operator import itemgetter
 
+from controller.fleet.logs.masking import quoted
 from controller.recordings.layout import UNNAMED, NoTableError, is_time_name
 from controller.recordings.notation import is_moment, is_number, plain_name, seconds_in, time_within
 from controller.recordings.series_names import NODE_LABELS, TABLE, TITLE, names_metric
@@ -145,7 +146,7 @@ class _Section:
                 and not names_time(row)
                 and not (self._columns[TIME_ABOVE] and heading_in(_text(row)))
             ):
-                self._tables.intake.lose("text", number, f"no row of the table: {_text(row)[:40]!r}", 1)
+                self._tables.intake.lose("text", number, f"no row of the table: {quoted(_text(row), 40)}", 1)
 
     def _begin(self, above: Sequence[Line], first: Row) -> None:
         """Take the header, the title and the time of the rows from `first` on."""

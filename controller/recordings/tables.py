@@ -12,6 +12,7 @@ from itertools import compress, islice, pairwise, repeat
 
 import numpy as np
 
+from controller.fleet.logs.masking import quoted
 from controller.recordings import notation
 from controller.recordings.layout import Layout, NoTableError, is_time_name
 from controller.recordings.notation import Hints, ReadAgainError, Times, factor_of, is_moment, time_within
@@ -200,7 +201,7 @@ class _Table:
         if TOTALS.fullmatch(time.rpartition(" ")[2]):
             self._intake.lose("total", number, "totals", 0)
         else:
-            reason = f"not a time: {time[:40]!r}{notation.why_no_time(time)}"
+            reason = f"not a time: {quoted(time, 40)}{notation.why_no_time(time)}"
             self._intake.lose("time", number, reason, len(self._layout.values))
 
     def _add(self, at_s: Floats, lines: Integers, columns: Columns) -> None:
@@ -253,7 +254,7 @@ class _Table:
         for row in lost:
             name = column if layout.metric is None else columns[layout.metric][row].strip()
             is_infinite = notation.is_number(cells[row]) and re.search("inf|∞", cells[row].lower()) is not None
-            problem = "is infinite" if is_infinite else f"is not a number: {cells[row].strip()[:40]!r}"
+            problem = "is infinite" if is_infinite else f"is not a number: {quoted(cells[row].strip(), 40)}"
             kind = f"infinite {name}" if is_infinite else f"unreadable {name}"
             self._intake.lose(kind, int(lines[row]), f"{name} {problem}", 1, rows=0)
             self._unreadable[column] += not is_infinite

@@ -36,6 +36,7 @@ _TOKEN = re.compile(rf"(?P<stamp>{_STAMP})|(?P<query>\?[^\s\"]*)|(?P<word>(?:[\w
 _UNIX_TIME = re.compile(r"(\d{10})(?:\d{3})*(?:\.\d+)?")  # in seconds, or in a smaller unit
 _SMALL_NUMBER = re.compile(r"[:+-]?\d{1,3}(?:\.\d{1,6})?")
 _PROSE = re.compile(r"(?:[A-Za-z]{1,12}[,.:;!]? +|\d{1,6} +)*+(?:[A-Za-z]{1,12}|\d{1,6})?[.!]? *")
+_PERSONAL = re.compile(r"\d\.\d{1,3}\.\d{1,3}\.\d|::|(?:[\da-f]{1,4}:){7}|/\S*\?|HTTP/|cookie", re.IGNORECASE)
 _ABOUT_PEOPLE = re.compile(
     r"user|log(?:ged|in|out)|pass|token|secret|key|session|cookie|bearer|auth|name", re.IGNORECASE
 )
@@ -65,6 +66,11 @@ def masked_text(line: str) -> str:
         return "?" + HIDDEN if match["query"] else HIDDEN
 
     return printable(_TOKEN.sub(shown, line), LINE_MAX)
+
+
+def quoted(text: str, length_max: int) -> str:
+    """The beginning of a text in quotes, for a message; masked if it may be from an access log."""
+    return repr((masked_text(text) if _PERSONAL.search(text[: 4 * LINE_MAX]) else text)[:length_max])
 
 
 class MaskedLines:
