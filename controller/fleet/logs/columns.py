@@ -25,6 +25,8 @@ _WORDS = TABLE["words"]
 _UNIT = re.compile(r"(?:(.*)_)?(?:(n)(?:s|anos(?:econds)?)|([uµ])(?:s|sec)|(m)(?:s|illis(?:econds)?)|s|secs?|seconds)")
 _ADDRESS = re.compile(r"(?:(?:\d+\.){3}\d+|\[[\da-f:.]+\]):\d+|unix:\S+")
 _IP = re.compile(r"(?:\d+\.){3}\d+|[\da-f]*:[\da-f]*:[\da-f:.]*")
+_METHOD = "GET|POST|PUT|HEAD|DELETE"
+_REQUEST = re.compile(r"[A-Z]+ \S+ HTTP/[\d.]+")
 _PATTERNS = {
     "request": r"[A-Z]+ \S.*|<BADREQ>|- - -.*",
     "method": r"[A-Za-z]+",
@@ -106,17 +108,15 @@ class Meanings:
             self.columns[field.name], self.fields[column] = column, field
 
     def by_names(self) -> None:
-        """Assign the columns with usual names; that of a nested key counts also without its first part."""
+        """Assign the columns with usual names; that of a nested key counts also without its first parts."""
         for name, column in self._options.columns.items():
             for own in self._samples:
                 if own.casefold() == column.casefold():
                     self.assign(own, Field(name))
         is_nginx = has_nginx_names(self._samples)
-        for skipped in (0, 1):
+        for kept in (slice(None), slice(1, None), slice(-2, None)):
             names = {
-                column: plain_name(short)
-                for column in self._samples
-                if (short := ".".join(column.split(".")[skipped:]))
+                column: plain_name(short) for column in self._samples if (short := ".".join(column.split(".")[kept]))
             }
             for name, patterns in TABLE["names"].items():
                 for pattern in patterns:
@@ -167,29 +167,55 @@ class Meanings:
         """Assign the other columns of a line of nginx by what their values look like, and by their order."""
         for column in self._having(lambda value: len(value) > 9 and self._times.time(value) > EARLIEST_S):  # noqa: PLR2004
             self.assign(column, Field("time"))
-        for name, pattern in (("request", r"[A-Z]+ \S.*"), ("method", "GET|POST|PUT|HEAD|DELETE"), ("path", "/.*")):
+        for name, pattern in (("request", r"[A-Z]+ \S.*"), ("method", _METHOD), ("path", "/.*")):
             for column in self._having(re.compile(pattern).fullmatch):
                 self.assign(column, Field(name))
+        for column in self._having(re.compile("https?://.*").fullmatch) if "request" not in self.columns else ():
+            self.assign(column, Field("path"))
         order = list(self._samples)
         for column in self._having(_IP.fullmatch):
             self.assign(column, Field("client"))
-        addresses = self._having(_ADDRESS.fullmatch)
-        for column in addresses:  # clients have ever new ports
-            ports = [value.rpartition(":")[2] for value in self._present[column]]
-            if not order.index(column) or len(set(ports)) > max(PORTS_MAX, len(ports) * FITTING_SHARE_MIN):
-                self.fields[column] = Field("any" if "client" in self.columns else "client")
-                self.columns.setdefault("client", column)
-        for column in reversed(addresses):
-            self.assign(column, Field("server"))
-        for column in self._having(re.compile(r"[1-5]\d\d").fullmatch):
+        self._assign_addresses()
+        codes = self._having(re.compile(r"[1-5]\d\d").fullmatch)
+        for column in sorted(codes, key=lambda own: not all(map(str.isdecimal, self._samples[own]))):  # lists last
             statuses = self._samples[self.columns.get("status", column)]
             same = [own[-3:] in {"-", status} for own, status in zip(self._samples[column], statuses, strict=False)]
             if sum(same) >= FITTING_SHARE_MIN * len(same):
                 self.assign(column, Field("server_status" if "status" in self.columns else "status"))
-        self._assign_seconds(self._having(re.compile(r"\d{1,6}\.\d{3}").fullmatch))
+        self._assign_seconds(self._having(re.compile(r"\d{1,6}\.\d{3}s?").fullmatch))
         for column in self._having(re.compile(r"[a-z][\w.-]*(?::\d+)?").fullmatch):
             if "service" not in self.columns and self._groups_servers(column, order):
                 self.assign(column, Field("host"))
+
+    def complete_by_values(self) -> None:
+        """Assign what the names of a table or of JSON have left open, if its rows are known to be requests.
+
+        In other rows, addresses and numbers of three digits may be anything.
+        """
+        if "server" in self.columns and "status" in self.columns:
+            return
+        before = set(self.columns)
+        if self.is_of_requests():
+            self._assign_addresses(servers_min=2)  # a single address is rather that of the balancer
+        elif any(_are(values, _REQUEST.fullmatch) for values in self._present.values() if values):
+            self.by_values()
+        if guessed := [f"{column} the {name}" for name, column in self.columns.items() if name not in before]:
+            self.notes.append(f"by their values, IACE takes these columns to be: {', '.join(guessed)}")
+
+    def _assign_addresses(self, servers_min: int = 1) -> None:
+        """Clients have ever new ports. Hosts with a port each may be clients too, unless another column has those."""
+        for column in self._having(_ADDRESS.fullmatch):
+            hosts, _, ports = map(set, zip(*(own.rpartition(":") for own in self._present[column]), strict=True))
+            is_client = len(ports) > max(PORTS_MAX, len(self._present[column]) * FITTING_SHARE_MIN)
+            if is_client or column == next(iter(self._samples)):
+                self.fields[column] = Field("any" if "client" in self.columns else "client")
+                self.columns.setdefault("client", column)
+            elif "client" not in self.columns and 1 < len(hosts) <= len(ports):
+                self.fields[column] = Field("any")
+        sizes = {column: len(set(self._present[column])) for column in reversed(self._having(_ADDRESS.fullmatch))}
+        for column in sorted(sizes, key=lambda own: sizes[own] == 1):  # the last one that varies
+            if sizes[column] >= servers_min:
+                self.assign(column, Field("server"))
 
     def _having(self, test: Callable[[str], object]) -> list[str]:
         """The columns without a field whose values pass a test."""
@@ -202,13 +228,17 @@ class Meanings:
         return {column: [value for value in values if value not in MISSING][:30] for column, values in firsts.items()}
 
     def _assign_seconds(self, columns: list[str]) -> None:
-        """The whole request takes longest, and has one value in each line. Of the server's times the longest counts."""
+        """The whole request takes longest, and has one value in each line. Of the server's times the longest counts.
+
+        A single time beside a server is taken to be the server's, since it may turn out to have a value for each try.
+        """
 
         def total_s(column: str) -> float:
             return sum(float(part) for value in self._samples[column] for part in re.findall(r"\d+\.\d+", value))
 
         longest_s = max(map(total_s, columns), default=0)
-        for column in columns:
+        is_of_server = len(columns) == 1 and "server" in self.columns and "server_time" not in self.columns
+        for column in () if is_of_server else columns:
             is_single = all(duration_ms(value) >= 0 for value in self._samples[column])
             if is_single and total_s(column) >= FITTING_SHARE_MIN * longest_s:
                 self.assign(column, Field("total_time", "s"))

@@ -205,8 +205,11 @@ class LogFiles:
             return file
         with_servers, ends = _lines_with_servers(scout), deque[bytes](maxlen=2)
         with _opened(file.path, SCOUTED_BYTES) as stored, suppress(*_DAMAGE):
+            start = stored.peek(SCOUTED_BYTES)
             pieces = _lines(stored, self._encoding, lambda: SCOUTED_BYTES)
             head = next(pieces, b"")  # it may have the header of a table
+            if not (start.startswith(tuple(_UNPACKERS)) or _JSON_DOCUMENT.match(start)):  # these have no other way in
+                stored.seek(max(stored.tell(), (file.size_bytes // SCOUTED_BYTES - 1) * SCOUTED_BYTES))
             ends.extend(pieces)
         last_s = scout.feed(b"".join([head, *ends])).end_s.max(initial=file.first_s)
         last_s = scout.finish().end_s.max(initial=last_s)

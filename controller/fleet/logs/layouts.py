@@ -108,7 +108,8 @@ class TextLayout:
             step = Step(Field.parse(braced or name), literal.encode(), int(length or 0))
             if steps and not steps[-1].literal:  # nothing separates them, as in $uri$is_args$args
                 previous = steps.pop()
-                step = Step(step.field if previous.field.name == "any" else previous.field, step.literal)
+                is_later = previous.field.name == "any" or step.field.name == "path"  # as in $host$request_uri
+                step = Step(step.field if is_later else previous.field, step.literal)
             steps.append(step)
         return cls(start.encode(), tuple(steps), is_table=is_table)
 

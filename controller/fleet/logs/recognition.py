@@ -14,7 +14,7 @@ import numpy as np
 
 from controller.fleet.logs import columns
 from controller.fleet.logs.columns import Meanings
-from controller.fleet.logs.formats import TABLE, Dialect, LogOptions, Recognised, template_of
+from controller.fleet.logs.formats import TABLE, TEMPLATE_MAX, Dialect, LogOptions, Recognised, template_of
 from controller.fleet.logs.layouts import Field, JsonLayout, Key, Step, TextLayout
 from controller.fleet.logs.spans import Spans, Text
 from controller.fleet.logs.values import Times
@@ -26,11 +26,14 @@ KEY_DEPTH_MAX = 3
 _PREFIXES = [(re.compile(prefix["pattern"]), prefix["end"]) for prefix in TABLE["prefixes"]]
 _LIST = r"(?:(?:[-\d.:\[\]a-f]++|unix:[^ ,]++)(?:, | : )(?=[-\d\[]|unix:))*+"
 _COLON = r"(?:(?<=time)|(?<=addr)|(?<=status)|(?<=stream)|(?<=\brt)|(?<=\burt)):(?! )"  # after a key
+_LABEL = r"(?:[A-Z][a-z][\w-]*+ (?=[-\d]))?"  # as in [Client 192.0.2.1]
 _WORD = re.compile(
-    rf"""( *+(?:([A-Za-z_][\w.-]*+)(?:=|{_COLON}))?)(?:(")([^"]*+)(")|(\[)([^]]*+)(\])(?!:\d)"""
-    rf"""|()([\d\w/:]{{20}} [-+]\d{{4}}|{_LIST}[^ ]*?)())([,;:]?(?: |$))"""
+    rf"""( *+\(?(?:([A-Za-z_][\w.-]*+)(?:=|{_COLON}))?)(?:(")([^"]*+)(")|(\[{_LABEL})([^]]*+)(\])(?!:\d)"""
+    rf"""|()([\d\w/:]{{20}} [-+]\d{{4}}|{_LIST}[^ ]*?)())(\)?[,;:]?(?: |$)|(?<=\d\.\d{{3}})/(?=[-\d]))"""
 )
 _CELL = re.compile(r"""( *(?:([A-Za-z_][\w.-]*)(?:=|:(?!//|\d+$)|:(?=\d{1,3}$)) ?)?["\[]?)(.*?)(["\]]? *)""")
+_COMMA = re.compile(r',(?=(?:[^"]*+"[^"]*+")*+[^"]*+$)(?! )')  # outside quotes and nginx' lists
+_RECORD = re.compile(r'\{\s*"')
 
 _STATUS = re.compile(r"(?<![\w.])[1-5]\d\d(?![\w.])")
 
@@ -153,6 +156,8 @@ def _by_keys(lines: Sequence[str], options: LogOptions) -> Recognised | None:
             meanings.assign(path, Field.parse(name))
     if dialect is None or "server" not in dialect.keys or not {"time", "start"} & meanings.columns.keys():
         meanings.by_names()
+    if dialect is None:
+        meanings.complete_by_values()
     if not (meanings.is_of_requests() if dialect is None else {"time", "start"} & meanings.columns.keys()):
         return None
     dialect = dialect or options.dialects["nginx" if columns.has_nginx_names(samples) else "table"]
@@ -162,8 +167,11 @@ def _by_keys(lines: Sequence[str], options: LogOptions) -> Recognised | None:
 
 def record_in(line: str) -> dict[str, Any]:
     """The object of JSON at the end of a line, with numbers as they are written; empty if there is none."""
+    start = match.start() if (match := _RECORD.search(line)) else 0
     try:
-        record: dict[str, Any] = json.loads(line[line.index("{") :], parse_float=str, parse_int=str, strict=False)
+        record: dict[str, Any] = json.loads(
+            line[line.index("{", start) :], parse_float=str, parse_int=str, strict=False
+        )
     except (ValueError, RecursionError):
         return {}
     return record
@@ -184,7 +192,7 @@ def _leaves(record: dict[str, Any], parent: str = "", depth: int = 1) -> Iterato
 
 def _by_words(lines: Sequence[str], prefix: tuple[Step, ...], options: LogOptions, alike_min: int) -> Recognised | None:
     """An unknown format of text, such as a `log_format` of one's own, or pairs of key=value."""
-    separator = next((mark for mark in "\t|;" if lines[0].count(mark) > 3 and (mark != ";" or '"' not in lines[0])), "")  # noqa: PLR2004
+    separator = _separator(lines[0])
     first, *others = (_words(line, separator) for line in lines)
     if not 3 < len(first) <= COLUMNS_MAX:  # noqa: PLR2004 - a time, a status and more
         return None
@@ -205,6 +213,8 @@ def _by_words(lines: Sequence[str], prefix: tuple[Step, ...], options: LogOption
     meanings.by_values()
     if "status" not in meanings.columns or not meanings.is_of_requests():
         return None
+    if separator == "," and not ("server" in meanings.columns and {"request", "method"} & meanings.columns.keys()):
+        return None  # rather a table that lacks its header
     steps = []
     for index, (name, values) in enumerate(samples.items()):
         literal = shape[index][1] + (shape[index + 1][0] if index + 1 < len(shape) else "")
@@ -220,10 +230,18 @@ def _by_words(lines: Sequence[str], prefix: tuple[Step, ...], options: LogOption
     return Recognised(options.dialects["nginx"], layout, (note, *meanings.notes))
 
 
+def _separator(line: str) -> str:
+    """What stands between the values of a line; "" for spaces."""
+    bare = re.sub(r'"[^"]*"', "", line)
+    marks = "\t|" + ";" * (bare == line) + "," * (bare.count(",") > bare.count(" "))
+    return next((mark for mark in marks if line.count(mark) > 3), "")  # noqa: PLR2004 - a time, a status and more
+
+
 def _words(line: str, separator: str) -> list[tuple[str, str, str, str]]:
     """The values of a line, each with the text before it, its key, and the text after it."""
     if separator:
-        cells = [_CELL.fullmatch(cell[:2000]) for cell in line.split(separator)[: COLUMNS_MAX + 1]]
+        texts = _COMMA.split(line[:TEMPLATE_MAX]) if separator == "," else line.split(separator)
+        cells = [_CELL.fullmatch(cell[:2000]) for cell in texts[: COLUMNS_MAX + 1]]
         last = len(cells) - 1
         return [(own[1], own[2] or "", own[3], own[4] + separator * (n < last)) for n, own in enumerate(cells) if own]
     words: list[tuple[str, str, str, str]] = []
@@ -261,6 +279,7 @@ def table_with(header: str, rows: Sequence[str], options: LogOptions) -> Recogni
             break
     meanings = Meanings(samples, options)
     meanings.by_names()
+    meanings.complete_by_values()
     if not meanings.is_of_requests():
         return None
     steps = [

@@ -139,7 +139,7 @@ class LineReader:
             elapsed_ms = columns["duration_ms"]
             if "total_time" in fields and ("server_time" in fields or isinstance(of_try, np.ndarray)):
                 elapsed_ms = self._duration(fields, "total_time", len(line))[of_try]
-            columns["end_s"] = columns["end_s"] + np.fmax(elapsed_ms, 0) / 1000
+            columns["end_s"] = _ends_s(columns["end_s"], np.fmax(elapsed_ms, 0) / 1000)
         columns["retries"] = self._retry_counts(fields, len(line))[of_try]
 
         kinds = kinds.copy()
@@ -252,6 +252,18 @@ class LineReader:
 
 def _outcome_of(patterns: Mapping[str, str], flags: str) -> int:
     return next((_BY_FLAGS[name] for name in patterns if re.search(patterns[name], flags)), Outcome.ANSWERED)
+
+
+def _ends_s(starts_s: Floats, elapsed_s: Floats) -> Floats:
+    """When requests ended. Where their starts are whole seconds, the order of the lines decides within a second.
+
+    Else each second would be sorted by duration, and a slow server's requests would have no peers' beside them.
+    """
+    ends_s = starts_s + elapsed_s
+    if starts_s[0] % 1.0 or (starts_s != np.floor(starts_s)).any():
+        return ends_s
+    reached_s = np.maximum.accumulate(ends_s)
+    return np.where(reached_s < ends_s + 1.0, reached_s, np.ceil(ends_s))  # a table may have another order
 
 
 def _taken(fields: Fields, rows: Indices | Flags) -> dict[str, Spans]:

@@ -77,6 +77,26 @@ def test_a_bad_server_is_isolated(iace, writer):
     assert (finding["since_s"], finding["until_s"]) == pytest.approx((ONSET_S, END_S), abs=2)
 
 
+@pytest.mark.parametrize(
+    "order", [lambda r: r.end_s, lambda r: r.start_s, lambda r: -r.end_s], ids=["end", "start", "back"]
+)
+def test_a_busy_log_with_whole_seconds_shows_a_slow_server(iace, order):
+    """Traefik's text has the second in which a request began, which a thousand others share."""
+    requests = with_fault(requests=healthy(length_s=12, per_second=1000), from_s=ZERO_S + 5, ms=170)
+    document = iace(sorted(requests, key=order), "--format", "json", writer="traefik")[1]
+    assert [own["server"] for own in document["log"]["findings"]] == [BAD]
+
+
+@pytest.mark.parametrize(
+    "line", ["{0.client} asked for {0.path}", "{0.client},{0.path},x", "2001:db8::7;{0.path}", "k={0.client} {0.path}"]
+)
+def test_the_message_for_an_unknown_file_has_no_personal_data(iace, line):
+    """It is taken for a recording, and messages about those quote a line."""
+    code, text = iace("".join(line.format(r._replace(path=PATHS[2])) + "\n" for r in healthy()[:50]))
+    assert code == 65
+    assert [word for word in (log_lines.CLIENTS, log_lines.SECRET, "2001:db8") if word in text] == []
+
+
 def test_the_first_screen_answers(iace):
     """The answer comes first, then the servers beside their peers, then three lines of the log."""
     _, text = iace(with_fault(until_s=np.inf, ms=400))

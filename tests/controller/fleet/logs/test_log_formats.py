@@ -1,4 +1,5 @@
 import json
+import re
 import tomllib
 from datetime import UTC
 from pathlib import Path
@@ -216,6 +217,12 @@ def test_a_new_format_is_a_few_lines_of_data():
         "[{time}] {client} to: {server}: {request} {status} upstream_response_time {seconds}",
         '{client} [{time}] "{request}" {status} upstream_addr:{server} request_time:{seconds}',
         '[{time}] {client}:{port} "{request}" {status} [{server}], [{seconds}]',
+        '{time},{client},"{request}",{status},"{agent}","{server}",{seconds}',
+        '{client} 192.0.2.1:443 [{time}] "{request}" {status} ({server} in {seconds}s) 192.0.2.1:443',
+        '[{time}] {status} "{request}" [Client {client}] [Length 51] [Sent-to {server}] {seconds}',
+        '{client} [{time}] "{request}" {status} {seconds}/{seconds} {server}',
+        '{{"t":"{time}","a":"{client}","r":"{request}","c":{status},"b":"{server}","d":"{seconds}"}}',
+        '{{pod="a"}} {{"time":"{time}","req":"{request}","status":{status},"to":"{server}","rt":{seconds}}}',
     ],
 )
 def test_an_unknown_format_is_recognised_by_its_values(line):
@@ -226,7 +233,41 @@ def test_an_unknown_format_is_recognised_by_its_values(line):
     )
     block, counts = parsed("".join(line.format(**own, port=40_000 + own["number"]) + "\n" for own in values))
     assert [row[1:] for row in rows_of(block)] == [row[1:] for row in EXPECTED]
-    assert "$server" in counts.notes[0]
+    assert re.search(r"\$server|\b(b|to) the server", counts.notes[-1])
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        '[{time}] "{request}" {status} {client}:{port}',
+        '{{"time":"{time}","request":"{request}","status":{status},"peer":"{client}:{port}"}}',
+    ],
+)
+def test_clients_that_keep_their_connections_are_no_servers(line):
+    """Their addresses and ports repeat as those of servers do, and must not be shown."""
+    values = (
+        {"time": log_lines.local(r.end_s), "request": r.line, "status": r.status, "own": r.number % 5} for r in REQUESTS
+    )
+    lines = (line.format(**own, client=f"198.51.100.{own['own']}", port=40_000 + own["own"]) for own in values)
+    block, counts = parsed("".join(f"{line}\n" for line in lines))
+    assert (counts.read, block.names.servers) == (len(REQUESTS), [])
+
+
+def test_the_first_retry_in_a_guessed_format_is_read():
+    """Its only time may have a value for each try, which the first lines do not show."""
+    lines = [f"{log_lines.combined(r)} {r.server} {r.seconds}\n" for r in REQUESTS]
+    parser = LogParser()
+    parser.feed("".join(lines).encode())
+    block = parser.feed(f"{log_lines.combined(ONE)} {A}, {B} 1.000, 0.020\n".encode())
+    assert block.duration_ms.tolist() == [1000, 20]
+
+
+@pytest.mark.parametrize("path", ["$host$request_uri", "$scheme://$host$uri$is_args$args"])
+def test_a_path_is_found_right_behind_the_host(path):
+    """Nothing separates the two in such a `log_format`."""
+    line = f"{ZERO_S} 200 {A} {'https://' * path.count('://')}example.com/cart/17?q=1\n"
+    block, _ = parsed(line, format=f"$msec $status $upstream_addr {path}")
+    assert block.names.routes[block.route[0]].path == "example.com/cart/*"
 
 
 def test_a_log_format_is_read_as_it_is_written():
