@@ -1,10 +1,11 @@
-"""What a return costs the users of a simulated service, with the default settings and HAProxy's counters."""
+"""What a return costs the users of a simulated service, with the default settings."""
 
 from dataclasses import replace
 
 import pytest
 import queueing_servers
 from governed_queues import GovernedQueues
+from logging_servers import LoggingServers, governed_by_log
 from queueing_servers import HEALTHY, Fault, Service
 
 from state.machine.event import EventKind as E
@@ -12,9 +13,33 @@ from state.machine.event import EventKind as E
 IDLE = Service(seed=1, servers=6, workers=200, load=0.001, rate=8.0, work="steady", length_s=400.0)
 
 
-def returned(fault, afterwards, service=IDLE):
+class ReturningByWeight(LoggingServers):
+    """A balancer with a log, which returns a server with its lower weight in one change, as nginx does."""
+
+    def nodes(self, *details):
+        return [replace(member, returns_by_weight=member.drained) for member in super().nodes(*details)]
+
+    def _write(self, weights, ends_s):
+        for server in self.servers:
+            server.drained &= not (server.name in weights and weights[server.name].serves)
+        super()._write(weights, ends_s)
+
+
+def behind_nginx(service):
+    actuator = {"kind": "nginx", "nginx_conf": "/none", "upstream": "shop"}
+    fleet = {"actuator": actuator, "log": {"sources": ["/none.log"]}}
+    return governed_by_log(service, simulate=ReturningByWeight, fleet=fleet)
+
+
+BALANCERS = pytest.mark.parametrize(
+    "govern",
+    [pytest.param(GovernedQueues, id="counters"), pytest.param(behind_nginx, id="log", marks=pytest.mark.proof)],
+)
+
+
+def returned(fault, afterwards, service=IDLE, govern=GovernedQueues):
     """A service whose first server was drained for a fault, and is about to return; also that server."""
-    governed = GovernedQueues(service).run(70.0)
+    governed = govern(service).run(70.0)
     server = governed.servers.servers[0]
     server.fault = fault
     governed.run(100.0)
@@ -25,9 +50,10 @@ def returned(fault, afterwards, service=IDLE):
 
 
 @pytest.mark.parametrize("fault", [Fault(errors=1.0), Fault(late_s=0.15)], ids=["errors", "slower"])
-def test_a_broken_server_is_drained_again_after_a_few_requests(fault):
+@BALANCERS
+def test_a_broken_server_is_drained_again_after_a_few_requests(fault, govern):
     """It never gets more than its first weight."""
-    governed, server = returned(fault, fault)
+    governed, server = returned(fault, fault, govern=govern)
     before = server.answered
     governed.run(governed.servers.now_s + 15.0)
     assert len(governed.drains()) == 2
@@ -47,9 +73,10 @@ def test_the_first_reading_can_end_a_trial_behind_leastconn(afterwards, drains, 
     assert drains == 1 or server.answered - before <= 5
 
 
-def test_a_recovered_server_earns_its_weight_in_two_steps():
+@BALANCERS
+def test_a_recovered_server_earns_its_weight_in_two_steps(govern):
     """It has all of it while it is still watched, and all weights are as before."""
-    governed, server = returned(Fault(late_s=0.15), HEALTHY)
+    governed, server = returned(Fault(late_s=0.15), HEALTHY, govern=govern)
     governed.run(governed.servers.now_s + 20.0)
     (table,) = governed.servers.weights()
     assert 40 <= table.weights[server.name].value <= 50

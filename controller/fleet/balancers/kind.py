@@ -68,10 +68,13 @@ class Member:
     # Its health check fails, but nothing shows that its process has ended: the check times out, or gets a wrong answer.
     still_runs: bool = False
     check_hangs: bool = False  # it has accepted the connection of its latest health check, and has not answered in time
+    is_ejected: bool = False  # the balancer has taken it out for some time, since its requests have failed
     drain_moves_clients: bool = False  # those of other servers too, as a hash is rebuilt without it
     drain_problem: str = ""  # why IACE must not drain it, although it may be bad; "" if it may
     has_backup: bool = False  # it serves alone, and a healthy backup would get its requests
     has_weight: bool = False  # whether IACE can give it fewer requests, see `Actuator.weights`
+    # Whether it is isolated and can return with a lower weight through `WeightTable.write`, as `restore` sets none.
+    returns_by_weight: bool = False
     rollback: str = ""  # the command that undoes the recent rollout which has started it; "" without one
     is_disposable: bool = False  # another server replaces it, and it is deleted when its isolation ends
     # Where and what it runs, by the names in `common_causes.Attribute`.
@@ -170,7 +173,8 @@ class WeightTable:
 
     weights: Mapping[str, Weight]
     maximum: int
-    # Sets some of them in this order, each together with its note, by a deadline in monotonic time.
+    # Sets some of them in this order, each together with its note, by a deadline in monotonic time. A server that
+    # `returns_by_weight` is restored with the same change if its new weight `serves`.
     write: Callable[[Mapping[str, Weight], float], None]
     may_multiply: bool = True  # False if that would move clients between healthy servers, as with a hash
 

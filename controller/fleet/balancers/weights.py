@@ -68,7 +68,15 @@ class Reductions:
     def put_on_probation(self, node: str, share: float, deadline_s: float) -> None:
         """Give a server that returns `share` of its usual requests, which is no isolation. `keep` ends that."""
         if node not in self.refused():
-            self.reduce(node, share, Mark(PROBATION, 0, time.time() + PROBATION_S), deadline_s)
+            self.reduce(node, share, _probation_mark(), deadline_s)
+
+    def restore_on_probation(self, node: str, share: float, deadline_s: float) -> None:
+        """The same for a server that `returns_by_weight`, which is restored with the same change."""
+        ends_s = time.monotonic() + deadline_s
+        for table in self._tables_of(node, deadline_s) if node not in self.refused() else ():
+            changes = _changes(table, {**_reduced(table), node: (share, _probation_mark())})
+            if node in changes and not _is_reweighted(table):
+                table.write(changes | {node: replace(changes[node], serves=True)}, ends_s)
 
     def notes(self, signals: Sequence[RequestCounts], topology: Topology, at_s: float) -> dict[str, BalancerNote]:
         """A note for each server in `shown` that gets far more requests than by its weight, at the time `at_s`."""
@@ -180,6 +188,10 @@ def planned_weights(table: WeightTable, shares: Mapping[str, float]) -> dict[str
             break
     lowered = {node: min(table.maximum, max(1, weight)) for node, weight in lowered.items()}
     return {node: lowered.get(node, factor * weight) for node, weight in usual.items()}
+
+
+def _probation_mark() -> Mark:
+    return Mark(PROBATION, 0, time.time() + PROBATION_S)
 
 
 def _due(tables: Sequence[WeightTable], ours: Collection[str]) -> Iterator[tuple[WeightTable, _Wanted]]:

@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 
 from controller.fleet.admission import Admission
 from controller.fleet.balancers.kind import Member, ServerCounters
+from controller.fleet.detection.suspect_servers import SuspectReports
 from controller.fleet.detection.unusual_sizes import CountsSizes, unusual_sizes
 from controller.fleet.evidence_source import EvidenceSource, Pace, observe
 from controller.fleet.prometheus_client import Span
@@ -22,6 +23,7 @@ from metrics.errors import IaceError, PlantError, PlantUnavailableError, Unsuppo
 from metrics.fleet.activity import ActivityEvidence
 from metrics.fleet.activity_excuses import excuses
 from metrics.fleet.answer_sizes import AnswerSizes
+from metrics.fleet.ejected_servers import EjectedServers
 from metrics.fleet.usual_durations import MEMORY_S
 from metrics.fleet.warm_up import STEP_S, learned_warm_up_s
 from metrics.observation import (
@@ -30,7 +32,6 @@ from metrics.observation import (
     Capability,
     Count,
     CounterTraits,
-    MissingData,
     Observation,
     PerNode,
     ServiceId,
@@ -82,6 +83,7 @@ class BalancerEvidence(EvidenceSource):
         self._wait = wait or (time.sleep if now_s is None else None)
         self._evidence = self._new_evidence()
         self._sizes = AnswerSizes()
+        self._ejected, self._suspects = EjectedServers(), SuspectReports()
         self._parts: list[Activity] = []  # of this second, which closer looks have read
         self._unsaved: list[Activity] = []
         self._saved_s = 0.0
@@ -139,7 +141,9 @@ class BalancerEvidence(EvidenceSource):
             counters.counts_open_requests,
             counters.with_own_clients,
         )
-        (fleet, topology), reports = fleet_of(observation), list[MissingData]()
+        fleet, topology = fleet_of(observation)
+        ejected, errors = {member.name for member in members if member.is_ejected}, fleet.counts.requests[0]
+        reports = self._suspects.of(self._ejected.suspects(ejected, activity, errors, group_of, fleet.counts.bad_min))
         if isinstance(counters, CountsSizes):
             is_usual = fleet.servers.active() & ~self._evidence.statuses.is_other_kind
             reports += unusual_sizes(self._sizes, counters, topology, is_usual)

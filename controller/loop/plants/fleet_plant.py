@@ -84,6 +84,7 @@ class FleetPlant(Plant):
         self._present: Mapping[str, Any] = {}
         self._probation_shares: dict[NodeId, float] = {}  # of their requests, which the nodes on probation get now
         self._first_share: float = getattr(fleet.actuator, "readmit_share", 0.0)
+        self._returning_by_weight: frozenset[NodeId] = frozenset()  # see `Member.returns_by_weight`
         self._left_notes: Mapping[NodeId, BalancerNote] = {}
         self._drain_problems: Mapping[NodeId, str] = {}
         self._moving_clients: frozenset[NodeId] = frozenset()  # whose drain moves the clients of others
@@ -193,6 +194,7 @@ class FleetPlant(Plant):
 
     def expect(self, isolating: frozenset[NodeId], restoring: frozenset[NodeId]) -> None:
         """Let the balancer make these changes together, as each may cost a reload."""
+        self._returning_by_weight -= restoring  # which would take a change for each
         if self._actuator is not None:
             self._actuator.expect(isolating, restoring)
 
@@ -285,12 +287,15 @@ class FleetPlant(Plant):
         self._weighted().reduce(node, share, Mark(key, epoch, time.time() + ttl_s), self._deadline_s)
 
     def restore(self, node: NodeId, *, key: str, epoch: int) -> None:
-        """End our isolation of a node.
+        """End our isolation of a node; a drained one gets a part of its requests at first, if that is possible.
 
         Raises:
             HeldByOthersError: others have drained it since; it is not restored.
         """
         self._weighted().end(node, self._deadline_s)
+        if node in self._returning_by_weight and 0.0 < self._first_share < 1.0 and self._fleet.kpis:
+            with suppress(PlantError):  # it then returns with all of its requests
+                self._weighted().restore_on_probation(node, self._first_share, self._deadline_s)
         if node not in self._present.get("reduced", ()):  # a drain of such a node would be an operator's
             self._balancer().restore(node, Mark(key, epoch), self._deadline_s)
         self._isolated -= {node}
@@ -333,6 +338,7 @@ class FleetPlant(Plant):
         self._present = {"reduced": reduced, "reweighted": reweighted, "has_backup": has_backup}
         self._drain_problems = {own.name: own.drain_problem for own in members if own.drain_problem}
         self._moving_clients = frozenset(own.name for own in members if own.drain_moves_clients)
+        self._returning_by_weight = frozenset(own.name for own in members if own.returns_by_weight and not own.held)
         by_weights = self._weighted().on_probation()
         by_balancer = {own.name: self._first_share for own in in_use if own.partly and own.serving and own.has_weight}
         self._probation_shares = by_balancer | by_weights

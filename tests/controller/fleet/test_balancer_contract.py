@@ -482,6 +482,25 @@ def test_a_lower_weight_keeps_ratios_and_is_restored_by_any_controller(weighted,
 
 
 @pytest.mark.parametrize("weighted", stages_with("weigh_manually"))
+def test_a_server_returns_with_a_part_of_its_requests(weighted, tmp_path):
+    """Either its restoration lowers its weight, or its lower weight restores it. Afterwards nothing is left of that."""
+    with weighted(tmp_path) as stage:
+        node, actuator, before = stage.nodes[0], stage.actuator(), stage.weights()
+        actuator.isolate(node, MARK, DEADLINE_S)
+        reductions = Reductions(actuator)
+        if any(member.returns_by_weight for member in actuator.nodes(frozenset({node}), DEADLINE_S)):
+            reductions.restore_on_probation(node, 0.1, DEADLINE_S)
+            until_weights(stage, lambda own: 0.026 < own[0] / sum(own) <= 0.034)
+            assert flags(stage, node, {node}) == {"admitted", "serving"}
+        actuator.restore(node, RESTORE, DEADLINE_S)
+        actuator.complete(NO_NODES, DEADLINE_S)
+        assert reductions.shown(DEADLINE_S) == (NO_NODES, NO_NODES)
+        reductions.keep(NO_NODES, DEADLINE_S)
+        until_weights(stage, before.__eq__)
+        assert stage.serves(node)
+
+
+@pytest.mark.parametrize("weighted", stages_with("weigh_manually"))
 def test_an_operators_weight_ends_a_reduction_and_stays(weighted, tmp_path):
     """Whether an operator changes the reduced node or a peer, only the other weights are restored."""
     with weighted(tmp_path) as stage:

@@ -169,7 +169,7 @@ def test_ejection_by_envoy_is_named(tmp_path):
         stage.web[node].status = 500
         until(lambda: ask(stage.users_url) or not members(actuator)[node].serving)
         member = members(actuator)[node]
-        assert (member.admitted, member.held, member.drained) == (True, False, False)
+        assert (member.admitted, member.held, member.drained, member.is_ejected) == (True, False, False, True)
         assert "outlier detection" in member.note.text
 
 

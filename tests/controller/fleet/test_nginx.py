@@ -215,6 +215,33 @@ def test_several_changes_take_one_reload(nginx, reloads):
     assert (len([*results]), nginx.upstreams.read_text(), len(reloads)) == (2, SHOP, 2)
 
 
+def test_a_return_with_a_lower_weight_takes_one_reload(nginx, reloads):
+    """Its full weight takes another, which leaves the file as it was."""
+    actuator = nginx.kind().make_actuator()
+    actuator.isolate(FIRST, MARK, DEADLINE_S)
+    reductions = Reductions(actuator)
+    reductions.restore_on_probation(FIRST, 0.1, DEADLINE_S)
+    actuator.restore(FIRST, MARK, DEADLINE_S)
+    assert (drained(actuator), len(reloads)) == ([], 2)
+    reductions.keep(NONE, DEADLINE_S)
+    assert (nginx.upstreams.read_text(), len(reloads)) == (SHOP, 3)
+
+
+def test_returns_with_a_lower_weight_leave_reloads_for_drains(nginx):
+    """No server gets one near the limit, or while another one has one."""
+
+    def returning(actuator):
+        return [own.name for own in actuator.nodes(frozenset({FIRST, SECOND}), DEADLINE_S) if own.returns_by_weight]
+
+    actuator = nginx.kind().make_actuator()
+    actuator.expect({FIRST, SECOND}, ())
+    actuator.isolate(FIRST, MARK, DEADLINE_S)
+    actuator.isolate(SECOND, MARK, DEADLINE_S)
+    assert (returning(actuator), returning(nginx.kind(reloads_max=3).make_actuator())) == ([FIRST, SECOND], [])
+    Reductions(actuator).restore_on_probation(FIRST, 0.1, DEADLINE_S)
+    assert returning(actuator) == []
+
+
 def test_an_expected_drain_that_does_not_follow_is_undone(nginx):
     """The controller may abandon an action after the first one."""
     actuator = nginx.kind().make_actuator()

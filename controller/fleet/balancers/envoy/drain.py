@@ -93,6 +93,8 @@ class _Server:
 class Envoy(Actuator):
     """The servers of the governed clusters; `ConfigInvalidError` if an address cannot be one."""
 
+    has_cheap_weights = True
+
     def __init__(
         self, urls: Sequence[str], governed: GovernedBackends, readmit_share: float, file: Path | None
     ) -> None:
@@ -237,6 +239,7 @@ class Envoy(Actuator):
             service=self._governed.service(cluster),
             passes_check="failed_active_hc" not in host.flags if server.cluster.has_health_check else None,
             still_runs="active_hc_timeout" in host.flags,
+            is_ejected=notes[_EJECTED],
             drain_problem=server.problem or ("" if is_out else panic_problem),
             has_weight=not server.problem and server.cluster.follows_weights,
             attributes=self._locality(server),

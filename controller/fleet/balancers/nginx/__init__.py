@@ -10,6 +10,7 @@ from pydantic import Field
 
 from controller.fleet.balancers.backends import ALL, GovernedBackends, Texts, group_by_backend
 from controller.fleet.balancers.kind import AccessLog, Backend, BalancerKind
+from controller.system.settings_section import number
 from metrics.errors import ConfigInvalidError
 
 if TYPE_CHECKING:
@@ -36,6 +37,13 @@ class NginxKind(BalancerKind):
         strict=False,
         description='Without `upstream`: the upstreams that are governed, each as a separate service: `"all"`, or a '
         'list of names and patterns such as `["shop-*", "!shop-test", "stream:db"]`, where `!` excludes some.',
+    )
+    readmit_share: float = number(
+        0.1,
+        "1",
+        "The part of its requests that a readmitted server gets at first; with 1 a readmission takes a single reload.",
+        gt=0,
+        le=1,
     )
     reloads_max: int = Field(
         default=10,

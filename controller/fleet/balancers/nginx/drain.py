@@ -7,6 +7,7 @@ import logging
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -31,6 +32,7 @@ from controller.system.doctor_findings import listed
 from metrics.errors import PlantError, PlantUnavailableError
 
 WEIGHT_MAX = 1000  # up to which weights are multiplied
+PROBATION_RELOADS = 4  # of a return with a lower weight, its two steps, and a drain
 RETRY_S = 10.0  # after a change has failed that IACE repeats by itself
 _RETURN = Edit(sets_state=True)
 
@@ -59,8 +61,11 @@ class Nginx(Actuator):
         self._ours = ours
         state = self.read(deadline_s)
         blocked = state.master.access_problem() or state.problem or self._reloads.limit(state)
+        # One server at a time returns with a lower weight, or their reloads would delay the next drain.
+        has_notes = any(server.note for _, _, server in self._servers(state))
+        spares_reloads = not has_notes and self._reloads.remaining(state) >= PROBATION_RELOADS
         return [
-            member
+            member if spares_reloads or not member.returns_by_weight else replace(member, returns_by_weight=False)
             for upstream in self.upstreams(state)
             for member in members_of(upstream, self._governed, self._addresses, ours | self._due, blocked)
         ]
@@ -184,8 +189,12 @@ class Nginx(Actuator):
             lowers = any(_share(weights[name]) < _share(_weight(server)) for name, (_, server) in servers.items())
             if lowers and (problem := weights_problem(upstream, self._addresses)):
                 raise BalancerRefusedError(request, problem)
-            edits = {key: Edit(weight=weights[name]) for name, (key, _) in servers.items()}
-            if all(weights[name].value == server.weight for name, (_, server) in servers.items()):
+            edits = {
+                key: Edit(sets_state=weights[name].serves and server.is_isolated, weight=weights[name])
+                for name, (key, server) in servers.items()
+            }
+            is_same = all(weights[name].value == server.weight for name, (_, server) in servers.items())
+            if is_same and not any(edit.sets_state for edit in edits.values()):
                 self._edit_comments(request, state, edits, ends_s)
             else:
                 self._edit(request, state, edits, ends_s, is_limited=lowers)

@@ -37,6 +37,7 @@ def members_of(
     up = [server for server in upstream.servers if not server.is_down]
     primaries = [server for server in up if not server.is_backup]
     has_weights = not weights_problem(upstream, addresses)
+    goes_by_times = upstream.method in ("least_time", "fair")  # so a low weight gives a server no requests, or all
     listed = {server.address for server in upstream.servers}
     for server in upstream.servers:
         name, own = governed.node(upstream.name, server.address), addresses.of(server)
@@ -57,8 +58,9 @@ def members_of(
             drain_problem="" if server.is_down else problem,
             has_backup=primaries == [server] and len(up) > 1,
             has_weight=has_weights and not server.is_backup,
+            returns_by_weight=has_weights and server.is_isolated and not (server.is_backup or goes_by_times),
             other_addresses=own,
-            keeps_clients=upstream.is_hashed or upstream.method in ("least_time", "fair"),
+            keeps_clients=upstream.is_hashed or goes_by_times,
             weight=float(server.weight),
         )
         if is_one_machine(own) or server.is_down or server.note:

@@ -35,9 +35,13 @@ class Reloads:
         self._loaded = loaded
         self._reloads_max, self._old_generations_max = reloads_max, old_generations_max
 
+    def remaining(self, state: State) -> int:
+        """How many reloads may follow now, until the limit is reached."""
+        return self._reloads_max - (len(_recent(state.record)) if state.record else 0)
+
     def limit(self, state: State) -> str:
         """Why no reload may take requests away from a server now; else "". Returning capacity has no limit."""
-        if state.record and len(_recent(state.record)) >= self._reloads_max:
+        if self.remaining(state) <= 0:
             return (
                 f"IACE has reloaded nginx {self._reloads_max} times within a minute, which is the limit "
                 "(fleet.actuator.reloads_max): the next drain follows within a minute"

@@ -112,10 +112,7 @@ class Traefik(Actuator):
                 raise self._held(request)
             if not server.is_isolated:
                 break
-            absence = None
-            if self._is_daemon and not _passing([node], service, ends_s) and self._can_check(service, ends_s):
-                absence = _down(mark)
-            if self._change(request, service, {node: absence}, ends_s):
+            if self._change(request, service, {node: self._after_return(node, mark, service, ends_s)}, ends_s):
                 break
         self._wait_until_loaded(node, request, ends_s)
         self._ours -= {node}
@@ -162,10 +159,22 @@ class Traefik(Actuator):
 
     def _set_weights(self, file: ServiceFile, weights: Mapping[str, Weight], ends_s: float) -> None:
         request, service = "to set weights", self._look(ends_s)
-        if service.file is not file or not self._change(request, service, {}, ends_s, weights):
+        returning = [name for name, own in weights.items() if own.serves and file.servers[name].is_isolated]
+        if service.file is not file or not self._change(
+            request,
+            service,
+            {name: self._after_return(name, Mark("", 0), service, ends_s) for name in returning},
+            ends_s,
+            weights,
+        ):
             raise PlantUnavailableError(f"{self._path} has just been changed by others")
         for name in weights:
             self._wait_until_loaded(name, request, ends_s)
+
+    def _after_return(self, node: str, mark: Mark, service: _Service, ends_s: float) -> Absence | None:
+        """None for a server that may return to the list now; else it first has to pass its health check."""
+        is_down = self._is_daemon and not _passing([node], service, ends_s) and self._can_check(service, ends_s)
+        return _down(mark) if is_down else None
 
     def close(self) -> None:
         """Close the connection."""
@@ -287,6 +296,7 @@ def _member(name: str, server: Server, service: _Service, *, ours: bool) -> Memb
         held=server.is_held or (server.is_isolated and not ours),
         drained=server.is_isolated and weight == 0,
         has_weight=service.has_weights,
+        returns_by_weight=service.has_weights and server.is_isolated,
         note=_COMMENTED_OUT if server.is_held and server.listed_weight is None else None,
     )
 

@@ -1,0 +1,69 @@
+"""Finds the servers that a balancer ejects again and again, so that they never serve for long enough to be judged.
+
+A balancer also ejects healthy servers: by Envoy's defaults, one failed request can suffice if the peers had none. So a
+server is a suspect only from its second ejection on, if its errors since shortly before the first are too many for
+chance. The balancer already keeps it out most of the time, so it is reported and not drained.
+"""
+
+import math
+from collections.abc import Collection
+from dataclasses import dataclass
+
+import numpy as np
+
+from metrics.fleet.logged.suspects import Suspect
+from metrics.fleet.statistics import nats_between, nats_required, sum_of_others
+from metrics.observation import Activity, Count, Floats, Indices, NodeId, PerNode, RequestCounts
+
+MEMORY_S = 600.0  # without an ejection, after which the earlier ones are forgotten
+
+
+@dataclass(slots=True)
+class _Series:
+    """The ejections of one server."""
+
+    counts: Floats  # failed and all requests, its own and then its peers'
+    ejected_s: float  # the latest reading at which it was out
+    is_ejected: bool = True
+    is_repeated: bool = False
+
+
+class EjectedServers:
+    """The recent ejections of the servers of one fleet."""
+
+    def __init__(self) -> None:
+        self._series: dict[NodeId, _Series] = {}
+
+    def suspects(
+        self, ejected: Collection[NodeId], activity: Activity, errors: RequestCounts, group: Indices, bad_min: PerNode
+    ) -> dict[NodeId, Suspect]:
+        """Take in a reading, and return the suspects among the servers that are `ejected` now.
+
+        The windows of `errors` include this reading.
+        """
+        self._series = {node: own for node, own in self._series.items() if activity.at_s - own.ejected_s < MEMORY_S}
+        if not ejected and not self._series:
+            return {}
+        latest = _with_peers(*activity.counts[[Count.ERRORS, Count.ENDED]], group)
+        before = _with_peers(errors.bad[errors.middle], errors.of[errors.middle], group)
+        required, bad_min, suspects = nats_required(group), np.broadcast_to(bad_min, len(group)), {}
+        for index, node in enumerate(activity.servers):
+            if (series := self._series.get(node)) is None:
+                if node in ejected:
+                    self._series[node] = _Series(before[:, index], activity.at_s)
+                continue
+            series.counts = series.counts + latest[:, index]
+            series.is_repeated |= node in ejected and not series.is_ejected
+            series.is_ejected = node in ejected
+            series.ejected_s = activity.at_s if series.is_ejected else series.ejected_s
+            bad, total, peers_bad, peers_total = series.counts.tolist()
+            is_worse = bad >= bad_min[index] and bad * peers_total > peers_bad * total
+            if series.is_ejected and series.is_repeated and is_worse and nats_between(*series.counts) > required[index]:
+                suspects[node] = Suspect(round(bad), round(total), math.nan, peers_bad / peers_total, is_starved=True)
+        return suspects
+
+
+def _with_peers(bad: Floats, total: Floats, group: Indices) -> Floats:
+    """float64[4, N], these counts of each server, and those of its peers; unknown ones count as 0."""
+    bad, total = np.nan_to_num([bad, np.fmax(bad, total)]).astype(np.float64)
+    return np.array([bad, total, sum_of_others(bad, group), sum_of_others(total, group)])

@@ -1,0 +1,49 @@
+"""Naming the servers that a balancer ejects again and again."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+from counted_servers import CountedServers
+
+from metrics.fleet.activity import ActivityEvidence
+from metrics.fleet.ejected_servers import MEMORY_S, EjectedServers
+
+GROUP = np.zeros(6, np.int32)
+
+
+def suspects_by_ejection(spells, *, peers_fail=0.0):
+    """The suspects at the end of each ejection of s0; a spell has its seconds in service and its share of errors."""
+    servers, evidence, ejected = CountedServers(seed=1, count=6, rate=48.0), ActivityEvidence(0.0), EjectedServers()
+
+    def run(seconds, share, out):
+        for activity in servers.seconds(seconds, errors=dict.fromkeys(range(6), peers_fail) | {0: share}):
+            own = replace(activity, counts=activity.counts * np.float32([name not in out for name in activity.servers]))
+            evidence.add(own, GROUP)
+            suspects = ejected.suspects(out, own, evidence.signals()[0], GROUP, 5.0)
+        return suspects
+
+    run(20, peers_fail, ())
+    results = []
+    for seconds, share in spells:
+        assert not run(seconds, share, ())
+        results.append(run(10, 0.0, {"s0"}))
+    return results
+
+
+@pytest.mark.parametrize("spell", [(1, 1.0), (15, 0.07)], ids=["only errors", "some errors"])
+def test_a_failing_server_is_named_at_its_second_ejection(spell):
+    """One ejection may be a hiccup."""
+    first, second = suspects_by_ejection([spell, spell])
+    assert (first, [*second]) == ({}, ["s0"])
+    assert second["s0"].text().endswith("requests failed (peers 0 %), and the balancer now avoids it")
+
+
+@pytest.mark.parametrize(
+    ("spells", "peers_fail"),
+    [([(10, 0.005)] * 3, 0.001), ([(10, 0.3)] * 2, 0.3), ([(1, 1.0), (int(MEMORY_S) + 1, 0.0)], 0.0)],
+    ids=["ejected for single errors", "all fail", "long ago"],
+)
+def test_ejections_alone_name_no_server(spells, peers_fail):
+    """Envoy also ejects servers that are no worse than their peers."""
+    assert not any(suspects_by_ejection(spells, peers_fail=peers_fail))
