@@ -129,10 +129,10 @@ class ScrapingPrometheus(Prometheus):
 def by_prometheus(
     server: WritablePrometheus, number: int, scrape_s: float, servers: QueueingServers
 ) -> tuple[EvidenceSource, Config]:
-    """The servers' metrics as the only evidence, after two minutes of scrapes; later fleets have higher numbers."""
+    """The servers' metrics as the only evidence, after two minutes or six scrapes; later fleets have higher numbers."""
     job = f"fleet{number}"
     prometheus = ScrapingPrometheus(server, servers, job, FROM_S + 1800.0 * number)
-    for at_s in np.arange(scrape_s, 121.0, scrape_s).tolist():
+    for at_s in np.arange(scrape_s, max(120.0, 6.0 * scrape_s) + 1.0, scrape_s).tolist():
         servers.advance_to(at_s)
         prometheus.now_s(0.0)
     signals = {
