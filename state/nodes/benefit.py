@@ -190,7 +190,7 @@ class BenefitWatch:
         before = self._healthy_before.get(effects[0].node) if effects else None
         healthy = healthy_share(part, signal, self.policy.readmit_gravity, before)
         since = _total_share(part, signal, total)
-        for verdict in judge(effects, since, healthy, None if before is None else before.share):
+        for verdict in judge(effects, since, healthy, before):
             if not (verdict.helped and self._has_price):
                 self._record_verdict(draft, view, verdict, view.topology.index[verdict.node], signal, since.share)
 

@@ -19,12 +19,14 @@ from typing import NamedTuple
 
 import numpy as np
 
+from metrics.fleet.model import nats_between
 from metrics.observation import Floats, NodeId
 from state.governor_inputs import NodeView, ServicePart
 
 ENOUGH = 0.5  # part of the expected improvement that counts as help
 PART_MIN = 1 / 3  # part of the share that the isolated nodes must have had; the others vary by less within minutes
 NATS_MIN = 10.0  # evidence against chance: e⁻¹⁰ is 1 in 22,000
+CHANGE_NATS_MIN = 7.0  # the same if the earlier share is a sample too: 1 in 1,100
 LIKELY_NATS_MIN = 3.0  # the same for evidence against a node, since a bad node in service does harm: 1 in 20
 GROWTH_MIN = 1.2  # growth of a node's requests, relative to healthy nodes, that shows that it has taken over requests
 DEVIATIONS_MIN = 4.0  # the same in standard deviations, so that a few requests prove nothing
@@ -78,7 +80,7 @@ class Share(NamedTuple):
 
 
 def judge(
-    effects: Sequence[ExpectedEffect], total: Share, healthy: Share | None = None, before: float | None = None
+    effects: Sequence[ExpectedEffect], total: Share, healthy: Share | None = None, before: Share | None = None
 ) -> list[Verdict]:
     """Judge the isolations that can be judged.
 
@@ -93,11 +95,12 @@ def judge(
         return []
     expected = min(first, sum(effect.expected for effect in effects))
     share, requests, _ = healthy or total
-    if_effective = max(0.0, first - expected) if before is None else before
+    if_effective = max(0.0, first - expected) if before is None else before.share
     ineffective = (
         expected >= PART_MIN * first
         and share - if_effective > ENOUGH * expected
         and beyond_chance(share, requests, expected=if_effective)
+        and (before is None or _differ(before, healthy or total))
     )
     verdicts = []
     for effect in effects:
@@ -108,6 +111,12 @@ def judge(
         if significant:
             verdicts.append(Verdict(effect.node, helped, total.share * (1 - ENOUGH * expected / first)))
     return verdicts
+
+
+def _differ(first: Share, second: Share) -> bool:
+    """Whether two shares differ by more than chance, of which either may be high or low by chance."""
+    counts = (first.share * first.requests, first.requests, second.share * second.requests, second.requests)
+    return bool(nats_between(*counts) >= CHANGE_NATS_MIN)
 
 
 def is_cause(share_out: float, returned: ExpectedEffect, requests: float) -> bool:

@@ -262,6 +262,13 @@ def test_an_isolation_is_judged_by_the_share_of_the_whole_fleet(case, effects, s
         assert verdicts[0].cause_gone_below == pytest.approx(0.052)
 
 
+@pytest.mark.parametrize(("requests_before", "verdicts"), [(570, []), (57_000, [False])])
+def test_a_share_that_was_low_by_chance_is_no_measure(requests_before, verdicts):
+    """Healthy servers had 3 slow requests of 570 before a right drain, and 18 of 729 afterwards."""
+    after, before = Share(18 / 729, 729, {}), Share(3 / 570, requests_before, {})
+    assert [own.helped for own in judge([ExpectedEffect("s1", 0.042, 0.005)], after, after, before)] == verdicts
+
+
 @pytest.mark.parametrize(
     ("share_out", "returned", "requests", "expected"),
     [
