@@ -15,7 +15,7 @@ With --check the exit code is 1 if a run is spoilt, or a line of the table misse
 - No balancer is worse with IACE than alone, by more than chance.
 - If a server answers only 404, ten times fewer requests fail with IACE than with the same balancer alone. For HAProxy
   at its best that is any balancer alone.
-- IACE names the bad server in every run, and no other.
+- IACE names the bad server in every run in which it gives more than one bad answer, and no other.
 
 It needs Linux, and the programs of `.ci/packages` and `.ci/conda-packages`.
 """

@@ -57,6 +57,7 @@ class Result:
         steps: what IACE found and did, also before the fault.
         lag_max_s: the longest delay of the benchmark's own loop.
         flaw: why the result is not to be trusted; else "".
+        bad_answers: the tries that the fault has hit; None if that is unknown.
     """
 
     setup: str
@@ -67,6 +68,12 @@ class Result:
     steps: Sequence[Step] = ()
     lag_max_s: float = 0.0
     flaw: str = ""
+    bad_answers: int | None = None
+
+    @property
+    def has_no_evidence(self) -> bool:
+        """Whether the bad server stayed unnamed after at most one bad answer, which healthy servers give too."""
+        return not self.is_named and self.bad_answers is not None and self.bad_answers <= 1
 
     @property
     def lost_percent(self) -> float:
@@ -145,7 +152,7 @@ def result_of(setup: str, row: Row, service: Service, steps: Sequence[Step], lag
         flaw = f"the loop was over {1000 * LATE_S:.0f} ms late for {100 * late_share:.1f} % of the requests"
     failed = sum(service.status[number] != 200 for number in numbers)
     lost = [places[place] for place in range(len(PLACES))]
-    return Result(setup, row, len(numbers), failed, lost, steps, max(lag_s, default=0.0), flaw)
+    return Result(setup, row, len(numbers), failed, lost, steps, max(lag_s, default=0.0), flaw, service.bad_answers)
 
 
 def save(results: Iterable[Result], path: Path) -> None:
@@ -218,7 +225,7 @@ def _misses(row: Row, cells: Cells) -> Iterator[str]:
         failed, fewest = _failed(own), min(map(_failed, rivals), default=math.inf)
         if row.fault == "all-404" and FEWER_404_MIN * failed > fewest:
             yield f"{setup} has {failed:.2f} % failed requests, and a balancer alone {fewest:.2f} %"
-        if row.fault != "none" and (unnamed := sum(not result.is_named for result in own)):
+        if row.fault != "none" and (unnamed := sum(not (one.is_named or one.has_no_evidence) for one in own)):
             yield f"{setup} did not name the bad server in {unnamed} of {len(own)} runs"
         if wrong := sum(len(result.wrongly_named) for result in own):
             yield f"{setup} named healthy servers: {wrong}"
@@ -283,6 +290,8 @@ def _named(results: Sequence[Result]) -> str:
     )
     if first_s := [times_s[0] for times_s in actions if times_s]:
         parts.append(f"{statistics.median(first_s):.1f} s")
+    if results[0].row.fault != "none" and (avoided := sum(own.has_no_evidence for own in results)):
+        parts.append(f"{avoided} with at most one bad answer")
     if wrong := sum(len(result.wrongly_named) for result in results):
         parts.append(f"**{wrong} healthy named**")
     return ", ".join(parts) or "none named"

@@ -44,9 +44,13 @@ class Fault:
     status: int = 200
     is_search_only: bool = False
 
+    def hits(self, luck: float, *, is_search: bool) -> bool:
+        """Whether it changes a try; `luck` is uniform between 0 and 1."""
+        return luck < self.share and (is_search or not self.is_search_only)
+
     def answer(self, work_s: float, luck: float, *, is_search: bool) -> tuple[float, int]:
-        """The duration and the status of a try; `luck` is uniform between 0 and 1."""
-        is_hit = luck < self.share and (is_search or not self.is_search_only)
+        """The duration and the status of a try."""
+        is_hit = self.hits(luck, is_search=is_search)
         if is_hit and self.status != 200:
             return REFUSAL_S, self.status
         return work_s + (self.delay_s if is_hit else 0.0), 500 if luck > 1.0 - USUAL_ERROR_SHARE else 200
@@ -171,11 +175,12 @@ class Service:
         status: of each request; 0 without an answer.
         took_s: the duration of each request; infinite without an answer.
         reached_bad: whether a try of each request went to the bad server.
+        bad_answers: the tries that the fault has made slow, or fail.
     """
 
     def __init__(self, loop: Loop, name: str, row: Row, requests: Requests, warm_up_s: float) -> None:
         self.loop, self.name, self.requests, self.warm_up_s = loop, name, requests, warm_up_s
-        self.front = 0
+        self.front = self.bad_answers = 0
         self.idle: list[_Client] = []
         count = len(requests.at_s)
         self.status, self.took_s, self.reached_bad = [0] * count, [math.inf] * count, [False] * count
@@ -196,6 +201,7 @@ class Service:
         luck = requests.luck[number][self._tries[number] % TRIES_MAX]
         self._tries[number] += 1
         duration_s, status = fault.answer(requests.work_s[number], luck, is_search=requests.is_search[number])
+        self.bad_answers += fault.hits(luck, is_search=requests.is_search[number])
         return self._workers[server].end_time(time.monotonic(), duration_s), status
 
     def _listen(self, server: int) -> str:

@@ -73,6 +73,7 @@ def test_each_lost_request_has_its_place():
         status=[200, 500, 404, 200, 500, 0, 200, 200],
         took_s=[0.02, 0.02, 0.02, 0.16, 0.02, math.inf, 0.2, 0.02],
         reached_bad=[False, False, True, True, False, True, True, True],
+        bad_answers=3,
     )
     steps = report.steps_of(events, addresses, 100.0)
     assert [step[:3] for step in steps] == [(2.0, BAD, "weight"), (4.0, BAD, "drain"), (60.0, BAD, "return")]
@@ -90,6 +91,8 @@ def test_each_lost_request_has_its_place():
         ([result("nginx", 10), result("nginx+iace", 30, [DRAIN])], "worse than the balancer alone"),
         ([result("nginx", 900, fault="all-404"), result("nginx+iace", 91, [DRAIN], fault="all-404")], "0.91 % failed"),
         ([result("nginx+iace", 10)], "did not name the bad server in 1 of 1"),
+        ([replace(result("nginx+iace", 10), bad_answers=2)], "did not name the bad server in 1 of 1"),
+        ([replace(result("nginx+iace", 10), bad_answers=1)], None),
         ([result("nginx+iace", 10, [DRAIN, DRAIN._replace(server=0)])], "named healthy"),
         ([result("nginx+iace", 10, [DRAIN._replace(at_s=-1.0), DRAIN])], "named healthy"),
         ([result("nginx+iace", 10, [DRAIN], fault="none")], "named healthy"),
