@@ -12,7 +12,8 @@ from dataclasses import dataclass
 import numpy as np
 
 from metrics.fleet.logged.suspects import Suspect
-from metrics.fleet.statistics import nats_between, nats_required, sum_of_others
+from metrics.fleet.model import limit_nats, nats_between
+from metrics.fleet.statistics import group_sizes, sum_of_others
 from metrics.observation import Activity, Count, Floats, Indices, NodeId, PerNode, RequestCounts
 
 MEMORY_S = 600.0  # without an ejection, after which the earlier ones are forgotten
@@ -46,7 +47,7 @@ class EjectedServers:
             return {}
         latest = _with_peers(*activity.counts[[Count.ERRORS, Count.ENDED]], group)
         before = _with_peers(errors.bad[errors.middle], errors.of[errors.middle], group)
-        required, bad_min, suspects = nats_required(group), np.broadcast_to(bad_min, len(group)), {}
+        required, bad_min, suspects = limit_nats(group_sizes(group)), np.broadcast_to(bad_min, len(group)), {}
         for index, node in enumerate(activity.servers):
             if (series := self._series.get(node)) is None:
                 if node in ejected:
