@@ -8,27 +8,23 @@ import math
 
 import numpy as np
 
-from metrics.fleet.activity import WINDOWS_S
 from metrics.fleet.logged.recent import Tally
 from metrics.fleet.logged.servers import LoggedServers
-from metrics.fleet.model import nats_between
+from metrics.fleet.model import limit_nats, nats_between
 from metrics.fleet.positions import rearranged
 from metrics.fleet.requests.table import Bools, Indices
 from metrics.fleet.statistics import sum_of_others
 from metrics.observation import Floats
 
 MEMORY_S = 600.0  # time constant of a server's past
-WORSE_NATS = 10.0  # evidence that its share of bad requests has risen,
+CHANGE_NATS = 6.0  # evidence that its share of bad requests has risen, at the first attempt,
 WORSE_TIMES = 2.0  # by this factor,
 USUAL_MAX = 0.35  # from a share that its peers could have had
 QUICKER = math.log(1.25)  # by which the peers must have become quicker to have overtaken it
 PAST_MIN = 20.0  # answers
-FIRST_NATS = 6.0  # evidence that its first answers were better than the later ones; chance has only one try at that
 
 # The first requests of a log cannot be slow, as there is nothing to compare them with. A status needs no comparison.
-_TRIES_MIN = {Tally.SLOW: 10.0, Tally.REJECTED: 3.0}
-# The sums fade and the windows do not, which leaves a rest of up to half this share of each window.
-_FADED = np.array(WINDOWS_S)[:, np.newaxis] / MEMORY_S
+_TRIES_MIN = {Tally.SLOW: 10.0, Tally.REJECTED: 0.0}
 
 
 class OwnPasts:
@@ -42,45 +38,32 @@ class OwnPasts:
     def __init__(self) -> None:
         self._sums = np.zeros((len(Tally), 0))  # fading, of the counts that are older than the shortest window
         self._latest = np.zeros((len(Tally), 0))  # the shortest window
-        self._first = np.zeros(0)  # its tries before the first rejection
-        self._later = np.zeros((len(Tally), 0))  # the counts from then on
-        self.was_usual = {row: np.zeros(0, np.bool_) for row in (Tally.SLOW, Tally.REJECTED)}
+        # For each kind: its bad and all tries before their share began to rise, and since then.
+        self._changes = {row: np.zeros((2, 2, 0)) for row in _TRIES_MIN}
+        self.was_usual = {row: np.zeros(0, np.bool_) for row in _TRIES_MIN}
 
     def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
         is_newcomer = bool(self._sums.any())
-        self._sums, self._latest, self._first, self._later = (
-            rearranged(values, positions, 0.0) for values in (self._sums, self._latest, self._first, self._later)
-        )
+        self._sums, self._latest = rearranged(self._sums, positions), rearranged(self._latest, positions)
+        self._changes = {row: rearranged(counts, positions) for row, counts in self._changes.items()}
         self.was_usual = {row: rearranged(usual, positions, is_newcomer) for row, usual in self.was_usual.items()}
 
     def add(self, length_s: float, servers: LoggedServers, counts: Floats, windows: Floats) -> None:
         """Take in the counts of a reading, and the windows that end with it."""
         older, self._latest = np.maximum(self._latest + counts - windows[0], 0.0), windows[0]
-        self._sums = self._sums * math.exp(-length_s / MEMORY_S) + older
-        pasts = np.maximum(self._sums + windows[0] - windows, 0.0)
-        tries, past_tries = windows[:, Tally.TRIES], pasts[:, Tally.TRIES]
-        for row, was_usual in self.was_usual.items():
-            was_usual[:] |= servers.isolated | servers.partly
-            has_past = past_tries > np.maximum(_FADED * tries, _TRIES_MIN[row])
-            past_share = pasts[:, row] / np.maximum(past_tries, 1.0)
-            is_worse = has_past & (past_share <= USUAL_MAX) & (windows[:, row] > WORSE_TIMES * past_share * tries)
-            is_worse &= ~was_usual
-            if is_worse.any():
-                figures = (values[is_worse] for values in (windows[:, row], tries, pasts[:, row], past_tries))
-                is_worse[is_worse] = nats_between(*figures) > WORSE_NATS
-                was_usual[:] |= is_worse.any(axis=0)
-        self._compare_with_first(counts)
-
-    def _compare_with_first(self, counts: Floats) -> None:
-        """A server that its balancer starves has too short a past for the windows, but its first answers may do."""
-        has_rejected = self._later[Tally.REJECTED] + counts[Tally.REJECTED] > 0.0
-        self._first += counts[Tally.TRIES] * ~has_rejected
-        self._later += counts * has_rejected
-        was_usual = self.was_usual[Tally.REJECTED]
-        if (in_doubt := has_rejected & (self._first > 0.0) & ~was_usual).any():
-            (rejected, tries), first = self._later[[Tally.REJECTED, Tally.TRIES]][:, in_doubt], self._first[in_doubt]
-            was_usual[in_doubt] = nats_between(rejected, tries, np.zeros_like(first), first) > FIRST_NATS
+        fading = math.exp(-length_s / MEMORY_S)
+        self._sums = self._sums * fading + older
+        for row, change in self._changes.items():
+            before, since = change[0] * fading, change[1] + counts[[row, Tally.TRIES]]
+            (past_bad, past_tries), (bad, tries) = before, since
+            # As in Page's test, an attempt lasts while its requests speak for a rise. Each bad one has begun another.
+            rises = (past_tries > _TRIES_MIN[row]) & (bad > WORSE_TIMES * tries * (past_bad + 0.5) / (past_tries + 1.0))
+            self.was_usual[row] |= servers.isolated | servers.partly
+            if (tested := rises & (past_bad <= USUAL_MAX * past_tries) & ~self.was_usual[row]).any():
+                nats = nats_between(*since[:, tested], *before[:, tested])
+                self.was_usual[row][tested] = nats > limit_nats(1.0 + past_bad[tested], CHANGE_NATS)
+            change[:] = before + since * ~rises, since * rises
 
     def overtaken(self, servers: LoggedServers, windows: Floats) -> Bools:
         """bool[N], the servers whose peers have become quicker by more than they have become slower themselves."""
