@@ -293,6 +293,7 @@ class RequestCounts:
         proven: what tests of each single reading have found; None without a fault, or without such tests.
         is_waiting: whether its errors are requests that have waited for long, which a queue explains as well.
         excess_max: float64[N], the most that the windows can say against each node, where only `proven` may convict it.
+        in_doubt: bool[N], the nodes that were drained for a fault that the windows miss, and may still have it.
         descriptions: sentences that describe the faults of some nodes better than their shares do, by index.
         bounds_s: the duration above which a request is slow, by service, where that is known.
         is_rejection: whether its errors are redirects and 4xx, which a balancer passes on to users like good answers.
@@ -314,6 +315,7 @@ class RequestCounts:
     proven: ProvenFaults | None = None
     is_waiting: bool = False
     excess_max: Floats | None = None
+    in_doubt: Bools | None = None
     descriptions: Mapping[int, str] = field(default_factory=dict)
     bounds_s: Mapping[ServiceId, float] = field(default_factory=dict)
     is_rejection: bool = False

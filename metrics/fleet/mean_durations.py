@@ -11,6 +11,9 @@ servers share cancels out. Two sums follow each server, and neither falls below 
   intervals than a steady one.
 
 A server is slower once both have passed their limits. The result depends only on its own group.
+
+A server that was drained for this is on *trial* when it returns. It keeps its loss and needs a lower score, until
+enough intervals have shown that its fault is over.
 """
 
 import math
@@ -18,7 +21,7 @@ import math
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.fleet.model import INTERVAL_NATS, accumulated, independence, rank_nats
+from metrics.fleet.model import INTERVAL_NATS, TRIAL_NATS, accumulated, independence, rank_nats
 from metrics.fleet.positions import rearranged
 from metrics.fleet.statistics import TINY, middle_of_others, sum_of_others
 from metrics.observation import Bools, Floats, Indices, PerNode, SlowerServers
@@ -36,19 +39,24 @@ LATEST_PART = 0.25  # weight of an interval in the means that are reported
 
 
 class MeanDurations:
-    """Tests a number of servers, interval by interval."""
+    """Tests a number of servers, interval by interval.
+
+    Attributes:
+        on_trial: bool[N], the servers that were drained as slower, and have not been seen to recover.
+    """
 
     def __init__(self, servers: int = 0) -> None:
         self._lags = np.full((INTERVALS, servers), np.nan, np.float32)  # the newest last
         self._scores = np.zeros((len(POWERS), servers))
         self._loss_s, self._age_s, self._own, self._peers = np.zeros((4, servers))
         self._lag_now, self._lag_before = np.zeros((2, servers))  # the last two that are known
-        self._is_proven = np.zeros(servers, np.bool_)
+        self._is_proven, self.on_trial = np.zeros((2, servers), np.bool_)
 
     def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
         self._lags = rearranged(self._lags, positions, np.nan)
-        self._scores, self._is_proven = rearranged(self._scores, positions), rearranged(self._is_proven, positions)
+        self._scores = rearranged(self._scores, positions)
+        self._is_proven, self.on_trial = rearranged(self._is_proven, positions), rearranged(self.on_trial, positions)
         self._loss_s, self._age_s, self._own, self._peers, self._lag_now, self._lag_before = (
             rearranged(values, positions)
             for values in (self._loss_s, self._age_s, self._own, self._peers, self._lag_now, self._lag_before)
@@ -57,7 +65,13 @@ class MeanDurations:
     def begin_again(self, servers: Bools | Indices) -> None:
         """Drop the evidence against these servers."""
         self._scores[:, servers] = self._loss_s[servers] = self._age_s[servers] = 0.0
-        self._is_proven[servers] = False
+        self._is_proven[servers] = self.on_trial[servers] = False
+
+    def pause(self, servers: Bools) -> None:
+        """Note that these servers are drained, bool[N]. Those that were slower get a trial, and the others no past."""
+        gets_trial = servers & self._is_proven
+        self.begin_again(servers)
+        self._loss_s[gets_trial], self._is_proven[gets_trial], self.on_trial[gets_trial] = LOSS_MIN_S, True, True
 
     def add(self, length_s: float, means: Floats, group: Indices, rounding: PerNode = 0.0) -> None:
         """Take in an interval.
@@ -72,7 +86,7 @@ class MeanDurations:
         # Of two in the middle the larger one counts, so that a peer that fails quickly makes no server look slow.
         _, peers = middle_of_others(own, ~np.isnan(own), group)
         lag = np.clip(own - peers, -LAG_MAX, LAG_MAX)
-        is_known, is_first = ~np.isnan(lag), self._loss_s == 0.0
+        is_known, is_first = ~np.isnan(lag), self._age_s == 0.0
         # Servers that are already slow are no measure for a second one.
         self._lags = np.vstack([self._lags[1:], np.where(self._loss_s < LOSS_MIN_S, lag, np.nan)], dtype=np.float32)
 
@@ -92,7 +106,7 @@ class MeanDurations:
             self._scores[:, tested] = accumulated(self._scores[:, tested], gains, SURPLUS * INTERVAL_NATS)
         progress = self._progress()
         self._is_proven |= progress > 1.0
-        self.begin_again(self._is_proven & (progress < OVER))
+        self.begin_again(self._is_proven & (np.where(self.on_trial, self._loss_s / LOSS_MIN_S, progress) < OVER))
 
     def result(self) -> SlowerServers:
         """The verdicts after the latest interval; one of a server's last two intervals must still show its fault."""
@@ -102,7 +116,8 @@ class MeanDurations:
 
     def _progress(self) -> Floats:
         """float64[N], the smaller of each server's two sums, as a part of its limit."""
-        return np.asarray(np.minimum(self._scores.max(axis=0) / INTERVAL_NATS, self._loss_s / LOSS_MIN_S))
+        limit = np.where(self.on_trial, TRIAL_NATS, INTERVAL_NATS)
+        return np.asarray(np.minimum(self._scores.max(axis=0) / limit, self._loss_s / LOSS_MIN_S))
 
 
 def _gains(recent: NDArray[np.float32], group: Indices, tested: Indices, lag: Floats) -> Floats:

@@ -185,7 +185,8 @@ class _Trial:
                 if may_fail and verdict.fault is not None and self.failure is None:
                     self.failure = _Failure(column, verdict.fault)
         self.result = min(judged, default=Trial(TrialResult.OPEN, 0.0))
-        if self.failure is not None or tick.nodes.excess[index] > 1.0:
+        in_doubt = any(own.in_doubt is not None and own.in_doubt[index] for own in tick.fleet.counts.requests)
+        if self.failure is not None or tick.nodes.excess[index] > 1.0 or in_doubt:
             result = TrialResult.DOUBTFUL if self.failure is None else TrialResult.FAILED
             self.result = self.result._replace(result=result)
 

@@ -170,9 +170,11 @@ class PrometheusEvidence(EvidenceSource):
             # Routes are read whenever a node may look bad.
             is_due = counts.by_route and (not is_large or self._may_be_normal(observation, counts))
             only_slow = only_slow_nodes(fleet, topology, counts) if is_due else []
+            # A share of slow requests cannot rise above 1, so only the mean shows that such a server has got worse.
+            as_usual = sorted({*only_slow} - self._slower_servers.beyond_their_past(topology, counts))
             excuses = {
                 **self._cold_caches.among(observation, counts, only_slow),
-                **self._usually_slow.among(observation, counts, only_slow, slow, series_of, moment),
+                **self._usually_slow.among(observation, counts, as_usual, slow, series_of, moment),
             }
             completed.append(replace(observation, fleet=fleet.with_excuses(excuses)))
         return completed

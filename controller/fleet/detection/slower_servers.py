@@ -31,6 +31,7 @@ from metrics.observation import (
     ProvenFaults,
     RequestCounts,
     SlowerServers,
+    Topology,
     fleet_of,
 )
 from metrics.time_text import duration
@@ -81,8 +82,14 @@ class SlowerServerFinder:
             if (own := means.get(observation.plant_time_s)) is not None:
                 self._add(observation, slow, own[scrape.nodes.places(self._nodes)], length_s)
                 self._examine(observation, slow, scrape, Moment(self._prometheus, observation.plant_time_s, ends_s))
-            completed.append(self._with_faults(observation, slow) if self._at_fault else observation)
+            is_needed = self._at_fault or self._test.on_trial.any()
+            completed.append(self._with_faults(observation, slow) if is_needed else observation)
         return completed
+
+    def beyond_their_past(self, topology: Topology, counts: RequestCounts) -> set[int]:
+        """The servers that these counts prove to be slower than their past and their routes explain."""
+        explained = (topology.index[node] for node in self._allowed if node in topology.index)
+        return set() if counts.proven is None else {own for own in explained if counts.proven.excess[own] > 1.0}
 
     def _read(
         self, slow: Slow, scrape: Scrape, ends: Sequence[float], length_s: float, ends_s: float
@@ -111,14 +118,16 @@ class SlowerServerFinder:
         for node, (times, _) in self._allowed.items():
             if node in topology.index:
                 means[topology.index[node]] /= times
-        takes_part = self._takes_part(observation, slow)
+        is_out = ~fleet.servers.held & (~fleet.servers.admitted | (fleet.counts.evidence_s < length_s))
+        takes_part = self._takes_part(observation, slow) & ~is_out
         is_new = takes_part if fleet.counts.repeated is None else takes_part & ~fleet.counts.repeated
         self._test.add(length_s, np.where(is_new, means, np.nan), topology.cluster_of.astype(np.intp))
         is_starting = False
         if fleet.counts.up_s is not None:
             warm_up_s = np.asarray(fleet.counts.warm_up_s)
             is_starting = fleet.counts.up_s < np.maximum(warm_up_s, SETTLE_S * (warm_up_s > 0.0))
-        self._test.begin_again(~takes_part | is_starting)
+        self._test.pause(is_out)
+        self._test.begin_again((~takes_part | is_starting) & ~is_out)  # a drain looks like a start
         self._result = self._test.result()
 
     def _takes_part(self, observation: Observation, slow: Slow) -> Bools:
@@ -154,19 +163,20 @@ class SlowerServerFinder:
         return self._allowed[node][0] if node in self._allowed else 1.0
 
     def _with_faults(self, observation: Observation, slow: Slow) -> Observation:
-        """The tick with the faults of the servers that are in service."""
+        """The tick with the faults of the servers that are in service, and with those on trial."""
         fleet, topology = fleet_of(observation)
         is_at_fault = np.zeros(len(self._nodes), np.bool_)
         is_at_fault[[topology.index[node] for node in self._at_fault if node in topology.index]] = True
         is_at_fault &= fleet.servers.active() & (self._result.excess > 0.0)
-        if not is_at_fault.any():
+        in_doubt = self._test.on_trial & fleet.servers.active()
+        if not (is_at_fault | in_doubt).any():
             return observation
         texts = {
             number: _description(self._result, number, 1000.0 * slow.unit_s, self._allowed_times(self._nodes[number]))
             for number in np.flatnonzero(is_at_fault).tolist()
         }
         counts = tuple(
-            replace(own, proven=_proven(own, self._result, is_at_fault), descriptions={**own.descriptions, **texts})
+            replace(own, proven=_proven(own, self._result, is_at_fault), descriptions=texts, in_doubt=in_doubt)
             if own.name == slow.name
             else own
             for own in fleet.counts.requests

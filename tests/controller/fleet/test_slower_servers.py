@@ -1,11 +1,19 @@
 """Slowness that only the mean durations in Prometheus show: all requests here take less than 50 ms."""
 
+from contextlib import closing
+from functools import partial
+from importlib import import_module
+
 import numpy as np
 import pytest
+from governed_queues import GovernedQueues
+from queueing_servers import Service
 from real_servers import need
+from repository import ROOT
 from virtual_fleet import RecordedFleet, Work, isolated
 
 from controller.fleet.sources.prometheus import quiet_services
+from state.machine.event import EventKind
 
 pytestmark = [pytest.mark.process, pytest.mark.proof]
 
@@ -55,3 +63,36 @@ def test_only_slowness_without_an_explanation_is_a_fault(is_large, tmp_path, cap
         found = isolated(tmp_path / "iace.toml", capsys, last="30m")
     assert {name.split("/")[-1] for name in found} == {"faulty-0", "worse-0"}
     assert all("slow: response time 13 ms, peers " in reason for reason in found.values())
+
+
+def test_a_server_that_was_always_slower_can_get_worse(tmp_path, capsys):
+    """All of its requests have been above the bucket of slow ones all day, so only its mean shows that."""
+    need("prometheus", "promtool")
+    fleet = RecordedFleet(tmp_path, span_s=6000.0, has_sums=True)
+    for service, times in (("usual", 1), ("worse", 4)):
+        fleet.server(f"{service}-0", Work(60, 0.3 * np.where(fleet.ago_s < 300, times, 1)), job=service)
+        for number in range(1, 5):
+            fleet.server(f"{service}-{number}", Work(60, 0.03), job=service)
+    with fleet.serve() as prometheus:
+        config = CONFIG.format(url=prometheus.url).partition("[services")[0]
+        (tmp_path / "iace.toml").write_text(config, encoding="utf-8")
+        assert [name.split("/")[-1] for name in isolated(tmp_path / "iace.toml", capsys, last="10m")] == ["worse-0"]
+
+
+def test_a_server_passes_its_trial_only_once_its_mean_has_recovered(tmp_path, monkeypatch):
+    """It takes 12 ms beside peers with 6 ms, which no bucket of slow requests shows."""
+    need("prometheus")
+    monkeypatch.syspath_prepend(ROOT / "benchmarks")
+    bench, fault_s = import_module("bench_queues"), (150.0, 780.0)
+    service = Service(
+        servers=5, rate=8.0, load=0.012, work="steady", fault="twice as slow", fault_s=fault_s, length_s=1350.0
+    )
+    with (
+        bench.WritablePrometheus(tmp_path) as prometheus,
+        closing(GovernedQueues(service, partial(bench.by_prometheus, prometheus, 0, 15.0))) as governed,
+    ):
+        drains, advances = governed.run().drains(), governed.of(EventKind.PROBATION_ADVANCED)
+    assert {event.data["node"] for event in drains} == {"web1"}
+    assert sum(event.at_s < fault_s[1] for event in drains) > 1
+    assert min(event.at_s for event in advances) > fault_s[1]
+    assert advances[-1].data["earned_share"] == 1.0
