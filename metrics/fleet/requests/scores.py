@@ -2,7 +2,7 @@
 
 A score is the sum of log-likelihood ratios, and never falls below 0. A fault is proven when the score is above `LIMIT`,
 has been rising for as long as the hypothesis requires, and still rises. If the peers turn out to have been as bad in
-the same time, the test begins again. A fault is over when the score has lost `OVER`.
+the same time, the test begins again. A fault is over when the score has lost `OVER`; it ended at the score's peak.
 """
 
 from __future__ import annotations
@@ -147,8 +147,8 @@ class Scores:
                 at = int(is_proof.argmax())
                 rise = sums.rise(rise, at, scores[at], peaks[at])
                 return _concluded(rise, evidence, int(evidence.edges[steps.start + at])), steps.start + at + 1
-        elif is_rising.any():
-            at = int(np.flatnonzero(is_rising)[-1])
+        elif (is_peak := is_rising & (scores == peaks)).any():
+            at = int(np.flatnonzero(is_peak)[-1])
             fault = replace(fault, until_s=float(sums.at_s[at]), requests=int(sums.requests[at]), bad=int(sums.bad[at]))
         if over.size:
             ended += [fault] if fault else []

@@ -184,6 +184,15 @@ def test_a_silence_is_a_fault_if_requests_waited():
     assert fault.proven_s < ONSET_S + 6
 
 
+def test_stray_bad_requests_do_not_prolong_a_fault():
+    """It ends where the evidence is strongest, even if later requests keep that from fading."""
+    requests = healthy(length_s=400)
+    requests = changed(requests, hit(requests, until_s=160), status=500)
+    strays = np.flatnonzero(hit(requests, from_s=160, until_s=400))[60::55]
+    faults = faults_in(changed(requests, np.isin(np.arange(len(requests)), strays), status=500))
+    assert max(fault.until_s for fault in faults) == pytest.approx(160, abs=1)
+
+
 @pytest.mark.parametrize("change", [{"status": 500}, {"plus_ms": 150}])
 def test_a_fault_ends(change):
     """The model says when a fault began and ended, and drops it within seconds."""
