@@ -79,7 +79,7 @@ class LogJudge:
         self._server_numbers, self._group_numbers = _Numbers(), _Numbers()
         self._numbers: Indices = no_numbers  # of the servers in the model
         self._index_of: dict[int, int] = {}  # the inverse
-        self._rejected_s = np.zeros(0)  # when each was last proven to reject requests, or was out for that
+        self._rejected_s = np.zeros(0)  # when each was last proven to reject requests, or was out or on trial for that
         self._faults: list[Fault] = []
         self._streams_s: dict[int, float] = {}
         self._is_displaced = nothing
@@ -127,7 +127,7 @@ class LogJudge:
             *filterfalse(self._may_restart, self._by_index(self._model.faults())),
         ]
         self._rejected_s[[fault.server for fault in self._faults if fault.kind not in _SIGNALS]] = at_s
-        self._rejected_s[servers.isolated & (self._rejected_s > at_s - WINDOWS_S[-1])] = at_s  # its trial needs them
+        self._rejected_s[(servers.isolated | servers.partly) & self._has_rejected()] = at_s  # its trial needs them
         self._is_displaced = self._displaced()
         self.hangs.unexplained = [own for own in self.hangs.unexplained if not self._is_displaced[own.server]]
 
@@ -160,8 +160,7 @@ class LogJudge:
         rejected, tries = (self.recent.windows[:, row] for row in (Tally.REJECTED, Tally.TRIES))
         group, shares = self._servers.group.astype(np.intp), rejected / np.where(tries > 0.0, tries, np.nan)
         usual = np.nan_to_num([best_quarter(share, group)[group] for share in shares])
-        is_suspect = (self._rejected_s > self._at_s - WINDOWS_S[-1]) | (self._servers.partly & (self._rejected_s > 0.0))
-        bad = np.maximum(rejected - usual * tries, 0.0) * is_suspect
+        bad = np.maximum(rejected - usual * tries, 0.0) * self._has_rejected()
         return rejected_signal(WINDOWS_S, bad, np.zeros_like(bad), tries)
 
     def traffic(self, evidence_s: Floats) -> Traffic:
@@ -242,6 +241,9 @@ class LogJudge:
             was_serving = rearranged(was_serving, positions, new=False)
         self._model.forget(self._numbers[was_serving != servers.serving].tolist())
         self._servers = servers
+
+    def _has_rejected(self) -> Bools:
+        return self._rejected_s > self._at_s - WINDOWS_S[-1]
 
     def _displaced(self) -> Bools:
         """bool[N], the servers whose requests a peer has attracted with its quick errors or rejections."""
