@@ -244,6 +244,9 @@ def readmit_due(left: Mapping[str, Any], returns: Mapping[str, float]) -> Mappin
                     repeated |= returns.keys()
                 elif result.outcome is Outcome.REFUSED:
                     repeated.add(result.node)
+            waiting = {node for node, at_s in returns.items() if at_s > now_s}
+            if repeated and balancer.readmit_while_stopped(returns.keys() - waiting, waiting, deadline_s):
+                repeated.clear()
     except PlantHeldError:  # it governs these servers, and writes new marks
         with closing(balancer.make_actuator()) as actuator:
             marks = actuator.marks(deadline_s)

@@ -202,7 +202,7 @@ class NginxStage:
         @contextmanager
         def killed() -> Iterator[None]:
             with ExitStack() as patches:
-                for owner, name in ((reload, "_replace_files"), (Master, "test"), (Master, "reload")):
+                for owner, name in ((reload, "replace_files"), (Master, "test"), (Master, "reload")):
                     patches.enter_context(mock.patch.object(owner, name, then_killed(getattr(owner, name))))
                 try:
                     yield

@@ -412,6 +412,14 @@ class BalancerKind(Section):
         """Create the lease that excludes a second controller, if possible; errors as for `make_actuator`."""
         return None
 
+    def readmit_while_stopped(self, due: Collection[str], waiting: Collection[str], deadline_s: float) -> bool:
+        """Readmit the `due` servers in the files of a balancer that has ended; False if that is not possible.
+
+        Only for a process that could reach the balancer before. `waiting` are the servers that return later.
+        """
+        del due, waiting, deadline_s
+        return False
+
     def each(self) -> Sequence[Self]:
         """Separate settings for each balancer, if several share the work."""
         return (self,)

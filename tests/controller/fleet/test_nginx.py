@@ -18,7 +18,7 @@ from controller.fleet.balancers.kind import BalancerRefusedError, HeldByOthersEr
 from controller.fleet.balancers.nginx import reload
 from controller.fleet.balancers.nginx.master import Master
 from controller.fleet.balancers.weights import Reductions
-from controller.fleet.release import release_overdue
+from controller.fleet.release import readmit_due, release_overdue
 from controller.loop.executor import ActionExecutor
 from controller.loop.leadership.plant_lease import Claim
 from controller.system.clock import SystemClock
@@ -162,6 +162,27 @@ def test_the_file_is_put_back_if_nginx_does_not_load_it(nginx, monkeypatch, foun
     assert nginx.upstreams.read_text() == SHOP
     folder.mkdir()
     nginx.kind().make_actuator().isolate(FIRST, MARK, DEADLINE_S)
+
+
+@pytest.mark.parametrize("is_started", [False, True])
+def test_servers_return_in_the_files_of_a_stopped_nginx(nginx, monkeypatch, is_started):
+    """The process that IACE leaves behind need not wait for it. If nginx starts meanwhile, the marks stay."""
+    actuator = nginx.kind().make_actuator()
+    Reductions(actuator).reduce(SECOND, 0.1, MARK, DEADLINE_S)
+    actuator.isolate(FIRST, MARK, DEADLINE_S)
+    marked = nginx.upstreams.read_text()
+    nginx.stop()
+    pause = SimpleNamespace(sleep=lambda _s: is_started and nginx.start())
+    monkeypatch.setattr("controller.fleet.balancers.nginx.stopped.time", pause)
+    left = {"kind": "nginx", "settings": nginx.kind().model_dump_json(), "holder": "ended", "epoch": MARK.epoch}
+    left |= {"journal": None, "deadline_s": DEADLINE_S, "on_probation": [], "reduced": [SECOND]}
+    remaining = readmit_due(left, {FIRST: 0.0, SECOND: MARK.until_s})
+    if is_started:
+        assert (remaining.keys(), nginx.upstreams.read_text()) == ({FIRST, SECOND}, marked)
+        return
+    assert remaining.keys() == {SECOND}
+    assert (" down" in nginx.upstreams.read_text(), "weight=" in nginx.upstreams.read_text()) == (False, True)
+    assert (readmit_due(left, {SECOND: 0.0}), nginx.upstreams.read_text()) == ({}, SHOP)
 
 
 def test_a_file_keeps_its_owner_mode_link_and_bytes(tmp_path):

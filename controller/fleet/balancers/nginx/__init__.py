@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -84,6 +85,11 @@ class NginxKind(BalancerKind):
         from controller.fleet.balancers.nginx.lease import NginxLeaseKeeper
 
         return NginxLeaseKeeper(self._main_file())
+
+    def readmit_while_stopped(self, due: Collection[str], waiting: Collection[str], deadline_s: float) -> bool:
+        from controller.fleet.balancers.nginx.stopped import readmit_in_files
+
+        return readmit_in_files(self._main_file(), self.governed, due, waiting, time.monotonic() + deadline_s)
 
     def access_logs(self) -> Sequence[AccessLog]:
         """The logs in the configuration; `PlantUnavailableError` while nginx does not run."""

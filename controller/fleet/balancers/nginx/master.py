@@ -31,6 +31,10 @@ _CRASH = re.compile(r"^([\d/]+ [\d:]+) \[\w+\] (\d+)#\d+: worker process \d+ exi
 _SHOWN = 500  # characters of nginx' messages
 
 
+class NotRunningError(PlantUnavailableError):
+    """No nginx that this process can see runs with a configuration."""
+
+
 def uptime_s() -> float:
     """The time since the machine's start, which is the same for all processes and cannot be set."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
@@ -109,7 +113,7 @@ class Master:
         if not own:
             others = sorted({str(master.config) for master in masters if master.config != config})
             hint = f"; name the main file of a running one: {', '.join(others[:3])}" if others else ""
-            raise PlantUnavailableError(
+            raise NotRunningError(
                 f"no master process of nginx runs with {config}: start nginx, and run IACE as the same user, on the "
                 f"same machine or in the same container{hint}"
             )

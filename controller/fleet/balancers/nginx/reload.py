@@ -88,14 +88,14 @@ class Reloads:
             raise BalancerRefusedError(request, state.problem)
         change = Change({file: disk.configuration.files[file] for file in texts}, texts)
         if all(digest(text) == record.digests.get(file) == disk.digests[file] for file, text in texts.items()):
-            _replace_files(change.before, change.after)
+            replace_files(change.before, change.after)
             return
         if state.problem:
             raise BalancerRefusedError(request, state.problem)
         record = replace(record, change=change)
         self._loaded.save(record)
         try:
-            _replace_files(change.before, change.after)
+            replace_files(change.before, change.after)
             if reason := state.master.test(ends_s):
                 raise BalancerRefusedError(request, f"`nginx -t` fails, so nothing was changed: {reason}")
             state = self._loaded.read()
@@ -168,7 +168,7 @@ class Reloads:
         """Undo a change in the files that others have not changed since; with `OSError` it stays recorded."""
         for file, text in change.before.items():
             with suppress(PlantUnavailableError, FileNotFoundError):
-                _replace_files({file: change.after[file]}, {file: text})
+                replace_files({file: change.after[file]}, {file: text})
         self._loaded.save(replace(record, change=None))
 
 
@@ -183,7 +183,8 @@ class _File(WatchedFile):
         self._replace(after)
 
 
-def _replace_files(before: Mapping[str, str], after: Mapping[str, str]) -> None:
+def replace_files(before: Mapping[str, str], after: Mapping[str, str]) -> None:
+    """Give files the texts `after`; `PlantUnavailableError` if one does not have its text `before`."""
     for file, text in after.items():
         try:
             _File(Path(file)).change(before[file], text)
