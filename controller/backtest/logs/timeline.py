@@ -23,6 +23,7 @@ class Timeline:
         self._steps_max = steps_max
         self._rows: dict[int, int] = {}  # by the number of each step
         self._tables = [np.zeros((measures, steps_max, 0)) for _ in range(tables)]
+        self._measures_used = [0] * tables  # the later ones are all 0, and the system need not provide their memory
 
     def cells(self, at_s: Floats, keys: Sequence[Integers]) -> list[Indices]:
         """For each table, where requests with these ascending times and these keys are added, until the next call."""
@@ -41,7 +42,9 @@ class Timeline:
 
     def add(self, table: int, measure: int, cells: Indices, amounts: Floats | float = 1.0) -> None:
         """Add amounts to cells."""
-        np.add.at(self._tables[table][measure].reshape(-1), cells, amounts)
+        if cells.size:
+            self._measures_used[table] = max(self._measures_used[table], measure + 1)
+            np.add.at(self._tables[table][measure].reshape(-1), cells, amounts)
 
     def starts_s(self) -> Floats:
         """float64[T], the start of each step with requests, ascending."""
@@ -55,10 +58,10 @@ class Timeline:
     def sums_of(self, table: int, keys: Indices) -> Floats:
         """float64[measures, T, len(keys)], the same for some keys in ascending order."""
         used = self._tables[table][:, : len(self._rows)]
-        is_known = keys < used.shape[2]
         sums = np.zeros((*used.shape[:2], len(keys)))
-        for own, measure in zip(sums, used, strict=True):
-            own[:, : np.count_nonzero(is_known)] = measure.take(keys[is_known], axis=1)
+        for measure in range(self._measures_used[table]):
+            used[measure].take(keys, axis=1, out=sums[measure], mode="clip")
+        sums[:, :, keys >= used.shape[2]] = 0.0
         rows = [self._rows[number] for number in sorted(self._rows)]
         return sums if rows == sorted(rows) else sums.take(rows, axis=1)
 
@@ -92,12 +95,9 @@ class Timeline:
             else:
                 kept[number // 2] = len(firsts)
                 firsts.append(row)
-        seconds = np.array([added.get(row, -1) for row in range(len(firsts))])
-        for table in self._tables:
-            for sums in table:
-                if sums[: len(self._rows)].any():  # else the system need not provide its memory
-                    merged, more = sums.take(firsts, axis=0), sums.take(seconds, axis=0)
-                    more[seconds < 0] = 0.0
-                    np.add(merged, more, out=sums[: len(firsts)])
-                    sums[len(firsts) : len(self._rows)] = 0.0
+        for table, measures in zip(self._tables, self._measures_used, strict=True):
+            sums = table[:measures]
+            for row, first in enumerate(firsts):  # no step moves to a later row, so none is overwritten too early
+                np.add(sums[:, first], sums[:, added[row]] if row in added else 0.0, out=sums[:, row])
+            sums[:, len(firsts) : len(self._rows)] = 0.0
         self._rows = kept

@@ -1,34 +1,20 @@
 """Cuts lines into their fields: text by a template with $fields, and JSON by its keys."""
 
 import re
-from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NamedTuple
 
 import numpy as np
 
-from controller.fleet.logs.spans import (
-    COLON,
-    COMMA,
-    QUOTE,
-    SPACE,
-    WORD,
-    WORD_BITS,
-    Flags,
-    Indices,
-    Spans,
-    key_code,
-    width_for,
-)
+from controller.fleet.logs.spans import COLON, COMMA, QUOTE, SPACE, WORD, Flags, Indices, Spans
 
 VARIABLE = re.compile(r"\$(?:\{(\w+)(?::(\d+))?\}|(\w+))")
 LISTS = frozenset({"server", "server_status", "server_time", "list", "forwarded"})  # nginx has a value for each try
 FREE_TEXTS = frozenset({"any", "user"})  # these may contain the first character of what follows them
 FALSE_ENDS_MAX = 4
 ROUNDS_MAX = 64  # values of a list, or characters that only seem to end a field
-# Searches for one byte in each line, from which a pass over the whole text pays. Texts in quotes are long.
-SEARCHES_MIN, QUOTE_SEARCHES_MIN = 6, 2
+STEPS_AHEAD = 5  # whose searches one window may serve
 
 _PADDED = (b" |", b" ;")
 _UNIT = re.compile(r"(.+)_([num]?s|days)")
@@ -140,19 +126,16 @@ class TextLayout:
             fits &= text.has(position, self.start) & (position <= lines.ends)
             position = np.minimum(position + len(self.start), lines.ends)
         pieces: list[Piece] = []
-        searches = Counter(step.literal[:1] for step in self.steps if step.literal)
-        for step in self.steps:
+        for index, step in enumerate(self.steps):
             if not np.count_nonzero(fits) and all(piece.field.name != "agent" for piece in pieces):
                 return Cut(fits, [])
-            wanted = step.literal[:1]
-            if searches[wanted] >= (QUOTE_SEARCHES_MIN if wanted == b'"' else SEARCHES_MIN):
-                text.prepare(wanted, len(lines))
             if self.is_table or not step.literal or step.length_min:
                 fits &= position <= lines.ends
             if self.is_table:
                 spans, end = _cell(step, lines, position)
             else:
-                end = self._end(step, lines, position, WORD_BITS if searches[wanted] > 1 else 0)
+                searches = sum(own.literal[:1] == step.literal[:1] for own in self.steps[index : index + STEPS_AHEAD])
+                end = self._end(step, lines, position, searches)
                 for _ in range(false_ends if step.field.name == "agent" else 0):
                     end = self._end(step, lines, np.minimum(end + 1, lines.ends))
                 spans = Spans(text, position, end)
@@ -169,8 +152,8 @@ class TextLayout:
         return np.minimum(position, lines.ends + 1) if len(step.literal) > WORD else position
 
     @staticmethod
-    def _end(step: Step, lines: Spans, starts: Indices, width_min: int = 0) -> Indices:
-        """Where the step's literal begins. The search sees `width_min` bytes at once, which may serve the next ones."""
+    def _end(step: Step, lines: Spans, starts: Indices, searches: int = 1) -> Indices:
+        """Where the step's literal begins. So many `searches` for its first byte follow each other, with this one."""
         text, name = lines.text, step.field.name
         if not step.literal and name == "any":
             return lines.ends
@@ -179,7 +162,7 @@ class TextLayout:
             starts = np.minimum(starts + step.length_min, lines.ends)
             if step.literal and text.has(starts, step.literal if step.is_free else wanted).all():
                 return starts
-        ends = text.find(starts, lines.ends, wanted, max(_usual_width(lines, starts, wanted), width_min))
+        ends = text.find(starts, lines.ends, wanted, searches)
         if not (is_list := step.is_list) and not step.is_free:
             return ends
 
@@ -196,22 +179,11 @@ class TextLayout:
             if not (rows := rows[ends[rows] < lines.ends[rows]]).size:
                 break
             skipped = 1 + 2 * (is_list & text.has(ends[rows], b" : "))
-            ends[rows] = text.find(ends[rows] + skipped, lines.ends[rows], wanted)
+            ends[rows] = text.search(ends[rows] + skipped, lines.ends[rows], wanted)
             rows = rows[goes_on(ends[rows])]
         if not is_list and name != "agent":  # the search for the end of an agent may go on from there
             ends[rows] = lines.ends[rows]
         return ends
-
-
-def _usual_width(lines: Spans, starts: Indices, wanted: bytes) -> int:
-    """The width of a search for a byte, by three of the lines."""
-    if lines.text.is_prepared(wanted):
-        return 0
-    usual = 0
-    for row in (0, len(starts) // 2, -1):
-        start = starts.item(row)
-        usual = max(usual, lines.text.data.find(wanted, start, lines.ends.item(row)) - start)
-    return width_for(usual + usual // 2)
 
 
 def _cell(step: Step, lines: Spans, starts: Indices) -> tuple[Spans, Indices]:
@@ -226,7 +198,7 @@ def _cell(step: Step, lines: Spans, starts: Indices) -> tuple[Spans, Indices]:
     for _ in range(ROUNDS_MAX):
         if not rows.size:
             break
-        ends[rows] = text.find(ends[rows] + 2, lines.ends[rows], b'"')
+        ends[rows] = text.search(ends[rows] + 2, lines.ends[rows], b'"')
         rows = rows[text.has(ends[rows], b'""') & (ends[rows] < lines.ends[rows])]
     starts = starts + is_quoted
     return Spans(text, starts, np.maximum(ends, starts)), np.minimum(ends + is_quoted, lines.ends)
@@ -237,6 +209,11 @@ class Key(NamedTuple):
 
     name: str
     occurrence: int = 0
+
+    @property
+    def literal(self) -> bytes:
+        """As it stands before its value."""
+        return f'"{self.name}":'.encode()
 
 
 @dataclass(frozen=True, slots=True)
@@ -255,24 +232,53 @@ class JsonLayout:
         fits = lines.text.at(lines.ends - 1) == ord("}")
         if not fits.any():
             return Cut(fits, [])
-        lines.text.prepare(b'"', len(lines))
-        pieces = [Piece(field, _values(key, lines), f', "{key.name}": "', '"') for field, key in self.keys]
+        values = _values([key for _, key in self.keys], lines)
+        pieces = [Piece(field, values[key], f', "{key.name}": "', '"') for field, key in self.keys]
         pieces[0] = pieces[0]._replace(before="{" + pieces[0].before.removeprefix(", "))
         pieces[-1] = pieces[-1]._replace(after='", …}')
         return Cut(fits, pieces)
 
 
-def _values(key: Key, lines: Spans) -> Spans:
-    text, name = lines.text, key.name.encode()
-    quotes, codes = text.key_ends
-    quotes = quotes.compress(codes == key_code(name))
-    if len(quotes) > len(lines):  # other keys end alike, and most of them have another length
-        quotes = quotes.compress(text.at(quotes - (len(name) + 1)) == QUOTE)
-    if not (is_named := text.has(quotes - (len(name) + 1), b'"' + name)).all():
-        quotes = quotes.compress(is_named)
-    if key.occurrence or len(quotes) != len(lines) or ((quotes < lines.starts) | (quotes > lines.ends)).any():
-        quotes = np.append(quotes, len(text.data)).take(quotes.searchsorted(lines.starts) + key.occurrence, mode="clip")
-    starts = np.minimum(quotes + 2, lines.ends)
+def _values(keys: list[Key], lines: Spans) -> dict[Key, Spans]:
+    """The values of keys. Most records are like their neighbours, so each key is expected where one of them has it."""
+    row, values = len(lines) // 2, {}
+    sample = lines.take(np.array([row]))
+    places = {key: _key_starts(key, sample).item() for key in keys}
+    reached = lines.starts
+    for key in sorted(places, key=places.__getitem__):
+        if reached[row] <= places[key] < lines.ends[row]:
+            starts = _key_starts_after(key, lines, reached, places[key] - reached.item(row))
+        else:
+            starts = _key_starts(key, lines)
+        values[key] = _value_at(np.minimum(starts + len(key.literal), lines.ends), lines)
+        is_missing = starts == lines.ends
+        reached = np.where(is_missing, reached, values[key].ends) if is_missing.any() else values[key].ends
+    return values
+
+
+def _key_starts(key: Key, lines: Spans) -> Indices:
+    """Where a key begins in each line; the end of a line without it."""
+    starts = lines.text.search(lines.starts, lines.ends, key.literal)
+    for _ in range(key.occurrence):
+        starts = lines.text.search(starts + 1, lines.ends, key.literal)
+    return starts
+
+
+def _key_starts_after(key: Key, lines: Spans, reached: Indices, distance: int) -> Indices:
+    """The same for a key that usually stands at a distance after these positions."""
+    starts = np.minimum(reached + distance, lines.ends)
+    rows = np.flatnonzero(~lines.text.has(starts, key.literal))
+    if rows.size and not key.occurrence:
+        starts[rows] = found = lines.text.search(reached[rows], lines.ends[rows], key.literal)
+        rows = rows[found == lines.ends[rows]]
+    if rows.size:
+        starts[rows] = _key_starts(key, lines.take(rows))
+    return starts
+
+
+def _value_at(starts: Indices, lines: Spans) -> Spans:
+    """The value that follows a key, without quotes; of a list the first one."""
+    text = lines.text
     first = text.at(starts)
     for skipped in b" [":
         if (is_skipped := first == skipped).any():
@@ -282,8 +288,8 @@ def _values(key: Key, lines: Spans) -> Spans:
     starts = np.minimum(starts + is_string, lines.ends)
     ends = starts.copy()
     for rows, wanted in ((is_string, b'"'), (~is_string & (first != ord("n")), b",}")):
-        if rows.size and rows.all():
-            ends = text.find(starts, lines.ends, wanted, _usual_width(lines, starts, wanted[:1]))
+        if rows.all():
+            ends = text.find(starts, lines.ends, wanted)
         elif rows.any():
             ends[rows] = text.find(starts[rows], lines.ends[rows], wanted)
     return Spans(text, starts, ends)

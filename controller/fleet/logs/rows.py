@@ -276,7 +276,7 @@ def _request_parts(fields: Fields) -> tuple[Spans, Spans]:
     nothing = Spans(some.text, some.starts, some.starts)
     if "request" not in fields:
         return fields.get("method", nothing), fields.get("path", nothing)
-    methods = fields["request"].before(b" ", 16)
+    methods = fields["request"].before(b" ")
     return methods, fields.get("path", fields["request"].after(methods))
 
 

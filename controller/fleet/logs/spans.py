@@ -30,13 +30,10 @@ _KEYS = np.frombuffer(os.urandom(WIDTH_MAX), np.uint64) | np.uint64(1)
 _MIXER = np.uint64(0x9E3779B97F4A7C15)
 _ALL_BITS = ~np.uint64(0)
 _SLOT_BITS = 16
-_PACKED_WIDTHS = (16, 32, 64)  # windows that fit into a number with a bit for each byte
 _COLUMNS_MAX = 4  # words of a hash that are added one at a time
-_BITS = 48  # of a word, from any of its first 16 bits on
-_ROUNDS, _FEW = 4, 5  # a search by bits goes on in all rows, until no more than one in so many is left
-_RARE = 50  # a search of their own costs little for one in so many rows
+_RARE = 8  # a search of their own costs little for one in so many rows
+_NEAR_SEARCHES_MIN = 3  # for one byte within a window, from which its bits pay
 _PIECE_BYTES = 1 << 17  # of a pass over the whole text, so that its flags stay in the processor's cache
-_LINE_BYTES_USUAL = 1500  # at most; a search in fewer rows does not pay for a pass over the whole text
 
 
 class Text:
@@ -45,7 +42,8 @@ class Text:
     def __init__(self, *parts: bytes | memoryview) -> None:
         self.data = _without_escapes(b"".join((MARGIN, *parts, MARGIN)))
         self.bytes = np.frombuffer(self.data, np.uint8)
-        self._bits: dict[bytes, Words] = {}
+        # As one string, in which numpy searches between any positions. It would look for its end among final zeros.
+        self._string = np.ndarray((1,), f"S{len(self.data) - len(MARGIN)}", self.data)
         self._latest: dict[bytes, tuple[Indices, Words]] = {}  # the starts of a search, and the bits from there on
         self._windows: dict[int, NDArray[Any]] = {}
 
@@ -68,93 +66,59 @@ class Text:
     def windows(self, starts: Indices, width: int) -> NDArray[np.uint8]:
         """A copy of the `width` bytes from each start, as rows. Whatever the width, it costs four calls of `at`."""
         if width not in self._windows:
-            self._windows[width] = np.ndarray((len(self.data) - width + 1,), f"V{width}", self.data, 0, (1,))
+            dtype = "u8" if width == WORD else f"V{width}"  # numbers are copied faster
+            self._windows[width] = np.ndarray((len(self.data) - width + 1,), dtype, self.data, 0, (1,))
         return self._windows[width][starts].view(np.uint8).reshape(-1, width)
 
     def has(self, starts: Indices, literal: bytes, known: int = 0) -> Flags:
         """Whether a literal stands at each start; its first `known` bytes need not be compared."""
-        matches, literal = np.ones(len(starts), np.bool_), literal[:WIDTH_MAX]
-        if len(literal) - known <= WORD // 2:
-            for offset in range(known, len(literal)):
-                matches &= self.at(starts, offset) == literal[offset]
-            return matches
-        words = self.windows(starts, -(-len(literal) // WORD) * WORD).view("<u8")
-        for column, offset in enumerate(range(0, len(literal), WORD)):
-            part = literal[offset : offset + WORD]
-            matches &= words[:, column] & np.uint64((1 << 8 * len(part)) - 1) == int.from_bytes(part, "little")
-        return matches
+        if len(literal) == known + 1:
+            return np.asarray(self.at(starts, known) == literal[known])
+        return np.strings.startswith(self._string, literal, starts)
 
-    def prepare(self, byte: bytes, rows: int) -> None:
-        """Prepare for several searches for a byte in so many rows, by a bit for each byte of the text."""
-        if byte not in self._bits and rows * _LINE_BYTES_USUAL > len(self.data):
-            bits = self._packed(byte[0])
-            # The words overlap. numpy takes them several times as fast from a copy in which they are aligned.
-            self._bits[byte] = np.ndarray(((len(bits) - WORD) // 2,), "<u8", bits.data, 0, (2,)).copy()
+    def search(self, starts: Indices, ends: Indices, literal: bytes) -> Indices:
+        """The first place of a literal from each start; its end if there is none before that."""
+        places = np.strings.find(self._string, literal, starts, ends)
+        return np.minimum(places.view(np.uintp), ends.view(np.uintp)).view(np.intp)  # -1 becomes the largest number
 
-    def find(self, starts: Indices, ends: Indices, wanted: bytes, width: int = 32) -> Indices:
+    def find(self, starts: Indices, ends: Indices, wanted: bytes, searches: int = 1) -> Indices:
         """The first of any of the `wanted` bytes from each start; its end if there is none before that.
 
-        `width` is the distance within which it usually is.
-        """
-        positions, rows = self._find_in_latest(starts, wanted) or self._find_near(starts, ends, wanted, width)
-        np.minimum(positions, ends, out=positions)
-        while rows.size and (rows := rows[positions[rows] < ends[rows]]).size:
-            offsets = self._offsets(positions[rows], wanted, WIDTH_MAX)
-            positions[rows] += offsets
-            rows = rows[offsets == WIDTH_MAX - 1]
-            np.minimum(positions, ends, out=positions)
-        return positions
-
-    def _find_in_latest(self, starts: Indices, wanted: bytes) -> tuple[Indices, Indices] | None:
-        """Like `_find_near`, by the bits of the latest search; None unless they reach far enough in nearly all rows.
-
-        Most fields are short, and fetching their bytes takes much longer than searching them.
+        `searches` for the same byte follow each other. Most fields are short, so one window may serve them all.
         """
         earlier, words = self._latest.get(wanted, (None, None))
-        if earlier is None or words is None or len(earlier) != len(starts):
-            return None
-        words = words >> (starts - earlier).view(np.uint64)  # 0 for a start before the earlier one
-        missed = len(words) - np.count_nonzero(words)
-        if missed * _RARE > len(words):
-            return None
-        rows = np.flatnonzero(words == 0) if missed else np.zeros(0, np.intp)
-        positions = starts + _lowest_bits(words, WORD_BITS)
-        positions[rows] = starts[rows]
-        return positions, rows
-
-    def _find_near(self, starts: Indices, ends: Indices, wanted: bytes, width: int) -> tuple[Indices, Indices]:
-        """The positions that a search has reached, and the rows in which it must go on."""
-        if wanted not in self._bits:
-            offsets = self._offsets(starts, wanted, width)
-            return starts + offsets, (offsets == width - 1).nonzero()[0]
-        positions = starts
-        for _ in range(_ROUNDS):
-            words = self._bits[wanted].take(positions >> 4, mode="wrap")
-            words >>= (positions & 15).view(np.uint64)
-            self._latest[wanted] = positions.copy(), words.copy()
-            offsets = _lowest_bits(words, _BITS)
-            positions = np.minimum(positions + offsets, ends)
-            (rows,) = (offsets == _BITS - 1).nonzero()
-            if _FEW * len(rows) <= len(starts):
-                break
-        return positions, rows
-
-    def is_prepared(self, byte: bytes) -> bool:
-        """Whether a search for this byte needs no width."""
-        return byte in self._bits
-
-    def _offsets(self, starts: Indices, wanted: bytes, width: int) -> NDArray[np.integer]:
-        windows = self.windows(starts, width)
+        if earlier is not None and words is not None and len(earlier) == len(starts):
+            shifts = (starts - earlier).view(np.uint64)  # no bit is left for a start before the earlier one
+            offsets, rows = _lowest_bits(np.right_shift(words, shifts, out=shifts))
+            if len(rows) * _RARE <= len(starts):
+                return self._found(starts, ends, wanted, offsets, rows)
+            del self._latest[wanted]
+        if len(wanted) == 1 and not self._are_near(starts, wanted, searches):
+            return self.search(starts, ends, wanted)
+        windows = self.windows(starts, WORD_BITS if len(wanted) == 1 else WORD_BITS // 2)
         hits = windows == wanted[0]
         for byte in wanted[1:]:
             hits |= windows == byte
-        if width in _PACKED_WIDTHS:
-            words = packed(hits)
-            if width == WORD_BITS:
-                self._latest[wanted] = starts.copy(), words.copy()
-            return _lowest_bits(words, width)
-        hits[:, -1] = True
-        return np.asarray(hits.argmax(axis=1))
+        words = packed(hits)
+        if len(wanted) == 1:
+            self._latest[wanted] = starts.copy(), words
+        return self._found(starts, ends, wanted, *_lowest_bits(words))
+
+    def _found(
+        self, starts: Indices, ends: Indices, wanted: bytes, offsets: NDArray[np.uint8], rows: Indices
+    ) -> Indices:
+        """The positions at these offsets. In `rows` the window was too short, so the search is repeated."""
+        positions = offsets.astype(np.intp)
+        positions += starts
+        if rows.size:
+            positions[rows] = np.min([self.search(starts[rows], ends[rows], bytes([own])) for own in wanted], axis=0)
+        return np.minimum(positions, ends, out=positions)
+
+    def _are_near(self, starts: Indices, byte: bytes, searches: int) -> bool:
+        """Whether one window serves several searches, by three of the rows."""
+        samples = starts[[0, len(starts) // 2, -1]].tolist() if len(starts) else [0]
+        hits = min(self.data.count(byte, start, start + WORD_BITS) for start in samples)
+        return min(hits, searches) >= _NEAR_SEARCHES_MIN
 
     def _packed(self, byte: int) -> NDArray[np.uint8]:
         """A bit for each byte of the text, which is set where it has this value."""
@@ -171,19 +135,6 @@ class Text:
         if (marked & below).any():
             return np.flatnonzero(self.bytes == byte)
         return np.asarray(places * 32 + np.bitwise_count(below))
-
-    @cached_property
-    def key_ends(self) -> tuple[Indices, NDArray[np.uint8]]:
-        """The closing quote of each key of JSON, and the `key_code` of the key."""
-        quotes, codes = [], []
-        for start in range(len(MARGIN), len(self.bytes) - 1, _PIECE_BYTES):
-            piece = self.bytes[start - 2 : start + _PIECE_BYTES + 1]
-            is_end = piece[3:] == COLON
-            is_end &= piece[2:-1] == QUOTE
-            (places,) = is_end.nonzero()
-            codes.append(piece.take(places, mode="wrap") * np.uint8(31) + piece[1:].take(places, mode="wrap"))
-            quotes.append(places + start)
-        return np.concatenate(quotes), np.concatenate(codes)
 
 
 def _without_escapes(data: bytes) -> bytes:
@@ -207,24 +158,12 @@ def packed(flags: Flags) -> NDArray[Any]:
     return np.packbits(flags.ravel(), bitorder="little").view(f"<u{flags.shape[1] // 8}")
 
 
-def _lowest_bits(words: NDArray[np.unsignedinteger], width: int) -> NDArray[np.uint8]:
-    """The place of the lowest bit of each word, at most `width` - 1. The words are overwritten."""
-    words |= 1 << (width - 1)
-    words ^= words - 1
-    return np.asarray(np.bitwise_count(words) - np.uint8(1))
-
-
-def width_for(distance: int) -> int:
-    """The width of a search that covers this distance, if it is short."""
-    for width in _PACKED_WIDTHS:
-        if distance < width - 1:
-            return width
-    return 3 * _PACKED_WIDTHS[-1]
-
-
-def key_code(key: bytes) -> int:
-    """A byte that tells most keys of JSON apart, by their last two letters."""
-    return ((b'"' + key)[-2] * 31 + key[-1]) % 256
+def _lowest_bits(words: NDArray[np.unsignedinteger]) -> tuple[NDArray[np.uint8], Indices]:
+    """The place of the lowest bit of each word, and the rows that have none below the highest place."""
+    below = words - 1
+    below ^= words
+    counts = np.bitwise_count(below)
+    return counts - np.uint8(1), (counts == 8 * words.itemsize).nonzero()[0]
 
 
 @dataclass(frozen=True)
@@ -268,10 +207,9 @@ class Spans:
             is_missing &= (self.lengths <= 0) | (self.text.at(self.starts) == DASH)
         return is_missing
 
-    def before(self, wanted: bytes, width: int = 32) -> Self:
-        """Each up to the first of the `wanted` bytes."""
-        width = min(width, width_for(int(self.lengths.max(initial=0))))
-        return type(self)(self.text, self.starts, self.text.find(self.starts, self.ends, wanted, width))
+    def before(self, literal: bytes) -> Self:
+        """Each up to a literal."""
+        return type(self)(self.text, self.starts, self.text.search(self.starts, self.ends, literal))
 
     def after(self, head: "Spans", gap: int | Indices = 1) -> Self:
         """What follows a `head` and a gap of some bytes."""

@@ -89,7 +89,7 @@ def _plain_numbers(spans: Spans) -> Floats:
 
 def _decimals(spans: Spans) -> Floats:
     """The numbers that have up to 16 digits on each side of their point; NaN for all others."""
-    width, whole = 2 * WORD, spans.before(b".", 2 * WORD)
+    width, whole = 2 * WORD, spans.before(b".")
     kept = np.tri(width + 1, width, -1, np.uint8)
     numbers = np.where((whole.lengths > 0) & (whole.lengths <= width), 0.0, np.nan)
     parts = [(whole.ends - width, kept[:, ::-1].copy(), whole.lengths, width - 1)]

@@ -49,9 +49,9 @@ class Batch:
     def __init__(self, comparison: Comparison) -> None:
         self._comparison, self._ranks = comparison, comparison.ranks
         self._new = new = np.flatnonzero(comparison.is_new)
-        at_s, server = comparison.at_s.take(new), comparison.server.take(new)
+        at_s, server = comparison.at_s[new], comparison.server[new]
         firsts = run_starts(server)
-        took_ms = np.fmax(comparison.table.took_ms.take(comparison.position.take(new)), np.float32(0))
+        took_ms = np.fmax(comparison.table.took_ms[comparison.position[new]], np.float32(0))
         self._requests = NewRequests(at_s, took_ms, server[firsts], np.append(firsts, len(new)))
         has_earlier = (new[firsts] > 0) & (comparison.server[new[firsts] - 1] == server[firsts])
         self._weight = _weights(
@@ -82,7 +82,7 @@ class Batch:
             nats[bad.steps] = bad.weight * np.rint(_gains(hypothesis, bad.peers_share) * NAT / WEIGHT)
         else:
             ranks = self._ranks_from + self._ranks.faster[TIMES.index(hypothesis.slower)][self._comparison.is_new]
-            edges, nats = self._every_edge, _rank_nats(hypothesis.power).take(ranks) * self._weight
+            edges, nats = self._every_edge, _rank_nats(hypothesis.power)[ranks] * self._weight
         needs = self._needs_among_queues if hypothesis.kind.is_slowness else lambda *_: USUAL_NEEDS
         describe = partial(self._describe, hypothesis, is_bad)
         return Evidence(self._requests, is_new_bad, edges, nats, needs, describe)
@@ -93,7 +93,7 @@ class Batch:
         is_edge[1:] |= is_new_bad
         is_edge[self._requests.firsts] = True
         edges, bad = np.flatnonzero(is_edge), np.flatnonzero(is_bad)
-        steps, good_weight = np.flatnonzero(is_new_bad.take(edges[:-1])), np.diff(self._weight_sums.take(edges))
+        steps, good_weight = np.flatnonzero(is_new_bad.take(edges[:-1])), np.diff(self._weight_sums[edges])
         weight, good_weight[steps] = good_weight[steps], 0
         is_new = comparison.is_new.take(bad)
         rows, is_of_many = bad[is_new], ~comparison.are_of_one_client(bad)[is_new]
@@ -173,7 +173,7 @@ def _weights(requests: NewRequests, server: Integers, earlier_s: Floats) -> Nats
     """The weight of each request; those of a step share what the time since the server's last one allows."""
     starts = run_starts(server, np.floor(requests.at_s / STEP_S))
     sizes = np.diff(starts, append=len(server))
-    ends_s = requests.at_s.take(starts + sizes - 1)
+    ends_s = requests.at_s[starts + sizes - 1]
     passed_s, firsts = np.diff(ends_s, prepend=0.0), starts.searchsorted(requests.firsts[:-1])
     passed_s[firsts] = ends_s[firsts] - earlier_s
     counted = np.clip(COUNTED_PER_S * passed_s, 0.0, COUNTED_PER_STEP)

@@ -35,6 +35,7 @@ CLIENTS_MIN = 3  # a fault must hit so many clients
 PROXY_SHARE = 0.25  # of the peers' requests, from which a client stands for many, like a proxy or a load test
 PROXY_WINDOW = 16  # latest requests of a service that show this
 LAG = 32  # requests of a server after which its queue has partly changed
+SEARCH_ROWS = 10  # a pass over so many rows takes as long as a search for one
 STEADY = 0.004  # mean squared change of ranks that is too small to show a queue
 
 
@@ -99,7 +100,7 @@ class Comparison:
         self._window_start = np.maximum(order - WINDOW, 0)
         if (service != service[0]).any():
             order = stable_order(service)
-            table, service = table[order], service.take(order)
+            table, service = table[order], service[order]
         self._service_starts = run_starts(service)
         self._service_ends = np.append(self._service_starts[1:], len(table))
         sizes = self._service_ends - self._service_starts
@@ -116,9 +117,9 @@ class Comparison:
         np.copyto(table.ranks, ranks, where=is_new)
 
         self.position = stable_order(table.server)
-        self.at_s, self.server = table.at_s.take(self.position), table.server.take(self.position)
+        self.at_s, self.server = table.at_s[self.position], table.server[self.position]
         self.is_new: Bools = is_new.take(self.position)
-        self.ranks = Ranks.unpacked(table.ranks.take(self.position))
+        self.ranks = Ranks.unpacked(table.ranks[self.position])
         self._starts, self._service_of = run_starts(self.server), service_of
 
     def kept(self) -> Rows:
@@ -139,8 +140,8 @@ class Comparison:
 
         A balancer that goes by response times does that to a server that fails at once. The windows lose its peers.
         """
-        position, earlier = self.position.take(rows), np.maximum(rows - NEIGHBOURS, 0)
-        (alone,) = (self.position.take(earlier) == position - NEIGHBOURS).nonzero()
+        position, earlier = self.position[rows], np.maximum(rows - NEIGHBOURS, 0)
+        (alone,) = (self.position[earlier] == position - NEIGHBOURS).nonzero()
         alone = alone[(self.server[earlier[alone]] == self.server[rows[alone]]) & (rows[alone] >= NEIGHBOURS)]
         runs = run_starts(self.server[rows[alone]], position[alone] - rows[alone])
         for places in np.split(alone, runs[1:]) if alone.size else ():
@@ -162,10 +163,10 @@ class Comparison:
 
     def peers_share(self, bad: Indices, rows: Indices) -> Floats:
         """The share of the rows `bad` among the peers' requests before each of `rows`; both in ascending order."""
-        position, first_own = self.position.take(rows), self._own_window_start(rows)
-        start, bad_positions = self._window_start.take(position), np.sort(self.position.take(bad))
-        peers_bad = bad_positions.searchsorted(position) - bad_positions.searchsorted(start)
-        peers_bad -= bad.searchsorted(rows) - bad.searchsorted(first_own)
+        position, first_own = self.position[rows], self._own_window_start(rows)
+        start = self._window_start[position]
+        peers_bad = _count_between(self.position[bad], start, position, len(self.table))
+        peers_bad -= _count_between(bad, first_own, rows, len(self.table))
         return np.asarray((peers_bad + 0.5) / (position - start - (rows - first_own) + 1.0))
 
     def are_of_one_client(self, bad: Indices) -> Bools:
@@ -173,7 +174,7 @@ class Comparison:
 
         A client that sends much of the peers' traffic as well stands for many, and is no excuse.
         """
-        client = self.table.client.take(self.position.take(bad))
+        client = self.table.client[self.position[bad]]
         previous = np.full(len(bad), -1)
         for back in range(CLIENTS_MIN - 1, 0, -1):
             np.copyto(previous[back:], bad[:-back], where=client[back:] == client[:-back])
@@ -200,11 +201,11 @@ class Comparison:
 
     def _is_proxy(self, rows: Indices) -> Bools:
         """Whether the client of each of these rows has sent much of what the peers just got."""
-        table, position = self.table, self.position.take(rows)
+        table, position = self.table, self.position[rows]
         earlier = position - np.arange(1, PROXY_WINDOW + 1)[:, None]
-        is_peer = table.server.take(earlier, mode="clip") != self.server.take(rows)
-        is_peer &= earlier >= self._window_start.take(position)
-        is_same = is_peer & (table.client.take(earlier, mode="clip") == table.client.take(position))
+        is_peer = table.server.take(earlier, mode="clip") != self.server[rows]
+        is_peer &= earlier >= self._window_start[position]
+        is_same = is_peer & (table.client.take(earlier, mode="clip") == table.client[position])
         peers, same = (own.sum(axis=0, dtype=np.uint8) for own in (is_peer, is_same))
         return np.asarray((same > 0) & (same >= PROXY_SHARE * peers))
 
@@ -216,8 +217,20 @@ class Comparison:
         return np.minimum(self._own_window_start(rows), self._first_of_last(rows, OWN_WINDOW, rows))
 
     def _own_window_start(self, rows: Indices) -> Indices:
-        position = self.position.take(rows)
-        return self._keys.searchsorted(self._keys.take(rows) - position + self._window_start.take(position))
+        if len(rows) * SEARCH_ROWS > len(self.table):
+            return self._own_window_starts[rows]
+        return self._keys.searchsorted(self._window_start_keys(rows))
+
+    def _window_start_keys(self, rows: Indices | slice) -> NDArray[np.int64]:
+        position = self.position[rows]
+        return self._keys[rows] - position + self._window_start[position]
+
+    @cached_property
+    def _own_window_starts(self) -> Indices:
+        """Of all rows. Both kinds of keys ascend, so a stable sort only merges them; their lowest bit tells which."""
+        merged = np.concatenate([self._window_start_keys(slice(None)) << 1, (self._keys << 1) + 1])
+        merged.sort(kind="stable")
+        return np.flatnonzero(merged.astype(np.uint8) & 1 == 0) - np.arange(len(self.table))
 
     @cached_property
     def _keys(self) -> NDArray[np.int64]:
@@ -228,3 +241,14 @@ class Comparison:
         rows = np.empty_like(self.position)
         rows[self.position] = np.arange(len(rows))
         return rows
+
+
+def _count_between(marked: Indices, firsts: Indices, ends: Indices, size: int) -> Indices:
+    """How many of the `marked` numbers lie from each of `firsts` to before its end; all are below `size`."""
+    if 2 * len(firsts) * SEARCH_ROWS < size:
+        ascending = np.sort(marked)
+        return ascending.searchsorted(ends) - ascending.searchsorted(firsts)
+    before = np.zeros(size + 1, np.intp)
+    before[1:][marked] = 1
+    np.cumsum(before, out=before)
+    return before[ends] - before[firsts]

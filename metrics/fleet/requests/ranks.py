@@ -56,7 +56,7 @@ def rank(server: Integers, route: Integers, answer: Bytes, durations: Durations,
     level, own, noticed = (levels.take(order) for levels in _levels(durations, is_timed, window_start))
     limits = np.array([np.minimum(own - round(LEVELS_PER_NAT * math.log(times)), noticed) for times in TIMES])
     columns = np.zeros((8, len(order)), np.uint8)
-    columns[0], columns[1] = answer.take(order), _neighbours(route.take(order), order, window_start)
+    columns[0], columns[1] = answer.take(order), _neighbours(route[order], order, window_start)
     kind = columns[0] * np.uint8(2) + (level < HIGHEST)
     server = server.astype(np.min_scalar_type(server.max())).take(order)
     for first in range(0, len(order), PIECE):
@@ -73,7 +73,7 @@ def _levels(durations: Durations, is_timed: NDArray[np.bool_], window_start: Ind
     # One running sum holds the sum of the levels in its high bits, and their number in the low ones.
     sums = np.zeros(len(took_ms) + 1, np.int64)
     np.cumsum(((longest.astype(np.int64) << 16) + 1) * is_timed, out=sums[1:])
-    in_window = sums[:-1] - sums.take(window_start)
+    in_window = sums[:-1] - sums[window_start]
     timed = np.maximum(in_window.astype(np.int16), 1)
     typical_ms = np.exp((in_window >> 16).astype(np.float32) / timed / np.float32(LEVELS_PER_NAT))
     slack_ms = np.fmax(np.float32(SLACK) * typical_ms, durations.tolerated_ms)
@@ -89,7 +89,7 @@ def _level(took_ms: Singles) -> Levels:
 def _neighbours(route: Integers, position: Indices, window_start: Indices) -> Bytes:
     """How many of the rows before each are of the same route and within its window; rows are sorted by route."""
     routes = route.astype(np.int64) << 32
-    keys, oldest = routes + position, routes + window_start.take(position)
+    keys, oldest = routes + position, routes + window_start[position]
     has_few = np.ones(len(keys), np.bool_)
     has_few[NEIGHBOURS:] = keys[:-NEIGHBOURS] < oldest[NEIGHBOURS:]
     rows, neighbours = np.flatnonzero(has_few), np.full(len(keys), NEIGHBOURS, np.uint8)

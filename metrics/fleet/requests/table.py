@@ -59,7 +59,7 @@ class Columns:
         if isinstance(rows, slice):
             return replace(self, **{name: column[rows] for name, column in self._columns().items()})
         indices = rows.nonzero()[0] if rows.dtype == np.bool_ else rows
-        return replace(self, **{name: column.take(indices) for name, column in self._columns().items()})
+        return replace(self, **{name: column[indices] for name, column in self._columns().items()})
 
     def followed_by(self, *others: Self) -> Self:
         """The rows of this table, then those of the others."""
