@@ -21,10 +21,8 @@ from typing import TYPE_CHECKING, cast
 
 import numpy as np
 
-from controller.backtest.evidence import WARM_UP_ROWS, Evidence, Incidents, LastEvidence, Moment, Outcome, Suspects
-from controller.config import loader as configuration
-from controller.config.policies import assessor, governor_settings
-from controller.config.settings import Config
+from controller.backtest.moments import Incidents, LastEvidence, Moment, Outcome, Suspects
+from controller.backtest.settings import ReplaySettings
 from controller.recordings.samples import Loss
 from controller.views.report.event_text import Json, compared, named, reduced, texts, times, visible, with_time
 from metrics.assessment import Anomaly, Assessment
@@ -39,6 +37,8 @@ from state.machine.event import EventKind, Phase
 from state.nodes.isolation import ROUNDING, Mode
 
 if TYPE_CHECKING:
+    from controller.backtest.evidence import Evidence
+    from controller.config.settings import Config
     from controller.recordings.recording import Recording
 
 SHARE_MIN = 0.5  # of a recording's values, below which there is no verdict
@@ -66,14 +66,13 @@ class ShadowGovernor:
 
     def __init__(
         self,
-        config: Config,
+        settings: ReplaySettings,
         capabilities: frozenset[Capability] = OF_NODES,
         new_suspects: Callable[[], Suspects] = Suspects,
     ) -> None:
-        self._config = config
-        settings = governor_settings(config, dry_run=False, daemon=True)
+        self._settings = settings
         # A past does not react, so it cannot show whether an isolation would have helped, and no operator approves any.
-        self._governor = Governor(settings.with_isolation(judges_benefit=False, mode=Mode.ACT))
+        self._governor = Governor(settings.governor.with_isolation(judges_benefit=False, mode=Mode.ACT))
         self.isolated: dict[NodeId, float] = {}  # the time limit of each isolation
         self.shares: dict[NodeId, float] = {}  # of their requests, for those of them that only have a lower weight
         self.readmitted_s: dict[NodeId, float] = {}  # when a node was readmitted
@@ -84,7 +83,7 @@ class ShadowGovernor:
         self._bad: AbstractSet[NodeId] = frozenset()  # at the latest tick
         self._last_bad: set[NodeId] = set()  # at their latest evidence, which may be long ago
         self._gone_bad: set[NodeId] = set()  # those of them that are no nodes any more
-        self._incidents, self._last_evidence = Incidents(config.gravity.critical, new_suspects), LastEvidence()
+        self._incidents, self._last_evidence = Incidents(settings.gravity_critical, new_suspects), LastEvidence()
         # For each tick its time, and the number of bad nodes in service and of others that are out.
         self._times_s, self._bad_in_service, self._healthy_out = array("d"), array("L"), array("L")
         self._step(Started(1, capabilities, {}), 0.0)
@@ -145,7 +144,7 @@ class ShadowGovernor:
         # Without a balancer, a server that fails and then crashes leaves the fleet like one that was removed.
         unjudged |= dict.fromkeys(sorted(self._gone_bad - out_s.keys()), "it looked bad when its data ended")
         return {
-            "fingerprint": configuration.fingerprint(self._config),
+            "fingerprint": self._settings.fingerprint,
             "unseen": unseen,
             "bad_at_end": sorted(self._bad),
             "out_s": out_s,
@@ -199,9 +198,10 @@ def judge(
     A node counts as bad above |g| of `reference_g` in the sums by which configurations are compared. `progress`
     receives the number of processed rows.
     """
+    from controller.config.policies import assessor  # noqa: PLC0415 - the replay of a log does without it
     from metrics.gravity.node_comparison import FieldReading  # noqa: PLC0415 - the replay of a fleet does without it
 
-    assess, governor = assessor(config).assess, ShadowGovernor(config, capabilities_of(recording))
+    assess, governor = assessor(config).assess, ShadowGovernor(ReplaySettings.of(config), capabilities_of(recording))
     gravity, samples = evidence.gravity, evidence.samples
     for row, moment in enumerate(evidence.moments()):
         now_s, topology = moment.at_s, moment.topology
@@ -294,6 +294,8 @@ def no_verdict(document: Json) -> str | None:
         and len(never) == recording["nodes"] * len(outcomes)
         and recording["evidence"] != PEERS
     ):
+        from controller.backtest.evidence import WARM_UP_ROWS  # noqa: PLC0415 - only recordings need it
+
         return f"evidence takes {WARM_UP_ROWS} rows of a node, and the recording has {recording['ticks']} ticks in all"
     return None
 

@@ -19,7 +19,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from controller.backtest.backtest import PEERS, ShadowGovernor, isolations_in
-from controller.backtest.evidence import Moment, Outcome, RequestedSuspects, Suspects
+from controller.backtest.moments import Moment, Outcome, RequestedSuspects, Suspects
+from controller.backtest.settings import ReplaySettings
 from controller.config.policies import assessor
 from controller.config.settings import Config
 from controller.system.suggestions import suggestion
@@ -236,7 +237,9 @@ class _Candidate:
 
     def __init__(self, config: Config, *, skips_quiet: bool) -> None:
         self._assessor, self._skips_quiet = assessor(config), skips_quiet
-        self.governor = ShadowGovernor(config, new_suspects=partial(Suspects, 1, config.gravity.critical))
+        self.governor = ShadowGovernor(
+            ReplaySettings.of(config), new_suspects=partial(Suspects, 1, config.gravity.critical)
+        )
         self._bad_g, self._clean_g = config.gravity.critical, config.isolation.readmit_gravity
         self._last_s, self._tick_s = -math.inf, math.inf
         self._quiet: tuple[object, Assessment] | None = None  # the latest assessment with its `_quiet_state`, if any

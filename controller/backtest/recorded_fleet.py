@@ -31,7 +31,8 @@ from controller.backtest.recorded_signals import (
 from controller.backtest.recorded_statuses import status_columns, with_statuses
 from controller.backtest.traffic import TrafficLog
 from controller.config import loader as configuration
-from controller.config.settings import SMALL, Config, for_size
+from controller.config.settings import Config
+from controller.config.sizes import SMALL, for_size
 from controller.fleet.promql import windows_s
 from controller.fleet.roles import ALIKE_TIMES, Levels, find_roles, name_pattern, usual_levels
 from controller.recordings.notation import Hints

@@ -16,20 +16,19 @@ from dataclasses import replace
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
 from controller.backtest import backtest
-from controller.backtest.evidence import Evidence, RequestedSuspects
 from controller.backtest.logs.document import document_of
 from controller.backtest.logs.reading import LogPast, read_log
 from controller.backtest.logs.text import answer_lines, log_section, log_text
+from controller.backtest.moments import RequestedSuspects
+from controller.backtest.settings import OF_UNCONFIGURED_FLEET, ReplaySettings
 from controller.commands import parser as cli
 from controller.commands.logs import open_logs, selected_requests
 from controller.commands.plant_options import balancer_overrides
 from controller.commands.progress import progress_bar
-from controller.config import loader as configuration
-from controller.config.settings import Config
+from controller.config.files import may_be_configured
 from controller.recordings.notation import Hints, Times, parsed
 from controller.recordings.samples import Intake
 from controller.system.clock import VirtualClock
@@ -50,6 +49,7 @@ from state.exit_codes import CheckResult, CheckStatus, ExitCode
 if TYPE_CHECKING:
     from controller.backtest.rule_files import RuleFile
     from controller.backtest.traffic import Traffic, TrafficLog
+    from controller.config.settings import Config
     from controller.loop.plants.fleet_plant import FleetPlant
     from controller.recordings.recording import Recording
 
@@ -58,6 +58,7 @@ CHECKPOINT = "backtest.checkpoint.npz"
 FILES = ("backtest.json", "backtest.txt", "backtest.md", "junit.xml")
 LAST_S = 3600.0  # of a fleet's past, if no other time is requested
 AHEAD_TICKS = 40
+IN_FORCE = "in force"  # the name of the configuration, unless --config names a file
 
 Report = dict[str, Any]
 
@@ -77,14 +78,17 @@ def run(options: argparse.Namespace) -> int:
         _check_options(options, of_fleet=of_fleet, of_log=logs is not None)
     except ValueError as error:
         return cli.usage_error("backtest", error)
-    configs, own_rules = _contestants(options)
+    needs_no_config = logs is not None and _is_only_text(options) and not _is_configured(options)
+    configs, own_rules = ({}, None) if needs_no_config else _contestants(options)
     traffic_log = None if own_rules is None else _traffic_log()
     traffic = None if traffic_log is None else traffic_log.traffic
     try:
         if logs is not None:
             past = read_log(selected_requests(logs, options, hints), logs.names, for_rules=own_rules is not None)
             times_s, only_text = _placed(at_s, past.last_s), _is_only_text(options)
-            report = document_of(past, logs.counts, logs.source, configs, times_s, only_text=only_text)
+            settings = {name: ReplaySettings.of(config, as_fleet=True) for name, config in configs.items()}
+            settings = settings or {IN_FORCE: OF_UNCONFIGURED_FLEET}
+            report = document_of(past, logs.counts, logs.source, settings, times_s, only_text=only_text)
             traffic = partial(_traffic_of_log, past)
         elif of_fleet:
             report = _of_fleet(options, configs, _placed(at_s, time.time()), traffic_log)
@@ -120,6 +124,10 @@ def _is_only_text(options: argparse.Namespace) -> bool:
     """Whether nothing but the text is asked for: no other output, comparison or exit code needs all decisions."""
     others = (options.report, options.html, options.against, options.fail_on_isolation)
     return options.format == "text" and not any(others)
+
+
+def _is_configured(options: argparse.Namespace) -> bool:
+    return options.config is not None or bool(balancer_overrides(options)) or may_be_configured()
 
 
 def _traffic_log() -> TrafficLog:
@@ -161,10 +169,12 @@ def _exit_code(options: argparse.Namespace, outcomes: Sequence[Report], checks: 
 
 def _contestants(options: argparse.Namespace) -> tuple[dict[str, Config], RuleFile | None]:
     """The configurations by name, and the user's own rules; None for these if no rules are compared."""
+    from controller.config import loader as configuration
+
     overrides = balancer_overrides(options)
     other_configs, rules = _rivals(options, overrides) if options.against is not None or options.html else ({}, None)
     config = _proposed(options) if options.prometheus else configuration.load(options.config, overrides)
-    return {str(options.config or "in force"): config, **other_configs}, rules
+    return {str(options.config or IN_FORCE): config, **other_configs}, rules
 
 
 def _rivals(
@@ -172,6 +182,7 @@ def _rivals(
 ) -> tuple[dict[str, Config], RuleFile | None]:
     """The configuration or the rules of --against; --html alone compares the usual rules."""
     from controller.backtest.rule_files import RuleFile, parse_rules, read_text
+    from controller.config import loader as configuration
 
     against = options.against
     rules, other_configs = RuleFile() if options.html else None, {}
@@ -208,6 +219,10 @@ def _proposed(options: argparse.Namespace) -> Config:
 
 
 def _config_of(text: str) -> Config:
+    from tempfile import TemporaryDirectory
+
+    from controller.config import loader as configuration
+
     with TemporaryDirectory() as folder:
         return configuration.load(write_atomically(Path(folder, "iace.toml"), text.encode()))
 
@@ -401,6 +416,8 @@ def _of_nodes(
     calendar: PlantCalendar | None,
 ) -> Report:
     """Backtest the configurations on nodes that have a history each; writes checkpoints to the report's directory."""
+    from controller.backtest.evidence import Evidence
+
     evidence, ticks = Evidence(recording), len(recording.times_s)
     checkpoint = None if options.report is None else options.report / CHECKPOINT
     if options.resume and checkpoint is not None:

@@ -14,7 +14,8 @@ from controller.commands import parser as cli
 from controller.commands.progress import progress_bar
 from controller.config.loader import load
 from controller.config.secrets import parse_headers, plant_headers
-from controller.config.settings import PAIR, SMALL, IsolationSettings
+from controller.config.settings import IsolationSettings
+from controller.config.sizes import PAIR, SMALL
 from controller.fleet import discovery, fleet_choice
 from controller.fleet.balancer_flags import BALANCER_FLAGS
 from controller.fleet.balancers.kind import Backend

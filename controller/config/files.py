@@ -1,8 +1,20 @@
-"""Reads a configuration file or a secret, up to a limit."""
+"""Finds a configuration, and reads its file or a secret up to a limit."""
 
+import os
 from pathlib import Path
 
+DEFAULT_FILE = Path("iace.toml")
+ENV_PREFIX = "IACE_"
 FILE_BYTES_MAX = 1_000_000  # more than any configuration needs; a wrong path must not fill the memory
+
+
+def may_be_configured() -> bool:
+    """Whether the working directory or the environment may have settings; if not, only flags can change a default."""
+    try:
+        DEFAULT_FILE.lstat()
+    except OSError as error:
+        return not isinstance(error, FileNotFoundError) or any(name.startswith(ENV_PREFIX) for name in os.environ)
+    return True
 
 
 def read_start(path: Path) -> bytes:

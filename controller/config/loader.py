@@ -20,11 +20,12 @@ from typing import Any, get_origin
 
 from pydantic import BaseModel, TypeAdapter, ValidationError
 
-from controller.config.files import FILE_BYTES_MAX, read_failure, read_start
+from controller.config.files import DEFAULT_FILE, ENV_PREFIX, FILE_BYTES_MAX, read_failure, read_start
 from controller.config.marks import System, system_of
 from controller.config.problem_text import problem_text, setting_type
 from controller.config.rules import rule_problems
-from controller.config.settings import PAIR, Config, for_size
+from controller.config.settings import Config
+from controller.config.sizes import PAIR, for_size
 from controller.config.tables import Nested, nested, settings_by_path
 from controller.system.clock import BOOT_ID_VARIABLE
 from controller.system.documents import DocumentError, load_json, load_toml
@@ -34,8 +35,6 @@ from controller.system.text import NotTextError
 from controller.system.toml_text import toml_key, toml_text, toml_value
 from metrics.errors import ConfigInvalidError
 
-DEFAULT_FILE = Path("iace.toml")
-ENV_PREFIX = "IACE_"
 ENV_FILE = "IACE_CONFIG"
 ENV_IGNORED_PREFIX = "IACE_TEST_"
 # Used by the commands that query a running daemon, and by the service's unit: not settings.

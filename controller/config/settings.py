@@ -12,15 +12,13 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
 
 from pydantic import BaseModel, Field, SecretStr, create_model, model_validator
 
+from controller.config.sizes import EVIDENCE_NODES_MIN, for_size
 from controller.fleet.settings import FleetSettings
 from controller.fleet.signal_settings import SignalKind, SignalSettings
 from controller.system.endpoint import Endpoint
 from controller.system.settings_section import Section, number as _number
 from controller.system.suggestions import suggestion
 from metrics.kpi import CATALOGUE, ERROR_RATIO, FLEET_CATALOGUE, SLOW_RATIO, SLOW_TIME, Kpi, with_limits
-
-PAIR = 2
-SMALL = 4  # nodes up to which the usual budgets forbid every isolation
 
 
 class IsolationSettings(Section):
@@ -43,7 +41,7 @@ class IsolationSettings(Section):
     quorum: int = _number(3, "nodes", ge=1)
     """Active nodes that every cluster keeps, to do the work and to be compared with each other. Not set: 2 for a
     service of up to four servers. Set 1 to let IACE drain one of two servers."""
-    evidence_nodes_min: int = _number(5, "nodes", ge=1)
+    evidence_nodes_min: int = _number(EVIDENCE_NODES_MIN, "nodes", ge=1)
     """Nodes with trusted measurements that IACE needs to tell a bad one from its peers. Not set: 4 for a service of
     five servers, 3 for three or four, and 2 for two."""
     rate_per_minute: float = _number(5.0, "1/min", gt=0)
@@ -104,19 +102,6 @@ class IsolationSettings(Section):
     """Ticks in which sensors contradict the service's results before SAFE_MODE; until then isolations only wait."""
     safe_mode_auto_clear: bool = True
     """Whether SAFE_MODE ends automatically after its cause has ended."""
-
-
-def for_size(nodes: int, quorum: int | None = None) -> dict[str, float]:
-    """Budgets that allow one isolation among few nodes, where the defaults allow none.
-
-    One of two nodes is only drained if a `quorum` of 1 is configured; otherwise it gets a lower weight.
-    """
-    if nodes == PAIR and quorum == 1:
-        return {"evidence_nodes_min": 2, "cluster_fraction_max": 0.5, "fraction_max": 0.5}
-    if nodes <= SMALL:
-        return {"quorum": 2, "evidence_nodes_min": min(max(nodes, PAIR), 3), "fraction_max": 0.34}
-    # One less, so that the others are assessed while one is isolated.
-    return {"evidence_nodes_min": nodes - 1} if nodes == IsolationSettings().evidence_nodes_min else {}
 
 
 # Evidence is counted once for the nodes of all services, so these apply to all of them.

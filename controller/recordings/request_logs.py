@@ -9,7 +9,6 @@ from zoneinfo import ZoneInfo
 from controller.fleet.logs.files import LogFiles
 from controller.fleet.logs.formats import LogOptions
 from controller.fleet.logs.requests import Requests
-from controller.fleet.nginx_config import read_configuration
 from controller.recordings.notation import NO_HINTS, Hints, ReadAgainError, Times
 from controller.recordings.samples import Intake
 from controller.system.documents import DocumentError
@@ -91,6 +90,8 @@ def _with_nginx(options: LogOptions, paths: Sequence[Path], hints: Hints) -> Log
 
 
 def _configured(options: LogOptions, path: Path) -> LogOptions:
+    from controller.fleet.nginx_config import read_configuration  # noqa: PLC0415 - most logs are read without it
+
     configuration = read_configuration(path, skip_missing=True)
     upstreams: dict[str, set[str]] = {}
     for directive, _ in configuration.walk():

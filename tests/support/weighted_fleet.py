@@ -6,7 +6,7 @@ import numpy as np
 from counted_servers import CountedFleet, usual_ms
 from governed_fleet import FleetStage
 
-from controller.config.settings import for_size
+from controller.config.sizes import for_size
 from controller.fleet.balancers.kind import Weight, WeightTable
 from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.services import Services

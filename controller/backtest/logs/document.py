@@ -14,7 +14,7 @@ from controller.backtest.logs.incidents import Incident, Scope, find_incidents
 from controller.backtest.logs.reading import PAUSE_MAX_S, LogPast
 from controller.backtest.logs.replay import in_service_until_s, replay
 from controller.backtest.logs.sums import By, Sum, quantile_ms
-from controller.config.settings import Config
+from controller.backtest.settings import ReplaySettings
 from controller.fleet.logs.requests import LineCounts
 from metrics.errors import BadDataError
 from metrics.findings import SHOWN_CRITICAL
@@ -39,7 +39,7 @@ def document_of(
     past: LogPast,
     lines: LineCounts,
     source: str,
-    configs: Mapping[str, Config],
+    configs: Mapping[str, ReplaySettings],
     at_s: Sequence[float],
     *,
     only_text: bool = False,

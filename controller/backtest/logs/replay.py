@@ -17,11 +17,10 @@ from typing import Any
 import numpy as np
 
 from controller.backtest.backtest import ShadowGovernor, isolations_in
-from controller.backtest.evidence import Moment, Suspects
 from controller.backtest.logs.findings import LogFindings, score_of
 from controller.backtest.logs.reading import LogPast
-from controller.config import loader as configuration
-from controller.config.settings import Config
+from controller.backtest.moments import Moment, Suspects
+from controller.backtest.settings import ReplaySettings
 from metrics.assessment import UNKNOWN, Assessment
 from metrics.fleet.requests.faults import Fault, FaultKind
 from metrics.observation import Floats, NodeId, Servers, Topology
@@ -47,18 +46,16 @@ def in_service_until_s(past: LogPast) -> Floats:
         return np.asarray(sums.last_s + np.fmax(GONE_S, GONE_PAUSES * pause_s))
 
 
-def replay(past: LogPast, config: Config, services: Container[str] | None = None) -> Json:
+def replay(past: LogPast, settings: ReplaySettings, services: Container[str] | None = None) -> Json:
     """What a configuration would have done in some services or in all, as the JSON values of every backtest."""
-    is_fleet = config.plant.kind == "fleet"
-    changes = {} if is_fleet else {"plant": config.plant.model_copy(update={"kind": "fleet"}), "kpi": {}}
-    of_fleet, service_of, by_service = config.model_copy(update=changes), past.service_of(), defaultdict(list)
-    for fault in _after_warm_up(past, config):
+    service_of, by_service = past.service_of(), defaultdict(list)
+    for fault in _after_warm_up(past, settings):
         service = int(service_of[fault.server])
         if services is not None and past.names.services[service] not in services:
             continue
-        if fault.kind is FaultKind.SILENT or fault.bad >= config.fleet_of(past.names.services[service]).bad_min:
+        if fault.kind is FaultKind.SILENT or fault.bad >= settings.bad_min(past.names.services[service]):
             by_service[service].append(fault)
-    outcomes = [_ServiceReplay(past, service, faults, of_fleet).run() for service, faults in by_service.items()]
+    outcomes = [_ServiceReplay(past, service, faults, settings).run() for service, faults in by_service.items()]
     outcome: Json = {
         "decisions": sorted((own for part in outcomes for own in part["decisions"]), key=itemgetter("at_s")),
         "withheld": [own for part in outcomes for own in part["withheld"]],
@@ -79,7 +76,7 @@ def replay(past: LogPast, config: Config, services: Container[str] | None = None
         "exposure_node_s": either_s - sum(out_s.values()),
         "collateral_node_s": either_s - sum(map(_length_s, bad.values())),
     }
-    return outcome | {"out_s": out_s, "fingerprint": configuration.fingerprint(config), "incidents": []}
+    return outcome | {"out_s": out_s, "fingerprint": settings.fingerprint, "incidents": []}
 
 
 def _length_s(periods: Sequence[tuple[float, float]]) -> float:
@@ -90,13 +87,13 @@ def _length_s(periods: Sequence[tuple[float, float]]) -> float:
     return length_s
 
 
-def _after_warm_up(past: LogPast, config: Config) -> Iterator[Fault]:
+def _after_warm_up(past: LogPast, settings: ReplaySettings) -> Iterator[Fault]:
     """The faults as they count; a server that has joined its service may be slow at first."""
     service_of, first_s = past.service_of(), past.servers.first_s
     for fault in past.faults:
         service, started_s = service_of[fault.server], float(first_s[fault.server])
         if fault.kind.is_slowness and started_s > first_s[service_of == service].min() + GONE_S:
-            warm_up_s = config.fleet_of(past.names.services[service]).warm_up_s
+            warm_up_s = settings.warm_up_s(past.names.services[service])
             warm_s = started_s + (WARM_UP_S if warm_up_s is None else warm_up_s)
             if warm_s < fault.until_s:
                 yield replace(fault, proven_s=max(fault.proven_s, warm_s))
@@ -107,8 +104,8 @@ def _after_warm_up(past: LogPast, config: Config) -> Iterator[Fault]:
 class _ServiceReplay(ShadowGovernor):
     """The governor of one service, with its servers and their faults."""
 
-    def __init__(self, past: LogPast, service: int, faults: Sequence[Fault], config: Config) -> None:
-        super().__init__(config, new_suspects=partial(Suspects, 1, config.gravity.critical))
+    def __init__(self, past: LogPast, service: int, faults: Sequence[Fault], settings: ReplaySettings) -> None:
+        super().__init__(settings, new_suspects=partial(Suspects, 1, settings.gravity_critical))
         self._past, self._nodes, self._name = past, past.nodes(), past.names.services[service]
         self._servers = np.flatnonzero(past.service_of() == service)
         self._first_s, self._until_s = past.servers.first_s[self._servers], in_service_until_s(past)[self._servers]
@@ -154,7 +151,8 @@ class _ServiceReplay(ShadowGovernor):
                 if not record.flapping:
                     yield back_s if (back_s := record.isolated_s + record.backoff_s) > now_s else soon_s
             elif record.status is NodeStatus.PROBATION:
-                yield max(record.since_s + self._config.isolation.probation_ticks, now_s + PROBATION_STEP_S)
+                probation_ticks = self._settings.governor.isolation.probation_ticks
+                yield max(record.since_s + probation_ticks, now_s + PROBATION_STEP_S)
             elif record.offences:
                 yield now_s + SKIP_MAX_S
 

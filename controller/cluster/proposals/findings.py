@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from controller.cluster.proposals.expected_effects import Confidence, Estimate, SettingsReplay, not_estimated
-from controller.config.loader import DEFAULT_FILE
+from controller.config.files import DEFAULT_FILE
 from controller.config.settings import Config
 from controller.views.report.event_text import sentence, times
 from controller.views.report.run_record import RunRecord

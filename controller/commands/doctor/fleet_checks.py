@@ -13,7 +13,8 @@ import numpy as np
 from controller.backtest.fleet import isolation_summary, judge_past
 from controller.commands.doctor.readings import SKEW_MAX_S, SYNCHRONISE, Doctor
 from controller.commands.progress import progress_bar
-from controller.config.settings import PAIR, IsolationSettings, unused
+from controller.config.settings import IsolationSettings, unused
+from controller.config.sizes import PAIR
 from controller.fleet.detection.missing_data import signals_with_data
 from controller.fleet.nodes import NO_NODE, NodeIndex, node_text
 from controller.fleet.survey import falling_counters

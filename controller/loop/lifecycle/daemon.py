@@ -24,7 +24,8 @@ from typing import TYPE_CHECKING
 from controller.cluster.proposals.builder import ProposalFailedError, write, written
 from controller.cluster.proposals.findings import GOVERN
 from controller.config.changes import changed, fixed
-from controller.config.loader import DEFAULT_FILE, fingerprint
+from controller.config.files import DEFAULT_FILE
+from controller.config.loader import fingerprint
 from controller.config.policies import assessor, retention
 from controller.config.settings import Config
 from controller.loop.leadership.journal_access import DirectoryLease

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
-from controller.config.settings import PAIR
+from controller.config.sizes import PAIR
 from controller.system.toml_text import toml_key
 from controller.views.alerting.alerts import by_name
 from controller.views.report.event_text import errors_moved, named, plain_reason, reduced_node, texts, why_refused

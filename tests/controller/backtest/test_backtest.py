@@ -10,6 +10,7 @@ import pytest
 from controller.backtest import backtest
 from controller.backtest.backtest import ShadowGovernor, capabilities_of
 from controller.backtest.evidence import Evidence
+from controller.backtest.settings import ReplaySettings
 from controller.cli import main
 from controller.config import loader
 from controller.recordings.plant import load
@@ -304,7 +305,7 @@ def test_a_store_gives_gravity_kpis_and_parameters(tmp_path):
 
 def test_simulated_actions_succeed():
     """An isolated node is out until it is restored, and applied parameters are shown as applied."""
-    governor = ShadowGovernor(loader.load(None), frozenset())
+    governor = ShadowGovernor(ReplaySettings.of(loader.load(None)), frozenset())
     assert governor.carry_out(IsolateNode("k1", "a", 25.0), 10.0).reply is Reply.APPLIED
     governor.carry_out(IsolateNode("k2", "b", 900.0), 10.0)
     assert governor.isolated == {"a": 35.0, "b": 910.0}

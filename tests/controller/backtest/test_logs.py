@@ -5,6 +5,7 @@ import json
 import re
 import subprocess
 import sys
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
 
@@ -16,7 +17,9 @@ from log_lines import ZERO_S, Request, log_text
 from repository import ROOT
 
 from controller.backtest.logs import ordering, replay, timeline
+from controller.backtest.settings import OF_UNCONFIGURED_FLEET, ReplaySettings
 from controller.cli import main
+from controller.config import loader
 
 ONSET_S, END_S = ZERO_S + 100, ZERO_S + 200
 BAD = "10.0.0.3:8080"
@@ -427,7 +430,27 @@ def test_a_log_does_not_wait_for_the_modules_of_other_sources(tmp_path):
     *report, modules = done.stdout.decode().splitlines()
     assert any(BAD in line for line in report)
     own = {"controller.backtest.rules", "controller.recordings.recording", "controller.views.report.run_summary"}
-    assert {"rich", "dateutil", "http.client", *own}.isdisjoint(modules.split())
+    assert {"rich", "dateutil", "http.client", "pydantic", *own}.isdisjoint(modules.split())
+
+
+def test_a_log_without_a_configuration_gets_the_defaults():
+    """The settings that spare a log the configuration's models are those that the models give."""
+    quick, loaded = OF_UNCONFIGURED_FLEET, ReplaySettings.of(loader.load(None, environ={}), as_fleet=True)
+    assert replace(quick.governor, own_isolation=None) == replace(loaded.governor, own_isolation=None)
+    for nodes in range(1, 12):
+        assert quick.governor.own_isolation("shop", nodes) == loaded.governor.own_isolation("shop", nodes)
+    assert (quick.bad_min("shop"), quick.warm_up_s("shop")) == (loaded.bad_min("shop"), loaded.warm_up_s("shop"))
+
+
+@pytest.mark.parametrize("place", ["nowhere", "file", "variable"])
+def test_the_text_follows_a_configuration_that_no_flag_names(iace, monkeypatch, place):
+    """A quorum in iace.toml or in the environment keeps the server in."""
+    if place == "file":
+        Path("iace.toml").write_text("[isolation]\nquorum = 6\n")
+    if place == "variable":
+        monkeypatch.setenv("IACE_ISOLATION__QUORUM", "6")
+    _, text = iace(with_fault())
+    assert ("would have drained it after" in text) == (place == "nowhere")
 
 
 @pytest.mark.parametrize(

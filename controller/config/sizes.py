@@ -1,0 +1,18 @@
+"""Fits the budgets of isolations to the size of a small service."""
+
+PAIR = 2
+SMALL = 4  # nodes up to which the usual budgets forbid every isolation
+EVIDENCE_NODES_MIN = 5  # unless it is configured
+
+
+def for_size(nodes: int, quorum: int | None = None) -> dict[str, float]:
+    """Budgets that allow one isolation among few nodes, where the defaults allow none.
+
+    One of two nodes is only drained if a `quorum` of 1 is configured; otherwise it gets a lower weight.
+    """
+    if nodes == PAIR and quorum == 1:
+        return {"evidence_nodes_min": 2, "cluster_fraction_max": 0.5, "fraction_max": 0.5}
+    if nodes <= SMALL:
+        return {"quorum": 2, "evidence_nodes_min": min(max(nodes, PAIR), 3), "fraction_max": 0.34}
+    # One less, so that the others are assessed while one is isolated.
+    return {"evidence_nodes_min": nodes - 1} if nodes == EVIDENCE_NODES_MIN else {}
