@@ -16,7 +16,7 @@ import numpy as np
 from metrics.fleet.model import limit_nats, nats_against
 from metrics.fleet.statistics import TINY, group_limits, group_quantile, has_requests
 from metrics.number_text import percent
-from metrics.observation import Fleet, Floats, Indices, RequestCounts, Topology, in_both
+from metrics.observation import Fleet, Floats, RequestCounts, Topology, in_both
 
 USUAL_S = 3600.0  # time constant of a group's usual share, and how long a failure lasts before it counts as usual
 KNOWN_AFTER_S = 600.0  # of evidence before its usual share counts
@@ -87,7 +87,8 @@ class GroupFailures:
         able = np.flatnonzero(fleet.servers.active() & has_requests(bad, total))
         bad, total = np.minimum(np.fmax(bad[able], 0.0), total[able]), total[able]
         groups, group = len(topology.clusters), topology.cluster_of[able].astype(np.intp)
-        order, rank, sizes = _ranked(bad / total, group, groups)
+        order, sizes = np.lexsort((bad / total, group)), np.bincount(group, minlength=groups)
+        rank = np.arange(len(order)) - (np.cumsum(sizes) - sizes)[group[order]]  # within its group
         better = order[rank < (sizes[group[order]] + 1) // 2]
         bad, total = (np.bincount(group[better], values[better], groups) for values in (bad, total))
         total, has_data = np.maximum(total, TINY), sizes > 0
@@ -130,13 +131,12 @@ class GroupFailures:
 
 def _compare_nodes(node_excess: Floats, topology: Topology) -> GroupFigures:
     """How bad the least bad node of the worse majority of each group is; a single node is no majority."""
-    is_judged, groups = np.isfinite(node_excess), len(topology.clusters)
-    group, judged = topology.cluster_of[is_judged].astype(np.intp), node_excess[is_judged]
-    order, rank, sizes = _ranked(-judged, group, groups)  # the worst first
-    middle = order[(rank == sizes[group[order]] // 2) & (sizes[group[order]] > 1)]
+    group, groups = topology.cluster_of, len(topology.clusters)
+    sizes, bad = (np.bincount(group[nodes], minlength=groups) for nodes in (~np.isnan(node_excess), node_excess > 1.0))
     excess = np.zeros(groups)
-    excess[group[middle]] = np.minimum(judged[middle], EXCESS_MAX)
-    bad = np.bincount(group[judged > 1.0], minlength=groups)
+    excess[group] = np.where(
+        sizes[group] > 1, np.minimum(group_quantile(node_excess, group, 0.5)[group], EXCESS_MAX), 0.0
+    )
     return GroupFigures(excess, lambda group: f"{bad[group]} of {sizes[group]} servers are clearly worse than the best")
 
 
@@ -149,9 +149,3 @@ def _check_health(fleet: Fleet, topology: Topology) -> GroupFigures:
     )
     excess = 2.0 * down / np.maximum(count, 1)
     return GroupFigures(excess, lambda group: f"{down[group]} of {count[group]} servers fail their health checks")
-
-
-def _ranked(values: Floats, group: Indices, groups: int) -> tuple[Indices, Indices, Indices]:
-    """The nodes ordered by group and value, the rank of each of these within its group, and the groups' sizes."""
-    order, sizes = np.lexsort((values, group)), np.bincount(group, minlength=groups)
-    return order, np.arange(len(order)) - (np.cumsum(sizes) - sizes)[group[order]], sizes

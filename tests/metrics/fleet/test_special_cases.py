@@ -1,0 +1,191 @@
+"""Each special case of the detector that no other test needs has a scenario here that goes wrong without it."""
+
+import math
+from dataclasses import replace
+
+import numpy as np
+import pytest
+from fleet_nodes import WINDOWS_S, errors, in_flight, seen, slow
+from request_traffic import ONSET_S, changed, faults_in, healthy, hit
+
+from metrics.fleet.activity import SOME_ERRORS
+from metrics.fleet.histograms import slow_requests
+from metrics.fleet.mean_durations import MeanDurations
+from metrics.fleet.peers import PeerComparison
+from metrics.fleet.requests.faults import HYPOTHESES
+from metrics.fleet.sequential import SequentialTest
+from metrics.observation import RouteCounts
+
+SECONDS = np.array(WINDOWS_S)[:, None, None]
+
+
+def look_bad(*signals):
+    return np.flatnonzero(PeerComparison().update(seen(*signals)).score > 1.0).tolist()
+
+
+def look_bad_by_route(bad, total):
+    """The arguments are requests a second, float[servers, routes]."""
+    bad, total = SECONDS * bad, SECONDS * total
+    by_route = RouteCounts(np.arange(total.shape[1]), tuple(map(str, range(total.shape[2]))), total, bad, bad)
+    return look_bad(errors(bad.sum(axis=2), total.sum(axis=2), by_route=(by_route,)))
+
+
+def proven_by_counters(bad, total):
+    """The arguments are requests, float[seconds, servers]."""
+    test, group, found = SequentialTest(SOME_ERRORS), np.arange(total.shape[1]) // 10, set()
+    test.rearrange(np.full(len(group), -1))
+    for second, counts in enumerate(zip(bad * 1.0, total * 1.0, strict=True), start=1):
+        test.add(second, 1.0, *counts, group)
+        if test.faults is not None:
+            found.update(np.flatnonzero((test.faults.excess > 1.0) & (test.faults.bad >= 5)).tolist())
+    return sorted(found)
+
+
+def proven_by_means(means):
+    test, found = MeanDurations(means.shape[1]), set()
+    for row in means:
+        test.add(15.0, row, np.arange(len(row)) // 8)
+        found.update(np.flatnonzero(test.result().excess).tolist())
+    return sorted(found)
+
+
+def proven_by_requests(requests):
+    return sorted({fault.server for fault in faults_in(requests)})
+
+
+def a_slight_fault_has_faded():
+    """Its errors are too few to show by their times that the fault is over."""
+    return look_bad(errors(np.outer([0, 1, 15], np.arange(10) == 0), np.outer([50, 150, 600], np.ones(10))))
+
+
+def most_servers_fail_on_their_routes():
+    total = np.full((6, 2), 100.0)
+    return look_bad_by_route(total * 0.04 * (np.arange(6) < 4)[:, None], total)
+
+
+def a_server_fails_on_many_rare_routes():
+    total = np.tile([20.0, *[0.015] * 200], (4, 1))
+    return look_bad_by_route(total * np.outer(np.arange(4) == 0, np.arange(201) > 0), total)
+
+
+def a_quick_route_has_a_tail_beside_a_slow_route():
+    """What the peers are allowed on the slow route must not make up for 8 % of very slow requests on the other."""
+    bounds_s = np.array([0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, math.inf])
+    quick, usual, late = (
+        [math.erfc(-2 * math.log(le / own) / 2**0.5) / 2 for le in bounds_s] for own in (0.02, 0.15, 0.6)
+    )
+    upto = np.tile(np.array([quick, usual]) * [[20.0], [10.0]], (6, 1, 1))
+    upto[0, 0] += 20.0 * 0.08 * np.subtract(late, quick)
+    upto = 3.0 * SECONDS[..., None] * upto
+    by_route, total = slow_requests(np.arange(6), ("/", "/search"), upto, bounds_s, 0.05), upto.sum(axis=2)
+    return look_bad(slow(total[..., -1] - total[..., 4], total[..., -1], by_route=(by_route,), warms_up=True))
+
+
+def a_zone_fails_from_the_start():
+    """Its usual share is unknown, but the other zone has no errors."""
+    counts = errors([30] * 3 + [0] * 3, [100] * 6)
+    findings = PeerComparison().update(seen(counts, groups=[0] * 3 + [1] * 3, wider=[0] * 6))
+    return np.flatnonzero(findings.cluster_score > 1.0).tolist()
+
+
+def one_of_three_has_many_open_requests():
+    """The spread of three values is mostly chance."""
+    return look_bad(in_flight([10, 14, 45]))
+
+
+def servers_have_always_had_one_percent_errors():
+    """That is tolerated. Whether most of them are found in 15 minutes, by errors that come close together."""
+    total = np.full((900, 500), 10)
+    bad = np.random.default_rng(1).binomial(total, np.where(np.arange(500) % 10, 0.001, 0.01))
+    return len(proven_by_counters(bad, total)) > 25
+
+
+def busy_servers_have_two_errors_in_a_second():
+    """Whether most of them are found within six seconds of 5 % errors."""
+    total, share = np.full((106, 2000), 30), np.full((106, 2000), 0.001)
+    share[100:, ::10] = 0.05
+    return len(proven_by_counters(np.random.default_rng(1).binomial(total, share), total)) > 100
+
+
+def all_fail_after_one_server_was_idle():
+    """Its last request before the pause failed, and its peers' good requests since then are not of the same time."""
+    total, bad = np.full((200, 4), 10), np.zeros((200, 4))
+    total[21:190, 0], bad[20, 0], bad[190:] = 0, 1, 1
+    return proven_by_counters(bad, total)
+
+
+def busy_periods_last_for_a_minute():
+    """Whether over 1 % of these healthy servers are found slower in 50 minutes."""
+    lags = np.random.default_rng(1).normal(0.0, 0.3, (200, 800))
+    for row in range(1, len(lags)):
+        lags[row] += 0.6 * lags[row - 1]
+    return len(proven_by_means(np.exp(lags))) > 8
+
+
+def an_older_machine_has_one_very_long_request():
+    means = np.random.default_rng(1).lognormal(0.0, 0.05, (80, 8)) * [1.3, *[1.0] * 7]
+    means[50, 0] *= 1000.0
+    return proven_by_means(means)
+
+
+def a_steady_server_is_half_as_slow_again(spread=0.05):
+    requests = healthy(length_s=400.0, spread=spread)
+    return proven_by_requests(changed(requests, hit(requests), times=1.5))
+
+
+def the_same_with_varying_durations():
+    """Its ranks hardly rise above the middle."""
+    return a_steady_server_is_half_as_slow_again(spread=0.5)
+
+
+def a_fifth_of_the_requests_take_four_times_as_long():
+    requests = healthy(length_s=300.0)
+    return proven_by_requests(changed(requests, hit(requests, share=0.2), times=4.0))
+
+
+def a_backlog_shrinks_after_a_pause():
+    """The server stands still for 4 s, and then works twice as fast as requests come."""
+    requests = healthy(length_s=150.0)
+    late_ms = 1000.0 * (4.0 - (requests.at_s - ONSET_S) / 2.0)
+    return proven_by_requests(changed(requests, hit(requests) & (late_ms > 0.0), plus_ms=late_ms))
+
+
+def a_trivial_route_takes_a_millisecond_longer():
+    requests = replace(healthy(length_s=200.0, median_ms=200.0), resolution_ms=0.01)
+    requests = changed(requests, requests.route == 0, times=0.0005)
+    return proven_by_requests(changed(requests, hit(requests) & (requests.route == 0), plus_ms=1.0))
+
+
+def without(slower, lasts_s, added=None):
+    """All hypotheses of single requests but one."""
+    return [
+        own for own in HYPOTHESES if (own.slower, own.lasts_s, getattr(own, "added", None)) != (slower, lasts_s, added)
+    ]
+
+
+CASES = [  # the scenario, its right result, and the name and value that turn the rule off
+    (a_slight_fault_has_faded, [], "evidence.LONGER_MAX", 1e9),
+    (most_servers_fail_on_their_routes, [0, 1, 2, 3], "routes.PASSES", 1),
+    (a_server_fails_on_many_rare_routes, [0], "routes.RARE", 0.0),
+    (a_quick_route_has_a_tail_beside_a_slow_route, [0], "histograms._with_unused_margin", lambda bad, *_: bad),
+    (a_zone_fails_from_the_start, [0], "group_failures.OTHER_ZONE_MORE", 1.0),
+    (one_of_three_has_many_open_requests, [2], "gauges.PRIOR_PEERS", 0.0),
+    (servers_have_always_had_one_percent_errors, False, "sequential.OWN_BY_CHANCE", math.inf),
+    (busy_servers_have_two_errors_in_a_second, True, "sequential.PAIR_COUNTS", 1.0),
+    (all_fail_after_one_server_was_idle, [], "sequential.STALE_S", math.inf),
+    (busy_periods_last_for_a_minute, False, "mean_durations.WEIGHT_MIN", 1.0),
+    (an_older_machine_has_one_very_long_request, [], "mean_durations.LAG_MAX", 30.0),
+    (a_steady_server_is_half_as_slow_again, [0], "requests.model.HYPOTHESES", without(1.25, 200.0)),
+    (the_same_with_varying_durations, [0], "requests.model.HYPOTHESES", without(1.6, 200.0, 0.25)),
+    (a_fifth_of_the_requests_take_four_times_as_long, [0], "requests.model.HYPOTHESES", without(1.6, 120.0, 0.15)),
+    (a_backlog_shrinks_after_a_pause, [], "requests.batch.BACKLOG", 0.0),
+    (a_trivial_route_takes_a_millisecond_longer, [], "requests.ranks.SLACK", 0.0),
+]
+
+
+@pytest.mark.parametrize(("scenario", "expected", "name", "off"), CASES, ids=[case[0].__name__ for case in CASES])
+def test_a_scenario_needs_its_special_case(scenario, expected, name, off, monkeypatch):
+    """The verdict is right with the rule, and wrong without it."""
+    assert scenario() == expected
+    monkeypatch.setattr(f"metrics.fleet.{name}", off)
+    assert scenario() != expected
