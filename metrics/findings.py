@@ -339,6 +339,10 @@ class Findings(ABC):
         """bool[N], nodes without evidence because there is nothing to compare them with."""
         return np.zeros(len(self.score), np.bool_)
 
+    def passed_over(self) -> Bools:
+        """bool[N], nodes without evidence because their balancer prefers others, of which enough can be compared."""
+        return np.zeros(len(self.score), np.bool_)
+
     def unmeasured(self) -> Bools:
         """bool[N], nodes without evidence that should have some."""
         return self.unseen() & ~self.incomparable()

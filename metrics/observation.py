@@ -482,6 +482,7 @@ class Servers:
         rollbacks: for the nodes of a recent rollout, the command that undoes it.
         disposable: isolated nodes that others replace, and that are deleted when their isolation ends.
         adjustable: nodes whose weight IACE can lower.
+        chosen_by_times: nodes of a balancer that prefers quick ones, and may leave a healthy one without requests.
         reduced: nodes whose weight this controller has lowered, as an isolation in part.
         reweighted: nodes that it had reduced, until an operator changed one of the weights.
         has_backup: nodes that serve alone, and whose requests a healthy backup would get if they were drained.
@@ -505,6 +506,7 @@ class Servers:
     reweighted: frozenset[NodeId] = frozenset()
     has_backup: frozenset[NodeId] = frozenset()
     attributes: Mapping[NodeId, Mapping[str, str]] = field(default_factory=dict)
+    chosen_by_times: frozenset[NodeId] = frozenset()
 
     @classmethod
     def all_serving(cls, count: int) -> Servers:

@@ -5,6 +5,7 @@ import numpy as np
 from metrics.fleet.statistics import has_requests
 from metrics.observation import Bools, Fleet, Floats, RequestCounts, Topology
 
+COMPARED_MIN = 3  # nodes with evidence, beside which others may be passed over; the smallest service with a drain
 RECENT_MIN = 3.0  # requests in the shortest window that a node gets on average, so that none of them is no chance
 
 
@@ -54,6 +55,20 @@ def idle_by_chance(fleet: Fleet, topology: Topology) -> Bools:
     serving = np.bincount(topology.service_of[fleet.servers.serving], minlength=services)
     expected = np.bincount(topology.service_of, requests, services) / np.maximum(serving, 1)
     return np.asarray(np.isfinite(counts.of[0]) & (counts.of[-1] > 0.0) & (expected < RECENT_MIN)[topology.service_of])
+
+
+def passed_over(fleet: Fleet, topology: Topology, has_evidence: Bools) -> Bools:
+    """bool[N], nodes that are known to get no requests from a balancer that goes by response times.
+
+    It may use only a few of its servers for hours. These are then a smaller service, if they can be compared.
+    """
+    counts = next((counts for counts in fleet.counts.requests if counts.counts_requests), None)
+    if counts is None or not fleet.servers.chosen_by_times or fleet.counts.missing:
+        return np.zeros(len(has_evidence), np.bool_)
+    is_chosen = np.array([node in fleet.servers.chosen_by_times for node in topology.nodes], np.bool_)
+    active, service_of = fleet.servers.active(), topology.service_of
+    is_compared = np.bincount(service_of, active & has_evidence)[service_of] >= COMPARED_MIN
+    return np.asarray(is_chosen & active & ~has_evidence & (counts.of[0] == 0.0) & is_compared)
 
 
 def quiet(fleet: Fleet) -> bool:

@@ -174,9 +174,14 @@ class PeerFindings(Findings):
         """bool[N], nodes of idle services and of those with a single node, where several are governed."""
         return coverage.incomparable(self.fleet, self.topology)
 
+    def passed_over(self) -> Bools:
+        """bool[N], nodes without evidence because their balancer prefers others, of which enough can be compared."""
+        return coverage.passed_over(self.fleet, self.topology, ~self.unseen())
+
     def unmeasured(self) -> Bools:
-        """bool[N], nodes without evidence that should have some, unless they got no requests by chance."""
-        return self.unseen() & ~self.incomparable() & ~coverage.idle_by_chance(self.fleet, self.topology)
+        """bool[N], nodes without evidence that should have some, unless it is normal that they got no requests."""
+        is_idle = coverage.idle_by_chance(self.fleet, self.topology) | self.passed_over()
+        return self.unseen() & ~self.incomparable() & ~is_idle
 
     def is_quiet(self) -> bool:
         """Whether each serving node gets too few requests to be bad, even if all of them failed."""

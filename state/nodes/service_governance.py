@@ -152,7 +152,8 @@ class ServiceGovernance:
 
     def current_budget(self, draft: Draft, part: ServicePart) -> BudgetState:
         """The figures that the budgets check."""
-        assessed = part.of(self._detector.assessed_nodes | (part.view.reduced & part.view.active))
+        has_few_requests = (part.view.reduced & part.view.active) | part.view.findings.passed_over()
+        assessed = part.of(self._detector.assessed_nodes | has_few_requests)
         count = int(np.count_nonzero(assessed))
         return isolation.budget_state(self.policy, draft.state, part, assessed=count, at_s=draft.now_s)
 

@@ -92,7 +92,7 @@ class LeastTime(LoggingServers):
 
     def __init__(self, service):
         super().__init__(service)
-        self.changes = {server.name: {"keeps_clients": True} for server in self.servers}
+        self.changes = {server.name: {"keeps_clients": True, "goes_by_times": True} for server in self.servers}
         self.mean_s, self._fails, self._tried_s = (dict.fromkeys(self.changes, 0.0) for _ in range(3))
 
     def log(self, server, status, took_s, client=None, path="/"):

@@ -82,6 +82,7 @@ class Member:
     other_addresses: tuple[str, ...] = ()  # "IP:port" of each address of its host name, as an access log has them
     # The balancer chooses by a hash, a cookie or response times, so a healthy server may get no requests for a while.
     keeps_clients: bool = False
+    goes_by_times: bool = False  # the balancer prefers quick servers, and may leave a healthy one without requests
     weight: float = 1.0  # as configured, if the balancer tells
 
 

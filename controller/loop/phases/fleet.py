@@ -104,7 +104,7 @@ def _evidence(session: Session, last: Assessment | None) -> CheckResult:
     elif unseen:
         text += f"; none from {first_nodes(unseen)}"
     # Several services may all be idle for the moment. Each has its own budgets once it has requests.
-    enough = assessed >= needed or len(topology.services) > 1
+    enough = assessed + np.count_nonzero(reading.passed_over()) >= needed or len(topology.services) > 1
     status = CheckStatus.PASSED if enough else CheckStatus.INCONCLUSIVE
     if not enough:
         text += f". IACE needs {needed} to compare them (isolation.evidence_nodes_min)"

@@ -332,6 +332,7 @@ class FleetPlant(Plant):
             "unused": {own.name: own.note for own in members if own.waiting and own.note},
             "rollbacks": {own.name: own.rollback for own in members if own.rollback},
             "disposable": frozenset(own.name for own in members if own.is_disposable),
+            "chosen_by_times": frozenset(own.name for own in members if own.goes_by_times),
             "adjustable": frozenset(own.name for own in members if own.has_weight) - self._weighted().refused(),
         }
         has_backup = frozenset(own.name for own in in_use if own.has_backup and not own.drain_problem)

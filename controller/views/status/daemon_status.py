@@ -287,7 +287,8 @@ def state(status: DaemonStatus) -> dict[str, Any]:
         status.view,
     )
     unseen, policy, record = unseen_nodes(status.assessment), status.policies.common, status.record
-    blind = view is not None and np.count_nonzero(view.assessed()) < policy.evidence_nodes_min
+    known = None if view is None else view.assessed() | view.findings.passed_over()
+    blind = known is not None and np.count_nonzero(known) < policy.evidence_nodes_min
     total = 0 if view is None else len(view.topology.nodes)
     refusals = Counter[tuple[str, str]]()
     for item in status.refused():

@@ -61,6 +61,7 @@ def members_of(
             returns_by_weight=has_weights and server.is_isolated and not (server.is_backup or goes_by_times),
             other_addresses=own,
             keeps_clients=upstream.is_hashed or goes_by_times,
+            goes_by_times=goes_by_times,
             weight=float(server.weight),
         )
         if is_one_machine(own) or server.is_down or server.note:

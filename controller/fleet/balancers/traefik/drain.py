@@ -65,7 +65,11 @@ class _Service:
     weights: Mapping[str, int]
     down: frozenset[str]  # the servers that fail their health check
     health_check: Mapping[str, Any]  # its settings; empty without one
-    has_weights: bool
+    strategy: str  # by which it chooses a server; Traefik 2, which would reject a file with weights, reports none
+
+    @property
+    def has_weights(self) -> bool:
+        return self.strategy == "wrr"
 
 
 class Traefik(Actuator):
@@ -193,8 +197,7 @@ class Traefik(Actuator):
                 weights,
                 frozenset(address_of(url) for url, state in status.items() if state == "DOWN"),
                 balancer.get("healthCheck") or {},
-                # Traefik 2, which would reject a file with weights, reports no strategy.
-                has_weights=balancer.get("strategy") == "wrr",
+                balancer.get("strategy") or "",
             )
         except (LookupError, TypeError, ValueError, AttributeError) as error:
             raise PlantUnavailableError(
@@ -297,6 +300,7 @@ def _member(name: str, server: Server, service: _Service, *, ours: bool) -> Memb
         drained=server.is_isolated and weight == 0,
         has_weight=service.has_weights,
         returns_by_weight=service.has_weights and server.is_isolated,
+        goes_by_times=service.strategy == "leasttime",
         note=_COMMENTED_OUT if server.is_held and server.listed_weight is None else None,
     )
 

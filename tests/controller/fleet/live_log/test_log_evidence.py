@@ -112,6 +112,21 @@ def test_a_server_that_attracts_requests_with_404_is_drained_at_once(workers, lo
     assert [event.data["node"] for event in governed.drains()] == ["web1"]
 
 
+@pytest.mark.parametrize(("unused", "goes_by_times", "drained"), [(3, True, ["web1"]), (4, True, []), (3, False, [])])
+def test_servers_that_a_balancer_passes_over_are_no_missing_evidence(unused, goes_by_times, drained):
+    """One that goes by response times may use only some of its servers. Three of them can be compared."""
+
+    class UsingSome(LoggingServers):
+        def __init__(self, service):
+            super().__init__(service)
+            self.unused = {server.name for server in self.servers[-unused:]}
+            self.changes = {own.name: {"keeps_clients": True, "goes_by_times": goes_by_times} for own in self.servers}
+
+    governed = govern(shop("only errors"), simulate=UsingSome).run(FAULT_S - 1.0)
+    assert governed.latest.findings.unmeasured().sum() == (0 if drained else unused)
+    assert [event.data["node"] for event in governed.run().drains()] == drained
+
+
 @pytest.mark.parametrize(("fault", "within_s"), [("five times as slow", 40.0), ("hangs", 60.0)])
 def test_a_bad_server_that_its_balancer_starves_is_drained(fault, within_s):
     """With `least_time` it gets a request every ten seconds or so, and a handful of them is proof."""
