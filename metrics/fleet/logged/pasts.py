@@ -20,6 +20,7 @@ MEMORY_S = 600.0  # time constant of a server's past
 CHANGE_NATS = 6.0  # evidence that its share of bad requests has risen, at the first attempt,
 WORSE_TIMES = 2.0  # by this factor,
 USUAL_MAX = 0.35  # from a share that its peers could have had
+RISES_MIN = (0.0, 0.25)  # shares to which it rises; a small rise by chance must not dilute a large one that follows
 QUICKER = math.log(1.25)  # by which the peers must have become quicker to have overtaken it
 PAST_MIN = 20.0  # answers
 
@@ -38,15 +39,15 @@ class OwnPasts:
     def __init__(self) -> None:
         self._sums = np.zeros((len(Tally), 0))  # fading, of the counts that are older than the shortest window
         self._latest = np.zeros((len(Tally), 0))  # the shortest window
-        # For each kind: its bad and all tries before their share began to rise, and since then.
-        self._changes = {row: np.zeros((2, 2, 0)) for row in _TRIES_MIN}
+        # For each kind and size of a rise: its bad and all tries before their share began to rise, and since then.
+        self._changes = {(row, share): np.zeros((2, 2, 0)) for row in _TRIES_MIN for share in RISES_MIN}
         self.was_usual = {row: np.zeros(0, np.bool_) for row in _TRIES_MIN}
 
     def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
         is_newcomer = bool(self._sums.any())
         self._sums, self._latest = rearranged(self._sums, positions), rearranged(self._latest, positions)
-        self._changes = {row: rearranged(counts, positions) for row, counts in self._changes.items()}
+        self._changes = {key: rearranged(counts, positions) for key, counts in self._changes.items()}
         self.was_usual = {row: rearranged(usual, positions, is_newcomer) for row, usual in self.was_usual.items()}
 
     def add(self, length_s: float, servers: LoggedServers, counts: Floats, windows: Floats) -> None:
@@ -54,11 +55,12 @@ class OwnPasts:
         older, self._latest = np.maximum(self._latest + counts - windows[0], 0.0), windows[0]
         fading = math.exp(-length_s / MEMORY_S)
         self._sums = self._sums * fading + older
-        for row, change in self._changes.items():
+        for (row, share_min), change in self._changes.items():
             before, since = change[0] * fading, change[1] + counts[[row, Tally.TRIES]]
             (past_bad, past_tries), (bad, tries) = before, since
             # As in Page's test, an attempt lasts while its requests speak for a rise. Each bad one has begun another.
-            rises = (past_tries > _TRIES_MIN[row]) & (bad > WORSE_TIMES * tries * (past_bad + 0.5) / (past_tries + 1.0))
+            share = np.maximum(WORSE_TIMES * (past_bad + 0.5) / (past_tries + 1.0), share_min)
+            rises = (past_tries > _TRIES_MIN[row]) & (bad > share * tries)
             self.was_usual[row] |= servers.isolated | servers.partly
             if (tested := rises & (past_bad <= USUAL_MAX * past_tries) & ~self.was_usual[row]).any():
                 nats = nats_between(*since[:, tested], *before[:, tested])
