@@ -104,7 +104,7 @@ class GroupFailures:
             best = group_quantile(((bad + 1.0) / (total + 2.0))[group], fleet.counts.wider[able], 0.0)
             unusual[group] = np.minimum(UNUSUAL, OTHER_ZONE_TIMES * best[fleet.counts.wider[able]] + OTHER_ZONE_MORE)
         usual, tolerated = np.where(is_known, usual_share, 0.0), np.where(is_known, worse_by, unusual)
-        nats = nats_against(bad, total, np.maximum(usual, 1.0 / (total + 2.0)))
+        nats = nats_against(np.asarray(bad, np.float64), total, np.maximum(usual, 1.0 / (total + 2.0)))
         known_count = sum(np.count_nonzero(past.known_s >= 0.0) for past in self._pasts.values())
         chance = limit_nats(max(known_count, np.count_nonzero(has_data), 1))
         limits = (share - usual) / tolerated, nats / chance, bad / bad_min

@@ -22,7 +22,7 @@ reaches x nats in at most one of eˣ attempts, so a limit is the logarithm of a 
 import math
 
 import numpy as np
-from numpy.typing import NDArray
+from numpy.typing import ArrayLike, NDArray
 
 from metrics.fleet.statistics import TINY
 from metrics.observation import Floats, PerNode
@@ -103,6 +103,6 @@ def accumulated_steps(
     return sums
 
 
-def limit_nats(attempts: PerNode | NDArray[np.intp], nats: PerNode = NATS_MIN) -> Floats:
+def limit_nats(attempts: ArrayLike, nats: ArrayLike = NATS_MIN) -> Floats:
     """The evidence that any of so many attempts needs, where a single one needs `nats` (Bonferroni's bound)."""
-    return np.asarray(nats + np.log(attempts))
+    return np.asarray(np.add(nats, np.log(attempts)))

@@ -61,7 +61,7 @@ def sum_of_peers(values: Floats, included: Floats | Bools, group: Indices) -> Fl
 
 def group_sizes(group: NDArray[np.integer]) -> Indices:
     """intp[N], the number of nodes in each one's group."""
-    return np.bincount(group)[group]
+    return np.asarray(np.bincount(group)[group])
 
 
 def middle_of_others(values: Floats, is_peer: Bools, group: Indices) -> tuple[Floats, Floats]:
