@@ -80,7 +80,8 @@ def _check_lines(log: LiveLog, requests: Sequence[Requests]) -> str:
     counts = log.counts
     if log.problem is not None:
         raise CheckFailedError(f"{log.name}: {log.problem.text}", log.problem.to_do)
-    require(counts.read or counts.unread, f"{log.name}: no request was logged within {LISTEN_S:g} s", _SEND)
+    to_do = ". ".join(filter(None, [_SEND, log.obstacle]))
+    require(counts.read or counts.unread, f"{log.name}: no request was logged within {LISTEN_S:g} s", to_do)
     unread_share = counts.unread / (counts.read + counts.unread)
     if unread_share >= BLINDING_SHARE:
         sample = f", such as: {counts.unread_samples[0].text[:SAMPLE_MAX]}" if counts.unread_samples else ""

@@ -25,11 +25,13 @@ class NewLines:
         streams: whole lines, by the file, socket or pod that they are from. Each may have a format of its own.
         problem: why lines are missing or were lost; None if there is no sign of that.
         lost_share: the part of the lines that is known to be lost.
+        obstacle: what may keep the balancer from writing, as a remedy without a full stop; else "".
     """
 
     streams: Mapping[str, bytes] = field(default_factory=dict)
     problem: LogProblem | None = None
     lost_share: float = 0.0
+    obstacle: str = ""
 
 
 class Follower(Protocol):

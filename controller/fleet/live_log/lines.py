@@ -77,12 +77,14 @@ class LiveLog:
         name: of the source.
         problem: why it lacks lines, or has lately.
         is_whole: whether no line of the latest reading is known to be missing.
+        obstacle: as in `NewLines`.
     """
 
     def __init__(self, follower: Follower, log_format: str = "", destination: str = "") -> None:
         self.name = follower.name
         self.problem: LogProblem | None = None
         self.is_whole = True
+        self.obstacle = ""
         self._follower = follower
         self._options = LogOptions(format=log_format, destination=destination)
         self._parser = LogParser(self._options)
@@ -102,7 +104,7 @@ class LiveLog:
     def earlier(self) -> dict[str, Requests]:
         """The next requests by stream, however old they are. The first call begins to follow."""
         new = _limited(self._follower.read())
-        self.problem = new.problem
+        self.problem, self.obstacle = new.problem, new.obstacle
         return {stream: self._parser.feed(data, source=stream) for stream, data in new.streams.items()}
 
     def read(self, now_s: float) -> dict[str, Requests]:
@@ -124,6 +126,7 @@ class LiveLog:
         if new.problem is not None and arrived:
             self._lost = now_s, new.problem
         self.is_whole = new.problem is None and late + unread <= REPORTED_SHARE * arrived
+        self.obstacle = new.obstacle
         self.problem = new.problem or self._problem(now_s)
         return streams
 
@@ -178,7 +181,7 @@ class LiveLog:
             return self._lost[1]
         if self._line_s is None:
             is_due = now_s - (self._started_s or now_s) >= FIRST_LINE_S
-            return LogProblem("no line has arrived since IACE started", _QUIET) if is_due else None
+            return LogProblem("no line has arrived since IACE started", self.obstacle or _QUIET) if is_due else None
         quiet_s = now_s - self._line_s
         is_quiet = quiet_s >= QUIET_S and self._rate * min(quiet_s, 4 * REMEMBERED_S) >= QUIET_LINES
         return LogProblem("lines have stopped arriving", _QUIET) if is_quiet else None

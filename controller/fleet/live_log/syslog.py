@@ -29,6 +29,10 @@ STOP_MS = 100  # within which the thread notices that it should end
 IN_USE = LogProblem("another process listens there", "Stop it, or choose another socket here and at the balancer")
 QUEUE_LENGTH_MIN = 512  # as systemd sets it; the kernel's default is 10
 RAISE_QUEUE_LENGTH = "Raise the sysctl net.unix.max_dgram_qlen and restart IACE, or use udp:HOST:PORT or a file"
+_CLOSED = (
+    "Only IACE's user and group may write to this socket. If the balancer's workers run as another user, such as "
+    "www-data, give the socket's folder their group and mode 750, and restart IACE"
+)
 _QUEUE_LENGTH = Path("/proc/sys/net/unix/max_dgram_qlen")
 _SO_MEMINFO, _MEMINFO = 55, struct.Struct("9I")  # of Linux; the last number counts dropped datagrams
 _DROPPED = {
@@ -52,6 +56,7 @@ class SyslogSocket(Follower):
         self._inode: int | None = None  # of the file of a unix socket
         self._was_full = False
         self._drops = 0
+        self._obstacle = ""
 
     def read(self) -> NewLines:
         """The lines since the last call; listens first if it does not yet, or if its socket's file was removed."""
@@ -63,7 +68,7 @@ class SyslogSocket(Follower):
         was_full, self._was_full = self._was_full, False
         drops = self._new_drops()
         if not drops and not was_full:
-            return lines
+            return replace(lines, obstacle=self._obstacle)
         received = sum(data.count(b"\n") for data in lines.streams.values())
         lost_share = max(lines.lost_share, drops / max(1, drops + received))
         return replace(lines, problem=_DROPPED[self._source.kind], lost_share=lost_share)
@@ -91,6 +96,7 @@ class SyslogSocket(Follower):
             to_do = "Name a new file in a folder that IACE may write to" if is_unix else "Name a local address"
             return LogProblem(f"IACE cannot listen there: {reason}", to_do)
         self._inode, self._drops = _inode_of(path) if is_unix else None, 0
+        self._obstacle = _CLOSED if is_unix and _is_open_to_others(path.parent) else ""
         buffered = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) // BUFFERED_BYTES_EACH
         self._stop.clear()
         arguments = self._socket, (unix_queue_length() or QUEUE_LENGTH_MIN) if is_unix else buffered
@@ -150,11 +156,17 @@ def _bind_unix(path: Path) -> socket.socket:
     try:
         listener.bind(str(path))
         # A sender can make a server look bad. So either the folder or the socket must be closed to other users.
-        path.chmod(0o660 if path.parent.stat().st_mode & stat.S_IXOTH else 0o666)
+        path.chmod(0o660 if _is_open_to_others(path.parent) else 0o666)
     except OSError:
         listener.close()
         raise
     return listener
+
+
+def _is_open_to_others(folder: Path) -> bool:
+    with suppress(OSError):
+        return bool(folder.stat().st_mode & stat.S_IXOTH)
+    return True
 
 
 def _bind_udp(host: str, port: int) -> socket.socket:

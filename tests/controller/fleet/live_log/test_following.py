@@ -1,7 +1,10 @@
 """Every line of a live log is read once: from rotated files, from syslog sockets, and from pods."""
 
 import gzip
+import http.client
+import os
 import shutil
+import signal
 import socket
 import stat
 import tempfile
@@ -9,6 +12,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from nginx_stage import NginxServer
 from pod_log_server import INGRESS, PodLogServer
 from waiting import until
 
@@ -18,6 +22,7 @@ from controller.fleet.balancers.kubernetes.api import KubernetesApi
 from controller.fleet.balancers.kubernetes.credentials import Credentials
 from controller.fleet.live_log import files, follower, syslog
 from controller.fleet.live_log.files import FollowedFiles
+from controller.fleet.live_log.lines import LiveLog
 from controller.fleet.live_log.settings import parse_source
 from controller.fleet.live_log.syslog import IN_USE, SyslogSocket
 from metrics.errors import ConfigInvalidError
@@ -199,11 +204,43 @@ def test_only_an_abandoned_socket_is_replaced(folder):
 
 @pytest.mark.parametrize(("of_folder", "of_socket"), [(0o755, 0o660), (0o750, 0o666)])
 def test_other_users_cannot_send_lines(folder, of_folder, of_socket):
-    """Either the folder or the socket is closed to them."""
+    """Either the folder or the socket is closed to them. If no line comes, the remedy says so."""
     folder.chmod(of_folder)
     with listener(f"unix:{folder}/log") as followed:
-        followed.read()
+        (log := LiveLog(followed)).read(1.0)
         assert stat.S_IMODE((folder / "log").stat().st_mode) == of_socket
+        log.read(60.0)
+        assert ("mode 750" in log.problem.to_do) == (of_socket == 0o660)
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("source", ["file", "unix", "udp"])
+def test_no_line_of_a_real_nginx_is_lost(folder, source):
+    """It sends them by syslog, or writes a file that is rotated as logrotate does it."""
+    nginx = NginxServer(folder / "nginx", "upstream shop { server 127.0.0.1:1 down; }\n")
+    path, address = folder / "log", f"127.0.0.1:{free_udp_port()}"
+    targets = {"file": path, "unix": f"syslog:server=unix:{path}", "udp": f"syslog:server={address}"}
+    nginx.edit(r"access\.log", str(targets[source]), nginx.config)
+    name = f"udp:{address}" if source == "udp" else f"unix:{path}"
+    log = LiveLog(FollowedFiles(str(path), 0) if source == "file" else SyslogSocket(name, parse_source(name)))
+
+    def send(total):
+        for _ in range(3):
+            with closing(http.client.HTTPConnection("127.0.0.1", nginx.port, timeout=60)) as connection:
+                connection.request("GET", "/")
+                connection.getresponse().read()
+        until(lambda: log.earlier() is not None and log.counts.read >= total)
+
+    with closing(log), nginx:
+        log.earlier()
+        send(3)
+        if source == "file":
+            path.rename(folder / "log.1")
+            send(6)
+            os.kill(nginx.pid, signal.SIGUSR1)
+            until(path.exists)
+            send(9)
+    assert (log.counts.read, log.counts.unread) == (9 if source == "file" else 3, 0)
 
 
 def test_datagrams_that_the_kernel_drops_are_reported(monkeypatch):
