@@ -25,6 +25,7 @@ POST_SHARE, SEARCH_SHARE, USUAL_ERROR_SHARE = 0.2, 0.25, 0.001
 REFUSAL_S = 0.001
 SLOW_S = 0.15
 TRIES_MAX = 3
+IN_USE_S = 3.0
 TICK_S = 0.002  # of the loop; waking a process costs more than a request
 LAG_MAX_S = 1.0  # after which catching up would only flood the balancers
 LATE_S = SLOW_S / 2  # a delay of the loop that can make a good request look slow
@@ -170,7 +171,7 @@ class Service:
 
     Attributes:
         name: of its backend, and the host in its requests.
-        addresses: "host:port" of each server.
+        addresses: "host:port" of each server; from the start of the fault on, the bad one is at `BAD_SERVER`.
         front: the balancer's port; set before the first request.
         status: of each request; 0 without an answer.
         took_s: the duration of each request; infinite without an answer.
@@ -186,6 +187,8 @@ class Service:
         self.status, self.took_s, self.reached_bad = [0] * count, [math.inf] * count, [False] * count
         self._tries, self._fault = [0] * count, FAULTS[row.fault]
         self._workers = [Workers(row.workers) for _ in range(SERVERS)]
+        self._bad: int | None = None
+        self._recent = [0] * SERVERS  # tries in the last `IN_USE_S` before the fault
         self.addresses = [self._listen(server) for server in range(SERVERS)]
 
     def send(self, number: int, message: bytes) -> None:
@@ -196,13 +199,27 @@ class Service:
     def work(self, server: int, number: int) -> tuple[float, int]:
         """Give a try to a server; returns the time of its answer, and the status."""
         requests, fault = self.requests, FAULTS["none"]
-        if server == BAD_SERVER and requests.at_s[number] >= 0.0:
+        if requests.at_s[number] < 0.0:
+            self._recent[server] += requests.at_s[number] > -IN_USE_S
+        elif server == self._bad_server():
             fault, self.reached_bad[number] = self._fault, True
         luck = requests.luck[number][self._tries[number] % TRIES_MAX]
         self._tries[number] += 1
         duration_s, status = fault.answer(requests.work_s[number], luck, is_search=requests.is_search[number])
         self.bad_answers += fault.hits(luck, is_search=requests.is_search[number])
         return self._workers[server].end_time(time.monotonic(), duration_s), status
+
+    def _bad_server(self) -> int:
+        """The server with the fault: `BAD_SERVER`, or the busiest one if that has had under half of its requests.
+
+        A balancer that goes by response times leaves some servers idle by chance, and would win a row by that.
+        """
+        if self._bad is None:
+            recent, addresses = self._recent, self.addresses
+            is_used = 2 * SERVERS * recent[BAD_SERVER] >= sum(recent)
+            self._bad = BAD_SERVER if is_used else recent.index(max(recent))
+            addresses[BAD_SERVER], addresses[self._bad] = addresses[self._bad], addresses[BAD_SERVER]
+        return self._bad
 
     def _listen(self, server: int) -> str:
         listener = socket.create_server(("127.0.0.1", 0), backlog=1024)

@@ -2,6 +2,7 @@
 
 import importlib
 import math
+from contextlib import closing
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -49,6 +50,19 @@ def test_requests_wait_for_a_worker(count, expected):
     """Three requests of a second arrive together."""
     workers = traffic.Workers(count)
     assert [workers.end_time(0.0, 1.0) for _ in expected] == expected
+
+
+@pytest.mark.parametrize(("used", "bad"), [(range(6), BAD), ([0, 4, 4], 4)], ids=["in turn", "some are idle"])
+def test_the_fault_hits_a_server_in_use(used, bad):
+    """Its address is that of the bad server in the report."""
+    requests = traffic.Requests(ROW, 5.0)
+    with closing(traffic.Loop()) as loop:
+        service = traffic.Service(loop, "shop", ROW, requests, 5.0)
+    addresses, servers = [*service.addresses], [used[number % len(used)] for number in range(len(requests.at_s))]
+    for number, server in enumerate(servers):
+        service.work(server, number)
+    assert {server for server, is_bad in zip(servers, service.reached_bad, strict=True) if is_bad} == {bad}
+    assert service.addresses[BAD] == addresses[bad]
 
 
 def test_a_suspect_in_the_output_is_named():
