@@ -11,7 +11,6 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
 from controller.config.sizes import for_size
-from metrics.fleet.service_limits import BAD_MIN
 from metrics.observation import ServiceId
 from state.governor import GovernorSettings
 from state.healing import HealingPolicy
@@ -56,6 +55,7 @@ class ReplaySettings(NamedTuple):
         return self.governor.isolation.gravity_critical
 
 
+_BAD_MIN = 5.0  # requests
 _ISOLATION = IsolationPolicy(judges_benefit=True)
 
 OF_UNCONFIGURED_FLEET = ReplaySettings(
@@ -68,6 +68,6 @@ OF_UNCONFIGURED_FLEET = ReplaySettings(
         has_parameters=False,
     ),
     fingerprint="",
-    bad_min=lambda _service: BAD_MIN,
+    bad_min=lambda _service: _BAD_MIN,
     warm_up_s=lambda _service: None,
 )

@@ -160,7 +160,9 @@ class TextLayout:
         wanted = step.literal[:1] or b" "  # a last field is one word, so that a line with more fields does not fit
         if step.length_min:
             starts = np.minimum(starts + step.length_min, lines.ends)
-            if step.literal and text.has(starts, step.literal if step.is_free else wanted).all():
+        if step.literal and not step.is_list:  # often it is empty, or as short as it can be, in all lines
+            expected = step.literal if step.is_free else wanted
+            if text.data.startswith(expected, starts[len(starts) // 2]) and text.has(starts, expected).all():
                 return starts
         ends = text.find(starts, lines.ends, wanted, searches)
         if not (is_list := step.is_list) and not step.is_free:

@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 from controller.fleet.logs.formats import TABLE, Dialect
 from controller.fleet.logs.masking import printable
 from controller.fleet.logs.requests import NO_SERVER, Names, Server
-from controller.fleet.logs.spans import Cache, Flags, Hashes, Indices, Spans, combined
+from controller.fleet.logs.spans import Cache, Flags, Hashes, Indices, Spans, joint_hashes
 
 SERVERS_MAX, SERVICES_MAX = 50_000, 10_000
 MESH_SLOTS = 1 << 23
@@ -51,9 +51,7 @@ class Places:
 
     def __call__(self, dialect: Dialect, fields: Mapping[str, Spans], may_be_group: Flags) -> NDArray[Any]:
         """A `PLACE` for each row, by those of `FIELDS` that a format has."""
-        hashes = may_be_group.astype(np.uint64) << np.uint64(62)
-        for spans in fields.values():
-            hashes = combined(hashes, spans.hashes())
+        hashes = joint_hashes(may_be_group.astype(np.uint64) << np.uint64(62), reversed(list(fields.values())))
 
         def places(rows: Indices) -> list[tuple[int, int, int]]:
             texts = [fields[name].take(rows).strings() if name in fields else [""] * len(rows) for name in FIELDS]

@@ -6,9 +6,9 @@ time that it occurs (`Cache`). docs/measurements.md has the figures.
 
 import hashlib
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from functools import cache, cached_property
+from functools import cache, cached_property, reduce
 from typing import Any, Self
 
 import numpy as np
@@ -31,6 +31,8 @@ _MIXER = np.uint64(0x9E3779B97F4A7C15)
 _ALL_BITS = ~np.uint64(0)
 _SLOT_BITS = 16
 _COLUMNS_MAX = 4  # words of a hash that are added one at a time
+_BYTES_COMPARED_MAX = 2  # of a literal, one at a time
+_GAP_MAX = 5  # bytes between two fields that are hashed as one
 _RARE = 8  # a search of their own costs little for one in so many rows
 _NEAR_SEARCHES_MIN = 3  # for one byte within a window, from which its bits pay
 _PIECE_BYTES = 1 << 17  # of a pass over the whole text, so that its flags stay in the processor's cache
@@ -72,9 +74,12 @@ class Text:
 
     def has(self, starts: Indices, literal: bytes, known: int = 0) -> Flags:
         """Whether a literal stands at each start; its first `known` bytes need not be compared."""
-        if len(literal) == known + 1:
-            return np.asarray(self.at(starts, known) == literal[known])
-        return np.strings.startswith(self._string, literal, starts)
+        if len(literal) - known > _BYTES_COMPARED_MAX:
+            return np.strings.startswith(self._string, literal, starts)
+        matches = np.ones(len(starts), np.bool_)
+        for offset in range(known, len(literal)):
+            matches &= self.at(starts, offset) == literal[offset]
+        return matches
 
     def search(self, starts: Indices, ends: Indices, literal: bytes) -> Indices:
         """The first place of a literal from each start; its end if there is none before that."""
@@ -249,6 +254,26 @@ def hashes_of(padded: NDArray[np.uint8], keys: Hashes = _KEYS) -> Hashes:
     for column in range(1, words.shape[1]):
         hashes += words[:, column] * keys[column]
     return np.asarray(hashes)
+
+
+def joint_hashes(hashes: Hashes, fields: Iterable[Spans]) -> Hashes:
+    """Hashes combined with those of several fields. A field that directly follows the one before is read with it."""
+    parts: list[Spans] = []
+    for spans in fields:
+        if parts and _are_neighbours(parts[-1], spans):
+            parts[-1] = Spans(spans.text, parts[-1].starts, spans.ends)
+        else:
+            parts.append(spans)
+    return reduce(combined, (spans.hashes() for spans in parts), hashes)
+
+
+def _are_neighbours(first: Spans, second: Spans) -> bool:
+    gap = second.starts[0] - first.ends[0]
+    return bool(
+        0 < gap <= _GAP_MAX
+        and (second.starts - first.ends == gap).all()
+        and (second.ends - first.starts).max() <= WIDTH_MAX
+    )
 
 
 def combined(first: Hashes, second: Hashes) -> Hashes:

@@ -14,6 +14,7 @@ from controller.fleet.logs.spans import (
     COLON,
     DASH,
     SPACE,
+    WIDTH_MAX,
     WORD,
     ZERO,
     Cache,
@@ -31,6 +32,7 @@ NO_STATUS, BAD_STATUS = 0, -1
 MS_IN_UNIT = {"ns": 1e-6, "us": 1e-3, "µs": 1e-3, "μs": 1e-3, "ms": 1.0, "s": 1e3}
 DURATION_MS_MAX = 366 * 86_400_000
 EARLIEST_S, LATEST_S = 9e8, 4.2e9  # from 1998 to 2103
+SAMPLE_STAMPS = 8  # in a row, which show whether most stamps repeat the one before
 
 _MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 _COMMON_LOG_TIME = re.compile(r"(\d\d)/([A-Za-z]{3})/(\d{4}):([\d:.]+) ?(.*)")
@@ -150,6 +152,13 @@ class Times:
 
     def __call__(self, stamps: Spans) -> Floats:
         """All stamps."""
+        samples = [stamps.raw(row) for row in range(len(stamps) // 2, len(stamps))[:SAMPLE_STAMPS]]
+        if 2 * len(set(samples)) <= len(samples) and stamps.lengths.max() <= WIDTH_MAX:  # whole seconds, in a busy log
+            firsts = run_starts(*stamps.padded().view("<u8").T)
+            return np.repeat(self._converted(stamps.take(firsts)), np.diff(firsts, append=len(stamps)))
+        return self._converted(stamps)
+
+    def _converted(self, stamps: Spans) -> Floats:
         sample = stamps.raw(len(stamps) // 2)
         for pattern, head_length, seconds_at in _STAMPS:
             if pattern.match(sample):

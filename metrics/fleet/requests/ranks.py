@@ -14,7 +14,7 @@ SLACK = 0.3  # part of the service's typical duration; users notice no smaller d
 LEVELS_PER_NAT = 256  # durations are compared as whole numbers on a logarithmic scale, in steps of 0.4 %
 SHORTEST_MS, LONGEST_MS = 1e-4, 1e9
 LOWEST, HIGHEST = np.int16(-30_000), np.int16(30_000)  # the levels of a request without a duration
-PIECE = 32_768  # rows that are compared at a time, so that they stay in the processor's cache
+PIECE = 81_920  # rows that are compared at a time, so that they stay in the processor's cache
 
 Bytes = NDArray[np.uint8]
 Levels = NDArray[np.int16]
@@ -102,11 +102,12 @@ def _count(ranks: Ranks, server: Integers, kind: Bytes, level: Levels, limits: L
     end = min(first + PIECE, len(server))
     for back in range(1, int(ranks.neighbours[first:end].max()) + 1):
         own, other = slice(max(first, back), end), slice(max(first - back, 0), end - back)
-        counts = server[own] != server[other]
-        counts &= ranks.neighbours[own] >= back
-        ranks.peers[own] += counts.view(np.uint8)
-        counts &= kind[own] == kind[other]
-        ranks.alike[own] += counts.view(np.uint8)
-        is_faster = level[other] < limits[:, own]
+        peers, alike, faster = ranks.peers[own], ranks.alike[own], ranks.faster[:, own]
+        counts = (server[own] != server[other]).view(np.uint8)
+        counts &= (ranks.neighbours[own] >= back).view(np.uint8)
+        peers += counts
+        counts &= (kind[own] == kind[other]).view(np.uint8)
+        alike += counts
+        is_faster = (level[other] < limits[:, own]).view(np.uint8)
         is_faster &= counts
-        ranks.faster[:, own] += is_faster.view(np.uint8)
+        faster += is_faster
