@@ -43,6 +43,7 @@ from controller.views.telemetry.counters import heaviest
 from metrics.fleet.evidence import LONGER_MAX
 from metrics.fleet.mean_durations import MeanDurations
 from metrics.fleet.model import limit_nats
+from metrics.fleet.statistics import group_median
 from metrics.kpi import ERROR_RATIO
 from metrics.number_text import moment
 from metrics.observation import (
@@ -51,6 +52,7 @@ from metrics.observation import (
     Fleet,
     Floats,
     GaugeValues,
+    Indices,
     Observation,
     RequestCounts,
     Servers,
@@ -66,16 +68,21 @@ POSITIVE_MIN = 0.9  # share of the values without a name that must be above 0, f
 
 
 class UsualLevel:
-    """The usual values of one metric, learned row by row.
+    """The usual values of one metric in each service, learned row by row.
 
-    `rounding` is the unit to which the values are rounded. A server may have `times` the value of the others, and by
-    chance more than that: one has three rare errors while the others have none. The variance of a series is assumed to
-    be proportional to its mean, as for counted events.
+    `service` has the number of each server's service, and `rounding` the unit to which its values are rounded. A server
+    may have `times` the value of the others, and by chance more than that: one has three rare errors while the others
+    have none. The variance of a series is assumed to be proportional to its mean, as for counted events.
     """
 
-    def __init__(self, members: int, rounding: float, times: float) -> None:
-        self._rounding = rounding
-        self._nats = float(limit_nats(members))
+    def __init__(self, service: Indices, rounding: Floats, times: float) -> None:
+        self._service, self._rounding = service, rounding
+        sizes, members = np.bincount(service), len(service)
+        self._nats = limit_nats(sizes)
+        # By service and value: the service of each place, and whether that is among its lower three quarters.
+        self._ordered_service = np.sort(service)
+        rank = np.arange(members) - (np.cumsum(sizes) - sizes)[self._ordered_service]
+        self._is_lower = rank <= (3 * sizes // 4)[self._ordered_service]
         self._tolerated = max(times - 1.0, 0.0)
         self._sum, self._squares, self._count = np.zeros(members), np.zeros(members), np.zeros(members)
         self._previous = np.full(members, np.nan)
@@ -83,7 +90,7 @@ class UsualLevel:
     def gauges(self, rows: Floats, recent: int) -> tuple[Floats, Floats]:
         """The latest values and the means over `rows`, float64[rows, members], as float64[2, members].
 
-        Also float64[2, 1], by how much two servers may differ in each of them by chance. A server's latest value is
+        Also, in the same shape, by how much two servers may differ in each by chance. A server's latest value is
         looked for from the row `recent` on.
         """
         self._learn(rows[-1])
@@ -91,17 +98,17 @@ class UsualLevel:
         is_finite = np.isfinite(rows)
         finite_rows, counts = np.where(is_finite, rows, 0.0), is_finite.sum(axis=0)
         mean = np.where(counts > 0, finite_rows.sum(axis=0) / np.maximum(counts, 1), np.nan)
-        usual = float(np.median(mean[counts > 0])) if counts.any() else 0.0
+        usual = np.nan_to_num(group_median(mean, self._service))[self._service]
         middle = (min(len(rows), LASTING_ROWS) - 1) // 2
         newest = np.partition(finite_rows[-LASTING_ROWS:], middle, axis=0)[middle]
         mean_max = usual + LONGER_MAX * np.maximum(newest - usual, 0)
         mean = np.where(np.isfinite(latest), np.minimum(mean, mean_max), np.nan)
         event, level = self._event_and_level()
         # By how much a value exceeds its usual level so rarely that it counts as evidence: Bernstein's bound.
-        nats = event * self._nats / np.array([1, len(rows)])
-        by_chance = np.maximum(nats / 3 + np.sqrt(nats**2 / 9 + 2 * nats * max(level, 0.0)), math.ulp(0.0))
-        tolerated = np.maximum(by_chance + self._tolerated * usual, self._rounding)
-        return np.stack([latest, mean]), tolerated[:, np.newaxis]
+        nats = event * self._nats / np.array([[1], [len(rows)]])
+        by_chance = np.maximum(nats / 3 + np.sqrt(nats**2 / 9 + 2 * nats * np.maximum(level, 0.0)), math.ulp(0.0))
+        tolerated = np.maximum(by_chance[:, self._service] + self._tolerated * usual, self._rounding)
+        return np.stack([latest, mean]), tolerated
 
     def _learn(self, row: Floats) -> None:
         is_finite = np.isfinite(row)
@@ -112,14 +119,16 @@ class UsualLevel:
         self._squares[has_step] += steps[has_step] ** 2 / 2
         self._previous[is_finite] = row[is_finite]
 
-    def _event_and_level(self) -> tuple[float, float]:
-        """The size of one event, as the variance of healthy servers shows it, and the mean of their values."""
-        active = self._sum > 0.0
-        if not active.any():
-            return 0.0, 0.0
-        event = float(np.median(self._squares[active] / self._sum[active]))
-        means = np.sort(self._sum / np.maximum(self._count, 1.0))
-        return event, float(means[: 1 + 3 * len(means) // 4].mean()) + event / max(float(self._count.sum()), 1.0)
+    def _event_and_level(self) -> tuple[Floats, Floats]:
+        """For each service the size of one event, as the variance of healthy servers shows it, and their mean value."""
+        service = self._service
+        event = group_median(self._squares / np.where(self._sum > 0.0, self._sum, np.nan), service)
+        means = self._sum / np.maximum(self._count, 1.0)
+        lower, of_lower = means[np.lexsort((means, service))][self._is_lower], self._ordered_service[self._is_lower]
+        level = np.bincount(of_lower, lower) / np.bincount(of_lower)
+        level += event / np.maximum(np.bincount(service, self._count), 1.0)
+        is_active = ~np.isnan(event)
+        return np.where(is_active, event, 0.0), np.where(is_active, level, 0.0)
 
 
 def rounding_unit(values: Floats) -> float:
@@ -133,6 +142,8 @@ def rounding_unit(values: Floats) -> float:
 
 def latest_values(rows: Floats) -> Floats:
     """The last known value of each column."""
+    if np.isfinite(rows[-1]).all():
+        return np.asarray(rows[-1])
     latest = np.where(np.isfinite(rows), np.arange(len(rows))[:, np.newaxis], 0).max(axis=0)
     values: Floats = rows[latest, np.arange(rows.shape[1])]
     return values
@@ -168,7 +179,8 @@ class RecordedFleet:
         self._step_s = recording.step_s
         self._windows_s = windows_s(self._step_s)
         self._signals = signals_in(recording.metrics, worse)
-        self._levels: list[list[UsualLevel]] = []  # for each signal those of each service
+        self._service_of = self._topology.cluster_of.astype(np.intp)
+        self._levels: list[UsualLevel] = []  # of each signal
         self._durations: dict[int, MeanDurations] = {}  # by the index of the signal
         self._rounding = np.zeros((len(self._signals), len(recording.nodes)))
         for index, signal in enumerate(self._signals):
@@ -179,7 +191,7 @@ class RecordedFleet:
                 for servers in self.members:
                     self._rounding[index, servers] = rounding_unit(values[:, servers])
             times = FAR_SLOWER if index in self._durations else signal.meaning.value
-            self._levels.append([UsualLevel(len(own), self._rounding[index, own[0]], times) for own in self.members])
+            self._levels.append(UsualLevel(self._service_of, self._rounding[index], times))
         self._has_data: NDArray[np.bool_] = np.any(np.isfinite(recording.values), axis=2)
 
     def observations(self) -> Iterator[Observation]:
@@ -240,11 +252,9 @@ class RecordedFleet:
     def _gauges(self, index: int, rows: Floats, recent: int) -> list[GaugeValues]:
         """The latest values of a signal and their means, each with the usual level in the server's service."""
         signal = self._signals[index]
-        values, by_chance = np.empty((2, 2, len(self._topology.nodes)))
-        for level, servers in zip(self._levels[index], self.members, strict=True):
-            values[:, servers], by_chance[:, servers] = level.gauges(rows[:, servers], recent)
+        values, by_chance = self._levels[index].gauges(rows, recent)
         if (durations := self._durations.get(index)) is not None:
-            durations.add(self._step_s, rows[-1], self._topology.cluster_of.astype(np.intp), self._rounding[index])
+            durations.add(self._step_s, rows[-1], self._service_of, self._rounding[index])
             return [GaugeValues(signal.name, values[0], by_chance[0], FAR_SLOWER, durations.result())]
         names = (signal.name, f"{signal.name} over {duration(self._windows_s[-1])}")
         return [GaugeValues(name, values[i], by_chance[i], signal.meaning.value) for i, name in enumerate(names)]

@@ -165,7 +165,8 @@ class _Table:
         if any(not name and any(layout.columns[i]) for i, name in enumerate(layout.names) if i not in layout.time):
             intake.note("a column has no name and is left out")
         self._times = Times(hints, is_serial=is_serial)
-        self._series: dict[tuple[str, ...], list[int]] = {}  # for each combination of texts, of each column of numbers
+        self._places: dict[tuple[str, ...], int] = {}  # the row of `_series` for each combination of texts
+        self._series: Integers = np.zeros((0, len(layout.values)), np.int64)  # of each column of numbers
         self._keys = [index for index in (layout.metric, layout.unit, *layout.labels) if index is not None]
         self._units: dict[str | None, str] = {}  # of each metric, if a column has them
         self._merged: dict[int, str] = {}  # the latest text of each column with merged cells
@@ -221,10 +222,12 @@ class _Table:
     def _series_of(self, columns: Columns) -> Integers:
         """int64[rows, columns of numbers], the number of each cell's series; -1 where no metric is named."""
         keys = list(zip(*(columns[index] for index in self._keys), strict=True)) or [()] * len(columns[0])
-        places = {key: place for place, key in enumerate(dict.fromkeys(keys))}
-        self._series |= {key: self._series_numbers(key) for key in places if key not in self._series}
-        series = np.array([self._series[key] for key in places], np.int64)
-        return series[np.fromiter(map(places.__getitem__, keys), np.int64, len(keys))]
+        if not all(map(self._places.__contains__, keys)):
+            new = [key for key in dict.fromkeys(keys) if key not in self._places]
+            numbers = [self._series_numbers(key) for key in new]
+            self._places |= {key: place for place, key in enumerate(new, len(self._places))}
+            self._series = np.concatenate([self._series, np.array(numbers, np.int64)])
+        return self._series[np.fromiter(map(self._places.__getitem__, keys), np.int64, len(keys))]
 
     def _series_numbers(self, key: tuple[str, ...]) -> list[int]:
         """The number of the series of each column, for rows with these texts."""

@@ -32,6 +32,15 @@ def group_quantile(values: Floats, group: NDArray[np.integer], share: float) -> 
     return np.asarray(ordered[np.where(value_count > 0, at, -1)])
 
 
+def group_median(values: Floats, group: NDArray[np.integer]) -> Floats:
+    """float64[groups], the median of each group's known values; NaN without any."""
+    sizes = np.bincount(group)
+    value_count = np.bincount(group[~np.isnan(values)], minlength=len(sizes))
+    ordered = values[np.lexsort((values, group))]  # unknown ones come last in each group
+    low, high = ordered.take(np.cumsum(sizes) - sizes + np.array([value_count - 1, value_count]) // 2, mode="clip")
+    return np.where(value_count > 0, (low + high) / 2.0, np.nan)
+
+
 def group_limits(limit: PerNode, group_of: NDArray[np.int32]) -> Floats:
     """float64[groups], a limit that is equal for all nodes of a group."""
     limits = np.ones(int(group_of.max(initial=0)) + 1)
