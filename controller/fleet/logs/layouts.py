@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from controller.fleet.logs.spans import COLON, COMMA, QUOTE, SPACE, WORD, Flags, Indices, Spans
+from controller.fleet.logs.spans import COLON, COMMA, QUOTE, SPACE, WORD, Flags, Indices, Spans, key_code
 
 VARIABLE = re.compile(r"\$(?:\{(\w+)(?::(\d+))?\}|(\w+))")
 LISTS = frozenset({"server", "server_status", "server_time", "list", "forwarded"})  # nginx has a value for each try
@@ -242,17 +242,22 @@ class JsonLayout:
 
 
 def _values(keys: list[Key], lines: Spans) -> dict[Key, Spans]:
-    """The values of keys. Most records are like their neighbours, so each key is expected where one of them has it."""
+    """The values of keys. Where three records have them in one order, each is expected where the middle one has it."""
     row, values = len(lines) // 2, {}
-    sample = lines.take(np.array([row]))
-    places = {key: _key_starts(key, sample).item() for key in keys}
+    samples = lines.take(np.array([0, row, -1]))
+    places = np.array([_key_starts(key, samples) for key in keys])
+    order = places[:, 1].argsort()
+    is_known = (places < samples.ends).all(axis=1)
+    if (np.diff(places[order[is_known[order]]], axis=0) < 0).any():  # as Envoy may write them
+        return {key: _value_after(key, _indexed_key_starts(key, lines), lines) for key in keys}
     reached = lines.starts
-    for key in sorted(places, key=places.__getitem__):
-        if reached[row] <= places[key] < lines.ends[row]:
-            starts = _key_starts_after(key, lines, reached, places[key] - reached.item(row))
+    for index in order.tolist():
+        key, place = keys[index], places.item(index, 1)
+        if reached[row] <= place < lines.ends[row]:
+            starts = _key_starts_after(key, lines, reached, place - reached.item(row))
         else:
             starts = _key_starts(key, lines)
-        values[key] = _value_at(np.minimum(starts + len(key.literal), lines.ends), lines)
+        values[key] = _value_after(key, starts, lines)
         is_missing = starts == lines.ends
         reached = np.where(is_missing, reached, values[key].ends) if is_missing.any() else values[key].ends
     return values
@@ -278,9 +283,22 @@ def _key_starts_after(key: Key, lines: Spans, reached: Indices, distance: int) -
     return starts
 
 
-def _value_at(starts: Indices, lines: Spans) -> Spans:
+def _indexed_key_starts(key: Key, lines: Spans) -> Indices:
+    """The same from a list of all keys of the text, which takes less time than a search for each of several keys."""
+    text, (quotes, codes) = lines.text, lines.text.key_ends
+    starts = quotes.compress(codes == key_code(key.name.encode())) - (len(key.literal) - 2)
+    if len(starts) > len(lines):  # other keys end alike, and most of them have another length
+        starts = starts.compress(text.at(starts) == QUOTE)
+    if not (is_named := text.has(starts, key.literal)).all():
+        starts = starts.compress(is_named)
+    if key.occurrence or len(starts) != len(lines) or ((starts < lines.starts) | (starts > lines.ends)).any():
+        starts = np.append(starts, len(text.data)).take(starts.searchsorted(lines.starts) + key.occurrence, mode="clip")
+    return starts
+
+
+def _value_after(key: Key, key_starts: Indices, lines: Spans) -> Spans:
     """The value that follows a key, without quotes; of a list the first one."""
-    text = lines.text
+    text, starts = lines.text, np.minimum(key_starts + len(key.literal), lines.ends)
     first = text.at(starts)
     for skipped in b" [":
         if (is_skipped := first == skipped).any():

@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import cache, cached_property, reduce
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
@@ -38,6 +38,14 @@ _NEAR_SEARCHES_MIN = 3  # for one byte within a window, from which its bits pay
 _PIECE_BYTES = 1 << 17  # of a pass over the whole text, so that its flags stay in the processor's cache
 
 
+class _Windows(NamedTuple):
+    """The bytes from some starts on, and a bit for each place of those that were searched for."""
+
+    starts: Indices
+    rows: NDArray[np.uint8]
+    bits: dict[bytes, Words]
+
+
 class Text:
     """Whole lines, each with its newline. All positions are indices into `data`, which begins with a margin."""
 
@@ -46,7 +54,7 @@ class Text:
         self.bytes = np.frombuffer(self.data, np.uint8)
         # As one string, in which numpy searches between any positions. It would look for its end among final zeros.
         self._string = np.ndarray((1,), f"S{len(self.data) - len(MARGIN)}", self.data)
-        self._latest: dict[bytes, tuple[Indices, Words]] = {}  # the starts of a search, and the bits from there on
+        self._latest = _Windows(np.zeros(0, np.intp), np.zeros((0, WORD_BITS), np.uint8), {})
         self._windows: dict[int, NDArray[Any]] = {}
 
     def lines(self) -> "Spans":
@@ -91,13 +99,14 @@ class Text:
 
         `searches` for the same byte follow each other. Most fields are short, so one window may serve them all.
         """
-        earlier, words = self._latest.get(wanted, (None, None))
-        if earlier is not None and words is not None and len(earlier) == len(starts):
+        earlier, windows, bits = self._latest
+        if len(earlier) == len(starts) > 0 and self._may_serve(starts, wanted, searches):
+            if wanted not in bits:
+                bits[wanted] = packed(windows == wanted[0])
             shifts = (starts - earlier).view(np.uint64)  # no bit is left for a start before the earlier one
-            offsets, rows = _lowest_bits(np.right_shift(words, shifts, out=shifts))
+            offsets, rows = _lowest_bits(np.right_shift(bits[wanted], shifts, out=shifts))
             if len(rows) * _RARE <= len(starts):
                 return self._found(starts, ends, wanted, offsets, rows)
-            del self._latest[wanted]
         if len(wanted) == 1 and not self._are_near(starts, wanted, searches):
             return self.search(starts, ends, wanted)
         windows = self.windows(starts, WORD_BITS if len(wanted) == 1 else WORD_BITS // 2)
@@ -106,7 +115,7 @@ class Text:
             hits |= windows == byte
         words = packed(hits)
         if len(wanted) == 1:
-            self._latest[wanted] = starts.copy(), words
+            self._latest = _Windows(starts.copy(), windows, {wanted: words})
         return self._found(starts, ends, wanted, *_lowest_bits(words))
 
     def _found(
@@ -118,6 +127,15 @@ class Text:
         if rows.size:
             positions[rows] = np.min([self.search(starts[rows], ends[rows], bytes([own])) for own in wanted], axis=0)
         return np.minimum(positions, ends, out=positions)
+
+    def _may_serve(self, starts: Indices, wanted: bytes, searches: int) -> bool:
+        """Whether the latest windows are worth a look, by one of the rows."""
+        row = len(starts) // 2
+        start, first = starts.item(row), self._latest.starts.item(row)
+        if len(wanted) > 1 or start < first:
+            return False
+        hits = self.data.count(wanted, start, first + WORD_BITS - 1)
+        return hits > 0 if wanted in self._latest.bits else min(hits, searches) >= _NEAR_SEARCHES_MIN
 
     def _are_near(self, starts: Indices, byte: bytes, searches: int) -> bool:
         """Whether one window serves several searches, by three of the rows."""
@@ -140,6 +158,19 @@ class Text:
         if (marked & below).any():
             return np.flatnonzero(self.bytes == byte)
         return np.asarray(places * 32 + np.bitwise_count(below))
+
+    @cached_property
+    def key_ends(self) -> tuple[Indices, NDArray[np.uint8]]:
+        """The closing quote of each key of JSON, and the `key_code` of the key."""
+        quotes, codes = [], []
+        for start in range(len(MARGIN), len(self.bytes) - 1, _PIECE_BYTES):
+            piece = self.bytes[start - 2 : start + _PIECE_BYTES + 1]
+            is_end = piece[3:] == COLON
+            is_end &= piece[2:-1] == QUOTE
+            (places,) = is_end.nonzero()
+            codes.append(piece.take(places, mode="wrap") * np.uint8(31) + piece[1:].take(places, mode="wrap"))
+            quotes.append(places + start)
+        return np.concatenate(quotes), np.concatenate(codes)
 
 
 def _without_escapes(data: bytes) -> bytes:
@@ -169,6 +200,11 @@ def _lowest_bits(words: NDArray[np.unsignedinteger]) -> tuple[NDArray[np.uint8],
     below ^= words
     counts = np.bitwise_count(below)
     return counts - np.uint8(1), (counts == 8 * words.itemsize).nonzero()[0]
+
+
+def key_code(key: bytes) -> int:
+    """A byte that tells most keys of JSON apart, by their last two letters."""
+    return ((b'"' + key)[-2] * 31 + key[-1]) % 256
 
 
 @dataclass(frozen=True)
