@@ -297,11 +297,9 @@ _NO_YEAR = datetime(1, 1, 1)  # noqa: DTZ001 - the default of a text without a y
 # 03/12/26, 261203
 _NUMERIC = re.compile(r"(?<![\d.:/-])(\d{1,2})([./-]|(?<=\d\d)(?=\d\d))(\d{1,2})\2(\d{4}|\d{2})(?!\d)")
 _PLAIN = re.compile(r"1[0-8][\d.]*|\d{4}-\d\d-\d\d[T ]\d\d:\d\d[\d:.+Z-]*")  # needs no replacements
-_REPLACEMENTS = [(re.compile(pattern), replacement) for pattern, replacement in FORMATS["times"]["replace"]]
 _WITHIN = re.compile(  # a time in the name of a file or in a message
     r"(?<!\d)(?:20\d\d([.-]?)\d\d\1\d\d[ T_-]*\d\d([:.h-]?)\d\d(\2\d\d)?(Z|[+-]\d\d:\d\d)?|1\d{9})(?!\d)"
 )
-_WITHIN_LINE = re.compile(FORMATS["times"]["within_line"])
 _CLOCK = re.compile(r"\d{1,2}[:h]\d{2}(:\d{2})?([.,]\d+)?(\s*[ap]\.?m\.?|\s*Uhr)?", re.IGNORECASE)
 _ZONE_NAME = re.compile(
     r"(.*\d(?:\s*[apAP][mM])?)(?<![+-]\d{4})(?<![+-]\d\d:\d\d)\s+(?!UTC|GMT|[AP]M)([A-Z]{3,5})(\s+\d{4})?", re.DOTALL
@@ -339,7 +337,7 @@ class Times:
         text = cell.strip(" \t\n[]")
         if len(text) > 2 * MOMENT_MAX:  # with a remark, such as the full name of the zone
             return NAN
-        for pattern, replacement in () if _PLAIN.fullmatch(text) else _REPLACEMENTS:
+        for pattern, replacement in () if _PLAIN.fullmatch(text) else _replacements():
             text = pattern.sub(replacement, text)
         with suppress(ValueError):
             return self._from_number(float(text))
@@ -478,7 +476,7 @@ def seconds_in(text: str) -> float:
 @lru_cache(1 << 12)
 def time_within(text: str) -> str:
     """The time in a text such as "stats-20261203-1400.csv"; the text itself if it has none."""
-    match = None if is_moment(text) else _WITHIN_LINE.search(text) or _WITHIN.search(text)
+    match = None if is_moment(text) else re.search(FORMATS["times"]["within_line"], text) or _WITHIN.search(text)
     return text if match is None else match[0]
 
 
@@ -499,3 +497,9 @@ def is_serial(cells: Sequence[str]) -> bool:
     if not numbers.size or not SERIAL_DAYS[0] <= numbers[0] <= numbers[-1] < SERIAL_DAYS[1]:
         return False
     return bool(np.any(numbers % 1.0)) and (numbers.size == 1 or np.median(np.diff(numbers)) < 0.5)  # noqa: PLR2004 - half a day
+
+
+@cache
+def _replacements() -> list[tuple[re.Pattern[str], str]]:
+    """Compiled at their first use, since most files need none."""
+    return [(re.compile(pattern), replacement) for pattern, replacement in FORMATS["times"]["replace"]]

@@ -247,7 +247,7 @@ def _values(keys: list[Key], lines: Spans) -> dict[Key, Spans]:
     samples = lines.take(np.array([0, row, -1]))
     places = np.array([_key_starts(key, samples) for key in keys])
     order = places[:, 1].argsort()
-    is_known = (places < samples.ends).all(axis=1)
+    is_known = np.asarray((places < samples.ends).all(axis=1))
     if (np.diff(places[order[is_known[order]]], axis=0) < 0).any():  # as Envoy may write them
         return {key: _value_after(key, _indexed_key_starts(key, lines), lines) for key in keys}
     reached = lines.starts

@@ -189,6 +189,24 @@ def test_a_log_without_servers_has_the_lines_to_add(line, program):
     assert found.lines_to_add[0].startswith(program)
 
 
+@pytest.mark.parametrize("row", [0, 17, 150, 299])
+@pytest.mark.parametrize(
+    "changed",
+    [
+        lambda record: dict(reversed(record.items())),
+        lambda record: {"trace": "x" * 300, **record, "http_user_agent": "curl"},
+        lambda record: {key: value for key, value in record.items() if key != "remote_addr"},
+    ],
+    ids=["order", "distances", "missing"],
+)
+def test_a_record_may_differ_from_its_neighbours(changed, row):
+    """Keys of JSON are found wherever they stand, also if the records around them have them elsewhere."""
+    parser, lines = LogParser(), log_text("nginx_json", REQUESTS).splitlines(keepends=True)
+    parser.feed("".join(lines).encode())
+    lines[row] = log_lines.compact(changed(json.loads(lines[row]))) + "\n"
+    assert rows_of(parser.feed("".join(lines).encode())) == EXPECTED
+
+
 def test_a_server_is_found_in_json_that_names_it_late():
     """A key that the first records lack is read when it appears."""
     parser = LogParser()
