@@ -26,6 +26,8 @@ from metrics.fleet.service_totals import (
     service_totals,
 )
 from metrics.fleet.statistics import group_quantile
+from metrics.fleet.statuses import OTHER_KIND
+from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import (
     Bools,
     Counts,
@@ -174,6 +176,7 @@ def _compare_groups(fleet: Fleet, group: Indices, able: Bools) -> ComparedNodes:
     counts, has_requests = fleet.counts, coverage.requested(fleet)
     busy = able & has_requests.any(axis=0) if counts.requests else able
     comparisons = [_compare_signal(signal, counts, group, able) for signal in counts.requests]
+    comparisons = _without_quick_failures(comparisons, counts, group, able)
     comparisons += [compare_gauge(gauge, group, able, busy) for gauge in counts.gauges]
     by_signal = np.array([comparison.excess for comparison in comparisons]).reshape(len(comparisons), len(group))
     excess = np.fmax.reduce(by_signal, axis=0, initial=np.nan)
@@ -188,6 +191,27 @@ def _compare_groups(fleet: Fleet, group: Indices, able: Bools) -> ComparedNodes:
     excess[lacks_evidence & ~(excess > 1.0)] = np.nan
     by_signal[:, np.isnan(excess)] = np.nan
     return ComparedNodes(excess, by_signal.T, comparisons, widely=np.zeros_like(able))
+
+
+def _without_quick_failures(
+    comparisons: list[SignalComparison], counts: Counts, group: Indices, able: Bools
+) -> list[SignalComparison]:
+    """The comparisons by each signal, in which no node is slow only beside nodes that fail many requests at once."""
+    fails, results = np.zeros_like(able), []
+    for signal, comparison in zip(counts.requests, comparisons, strict=True):
+        if signal.kpi == ERROR_RATIO and not signal.is_waiting:
+            fails |= (comparison.excess > 1.0) & (comparison.own > OTHER_KIND)
+    if not fails.any():
+        return comparisons
+    for signal, comparison in zip(counts.requests, comparisons, strict=True):
+        looks_slow = (comparison.excess > 1.0) & ~fails & (np.bincount(group, fails)[group] > 0.0)
+        if signal.kpi == SLOW_RATIO and looks_slow.any():
+            alike = _compare_signal(signal, counts, group, able & ~fails)
+            alone = comparison._replace(excess=np.zeros(len(able)))
+            results.append(comparison.replaced(looks_slow, alike.replaced(np.isnan(alike.excess), alone)))
+        else:
+            results.append(comparison)
+    return results
 
 
 def _has_peer_among(nodes: Bools, group: Indices) -> Bools:

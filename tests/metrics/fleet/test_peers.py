@@ -44,6 +44,15 @@ def test_a_node_that_answers_errors_is_named_at_the_first_tick():
     assert reading.reason(0) == "errors: 100 % of requests answered with an error, peers 0 %"
 
 
+@pytest.mark.parametrize(
+    ("slow_requests", "expected"), [([0, 40], [0]), ([0, 40, 40], [0]), ([0, 10, 10, 90], [0, 3])], ids=str
+)
+def test_quick_errors_make_no_other_node_slow(slow_requests, expected):
+    """A node that fails at once has no slow requests. The others are compared with each other."""
+    total = [100] * len(slow_requests)
+    assert ill(read(errors([100] + [0] * (len(total) - 1), total), slow(slow_requests, total))) == expected
+
+
 def test_nobody_stands_out_where_all_are_equally_slow():
     """If all nodes have 90 % slow requests, none is an outlier; the fleet's KPI shows the problem."""
     observation = seen(slow([450] * 10, [500] * 10))
