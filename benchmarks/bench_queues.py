@@ -11,6 +11,9 @@ The score is the users' mean waiting time, in which a failed request counts as 1
 fleet counts as worse off if its score with IACE exceeds the score without it by more than 2 % or 5 ms, plus three
 standard deviations of eight runs without IACE in which the balancer passes over one turn in fifty. The exit code is 1
 if any is.
+
+A server is *suspect* if its status says so in any tick, and *named* once IACE reports that it is bad or may hang. A bad
+server counts only during its fault.
 """
 
 from __future__ import annotations
@@ -27,6 +30,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # before numpy is imported
 
@@ -143,12 +147,39 @@ def by_prometheus(
     return PrometheusEvidence(prometheus, config.fleet), config
 
 
+class Accused(NamedTuple):
+    """Some servers, and how many of them IACE has accused; a named one is also suspect."""
+
+    servers: int
+    suspect: int
+    named: int
+
+
+def run_governed(governed: GovernedQueues, service: Service, faulty: set[str]) -> tuple[Accused, Accused]:
+    """Govern a service to its end, and count what IACE has said of its bad servers and of its healthy ones."""
+    suspect, named = set[str](), set[str]()
+    while (now_s := governed.servers.now_s) < service.length_s:
+        if (latest := governed.run(now_s + 0.01).latest) is None:
+            continue
+        findings, state, nodes = latest.findings, governed.governor.state, latest.topology.nodes
+        ignored = set() if service.fault_s[0] < governed.servers.now_s < service.fault_s[1] else faulty
+        hanging = {node for item in findings.missing_data() if item.may_hang for node in item.nodes}
+        named |= {*state.wells, *state.out_of_service(), *hanging}.intersection(nodes) - ignored
+        suspect |= named | ({nodes[index] for index in np.flatnonzero(findings.score > findings.critical)} - ignored)
+    bad, healthy = (
+        Accused(len(own), len(own & suspect), len(own & named))
+        for own in (faulty, {server.name for server in governed.servers.servers} - faulty)
+    )
+    return bad, healthy
+
+
 @dataclass(frozen=True, slots=True)
 class Comparison:
     """A fleet with IACE and without it.
 
     Attributes:
         bound_s: the highest score with IACE that is not worse.
+        bad, healthy: what IACE has said of these servers.
         found: the bad servers that were drained, or got a lower weight, during their fault.
         healthy_drained: how often a server without a fault was drained.
         healthy_lowered: how often one got a lower weight.
@@ -159,6 +190,8 @@ class Comparison:
     without: UserResult
     with_iace: UserResult
     bound_s: float
+    bad: Accused
+    healthy: Accused
     found: int
     healthy_drained: int
     healthy_lowered: int
@@ -180,8 +213,10 @@ class Comparison:
         ]
         return (
             f"seed {own.seed}: {', '.join(setup)}: failed {before.failed} -> {after.failed}, "
-            f"score {before.cost_s:.3f} -> {after.cost_s:.3f} s, bound {self.bound_s:.3f}; found {self.found}, "
-            f"healthy servers drained {self.healthy_drained}, lowered {self.healthy_lowered}"
+            f"score {before.cost_s:.3f} -> {after.cost_s:.3f} s, bound {self.bound_s:.3f}; "
+            f"bad servers suspect {self.bad.suspect}, named {self.bad.named}, acted on {self.found}; "
+            f"healthy servers drained {self.healthy_drained}, lowered {self.healthy_lowered}, "
+            f"named {self.healthy.named}, suspect {self.healthy.suspect}"
         )
 
 
@@ -189,8 +224,10 @@ def compare(seed: int, number: int, prometheus: WritablePrometheus, *, shows_eve
     """Run the fleet of a seed with IACE and without it."""
     service, scrape_s = draw_fleet(seed)
     source = partial(by_prometheus, prometheus, number, scrape_s) if scrape_s else by_counters
+    faulty = {f"web{index + 1}" for index in range(service.faulty)} if service.fault else set()
     with closing(GovernedQueues(service, source, simulate=SimulatedHAProxy)) as governed:
-        with_iace = governed.run().servers.result()
+        accused = run_governed(governed, service, faulty)
+        with_iace = governed.servers.result()
     for event in (event for event in governed.events if shows_events and event.kind in SHOWN):
         facts = {name: event.data.get(name) for name in ("node", "weight_share", "reason", "helped", "guard")}
         print(f"{event.at_s:5.0f} s {event.kind}", *(value for value in facts.values() if value is not None))
@@ -201,11 +238,11 @@ def compare(seed: int, number: int, prometheus: WritablePrometheus, *, shows_eve
     if with_iace.cost_s > bound_s:
         reruns = [QueueingServers(service, shuffle + 1).result().cost_s for shuffle in range(RERUNS)]
         bound_s += DEVIATIONS * statistics.stdev(reruns)
-    faulty = {f"web{index + 1}" for index in range(service.faulty)} if service.fault else set()
     of_faulty = [event for event in isolations if event.data["node"] in faulty and event.at_s > service.fault_s[0]]
     found = {event.data["node"] for event in of_faulty if event.at_s < service.fault_s[1]}
     is_drain = ["weight_share" not in event.data for event in isolations if event not in of_faulty]
-    return Comparison(service, scrape_s, without, with_iace, bound_s, len(found), sum(is_drain), is_drain.count(False))
+    actions = len(found), sum(is_drain), is_drain.count(False)
+    return Comparison(service, scrape_s, without, with_iace, bound_s, *accused, *actions)
 
 
 def compare_all(options: argparse.Namespace, seeds: Sequence[int]) -> list[Comparison]:
@@ -230,9 +267,10 @@ def table(comparisons: Sequence[Comparison]) -> Iterator[str]:
         "Prometheus": lambda own: bool(own.scrape_s),
         "all": lambda _: True,
     }
-    columns = "{:<20}{:>7}{:>15}{:>15}{:>7}{:>10}{:>18}"
-    yield columns.format("", "", "failed, %", "waited, s", "worse", "bad ones", "healthy ones")
-    yield columns.format("", "fleets", "without / with", "without / with", "off", "isolated", "drained / lowered")
+    columns = "{:<20}{:>7}{:>15}{:>15}{:>7}" + "{:>9}" * 9
+    yield columns.format("", "", "failed, %", "waited, s", "worse", "bad", "", "", "acted", "healthy", *[""] * 4)
+    said = ("servers", "suspect", "named")
+    yield columns.format("", "fleets", *["without / with"] * 2, "off", *said, "on", *said, "lowered", "drained")
     for name, selects in parts.items():
         if not (part := list(filter(selects, comparisons))):
             continue
@@ -244,8 +282,7 @@ def table(comparisons: Sequence[Comparison]) -> Iterator[str]:
             "{:.2f} / {:.2f}".format(*100 * failed),
             "{:.2f} / {:.2f}".format(*waited_s),
             sum(own.is_worse for own in part),
-            f"{sum(own.found for own in part)} of {sum(own.service.faulty for own in part if own.service.fault)}",
-            f"{sum(own.healthy_drained for own in part)} / {sum(own.healthy_lowered for own in part)}",
+            *np.sum([(*own.bad, own.found, *own.healthy, own.healthy_lowered, own.healthy_drained) for own in part], 0),
         )
 
 
