@@ -74,6 +74,7 @@ class ActivityEvidence:
         self._tests = self._only_errors, self._some_errors, self._hanging, self._only_rejections
         self._error_s = np.zeros(0)  # time of day of the latest reading in which it answered with an error
         self._backlog = np.zeros(0)  # open requests without an answer; downloads and WebSockets have one
+        self._is_stuck = np.zeros(0, np.bool_)  # whether it holds requests, and has answered none since it got them
         self._proven_rejections: ProvenFaults | None = None  # by the latest counts
         self._has_rejected = False  # whether any server has ever been found to reject requests
         self._refusing_s = np.zeros(0)  # time of day from which it has refused connections, with pauses below a minute
@@ -120,7 +121,7 @@ class ActivityEvidence:
             is_back &= self._was_out(activity.at_s)
         self._since_s[is_back] = activity.at_s - activity.length_s
         self._since_s[is_new] = activity.at_s
-        self._busy_s[is_busy | is_new] = activity.at_s
+        self._busy_s[is_busy | is_new | self._is_stuck] = activity.at_s
         counts = np.where(is_new, np.float32(0.0), activity.counts)
         self._counts.add(activity.at_s, counts)
         self._follow_backlog(counts, activity.length_s)
@@ -166,7 +167,9 @@ class ActivityEvidence:
         is_stuck = (counts[Count.ENDED] <= counts[Count.ERRORS]) & (counts[Count.WAITING] >= started)
         # With few requests, the only one is often open at a reading. Its answer shows that this was no hang.
         self._hanging.begin_again((counts[Count.ENDED] > counts[Count.ERRORS]) & (self._backlog < started + 0.5))
-        self._hanging.add(at_s, length_s, started * is_stuck, started, group_of)
+        # `leastconn` soon sends no more requests to a server that hangs.
+        self._is_stuck = is_stuck & ((started > 0.0) | (self._is_stuck & (counts[Count.WAITING] > 0.0)))
+        self._hanging.add(at_s, length_s, started * is_stuck, started, group_of, still_bad=self._is_stuck)
 
     def _test_only_errors(self, at_s: float, length_s: float, counts: Floats, group_of: NDArray[np.int32]) -> None:
         """Add the counts of a second, or of a part of it, to the test for servers that fail all requests."""
@@ -222,7 +225,7 @@ class ActivityEvidence:
 
     def note_admissions(self, since_s: Floats) -> None:
         """Note since when each server has been in service, float64[N]. A test that began earlier can prove nothing."""
-        for test in (*self._tests, self.slowness.far_slower):
+        for test in (*self._tests, *self.slowness.tests):
             test.drop_before(since_s)
 
     def signals(self) -> tuple[RequestCounts, ...]:
@@ -287,7 +290,7 @@ class ActivityEvidence:
         )
         self.statuses.rearrange(positions)
         self.slowness.rearrange(positions)
-        self._backlog = rearranged(self._backlog, positions)
+        self._backlog, self._is_stuck = rearranged(self._backlog, positions), rearranged(self._is_stuck, positions)
         for test in self._tests:
             test.rearrange(positions)
         self.servers = activity.servers

@@ -93,8 +93,20 @@ class SequentialTest:
             self.begin_again(is_too_old)
             self.forget(is_too_old)
 
-    def add(self, at_s: float, length_s: float, bad: Floats, total: Floats, group: NDArray[np.int32]) -> None:
-        """Take in a reading that ends at `at_s`: bad and all requests, float64[N] each. Equal groups are peers."""
+    def add(
+        self,
+        at_s: float,
+        length_s: float,
+        bad: Floats,
+        total: Floats,
+        group: NDArray[np.int32],
+        *,
+        still_bad: Bools | np.bool_ = np.False_,
+    ) -> None:
+        """Take in a reading that ends at `at_s`: bad and all requests, float64[N] each. Equal groups are peers.
+
+        The servers `still_bad` show their fault without a new request. That keeps their evidence, and adds none.
+        """
         hypothesis, attempt = self._hypothesis, self._attempt
         attempt.reset((attempt.score <= 0.0) | (at_s - self._last_bad_s > STALE_S))
         is_bad, is_first = bad > 0.0, attempt.readings == 0.0
@@ -111,10 +123,10 @@ class SequentialTest:
         attempt.readings += is_bad
         attempt.count(reading)
         self._usual.add(reading)
-        self._last_bad_s[is_bad], self._last_request_s[total > 0.0] = at_s, at_s
+        self._last_bad_s[is_bad | still_bad], self._last_request_s[total > 0.0] = at_s, at_s
 
         required = self._required_score(at_s, usual, nats_of_bad)
-        self.faults = self._proven(reading, is_bad & (usual < USUAL_MAX), required)
+        self.faults = self._proven(reading, (is_bad | still_bad) & (usual < USUAL_MAX), required)
         goes_on = (at_s - self._last_bad_s < GAP_MAX_S) & ((bad == total) | is_first)
         is_near = (attempt.lasted_s < hypothesis.lasts_s) & (attempt.lasted_s + SOON_S >= hypothesis.lasts_s)
         self.may_be_proven_soon = goes_on & (2.0 * attempt.score > required) & is_near

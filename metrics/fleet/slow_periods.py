@@ -15,11 +15,13 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from metrics.fleet.model import limit_nats, nats_between
 from metrics.fleet.positions import rearranged
 from metrics.fleet.recent_readings import RecentReadings
-from metrics.fleet.sequential import Hypothesis, SequentialTest
+from metrics.fleet.recurring_delays import RecurringDelays
+from metrics.fleet.sequential import SIGN_PEERS_MAX, Hypothesis, SequentialTest, clearest
 from metrics.fleet.single_clients import is_steadily_slow
-from metrics.fleet.statistics import best_quarter, group_quantile, sum_of_others
+from metrics.fleet.statistics import TINY, best_quarter, group_quantile, group_sizes, sum_of_others, sum_of_peers
 from metrics.fleet.statuses import Statuses
 from metrics.fleet.usual_durations import REQUESTS_MIN, UsualDurations, alike_up_to_ms, least_difference_ms
 from metrics.kpi import SLOW_RATIO
@@ -81,13 +83,16 @@ class SlowPeriods:
     Attributes:
         slower_by_ms: what is tolerated above the median in any case; set it before `add`.
         on_trial: bool[N], the servers that get a part of their requests: on probation, or for a fault.
-        far_slower: the sequential test for servers that take more than twice as long as their peers.
+        tests: the sequential tests of slowness.
+        far_slower: the one for servers that take more than twice as long as their peers.
     """
 
     def __init__(self, statuses: Statuses, took_error_ms: float) -> None:
         self.slower_by_ms: PerNode = 0.0
         self.on_trial = np.zeros(0, np.bool_)
         self.far_slower = SequentialTest(BAD_SECONDS)
+        self._delays = RecurringDelays()
+        self.tests = (self.far_slower, *(kind.test for kind in self._delays.kinds))
         self._statuses = statuses
         self._took_error_ms = took_error_ms
         self._at_s = 0.0
@@ -114,6 +119,7 @@ class SlowPeriods:
             for usual in self._usual.values():
                 usual.rearrange(positions)
         self.far_slower.rearrange(positions)
+        self._delays.rearrange(positions)
         self.on_trial = rearranged(self.on_trial, positions)
         self._surplus_ms = rearranged(self._surplus_ms, positions)
         self._unconfirmed = rearranged(self._unconfirmed, positions)
@@ -147,7 +153,7 @@ class SlowPeriods:
             self._slow[periods].add(at_s, flags * np.float32(part))
 
     def test(self, length_s: float, counts: Floats, group_of: NDArray[np.int32]) -> None:
-        """Add the latest reading to the sequential test; servers of one group are peers."""
+        """Add the latest reading to the sequential tests; servers of one group are peers."""
         at_s, answered = self._at_s, counts[Count.ANSWERED]
         # A second is slow if its requests exceeded the tolerated time by more than a rounding error.
         recent, recent_ms = self._answers(at_s - LATEST_S)
@@ -166,12 +172,16 @@ class SlowPeriods:
             self.far_slower.add(at_s - length_s, length_s, confirmed, confirmed, group_of)
         self._unconfirmed = answered * (looks_slow & ~is_slow & is_counted)
         self.far_slower.add(at_s, length_s, answered * is_slow * is_counted, answered * is_counted, group_of)
+        self._delays.add(at_s, length_s, counts, is_slow & is_counted, group_of)
+        for kind in self._delays.kinds:  # the delays that a server has from the start are usual for it
+            kind.test.begin_again(self.usual_ms == 0.0)
 
     def note_trials(self, *, drained: Bools, partly: Bools) -> None:
         """Note which servers the controller has drained, and which ones get only a part of their requests."""
         self._drained_s[drained] = self._at_s
         self.on_trial = partly & ~drained
-        self.far_slower.forget(drained | partly)
+        for test in self.tests:
+            test.forget(drained | partly)
 
     def signals(self) -> list[RequestCounts]:
         """The signals "slow" and "slightly slow" at the time of the latest reading."""
@@ -214,17 +224,24 @@ class SlowPeriods:
         is_judged = ~self._statuses.is_other_kind | (self._statuses.looks_quicker & (slow > SLOW_WORSE_BY * measured))
         slow, measured = slow * is_judged, measured * is_judged
         suspects = np.flatnonzero((slow > SLOW_WORSE_BY * measured).any(axis=0))
+        excess_max = None
         if suspects.size:
+            above_limit = slow.copy()
             for number, window_s in enumerate(periods.windows_s):
                 slow[number, suspects] *= self._is_slower(suspects, self._at_s - window_s, limit_ms[suspects])
                 self._level_alike(slow[number], measured[number], window_s)
-        proven = None
+            excess_max = self._beyond_peers(slow, above_limit, measured)
+        proven, descriptions = None, dict[int, str]()
         if periods is _PERIODS[0]:
             if (proven := self.far_slower.faults) is not None:
                 servers = np.flatnonzero(proven.excess)
                 # Until its limit is known, a server may be slow by design.
                 tolerated_ms = np.where(np.isfinite(limit_ms), self._tolerated_ms, np.inf)[servers]
                 proven.excess[servers] *= self._is_slower(servers, self._at_s - proven.age_s[servers], tolerated_ms)
+            for kind in self._delays.kinds:
+                if (recurring := kind.test.faults) is not None:
+                    descriptions |= self._confirm_delays(recurring, kind.meaning)
+                    proven = clearest(proven, recurring)
             for server in np.flatnonzero(self.on_trial & ~self._statuses.is_other_kind).tolist():
                 slow[:, server], measured[:, server] = self._judge_trial(server, float(limit_ms[server]))
         return RequestCounts(
@@ -239,7 +256,55 @@ class SlowPeriods:
             counted=Counted.TIME,
             response_times=self._response_times(periods.windows_s[0], limit_ms, proven),
             proven=proven,
+            excess_max=excess_max,
+            descriptions=descriptions,
         )
+
+    def _beyond_peers(self, slow: Floats, above_limit: Floats, measured: Floats) -> Floats:
+        """float64[N], the evidence in each server's `slow` periods against all that its peers had `above_limit`.
+
+        1 suffices, and the arrays are float64[windows, N]. `slow` lacks the periods that long requests explain. Where
+        all servers have many of these, that clears most servers, and the unlucky rest would stand out.
+        """
+        is_suspect, nats = slow > SLOW_WORSE_BY * measured, np.zeros_like(slow)
+        for number, suspects in enumerate(is_suspect):
+            periods = np.array([above_limit[number], measured[number]]).T
+            of_healthy, of_all = (
+                sum_of_peers(periods, among, self._service_of) for among in (~suspects, periods[:, 1] > 0)
+            )
+            of_peers, peers_measured = np.where(of_healthy[:, 1:] > 0.0, of_healthy, of_all).T
+            nats[number] = nats_between(slow[number], measured[number], of_peers, peers_measured + TINY) * suspects
+        excess = nats.max(axis=0) / limit_nats(group_sizes(self._service_of))
+        return np.where(is_suspect.any(axis=0) & ~self.on_trial, excess, np.inf)
+
+    def _confirm_delays(self, faults: ProvenFaults, meaning: str) -> dict[int, str]:
+        """Describe the faults that matter, by server, and set the excess of the others to 0.
+
+        The mean of such a server is twice its peers'. It also has far more delays for each request, which a server with
+        a higher weight does not.
+        """
+        descriptions = {}
+        for server in np.flatnonzero(faults.excess > 1.0).tolist():
+            age_s, delays = float(faults.age_s[server]), float(faults.bad[server])
+            answers, is_peer = self._answers(self._at_s - age_s), self._service_of == self._service_of[server]
+            is_peer &= ~self._statuses.is_other_kind & (np.arange(len(is_peer)) != server)
+            own, peers = (float(answers.answered[among].sum()) for among in (server, is_peer))
+            own_ms, peers_ms = (
+                max(float(answers.took_ms[among].sum()) / max(count, 1.0), 0.0)
+                for among, count in ((server, own), (is_peer, peers))
+            )
+            tolerance_ms = np.broadcast_to(self.slower_by_ms, len(is_peer))[server]
+            tolerated_ms = peers_ms + max(peers_ms, least_difference_ms(peers_ms), tolerance_ms)
+            of_peers = 0.0 if faults.counts is None else float(faults.counts.peers_bad[server])
+            is_slower = (own_ms - tolerated_ms) * own > self._took_error_ms
+            if is_slower and of_peers * own < SIGN_PEERS_MAX * delays * peers:
+                descriptions[server] = (
+                    f"{meaning} {delays:.0f} times in {age_s:.0f} s, all peers together {of_peers:.0f} times; "
+                    f"response time {own_ms:.0f} ms, peers {peers_ms:.0f} ms"
+                )
+            else:
+                faults.excess[server] = 0.0
+        return descriptions
 
     def _response_times(self, window_s: float, limit_ms: Floats, proven: ProvenFaults | None) -> ResponseTimes:
         """Each server's mean duration in this window or during its fault, and that of its peers.

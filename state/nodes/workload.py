@@ -17,7 +17,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import Bools, Floats, NodeId, PerNode, columns_of
+from metrics.observation import ANSWER_S, Bools, Floats, NodeId, PerNode, columns_of
 from state.governor_inputs import NodeView
 from state.nodes import queueing
 from state.nodes.queueing import HISTORY_MIN, Sensitivity
@@ -29,6 +29,7 @@ QUIET_BY_CHANCE = 1.4  # ratio to that level which needs no queue
 MAY_QUEUE = 0.5  # open requests of a typical node from which requests may wait for each other
 BUSY_PERIOD = 15.0  # response times for which a busy period may last by chance
 BUSY_PERIOD_MAX_S = 45.0
+LONG_REQUEST = 100.0  # response times that one request in millions takes, if their logarithm varies by 1
 HANGING = 0.9  # share of requests without an answer
 HISTORY_TICKS = 120  # from which the sensitivity is estimated
 MISSED_MAX = 3
@@ -147,7 +148,8 @@ class Workload:
         """float64[N], for how long the `suspects` may look bad by chance; 0 where no queue would explain a fault.
 
         Means still show a busy period for a window after its end. If IACE `acts`, a node that has no weight for a small
-        first step must outlast that as well.
+        first step must outlast that as well. Where requests hardly queue, a single long one still stops a node that has
+        one worker, and that looks like a hang.
         """
         chance_s, partly = np.zeros(len(suspects)), view.servers.partly
         suspects = suspects & ~self.fails(view, critical)
@@ -166,6 +168,9 @@ class Workload:
                 if len(self._history) < HISTORY_MIN:  # nothing is known of its queues yet
                     lasts_s = np.where(hanging(view), lasts_s, np.inf)
                 chance_s = np.where(nodes & suspects, lasts_s, chance_s)
+            elif (peers := self.usual(nodes & ~suspects)) is not None:
+                long_request_s = min(LONG_REQUEST * peers.duration_s, PATIENCE_S)
+                chance_s[nodes & suspects & _is_waiting(view, critical)] = max(long_request_s - ANSWER_S, 0.0)
         return chance_s
 
     def fails(self, view: NodeView, critical: float) -> Bools:
@@ -213,6 +218,12 @@ def hanging(view: NodeView) -> Bools:
         if counts.is_waiting:
             hangs |= view.findings.own_values(counts.name) >= HANGING
     return hangs
+
+
+def _is_waiting(view: NodeView, critical: float) -> Bools:
+    """bool[N], the nodes that look bad by their unanswered requests."""
+    waiting = [number for number, own in enumerate(view.findings.counts.requests) if own.is_waiting]
+    return np.asarray((view.findings.signal_scores[:, waiting] > view.findings.limit(critical)).any(axis=1))
 
 
 def busy_period_s(duration_s: PerNode) -> PerNode:

@@ -1,0 +1,96 @@
+"""Faults that few seconds show, and long requests that look like them; simulated servers with workers and queues."""
+
+import random
+from collections import deque
+from dataclasses import replace
+
+import numpy as np
+import pytest
+from governed_queues import GovernedQueues
+from queueing_servers import FAULTS, Fault, QueueingServers, Service
+
+from metrics.fleet.activity import ActivityEvidence
+from metrics.fleet.evidence import compare_counts
+from state.machine.event import EventKind
+
+SITE = Service(workers=4, rate=4.5, load=0.01, work="steady", fault_s=(75.0, 400.0), length_s=400.0)
+
+
+class WithReports(QueueingServers):
+    """One request in fifty is a report of 1 to 1.5 s, which is too short to look like a hang."""
+
+    def __init__(self, service):
+        super().__init__(service)
+        draw = random.Random(service.seed)
+        self._arrivals = deque(
+            (at_s, draw.uniform(1.0, 1.5) if draw.random() < 0.02 else work_s, luck)
+            for at_s, work_s, luck in self._arrivals
+        )
+
+
+def first_drain(governed, until_s):
+    """The server that is drained first, and the reason."""
+    while not governed.drains() and governed.servers.now_s < until_s:
+        governed.run(governed.servers.now_s + 1.0)
+    return [(event.data["node"], event.data["reason"]) for event in governed.drains()]
+
+
+def slow_servers(servers, until_s):
+    """The indices of the servers that look slow in any second."""
+    names, evidence = [server.name for server in servers.servers], ActivityEvidence(servers.took_error_ms)
+    group, found = np.zeros(len(names), np.int32), set()
+    for at_s in np.arange(1.0, until_s).tolist():
+        servers.advance_to(at_s)
+        evidence.add(servers.read(names, at_s, 0.0), group)
+        for counts in evidence.slowness.signals():
+            excess = compare_counts(counts, group.astype(np.intp), group == 0, evidence.evidence_s, bad_min=5).excess
+            found.update(np.flatnonzero(excess > 1.0).tolist())
+    return found
+
+
+def test_a_server_with_one_worker_left_is_drained():
+    """Its peers have the same long requests, but only its own hold up others."""
+    governed = GovernedQueues(replace(SITE, rate=8.0, fault="most workers stuck"), simulate=WithReports)
+    ((node, reason),) = first_drain(governed, 195.0)
+    assert (node, "requests piled up" in reason) == ("web1", True)
+
+
+def test_a_server_that_loses_packets_is_drained(monkeypatch):
+    """One answer in eight is 0.24 s late, which leaves most of its seconds as quick as ever."""
+    monkeypatch.setitem(FAULTS, "lost packets", Fault(late_s=0.24, late_share=0.125))
+    ((node, reason),) = first_drain(GovernedQueues(replace(SITE, fault="lost packets")), 115.0)
+    assert (node, "over twice as slow" in reason) == ("web1", True)
+
+
+@pytest.mark.parametrize("workers", [1, 4])
+def test_delays_that_all_servers_have_are_no_fault(workers):
+    """Long requests accuse no server, whether they hold up others or not."""
+    assert not slow_servers(WithReports(replace(SITE, workers=workers, load=0.04 / workers)), 200.0)
+
+
+@pytest.mark.proof
+def test_an_unlucky_server_is_compared_with_all_slow_seconds_of_its_peers():
+    """After a rise in traffic, long requests put every server above the limit in half of its seconds."""
+    service = Service(seed=41182, servers=30, workers=1, load=0.3, rate=4.0, balance="leastconn", quiet_s=110.0)
+    assert not slow_servers(QueueingServers(service), 125.0)
+
+
+def test_one_long_request_at_a_single_worker_is_no_hang():
+    """It stops its server for 5 s, which is 50 response times."""
+
+    class WithLongRequest(QueueingServers):
+        def __init__(self, service):
+            super().__init__(service)
+            at_s, _, luck = self._arrivals[300]
+            self._arrivals[300] = at_s, 5.0, luck
+
+    service = replace(SITE, workers=1, rate=3.5, load=0.35, length_s=35.0)
+    governed = GovernedQueues(service, simulate=WithLongRequest).run()
+    assert not governed.of(EventKind.ISOLATION_INTENDED)
+
+
+def test_a_server_that_hangs_is_drained_although_leastconn_spares_it():
+    """It gets a request only now and then, and five without an answer prove its fault."""
+    service = replace(SITE, servers=10, workers=2, rate=4.0, load=0.1, balance="leastconn", fault="hangs")
+    ((node, reason),) = first_drain(GovernedQueues(replace(service, fault_s=(30.0, 400.0))), 160.0)
+    assert (node, reason.partition(":")[0]) == ("web1", "unanswered")
