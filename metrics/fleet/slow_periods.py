@@ -44,6 +44,7 @@ TRIAL_S = 60.0  # the same for one that gets few requests, or that is checked fo
 PATIENCE_MS = 10_000.0  # after which clients are taken to have left, where the balancer does not see that
 PATIENCE_TIMES = 5.0  # the usual duration of a service, for which they wait in any case
 LONG_PART = 0.2  # of the readings, which single long requests may rule
+CONFIRMING_PART = 0.5  # of the evidence that the windows require, which must remain beside all slow periods of peers
 BAD_SECONDS = Hypothesis(added_share=0.9, lasts_s=2.5, worse_by=SLOW_WORSE_BY, by_seconds=True)
 
 
@@ -274,7 +275,7 @@ class SlowPeriods:
             )
             of_peers, peers_measured = np.where(of_healthy[:, 1:] > 0.0, of_healthy, of_all).T
             nats[number] = nats_between(slow[number], measured[number], of_peers, peers_measured + TINY) * suspects
-        excess = nats.max(axis=0) / limit_nats(group_sizes(self._service_of))
+        excess = nats.max(axis=0) / (CONFIRMING_PART * limit_nats(group_sizes(self._service_of)))
         return np.where(is_suspect.any(axis=0) & ~self.on_trial, excess, np.inf)
 
     def _confirm_delays(self, faults: ProvenFaults, meaning: str) -> dict[int, str]:
