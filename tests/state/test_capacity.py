@@ -108,7 +108,7 @@ def test_a_quiet_moment_of_a_busy_service_is_no_spare_capacity():
     """`leastconn` already spares a slow server. It stays in service, also when its peers' queues are briefly short."""
     service = Service(seed=3, servers=10, workers=1, rate=4.0, work="wide", balance="leastconn", has_weights=False)
     service = replace(service, fault="five times as slow", fault_s=(90.0, 300.0), length_s=300.0)
-    governed = GovernedQueues(service).run(150.0)
+    governed = GovernedQueues(service).run(230.0)
     assert not governed.drains()
     assert Guard.CAPACITY in {refusal.guard for refusal in governed.refusals}
 
