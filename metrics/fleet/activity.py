@@ -8,6 +8,8 @@
 | slightly slow | the same with periods of 5 s | |
 | rejected | unusual 3xx and 4xx, in place of a server's usual answers | requests that ended |
 
+In a slow service, a request may wait for `PATIENCE_TIMES` the usual duration.
+
 `slow_periods.py` has the two signals of slowness, and `activity_excuses.py` the reasons for which they prove no fault.
 """
 
@@ -20,8 +22,8 @@ from metrics.fleet.positions import previous_positions, rearranged
 from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.sequential import SIGN_EVERY_S, Hypothesis, SequentialTest, clearest
 from metrics.fleet.short_faults import ended_faults
-from metrics.fleet.slow_periods import BAD_SECONDS, SLOW, SlowPeriods
-from metrics.fleet.statistics import sum_of_others
+from metrics.fleet.slow_periods import BAD_SECONDS, PATIENCE_TIMES, SLOW, SlowPeriods
+from metrics.fleet.statistics import group_quantile, sum_of_others
 from metrics.fleet.statuses import REJECTED, Statuses, answered_errors, by_status, rejected_signal
 from metrics.fleet.usual_durations import REQUESTS_MIN
 from metrics.fleet.windows import USUAL_WINDOWS_S
@@ -326,12 +328,27 @@ class ActivityEvidence:
             [self._counts.total(until_s - window_s, until_s)[Count.STARTED] for window_s in WINDOWS_S], np.float64
         )
         in_flight_before = np.array([self._counts.at(until_s - window_s)[Count.WAITING] for window_s in WINDOWS_S])
-        stuck = np.clip(old - in_flight_before, 0.0, None)
+        stuck = np.clip(old - in_flight_before, 0.0, self._overdue(waiting))
         bad = np.minimum(stuck + given_up, np.clip(began - latest[:, Count.ENDED], 0.0, None))
         meaning, proven = f"without an answer for over {ANSWER_S:g} s", self._hanging.faults
         return RequestCounts(
             UNANSWERED, meaning, ERROR_RATIO, WINDOWS_S, bad, began, ERRORS_WORSE_BY, proven=proven, is_waiting=True
         )
+
+    def _overdue(self, waiting: NDArray[np.float32]) -> Floats:
+        """float64[N], the most of the `waiting` requests that are late, in services whose answers take long anyway."""
+        usual_ms, window_s, overdue = self.slowness.usual_ms, WINDOWS_S[-1], np.full(len(waiting), np.inf)
+        if not usual_ms.all():
+            answered, took_ms = self._counts.total(self._at_s - window_s, self._at_s)[[Count.ANSWERED, Count.TOOK_MS]]
+            mean_ms = took_ms / np.where(answered > 0.0, answered, np.nan)
+            usual_ms = np.where(usual_ms, usual_ms, group_quantile(mean_ms, self._service_of, 0.5)[self._service_of])
+        patience_s = PATIENCE_TIMES * usual_ms / 1000.0
+        if (slow := np.flatnonzero(patience_s > ANSWER_S)).size:
+            at_s, started = self._counts.since(self._at_s - window_s, Count.STARTED, slow)
+            known_s = np.minimum(patience_s, self.evidence_s)[slow].clip(1.0, window_s)
+            young = started.sum(axis=0, where=at_s[:, None] > self._at_s - known_s) * patience_s[slow] / known_s
+            overdue[slow] = np.maximum(waiting[slow] - young, 0.0)
+        return overdue
 
     def _ended_faults(self, row: Count) -> Floats:
         """float64[windows, N], the failures in each window that no longer count; `row` has all failures."""

@@ -23,7 +23,13 @@ from metrics.fleet.sequential import SIGN_PEERS_MAX, Hypothesis, SequentialTest,
 from metrics.fleet.single_clients import is_steadily_slow
 from metrics.fleet.statistics import TINY, best_quarter, group_quantile, group_sizes, sum_of_others, sum_of_peers
 from metrics.fleet.statuses import Statuses
-from metrics.fleet.usual_durations import REQUESTS_MIN, UsualDurations, alike_up_to_ms, least_difference_ms
+from metrics.fleet.usual_durations import (
+    REQUESTS_MIN,
+    SLOWER_TIMES,
+    UsualDurations,
+    alike_up_to_ms,
+    least_difference_ms,
+)
 from metrics.kpi import SLOW_RATIO
 from metrics.observation import (
     Bools,
@@ -54,11 +60,12 @@ class _Periods(NamedTuple):
     name: str
     length_s: float
     windows_s: tuple[float, ...]
+    slower_times: float  # of its usual duration, by which a server of a quick service may be slower for so long
 
 
 _PERIODS = (
-    _Periods(SLOW, 1.0, (5.0, 15.0, 60.0)),
-    _Periods("slightly slow", 5.0, (30.0, 60.0, 180.0)),
+    _Periods(SLOW, 1.0, (5.0, 15.0, 60.0), SLOWER_TIMES),
+    _Periods("slightly slow", 5.0, (30.0, 60.0, 180.0), 0.75),
 )
 
 
@@ -100,7 +107,7 @@ class SlowPeriods:
         self._service_of = np.zeros(0, np.int32)
         self._durations = RecentReadings(_PERIODS[-1].windows_s[-1])  # with the rows of `_Answers`
         self._slow = {periods: RecentReadings(periods.windows_s[-1]) for periods in _PERIODS}  # slow periods, and all
-        self._usual = {periods: UsualDurations(periods.length_s) for periods in _PERIODS}
+        self._usual = {periods: UsualDurations(periods.length_s, periods.slower_times) for periods in _PERIODS}
         self._tolerated_ms = np.zeros(0)  # the mean duration from which a server is far slower than its peers are now
         self._surplus_ms = np.zeros(0)  # by which its latest requests took longer than that
         self._unconfirmed = np.zeros(0)  # its answers in the latest reading, if only rounding may have made them slow
@@ -230,7 +237,7 @@ class SlowPeriods:
             above_limit = slow.copy()
             for number, window_s in enumerate(periods.windows_s):
                 slow[number, suspects] *= self._is_slower(suspects, self._at_s - window_s, limit_ms[suspects])
-                self._level_alike(slow[number], measured[number], window_s)
+                self._level_alike(slow[number], measured[number], window_s, periods.slower_times)
             excess_max = self._beyond_peers(slow, above_limit, measured)
         proven, descriptions = None, dict[int, str]()
         if periods is _PERIODS[0]:
@@ -330,7 +337,7 @@ class SlowPeriods:
         """The answers of all servers after that time."""
         return _Answers(*self._durations.total(from_s, self._at_s).astype(np.float64))
 
-    def _level_alike(self, slow: Floats, measured: Floats, window_s: float) -> None:
+    def _level_alike(self, slow: Floats, measured: Floats, window_s: float, slower_times: float) -> None:
         """Give the same share of slow periods to all servers that are hardly slower than the best of their service.
 
         Both arrays are float64[N], of one window; `slow` is changed.
@@ -342,7 +349,7 @@ class SlowPeriods:
         answered, took_ms = self._durations.total(self._at_s - window_s, self._at_s, servers).astype(np.float64)
         mean_ms, group = took_ms / np.maximum(answered, 1.0), self._service_of[servers].astype(np.intp)
         best_ms = best_quarter(mean_ms, group)[group]
-        is_alike = mean_ms <= alike_up_to_ms(best_ms)
+        is_alike = mean_ms <= alike_up_to_ms(best_ms, slower_times)
         alike, group = servers[is_alike], group[is_alike]
         all_slow, all_measured = (np.bincount(group, periods[alike])[group] for periods in (slow, measured))
         slow[alike] = measured[alike] * all_slow / all_measured

@@ -8,6 +8,9 @@ M is the median of all means, and D is 2 M, from 5 to 20 ms. Periods in which mo
 the cause is not theirs. A usual server is above the limit in a tenth of its periods at most, and one bad server among
 several does not move it.
 
+Longer periods may have a smaller multiple of M in D. It applies to a server that has been that quick itself, and whose
+peers still are.
+
 The limit also falls if most servers become quicker, by a better release or by an error page with status 200. For a
 server that stays as it was, the former limit is kept beside the new one.
 """
@@ -18,6 +21,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.fleet.positions import rearranged
+from metrics.fleet.statistics import group_quantile
 from metrics.observation import Floats, PerNode
 
 REQUESTS_MIN = 3  # in a period, or its mean is too uncertain
@@ -32,20 +36,21 @@ SLOWER_SHARE = 0.25  # of the median, which is always tolerated
 USUAL_SHARE = 0.9  # of a usual server's periods
 
 
-def least_difference_ms(usual_ms: PerNode) -> PerNode:
+def least_difference_ms(usual_ms: PerNode, times: float = SLOWER_TIMES) -> PerNode:
     """The smallest difference to this duration that may matter to users, and that counters can show."""
-    return np.clip(SLOWER_TIMES * usual_ms, SLOWER_MIN_MS, SLOWER_MS)
+    return np.clip(times * usual_ms, SLOWER_MIN_MS, SLOWER_MS)
 
 
-def alike_up_to_ms(usual_ms: PerNode) -> PerNode:
+def alike_up_to_ms(usual_ms: PerNode, times: float = SLOWER_TIMES) -> PerNode:
     """The duration up to which a server is no slower than peers with this one."""
-    return usual_ms + np.maximum(least_difference_ms(usual_ms), SLOWER_SHARE * usual_ms)
+    return usual_ms + np.maximum(least_difference_ms(usual_ms, times), SLOWER_SHARE * usual_ms)
 
 
 class UsualDurations:
-    """The limits for periods of one length, in seconds."""
+    """The limits for periods of one length, in seconds, in which a server may become slower by `slower_times` M."""
 
-    def __init__(self, length_s: float) -> None:
+    def __init__(self, length_s: float, slower_times: float = SLOWER_TIMES) -> None:
+        self._slower_times = slower_times
         self._every_s = max(length_s, SAMPLE_S)
         self._means: deque[tuple[float, NDArray[np.float32]]] = deque()
         self._ticks = 0
@@ -75,7 +80,8 @@ class UsualDurations:
             self._learn(service_of)
         self.limit_ms = np.maximum(self.limit_ms, self.median_ms + tolerated_ms)
         self.has_been_usual |= np.greater(tolerated_ms, 0.0) & (mean_ms <= self.limit_ms) & np.isfinite(self.limit_ms)
-        return self.limit_ms
+        beside_peers_ms = alike_up_to_ms(group_quantile(mean_ms, service_of, 0.5)[service_of], self._slower_times)
+        return np.fmax(self.limit_ms, np.minimum(beside_peers_ms, alike_up_to_ms(self.median_ms)))
 
     def rearrange(self, positions: NDArray[np.intp]) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
@@ -101,14 +107,17 @@ class UsualDurations:
         servers = np.arange(len(due))
         highest = means[rank, servers]  # float32[n], what each server exceeds in a tenth of its periods
         median = means[np.maximum(samples - 1, 0) // 2, servers]
-        own_limit_ms = np.maximum(highest, alike_up_to_ms(median))
+        own_limit_ms = np.maximum(highest, alike_up_to_ms(median, self._slower_times))
         self._own_limit_ms[due] = np.fmin(self._own_limit_ms[due], own_limit_ms)
         for service in np.unique(service_of[due]):
             own = (service_of[due] == service) & (samples > 0)
             if own.any():
                 self.median_ms[due[own]] = middle = float(_row_medians(means[:, own].reshape(1, -1))[0])
                 usual = float(np.median(highest[own]))
-                self.limit_ms[due[own]] = limit = max(usual, float(alike_up_to_ms(middle)))
+                least, most = (
+                    max(usual, alike_up_to_ms(middle, times)) for times in (self._slower_times, SLOWER_TIMES)
+                )
+                self.limit_ms[due[own]] = limit = np.clip(self._own_limit_ms[due[own]], least, most)
                 self.has_been_usual[due[own]] |= median[own] <= limit
                 kept_ms = np.minimum(self.former_limit_ms[due[own]], self._own_limit_ms[due[own]])
                 self.former_limit_ms[due[own]] = np.maximum(kept_ms, limit)

@@ -10,12 +10,20 @@ from itertools import product
 
 import numpy as np
 import pytest
+from counted_servers import CountedServers, steady
+from fleet_nodes import serving
 from real_servers import need
 from request_traffic import changed, faults_in, healthy, hit
 from virtual_fleet import STEP_S, RecordedFleet
 
 from controller.cli import main
+from controller.fleet.balancers.haproxy.durations import SAMPLES, total_duration_ms
+from metrics.fleet.activity import ActivityEvidence
+from metrics.fleet.activity_excuses import excuses
+from metrics.fleet.peers import PeerComparison
 from metrics.fleet.requests.table import Requests
+from metrics.observation import Activity, Count, Observation, Topology
+from state.nodes.confirmation import PROVEN_TICKS, Confirmation
 
 pytestmark = [pytest.mark.process, pytest.mark.proof]
 
@@ -111,13 +119,57 @@ def by_histograms(requests, directory):
         return backtest("--from", "prometheus", "--config", directory / "iace.toml", "--last", f"{LENGTH_S}s")
 
 
+def haproxy_counts(requests):
+    """float32[seconds, len(Count), servers], with the durations as they follow from HAProxy's rounded averages."""
+    number, sum_ms, rises_ms = [0] * len(NAMES), [0] * len(NAMES), []
+    for server, took_ms in zip(requests.server.tolist(), requests.took_ms.tolist(), strict=True):
+        number[server] += 1
+        rises_ms.append(took_ms - math.ceil(sum_ms[server] / SAMPLES) * (number[server] > SAMPLES))
+        sum_ms[server] += rises_ms[-1]
+    counts, ended = np.zeros((len(Count), LENGTH_S, len(NAMES)), np.float32), sums(requests, 1.0)
+    counts[Count.STARTED] = sums(requests, 1.0, at_s=requests.at_s - requests.took_ms / 1000)
+    counts[[Count.ENDED, Count.ANSWERED]] = ended
+    counts[Count.WAITING] = np.maximum((counts[Count.STARTED] - ended).cumsum(axis=0), 0.0)
+    counts[[Count.REJECTED, Count.ERRORS]] = [sums(requests, 1.0, requests.status == code) for code in CODES[1:]]
+    total = ended.cumsum(axis=0)
+    average_ms = np.ceil(sums(requests, 1.0, rises_ms).cumsum(axis=0) / np.clip(total, 1, SAMPLES))
+    counts[Count.TOOK_MS, 1:] = total_duration_ms(total[:-1], total[1:], average_ms[:-1], average_ms[1:])
+    return counts.swapaxes(0, 1)
+
+
+def by_counters(requests, _directory):
+    evidence, comparison, confirmation = ActivityEvidence(SAMPLES), PeerComparison(), Confirmation(len(NAMES))
+    services, found = tuple(f"s{number}" for number in range(len(SERVICES))), set()
+    topology = Topology(NAMES, services, SERVICE_OF, services, SERVICE_OF)
+    for second, counts in list(enumerate(haproxy_counts(requests)))[FAULT_S - 90 :]:
+        evidence.add(Activity(second, 1.0, NAMES, counts), SERVICE_OF)
+        fleet = serving(evidence.signals(), evidence.evidence_s)
+        findings = comparison.update(Observation(second, second, second, {}, topology, fleet=fleet))
+        confirmation.update(findings.score, findings.trusted, critical=1.0, clean_below=0.5, proven=findings.proven)
+        excused = excuses(evidence, fleet.counts.requests)
+        found |= {own for own in np.flatnonzero(confirmation.confirmed(PROVEN_TICKS)) if NAMES[own] not in excused}
+    return found
+
+
 @pytest.fixture(scope="module")
 def requests():
     return traffic(seed=1)
 
 
-@pytest.mark.parametrize("source", [by_histograms, by_table, by_single_requests])
+@pytest.mark.parametrize("source", [by_counters, by_histograms, by_table, by_single_requests])
 def test_every_source_gives_the_same_verdict_at_every_scale(source, requests, tmp_path):
     """Exactly the servers with a fault are bad, within seven minutes."""
     found = {(*SERVICES[server // SERVERS], int(server % SERVERS)) for server in source(requests, tmp_path)}
     assert found == {(fault, median_ms, 0) for fault, median_ms in SERVICES if FAULTS[fault][-1]}
+
+
+def test_counters_judge_a_quick_server_beside_its_past_and_its_peers():
+    """One server has always taken twice as long as the 9 ms of its peers, and then all of them slow down a little."""
+    servers = CountedServers(seed=1, count=5, rate=200.0, draw=lambda *args: 0.42 * steady(*args))
+    evidence = ActivityEvidence(SAMPLES)
+    for slower_ms in ({0: 9.0}, dict.fromkeys(range(5), 11.0)):
+        for activity in servers.seconds(90, slower_ms=slower_ms):
+            evidence.add(activity, np.zeros(5, np.int32))
+        signals = evidence.signals()
+        assert excuses(evidence, signals) == {}
+        assert not any((counts.bad > 0.1 * counts.of).any() for counts in signals)
