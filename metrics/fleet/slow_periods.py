@@ -275,14 +275,13 @@ class SlowPeriods:
         all servers have many of these, that clears most servers, and the unlucky rest would stand out.
         """
         is_suspect, nats = slow > SLOW_WORSE_BY * measured, np.zeros_like(slow)
+        service_of = self._service_of.astype(np.intp)
         for number, suspects in enumerate(is_suspect):
             periods = np.array([above_limit[number], measured[number]]).T
-            of_healthy, of_all = (
-                sum_of_peers(periods, among, self._service_of) for among in (~suspects, periods[:, 1] > 0)
-            )
+            of_healthy, of_all = (sum_of_peers(periods, among, service_of) for among in (~suspects, periods[:, 1] > 0))
             of_peers, peers_measured = np.where(of_healthy[:, 1:] > 0.0, of_healthy, of_all).T
             nats[number] = nats_between(slow[number], measured[number], of_peers, peers_measured + TINY) * suspects
-        excess = nats.max(axis=0) / (CONFIRMING_PART * limit_nats(group_sizes(self._service_of)))
+        excess = nats.max(axis=0) / (CONFIRMING_PART * limit_nats(group_sizes(service_of)))
         return np.where(is_suspect.any(axis=0) & ~self.on_trial, excess, np.inf)
 
     def _confirm_delays(self, faults: ProvenFaults, meaning: str) -> dict[int, str]:
