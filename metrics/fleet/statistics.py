@@ -58,7 +58,7 @@ def sum_of_others_along(values: Floats, axis: int) -> Floats:
     return np.asarray(np.maximum(values.sum(axis=axis, keepdims=True) - values, 0.0))
 
 
-def sum_of_peers(values: Floats, included: Floats | Bools, group: Indices) -> Floats:
+def sum_of_peers(values: Floats, included: Floats | Bools, group: NDArray[np.integer]) -> Floats:
     """The sum of the values of the other nodes in the group that are included; float64[N] or float64[N, routes]."""
     values = (values.T * included).T
     if values.ndim == 1:
