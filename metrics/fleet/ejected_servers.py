@@ -10,11 +10,12 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 import numpy as np
+from numpy.typing import NDArray
 
 from metrics.fleet.logged.suspects import Suspect
 from metrics.fleet.model import limit_nats, nats_between
 from metrics.fleet.statistics import group_sizes, sum_of_others
-from metrics.observation import Activity, Count, Floats, Indices, NodeId, PerNode, RequestCounts
+from metrics.observation import Activity, Count, Floats, NodeId, PerNode, RequestCounts
 
 MEMORY_S = 600.0  # without an ejection, after which the earlier ones are forgotten
 
@@ -36,7 +37,12 @@ class EjectedServers:
         self._series: dict[NodeId, _Series] = {}
 
     def suspects(
-        self, ejected: Collection[NodeId], activity: Activity, errors: RequestCounts, group: Indices, bad_min: PerNode
+        self,
+        ejected: Collection[NodeId],
+        activity: Activity,
+        errors: RequestCounts,
+        group: NDArray[np.int32],
+        bad_min: PerNode,
     ) -> dict[NodeId, Suspect]:
         """Take in a reading, and return the suspects among the servers that are `ejected` now.
 
@@ -45,9 +51,9 @@ class EjectedServers:
         self._series = {node: own for node, own in self._series.items() if activity.at_s - own.ejected_s < MEMORY_S}
         if not ejected and not self._series:
             return {}
-        latest = _with_peers(*activity.counts[[Count.ERRORS, Count.ENDED]], group)
+        latest = _with_peers(activity.counts[Count.ERRORS], activity.counts[Count.ENDED], group)
         before = _with_peers(errors.bad[errors.middle], errors.of[errors.middle], group)
-        required, bad_min, suspects = limit_nats(group_sizes(group)), np.broadcast_to(bad_min, len(group)), {}
+        required, errors_min, suspects = limit_nats(group_sizes(group)), np.broadcast_to(bad_min, len(group)), {}
         for index, node in enumerate(activity.servers):
             if (series := self._series.get(node)) is None:
                 if node in ejected:
@@ -58,13 +64,13 @@ class EjectedServers:
             series.is_ejected = node in ejected
             series.ejected_s = activity.at_s if series.is_ejected else series.ejected_s
             bad, total, peers_bad, peers_total = series.counts.tolist()
-            is_worse = bad >= bad_min[index] and bad * peers_total > peers_bad * total
+            is_worse = bad >= errors_min[index] and bad * peers_total > peers_bad * total
             if series.is_ejected and series.is_repeated and is_worse and nats_between(*series.counts) > required[index]:
                 suspects[node] = Suspect(round(bad), round(total), math.nan, peers_bad / peers_total, is_starved=True)
         return suspects
 
 
-def _with_peers(bad: Floats, total: Floats, group: Indices) -> Floats:
+def _with_peers(bad: Floats, total: Floats, group: NDArray[np.int32]) -> Floats:
     """float64[4, N], these counts of each server, and those of its peers; unknown ones count as 0."""
     bad, total = np.nan_to_num([bad, np.fmax(bad, total)]).astype(np.float64)
     return np.array([bad, total, sum_of_others(bad, group), sum_of_others(total, group)])
