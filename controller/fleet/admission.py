@@ -37,8 +37,8 @@ _FAILING = BalancerNote(
 class Admission:
     """Which nodes are in service, bool[N] each, as in `Servers`; and since when, float64[N], time of day, s.
 
-    `let_in_s` is the same, but minus infinity for nodes that this controller has readmitted, as they were not
-    restarted. `notes` has the balancers' notes on nodes out of service. `replaced` names nodes whose address has
+    `let_in_s` is the same, but minus infinity for nodes that return from an isolation or an ejection, as they were
+    not restarted. `notes` has the balancers' notes on nodes out of service. `replaced` names nodes whose address has
     changed, and `restarted` those isolated by this controller that have stopped since, and pass their health check
     again. `members` are the balancers' servers, in the order of the arrays.
 
@@ -67,7 +67,7 @@ class _History:
 
     served: bool | None = None  # when last looked at
     since_s: float = -math.inf  # since when it has been in service, or out of it
-    is_readmitted: bool = False  # by this controller, and without a restart
+    is_readmitted: bool = False  # by this controller or after an ejection, and without a restart
     # Its latest failure of a health check while it was in service or isolated; None without one.
     failed_s: float | None = None
     passed_s: float | None = None  # the end of that
@@ -157,7 +157,9 @@ class Admissions:
                 server.since_s = now_s
             server.served = member.serving
             server.is_readmitted |= name in self._ours and not is_isolated and not server.has_restarted
-            server.is_readmitted &= name not in replaced and (member.serving or is_isolated)
+            is_paused = member.is_ejected and member.passes_check is not False
+            server.is_readmitted |= is_paused
+            server.is_readmitted &= name not in replaced and (member.serving or is_isolated or is_paused)
             measured_from_s = server.check(member, is_isolated=is_isolated, now_s=now_s)
             in_service_s = max(server.since_s, now_s - member.unchanged_s)
             since_s[number] = max(in_service_s, measured_from_s)

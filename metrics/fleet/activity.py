@@ -225,6 +225,11 @@ class ActivityEvidence:
         for test in self._tests:
             test.forget(drained | partly)
 
+    def note_ejections(self, ejected: NDArray[np.bool_]) -> None:
+        """Note which servers the balancer has ejected, bool[N]. Only after refused connections is that a restart."""
+        self._busy_s[ejected] = self._at_s
+        self._down_s[ejected & (self._at_s - np.maximum(self._refused_s, self._down_s) < WINDOWS_S[1])] = self._at_s
+
     def note_admissions(self, since_s: Floats) -> None:
         """Note since when each server has been in service, float64[N]. A test that began earlier can prove nothing."""
         for test in (*self._tests, *self.slowness.tests):

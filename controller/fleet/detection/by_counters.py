@@ -130,6 +130,7 @@ class BalancerEvidence(EvidenceSource):
             drained=np.array([member.drained and not member.held for member in members], np.bool_),
             partly=np.array([member.partly for member in members], np.bool_),
         )
+        self._evidence.note_ejections(np.array([member.is_ejected for member in members], np.bool_))
         if admission is not None:
             self._evidence.note_admissions(admission.since_s)
         with suppress(PlantError):  # the next tick reports it

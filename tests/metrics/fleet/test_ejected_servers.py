@@ -6,6 +6,8 @@ import numpy as np
 import pytest
 from counted_servers import CountedServers
 
+from controller.fleet.admission import Admissions
+from controller.fleet.balancers.kind import Member
 from metrics.fleet.activity import ActivityEvidence
 from metrics.fleet.ejected_servers import MEMORY_S, EjectedServers
 
@@ -47,3 +49,25 @@ def test_a_failing_server_is_named_at_its_second_ejection(spell):
 def test_ejections_alone_name_no_server(spells, peers_fail):
     """Envoy also ejects servers that are no worse than their peers."""
     assert not any(suspects_by_ejection(spells, peers_fail=peers_fail))
+
+
+@pytest.mark.parametrize("refusing", [None, 0], ids=["errors", "refused connections"])
+def test_an_ejection_is_a_restart_only_after_refused_connections(refusing):
+    """Otherwise a single error would excuse a server's slowness for a whole warm-up."""
+    servers, evidence = CountedServers(seed=1, count=6, rate=48.0), ActivityEvidence(0.0)
+    for seconds, is_ejected, refuses in ((20, False, None), (1, False, refusing), (40, True, None), (2, False, None)):
+        ejected = is_ejected & (np.arange(6) == 0)
+        for activity in servers.seconds(seconds, refusing=refuses):
+            evidence.add(replace(activity, counts=activity.counts * ~ejected), GROUP)
+            evidence.note_ejections(ejected)
+    assert min(evidence.up_s[0], evidence.evidence_s[0]) == (62.0 if refusing is None else 2.0)
+
+
+@pytest.mark.parametrize(("passes_check", "let_in_s"), [(None, -np.inf), (True, -np.inf), (False, 30.0)])
+def test_a_return_from_an_ejection_is_no_start(passes_check, let_in_s):
+    """A failed health check still shows one."""
+    serving = Member("s0", "s0:80", None, admitted=True, serving=True, held=False, drained=False)
+    ejected, admissions = replace(serving, serving=False, is_ejected=True, passes_check=passes_check), Admissions()
+    for at_s, member in ((0.0, serving), (1.0, ejected), (30.0, serving)):
+        admission = admissions.look([member], frozenset(), at_s)
+    assert admission.let_in_s[0] == let_in_s
