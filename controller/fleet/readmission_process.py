@@ -22,6 +22,7 @@ FILE_VERSION = 1
 # The content of that file once `iace release` has readmitted all servers.
 RELEASED = b'{"released": true, "schema_version": %d}' % FILE_VERSION
 CHECK_S = 1.0  # interval at which it checks that file, once its controller has ended
+ENDING_S = 3.0  # for which a killed controller may still hold its lock, after its pipe was closed
 RETRY_S = 5.0  # after a failed attempt
 GIVE_UP_S = 3600.0  # after the last time limit, since the load balancer seems to be gone
 
@@ -40,6 +41,9 @@ def main() -> None:
     with suppress(OSError):
         handle = os.open(left["file"], os.O_RDONLY)  # can still be read after the data directory is removed
         os.utime(left["file"])  # so that `iace status` knows when the controller has ended
+    unlocked_s = time.monotonic() + ENDING_S
+    while is_governed(left["file"]) and time.monotonic() < unlocked_s:
+        time.sleep(CHECK_S / 10)
     give_up_s = max(returns.values()) + GIVE_UP_S
     next_s = min(returns.values())
     while returns and time.time() < give_up_s:

@@ -255,10 +255,10 @@ class ReadmissionProcess:
             if all_requests:
                 self._left["on_probation"] = []
                 self._send()
-            self._abandon()
-            if self._lock is not None:
+            if self._lock is not None:  # first, or the process would take it for that of a successor
                 os.close(self._lock)
                 self._lock = None
+            self._abandon()
 
     def _send(self) -> None:
         """Write what is left to the process, if that has changed; an empty line for nothing."""

@@ -149,6 +149,17 @@ def test_the_process_ends_after_a_release(tmp_path):
     until(lambda: not find())
 
 
+def test_the_lock_of_the_ending_controller_is_not_that_of_a_successor(tmp_path):
+    """On a busy machine, the process can notice the end before that lock is gone."""
+    process, file = started(tmp_path, limit_s=0.0), tmp_path / "balancer.json"
+    os.utime(file, (0, 0))
+    process._abandon()
+    until(lambda: file.stat().st_mtime > 0)
+    time.sleep(0.1)
+    process.close()
+    until(lambda: server(tmp_path) == "in")
+
+
 def test_a_dead_process_is_replaced(tmp_path):
     """The new one knows which servers are drained."""
     process = started(tmp_path, limit_s=0.0)
