@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.fleet.logged.suspects import Suspect
+from metrics.fleet.logged.suspects import SPREAD_S, Suspect
 from metrics.fleet.model import limit_nats, nats_between
 from metrics.fleet.statistics import group_sizes, sum_of_others
 from metrics.observation import Activity, Count, Floats, NodeId, PerNode, RequestCounts
@@ -25,9 +25,9 @@ class _Series:
     """The ejections of one server."""
 
     counts: Floats  # failed and all requests, its own and then its peers'
-    ejected_s: float  # the latest reading at which it was out
-    is_ejected: bool = True
-    is_repeated: bool = False
+    first_s: float  # the first reading at which it was out,
+    ejected_s: float  # and the latest one
+    has_returned: bool = False  # shown by new requests, since it may be out again by the next reading
 
 
 class EjectedServers:
@@ -57,15 +57,17 @@ class EjectedServers:
         for index, node in enumerate(activity.servers):
             if (series := self._series.get(node)) is None:
                 if node in ejected:
-                    self._series[node] = _Series(before[:, index], activity.at_s)
+                    self._series[node] = _Series(before[:, index], activity.at_s, activity.at_s)
                 continue
             series.counts = series.counts + latest[:, index]
-            series.is_repeated |= node in ejected and not series.is_ejected
-            series.is_ejected = node in ejected
-            series.ejected_s = activity.at_s if series.is_ejected else series.ejected_s
+            has_requests = bool(activity.counts[Count.STARTED, index] > 0.0)
+            series.has_returned |= has_requests and activity.at_s - series.first_s >= SPREAD_S
+            if node not in ejected:
+                continue
+            series.ejected_s = activity.at_s
             bad, total, peers_bad, peers_total = series.counts.tolist()
             is_worse = bad >= errors_min[index] and bad * peers_total > peers_bad * total
-            if series.is_ejected and series.is_repeated and is_worse and nats_between(*series.counts) > required[index]:
+            if series.has_returned and is_worse and nats_between(*series.counts) > required[index]:
                 suspects[node] = Suspect(round(bad), round(total), math.nan, peers_bad / peers_total, is_starved=True)
         return suspects
 

@@ -14,7 +14,7 @@ from metrics.fleet.ejected_servers import MEMORY_S, EjectedServers
 GROUP = np.zeros(6, np.int32)
 
 
-def suspects_by_ejection(spells, *, peers_fail=0.0):
+def suspects_by_ejection(spells, *, peers_fail=0.0, is_seen_serving=True):
     """The suspects at the end of each ejection of s0; a spell has its seconds in service and its share of errors."""
     servers, evidence, ejected = CountedServers(seed=1, count=6, rate=48.0), ActivityEvidence(0.0), EjectedServers()
 
@@ -22,21 +22,27 @@ def suspects_by_ejection(spells, *, peers_fail=0.0):
         for activity in servers.seconds(seconds, errors=dict.fromkeys(range(6), peers_fail) | {0: share}):
             own = replace(activity, counts=activity.counts * np.float32([name not in out for name in activity.servers]))
             evidence.add(own, GROUP)
-            suspects = ejected.suspects(out, own, evidence.signals()[0], GROUP, 5.0)
+            suspects = ejected.suspects(
+                out if is_seen_serving or not results else {"s0"}, own, evidence.signals()[0], GROUP, 5.0
+            )
         return suspects
 
-    run(20, peers_fail, ())
     results = []
+    run(20, peers_fail, ())
     for seconds, share in spells:
-        assert not run(seconds, share, ())
+        assert not run(seconds, share, ()) or not is_seen_serving
         results.append(run(10, 0.0, {"s0"}))
     return results
 
 
-@pytest.mark.parametrize("spell", [(1, 1.0), (15, 0.07)], ids=["only errors", "some errors"])
-def test_a_failing_server_is_named_at_its_second_ejection(spell):
+@pytest.mark.parametrize(
+    ("spell", "is_seen_serving"),
+    [((1, 1.0), True), ((1, 1.0), False), ((15, 0.07), True)],
+    ids=["only errors", "back between two readings", "some errors"],
+)
+def test_a_failing_server_is_named_at_its_second_ejection(spell, is_seen_serving):
     """One ejection may be a hiccup."""
-    first, second = suspects_by_ejection([spell, spell])
+    first, second = suspects_by_ejection([spell, spell], is_seen_serving=is_seen_serving)
     assert (first, [*second]) == ({}, ["s0"])
     assert second["s0"].text().endswith("requests failed (peers 0 %), and the balancer now avoids it")
 
