@@ -309,7 +309,9 @@ def outage(stack):
 
 def no_data_is_lost(stack, first_s, last_s):
     """The counts of points match, and InfluxDB has every tick and event that the controller stored."""
-    points_before, queued, points_after = stack.points(), stack.held(), stack.points()
+    points_before, queued, stale = stack.points(), stack.held(), stack.points()
+    until(lambda: sum(stack.points().values()) > sum(stale.values()))  # the metrics are those of the latest tick
+    points_after = stack.points()
     tell(before=points_before, held=queued, after=points_after)
     assert points_after["dropped"] == 0
     assert points_before["written"] <= queued <= points_after["written"] + points_after["buffered"]
