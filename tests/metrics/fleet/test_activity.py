@@ -77,7 +77,7 @@ def test_a_slightly_slower_server_is_found():
     watch = Watch(servers).take(servers.seconds(120))
     readings = (watch.take([second]).reading for second in servers.seconds(120, slower_ms={3: 27.0}))
     assert any(reading.signal_scores[3, reading.names.index("slightly slow")] > 1.0 for reading in readings)
-    assert list(watch.found) == [3]
+    assert list(watch.take(servers.seconds(CONFIRM_TICKS, slower_ms={3: 27.0})).found) == [3]
 
 
 @pytest.mark.parametrize("draw", [steady, heavy_tail, two_routes])
