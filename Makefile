@@ -95,6 +95,7 @@ $(VENV)/installed: $(BIN)/python pyproject.toml constraints.txt
 	@echo 'installing iace into $(VENV) ...'
 	@$(PIP) hatchling editables
 	@$(PIP) --no-build-isolation -e .
+	@$(BIN)/python -m compileall -q controller metrics qecs state  # as pip does for what it copies
 	@touch $@
 
 $(VENV)/installed-test: $(VENV)/installed
