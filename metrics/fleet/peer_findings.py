@@ -20,10 +20,9 @@ from metrics.findings import Finding, Findings, Trial, Unjudged, Verdict
 from metrics.fleet import coverage
 from metrics.fleet.comparison import SignalComparison
 from metrics.fleet.failing_nodes import failing_nodes
-from metrics.fleet.group_failures import GroupFigures
+from metrics.fleet.group_failures import GroupFigures, failing_releases, outages
 from metrics.fleet.routes import BadRoute, worst_route
 from metrics.fleet.service_totals import ServiceTotals
-from metrics.fleet.shared_faults import failing_releases, outages
 from metrics.kpi import ERROR_RATIO
 from metrics.number_text import percent
 from metrics.observation import (

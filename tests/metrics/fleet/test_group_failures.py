@@ -10,9 +10,9 @@ from fleet_nodes import errors, seen, slow
 
 from metrics.fleet.assessor import FleetAssessor
 from metrics.fleet.evidence import compare_counts
+from metrics.fleet.group_failures import failing_releases, outages
 from metrics.fleet.peers import PeerComparison, suspicious_services
 from metrics.fleet.routes import worst_route
-from metrics.fleet.shared_faults import failing_releases, outages
 from metrics.observation import RouteCounts
 
 TWO = [0] * 5 + [1] * 5
