@@ -70,6 +70,8 @@ def draw_fleet(seed: int) -> tuple[Service, float]:
     rate = min(draw.choice((4.0, 8.0, 20.0)), max(4.0, RATE_MAX / servers))
     workers = draw.choice([count for count in (1, 2, 4, 8, 16, 32) if load * count / rate <= WORK_MAX_S])
     fault = draw.choice(sorted(FAULTS)) if draw.random() < 0.65 else ""
+    if fault == "most workers stuck" and workers == 1:  # the only one keeps working
+        fault = ""
     scrape_s = draw.choice((0.0, 0.0, 0.0, 0.0, 5.0, 15.0))
     balance = draw.choice(("roundrobin", "roundrobin", "leastconn", "tuned"))
     if balance == "tuned":  # only HAProxy's own counters show its queue, and IACE reads them by default
