@@ -5,7 +5,7 @@
 | errors | failed requests | requests that ended |
 | unanswered | requests that clients gave up, or that wait for over `ANSWER_S` | requests that began before that |
 | slow | seconds whose mean duration was unusual for the service | seconds with `REQUESTS_MIN` requests |
-| slightly slow | the same with periods of 5 s | |
+| slightly slow | the same with periods of 5 s, and a mean that stays above the peers' | |
 | rejected | unusual 3xx and 4xx, in place of a server's usual answers | requests that ended |
 
 In a slow service, a request may wait for `PATIENCE_TIMES` the usual duration.
@@ -26,9 +26,20 @@ from metrics.fleet.slow_periods import BAD_SECONDS, PATIENCE_TIMES, SLOW, SlowPe
 from metrics.fleet.statistics import group_quantile, sum_of_others
 from metrics.fleet.statuses import REJECTED, Statuses, answered_errors, by_status, rejected_signal
 from metrics.fleet.usual_durations import REQUESTS_MIN
+from metrics.fleet.warm_up import SETTLE_S, YOUNGER
 from metrics.fleet.windows import USUAL_WINDOWS_S
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import ANSWER_S, Activity, Count, Floats, ProvenFaults, RequestCounts, ServiceRequests, Traffic
+from metrics.observation import (
+    ANSWER_S,
+    Activity,
+    Count,
+    Floats,
+    Indices,
+    ProvenFaults,
+    RequestCounts,
+    ServiceRequests,
+    Traffic,
+)
 
 UNANSWERED = "unanswered"  # name of a signal
 WINDOWS_S = USUAL_WINDOWS_S
@@ -133,6 +144,14 @@ class ActivityEvidence:
         self._late.add(activity.at_s, self.slowness.late_answers(counts)[None])
         self._test(activity.length_s, precise, group_of)
         self.slowness.test(activity.length_s, precise, group_of)
+        self._test_means(precise, group_of.astype(np.intp))
+
+    def _test_means(self, counts: Floats, group_of: Indices) -> None:
+        """Add the latest counts to the test of mean durations. After a start, a server may long be a little slower."""
+        running_s = np.minimum(self.evidence_s, self.up_s)
+        is_starting = running_s < min(SETTLE_S, YOUNGER * self.evidence_s.max(initial=0.0))
+        takes_part = ~self.slowness.on_trial & ~self.statuses.is_other_kind
+        self.slowness.slowed.add(self._at_s, counts, group_of, takes_part=takes_part, is_starting=is_starting)
 
     def _note_statuses(self, length_s: float, counts: Floats) -> None:
         """Follow the kinds of answers in the latest counts, and the refused connections."""
@@ -232,7 +251,7 @@ class ActivityEvidence:
 
     def note_admissions(self, since_s: Floats) -> None:
         """Note since when each server has been in service, float64[N]. A test that began earlier can prove nothing."""
-        for test in (*self._tests, *self.slowness.tests):
+        for test in (*self._tests, *self.slowness.tests, self.slowness.slowed):
             test.drop_before(since_s)
 
     def signals(self) -> tuple[RequestCounts, ...]:

@@ -1,8 +1,8 @@
 """Finds the servers that stay slower than their peers, from the mean duration of their requests in each interval.
 
-A row of a table and a scrape of a histogram both give such a mean, so one test serves them. It has no unit of time: a
-server's *lag* is the logarithm of its mean divided by the median of its peers' means in the same interval, so what all
-servers share cancels out. Two sums follow each server, and neither falls below 0:
+A row of a table, a scrape of a histogram and a balancer's counters all give such a mean, so one test serves them. It
+has no unit of time: a server's *lag* is the logarithm of its mean divided by the median of its peers' means in the same
+interval, so what all servers share cancels out. Two sums follow each server, and neither falls below 0:
 
 - The *loss* adds up the lag beyond `TOLERATED`, times its seconds. So a small difference must last longer than a large
   one.
@@ -17,6 +17,7 @@ enough intervals have shown that its fault is over.
 """
 
 import math
+from dataclasses import replace
 
 import numpy as np
 from numpy.typing import NDArray
@@ -24,8 +25,10 @@ from numpy.typing import NDArray
 from metrics.fleet.model import INTERVAL_NATS, TRIAL_NATS, accumulated, independence, rank_nats
 from metrics.fleet.positions import rearranged
 from metrics.fleet.statistics import TINY, middle_of_others, sum_of_others
-from metrics.observation import Bools, Floats, Indices, PerNode, SlowerServers
+from metrics.observation import Bools, Floats, Indices, PerNode, ProvenFaults, RequestCounts, SlowerServers
+from metrics.time_text import duration
 
+INTERVAL_MIN_S = 10.0  # shorter readings are combined, so that quiet servers have peers in the same interval
 TOLERATED = 1.4  # multiple of the peers' mean that is never a fault; older machines and nightly jobs reach it
 LOSS_MIN_S = 80.0  # a minute at five times the peers' mean, 4 min at twice, 20 min at 1.5 times
 RANKED_TIMES = 1.1  # a mean is divided by this before it is ranked, since healthy servers differ too
@@ -42,13 +45,15 @@ class MeanDurations:
     """Tests a number of servers, interval by interval.
 
     Attributes:
+        age_s: float64[N], for how long each server's loss has been above 0.
         on_trial: bool[N], the servers that were drained as slower, and have not been seen to recover.
     """
 
-    def __init__(self, servers: int = 0) -> None:
+    def __init__(self, servers: int = 0, loss_min_s: float = LOSS_MIN_S) -> None:
+        self._loss_min_s = loss_min_s
         self._lags = np.full((INTERVALS, servers), np.nan, np.float32)  # the newest last
         self._scores = np.zeros((len(POWERS), servers))
-        self._loss_s, self._age_s, self._own, self._peers = np.zeros((4, servers))
+        self._loss_s, self.age_s, self._own, self._peers = np.zeros((4, servers))
         self._lag_now, self._lag_before = np.zeros((2, servers))  # the last two that are known
         self._is_proven, self.on_trial = np.zeros((2, servers), np.bool_)
 
@@ -57,21 +62,22 @@ class MeanDurations:
         self._lags = rearranged(self._lags, positions, np.nan)
         self._scores = rearranged(self._scores, positions)
         self._is_proven, self.on_trial = rearranged(self._is_proven, positions), rearranged(self.on_trial, positions)
-        self._loss_s, self._age_s, self._own, self._peers, self._lag_now, self._lag_before = (
+        self._loss_s, self.age_s, self._own, self._peers, self._lag_now, self._lag_before = (
             rearranged(values, positions)
-            for values in (self._loss_s, self._age_s, self._own, self._peers, self._lag_now, self._lag_before)
+            for values in (self._loss_s, self.age_s, self._own, self._peers, self._lag_now, self._lag_before)
         )
 
     def begin_again(self, servers: Bools | Indices) -> None:
         """Drop the evidence against these servers."""
-        self._scores[:, servers] = self._loss_s[servers] = self._age_s[servers] = 0.0
+        self._scores[:, servers] = self._loss_s[servers] = self.age_s[servers] = 0.0
         self._is_proven[servers] = self.on_trial[servers] = False
 
     def pause(self, servers: Bools) -> None:
         """Note that these servers are drained, bool[N]. Those that were slower get a trial, and the others no past."""
         gets_trial = servers & self._is_proven
         self.begin_again(servers)
-        self._loss_s[gets_trial], self._is_proven[gets_trial], self.on_trial[gets_trial] = LOSS_MIN_S, True, True
+        self._loss_s[gets_trial] = self._loss_min_s
+        self._is_proven[gets_trial] = self.on_trial[gets_trial] = True
 
     def add(self, length_s: float, means: Floats, group: Indices, rounding: PerNode = 0.0) -> None:
         """Take in an interval.
@@ -86,14 +92,15 @@ class MeanDurations:
         # Of two in the middle the larger one counts, so that a peer that fails quickly makes no server look slow.
         _, peers = middle_of_others(own, ~np.isnan(own), group)
         lag = np.clip(own - peers, -LAG_MAX, LAG_MAX)
-        is_known, is_first = ~np.isnan(lag), self._age_s == 0.0
+        is_known, is_first = ~np.isnan(lag), self.age_s == 0.0
         # Servers that are already slow are no measure for a second one.
-        self._lags = np.vstack([self._lags[1:], np.where(self._loss_s < LOSS_MIN_S, lag, np.nan)], dtype=np.float32)
+        measure = np.where(self._loss_s < self._loss_min_s, lag, np.nan)
+        self._lags = np.vstack([self._lags[1:], measure], dtype=np.float32)
 
         least = np.clip(np.log(np.maximum(means - rounding, TINY)) - peers, -LAG_MAX, LAG_MAX)
         lost_s = np.where(is_known, least - math.log(TOLERATED), 0.0) * length_s
-        self._loss_s = accumulated(self._loss_s, lost_s, SURPLUS * LOSS_MIN_S)
-        self._age_s += length_s
+        self._loss_s = accumulated(self._loss_s, lost_s, SURPLUS * self._loss_min_s)
+        self.age_s += length_s
         self.begin_again(self._loss_s == 0.0)
         np.copyto(self._lag_before, self._lag_now, where=is_known)
         np.copyto(self._lag_now, least, where=is_known)
@@ -106,18 +113,37 @@ class MeanDurations:
             self._scores[:, tested] = accumulated(self._scores[:, tested], gains, SURPLUS * INTERVAL_NATS)
         progress = self._progress()
         self._is_proven |= progress > 1.0
-        self.begin_again(self._is_proven & (np.where(self.on_trial, self._loss_s / LOSS_MIN_S, progress) < OVER))
+        remaining = np.where(self.on_trial, self._loss_s / self._loss_min_s, progress)
+        self.begin_again(self._is_proven & (remaining < OVER))
 
     def result(self) -> SlowerServers:
         """The verdicts after the latest interval; one of a server's last two intervals must still show its fault."""
         excess = self._progress()
         is_slower = (excess > 1.0) & (np.maximum(self._lag_now, self._lag_before) > math.log(TOLERATED))
-        return SlowerServers(excess * is_slower, self._age_s.copy(), np.exp(self._own), np.exp(self._peers))
+        return SlowerServers(excess * is_slower, self.age_s.copy(), np.exp(self._own), np.exp(self._peers))
 
     def _progress(self) -> Floats:
         """float64[N], the smaller of each server's two sums, as a part of its limit."""
         limit = np.where(self.on_trial, TRIAL_NATS, INTERVAL_NATS)
-        return np.asarray(np.minimum(self._scores.max(axis=0) / limit, self._loss_s / LOSS_MIN_S))
+        return np.asarray(np.minimum(self._scores.max(axis=0) / limit, self._loss_s / self._loss_min_s))
+
+
+def with_slower_servers(counts: RequestCounts, result: SlowerServers, is_at_fault: Bools) -> RequestCounts:
+    """A signal of slowness with the faults of some servers; `result` has means in ms.
+
+    They get the form of other sequential tests: all requests since the start of a fault count as slow.
+    """
+    requests = np.nan_to_num(counts.of[-1]) / counts.windows_s[-1] * result.age_s * is_at_fault
+    share = np.nan_to_num(counts.bad[-1]) / np.fmax(counts.of[-1], 1.0)
+    peers_share = np.full_like(share, np.nan)
+    proven = ProvenFaults(result.excess * is_at_fault, requests, share, peers_share, result.age_s * is_at_fault)
+    descriptions = {server: _description(result, server) for server in np.flatnonzero(is_at_fault).tolist()}
+    return replace(counts, proven=proven._replace(counted=counts.counted), descriptions=descriptions)
+
+
+def _description(result: SlowerServers, server: int) -> str:
+    own, peers = (f"{ms:,.0f}" if ms >= 10.0 else f"{ms:.2g}" for ms in (result.own[server], result.peers[server]))  # noqa: PLR2004
+    return f"response time {own} ms, peers {peers} ms, for {duration(float(result.age_s[server]))}"
 
 
 def _gains(recent: NDArray[np.float32], group: Indices, tested: Indices, lag: Floats) -> Floats:

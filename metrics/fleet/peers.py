@@ -27,6 +27,7 @@ from metrics.fleet.service_totals import (
 )
 from metrics.fleet.statistics import group_quantile
 from metrics.fleet.statuses import OTHER_KIND
+from metrics.fleet.warm_up import SETTLE_S, YOUNGER
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import (
     Bools,
@@ -43,10 +44,7 @@ from metrics.observation import (
 )
 
 SUSPICIOUS = 0.6  # excess from which requests are compared by route
-
-YOUNGER = 0.75  # a node with less than this part of its peers' uptime is younger; otherwise all are equally warm
-SETTLE_S = 900.0  # after a start, in which a few slow requests may still be misses of a cache
-OLDER_QUARTER = 0.75  # quantile of the peers' uptimes for that, so that the middle of a rolling restart is young too
+OLDER_QUARTER = 0.75  # quantile of the peers' uptimes for `YOUNGER`, so that half way through a rollout is young too
 
 
 class PeerComparison:

@@ -21,14 +21,14 @@ from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.recurring_delays import RecurringDelays
 from metrics.fleet.sequential import SIGN_PEERS_MAX, Hypothesis, SequentialTest, clearest
 from metrics.fleet.single_clients import is_steadily_slow
+from metrics.fleet.slowed_servers import SlowedServers
 from metrics.fleet.statistics import TINY, best_quarter, group_quantile, group_sizes, sum_of_others, sum_of_peers
 from metrics.fleet.statuses import Statuses
 from metrics.fleet.usual_durations import (
+    FAR_SLOWER_TIMES,
     REQUESTS_MIN,
-    SLOWER_TIMES,
     UsualDurations,
     alike_up_to_ms,
-    least_difference_ms,
 )
 from metrics.kpi import SLOW_RATIO
 from metrics.observation import (
@@ -49,6 +49,7 @@ LATEST_S = 5.0  # over which a server's present mean duration is taken
 TRIAL_S = 60.0  # the same for one that gets few requests, or that is checked for an excuse
 PATIENCE_MS = 10_000.0  # after which clients are taken to have left, where the balancer does not see that
 PATIENCE_TIMES = 5.0  # the usual duration of a service, for which they wait in any case
+OVERTAKEN_TIMES = 1.25  # the former usual duration, in multiples of the present one
 LONG_PART = 0.2  # of the readings, which single long requests may rule
 CONFIRMING_PART = 0.5  # of the evidence that the windows require, which must remain beside all slow periods of peers
 BAD_SECONDS = Hypothesis(added_share=0.9, lasts_s=2.5, worse_by=SLOW_WORSE_BY, by_seconds=True)
@@ -60,12 +61,11 @@ class _Periods(NamedTuple):
     name: str
     length_s: float
     windows_s: tuple[float, ...]
-    slower_times: float  # of its usual duration, by which a server of a quick service may be slower for so long
 
 
 _PERIODS = (
-    _Periods(SLOW, 1.0, (5.0, 15.0, 60.0), SLOWER_TIMES),
-    _Periods("slightly slow", 5.0, (30.0, 60.0, 180.0), 0.75),
+    _Periods(SLOW, 1.0, (5.0, 15.0, 60.0)),
+    _Periods("slightly slow", 5.0, (30.0, 60.0, 180.0)),
 )
 
 
@@ -93,12 +93,14 @@ class SlowPeriods:
         on_trial: bool[N], the servers that get a part of their requests: on probation, or for a fault.
         tests: the sequential tests of slowness.
         far_slower: the one for servers that take more than twice as long as their peers.
+        slowed: the test for smaller differences that last; the caller adds the readings.
     """
 
     def __init__(self, statuses: Statuses, took_error_ms: float) -> None:
         self.slower_by_ms: PerNode = 0.0
         self.on_trial = np.zeros(0, np.bool_)
         self.far_slower = SequentialTest(BAD_SECONDS)
+        self.slowed = SlowedServers()
         self._delays = RecurringDelays()
         self.tests = (self.far_slower, *(kind.test for kind in self._delays.kinds))
         self._statuses = statuses
@@ -107,12 +109,11 @@ class SlowPeriods:
         self._service_of = np.zeros(0, np.int32)
         self._durations = RecentReadings(_PERIODS[-1].windows_s[-1])  # with the rows of `_Answers`
         self._slow = {periods: RecentReadings(periods.windows_s[-1]) for periods in _PERIODS}  # slow periods, and all
-        self._usual = {periods: UsualDurations(periods.length_s, periods.slower_times) for periods in _PERIODS}
+        self._usual = {periods: UsualDurations(periods.length_s) for periods in _PERIODS}
         self._tolerated_ms = np.zeros(0)  # the mean duration from which a server is far slower than its peers are now
         self._surplus_ms = np.zeros(0)  # by which its latest requests took longer than that
         self._unconfirmed = np.zeros(0)  # its answers in the latest reading, if only rounding may have made them slow
         self._drained_s = np.zeros(0)  # time of day at which the controller still had drained it; -inf before that
-        self._overtaken_s = np.zeros(0)  # the same for a limit of slowness that has fallen clearly below its former one
 
     @property
     def usual_ms(self) -> Floats:
@@ -127,12 +128,12 @@ class SlowPeriods:
             for usual in self._usual.values():
                 usual.rearrange(positions)
         self.far_slower.rearrange(positions)
+        self.slowed.rearrange(positions)
         self._delays.rearrange(positions)
         self.on_trial = rearranged(self.on_trial, positions)
         self._surplus_ms = rearranged(self._surplus_ms, positions)
         self._unconfirmed = rearranged(self._unconfirmed, positions)
         self._drained_s = rearranged(self._drained_s, positions, -np.inf)
-        self._overtaken_s = rearranged(self._overtaken_s, positions, -np.inf)
 
     def add(
         self,
@@ -153,8 +154,6 @@ class SlowPeriods:
             usual_ms = np.where(is_measure, mean_ms, np.nan)
             limit_ms = self._usual[periods].update(at_s, usual_ms, service_of, self.slower_by_ms)
             is_known &= np.isfinite(limit_ms)
-            fallen_ms = least_difference_ms(self._usual[periods].median_ms) / 2.0
-            self._overtaken_s[self._usual[periods].former_limit_ms > limit_ms + fallen_ms] = at_s
             # Periods that are longer than the time between two readings overlap, so each counts in part.
             part = min(1.0, length_s / periods.length_s)
             flags = np.array([is_known & (mean_ms > limit_ms), is_known], dtype=np.float32)
@@ -167,9 +166,7 @@ class SlowPeriods:
         recent, recent_ms = self._answers(at_s - LATEST_S)
         mean_ms = np.where((recent > 0.0) & ~self._statuses.is_other_kind, recent_ms / np.maximum(recent, 1.0), np.nan)
         usual_ms = np.fmax(group_quantile(mean_ms, group_of, 0.5)[group_of], self.usual_ms)
-        self._tolerated_ms = usual_ms + np.maximum(
-            least_difference_ms(usual_ms), np.maximum(self.slower_by_ms, usual_ms)
-        )
+        self._tolerated_ms = alike_up_to_ms(usual_ms, FAR_SLOWER_TIMES, self.slower_by_ms)
         surplus_ms = counts[Count.TOOK_MS] - answered * self._tolerated_ms
         self._surplus_ms = np.clip(self._surplus_ms, 0.0, self._took_error_ms) + surplus_ms
         looks_slow = surplus_ms > self._took_error_ms / 4.0
@@ -193,7 +190,8 @@ class SlowPeriods:
 
     def signals(self) -> list[RequestCounts]:
         """The signals "slow" and "slightly slow" at the time of the latest reading."""
-        return [self._signal(periods) for periods in _PERIODS]
+        slow, slightly_slow = map(self._signal, _PERIODS)
+        return [slow, self.slowed.added_to(slightly_slow, self._usual[_PERIODS[-1]], self.slower_by_ms)]
 
     def late_answers(self, counts: NDArray[np.float32]) -> NDArray[np.float32]:
         """float32[N], the latest good answers of servers that have taken longer on average than clients wait."""
@@ -209,11 +207,12 @@ class SlowPeriods:
         return np.asarray(~has_been_usual & np.isfinite([usual.limit_ms for usual in self._usual.values()]).any(axis=0))
 
     def overtaken(self) -> Bools:
-        """bool[N], the servers that are as fast as before, while the limit has lately fallen with their peers."""
-        is_overtaken = self._at_s - self._overtaken_s < _PERIODS[-1].windows_s[-1]
-        if is_overtaken.any():
-            answered, took_ms = self._durations.total(self._at_s - TRIAL_S, self._at_s)
-            is_overtaken &= took_ms <= answered * np.max([own.former_limit_ms for own in self._usual.values()], axis=0)
+        """bool[N], the servers that are as fast as before, while their peers have become quicker."""
+        is_overtaken = np.zeros_like(self.on_trial)
+        for usual in self._usual.values():
+            if (has_fallen := usual.former_median_ms > alike_up_to_ms(usual.median_ms, OVERTAKEN_TIMES)).any():
+                answered, took_ms = self._durations.total(self._at_s - TRIAL_S, self._at_s)
+                is_overtaken |= has_fallen & (took_ms <= answered * alike_up_to_ms(usual.former_median_ms))
         return is_overtaken
 
     def steadily_slow(self, servers: Indices) -> list[bool]:
@@ -237,7 +236,7 @@ class SlowPeriods:
             above_limit = slow.copy()
             for number, window_s in enumerate(periods.windows_s):
                 slow[number, suspects] *= self._is_slower(suspects, self._at_s - window_s, limit_ms[suspects])
-                self._level_alike(slow[number], measured[number], window_s, periods.slower_times)
+                self._level_alike(slow[number], measured[number], window_s)
             excess_max = self._beyond_peers(slow, above_limit, measured)
         proven, descriptions = None, dict[int, str]()
         if periods is _PERIODS[0]:
@@ -301,7 +300,7 @@ class SlowPeriods:
                 for among, count in ((server, own), (is_peer, peers))
             )
             tolerance_ms = np.broadcast_to(self.slower_by_ms, len(is_peer))[server]
-            tolerated_ms = peers_ms + max(peers_ms, least_difference_ms(peers_ms), tolerance_ms)
+            tolerated_ms = alike_up_to_ms(peers_ms, FAR_SLOWER_TIMES, tolerance_ms)
             of_peers = 0.0 if faults.counts is None else float(faults.counts.peers_bad[server])
             is_slower = (own_ms - tolerated_ms) * own > self._took_error_ms
             if is_slower and of_peers * own < SIGN_PEERS_MAX * delays * peers:
@@ -336,7 +335,7 @@ class SlowPeriods:
         """The answers of all servers after that time."""
         return _Answers(*self._durations.total(from_s, self._at_s).astype(np.float64))
 
-    def _level_alike(self, slow: Floats, measured: Floats, window_s: float, slower_times: float) -> None:
+    def _level_alike(self, slow: Floats, measured: Floats, window_s: float) -> None:
         """Give the same share of slow periods to all servers that are hardly slower than the best of their service.
 
         Both arrays are float64[N], of one window; `slow` is changed.
@@ -348,7 +347,7 @@ class SlowPeriods:
         answered, took_ms = self._durations.total(self._at_s - window_s, self._at_s, servers).astype(np.float64)
         mean_ms, group = took_ms / np.maximum(answered, 1.0), self._service_of[servers].astype(np.intp)
         best_ms = best_quarter(mean_ms, group)[group]
-        is_alike = mean_ms <= alike_up_to_ms(best_ms, slower_times)
+        is_alike = mean_ms <= alike_up_to_ms(best_ms)
         alike, group = servers[is_alike], group[is_alike]
         all_slow, all_measured = (np.bincount(group, periods[alike])[group] for periods in (slow, measured))
         slow[alike] = measured[alike] * all_slow / all_measured

@@ -25,6 +25,7 @@ import numpy as np
 
 from metrics.findings import Check, Measured, Trial, TrialResult
 from metrics.fleet.comparison import Basis, SignalComparison
+from metrics.fleet.mean_durations import TOLERATED
 from metrics.fleet.model import TRIAL_NATS, nats_between, share_nats
 from metrics.fleet.peer_findings import ComparedNodes, PeerFindings
 from metrics.fleet.usual_durations import REQUESTS_MIN, alike_up_to_ms
@@ -293,7 +294,7 @@ class _SlowestReading:
         return (
             self._readings >= RECORD_READINGS
             and answered >= max(REQUESTS_MIN, RECORD_SHARE_MIN * self._answered / self._readings)
-            and bool(took_ms / answered > alike_up_to_ms(self._mean_ms))
+            and bool(took_ms / answered > alike_up_to_ms(self._mean_ms, TOLERATED))
         )
 
 

@@ -1,18 +1,14 @@
 """Learns which mean durations are usual for the servers of a service, from the last ten minutes.
 
-    limit = max(median over the servers of the 90 % quantile of each server's means, M + max(D, M / 4))
+    limit = max(median over the servers of the 90 % quantile of each server's means, 1.75 M)
 
 A server whose own median has been above the limit since the first minute differs from the others, perhaps by design.
 
-M is the median of all means, and D is 2 M, from 5 to 20 ms. Periods in which most servers were slow do not count, as
-the cause is not theirs. A usual server is above the limit in a tenth of its periods at most, and one bad server among
-several does not move it.
+M is the median of all means. Periods in which most servers were slow do not count, as the cause is not theirs. A usual
+server is above the limit in a tenth of its periods at most, and one bad server among several does not move it.
 
-Longer periods may have a smaller multiple of M in D. It applies to a server that has been that quick itself, and whose
-peers still are.
-
-The limit also falls if most servers become quicker, by a better release or by an error page with status 200. For a
-server that stays as it was, the former limit is kept beside the new one.
+M also falls if most servers become quicker, by a better release or by an error page with status 200. For a server that
+stays as it was, the former M is kept beside the new one.
 """
 
 from collections import deque
@@ -20,8 +16,8 @@ from collections import deque
 import numpy as np
 from numpy.typing import NDArray
 
+from metrics.fleet.mean_durations import RANKED_TIMES
 from metrics.fleet.positions import rearranged
-from metrics.fleet.statistics import group_quantile
 from metrics.observation import Floats, PerNode
 
 REQUESTS_MIN = 3  # in a period, or its mean is too uncertain
@@ -29,37 +25,29 @@ MEMORY_S = 600.0
 LEARN_S = 60.0  # of counts before a duration can be unusual
 SAMPLE_S = 3.0  # between two stored periods, because adjacent ones are nearly equal
 LEARN_EVERY = 10  # ticks, in each of which a part of the services is due
-SLOWER_MS = 20.0  # tolerated above the median, unless that is over `SLOWER_TIMES` the median itself
-SLOWER_TIMES = 2.0
-SLOWER_MIN_MS = 5.0  # always tolerated, since counters have whole milliseconds
-SLOWER_SHARE = 0.25  # of the median, which is always tolerated
+SLOWER_TIMES = 1.75  # multiple of the usual duration from which a period is slow
+FAR_SLOWER_TIMES = 2.0  # and from which a few seconds are a fault
+RESOLUTION_MS = 5.0  # counters have whole milliseconds, and a difference of a few of them may be rounding
 USUAL_SHARE = 0.9  # of a usual server's periods
 
 
-def least_difference_ms(usual_ms: PerNode, times: float = SLOWER_TIMES) -> PerNode:
-    """The smallest difference to this duration that may matter to users, and that counters can show."""
-    return np.clip(times * usual_ms, SLOWER_MIN_MS, SLOWER_MS)
-
-
-def alike_up_to_ms(usual_ms: PerNode, times: float = SLOWER_TIMES) -> PerNode:
-    """The duration up to which a server is no slower than peers with this one."""
-    return usual_ms + np.maximum(least_difference_ms(usual_ms, times), SLOWER_SHARE * usual_ms)
+def alike_up_to_ms(usual_ms: PerNode, times: float = SLOWER_TIMES, tolerated_ms: PerNode = 0.0) -> PerNode:
+    """A multiple of the usual duration, or more if counters could not show that difference, or if it is tolerated."""
+    return np.maximum(times * usual_ms, usual_ms + np.maximum(tolerated_ms, RESOLUTION_MS))
 
 
 class UsualDurations:
-    """The limits for periods of one length, in seconds, in which a server may become slower by `slower_times` M."""
+    """The limits for periods of one length, in seconds."""
 
-    def __init__(self, length_s: float, slower_times: float = SLOWER_TIMES) -> None:
-        self._slower_times = slower_times
+    def __init__(self, length_s: float) -> None:
         self._every_s = max(length_s, SAMPLE_S)
         self._means: deque[tuple[float, NDArray[np.float32]]] = deque()
         self._ticks = 0
         self.limit_ms = np.zeros(0)  # float64[N], infinite until there are enough samples
         self.median_ms = np.zeros(0)  # float64[N], M of each one's service; 0 until then
         self.has_been_usual = np.zeros(0, np.bool_)  # bool[N], False for servers that differ
-        # float64[N], the limit if it only fell as far as the server's own durations have ever done; 0 until it is known
-        self.former_limit_ms = np.zeros(0)
-        self._own_limit_ms = np.zeros(0)  # the lowest limit that the server's own means have given
+        self.has_been_alike = np.zeros(0, np.bool_)  # bool[N], whether its own median has ever been about M
+        self.former_median_ms = np.zeros(0)  # float64[N], M if it had only fallen as far as the server's own median
 
     def update(self, at_s: float, mean_ms: Floats, service_of: NDArray[np.int32], tolerated_ms: PerNode) -> Floats:
         """Learn from a period that has just ended, and return the limit of each server, float64[N], ms.
@@ -68,9 +56,9 @@ class UsualDurations:
         The limit is at least `tolerated_ms` above the median.
         """
         if len(self.limit_ms) != len(mean_ms):
-            self.limit_ms, self.has_been_usual = np.full(len(mean_ms), np.inf), np.zeros(len(mean_ms), np.bool_)
-            self.median_ms, self.former_limit_ms = np.zeros((2, len(mean_ms)))
-            self._own_limit_ms = np.full(len(mean_ms), np.inf)
+            self.limit_ms = np.full(len(mean_ms), np.inf)
+            self.median_ms, self.former_median_ms = np.zeros((2, len(mean_ms)))
+            self.has_been_usual, self.has_been_alike = np.zeros((2, len(mean_ms)), np.bool_)
         if not self._means or at_s - self._means[-1][0] >= self._every_s:
             self._means.append((at_s, mean_ms.astype(np.float32)))
         while self._means[0][0] <= at_s - MEMORY_S:
@@ -80,17 +68,16 @@ class UsualDurations:
             self._learn(service_of)
         self.limit_ms = np.maximum(self.limit_ms, self.median_ms + tolerated_ms)
         self.has_been_usual |= np.greater(tolerated_ms, 0.0) & (mean_ms <= self.limit_ms) & np.isfinite(self.limit_ms)
-        beside_peers_ms = alike_up_to_ms(group_quantile(mean_ms, service_of, 0.5)[service_of], self._slower_times)
-        return np.fmax(self.limit_ms, np.minimum(beside_peers_ms, alike_up_to_ms(self.median_ms)))
+        return self.limit_ms
 
     def rearrange(self, positions: NDArray[np.intp]) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
         self._means = deque((at_s, rearranged(row, positions, np.nan)) for at_s, row in self._means)
         self.limit_ms = rearranged(self.limit_ms, positions, np.inf)
         self.median_ms = rearranged(self.median_ms, positions)
-        self.former_limit_ms = rearranged(self.former_limit_ms, positions)
-        self._own_limit_ms = rearranged(self._own_limit_ms, positions, np.inf)
+        self.former_median_ms = rearranged(self.former_median_ms, positions)
         self.has_been_usual = rearranged(self.has_been_usual, positions, new=True)  # it should be like the others
+        self.has_been_alike = rearranged(self.has_been_alike, positions)
 
     def _learn(self, service_of: NDArray[np.int32]) -> None:
         """Renew the limits of the services that are due."""
@@ -107,20 +94,15 @@ class UsualDurations:
         servers = np.arange(len(due))
         highest = means[rank, servers]  # float32[n], what each server exceeds in a tenth of its periods
         median = means[np.maximum(samples - 1, 0) // 2, servers]
-        own_limit_ms = np.maximum(highest, alike_up_to_ms(median, self._slower_times))
-        self._own_limit_ms[due] = np.fmin(self._own_limit_ms[due], own_limit_ms)
         for service in np.unique(service_of[due]):
             own = (service_of[due] == service) & (samples > 0)
             if own.any():
                 self.median_ms[due[own]] = middle = float(_row_medians(means[:, own].reshape(1, -1))[0])
-                usual = float(np.median(highest[own]))
-                least, most = (
-                    max(usual, alike_up_to_ms(middle, times)) for times in (self._slower_times, SLOWER_TIMES)
-                )
-                self.limit_ms[due[own]] = limit = np.clip(self._own_limit_ms[due[own]], least, most)
+                self.limit_ms[due[own]] = limit = max(float(np.median(highest[own])), alike_up_to_ms(middle))
                 self.has_been_usual[due[own]] |= median[own] <= limit
-                kept_ms = np.minimum(self.former_limit_ms[due[own]], self._own_limit_ms[due[own]])
-                self.former_limit_ms[due[own]] = np.maximum(kept_ms, limit)
+                self.has_been_alike[due[own]] |= median[own] <= RANKED_TIMES * middle
+                kept_ms = np.minimum(self.former_median_ms[due[own]], median[own])
+                self.former_median_ms[due[own]] = np.maximum(kept_ms, middle)
         self.has_been_usual[due[samples == 0]] = True
 
 

@@ -15,6 +15,8 @@ from metrics.observation import Activity, Count
 STEP_S = 30.0
 LONGEST_S = 900.0  # a server that is slow for longer has another fault
 STARTS_MAX = 6  # the latest ones
+SETTLE_S = 900.0  # after a start, in which slight slowness, or a few slow requests, may still be misses of a cache
+YOUNGER = 0.75  # a server with less than this part of its peers' uptime is younger; otherwise all are equally warm
 
 
 def learned_warm_up_s(totals: Iterable[Activity], service_of: NDArray[np.int32]) -> float | None:

@@ -18,25 +18,12 @@ from controller.fleet.prometheus_client import Moment, Prometheus, Span, Table
 from controller.fleet.services import Services
 from controller.fleet.signal_kinds import READ_EVERY_S, Slow
 from controller.fleet.sources.prometheus.scrape import Scrape
-from metrics.fleet.mean_durations import RANKED_TIMES, TOLERATED, MeanDurations
-from metrics.fleet.peers import SETTLE_S
+from metrics.fleet.mean_durations import INTERVAL_MIN_S, RANKED_TIMES, TOLERATED, MeanDurations, with_slower_servers
 from metrics.fleet.positions import previous_positions
 from metrics.fleet.statistics import TINY
-from metrics.observation import (
-    Bools,
-    Floats,
-    Indices,
-    NodeId,
-    Observation,
-    ProvenFaults,
-    RequestCounts,
-    SlowerServers,
-    Topology,
-    fleet_of,
-)
-from metrics.time_text import duration
+from metrics.fleet.warm_up import SETTLE_S
+from metrics.observation import Bools, Floats, Indices, NodeId, Observation, RequestCounts, Topology, fleet_of
 
-INTERVAL_MIN_S = 10.0  # shorter scrapes are combined, so that quiet servers have peers in the same interval
 GAP_MAX_S = 600.0  # between two intervals, after which the test begins again
 EXAMINED_MAX = 2  # servers in an interval, as each takes three queries
 EXAMINE_AGAIN_S = 60.0
@@ -171,14 +158,11 @@ class SlowerServerFinder:
         in_doubt = self._test.on_trial & fleet.servers.active()
         if not (is_at_fault | in_doubt).any():
             return observation
-        texts = {
-            number: _description(self._result, number, 1000.0 * slow.unit_s, self._allowed_times(self._nodes[number]))
-            for number in np.flatnonzero(is_at_fault).tolist()
-        }
+        unit_ms, allowed = 1000.0 * slow.unit_s, np.ones(len(self._nodes))
+        allowed[is_at_fault] = [self._allowed_times(self._nodes[number]) for number in np.flatnonzero(is_at_fault)]
+        in_ms = self._result._replace(own=self._result.own * allowed * unit_ms, peers=self._result.peers * unit_ms)
         counts = tuple(
-            replace(own, proven=_proven(own, self._result, is_at_fault), descriptions=texts, in_doubt=in_doubt)
-            if own.name == slow.name
-            else own
+            replace(with_slower_servers(own, in_ms, is_at_fault), in_doubt=in_doubt) if own.name == slow.name else own
             for own in fleet.counts.requests
         )
         return replace(observation, fleet=fleet.with_counts(requests=counts))
@@ -191,20 +175,6 @@ def _interval_ends(times_s: Sequence[float], last_s: float, apart_s: float) -> l
         if at_s - ends[-1] >= apart_s:
             ends.append(at_s)
     return ends[1:]
-
-
-def _proven(counts: RequestCounts, result: SlowerServers, is_at_fault: Bools) -> ProvenFaults:
-    """The faults in the form of other sequential tests: all requests since their start count as slow."""
-    requests = np.nan_to_num(counts.of[-1]) / counts.windows_s[-1] * result.age_s * is_at_fault
-    share = np.nan_to_num(counts.bad[-1]) / np.fmax(counts.of[-1], 1.0)
-    peers_share = np.full_like(share, np.nan)
-    return ProvenFaults(result.excess * is_at_fault, requests, share, peers_share, result.age_s * is_at_fault)
-
-
-def _description(result: SlowerServers, number: int, unit_ms: float, allowed: float) -> str:
-    own_ms, peers_ms = result.own[number] * allowed * unit_ms, result.peers[number] * unit_ms
-    times = " ms, peers ".join(f"{ms:,.0f}" if ms >= 10.0 else f"{ms:.2g}" for ms in (own_ms, peers_ms))  # noqa: PLR2004
-    return f"response time {times} ms, for {duration(float(result.age_s[number]))}"
 
 
 def _explanation(

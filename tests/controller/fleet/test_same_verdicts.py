@@ -10,7 +10,6 @@ from itertools import product
 
 import numpy as np
 import pytest
-from counted_servers import CountedServers, steady
 from fleet_nodes import serving
 from real_servers import need
 from request_traffic import changed, faults_in, healthy, hit
@@ -161,15 +160,3 @@ def test_every_source_gives_the_same_verdict_at_every_scale(source, requests, tm
     """Exactly the servers with a fault are bad, within seven minutes."""
     found = {(*SERVICES[server // SERVERS], int(server % SERVERS)) for server in source(requests, tmp_path)}
     assert found == {(fault, median_ms, 0) for fault, median_ms in SERVICES if FAULTS[fault][-1]}
-
-
-def test_counters_judge_a_quick_server_beside_its_past_and_its_peers():
-    """One server has always taken twice as long as the 9 ms of its peers, and then all of them slow down a little."""
-    servers = CountedServers(seed=1, count=5, rate=200.0, draw=lambda *args: 0.42 * steady(*args))
-    evidence = ActivityEvidence(SAMPLES)
-    for slower_ms in ({0: 9.0}, dict.fromkeys(range(5), 11.0)):
-        for activity in servers.seconds(90, slower_ms=slower_ms):
-            evidence.add(activity, np.zeros(5, np.int32))
-        signals = evidence.signals()
-        assert excuses(evidence, signals) == {}
-        assert not any((counts.bad > 0.1 * counts.of).any() for counts in signals)
