@@ -29,6 +29,7 @@ QUIET_BY_CHANCE = 1.4  # ratio to that level which needs no queue
 MAY_QUEUE = 0.5  # open requests of a typical node from which requests may wait for each other
 BUSY_PERIOD = 15.0  # response times for which a busy period may last by chance
 BUSY_PERIOD_MAX_S = 45.0
+OUTLASTED_S = 2.0 * BUSY_PERIOD_MAX_S  # a proof that reaches so far back needs no further wait
 LONG_REQUEST = 100.0  # response times that one request in millions takes, if their logarithm varies by 1
 HANGING = 0.9  # share of requests without an answer
 HISTORY_TICKS = 120  # from which the sensitivity is estimated
@@ -149,19 +150,19 @@ class Workload:
 
         Means still show a busy period for a window after its end. If IACE `acts`, a node that has no weight for a small
         first step must outlast that as well. Where requests hardly queue, a single long one still stops a node that has
-        one worker, and that looks like a hang.
+        one worker. That looks like a hang, and like slowness until the node has caught up.
         """
         chance_s, partly = np.zeros(len(suspects)), view.servers.partly
         suspects = suspects & ~self.fails(view, critical)
         if partly is not None:  # with a part of its requests a node has no queue by chance
             suspects &= ~partly
-        for group in np.unique(view.topology.cluster_of[suspects]).tolist():
+        for group in set(view.topology.cluster_of[suspects].tolist()):
             nodes = view.active & (view.topology.cluster_of == group)
             usual = self.usual(nodes)
             if usual is not None and usual.open >= MAY_QUEUE:
                 # The busier a queue is, the longer are its busy periods. In them it still answers, unlike a hang.
                 longer = np.where(hanging(view), 1.0, 1.0 + self.sensitivity(nodes & ~suspects).value)
-                lasts_s = busy_period_s(usual.duration_s * longer)
+                lasts_s = busy_period_s(usual.duration_s * longer) * (_proven_for_s(view) < OUTLASTED_S)
                 if acts and not self._has_instants:
                     has_weight = view.among(view.servers.adjustable)
                     lasts_s = lasts_s + np.where(has_weight | hanging(view), 0.0, self._window_s + self._tick_s)
@@ -170,7 +171,10 @@ class Workload:
                 chance_s = np.where(nodes & suspects, lasts_s, chance_s)
             elif (peers := self.usual(nodes & ~suspects)) is not None:
                 long_request_s = min(LONG_REQUEST * peers.duration_s, PATIENCE_S)
-                chance_s[nodes & suspects & _is_waiting(view, critical)] = max(long_request_s - ANSWER_S, 0.0)
+                busy = min(peers.open, MAY_QUEUE)
+                stopped_s = (long_request_s - ANSWER_S) * _is_waiting(view, critical)
+                catching_up_s = long_request_s * busy / (1.0 - busy)
+                chance_s = np.where(nodes & suspects, np.maximum(stopped_s, catching_up_s), chance_s)
         return chance_s
 
     def fails(self, view: NodeView, critical: float) -> Bools:
@@ -224,6 +228,12 @@ def _is_waiting(view: NodeView, critical: float) -> Bools:
     """bool[N], the nodes that look bad by their unanswered requests."""
     waiting = [number for number, own in enumerate(view.findings.counts.requests) if own.is_waiting]
     return np.asarray((view.findings.signal_scores[:, waiting] > view.findings.limit(critical)).any(axis=1))
+
+
+def _proven_for_s(view: NodeView) -> Floats:
+    """float64[N], for how long the proven fault of each node has lasted; 0 without one."""
+    proofs = (own.proven for own in view.findings.counts.requests if own.proven is not None)
+    return np.asarray(np.max([np.zeros(len(view.active)), *(own.age_s * (own.excess > 1.0) for own in proofs)], axis=0))
 
 
 def busy_period_s(duration_s: PerNode) -> PerNode:

@@ -89,6 +89,19 @@ def test_one_long_request_at_a_single_worker_is_no_hang():
     assert not governed.of(EventKind.ISOLATION_INTENDED)
 
 
+def test_the_backlog_after_a_long_request_is_no_slowness():
+    """A request of 2.5 s stops a single worker, which then needs three more seconds to catch up."""
+
+    class WithLongRequest(QueueingServers):
+        def __init__(self, service):
+            super().__init__(service)
+            at_s, _, luck = self._arrivals[1200]
+            self._arrivals[1200] = at_s, 2.5, luck
+
+    service = replace(SITE, workers=1, rate=4.0, load=0.4, length_s=95.0)
+    assert not GovernedQueues(service, simulate=WithLongRequest).run().of(EventKind.ISOLATION_INTENDED)
+
+
 def test_a_server_that_hangs_is_drained_although_leastconn_spares_it():
     """It gets a request only now and then, and five without an answer prove its fault."""
     service = replace(SITE, servers=10, workers=2, rate=4.0, load=0.1, balance="leastconn", fault="hangs")
