@@ -149,7 +149,7 @@ class Services:
         pairs = zip(numbers.tolist(), nodes, strict=True)
         return list(dict.fromkeys((number, services[service_of[node]]) for number, node in pairs if node in service_of))
 
-    def slower_by_s(self, signal: Signal, service: ServiceId) -> float:
+    def slower_by_s(self, signal: Signal, service: ServiceId) -> float | None:
         """The service's setting `slower_by_s` for a signal."""
         return self.settings(service).signals[signal.name].slower_by_s
 

@@ -23,7 +23,7 @@ from controller.fleet.prometheus_client import NATIVE_HISTOGRAM, Moment, Prometh
 from controller.fleet.promql import Selector, parse_selector
 from controller.fleet.request_labels import failed_calls
 from controller.fleet.signal_settings import SignalKind, SignalSettings
-from metrics.fleet.histograms import median_duration, slow_requests
+from metrics.fleet.histograms import duration_at, slow_buckets, slow_requests
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Floats, GaugeValues, RequestCounts, RouteCounts, ServiceId, Topology
 
@@ -168,7 +168,7 @@ class ServiceLookup(Protocol):
     def of_series(self, series: Sequence[Labels], signal: Signal) -> list[tuple[int, ServiceId]]:
         """All pairs of a series, by its index, and one of its services."""
 
-    def slower_by_s(self, signal: Signal, service: ServiceId) -> float:
+    def slower_by_s(self, signal: Signal, service: ServiceId) -> float | None:
         """The service's setting `slower_by_s` for a signal."""
 
 
@@ -315,6 +315,8 @@ class Stall(Gauge):
 
 READ_EVERY_S = 600.0
 YOUNG_EVERY_S = 60.0
+USUAL_SHARE = 0.93  # of a service's requests are not slow by default, so that `slow_ratio` is within its limit,
+USUAL_TIMES_MAX = 5.0  # unless they take this multiple of its median: they may be those of a bad server
 READINGS = 6  # number of medians, of which the middle one is used
 MONOTONE = 0.98  # least part of the requests in a smaller bucket, as Prometheus extrapolates each separately
 OTHERS_MAX = 6  # buckets among which nodes have their smallest
@@ -346,7 +348,7 @@ Bounds: TypeAlias = Mapping[str, SlowBound | str]
 class SlowBounds:
     """Reads and caches the bounds of one histogram, by service.
 
-    A request is slow if it takes longer than the next bucket's bound above its service's median plus a tolerance.
+    A request is slow if it takes longer than the next bucket's bound above what is usual for its service.
 
     The median is read every ten minutes, at the same times in every process, so that a backtest uses the same bounds as
     the controller did. The bound follows the median of the last six such values, so neither a scan with thousands of
@@ -541,11 +543,11 @@ def _is_mixed(buckets: Buckets) -> bool:
     return any(larger < MONOTONE * smaller for smaller, larger in pairwise(upto))
 
 
-def find_bound(readings: Sequence[Buckets], slower_by_s: float, unit_s: float = 1.0) -> SlowBound | None:
+def find_bound(readings: Sequence[Buckets], slower_by_s: float | None, unit_s: float = 1.0) -> SlowBound | None:
     """The bound of "slow"; None with too few requests, or without a bucket above the threshold.
 
-    `readings` has the requests of all nodes up to each bound in several windows. The middle one of the windows' medians
-    may be exceeded by `slower_by_s`; `unit_s` is the unit of the labels.
+    `readings` has the requests of all nodes up to each bound in several windows, of which the middle one counts.
+    `unit_s` is the unit of the labels.
     """
     windows = [_counts(reading) for reading in readings]
     enough = [window for window in windows if window.get(math.inf, 0.0) >= REQUESTS_MIN]
@@ -554,16 +556,16 @@ def find_bound(readings: Sequence[Buckets], slower_by_s: float, unit_s: float = 
         if together.get(math.inf, 0.0) < REQUESTS_MIN:
             return None
         enough = [together]
-    medians = [
-        median_duration(np.array([window[bound] for bound in sorted(window)]), np.array(sorted(window)))
-        for window in enough
-    ]
-    least_s = median_low(medians) * unit_s + slower_by_s
-    bounds = {bound for window in enough for bound in window if math.isfinite(bound) and bound * unit_s >= least_s}
-    if not bounds:
+    tables = [np.array(sorted(window.items())).T for window in enough]
+    median_s, high_s = (
+        median_low(duration_at(share, upto, bounds) for bounds, upto in tables) * unit_s for share in (0.5, USUAL_SHARE)
+    )
+    bounds, least_s = sorted({math.inf}.union(*enough)), min(high_s, USUAL_TIMES_MAX * median_s)
+    bound = bounds[int(slow_buckets(np.array(bounds) * unit_s, median_s, least_s, slower_by_s))]
+    if math.isinf(bound):
         return None
-    labels = {label for reading in readings for label in reading if float(label) == min(bounds)}
-    return SlowBound(min(bounds) * unit_s, tuple(sorted(labels)))
+    labels = {label for reading in readings for label in reading if float(label) == bound}
+    return SlowBound(bound * unit_s, tuple(sorted(labels)))
 
 
 def _counts(reading: Buckets) -> dict[float, float]:

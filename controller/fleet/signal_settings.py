@@ -56,11 +56,11 @@ class SignalSettings(Section):
         description="Histogram of how long requests took, by its name without `_bucket`; in seconds, unless the name "
         "ends with `_milliseconds`, `_millis` or `_ms`.",
     )
-    slower_by_s: float = number(
-        0.05,
+    slower_by_s: float | None = number(
+        None,
         "s",
-        "With `histogram`: a request is slow from the next bucket above its service's median plus this. Setting "
-        "it, or `worse_by`, turns the test of mean durations off.",
+        "With `histogram`: a request is slow from the next bucket above its service's median plus this. Not set: "
+        "two to five times the median. Setting it, or `worse_by`, turns the test of mean durations off.",
         ge=0,
     )
     worse_by: float | None = number(
@@ -78,7 +78,7 @@ class SignalSettings(Section):
     @property
     def has_limits(self) -> bool:
         """Whether they say how much worse a node may be, in place of the defaults."""
-        return self.worse_by is not None or "slower_by_s" in self.model_fields_set
+        return self.worse_by is not None or self.slower_by_s is not None
 
     @property
     def _configured(self) -> set[str]:

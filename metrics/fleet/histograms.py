@@ -1,8 +1,8 @@
 """Decides which requests in a histogram of durations are slow, route by route.
 
-Each route has its own threshold: the first bucket above its median plus a tolerance. A node only stands out if it is
-clearly slower than its peers, not just a little: the peers' requests count as slow from a shorter duration on, so that
-a node whose requests take up to `TIMES_SLOWER` as long looks like its peers, wherever the buckets end.
+Each route has its own threshold: see `slow_buckets`. A node only stands out if it is clearly slower than its peers,
+not just a little: the peers' requests count as slow from a shorter duration on, so that a node whose requests take up
+to `TIMES_SLOWER` as long looks like its peers, wherever the buckets end.
 
 Lost packets and memory pressure delay few requests, but by a lot. So requests are counted a second time, with
 `TIMES_FAR_SLOWER`. Older machines and nightly jobs stay below that, and so a smaller share of requests can be a fault.
@@ -17,7 +17,8 @@ from numpy.typing import NDArray
 
 from metrics.fleet.routes import usual_on_routes
 from metrics.fleet.statistics import group_quantile, sum_of_others_along
-from metrics.observation import Bools, Floats, RouteCounts
+from metrics.fleet.usual_durations import FAR_SLOWER_TIMES
+from metrics.observation import Bools, Floats, PerNode, RouteCounts
 
 TIMES_SLOWER = 1.3
 TIMES_FAR_SLOWER = 1.5
@@ -33,7 +34,7 @@ ROUTE_REQUESTS_MIN = 15.0  # for a statement about the speed of a route
 
 
 def slow_requests(
-    nodes: NDArray[np.intp], routes: tuple[str, ...], upto: Floats, bounds_s: Floats, slower_by_s: float
+    nodes: NDArray[np.intp], routes: tuple[str, ...], upto: Floats, bounds_s: Floats, slower_by_s: float | None
 ) -> RouteCounts:
     """Count the requests above each route's threshold; routes without a bucket above it are left out.
 
@@ -45,12 +46,14 @@ def slow_requests(
         routes: the name of each.
         upto: float64[W, M, R, B], the requests up to each bucket's bound in each window; NaN without that bucket.
         bounds_s: float64[B], these bounds in any order.
-        slower_by_s: by how much a route's median may be exceeded.
+        slower_by_s: by how much a route's median may be exceeded; None for the default.
     """
     order = np.argsort(bounds_s, kind="stable")
     bounds_s, upto = bounds_s[order], np.maximum.accumulate(_with_all_buckets(upto[..., order]), axis=-1)
-    medians_s = np.array([median_duration(own, bounds_s) for own in upto[-1].sum(axis=0)])
-    first = np.searchsorted(bounds_s, medians_s + slower_by_s - 1e-9)
+    medians_s = np.array([duration_at(0.5, own, bounds_s) for own in upto[-1].sum(axis=0)])
+    # On a quick route, users notice no smaller difference than the service's median.
+    noticed_s = medians_s + duration_at(0.5, upto[-1].sum(axis=(0, 1)), bounds_s)
+    first = slow_buckets(bounds_s, medians_s, noticed_s, slower_by_s)
     above = np.where((first < len(bounds_s) - 1)[:, None], upto[..., -1:] - upto, 0.0)
     total = np.where(first < len(bounds_s) - 1, upto[..., -1], 0.0)
     tried = [np.minimum(first + more, max(len(bounds_s) - 2, 0)) for more in range(BOUNDS_TRIED)]
@@ -79,17 +82,29 @@ def slow_requests(
     )
 
 
-def median_duration(upto: Floats, bounds: Floats) -> float:
-    """The median as `histogram_quantile` has it, from the requests up to each bound, ascending.
+def slow_buckets(bounds_s: Floats, medians_s: PerNode, least_s: PerNode, slower_by_s: float | None) -> NDArray[np.intp]:
+    """For each median, the index of the first bound above which a request is slow; the last bound is infinite.
+
+    That is `slower_by_s` above the median. By default it is twice the median, or `least_s` if that is more, as far as
+    the buckets reach.
+    """
+    if slower_by_s is not None:
+        return np.asarray(bounds_s.searchsorted(medians_s + slower_by_s - 1e-9))
+    least_s = np.maximum(FAR_SLOWER_TIMES * medians_s, least_s)
+    return np.asarray(np.minimum(bounds_s.searchsorted(least_s - 1e-9), len(bounds_s) - 1 - np.isfinite(medians_s)))
+
+
+def duration_at(share: float, upto: Floats, bounds: Floats) -> float:
+    """A quantile as `histogram_quantile` has it, from the requests up to each bound, ascending.
 
     Requests are evenly spread within a bucket. It is infinite above the last finite bound, and without requests.
     """
-    half = upto[-1] / 2
-    bucket = int(np.argmax(upto >= half))
+    rank = share * upto[-1]
+    bucket = int(np.argmax(upto >= rank))
     if upto[-1] <= 0.0 or bucket == len(bounds) - 1:
         return math.inf
     low, below = (0.0, 0.0) if bucket == 0 else (bounds[bucket - 1], upto[bucket - 1])
-    return float(low + (bounds[bucket] - low) * (half - below) / max(upto[bucket] - below, 1e-9))
+    return float(low + (bounds[bucket] - low) * (rank - below) / max(upto[bucket] - below, 1e-9))
 
 
 def _with_all_buckets(upto: Floats) -> Floats:

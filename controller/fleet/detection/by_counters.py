@@ -267,7 +267,7 @@ def slower_by_ms(services: Services, topology: Topology) -> PerNode:
 
     def of_service(service: ServiceId) -> float:
         slow = services.settings(service).signals.get("slow")
-        return 0.0 if slow is None or slow.kind is not None else 1000.0 * slow.slower_by_s
+        return 0.0 if slow is None or slow.kind is not None else 1000.0 * (slow.slower_by_s or 0.0)
 
     return services.limits(topology, of_service)
 

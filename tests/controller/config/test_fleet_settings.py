@@ -53,7 +53,7 @@ def test_a_service_can_have_separate_limits(tmp_path):
     config = read(tmp_path, f"{FLEET}{own}[services.'s*']\nfleet.signals.errors.worse_by = 0.1\n")
     search, shop, other = map(config.fleet_of, ("search", "shop", "other"))
     assert (search.bad_min, search.signals["slow"].slower_by_s, search.signals["errors"].worse_by) == (50, 0.3, 0.1)
-    assert (shop.bad_min, shop.signals["slow"].slower_by_s, shop.signals["errors"].worse_by) == (5, 0.05, 0.1)
+    assert (shop.bad_min, shop.signals["slow"].slower_by_s, shop.signals["errors"].worse_by) == (5, None, 0.1)
     assert other == config.fleet
     assert search.signals["slow"].histogram == config.fleet.signals["slow"].histogram
     assert read(tmp_path, effective(config)).services == config.services

@@ -87,12 +87,12 @@ def test_requests_above_the_threshold_are_slow():
     """Requests above the threshold are slow, and a node without that bucket has no requests that count."""
     unknown = make_signal("slow", SignalSettings(histogram="took_seconds"))
     signal = unknown.at(Span(1200.0, 1.0), services_of(histogram="took_seconds"), QUICK, 0.0)
-    assert signal.queries(WINDOWS_S, ())[3] == 'sum by (instance) (increase(took_seconds_bucket{le="0.1"}[5s]))'
+    assert signal.queries(WINDOWS_S, ())[3] == 'sum by (instance) (increase(took_seconds_bucket{le="0.05"}[5s]))'
     rows = np.array([[10.0, 10, 10]] * 3 + [[8, 10.1, NAN]] * 3)
     counts = signal.read(WINDOWS_S, rows, nodes(3))
     np.testing.assert_array_equal(counts.bad[0], [2, 0, NAN])
     np.testing.assert_array_equal(counts.of[0], [10, 10, NAN])
-    assert (counts.kpi, counts.meaning) == ("slow_ratio", "over 100 ms")
+    assert (counts.kpi, counts.meaning) == ("slow_ratio", "over 50 ms")
     assert np.isnan(unknown.read(WINDOWS_S, rows[:3], nodes(3)).of).all()
 
 
@@ -113,6 +113,22 @@ def test_threshold_is_a_bucket_above_the_median(buckets, expected):
     assert find_bound([buckets], 0.05) == expected
 
 
+@pytest.mark.parametrize("scale", [0.001, 1.0])
+@pytest.mark.parametrize(
+    ("upto", "expected"),
+    [
+        pytest.param({5: 50, 10: 600, 15: 1000, 25: 1000, 50: 1000}, 25, id="steady: twice the median"),
+        pytest.param({5: 300, 10: 550, 25: 850, 40: 950, 50: 970}, 40, id="wide: few usual requests are slow"),
+        pytest.param({5: 50, 10: 600, 25: 750, 50: 750, 100: 1000}, 50, id="one server of four is slow"),
+        pytest.param({5: 50, 10: 600, 15: 1000}, 15, id="the buckets end early"),
+    ],
+)
+def test_the_default_threshold_follows_the_scale_of_a_service(upto, expected, scale):
+    """A service of 9 ms and one of 9 s get the same threshold, in multiples of their medians."""
+    buckets = {str(bound * scale): requests for bound, requests in upto.items()} | {"+Inf": 1000}
+    assert find_bound([buckets], None).seconds == expected * scale
+
+
 def test_many_fast_responses_do_not_change_the_threshold():
     """The threshold follows the median of recent windows, and windows with few requests are combined."""
     usual, scanned = {"0.01": 0, "0.1": 0, "0.25": 200, "+Inf": 200}, {"0.01": 8000, "0.25": 8200, "+Inf": 8200}
@@ -131,7 +147,7 @@ def test_first_threshold_of_a_fleet_is_replaced():
     times_s = (605.0, 610.0, 650.0, 661.0, 1201.0, 1260.0)
     services = services_of(histogram="took_seconds")
     bounds = [signal.at(Span(at_s, 1.0), services, prometheus, 0.0).bounds.get("") for at_s in times_s]
-    assert [bound and bound.seconds for bound in bounds] == [None, 1.0, 1.0, 0.1, 0.1, 0.1]
+    assert [bound and bound.seconds for bound in bounds] == [None, 1.0, 1.0, 0.05, 0.05, 0.05]
     assert prometheus.query_times_s[READINGS - 1 :] == [600.0, 605.0, 610.0, 661.0, 1200.0]
 
 
@@ -175,7 +191,7 @@ def test_process_counts_for_each_of_its_services():
     labels = [{"instance": "10.0.0.1:80", **bucket} for bucket in HOUR]
     past = SimpleNamespace(ask=lambda _queries, span, _ends_s: [Table(labels, np.full((span.count, 4), 1000.0))])
     signal = make_signal("slow", SignalSettings(histogram="took_seconds")).at(Span(1200.0, 1.0), services, past, 0.0)
-    assert signal.bounds == dict.fromkeys(("shop", "api"), SlowBound(0.1, ("0.1",)))
+    assert signal.bounds == dict.fromkeys(("shop", "api"), SlowBound(0.05, ("0.05",)))
 
 
 def test_new_service_gets_a_threshold_soon():
