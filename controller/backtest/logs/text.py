@@ -109,7 +109,8 @@ def _lines(document: Json) -> Iterator[str]:
     log, recording = document["log"], document["recording"]
     span = f", {span_text(recording['first_s'], recording['last_s'], moment)}" if log["requests"] else ""
     formats = f" ({named(log['formats'])})" if log["formats"] else ""
-    yield f"{recording['source']}{formats}: {log['requests']:,} requests, {counted(recording['nodes'], 'server')}{span}"
+    requests = "1 request" if log["requests"] == 1 else f"{log['requests']:,} requests"
+    yield f"{recording['source']}{formats}: {requests}, {counted(recording['nodes'], 'server')}{span}"
     yield ""
     yield from answer_lines(document)
     for remedy in log["remedies"]:

@@ -10,7 +10,7 @@ from itertools import islice, pairwise
 
 from controller.fleet.logs.formats import TABLE, LogOptions
 from controller.fleet.logs.layouts import Field
-from controller.fleet.logs.values import BAD_STATUS, EARLIEST_S, Times, duration_ms, status_in
+from controller.fleet.logs.values import BAD_STATUS, EARLIEST_S, THOUSANDS, Times, duration_ms, status_in
 
 FITTING_SHARE_MIN = 0.8  # of the values of a column
 NANOSECONDS_MIN = 200_000  # a usual duration without a unit that is larger is not in milliseconds
@@ -25,14 +25,15 @@ _WORDS = TABLE["words"]
 _UNIT = re.compile(r"(?:(.*)_)?(?:(n)(?:s|anos(?:econds)?)|([uµ])(?:s|sec)|(m)(?:s|illis(?:econds)?)|s|secs?|seconds)")
 _ADDRESS = re.compile(r"(?:(?:\d+\.){3}\d+|\[[\da-f:.]+\]):\d+|unix:\S+")
 _IP = re.compile(r"(?:\d+\.){3}\d+|[\da-f]*:[\da-f]*:[\da-f:.]*")
+_PRIVATE_IP = re.compile(r"(?:10|127|192\.168|172\.(?:1[6-9]|2\d|3[01]))\.|f[cd][\da-f]{2}:")
 _METHOD = "GET|POST|PUT|HEAD|DELETE"
 _REQUEST = re.compile(r"[A-Z]+ \S+ HTTP/[\d.]+")
 _PATTERNS = {
     "request": r"[A-Z]+ \S.*|<BADREQ>|- - -.*",
     "method": r"[A-Za-z]+",
     "flags": r"[-A-Za-z][-\w,]*",
-    "forwarded": rf"(?:{_IP.pattern}|unknown)",
-    "server": r"(?!Mozilla|true$|false$)(?!\w+/\d[\d.]*$)\S+(?: \S+){0,3}",
+    "forwarded": rf"(?:\[?(?:{_IP.pattern})\]?(?::\d+)?|unknown)(?:,.*)?",  # Envoy writes no space after a comma
+    "server": r"(?!Mozilla|true$|false$|/(?!.*\.sock))(?!\w+/\d[\d.]*$)\S+(?: \S+){0,3}",
     "service": r"\S+(?: \S+){0,3}",
     "host": r"\S+",
 }
@@ -64,6 +65,15 @@ def is_usual_name(name: str) -> bool:
 def has_nginx_names(names: Collection[str]) -> bool:
     """Whether some of the names are typical variables of nginx."""
     return any(re.fullmatch(_WORDS["nginx_names"], plain_name(name)[0]) for name in names)
+
+
+def has_thousands(name: str, values: Sequence[str]) -> bool:
+    """Whether a comma in this column separates thousands, as in Kibana's exports, and is no decimal comma."""
+    unit, with_comma = plain_name(name)[1], [value for value in values if "," in value]
+    if unit == "s" or not all(map(THOUSANDS.fullmatch, with_comma)):
+        return False
+    may_be_decimals = all(re.fullmatch(r"\d+,\d{3}", value) for value in values if value not in MISSING)
+    return unit in {"us", "ns"} or not may_be_decimals
 
 
 def fits(name: str, values: Sequence[str], times: Times) -> bool:
@@ -147,8 +157,26 @@ class Meanings:
             values = self._samples[column]
             if name in {"time", "start"} and not any(self._times.time(own) > EARLIEST_S for own in values[:10]):
                 continue
-            if fits(name, values, self._times):
+            if name == "server" and re.fullmatch(_WORDS["server_if_address"], words) and not self._is_address(column):
+                continue
+            if name in {"server", "host"} and words == "host" and self._has_clients(column):
+                self.assign(column, Field("client"))
+            elif fits(name, values, self._times):
                 self.assign(column, Field(name, (unit or self._unit(column, words)) if is_duration else ""))
+
+    def _is_address(self, column: str) -> bool:
+        return _are(self._present[column], _ADDRESS.fullmatch)
+
+    def _has_clients(self, column: str) -> bool:
+        """Whether `host` is meant as in the common log format, and so in Fluentd's records, where it is the client."""
+        names = [plain_name(own.rpartition(".")[2])[0] for own in self._samples]
+        if any(re.fullmatch(pattern, name) for pattern in TABLE["names"]["client"] for name in names):
+            return False
+        addresses = list(filter(_IP.fullmatch, self._samples[column]))
+        is_common_log = any(re.fullmatch(_WORDS["common_log_names"], name) for name in names)
+        if "server" in self.columns and (len(set(addresses)) == 1 or 2 * len(addresses) < len(self._samples[column])):
+            return False  # it is the site, which some clients call by its address
+        return bool(addresses) and (is_common_log or not all(map(_PRIVATE_IP.match, addresses)))
 
     def _unit(self, column: str, words: str) -> str:
         """The unit of a column of durations whose name has none."""
@@ -174,7 +202,8 @@ class Meanings:
             self.assign(column, Field("path"))
         order = list(self._samples)
         for column in self._having(_IP.fullmatch):
-            self.assign(column, Field("client"))
+            is_list = any("," in value for value in self._samples[column])
+            self.assign(column, Field("forwarded" if is_list else "client"))
         self._assign_addresses()
         codes = self._having(re.compile(r"[1-5]\d\d").fullmatch)
         for column in sorted(codes, key=lambda own: not all(map(str.isdecimal, self._samples[own]))):  # lists last
@@ -256,6 +285,11 @@ class Meanings:
             if _ADDRESS.fullmatch(server):
                 own[server].add(value)
         return bool(own) and not is_user and _NO_NAMES.isdisjoint(values) and all(len(v) == 1 for v in own.values())
+
+    def has_addresses(self) -> bool:
+        """Whether the servers are named as nginx does it, by address and port. Then a row may list several tries."""
+        column = self.columns.get("server", "")
+        return bool(self._present.get(column)) and self._is_address(column)
 
     def is_of_requests(self) -> bool:
         """Whether there is a row for each request, and not one for each interval or for each reading of a gauge."""

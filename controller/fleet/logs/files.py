@@ -48,8 +48,10 @@ _UNPACKERS: dict[bytes, Callable[[IO[bytes]], BufferedIOBase]] = {
 }
 _OTHER_PACKERS = {b"\x28\xb5\x2f\xfd": "zstd -dc", b"PK\x03\x04": "unzip -p", b"LPKSHHRH": "journalctl --file"}
 _DAMAGE = (EOFError, zlib.error, gzip.BadGzipFile, lzma.LZMAError)
-# A list of records, also as the only value of an object, or records that are spread over lines.
-_JSON_DOCUMENT = re.compile(rb'\s*(?:(?:\{\s*"\w+"\s*:\s*)?\[\s*(?=\{)|(?=\{\s*\n))')
+# A list of records, also as the only value of an object or as Elasticsearch's hits, or records spread over lines.
+_JSON_DOCUMENT = re.compile(
+    rb'\s*(?:(?:\{\s*"\w+"\s*:\s*|\{\s*"took"[^[]{0,1000}"hits"\s*:\s*)?\[\s*(?=\{)|(?=\{\s*\n))'
+)
 _HINT_OF_REQUESTS = re.compile(rb"HTTP/|GET|POST|[sS]tatus|_code")
 _LINE_BREAK = re.compile(r"[\r\n]\s*")
 _BETWEEN_RECORDS = re.compile(r"[\s,\[\]]*")

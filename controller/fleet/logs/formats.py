@@ -103,6 +103,7 @@ class Recognised:
     dialect: Dialect
     layout: Layout
     notes: tuple[str, ...] = ()
+    with_thousands: frozenset[Field] = frozenset()  # in these fields, a comma separates thousands
 
 
 def template_of(text: str) -> str:

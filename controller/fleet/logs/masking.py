@@ -33,6 +33,7 @@ _STAMP = (
     r"|(?:Jan|Feb|Ma[ry]|Apr|Ju[nl]|Aug|Sep|Oct|Nov|Dec) +\d\d? \d\d:\d\d:\d\d"
 )
 _TOKEN = re.compile(rf"(?P<stamp>{_STAMP})|(?P<query>\?[^\s\"]*)|(?P<word>(?:[\w%+@~$!]|[.:-]++(?=\w))++)")
+_URL = re.compile(r"://(?!unix:)(?:[^/@]*@)?([^/?]*).*")  # only its host and port are a name
 _UNIX_TIME = re.compile(r"(\d{10})(?:\d{3})*(?:\.\d+)?")  # in seconds, or in a smaller unit
 _SMALL_NUMBER = re.compile(r"[:+-]?\d{1,3}(?:\.\d{1,6})?")
 _PROSE = re.compile(r"(?:[A-Za-z]{1,12}[,.:;!]? +|\d{1,6} +)*+(?:[A-Za-z]{1,12}|\d{1,6})?[.!]? *")
@@ -103,5 +104,5 @@ def _shown(name: str, value: str, route: Route) -> str:
     if name in {"request", "path", "method"}:
         return {"request": str(route), "path": route.path, "method": route.method}[name] or "-"
     if name in _NAMES:
-        return re.sub(r"//[^/@]*@", "//", value) if "@" in value else value
+        return _URL.sub(r"://\1", value)
     return value if value in {"", "-"} or (name in _SHOWN and _SHOWN[name].fullmatch(value)) else HIDDEN

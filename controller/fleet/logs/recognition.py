@@ -17,7 +17,7 @@ from controller.fleet.logs.columns import Meanings
 from controller.fleet.logs.formats import TABLE, TEMPLATE_MAX, Dialect, LogOptions, Recognised, template_of
 from controller.fleet.logs.layouts import Field, JsonLayout, Key, Step, TextLayout
 from controller.fleet.logs.spans import Spans, Text
-from controller.fleet.logs.values import Times
+from controller.fleet.logs.values import Times, without_thousands
 
 PREFIXES_MAX, PREFIX_WORDS_MAX = 4, 8
 COLUMNS_MAX = 200  # of a table, keys of a record, or words of an unknown line
@@ -36,6 +36,8 @@ _COMMA = re.compile(r',(?=(?:[^"]*+"[^"]*+")*+[^"]*+$)(?! )')  # outside quotes 
 _RECORD = re.compile(r'\{\s*"')
 
 _STATUS = re.compile(r"(?<![\w.])[1-5]\d\d(?![\w.])")
+
+_Word = tuple[str, str, str, str]  # the text before a value, the key in that text, the value, and the text after it
 
 _layout_of = lru_cache(256)(TextLayout.parse)
 
@@ -160,9 +162,16 @@ def _by_keys(lines: Sequence[str], options: LogOptions) -> Recognised | None:
         meanings.complete_by_values()
     if not (meanings.is_of_requests() if dialect is None else {"time", "start"} & meanings.columns.keys()):
         return None
-    dialect = dialect or options.dialects["nginx" if columns.has_nginx_names(samples) else "table"]
+    dialect = dialect or _dialect_of_table(samples, meanings, options)
     layout = JsonLayout(tuple((field, keys[path]) for path, field in meanings.fields.items()))
     return Recognised(dialect, layout, tuple(meanings.notes))
+
+
+def _dialect_of_table(samples: columns.Samples, meanings: Meanings, options: LogOptions) -> Dialect:
+    """A table may have nginx' values under other names."""
+    if columns.has_nginx_names(samples):
+        return options.dialects["nginx"]
+    return replace(options.dialects["table"], has_lists=meanings.has_addresses())
 
 
 def record_in(line: str) -> dict[str, Any]:
@@ -193,7 +202,7 @@ def _leaves(record: dict[str, Any], parent: str = "", depth: int = 1) -> Iterato
 def _by_words(lines: Sequence[str], prefix: tuple[Step, ...], options: LogOptions, alike_min: int) -> Recognised | None:
     """An unknown format of text, such as a `log_format` of one's own, or pairs of key=value."""
     separator = _separator(lines[0])
-    first, *others = (_words(line, separator) for line in lines)
+    first, *others = _without_false_keys([_words(line, separator) for line in lines])
     if not 3 < len(first) <= COLUMNS_MAX:  # noqa: PLR2004 - a time, a status and more
         return None
     shape = [(before, after) for before, _, _, after in first]
@@ -230,6 +239,23 @@ def _by_words(lines: Sequence[str], prefix: tuple[Step, ...], options: LogOption
     return Recognised(options.dialects["nginx"], layout, (note, *meanings.notes))
 
 
+def _without_false_keys(rows: list[list[_Word]]) -> list[list[_Word]]:
+    """What only looks like a key in the first line is part of the value: of a cookie, a query or a token in base64.
+
+    A key would become part of the format, which is printed, and which the other lines would not fit.
+    """
+    alike = [row for row in rows if len(row) == len(rows[0])]
+    for index, (before, key, value, _) in enumerate(rows[0]):
+        if not key or not before.endswith("=") or columns.is_usual_name(key):
+            continue
+        if value.strip("=") and sum(row[index][1] == key for row in alike) >= columns.FITTING_SHARE_MIN * len(alike):
+            continue
+        start = before[: before.index(key)]
+        for row in alike:
+            row[index] = (start, "", row[index][0].removeprefix(start) + row[index][2], row[index][3])
+    return rows
+
+
 def _separator(line: str) -> str:
     """What stands between the values of a line; "" for spaces."""
     bare = re.sub(r'"[^"]*"', "", line)
@@ -237,14 +263,14 @@ def _separator(line: str) -> str:
     return next((mark for mark in marks if line.count(mark) > 3), "")  # noqa: PLR2004 - a time, a status and more
 
 
-def _words(line: str, separator: str) -> list[tuple[str, str, str, str]]:
-    """The values of a line, each with the text before it, its key, and the text after it."""
+def _words(line: str, separator: str) -> list[_Word]:
+    """The values of a line."""
     if separator:
         texts = _COMMA.split(line[:TEMPLATE_MAX]) if separator == "," else line.split(separator)
         cells = [_CELL.fullmatch(cell[:2000]) for cell in texts[: COLUMNS_MAX + 1]]
         last = len(cells) - 1
         return [(own[1], own[2] or "", own[3], own[4] + separator * (n < last)) for n, own in enumerate(cells) if own]
-    words: list[tuple[str, str, str, str]] = []
+    words: list[_Word] = []
     position = 0
     while position < len(line) and len(words) <= COLUMNS_MAX and (match := _WORD.match(line, position)):
         opening, value, closing = next(match.group(n, n + 1, n + 2) for n in (3, 6, 9) if match[n] is not None)
@@ -277,6 +303,8 @@ def table_with(header: str, rows: Sequence[str], options: LogOptions) -> Recogni
             samples[date] = [f"{day} {time}" for day, time in zip(samples[date], samples.pop(clock), strict=True)]
             joined = date
             break
+    grouped = [name for name, values in samples.items() if columns.has_thousands(name, values)]
+    samples |= {name: list(map(without_thousands, samples[name])) for name in grouped}
     meanings = Meanings(samples, options)
     meanings.by_names()
     meanings.complete_by_values()
@@ -286,8 +314,9 @@ def table_with(header: str, rows: Sequence[str], options: LogOptions) -> Recogni
         Step(meanings.fields.get(name, Field("any")), separator.encode(), 11 * (name == joined)) for name in samples
     ]
     steps[-1] = replace(steps[-1], literal=b"")
-    dialect = options.dialects["nginx" if columns.has_nginx_names(samples) else "table"]
-    return Recognised(dialect, TextLayout(b"", tuple(steps), is_table=True), tuple(meanings.notes))
+    with_thousands = frozenset(own for name, own in meanings.fields.items() if name in grouped and own.unit != "s")
+    layout = TextLayout(b"", tuple(steps), is_table=True)
+    return Recognised(_dialect_of_table(samples, meanings, options), layout, tuple(meanings.notes), with_thousands)
 
 
 def sample_of(lines: Spans, size: int) -> list[str]:

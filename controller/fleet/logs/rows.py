@@ -90,7 +90,9 @@ class LineReader:
         self._is_other_event = Converter(lambda text: bool(other_events.fullmatch(text)), bool)
         self._retries = Converter(_retries_in, np.int16)
         self._durations = {
-            field.name: Durations(field.unit) for field in self.layout.fields if field.unit in MS_IN_UNIT
+            field.name: Durations(field.unit, has_thousands=field in recognised.with_thousands)
+            for field in self.layout.fields
+            if field.unit in MS_IN_UNIT
         }
 
     def read(self, lines: Spans) -> Rows:

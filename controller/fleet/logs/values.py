@@ -33,11 +33,13 @@ MS_IN_UNIT = {"ns": 1e-6, "us": 1e-3, "µs": 1e-3, "μs": 1e-3, "ms": 1.0, "s": 
 DURATION_MS_MAX = 366 * 86_400_000
 EARLIEST_S, LATEST_S = 9e8, 4.2e9  # from 1998 to 2103
 SAMPLE_STAMPS = 8  # in a row, which show whether most stamps repeat the one before
+THOUSANDS = re.compile(r"[1-9]\d{0,2}(?:,\d{3})+(?:\.\d+)?(?: ?[nuµμm]s)?")
 
 _MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 _COMMON_LOG_TIME = re.compile(r"(\d\d)/([A-Za-z]{3})/(\d{4}):([\d:.]+) ?(.*)")
 _ISO_TIME = re.compile(r"\d{4}-\d\d-\d\d[T ,;\t]\d\d:\d\d")
 _DURATION = re.compile(r"(?:(\d{1,6})m(?=\d))?(\d+(?:[.,]\d+)?(?:[eE][-+]?\d+)?) ?([nuµμm]?s)?")
+_GROUP_MARK = re.compile(r"(?<=\d)[ '\u2019\u00a0\u202f](?=\d{3}(?!\d))")  # between thousands, in some countries
 _STATUS = re.compile(r"([1-9]\d\d)(?:[.,]0+| [A-Za-z].*)?|([1-5])xx")
 _STATUS_WITH_EXPONENT = re.compile(r"([1-9])(?:[.,](\d{1,2})0*)?[eE]\+?0*2")  # as a spreadsheet may write it: 5.03E+02
 _STATUS_OF_ANSWER = {Answer.SUCCESS: 200, Answer.REDIRECT: 302, Answer.REJECTION: 400, Answer.ERROR: 500}
@@ -241,17 +243,28 @@ def _zone_lengths(ending: NDArray[np.uint8]) -> NDArray[np.uint8]:
 
 def duration_ms(text: str, unit: str = "ms") -> float:
     """The milliseconds of one duration, else NaN; `unit` is that of a number without its own."""
-    match = _DURATION.fullmatch(text.strip(" +"))
+    match = _DURATION.fullmatch(_GROUP_MARK.sub("", text.strip(" +")))
     if match is None:
         return math.nan
     return int(match[1] or 0) * 60_000 + float(match[2].replace(",", ".")) * MS_IN_UNIT[match[3] or unit]
 
 
-class Durations:
-    """Converts durations to milliseconds, NaN for none; `unit` is that of numbers without their own."""
+def without_thousands(text: str) -> str:
+    """A number without the commas between its thousands; any other text as it is."""
+    return text.replace(",", "") if THOUSANDS.fullmatch(text.strip()) else text
 
-    def __init__(self, unit: str) -> None:
+
+class Durations:
+    """Converts durations to milliseconds, NaN for none.
+
+    Args:
+        unit: of numbers without their own.
+        has_thousands: "1,234" is a whole number.
+    """
+
+    def __init__(self, unit: str, *, has_thousands: bool = False) -> None:
         self._unit = unit
+        self._has_thousands = has_thousands
         self._cache = Cache(np.float64)
 
     def __call__(self, spans: Spans) -> Floats:
@@ -274,5 +287,7 @@ class Durations:
         try:
             durations_ms[rows] = np.clip(_plain_numbers(spans.take(rows)), -1, 1e30) * MS_IN_UNIT[self._unit]
         except ValueError:
-            durations_ms[rows] = [duration_ms(text, self._unit) for text in spans.take(rows).strings()]
+            texts = spans.take(rows).strings()
+            texts = list(map(without_thousands, texts)) if self._has_thousands else texts
+            durations_ms[rows] = [duration_ms(text, self._unit) for text in texts]
         return np.where((durations_ms >= 0) & (durations_ms < DURATION_MS_MAX), durations_ms, np.nan)

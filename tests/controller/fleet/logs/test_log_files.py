@@ -242,3 +242,46 @@ def test_logs_of_other_people_are_read_completely():
         assert sum(map(len, logs.blocks())) >= logs.counts.read > 0, path
         assert (logs.counts.unread, logs.counts.total) == (0, len(path.read_bytes().splitlines())), path
         assert not any(own.remedy for own in logs.counts.formats), path
+
+
+@pytest.mark.parametrize(
+    ("column", "cells", "expected_ms"),
+    [
+        ("duration_ms", ["707", "1,234"], [707, 1234]),
+        ("duration_ms", ["707"] * 150 + ["12,345"], [707] * 150 + [12_345]),
+        ("duration", ["707", "1,234.4"], [707, 1234]),
+        ("duration_us", ["31,000", "45,000"], [31, 45]),
+        ("event.duration", ["31,000,000", "1,200,000,000"], [31, 1200]),
+        ("duration_ms", ["707", "1\u202f234", "1'234"], [707, 1234, 1234]),
+        ("duration_ms", ["12,345", "7,100"], [12, 7]),
+        ("duration_ms", ["12,345", "7,1", "8"], [12, 7, 8]),
+        ("duration_s", ["1", "1,234"], [1000, 1234]),
+        ("request_time", ["0", "0", "1,234"], [0, 0, 1234]),
+    ],
+)
+def test_a_comma_separates_thousands_or_decimals(tmp_path, column, cells, expected_ms):
+    """The other values of a column and its unit decide what 1,234 is."""
+    rows = "".join(f'{ZERO_S + number},web1,200,"{cell}"\n' for number, cell in enumerate(cells))
+    assert [ms for _, _, ms in read(saved(tmp_path, f"time,server,status,{column}\n{rows}"))[0]] == expected_ms
+
+
+@pytest.mark.parametrize("indent", [None, 2])
+@pytest.mark.parametrize(
+    "export",
+    [
+        lambda: [{"line": log_text("haproxy", [r]).rstrip(), "fields": {"pod": "lb"}} for r in REQUESTS],
+        lambda: [{"@timestamp": r.end_s, "@message": log_text("haproxy", [r]).rstrip()} for r in REQUESTS],
+        lambda: {
+            "took": 3,
+            "hits": {
+                "total": {"value": 120},
+                "hits": [{"_source": json.loads(log_lines.records(r))} for r in REQUESTS],
+            },
+        },
+    ],
+    ids=["Loki", "CloudWatch", "Elasticsearch"],
+)
+def test_the_export_of_a_log_store_is_read(tmp_path, export, indent):
+    """Its lines or records are found within the document."""
+    rows, logs = read(saved(tmp_path, json.dumps(export(), indent=indent)))
+    assert (rows, logs.counts.unread) == (EXPECTED, 0)

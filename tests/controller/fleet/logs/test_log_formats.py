@@ -443,3 +443,68 @@ def test_rare_long_fields_are_read_among_short_ones(name):
     rows = rows_of(parsed(log_text(name, requests))[0])
     assert rows[7::60] == [rows_of(parsed(log_text(name, [r]))[0])[0] for r in requests[7::60]]
     assert [row[1] for row in rows] == [r.server for r in requests]
+
+
+def records_with(**columns):
+    """Twenty records of JSON, in which each column repeats its values."""
+    records = (
+        {"time": ZERO_S + number, "status": 200} | {name: own[number % len(own)] for name, own in columns.items()}
+        for number in range(20)
+    )
+    return "".join(json.dumps(record) + "\n" for record in records)
+
+
+@pytest.mark.parametrize("forwarded", ["192.0.2.1,10.1.1.1", "192.0.2.1:50123", "[2001:db8::1]:50123, 10.1.1.1"])
+def test_forwarded_addresses_may_have_ports_and_no_spaces(forwarded):
+    """Istio's log is recognised also behind another proxy."""
+    text, changed = re.subn(r'(?<=\d) "-"(?= ")', f' "{forwarded}"', log_text("istio", REQUESTS))
+    assert changed == len(REQUESTS)
+    assert rows_of(parsed(text)[0]) == EXPECTED
+
+
+def test_a_guessed_format_may_begin_with_forwarded_addresses():
+    """Lines with a list of addresses are read like those with one."""
+    clients = ["192.0.2.1", "192.0.2.1, 10.1.1.1"] * 10
+    block, counts = parsed("".join(f'{own} [{ZERO_S}] "GET / HTTP/1.1" 200 10.0.0.1:80 0.031\n' for own in clients))
+    assert (counts.unread, len(set(block.client))) == (0, 1)
+
+
+@pytest.mark.parametrize(
+    ("value", "names"), [("10.0.0.1:80, 10.0.0.2:80", ["10.0.0.1:80", "10.0.0.2:80"]), ("Berlin, 2", ["Berlin, 2"])]
+)
+def test_a_table_may_list_tries_under_any_name(value, names):
+    """A list of addresses is a retry and not one more server, but a name may have a comma."""
+    block, _ = parsed(records_with(backend=[value]))
+    assert [server.name for server in block.names.servers] == names
+    assert block.is_retried.sum() == 20 * (len(names) - 1)
+
+
+@pytest.mark.parametrize(
+    ("columns", "names"),
+    [
+        ({"host": ["192.0.2.1", "client.example.org"]}, []),
+        ({"host": ["10.1.1.1", "10.1.1.2"], "user": ["-"]}, []),
+        ({"host": ["192.0.2.1", "192.0.2.2"], "upstream_addr": ["10.0.0.1:80"]}, ["10.0.0.1:80"]),
+        ({"ua": ["okhttp", "Dalvik"]}, []),
+        ({"target": ["/?token=secret"]}, []),
+        ({"upstream": ["http://10.0.0.1:80/users/alice?token=secret"]}, ["10.0.0.1:80"]),
+        ({"host": ["10.1.1.1"]}, ["10.1.1.1"]),
+        ({"host": ["198.51.100.1"], "client_ip": ["192.0.2.1"]}, ["198.51.100.1"]),
+        ({"ua": ["10.0.0.1:80"]}, ["10.0.0.1:80"]),
+    ],
+)
+def test_personal_data_is_not_taken_for_a_server(columns, names):
+    """Where a name may also mean a client, a browser or a URL, the values decide."""
+    block, _ = parsed(records_with(path=["/"], **columns))
+    assert [server.name for server in block.names.servers] == names
+    assert not re.search(r"192\.0|secret|alice|okhttp", f"{block.names.services} {block.masked_line(0)}")
+
+
+@pytest.mark.parametrize("separator", [" ", "\t"])
+@pytest.mark.parametrize("value", ["secret{}=1", "secret{}=="])
+def test_a_cookie_does_not_become_part_of_a_guessed_format(separator, value):
+    """Text before an equals sign is a key only if the other lines have it too."""
+    words = ["192.0.2.1", str(ZERO_S), "GET", "/", "200", "10.0.0.1:80", "0.031", value]
+    block, counts = parsed("".join(separator.join(words).format(number) + "\n" for number in range(20)))
+    assert counts.unread == 0
+    assert "secret" not in f"{counts.notes} {block.masked_line(0)}"
