@@ -104,6 +104,7 @@ class Recognised:
     layout: Layout
     notes: tuple[str, ...] = ()
     with_thousands: frozenset[Field] = frozenset()  # in these fields, a comma separates thousands
+    is_guessed: bool = False  # from the values of some lines of text
 
 
 def template_of(text: str) -> str:

@@ -4,6 +4,7 @@ import re
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from itertools import compress
 
 import numpy as np
 
@@ -28,10 +29,12 @@ ATTEMPTS_MAX = 12  # to recognise a format, in one block
 UNREAD_PER_ATTEMPT = 500
 GUESS_LINES_MIN = 3  # of an unknown format beside a known one; a single line is rather a damaged one
 KEY_BYTES = 4096  # of the beginning of a log
+NOTE_MAX = 600  # characters
 HEADER_WITHIN = 10  # lines
 UNREAD_SAMPLES_MAX, NOTES_MAX, SHAPES_MAX = 5, 20, 2000
 
 _IGNORED = re.compile("|".join(f"(?:{pattern})" for pattern in TABLE["lines"]["ignored"]))
+_HAS_ADDRESS = re.compile(r"(?<!//)\b(?:\d+\.){3}\d+:\d|\]:\d|unix:/")
 _HAS_TIME = re.compile(r"\d:\d\d|\d{10}|\{")
 
 
@@ -65,7 +68,7 @@ class LogParser:
         self._sources: dict[str, _Source] = {}
         self._readers: list[LineReader] = []
         self._unknown_shapes: dict[str, int] = {}  # how often each was examined in vain
-        self._failed_attempts = self._sources_seen = 0
+        self._failed_attempts = self._failed_guesses = self._sources_seen = 0
         self._recent_unread: deque[str] = deque(maxlen=2 * GUESS_LINES_MIN)
 
     def feed(self, data: bytes, source: str = "") -> Requests:
@@ -111,7 +114,7 @@ class LogParser:
 
     def _reader(self, recognised: Recognised) -> LineReader:
         for note in recognised.notes:
-            self.note(printable(note, 600))
+            self.note(printable(note, NOTE_MAX))
         return LineReader(recognised, self._numbering, self._options)
 
     def _find_header(self, source: _Source, block: "_Block") -> None:
@@ -126,13 +129,36 @@ class LogParser:
         source.first_lines = lines[-1:]
 
     def _improve_readers(self, block: "_Block") -> None:
-        """Records of JSON without a key fit as well as those with it, so a key that appears late must be looked for."""
+        """Look for a server that appears late: as a new key of JSON, or where a guessed format only had dashes.
+
+        Such lines fit the reader that lacks the server, so they are never left over for a new one.
+        """
         for index, reader in enumerate(self._readers):
-            if isinstance(reader.layout, JsonLayout) and reader.format.remedy and block.left.size:
+            if not reader.format.remedy or not block.left.size:
+                continue
+            if isinstance(reader.layout, JsonLayout):
                 lines = recognition.sample_of(block.lines.take(block.left), GUESS_LINES_MIN)[::-1]
                 better = recognition.recognise([own[:SAMPLE_BYTES_MAX] for own in lines], self._options, 0)
                 if better and set(better.layout.fields) > set(reader.layout.fields):
                     self._readers[index] = self._reader(better)
+            elif reader.recognised.is_guessed and (better := self._new_guess(reader, block)):
+                outdated = {printable(note, NOTE_MAX) for note in reader.recognised.notes}
+                self.counts.notes[:] = [note for note in self.counts.notes if note not in outdated]
+                self._readers[index] = self._reader(better)
+
+    def _new_guess(self, reader: LineReader, block: "_Block") -> Recognised | None:
+        """A format with servers for the lines of a reader, if some of them have an address with a port."""
+        if reader.format.names_servers or self._failed_guesses >= ATTEMPTS_MAX:  # the addresses are those of clients
+            return None
+        sample = recognition.sample_of(block.lines.take(block.left), SAMPLE_LINES)
+        lines = [line for line in sample if len(line) < SAMPLE_BYTES_MAX and _HAS_ADDRESS.search(line)]
+        if not lines or not (fits := reader.layout.cut(recognition.spans_of(lines)).fits).any():
+            return None
+        better = recognition.recognise(list(compress(lines, fits)), self._options, 1)
+        if better and Field("server") in better.layout.fields:
+            return better
+        self._failed_guesses += 1
+        return None
 
     def _read_others(self, block: "_Block", source: _Source, name: str) -> None:
         """Recognise the formats of the lines that no reader has taken, and count those that remain."""

@@ -29,7 +29,8 @@ _COLON = r"(?:(?<=time)|(?<=addr)|(?<=status)|(?<=stream)|(?<=\brt)|(?<=\burt)):
 _LABEL = r"(?:[A-Z][a-z][\w-]*+ (?=[-\d]))?"  # as in [Client 192.0.2.1]
 _WORD = re.compile(
     rf"""( *+\(?(?:([A-Za-z_][\w.-]*+)(?:=|{_COLON}))?)(?:(")([^"]*+)(")|(\[{_LABEL})([^]]*+)(\])(?!:\d)"""
-    rf"""|()([\d\w/:]{{20}} [-+]\d{{4}}|{_LIST}[^ ]*?)())(\)?[,;:]?(?: |$)|(?<=\d\.\d{{3}})/(?=[-\d]))"""
+    rf"""|()([\d\w/:]{{20}} [-+]\d{{4}}|{_LIST}[^ ]*?)())(\)?[,;:]?(?: |$)"""
+    rf"""|(?:(?<=\d\.\d{{3}})|(?<= [1-5]\d\d))/(?=[-\d]))"""
 )
 _CELL = re.compile(r"""( *(?:([A-Za-z_][\w.-]*)(?:=|:(?!//|\d+$)|:(?=\d{1,3}$)) ?)?["\[]?)(.*?)(["\]]? *)""")
 _COMMA = re.compile(r',(?=(?:[^"]*+"[^"]*+")*+[^"]*+$)(?! )')  # outside quotes and nginx' lists
@@ -236,7 +237,7 @@ def _by_words(lines: Sequence[str], prefix: tuple[Step, ...], options: LogOption
         for step in steps
     )
     note = f"the format is taken to be '{template}'; if that is wrong, name the nginx.conf with --as nginx=FILE"
-    return Recognised(options.dialects["nginx"], layout, (note, *meanings.notes))
+    return Recognised(options.dialects["nginx"], layout, (note, *meanings.notes), is_guessed=True)
 
 
 def _without_false_keys(rows: list[list[_Word]]) -> list[list[_Word]]:

@@ -75,6 +75,7 @@ class LineReader:
         self.layout = recognised.layout
         self.format = recognised.dialect.format(self.layout.fields, options.destination)
         self.lines_read = 0
+        self.recognised = recognised
         self._dialect = recognised.dialect
         self._numbering = numbering
         is_csv = getattr(self.layout, "is_table", False)  # its times are in UTC, as those of all recordings

@@ -508,3 +508,19 @@ def test_a_cookie_does_not_become_part_of_a_guessed_format(separator, value):
     block, counts = parsed("".join(separator.join(words).format(number) + "\n" for number in range(20)))
     assert counts.unread == 0
     assert "secret" not in f"{counts.notes} {block.masked_line(0)}"
+
+
+def test_a_server_is_found_in_a_guessed_format_that_begins_with_dashes():
+    """A log may begin with requests that nginx answered itself, such as health checks."""
+    line = f'192.0.2.1 [{ZERO_S}] "GET / HTTP/1.1" 200 0.032 {{}}\n'
+    parser = LogParser()
+    parser.feed((line.format("- -") * 20).encode())
+    block = parser.feed((line.format("- -") + line.format("10.0.0.1:80 0.031")).encode())
+    assert [(server, ms) for _, server, _, _, ms in rows_of(block)] == [(None, 32), ("10.0.0.1:80", 31)]
+    assert ["$server" in note for note in parser.counts.notes] == [True]
+
+
+def test_a_slash_may_separate_the_statuses_in_a_guessed_format():
+    """That is a usual way to write $status/$upstream_status."""
+    line = f'192.0.2.1 [{ZERO_S}] "GET / HTTP/1.1" 500/500 10.0.0.1:80 (0.032/0.031)\n'
+    assert rows_of(parsed(line * 5)[0]) == [("", "10.0.0.1:80", "GET /", 500, 31)] * 5
