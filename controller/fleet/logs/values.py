@@ -40,6 +40,7 @@ _COMMON_LOG_TIME = re.compile(r"(\d\d)/([A-Za-z]{3})/(\d{4}):([\d:.]+) ?(.*)")
 _ISO_TIME = re.compile(r"\d{4}-\d\d-\d\d[T ,;\t]\d\d:\d\d")
 _DURATION = re.compile(r"(?:(\d{1,6})m(?=\d))?(\d+(?:[.,]\d+)?(?:[eE][-+]?\d+)?) ?([nuµμm]?s)?")
 _GROUP_MARK = re.compile(r"(?<=\d)[ '\u2019\u00a0\u202f](?=\d{3}(?!\d))")  # between thousands, in some countries
+_POINT_THOUSANDS = re.compile(r"[1-9]\d{0,2}(?:(?:\.\d{3})+,\d+|(?:\.\d{3}){2,})")  # these points are no decimal ones
 _STATUS = re.compile(r"([1-9]\d\d)(?:[.,]0+| [A-Za-z].*)?|([1-5])xx")
 _STATUS_WITH_EXPONENT = re.compile(r"([1-9])(?:[.,](\d{1,2})0*)?[eE]\+?0*2")  # as a spreadsheet may write it: 5.03E+02
 _STATUS_OF_ANSWER = {Answer.SUCCESS: 200, Answer.REDIRECT: 302, Answer.REJECTION: 400, Answer.ERROR: 500}
@@ -243,7 +244,8 @@ def _zone_lengths(ending: NDArray[np.uint8]) -> NDArray[np.uint8]:
 
 def duration_ms(text: str, unit: str = "ms") -> float:
     """The milliseconds of one duration, else NaN; `unit` is that of a number without its own."""
-    match = _DURATION.fullmatch(_GROUP_MARK.sub("", text.strip(" +")))
+    text = _GROUP_MARK.sub("", text.strip(" +"))
+    match = _DURATION.fullmatch(text.replace(".", "") if _POINT_THOUSANDS.fullmatch(text) else text)
     if match is None:
         return math.nan
     return int(match[1] or 0) * 60_000 + float(match[2].replace(",", ".")) * MS_IN_UNIT[match[3] or unit]
