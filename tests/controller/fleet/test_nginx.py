@@ -18,6 +18,7 @@ from controller.fleet.balancers.kind import BalancerRefusedError, HeldByOthersEr
 from controller.fleet.balancers.nginx import reload
 from controller.fleet.balancers.nginx.master import Master
 from controller.fleet.balancers.weights import Reductions
+from controller.fleet.logs.formats import NGINX_LOG_FORMAT
 from controller.fleet.release import readmit_due, release_overdue
 from controller.loop.executor import ActionExecutor
 from controller.loop.leadership.plant_lease import Claim
@@ -348,6 +349,19 @@ def test_the_lines_that_doctor_prints_give_a_log(nginx):
     assert [log.source for log in nginx.kind().access_logs()] == [str(nginx.directory / "iace.log")]
     assert "3 servers in shop" in nginx.kind().check_access(DEADLINE_S)
     assert not (nginx.config.parent / ".iace-nginx").exists()
+
+
+@pytest.mark.parametrize("text", [NGINX_LOG_FORMAT, "$remote_addr"])
+def test_doctor_never_asks_for_a_second_format_of_the_same_name(nginx, text):
+    """Its lines also work if a format `iace` is there already, as nginx refuses a duplicate."""
+    nginx.edit("access.log timed;", f"access.log; log_format iace '{text}';", nginx.config)
+    nginx.reload()
+    with pytest.raises(MissingLogError) as missing:
+        nginx.kind().access_logs()
+    lines = "\n".join(missing.value.mend.splitlines()[1:])
+    nginx.edit("  include", f"{lines}\n  include", nginx.config)
+    nginx.reload()
+    assert [log.format for log in nginx.kind().access_logs()] == [NGINX_LOG_FORMAT]
 
 
 def test_newer_directives_and_streams(tmp_path):

@@ -3,6 +3,7 @@
 import os
 import time
 from collections.abc import Iterator
+from itertools import chain, count
 from pathlib import Path
 
 from controller.fleet.balancers.kind import MissingLogError
@@ -88,15 +89,23 @@ def missing_log(choice: LogChoice, state: State) -> MissingLogError:
     directives = state.disk.configuration.walk() if state.disk else ()
     files = [item.arguments[0] for item, _ in directives if item.name in ("access_log", "error_log") and item.arguments]
     usual = next((file for file in files if file.endswith(".log")), state.master.default_log)
+    formats = state.disk.configuration.log_formats("http") if state.disk else {}
+    # nginx refuses a second `log_format` of the same name.
+    names = chain(["iace"], (f"iace{number}" for number in count(2)))
+    name = next(own for own in names if own not in formats or formats[own].text == NGINX_LOG_FORMAT)
+    lines = [f"access_log {(state.master.prefix / usual).with_name('iace.log')} {name};"]
+    where = "this line to the `http` block, and to each `server` or `location` with an `access_log`, if it lacks it"
+    if name not in formats:
+        lines.insert(0, f"log_format {name} '{NGINX_LOG_FORMAT}';")
+        where = (
+            "these lines to the `http` block, before its `include` lines, and the second also to each `server` or "
+            "`location` that has its own `access_log`"
+        )
     return MissingLogError(
         str(state.master.config),
         f"no access log of nginx shows which server has answered ({listed(choice.gaps, '; ') or 'it has no `http`'})",
-        "add these lines to the `http` block, before its `include` lines, and the second also to each `server` or "
-        f"`location` that has its own `access_log`. Then run `{state.master.command('-s', 'reload')}`",
-        [
-            f"log_format iace '{NGINX_LOG_FORMAT}';",
-            f"access_log {(state.master.prefix / usual).with_name('iace.log')} iace;",
-        ],
+        f"add {where}. Then run `{state.master.command('-s', 'reload')}`",
+        lines,
     )
 
 
