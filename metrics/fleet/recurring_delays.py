@@ -4,7 +4,8 @@ Lost packets delay one request in six. A server with a single worker left stops 
 look like single long requests in the mean of a second, and so are left out by `slow_periods.py`. What gives them away
 is how often that happens, beside the peers. Two kinds of delays are counted, each by a test of `sequential.py`:
 
-- a second in which the server is far slower than its peers,
+- a second in which the server is far slower than its peers, or in which its health check was: rounding hides many
+  single delays of requests, but none of checks,
 - a *stall*, in which requests pile up at the server. That shows even where all servers have long requests.
 
 The seconds of one delay depend on each other, so only its first one counts.

@@ -159,8 +159,8 @@ class SlowPeriods:
             flags = np.array([is_known & (mean_ms > limit_ms), is_known], dtype=np.float32)
             self._slow[periods].add(at_s, flags * np.float32(part))
 
-    def test(self, length_s: float, counts: Floats, group_of: NDArray[np.int32]) -> None:
-        """Add the latest reading to the sequential tests; servers of one group are peers."""
+    def test(self, length_s: float, counts: Floats, group_of: NDArray[np.int32], check_ms: PerNode) -> None:
+        """Add the latest reading and health checks to the sequential tests; servers of one group are peers."""
         at_s, answered = self._at_s, counts[Count.ANSWERED]
         # A second is slow if its requests exceeded the tolerated time by more than a rounding error.
         recent, recent_ms = self._answers(at_s - LATEST_S)
@@ -177,7 +177,8 @@ class SlowPeriods:
             self.far_slower.add(at_s - length_s, length_s, confirmed, confirmed, group_of)
         self._unconfirmed = answered * (looks_slow & ~is_slow & is_counted)
         self.far_slower.add(at_s, length_s, answered * is_slow * is_counted, answered * is_counted, group_of)
-        self._delays.add(at_s, length_s, counts, is_slow & is_counted, group_of)
+        is_delayed = is_slow | (check_ms - self._tolerated_ms > self._took_error_ms / 4.0)
+        self._delays.add(at_s, length_s, counts, is_delayed & is_counted, group_of)
         for kind in self._delays.kinds:  # the delays that a server has from the start are usual for it
             kind.test.begin_again(self.usual_ms == 0.0)
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import takewhile
+from typing import Protocol, runtime_checkable
 
 import numpy as np
 from numpy.typing import NDArray
@@ -32,6 +33,7 @@ from metrics.observation import (
     Capability,
     Count,
     CounterTraits,
+    Floats,
     Observation,
     PerNode,
     ServiceId,
@@ -49,6 +51,13 @@ CLOSER_S = (0.25, 0.5, 0.75)  # after a reading, for a closer look at a server t
 KEPT_MIN = 10  # seconds; shorter histories, such as those of read-only commands, are not stored
 FLUSH_S = 60.0  # interval of writes; a killed process loses at most this much
 WARM_UPS_S = 86_400.0  # how far back it searches for starts
+
+
+@runtime_checkable
+class TimesChecks(Protocol):
+    """`ServerCounters` that also know how long health checks take."""
+
+    check_ms: Floats  # float64[N], of each server's check that has ended in the latest reading; 0 without one
 
 
 class BalancerEvidence(EvidenceSource):
@@ -125,7 +134,8 @@ class BalancerEvidence(EvidenceSource):
             self._evidence.look_closer(activity, group_of)
             activity = _joined([*parts, activity])
         self._keep(activity)
-        self._add(self._evidence, activity, members)
+        check_ms = self._counters.check_ms if isinstance(self._counters, TimesChecks) else 0.0
+        self._add(self._evidence, activity, members, check_ms)
         self._evidence.note_trials(
             drained=np.array([member.drained and not member.held for member in members], np.bool_),
             partly=np.array([member.partly for member in members], np.bool_),
@@ -193,11 +203,13 @@ class BalancerEvidence(EvidenceSource):
         counts[Count.STARTED], counts[Count.WAITING] = counts[Count.ENDED] + counts[Count.GIVEN_UP], 0.0
         return replace(activity, counts=counts)
 
-    def _add(self, evidence: ActivityEvidence, activity: Activity, members: Sequence[Member]) -> None:
-        """Add counts of these servers to the evidence."""
+    def _add(
+        self, evidence: ActivityEvidence, activity: Activity, members: Sequence[Member], check_ms: PerNode = 0.0
+    ) -> None:
+        """Add counts of these servers to the evidence. The durations of health checks are not stored."""
         topology, _ = self._services.of_members(members)
         evidence.slowness.slower_by_ms = slower_by_ms(self._services, topology)
-        evidence.add(activity, topology.service_of, topology.cluster_of)
+        evidence.add(activity, topology.service_of, topology.cluster_of, check_ms)
 
     def _observation(
         self, evidence: ActivityEvidence, at_s: float, members: Sequence[Member], admission: Admission | None

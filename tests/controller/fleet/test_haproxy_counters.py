@@ -333,3 +333,16 @@ def test_sockets_of_one_process_are_one_source(tmp_path):
         counters = HAProxyCounters([haproxy.readers], SHOP)
         counters.read(NAMES, 100.0, ends_s())
         assert {haproxy.socket, haproxy.readers, haproxy.tcp} <= counters.other_names
+
+
+def test_each_health_check_is_timed_once(monkeypatch):
+    """HAProxy shows the duration of a check until the next one has ended."""
+    shown_ms, seen_ms = iter(["", "2", "1010", "1010", "3"]), []
+    answer = "Pid: 1\n# pxname,svname,type,check_duration\nshop,s0,2,{}\n"
+    monkeypatch.setattr(StatsSocket, "ask", lambda *_: answer.format(next(shown_ms)))
+    monkeypatch.setattr(StatsSocket, "all_addresses", lambda *_: frozenset())
+    counters = HAProxyCounters(["/none"], SHOP)
+    for second in range(5):
+        counters.read(["s0"], second, time.monotonic() + 60.0)
+        seen_ms += counters.check_ms.tolist()
+    assert seen_ms == [0, 2, 1010, 0, 3]

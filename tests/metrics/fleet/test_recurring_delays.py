@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+from counted_servers import CountedServers
 from governed_queues import GovernedQueues
 from queueing_servers import FAULTS, Fault, QueueingServers, Service
 
@@ -60,6 +61,20 @@ def test_a_server_that_loses_packets_is_drained(monkeypatch):
     monkeypatch.setitem(FAULTS, "lost packets", Fault(late_s=0.24, late_share=0.125))
     ((node, reason),) = first_drain(GovernedQueues(replace(SITE, fault="lost packets")), 115.0)
     assert (node, "over twice as slow" in reason) == ("web1", True)
+
+
+@pytest.mark.parametrize(("slower_ms", "checked", "is_bad"), [(35.0, [0], True), (35.0, [], False), (0.0, [0], False)])
+def test_slow_health_checks_count_if_requests_are_slower_too(slower_ms, checked, is_bad):
+    """Rounding hides most delays of the requests. A server whose checks alone are slow is healthy."""
+    servers, evidence = CountedServers(seed=1, count=4, rate=16.0), ActivityEvidence(took_error_ms=512.0)
+    group, found = np.zeros(4, np.int32), False
+    for activity in servers.seconds(80):
+        evidence.add(activity, group)
+    for second, activity in enumerate(servers.seconds(20, slower_ms={0: slower_ms})):
+        evidence.add(activity, group, check_ms=np.isin(np.arange(4), checked) * (second % 4 == 0) * 1010.0)
+        proven = evidence.slowness.signals()[0].proven
+        found |= proven is not None and proven.excess[0] > 1.0 and proven.bad[0] >= 5
+    assert found == is_bad
 
 
 @pytest.mark.parametrize("workers", [1, 4])

@@ -43,6 +43,7 @@ from metrics.observation import BalancerNote
 
 _SLACK_S = 5.0  # HAProxy reports whole seconds, and answers may be late
 _SAME_S = 2.0  # by which two such times of one event may differ
+_TIMEOUTS = (CheckStatus.NO_CONNECTION, CheckStatus.NO_ANSWER)
 DRAINS_SAVED = 10  # of each server, to recognise them in an old state file
 AGENT_S = 600.0  # a server with an agent-check that is back this soon after a drain is not drained again
 STATISTICS_S = 60.0  # after which the statistics of all servers are read again: backups, and who follows whom
@@ -153,7 +154,7 @@ class Balancer:
                 service=self._backends.service(server.backend),
                 passes_check=server.passes_check,
                 still_runs=server.passes_check is False and server.check_status != CheckStatus.REFUSED,
-                check_hangs=server.passes_check is False and server.check_status == CheckStatus.NO_ANSWER,
+                check_hangs=server.passes_check is False and server.check_status in _TIMEOUTS,
                 drain_moves_clients=server.backend in self.routing.remapping,
                 drain_problem=self._drain_problems.get(paths[name], by_rules),
                 has_backup=server.serving and server.backend in with_backup and sizes[server.backend] == 1,

@@ -50,6 +50,7 @@ class CheckStatus(IntEnum):
     """Some values of `srv_check_status`."""
 
     EJECTED = 4  # HANA: by `observe`, after failed requests
+    NO_CONNECTION = 7  # L4TOUT
     REFUSED = 8  # L4CON
     NO_ANSWER = 12  # L7TOUT
     WRONG_ANSWER = 13  # L7RSP
