@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from itertools import pairwise
 from statistics import median_low
-from typing import Any, ClassVar, Protocol, Self, TypeAlias
+from typing import Any, ClassVar, NamedTuple, Protocol, Self, TypeAlias
 
 import numpy as np
 from numpy.typing import NDArray
@@ -24,6 +24,7 @@ from controller.fleet.promql import Selector, parse_selector
 from controller.fleet.request_labels import failed_calls
 from controller.fleet.signal_settings import SignalKind, SignalSettings
 from metrics.fleet.histograms import duration_at, slow_buckets, slow_requests
+from metrics.fleet.statistics import BEST_QUARTER
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Floats, GaugeValues, RequestCounts, RouteCounts, ServiceId, Topology
 
@@ -316,7 +317,7 @@ class Stall(Gauge):
 READ_EVERY_S = 600.0
 YOUNG_EVERY_S = 60.0
 USUAL_SHARE = 0.93  # of a service's requests are not slow by default, so that `slow_ratio` is within its limit,
-USUAL_TIMES_MAX = 5.0  # unless they take this multiple of its median: they may be those of a bad server
+USUAL_TIMES_MAX = 5.0  # unless they take this multiple of its median, and its best servers have no such tail
 READINGS = 6  # number of medians, of which the middle one is used
 MONOTONE = 0.98  # least part of the requests in a smaller bucket, as Prometheus extrapolates each separately
 OTHERS_MAX = 6  # buckets among which nodes have their smallest
@@ -338,8 +339,14 @@ class SlowBound:
 Buckets: TypeAlias = Mapping[str, float]
 """The requests of ten minutes up to each bound, by the label `le`."""
 
-Reading: TypeAlias = tuple[Mapping[str, Buckets], bool]
-"""These requests by service, and whether some nodes have other buckets than others."""
+
+class Reading(NamedTuple):
+    """The durations of ten minutes, by service."""
+
+    buckets: Mapping[str, Buckets]
+    is_mixed: bool  # whether some nodes have other buckets than others
+    tails: Mapping[str, float]  # see `_read_tails`; empty unless some service has a long tail
+
 
 Bounds: TypeAlias = Mapping[str, SlowBound | str]
 """The bound of each service, or the reason why it has none despite enough requests."""
@@ -375,12 +382,12 @@ class SlowBounds:
             self._readings = {at_s: reading for at_s, reading in self._readings.items() if at_s in times_s}
             for at_s in times_s:
                 if at_s not in self._readings:
-                    self._readings[at_s] = _read_buckets(signal, services, at_s, prometheus, ends_s)
+                    self._readings[at_s] = _read(signal, services, Moment(prometheus, at_s, ends_s))
             self._usual = self._find([self._readings[at_s] for at_s in times_s], signal, services)
             self._usual_s = read_at_s
         minute_s = span.start_s // YOUNG_EVERY_S * YOUNG_EVERY_S
         if minute_s != self._young_s and (not self._usual or self.busy - self._usual.keys()):
-            recent = _read_buckets(signal, services, span.end_s, prometheus, ends_s)
+            recent = _read(signal, services, Moment(prometheus, span.end_s, ends_s))
             self._young = self._find([recent], signal, services)
             # Without any bound there may be enough requests at the next tick, whichever minute was read before.
             self._young_s = minute_s if self._usual or self._young else -math.inf
@@ -388,14 +395,15 @@ class SlowBounds:
 
     def _find(self, readings: Sequence[Reading], signal: Slow, services: ServiceLookup) -> Bounds:
         """The bounds of all services with enough requests."""
-        are_mixed = any(is_mixed for _, is_mixed in readings)
+        are_mixed = any(reading.is_mixed for reading in readings)
         bounds: dict[str, SlowBound | str] = {}
-        for service in sorted({service for reading, _ in readings for service in reading}):
-            own = [reading.get(service, {}) for reading, _ in readings]
+        for service in sorted({service for reading in readings for service in reading.buckets}):
+            own = [reading.buckets.get(service, {}) for reading in readings]
             if sum(counts.get(math.inf, 0.0) for counts in map(_counts, own)) >= REQUESTS_MIN:
                 slower_by_s = services.slower_by_s(signal, service)
                 labels = {label for buckets in own for label in buckets if math.isfinite(float(label))}
-                bound = find_bound(own, slower_by_s, signal.unit_s)
+                tails = [reading.tails[service] for reading in readings if service in reading.tails]
+                bound = find_bound(own, slower_by_s, signal.unit_s, median_low(tails or [0.0]))
                 if bound is not None and are_mixed:
                     larger = [label for label in labels if float(label) * signal.unit_s >= bound.seconds]
                     bound = replace(bound, labels=tuple(sorted(larger, key=float)[:OTHERS_MAX]))
@@ -508,13 +516,33 @@ class Slow(Signal):
         yield from Signal.mismatches(self, matched, moment)
 
 
-def _read_buckets(signal: Slow, services: ServiceLookup, at_s: float, prometheus: Prometheus, ends_s: float) -> Reading:
-    """The requests of the ten minutes before a time.
+def _read(signal: Slow, services: ServiceLookup, moment: Moment) -> Reading:
+    """The ten minutes before a time. A long tail takes a second query, since it may be that of a bad server."""
+    buckets, is_mixed = _read_buckets(signal, services, moment)
+    tables = [_counts(own) for service, own in buckets.items() if services.slower_by_s(signal, service) is None]
+    has_tail = any(_quantile(USUAL_SHARE, own) > USUAL_TIMES_MAX * _quantile(0.5, own) for own in tables)
+    return Reading(buckets, is_mixed, _read_tails(signal, services, moment) if has_tail else {})
+
+
+def _read_tails(signal: Slow, services: ServiceLookup, moment: Moment) -> Mapping[str, float]:
+    """By service, the quantile `USUAL_SHARE` of its best quarter of nodes, in the histogram's unit."""
+    labels = services.series_labels(signal)
+    buckets = promql.increase(signal.buckets, READ_EVERY_S, tuple(dict.fromkeys((*signal.node, *labels, "le"))))
+    by_node = f"histogram_quantile({USUAL_SHARE}, {buckets}) > 0"  # without idle nodes, which have NaN
+    (table,) = moment.ask(f"quantile by ({','.join(labels)}) ({BEST_QUARTER}, {by_node})")
+    tails: dict[str, list[float]] = {}
+    for column, service in services.of_series(table.labels, signal):
+        tails.setdefault(service, []).append(float(table.values[0, column]))
+    return {service: float(np.quantile(own, BEST_QUARTER)) for service, own in tails.items()}
+
+
+def _read_buckets(signal: Slow, services: ServiceLookup, moment: Moment) -> tuple[Mapping[str, Buckets], bool]:
+    """The requests of the ten minutes before a time, by service, and whether nodes have different buckets.
 
     While some nodes have other buckets, as during an upgrade, each bucket counts for all nodes.
     """
-    labels, span = (*services.series_labels(signal), "le"), Span(at_s, READ_EVERY_S)
-    (table,) = prometheus.ask([promql.increase(signal.buckets, READ_EVERY_S, labels)], span, ends_s)
+    labels = (*services.series_labels(signal), "le")
+    (table,) = moment.ask(promql.increase(signal.buckets, READ_EVERY_S, labels))
     pairs = services.of_series(table.labels, signal)
 
     def by_service(requests: Sequence[float]) -> Mapping[str, Buckets]:
@@ -528,7 +556,7 @@ def _read_buckets(signal: Slow, services: ServiceLookup, at_s: float, prometheus
     reading = by_service(table.values[0].tolist())
     if not any(map(_is_mixed, reading.values())):
         return reading, False
-    (series,) = prometheus.ask([promql.label_sets(signal.buckets, READ_EVERY_S, labels)], span, ends_s)
+    (series,) = moment.ask(promql.label_sets(signal.buckets, READ_EVERY_S, labels))
     number = {frozenset(own.items()): count for own, count in zip(series.labels, series.values[0], strict=True)}
     own, all_series = (
         np.array([number.get(frozenset({**own, **le}.items()), np.nan) for own in table.labels])
@@ -543,11 +571,13 @@ def _is_mixed(buckets: Buckets) -> bool:
     return any(larger < MONOTONE * smaller for smaller, larger in pairwise(upto))
 
 
-def find_bound(readings: Sequence[Buckets], slower_by_s: float | None, unit_s: float = 1.0) -> SlowBound | None:
+def find_bound(
+    readings: Sequence[Buckets], slower_by_s: float | None, unit_s: float = 1.0, tail: float = 0.0
+) -> SlowBound | None:
     """The bound of "slow"; None with too few requests, or without a bucket above the threshold.
 
     `readings` has the requests of all nodes up to each bound in several windows, of which the middle one counts.
-    `unit_s` is the unit of the labels.
+    `unit_s` is the unit of the labels, and of `tail`: the quantile `USUAL_SHARE` of the best nodes.
     """
     windows = [_counts(reading) for reading in readings]
     enough = [window for window in windows if window.get(math.inf, 0.0) >= REQUESTS_MIN]
@@ -556,16 +586,19 @@ def find_bound(readings: Sequence[Buckets], slower_by_s: float | None, unit_s: f
         if together.get(math.inf, 0.0) < REQUESTS_MIN:
             return None
         enough = [together]
-    tables = [np.array(sorted(window.items())).T for window in enough]
-    median_s, high_s = (
-        median_low(duration_at(share, upto, bounds) for bounds, upto in tables) * unit_s for share in (0.5, USUAL_SHARE)
-    )
-    bounds, least_s = sorted({math.inf}.union(*enough)), min(high_s, USUAL_TIMES_MAX * median_s)
+    median_s, high_s = (median_low(_quantile(share, own) for own in enough) * unit_s for share in (0.5, USUAL_SHARE))
+    bounds, least_s = sorted({math.inf}.union(*enough)), min(high_s, max(USUAL_TIMES_MAX * median_s, tail * unit_s))
     bound = bounds[int(slow_buckets(np.array(bounds) * unit_s, median_s, least_s, slower_by_s))]
     if math.isinf(bound):
         return None
     labels = {label for reading in readings for label in reading if float(label) == bound}
     return SlowBound(bound * unit_s, tuple(sorted(labels)))
+
+
+def _quantile(share: float, counts: Mapping[float, float]) -> float:
+    """The duration up to which this share of the requests took, from the requests up to each bound."""
+    bounds, upto = np.array(sorted(counts.items())).T
+    return duration_at(share, upto, bounds)
 
 
 def _counts(reading: Buckets) -> dict[float, float]:

@@ -1,8 +1,11 @@
 """Slowness that only the mean durations in Prometheus show: all requests here take less than 50 ms."""
 
+import time
 from contextlib import closing
+from dataclasses import replace
 from functools import partial
 from importlib import import_module
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -12,6 +15,9 @@ from real_servers import need
 from repository import ROOT
 from virtual_fleet import RecordedFleet, Work, isolated
 
+from controller.fleet.prometheus_client import Prometheus, Span
+from controller.fleet.signal_kinds import make_signal
+from controller.fleet.signal_settings import SignalSettings
 from controller.fleet.sources.prometheus import quiet_services
 from state.machine.event import EventKind
 
@@ -96,3 +102,24 @@ def test_a_server_passes_its_trial_only_once_its_mean_has_recovered(tmp_path, mo
     assert sum(event.at_s < fault_s[1] for event in drains) > 1
     assert min(event.at_s for event in advances) > fault_s[1]
     assert advances[-1].data["earned_share"] == 1.0
+
+
+def test_pages_beside_health_checks_are_not_slow(tmp_path):
+    """A long tail raises the threshold of slow requests if all servers have it, and not if it is one server's."""
+    need("prometheus", "promtool")
+    fleet = RecordedFleet(tmp_path, span_s=1500.0)
+    checks, pages = Work(80, 0.001), Work(20, 0.1)
+    for number in range(4):
+        fleet.server(f"checked-{number}", checks, pages, job="checked")
+        fleet.server(f"faulty-{number}", Work(100, 0.001 if number else 0.1), job="faulty")
+    fleet.server("checked-idle", Work(0), job="checked")
+    settings = SignalSettings(histogram="http_request_duration_seconds")
+    services = SimpleNamespace(
+        series_labels=lambda _signal: ("job",),
+        of_series=lambda series, _signal: [(number, labels["job"]) for number, labels in enumerate(series)],
+        slower_by_s=lambda *_: None,
+    )
+    signal = replace(make_signal("slow", settings), node=("instance",))
+    with fleet.serve() as served, closing(Prometheus(served.url)) as prometheus:
+        bounds = signal.at(Span(fleet.times_s[-1], 1.0), services, prometheus, time.monotonic() + 120.0).bounds
+    assert (bounds["checked"].seconds, bounds["faulty"].seconds) == (0.25, 0.025)
