@@ -3,6 +3,7 @@
 YAML and JSON are searched at any depth, so lists, several documents, ConfigMaps and Envoy's config dump work as well.
 """
 
+import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -55,9 +56,13 @@ def read_text(path: Path) -> str:
 
 
 def parse_rules(text: str, source: str) -> RuleFile:
-    """The rules in a text; `ConfigInvalidError` if there is none that can be replayed."""
+    """The rules in a text; `ConfigInvalidError` if there is none that can be replayed.
+
+    If `source` names a file, that is where the included files of nginx are looked for.
+    """
+    path = Path(source) if os.path.isfile(source) else None  # noqa: PTH113 - it raises no error for any name
     try:
-        items = _rules_in(re.sub(r"(?m)^```.*", "", text.translate(_TYPOGRAPHIC)))
+        items = _rules_in(re.sub(r"(?m)^```.*", "", text.translate(_TYPOGRAPHIC)), path)
     except DocumentError as error:
         remedy = "if it is a template, pass the output of `helm template`" if "{{" in text else EXPECTED
         raise ConfigInvalidError(source, [f"{error}; {remedy}"]) from error
@@ -74,8 +79,8 @@ def parse_rules(text: str, source: str) -> RuleFile:
     return RuleFile(rules, other_alerts, [own for own in others if own.product != "alert" or own.reason])
 
 
-def _rules_in(text: str) -> list[FoundRule | LeftOut]:
-    items = _items(text, is_embedded=False)
+def _rules_in(text: str, path: Path | None) -> list[FoundRule | LeftOut]:
+    items = _items(text, path, is_embedded=False)
     rules = [item for item in items if isinstance(item, FoundRule | LeftOut)]
     if entries := [item for item in items if isinstance(item, Mapping)]:
         from controller.backtest.rule_formats.alerts import alert_rules  # noqa: PLC0415 - it loads PromQL's parser
@@ -84,11 +89,11 @@ def _rules_in(text: str) -> list[FoundRule | LeftOut]:
     return rules
 
 
-def _items(text: str, *, is_embedded: bool) -> list[_Item]:
+def _items(text: str, path: Path | None = None, *, is_embedded: bool) -> list[_Item]:
     """What a file has; one that `is_embedded` in a ConfigMap has no further files."""
     if not re.search(r"(?m)^(?:apiVersion|kind):", text):  # otherwise it is YAML, whatever files it contains
         if is_nginx(text):
-            return [*nginx_rules(text)]
+            return [*nginx_rules(text, path)]
         if backends := [*haproxy_rules(text)]:
             return [*backends]
     return [*_search(_documents(text), (), set(), with_files=not is_embedded)]

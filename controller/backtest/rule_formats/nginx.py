@@ -3,14 +3,26 @@
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 
 from controller.backtest.rule_formats.found import FoundRule, LeftOut, duration_in_s, rule_of_servers, whole_number
 from controller.backtest.rules import MaxFails
-from controller.fleet.nginx_config import PROXY_MODULES, Directive, parse_configuration, passed_to
+from controller.fleet.nginx_config import (
+    PROXY_MODULES,
+    Configuration,
+    Directive,
+    parse_configuration,
+    passed_to,
+    read_configuration,
+)
+from controller.system.documents import DocumentError, read_file
 
 PRODUCT = "nginx"
 _BLOCK = re.compile(r"(?:^|[{;}])[ \t]*+(?:upstream[ \t]++[^\s{]++|server)\s*+\{", re.MULTILINE)
+# Without indentation, as these may also be part of a value in YAML.
+_MAIN_FILE = re.compile(r"^(?:(?:events|http|stream)\s*+\{|include[ \t]++[^\s;]++;)", re.MULTILINE)
 _INHERITED = {
     f"{module}_{name}" for module in PROXY_MODULES for name in ("next_upstream", "next_upstream_tries", "read_timeout")
 }
@@ -27,21 +39,39 @@ class _Use:
 
 
 def is_nginx(text: str) -> bool:
-    """Whether the text has a block of nginx."""
-    return _BLOCK.search(text) is not None
+    """Whether the text has a block of nginx, or is a main file that leaves its servers to included files."""
+    return bool(_BLOCK.search(text) or _MAIN_FILE.search(text))
 
 
-def nginx_rules(text: str) -> Iterator[FoundRule | LeftOut]:
-    """The rule of each upstream; `ValueError` if the braces do not match, or the text is beyond the limits."""
-    configuration = _Configuration()
-    configuration.read(parse_configuration(text).directives, {})
+def nginx_rules(text: str, path: Path | None = None) -> Iterator[FoundRule | LeftOut]:
+    """The rule of each upstream; `ValueError` if the braces do not match, or the text is beyond the limits.
+
+    If the text is from the file at `path`, the files that it includes are read too.
+    """
+    parsed, configuration = parse_configuration(text), _Configuration()
+    if path is not None and parsed.includes and "" in parsed.files:  # the output of `nginx -T` is complete
+        with suppress(OSError, DocumentError):  # as for a template; the notes then name what was not read
+            parsed = _with_included_files(text, path)
+            for pattern in parsed.includes:
+                if not Path(pattern.partition("*")[0] + "_").parent.is_dir():  # in a copy from another machine
+                    configuration.add_missing(pattern)
+    configuration.read(parsed.directives, {})
     for name, directives in configuration.upstreams.items():
         try:
             yield _upstream(name, directives, configuration)
         except ValueError as error:
             yield LeftOut(PRODUCT, [name], f"upstream {name}: {error}")
     if not configuration.upstreams:
-        yield LeftOut(PRODUCT, [], "it has no `upstream`: pass the output of `nginx -T`, which has all included files")
+        unread = ", ".join([*configuration.missing_files][:3])
+        problem = f"it has no `upstream`, and IACE cannot read {unread}" if unread else "it has no `upstream`"
+        yield LeftOut(PRODUCT, [], f"{problem}: pass the output of `nginx -T`, which has all included files")
+
+
+def _with_included_files(text: str, path: Path) -> Configuration:
+    def read(file: Path) -> bytes:
+        return (text if file == path.absolute() else read_file(file).decode(errors="replace")).encode(errors="replace")
+
+    return read_configuration(path, read=read, skip_missing=True)
 
 
 class _Configuration:
@@ -53,6 +83,11 @@ class _Configuration:
         self.beside: dict[str, _Use] = {}  # the settings of the block that has each upstream
         self.missing_files: dict[str, None] = {}
 
+    def add_missing(self, pattern: str) -> None:
+        """Note included files that were not read, if they may have rules."""
+        if pattern and not _UNRELATED_FILE.search(pattern):
+            self.missing_files[pattern[:200]] = None
+
     def read(self, block: Sequence[Directive], outer: Mapping[str, Sequence[str]], *, is_root: bool = False) -> None:
         """Read a block. Its settings apply to all of it, wherever they stand, and replace the `outer` ones."""
         settings = {**outer, **{item.name: item.arguments for item in block if item.name in _INHERITED}}
@@ -63,9 +98,7 @@ class _Configuration:
             elif (name := passed_to(item)) is not None:
                 self.uses[name].append(_Use(item.name.partition("_")[0], settings, is_root))
             elif item.name == "include":
-                pattern = "".join(item.arguments)[:200]
-                if pattern and not _UNRELATED_FILE.search(pattern):
-                    self.missing_files[pattern] = None
+                self.add_missing("".join(item.arguments))
             elif item.block:
                 self.read(item.block, settings, is_root=item.arguments == ("/",))
 

@@ -397,3 +397,26 @@ def test_any_expression_gives_a_possible_limit_or_a_refusal(expression, recorded
         rule = rule_in(alert(f"({expression}) > 0.1", {"record": "a:b", "expr": recorded}))
         for limit in [rule] if isinstance(rule, Threshold) else [own for part in rule.alternatives for own in part]:
             assert isinstance(limit, MinimumTraffic) or 0 <= limit.limit <= (1 if limit.is_share else 1e300)
+
+
+def rules_of_main_file(folder, include):
+    main = folder / "nginx.conf"
+    main.write_text(f"user www-data;\nevents {{\n}}\nhttp {{\n\tproxy_read_timeout 5;\n\tinclude {include};\n}}\n")
+    return parse_rules(main.read_text(), str(main))
+
+
+@pytest.mark.parametrize("include", ["sites/*", "{}/sites/*", "sites/shop"])
+def test_the_included_files_of_nginx_are_read(tmp_path, include):
+    """Debian's main file has neither an upstream nor a server."""
+    (tmp_path / "sites").mkdir()
+    (tmp_path / "sites/shop").write_text(f"{UPSTREAM} server {{ include retry.conf; include none; {LOCATION} }}")
+    (tmp_path / "retry.conf").write_text("proxy_next_upstream error http_503;")
+    (found,) = rules_of_main_file(tmp_path, include.format(tmp_path)).rules
+    assert found.rule == MaxFails(3, 30.0, (503,), 5.0)
+
+
+@pytest.mark.parametrize("include", ["sites/*", "shop.conf", "nginx.conf"])
+def test_included_files_that_cannot_be_read_are_named(tmp_path, include):
+    """The remedy for a copy from another machine is `nginx -T`."""
+    with pytest.raises(ConfigInvalidError, match=rf"cannot read \S*{include[:5]}.*nginx -T"):
+        rules_of_main_file(tmp_path, include)
