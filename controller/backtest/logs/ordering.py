@@ -93,6 +93,8 @@ def _tries(logged: LoggedRequests, block: int) -> Tries:
     status[logged.outcome == np.uint8(Outcome.FAILED)] = NO_ANSWER
     with np.errstate(over="ignore"):
         took_ms = logged.duration_ms.astype(np.float32)
+    # A file or a cache hit is far quicker than a server, so a change in their share would look like slowness.
+    took_ms[logged.outcome == np.uint8(Outcome.LOCAL)] = np.nan
     line = logged.line + ((block % (1 << 20)) << _LINE_BITS)
     client = logged.client.view(np.int64)
     return Tries(

@@ -502,3 +502,14 @@ def test_the_text_replays_only_the_service_that_it_reports(iace, monkeypatch):
     assert "would have drained it after" in text
     assert iace(log, "--fail-on-isolation", writer="haproxy") == (1, text)
     assert sorted(services[1:]) == ["api", "shop"]
+
+
+@pytest.mark.parametrize(
+    ("status", "ms", "answer"), [(200, None, "nothing"), (301, None, "nothing"), (200, 90, "everything")]
+)
+def test_own_answers_of_the_balancer_are_no_standard_for_durations(iace, status, ms, answer):
+    """When a cache is emptied, the servers get its requests. Only their own durations show that they are slower."""
+    requests = with_fault(lambda r: r.number % 5, from_s=0, until_s=END_S, server="-", status=status, ms=0)
+    if ms:
+        requests = with_fault(lambda _: True, requests=requests, from_s=END_S, until_s=np.inf, ms=ms)
+    assert iace(requests, "--format", "json", writer="nginx")[1]["log"]["answer"] == answer
