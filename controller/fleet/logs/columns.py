@@ -16,6 +16,7 @@ FITTING_SHARE_MIN = 0.8  # of the values of a column
 NANOSECONDS_MIN = 200_000  # a usual duration without a unit that is larger is not in milliseconds
 USER_WITHIN = 4  # columns; there it follows a dash
 PORTS_MAX = 4  # different ones that never make an address a client's
+LINES_PER_USER_MIN = 3  # which show that a name stays with one client
 MISSING = frozenset({"", "-"})
 SPREADSHEET_DAYS = (36_526, 73_050)  # from 2000 to 2099
 
@@ -24,6 +25,7 @@ Samples = Mapping[str, Sequence[str]]  # some values of each column
 _WORDS = TABLE["words"]
 _UNIT = re.compile(r"(?:(.*)_)?(?:(n)(?:s|anos(?:econds)?)|([uµ])(?:s|sec)|(m)(?:s|illis(?:econds)?)|s|secs?|seconds)")
 _ADDRESS = re.compile(r"(?:(?:\d+\.){3}\d+|\[[\da-f:.]+\]):\d+|unix:\S+")
+_SERVER_URL = re.compile(r"(?:https?|h2c|tcp)://(?:[\w.-]+|\[[\da-f:.]+\]):\d+")  # a referrer has a path
 _IP = re.compile(r"(?:\d+\.){3}\d+|[\da-f]*:[\da-f]*:[\da-f:.]*")
 _PRIVATE_IP = re.compile(r"(?:10|127|192\.168|172\.(?:1[6-9]|2\d|3[01]))\.|f[cd][\da-f]{2}:")
 _METHOD = "GET|POST|PUT|HEAD|DELETE"
@@ -199,7 +201,8 @@ class Meanings:
             for column in self._having(re.compile(pattern).fullmatch):
                 self.assign(column, Field(name))
         for column in self._having(re.compile("https?://.*").fullmatch) if "request" not in self.columns else ():
-            self.assign(column, Field("path"))
+            if not _are(self._present[column], _SERVER_URL.fullmatch):
+                self.assign(column, Field("path"))
         order = list(self._samples)
         for column in self._having(_IP.fullmatch):
             is_list = any("," in value for value in self._samples[column])
@@ -245,6 +248,9 @@ class Meanings:
         for column in sorted(sizes, key=lambda own: sizes[own] == 1):  # the last one that varies
             if sizes[column] >= servers_min:
                 self.assign(column, Field("server"))
+        for column in reversed(self._having(_SERVER_URL.fullmatch)):
+            if len(set(self._present[column])) > 1:  # a single URL is rather that of the site
+                self.assign(column, Field("server"))
 
     def _having(self, test: Callable[[str], object]) -> list[str]:
         """The columns without a field whose values pass a test."""
@@ -280,11 +286,21 @@ class Meanings:
         servers, values = self._samples.get(self.columns.get("server", ""), ()), self._samples[column]
         is_user = set(self._samples[order[order.index(column) - 1]]) == {"-"} and order.index(column) < USER_WITHIN
         is_user |= len(set(values)) == 1 and "." not in values[0]
+        is_user |= not _are([value for value in values if "." in value], re.compile(_WORDS["domains"]).fullmatch)
+        is_user |= self._is_personal(column)
         own: dict[str, set[str]] = defaultdict(set)
         for server, value in zip(servers, values, strict=False):
-            if _ADDRESS.fullmatch(server):
+            if _ADDRESS.fullmatch(server) or _SERVER_URL.fullmatch(server):
                 own[server].add(value)
         return bool(own) and not is_user and _NO_NAMES.isdisjoint(values) and all(len(v) == 1 for v in own.values())
+
+    def _is_personal(self, column: str) -> bool:
+        """Whether each value has its own client and one server, as the name of a user has in a sticky session."""
+        clients, servers = (self._samples.get(self.columns.get(name, ""), ()) for name in ("client", "server"))
+        hosts = [client.rpartition(":")[0] if _ADDRESS.fullmatch(client) else client for client in clients]
+        rows = [row for row in zip(self._samples[column], hosts, servers, strict=False) if MISSING.isdisjoint(row)]
+        names, hosts_seen = {row[0] for row in rows}, {row[1] for row in rows}
+        return 1 < len(names) == len(hosts_seen) == len(set(rows)) <= len(rows) / LINES_PER_USER_MIN
 
     def has_addresses(self) -> bool:
         """Whether the servers are named as nginx does it, by address and port. Then a row may list several tries."""

@@ -34,7 +34,7 @@ HEADER_WITHIN = 10  # lines
 UNREAD_SAMPLES_MAX, NOTES_MAX, SHAPES_MAX = 5, 20, 2000
 
 _IGNORED = re.compile("|".join(f"(?:{pattern})" for pattern in TABLE["lines"]["ignored"]))
-_HAS_ADDRESS = re.compile(r"(?<!//)\b(?:\d+\.){3}\d+:\d|\]:\d|unix:/")
+_HAS_ADDRESS = re.compile(r"(?<!//)\b(?:\d+\.){3}\d+:\d|\]:\d|unix:/|://[\w.-]+:\d++(?!/)")
 _HAS_TIME = re.compile(r"\d:\d\d|\d{10}|\{")
 
 

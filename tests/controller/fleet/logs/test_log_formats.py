@@ -524,3 +524,32 @@ def test_a_slash_may_separate_the_statuses_in_a_guessed_format():
     """That is a usual way to write $status/$upstream_status."""
     line = f'192.0.2.1 [{ZERO_S}] "GET / HTTP/1.1" 500/500 10.0.0.1:80 (0.032/0.031)\n'
     assert rows_of(parsed(line * 5)[0]) == [("", "10.0.0.1:80", "GET /", 500, 31)] * 5
+
+
+@pytest.mark.parametrize(
+    ("names", "clients", "is_host"),
+    [
+        (["alice.smith"], 20, False),
+        (["alice.smith", "bob.jones"], 20, False),
+        (["alice", "bob", "wei.li", "eve"], 4, False),
+        (["shop.example.com"], 1, True),
+        (["shop.de", "db.internal"], 2, True),
+    ],
+)
+def test_the_name_of_a_user_is_no_service_in_a_guessed_format(names, clients, is_host):
+    """Each server may have only one user, as it has one host."""
+    line = f'192.0.2.{{}} [{ZERO_S}] "GET / HTTP/1.1" 200 {{}} 10.0.0.{{}}:80 0.031\n'
+    block, counts = parsed("".join(line.format(n % clients, names[n % len(names)], n % 4) for n in range(40)))
+    assert (counts.unread, block.names.services[1:]) == (0, names if is_host else [])
+    assert names[0] not in block.masked_line(0)
+
+
+@pytest.mark.parametrize("request_text", ['"GET / HTTP/1.1"', "GET http://example.com/"])
+@pytest.mark.parametrize("server", ["10.0.0.{}:80", "web{}.internal:8080", "[fd00::{}]:80"])
+def test_a_server_may_be_a_url_in_a_guessed_format(server, request_text):
+    """It is found also if the first lines have only one, and neither a referrer nor the site is taken for it."""
+    line = f'192.0.2.1 [{ZERO_S}] 200 http://{server} {request_text} "http://a{{}}:81/" https://example.com:443 0.031\n'
+    parser = LogParser()
+    parser.feed(line.format(0, 0).encode())
+    block = parser.feed("".join(line.format(n % 2, n) for n in range(20)).encode())
+    assert rows_of(block) == [("", server.format(n % 2), "GET /", 200, 31) for n in range(20)]
