@@ -165,12 +165,16 @@ class Refusal:
 
 
 class Reply(StrEnum):
-    """The plant's reply to an action; only reading back proves an effect. VOID: the action was never sent."""
+    """The plant's reply to an action; only reading back proves an effect.
+
+    VOID: the action was never sent. DEFERRED: it must wait for an obstacle at the balancer; journaled as UNKNOWN.
+    """
 
     APPLIED = "applied"
     REFUSED = "refused"
     UNKNOWN = "unknown"
     VOID = "void"
+    DEFERRED = "deferred"
 
 
 # Why actions and trials were interrupted.

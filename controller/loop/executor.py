@@ -55,8 +55,13 @@ class ActionExecutor:
             return self._reply(action, Reply.UNKNOWN, f"not sent: {doubt}")
         try:
             self._send(action, f"{self.run_id}/{action.key}", trial=trial)
-        except (HeldByOthersError, DrainsBlockedError) as held:
+        except HeldByOthersError as held:
             return self._reply(action, Reply.VOID, held.reason)  # no action and no failure
+        except DrainsBlockedError as blocked:
+            # A guard keeps a drain from being decided again at every tick. A return has none, so it stays in flight.
+            return self._reply(
+                action, Reply.DEFERRED if isinstance(action, RestoreNode) else Reply.VOID, blocked.reason
+            )
         except (PlantRefusedError, UnsupportedError) as refused:
             self._require_leadership()
             return self._reply(action, Reply.REFUSED, str(refused))

@@ -3,7 +3,8 @@
 A reply does not prove an effect: only an observation received after the reply completes an action, and an unknown
 result stays unknown until then. After a refusal the observation shows whether the node still exists. An effect that
 is not observed in time counts as failed. The time starts with the first observation after the reply, so that an
-unreachable plant does not count as ignoring actions.
+unreachable plant does not count as ignoring actions. A deferred action has no time limit: it waits while the balancer
+reports an obstacle, and is then decided again unless its effect shows.
 """
 
 from state.action import RESTART, Reply
@@ -16,6 +17,7 @@ REPLY_EVENTS = {
     Reply.APPLIED: EventKind.ACTION_APPLIED,
     Reply.REFUSED: EventKind.ACTION_REFUSED,
     Reply.UNKNOWN: EventKind.ACTION_UNKNOWN,
+    Reply.DEFERRED: EventKind.ACTION_UNKNOWN,
     Reply.VOID: EventKind.ACTION_ABANDONED,
 }
 _VERIFIED = {
@@ -68,6 +70,7 @@ class ActionVerification:
         self._verify_s = verify_s
         self._replies = Replies()
         self._refused: dict[str, str] = {}  # reasons given by the plant
+        self._deferred: dict[str, str] = {}  # the same for actions that wait for an obstacle
         self._uncertain: set[str] = set()  # intents that may never have been sent
 
     def replied(self, draft: Draft, key: str, reply: Reply, reason: str, received_s: float) -> None:
@@ -76,6 +79,8 @@ class ActionVerification:
         draft.record(REPLY_EVENTS[reply], key=key, **known(reason=reason or None))
         if reply is Reply.REFUSED:
             self._refused[key] = reason
+        elif reply is Reply.DEFERRED:
+            self._deferred[key] = reason
         elif reply is Reply.VOID:
             self._forget(key)
 
@@ -137,7 +142,7 @@ class ActionVerification:
         elif is_shown and not renewal_unconfirmed:
             draft.record(_VERIFIED[intent.kind], key=key, node=intent.node, **record.reduction)
             self._forget(key)
-        elif observed_for_s < self._verify_s:
+        elif self._is_awaited(view, intent, observed_for_s):
             return False
         elif admitted is None:
             self._abandon(draft, intent, GONE)
@@ -149,10 +154,16 @@ class ActionVerification:
             self._fail(draft, intent, f"it had no effect within {self._verify_s:g} s")
         return True
 
+    def _is_awaited(self, view: NodeView, intent: Intent, observed_for_s: float) -> bool:
+        """Whether the effect of an action may still come."""
+        if intent.key in self._deferred:
+            return intent.node in view.servers.not_drainable
+        return observed_for_s < self._verify_s
+
     def _fail(self, draft: Draft, intent: Intent, reason: str) -> None:
-        if intent.key in self._uncertain:
-            # The controller may have stopped before it was sent, so the plant has not failed.
-            self._abandon(draft, intent, reason)
+        if intent.key in self._uncertain or intent.key in self._deferred:
+            # The controller may have stopped before it was sent, or it had to wait, so the plant has not failed.
+            self._abandon(draft, intent, self._deferred.get(intent.key, reason))
             return
         record = draft.state.nodes.get(intent.node)
         if record is not None and record.has_other_services and intent.kind is not IntentKind.RENEW:
@@ -179,4 +190,5 @@ class ActionVerification:
     def _forget(self, key: str) -> None:
         self._uncertain.discard(key)
         self._refused.pop(key, None)
+        self._deferred.pop(key, None)
         self._replies.forget(key)

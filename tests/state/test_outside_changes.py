@@ -14,7 +14,7 @@ from membership_stage import MembershipStage
 from controller.cluster.simulation.faults import SimClock
 from controller.fleet.balancers.kind import HeldByOthersError
 from controller.loop.executor import ActionExecutor
-from metrics.observation import Capability, Topology
+from metrics.observation import NO_SERVERS, Capability, Topology
 from qecs.faults import FaultKind
 from state.action import Isolate, IsolateNode, Pause, Reply, Restore, RestoreNode, Resume
 from state.journal.records import NodeStatus
@@ -179,6 +179,21 @@ def test_maintenance_during_a_restoration_is_no_failure(stage, reply):
     stage.until(E.RESTORATION_INTENDED)
     stage.until(E.NODE_TAKEN_OVER)
     assert len(stage.of(E.ACTION_ABANDONED)) == 1
+    assert_no_failure(stage)
+
+
+@pytest.mark.parametrize("follows", [False, True])
+def test_a_deferred_restoration_waits_quietly_for_its_obstacle(stage, follows):
+    """It is requested once, and completes right after the obstacle is gone, whether or not the balancer kept it."""
+    unblocked, servers = stage.assessment, replace(NO_SERVERS, not_drainable=frozenset({"n3"}))
+    stage.assessment = lambda: replace(unblocked(), servers=servers)
+    stage.plant.out["n3"], stage.plant.replies, stage.plant.obeys = math.inf, [Reply.DEFERRED], False
+    stage.until(E.RESTORATION_INTENDED)
+    assert stage.tick(100) == []
+    stage.assessment, stage.plant.obeys = unblocked, True
+    if follows:
+        stage.plant.out.clear()
+    assert stage.until(E.RESTORATION_VERIFIED) <= 3
     assert_no_failure(stage)
 
 

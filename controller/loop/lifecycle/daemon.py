@@ -532,6 +532,8 @@ class Daemon(DaemonQueries):
                     answer = self._submit(replace(commanded, failed=replied.reason)).answer
                 elif replied.reply is Reply.UNKNOWN and answer is not None:
                     answer = replace(answer, text=f"{answer.text}; that is not confirmed yet")
+                elif replied.reply is Reply.DEFERRED and answer is not None:
+                    answer = replace(answer, text=f"{answer.text}; that must wait: {replied.reason}")
         if answer is None:
             raise RuntimeError("a command without an answer")
         return answer

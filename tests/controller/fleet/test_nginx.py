@@ -25,7 +25,7 @@ from controller.loop.leadership.plant_lease import Claim
 from controller.system.clock import SystemClock
 from controller.system.doctor_findings import CheckFailedError
 from metrics.errors import PlantUnavailableError
-from state.action import IsolateNode, Reply
+from state.action import IsolateNode, Reply, RestoreNode
 
 pytestmark = pytest.mark.proof
 
@@ -297,6 +297,25 @@ def test_a_drain_that_must_wait_is_no_failure_of_the_balancer(nginx):
     with pytest.raises(BalancerRefusedError, match="unfinished"):
         reductions.reduce(FIRST, 0.1, MARK, DEADLINE_S)
     assert not reductions.refused()
+
+
+@pytest.mark.parametrize("edit", ["gzip on;\n", "gzip on\n", "unknown on;\n"])
+@pytest.mark.parametrize("is_during_test", [False, True])
+def test_a_return_that_must_wait_is_deferred(nginx, monkeypatch, edit, is_during_test):
+    """Whenever the edit is made, the server has a problem while it lasts, and returns as soon as it is undone."""
+    actuator, other, test = nginx.kind().make_actuator(), nginx.config.parent / "conf.d/other.conf", Master.test
+    actuator.isolate(FIRST, MARK, DEADLINE_S)
+    plant = SimpleNamespace(restore=lambda node, **_: actuator.restore(node, MARK, DEADLINE_S))
+    executor = ActionExecutor(plant, SystemClock(), run_id="run", epoch=1)
+    with monkeypatch.context() as patch:
+        patch.setattr(Master, "test", lambda *arguments: other.write_text(edit) and test(*arguments))
+        if not is_during_test:
+            other.write_text(edit)
+        assert executor.carry_out(RestoreNode("restore-2", FIRST)).reply is Reply.DEFERRED
+    assert "unfinished" in actuator.nodes(frozenset({FIRST}), DEADLINE_S)[0].drain_problem
+    other.write_text("gzip off;\n")
+    actuator.keep(frozenset({FIRST}), DEADLINE_S)
+    assert drained(actuator) == []
 
 
 def test_old_workers_delay_drains_but_no_return(stage):

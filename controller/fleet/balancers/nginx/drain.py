@@ -64,10 +64,15 @@ class Nginx(Actuator):
         # One server at a time returns with a lower weight, or their reloads would delay the next drain.
         has_notes = any(server.note for _, _, server in self._servers(state))
         spares_reloads = not has_notes and self._reloads.remaining(state) >= PROBATION_RELOADS
-        return [
+        members = [
             member if spares_reloads or not member.returns_by_weight else replace(member, returns_by_weight=False)
             for upstream in self.upstreams(state)
             for member in members_of(upstream, self._governed, self._addresses, ours | self._due, blocked)
+        ]
+        # The governor waits for a deferred return for as long as the server has a problem.
+        return [
+            replace(member, drain_problem=state.problem) if member.name in self._due and member.drained else member
+            for member in members
         ]
 
     def expect(self, isolating: Collection[str], restoring: Collection[str]) -> None:
@@ -223,9 +228,11 @@ class Nginx(Actuator):
         if is_limited and (reason := state.problem or self._reloads.limit(state)):
             raise DrainsBlockedError(request, reason)
         if state.disk is None or state.problem:
-            raise BalancerRefusedError(request, state.problem)
+            raise DrainsBlockedError(request, state.problem)
         try:
             self._reloads.apply(request, state, state.disk.upstreams.edited(edits), ends_s)
+        except DrainsBlockedError:
+            raise  # nothing has failed, so there is no reason to wait afterwards
         except (BalancerRefusedError, OSError) as error:
             self._retry_at_s = time.monotonic() + RETRY_S
             _log.warning("nginx was not changed: %s", error)

@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from controller.fleet.balancers.kind import BalancerRefusedError
+from controller.fleet.balancers.kind import BalancerRefusedError, DrainsBlockedError
 from controller.fleet.balancers.nginx.disk import digest
 from controller.fleet.balancers.nginx.loaded import RECORD, Change, LoadedConfiguration, Record, State
 from controller.fleet.balancers.nginx.master import TICK_S, Workers, uptime_s
@@ -80,25 +80,26 @@ class Reloads:
         """Give files these texts, within `exclusive`. nginx is not reloaded for comments.
 
         Raises:
-            BalancerRefusedError: nginx must not be reloaded now, or rejects it; the files are as before.
+            DrainsBlockedError: nginx must not be reloaded now; the files are as before.
+            BalancerRefusedError: nginx rejects the change; the files are as before.
             PlantUnavailableError: the effect is unknown, or others have changed a file at the same time.
         """
         record, disk = state.record, state.disk
         if record is None or disk is None:
-            raise BalancerRefusedError(request, state.problem)
+            raise DrainsBlockedError(request, state.problem)
         change = Change({file: disk.configuration.files[file] for file in texts}, texts)
         if all(digest(text) == record.digests.get(file) == disk.digests[file] for file, text in texts.items()):
             replace_files(change.before, change.after)
             return
         if state.problem:
-            raise BalancerRefusedError(request, state.problem)
+            raise DrainsBlockedError(request, state.problem)
         record = replace(record, change=change)
         self._loaded.save(record)
         try:
             replace_files(change.before, change.after)
-            if reason := state.master.test(ends_s):
+            reason, state = state.master.test(ends_s), self._loaded.read()
+            if reason and not state.problem:  # else an edit during the test may be the cause
                 raise BalancerRefusedError(request, f"`nginx -t` fails, so nothing was changed: {reason}")
-            state = self._loaded.read()
             self._signal(request, state, change)
         except (PlantError, OSError):
             self._put_back(record, change)
@@ -109,7 +110,7 @@ class Reloads:
     def _signal(self, request: str, state: State, change: Change) -> None:
         """Reload, unless anything else has changed during the test."""
         if state.problem or state.record is None or state.disk is None:
-            raise BalancerRefusedError(request, state.problem)
+            raise DrainsBlockedError(request, state.problem)
         if any(state.disk.configuration.files.get(file) != text for file, text in change.after.items()):
             raise PlantUnavailableError("the configuration of nginx has just been changed by others")
         change = replace(change, signalled_s=uptime_s(), log_size=state.master.log_size())
