@@ -50,6 +50,7 @@ HEALING = HealingPolicy(
 STARTING = {E.ISOLATION_INTENDED, E.RESTORATION_INTENDED, E.TRIAL_STARTED}
 ON_NODES = {E.ISOLATION_INTENDED, E.RESTORATION_INTENDED, E.RENEWAL_INTENDED}
 UNKNOWN = float("nan")
+REPLIES = [Reply.APPLIED, Reply.REFUSED, Reply.UNKNOWN, Reply.VOID]  # no obstacle defers an action at this plant
 NODES = st.integers(0, 5)
 RARELY = st.sampled_from([False, False, False, True])
 
@@ -198,7 +199,7 @@ class Histories(stateful.RuleBasedStateMachine):
         for _ in range(ticks):
             self.observe([0.2] * 6)
 
-    @stateful.rule(number=NODES, replies=st.lists(st.sampled_from(list(Reply)), max_size=2), obeys=st.booleans())
+    @stateful.rule(number=NODES, replies=st.lists(st.sampled_from(REPLIES), max_size=2), obeys=st.booleans())
     def plant_fails(self, number, replies, obeys):
         """Some actions are refused, lost or ignored."""
         self.failed = True
