@@ -24,7 +24,7 @@ from metrics.kpi import ERROR_RATIO
 from metrics.observation import Bools, Count, Floats, RequestCounts
 
 REJECTED = "rejected"  # name of the signal
-REJECTED_WORSE_BY = 0.25  # of its answers may be rejections beyond the usual ones
+REJECTED_WORSE_BY = 0.1  # of its answers may be rejections beyond the usual ones
 MEMORY_S = 600.0  # time constant of a server's past
 PAST_MIN = 20.0  # answers, from which on its past is known
 ANSWERS_MIN = 5.0  # in a window, for a statement about their mix
@@ -108,15 +108,15 @@ class Statuses:
     def rejected(self, windows: Sequence[Floats], service_of: NDArray[np.int32]) -> tuple[Floats, Floats]:
         """float64[W, N] each: the unusual 3xx and 4xx of rejecting servers in place of other answers, and in addition.
 
-        A client that sends additional requests to one server, which rightly rejects them, proves no fault.
+        A client that sends additional requests to one server, which rightly rejects them, proves no fault. Which part
+        of them is additional shows best in the longest window.
         """
-        rates = self._usual_rates(service_of)
-        in_place, additional = np.zeros((2, len(windows), len(service_of)))
-        for number, answers in enumerate(windows):
-            surplus = _surplus(answers, self._usual) * self.is_rejecting
-            in_place[number] = np.clip(_missing(answers, surplus, self.is_rejecting, rates, service_of), 0.0, surplus)
-            additional[number] = surplus - in_place[number]
-        return in_place, additional
+        rates, suspects = self._usual_rates(service_of), self.is_rejecting
+        surplus = np.array([_surplus(answers, self._usual) * suspects for answers in windows])
+        missing = [_missing(*pair, suspects, rates, service_of) for pair in zip(windows, surplus, strict=True)]
+        parts = np.clip(missing / np.maximum(surplus, 1.0), 0.0, 1.0)
+        in_place = surplus * np.maximum(parts, parts[-1])
+        return in_place, surplus - in_place
 
     def has_stopped_answering(self, suspects: Bools, answers: Floats, service_of: NDArray[np.int32]) -> Bools:
         """The suspects that used to answer like their peers, and clearly lack good answers among these latest ones."""
@@ -142,7 +142,7 @@ class Statuses:
         for answers in self._windows:
             total = np.maximum(answers[ALL], 1.0)
             chance = DEVIATIONS * np.sqrt(variance * (1.0 / total + 1.0 / np.maximum(self._past[ALL], 1.0)))
-            always &= _surplus(answers, own) / total <= REJECTED_WORSE_BY + chance
+            always &= _surplus(answers, own) / total <= OTHER_KIND + REJECTED_WORSE_BY + chance
         return always
 
     def no_measure_for(self, server: int) -> Bools:

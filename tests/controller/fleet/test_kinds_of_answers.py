@@ -148,3 +148,15 @@ def test_one_clients_long_requests_are_told_from_a_slow_server(clients_max, took
         stage.tick()
         reasons |= set(watched(stage).items())
     assert (acted_on(stage), reasons) == (expected, {("web3", ONE_CLIENT)})
+
+
+def test_a_server_that_has_lost_one_route_is_drained():
+    """That route has a fifth of the requests, which now get 404."""
+    draw = random.Random(2)
+
+    def serve(server, _client, second):
+        return (2.0, 404) if server == "web2" and second > BEGIN_S and draw.random() < 0.2 else None
+
+    stage = governed(5, serve)
+    stage.tick(BEGIN_S + 100)
+    assert acted_on(stage) == {"web2"}
