@@ -19,9 +19,9 @@ from controller.fleet import promql
 from controller.fleet.balancers.kind import Member
 from controller.fleet.balancers.kubernetes.pod_series import of_namespace
 from controller.fleet.nodes import NO_NODE, NodeIndex, node_text, with_unique_nodes
-from controller.fleet.prometheus_client import NODE_LABELS, Moment, scrape_interval_s
+from controller.fleet.prometheus_client import NODE_LABELS, Moment, Table, scrape_interval_s
 from controller.fleet.promql import TARGET, Selector, of_targets, parse_selector
-from controller.fleet.request_labels import METHOD_LABELS, ROUTES_MAX, route_labels, status_labels
+from controller.fleet.request_labels import METHOD_LABELS, ROUTE_LABELS, ROUTES_MAX, route_labels, status_labels
 from controller.fleet.services import group_name
 from controller.fleet.settings import FleetSettings
 from controller.fleet.signal_kinds import LOOK_S, Gauge, Labels, Placed, Queried, Signal, make_signal
@@ -360,7 +360,10 @@ def with_routes(signals: Sequence[Signal], moment: Moment) -> list[Signal]:
         if signal.counts_requests and table.labels:
             tested = {label for own in signal.selectors for label in own.labels} - signal.measure.labels
             statuses[signal.name] = status_labels(table.labels[0], tested)
-        available = {label for labels in table.labels for label, value in labels.items() if value} - {*signal.node}
+        available = _labels_in(table) - {*signal.node}
+        if signal.counts_requests and table.labels and not route_labels(available):  # other services may have routes
+            with_route = (signal.measure.where(own[0], "!=", "") for own in ROUTE_LABELS if own[0] not in signal.node)
+            available = _labels_in(*moment.ask(f"topk(1, {' or '.join(map(str, with_route))})")) - {*signal.node}
         labels = route_labels(available)
         methods = tuple(label for label in METHOD_LABELS if label in available)
         # A gauge may have methods alone, each with a different usual value.
@@ -378,3 +381,7 @@ def with_routes(signals: Sequence[Signal], moment: Moment) -> list[Signal]:
         if not table.values.size or not table.values[0, 0] <= ROUTES_MAX:
             by_signal[signal.name] = ()
     return [replace(own, route=by_signal.get(own.name, ()), status=statuses.get(own.name, ())) for own in signals]
+
+
+def _labels_in(table: Table) -> set[str]:
+    return {label for labels in table.labels for label, value in labels.items() if value}

@@ -123,3 +123,17 @@ def test_pages_beside_health_checks_are_not_slow(tmp_path):
     with fleet.serve() as served, closing(Prometheus(served.url)) as prometheus:
         bounds = signal.at(Span(fleet.times_s[-1], 1.0), services, prometheus, time.monotonic() + 120.0).bounds
     assert (bounds["checked"].seconds, bounds["faulty"].seconds) == (0.25, 0.025)
+
+
+def test_routes_are_compared_although_the_busiest_service_has_none(tmp_path, capsys):
+    """One server of another service begins to get most requests of a slow route, which is no fault."""
+    need("prometheus", "promtool")
+    fleet = RecordedFleet(tmp_path, span_s=2400.0, has_sums=True)
+    for number in range(4):
+        reports = np.where(fleet.ago_s < 300, 150, 5) if number == 0 else 5
+        fleet.server(f"shop-{number}", Work(150, route="/item"), Work(reports, 0.5, route="/report"), job="shop")
+        fleet.server(f"plain-{number}", Work(1000), job="plain")
+    with fleet.serve() as prometheus:
+        config = CONFIG.format(url=prometheus.url).partition("[services")[0]
+        (tmp_path / "iace.toml").write_text(config, encoding="utf-8")
+        assert not isolated(tmp_path / "iace.toml", capsys, last="10m")
