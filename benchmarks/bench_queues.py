@@ -13,7 +13,9 @@ standard deviations of eight runs without IACE in which the balancer passes over
 if any is.
 
 A server is *suspect* if its status says so in any tick, and *named* once IACE reports that it is bad or may hang. A bad
-server counts only during its fault.
+server counts only during its fault. The row "clear or no fault" leaves out the fleets whose fault is *slight*: without
+IACE it fails no request, and makes its servers at most 1.55 times as slow as their peers. Healthy disks in production
+do that for minutes, and stuck workers may make no difference at all.
 """
 
 from __future__ import annotations
@@ -50,6 +52,7 @@ from state.machine.event import EventKind
 
 LOADS = (0.1, 0.3, 0.5, 0.7, 0.85, 0.95)
 TOLERATED, TOLERATED_MIN_S, DEVIATIONS, RERUNS = 0.02, 0.005, 3.0, 8
+SLIGHT_TIMES = 1.55
 RATE_MAX = 60.0  # requests a second of a service, unless its servers would have too few to be judged
 WORK_MAX_S = 1.2  # of the mean request
 FROM_S = 1_767_600_000.0  # Prometheus' time of day at the start of the first fleet
@@ -94,6 +97,19 @@ def draw_fleet(seed: int) -> tuple[Service, float]:
         length_s=420.0 * stretch,
     )
     return service, scrape_s
+
+
+def is_slight(service: Service) -> bool:
+    """Whether a service has a fault that changes only durations, and without IACE by at most `SLIGHT_TIMES`."""
+    if not service.fault or FAULTS[service.fault].errors:
+        return False
+    servers, totals = QueueingServers(service), []
+    for at_s in service.fault_s:
+        servers.advance_to(at_s)
+        totals.append([(server.took_s, sum(server.by_bucket)) for server in servers.servers])
+    took_s, answers = np.subtract(totals[1], totals[0]).T
+    own_s, peers_s = np.split(took_s / np.where(answers > 0, answers, np.nan), [service.faulty])
+    return bool(np.all(own_s <= SLIGHT_TIMES * np.median(peers_s)))
 
 
 class SimulatedHAProxy(QueueingServers):
@@ -197,6 +213,7 @@ class Comparison:
     found: int
     healthy_drained: int
     healthy_lowered: int
+    is_slight: bool
 
     @property
     def is_worse(self) -> bool:
@@ -211,7 +228,7 @@ class Comparison:
             f"{own.work} {1000 * own.work_s:.0f} ms",
             own.balance if own.has_weights else f"{own.balance} without weights",
             f"scraped every {self.scrape_s:g} s" if self.scrape_s else "counters",
-            f"{own.faulty} x {own.fault}" if own.fault else "no fault",
+            f"{own.faulty} x {own.fault}{' (slight)' * self.is_slight}" if own.fault else "no fault",
         ]
         return (
             f"seed {own.seed}: {', '.join(setup)}: failed {before.failed} -> {after.failed}, "
@@ -244,7 +261,7 @@ def compare(seed: int, number: int, prometheus: WritablePrometheus, *, shows_eve
     found = {event.data["node"] for event in of_faulty if event.at_s < service.fault_s[1]}
     is_drain = ["weight_share" not in event.data for event in isolations if event not in of_faulty]
     actions = len(found), sum(is_drain), is_drain.count(False)
-    return Comparison(service, scrape_s, without, with_iace, bound_s, *accused, *actions)
+    return Comparison(service, scrape_s, without, with_iace, bound_s, *accused, *actions, is_slight(service))
 
 
 def compare_all(options: argparse.Namespace, seeds: Sequence[int]) -> list[Comparison]:
@@ -267,6 +284,7 @@ def table(comparisons: Sequence[Comparison]) -> Iterator[str]:
         **{name: lambda own, name=name: own.service.balance == name for name in ("roundrobin", "leastconn", "tuned")},
         "counters": lambda own: not own.scrape_s,
         "Prometheus": lambda own: bool(own.scrape_s),
+        "clear or no fault": lambda own: not own.is_slight,
         "all": lambda _: True,
     }
     columns = "{:<20}{:>7}{:>15}{:>15}{:>7}" + "{:>9}" * 9
