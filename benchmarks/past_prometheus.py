@@ -28,6 +28,7 @@ from ordinary_fleets import CODES, Counts, Fleet, Floats
 
 from controller.fleet.prometheus_client import Prometheus, Span, Table
 from controller.fleet.promql import Matcher, parse_selector
+from metrics.fleet.histograms import duration_at
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "support"))
 from real_servers import Daemon
@@ -43,6 +44,7 @@ _MEAN = re.compile(r"(sum .*) / \((sum .*) > 0\)")
 _CURRENT = re.compile(r"\((.*) and (last_over_time\(\1\[\d+s\]\))\) >= -Inf")
 _SHARES = re.compile(r"(.*) / on \(([^)]*)\) group_left \(\) (.*) > ([\d.]+)")
 _IF_ANY = " > 0"
+_TAIL = re.compile(r"quantile by \((.*?)\) \(([\d.]+), histogram_quantile\(([\d.]+), (.*)\) > 0\)")
 _SLOW_SHARE = re.compile(r"quantile\(([\d.]+), 1 - (.*) / \((.*) > ([\d.]+)\)\)")
 _GROUP = {"sum": np.add, "min": np.minimum, "max": np.maximum, "count": np.add}
 
@@ -158,6 +160,9 @@ class PastPrometheus(Prometheus):
 
     def _evaluate(self, query: str, times_s: Floats) -> Table:
         """The answer to a query of the forms in `promql.py`; `ValueError` for others."""
+        if match := _TAIL.fullmatch(query):
+            by = match[1].split(",") if match[1] else []
+            return _tails(self._evaluate(match[4], times_s), by, float(match[2]), float(match[3]))
         if match := _SLOW_SHARE.fullmatch(query):
             quick, total = (self._evaluate(part, times_s) for part in match.group(2, 3))
             of_quick = total.values[:, [total.labels.index(labels) for labels in quick.labels]]
@@ -250,6 +255,21 @@ class PastPrometheus(Prometheus):
             if recent.size:
                 parts.append(encode_series(series.labels, times_s[recent], series.values[recent]))
         return b"".join(parts)
+
+
+def _tails(buckets: Table, by: Sequence[str], of_nodes: float, of_requests: float) -> Table:
+    """For each group, a quantile over its nodes of a quantile of their durations; `buckets` is of a single time."""
+    nodes: dict[frozenset[tuple[str, str]], dict[float, float]] = {}
+    for labels, requests in zip(buckets.labels, np.nan_to_num(buckets.values[0]), strict=True):
+        nodes.setdefault(frozenset({**labels, "le": ""}.items()), {})[float(labels["le"])] = requests
+    groups: dict[tuple[str, ...], list[float]] = {}
+    for node, counts in nodes.items():
+        bounds, upto = np.array(sorted(counts.items())).T
+        if upto[-1] > 0.0:
+            tail = min(duration_at(of_requests, upto, bounds), bounds[-2])
+            groups.setdefault(tuple(dict(node).get(label, "") for label in by), []).append(tail)
+    values = np.array([[np.quantile(tails, of_nodes) for tails in groups.values()]])
+    return Table([dict(zip(by, group, strict=True)) for group in groups], values)
 
 
 def _condition(matcher: Matcher) -> tuple[str, re.Pattern[str], bool]:

@@ -258,8 +258,9 @@ class ActivityEvidence:
 
     def note_admissions(self, since_s: Floats) -> None:
         """Note since when each server has been in service, float64[N]. A test that began earlier can prove nothing."""
-        for test in (*self._tests, *self.slowness.tests, self.slowness.slowed):
+        for test in (*self._tests, *self.slowness.tests):
             test.drop_before(since_s)
+        self.slowness.slowed.drop_before(since_s)
 
     def signals(self) -> tuple[RequestCounts, ...]:
         """The signals at the time of the latest counts; "rejected" only once a server has been found to reject."""

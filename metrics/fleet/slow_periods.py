@@ -110,7 +110,7 @@ class SlowPeriods:
         self._durations = RecentReadings(_PERIODS[-1].windows_s[-1])  # with the rows of `_Answers`
         self._slow = {periods: RecentReadings(periods.windows_s[-1]) for periods in _PERIODS}  # slow periods, and all
         self._usual = {periods: UsualDurations(periods.length_s) for periods in _PERIODS}
-        self._tolerated_ms = np.zeros(0)  # the mean duration from which a server is far slower than its peers are now
+        self._tolerated_ms: PerNode = 0.0  # the mean duration from which a server is far slower than its peers are now
         self._surplus_ms = np.zeros(0)  # by which its latest requests took longer than that
         self._unconfirmed = np.zeros(0)  # its answers in the latest reading, if only rounding may have made them slow
         self._drained_s = np.zeros(0)  # time of day at which the controller still had drained it; -inf before that
