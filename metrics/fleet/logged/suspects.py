@@ -18,7 +18,7 @@ from metrics.fleet.positions import rearranged
 from metrics.fleet.requests.batch import BAD_MIN
 from metrics.fleet.requests.faults import milliseconds
 from metrics.fleet.requests.silence import KNOWN_REQUESTS, MISSED_REQUESTS
-from metrics.fleet.requests.table import Answer, Bools, Indices, Requests, answers_of
+from metrics.fleet.requests.table import UNKNOWN_CLIENT, Answer, Bools, Indices, Requests, answers_of
 from metrics.fleet.statistics import sum_of_others
 from metrics.number_text import percent
 from metrics.observation import Floats
@@ -132,11 +132,13 @@ class Suspects:
         self.by_index: dict[int, Suspect] = {}
         self._slow = _BadRuns(KNOWN_REQUESTS, is_slowness=True)
         self._failed, self._rarely_failed = _BadRuns(KNOWN_REQUESTS), _BadRuns(RARE_REQUESTS, BAD_MIN)
+        self._failed_client = np.zeros(0, np.int64)  # of each server's latest error
 
     def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server. `add` must follow."""
         for runs in (self._slow, self._failed, self._rarely_failed):
             runs.rearrange(positions)
+        self._failed_client = rearranged(self._failed_client, positions, UNKNOWN_CLIENT)
 
     def add(
         self, length_s: float, servers: LoggedServers, requests: Requests, was_far_slower: Bools, windows: Floats
@@ -145,14 +147,25 @@ class Suspects:
         tries = np.bincount(requests.server, minlength=len(servers.keys)).astype(np.float64)
         answer, is_starved = answers_of(requests.status), _starved(servers, windows)
         rate = np.asarray(np.bincount(servers.group, windows[-1, Tally.TRIES]) / WINDOWS_S[-1], np.float64)
-        self.by_index = {}
+        self.by_index, errors = {}, self._without_repeated(requests, answer == Answer.ERROR)
         for runs, is_bad, may_be in (
-            (self._rarely_failed, answer == Answer.ERROR, ~servers.keeps_clients),  # else they may be one client's
+            (self._rarely_failed, errors, ~servers.keeps_clients),  # else they may be one client's
             (self._slow, was_far_slower, is_starved),
             (self._failed, (answer == Answer.ERROR) | (answer == Answer.GIVEN_UP), is_starved),
         ):
             runs.add(length_s, servers, tries, requests[is_bad])
             self.by_index |= runs.suspects(servers, may_be, is_starved, rate)
+
+    def _without_repeated(self, requests: Requests, is_error: Bools) -> Bools:
+        """The errors, without those of a client that had the server's last one, and that no peer has just served."""
+        rows, counts = np.flatnonzero(is_error), is_error.copy()
+        server, client = requests.server[rows], requests.client[rows].astype(np.int64)
+        is_repeated = (client == self._failed_client[server]) & (client != UNKNOWN_CLIENT)
+        self._failed_client[server] = client
+        for own in set(server[is_repeated].tolist()):
+            repeated = rows[is_repeated & (server == own)]
+            counts[repeated] = (requests.server[requests.client == requests.client[repeated[0]]] != own).any()
+        return counts
 
 
 def _starved(servers: LoggedServers, windows: Floats) -> Bools:

@@ -16,7 +16,7 @@ from state.machine.event import EventKind
 SLOW, FAILED, GOOD = (200, 1000.0), (500, 3.0), (200, 20.0)
 
 
-def suspects_of(own, peers_bad=0.0, *, keeps_clients=False, seconds=90):
+def suspects_of(own, peers_bad=0.0, *, keeps_clients=False, seconds=90, clients=lambda server: server * 0):
     """The suspects in each second; server 0 has the requests `own(second)`, and each of five peers has eight."""
     none, draw = np.zeros(6, np.bool_), random.Random(1)
     servers = LoggedServers(
@@ -29,7 +29,7 @@ def suspects_of(own, peers_bad=0.0, *, keeps_clients=False, seconds=90):
         rows = [(0, *request) for request in own(second)]
         rows += [(1 + number % 5, *(SLOW if draw.random() < peers_bad else GOOD)) for number in range(40)]
         server, status, took_ms = (np.array(column) for column in zip(*rows, strict=True))
-        requests = Requests(np.full(len(rows), second + 0.5), server, server * 0, status, took_ms, server * 0)
+        requests = Requests(np.full(len(rows), second + 0.5), server, server * 0, status, took_ms, clients(server))
         is_slow = took_ms == SLOW[1]
         recent.add(second, second + 1.0, tally(requests, is_slow, 6))
         suspects.add(1.0, servers, requests, is_slow, recent.windows)
@@ -69,6 +69,16 @@ def test_starving_alone_names_nobody(bad, peers_bad):
 def test_the_few_errors_that_retries_leave_name_a_server(keeps_clients, named):
     """Where clients stay with their servers, the errors may be those of one client."""
     found = suspects_of(lambda second: [GOOD] * 7 + [GOOD if second % 12 else FAILED], keeps_clients=keeps_clients)
+    assert [*found[-1]] == named
+
+
+@pytest.mark.parametrize(("client_of_peers", "named"), [(8, []), (7, [0])], ids=["one client", "a proxy"])
+def test_the_errors_of_one_client_name_no_server(client_of_peers, named):
+    """That holds before the log has shown that clients stay with their servers."""
+    found = suspects_of(
+        lambda second: [GOOD] * 7 + [GOOD if second % 12 else FAILED],
+        clients=lambda server: np.where(server == 0, 7, client_of_peers),
+    )
     assert [*found[-1]] == named
 
 
