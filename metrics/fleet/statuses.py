@@ -88,8 +88,13 @@ class Statuses:
         has_past = self._is_newcomer | (self._past[ALL] >= PAST_MIN)
         learns = ~(self.is_other_kind & self.looks_quicker & has_past) & (windows[-1][ALL] > 0.0)
         fading = math.exp(-min(length_s / MEMORY_S, 0.25))  # a few periods count, however long they are
+        earlier = np.nan_to_num(self._own_rates()) * learns
         self._past = np.where(learns, self._past * fading + latest, self._past)
         self._past_s = np.where(learns, self._past_s * fading + length_s, self._past_s)
+        # A past that stands still keeps its part of the service's traffic, which may rise or fall meanwhile.
+        later = np.where(earlier > 0.0, np.nan_to_num(self._own_rates()), 0.0)
+        before, after = (np.bincount(service_of, rates)[service_of] for rates in (earlier, later))
+        self._past_s *= np.divide(before, after, out=np.ones(len(after)), where=~learns & (after > 0.0))
 
     @property
     def has_past(self) -> bool:
@@ -108,14 +113,14 @@ class Statuses:
     def rejected(self, windows: Sequence[Floats], service_of: NDArray[np.int32]) -> tuple[Floats, Floats]:
         """float64[W, N] each: the unusual 3xx and 4xx of rejecting servers in place of other answers, and in addition.
 
-        A client that sends additional requests to one server, which rightly rejects them, proves no fault. Which part
-        of them is additional shows best in the longest window.
+        A client that sends additional requests to one server, which rightly rejects them, proves no fault. A small
+        share of missing answers shows only in the longest window, so that share holds in the shorter ones too.
         """
         rates, suspects = self._usual_rates(service_of), self.is_rejecting
         surplus = np.array([_surplus(answers, self._usual) * suspects for answers in windows])
         missing = [_missing(*pair, suspects, rates, service_of) for pair in zip(windows, surplus, strict=True)]
-        parts = np.clip(missing / np.maximum(surplus, 1.0), 0.0, 1.0)
-        in_place = surplus * np.maximum(parts, parts[-1])
+        good = np.array([answers[ALL] for answers in windows]) - surplus
+        in_place = np.clip(np.maximum(missing, good * missing[-1] / np.maximum(good[-1], 1.0)), 0.0, surplus)
         return in_place, surplus - in_place
 
     def has_stopped_answering(self, suspects: Bools, answers: Floats, service_of: NDArray[np.int32]) -> Bools:
@@ -127,7 +132,7 @@ class Statuses:
 
     def _usual_rates(self, service_of: NDArray[np.int32]) -> _Rates:
         # Servers get different parts of the requests. One that had more than most may have had a client of its own.
-        rate = np.where(self._past[ALL] >= PAST_MIN, self._past[ALL] / np.maximum(self._past_s, 1.0), np.nan)
+        rate = self._own_rates()
         usual_rate = np.nan_to_num(group_quantile(rate, service_of, 0.5)[service_of])
         return _Rates(np.fmin(rate, usual_rate), np.where(np.isnan(rate), usual_rate, rate))
 
@@ -150,6 +155,10 @@ class Statuses:
         if not self.is_other_kind[server]:
             return self.is_other_kind
         return np.asarray(~self.is_other_kind & ~self.looks_quicker[server])  # slow despite refusals is slow
+
+    def _own_rates(self) -> Floats:
+        """float64[N], each server's answers a second in its past; NaN while that is unknown."""
+        return np.where(self._past[ALL] >= PAST_MIN, self._past[ALL] / np.maximum(self._past_s, 1.0), np.nan)
 
     def _own_past(self) -> Floats:
         """float64[3, N], each server's share of 3xx, 4xx and 5xx in its past; NaN while that is unknown."""

@@ -111,8 +111,9 @@ def test_a_scanner_accuses_no_server_and_hides_none():
     assert acted_on(stage) == {"web3"}
 
 
-def test_additional_requests_that_a_server_rightly_rejects_are_no_fault():
-    """One client exceeds its rate limit at its server, which serves as many other requests as its peers do."""
+@pytest.mark.parametrize("begin_s", [20, BEGIN_S])
+def test_additional_requests_that_a_server_rightly_rejects_are_no_fault(begin_s):
+    """One client exceeds its rate limit at its server, while all servers get fewer of the other requests."""
     second = [0.0]
 
     def serve(_server, client, now_s):
@@ -120,10 +121,10 @@ def test_additional_requests_that_a_server_rightly_rejects_are_no_fault():
         return (2.0, 429) if client == "greedy" else None
 
     def clients(draw):
-        return "greedy" if second[0] > 20 and draw.random() < 0.4 else str(draw.randrange(7000))
+        return "greedy" if second[0] > begin_s and draw.random() < 0.4 else str(draw.randrange(7000))
 
     stage = governed(5, serve, clients=clients, by_client=True)
-    stage.tick(90)
+    stage.tick(begin_s + 100)
     assert acted_on(stage) == set()
 
 
