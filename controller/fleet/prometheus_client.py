@@ -21,6 +21,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from http import HTTPStatus
 from queue import SimpleQueue
+from statistics import median_low
 from typing import Any, TypeVar
 from urllib.parse import urlencode
 from weakref import WeakValueDictionary
@@ -338,6 +339,7 @@ NODE_LABELS = (  # that usually identify a node, the most reliable first
     "hostname",
     "host",
 )
+_JITTER = 1.1  # ratio of two distances between samples that are meant to be equal
 _LOOKS_S = (300.0, 3600.0)
 _SAMPLES = 5  # the latest ones of a series that are looked at, and at least 3, as a single scrape may have failed
 
@@ -353,5 +355,12 @@ def scrape_interval_s(selector: Selector, moment: Moment, example: Selector | No
         series = moment.prometheus.sample_times(promql.samples(own, look_s), moment.now_s, moment.ends_s)
         distances_s = [np.diff(times_s[-_SAMPLES:]) for times_s in series if len(times_s) > _SAMPLES // 2]
         if distances_s:
-            return max(round(float(np.median(np.concatenate(distances_s))), 1), 0.1)
+            return max(round(_usual_distance_s(np.concatenate(distances_s)), 1), 0.1)
     raise PlantUnavailableError(f"{selector} has too few samples to know its scrape interval: try again later")
+
+
+def _usual_distance_s(distances_s: NDArray[np.float64]) -> float:
+    """The middle one of the distances that recur. A change of the interval leaves a single one of any length."""
+    ordered = np.sort(distances_s)
+    recurring = ordered[1:][ordered[1:] <= _JITTER * ordered[:-1]]
+    return float(median_low(recurring if recurring.size else ordered))

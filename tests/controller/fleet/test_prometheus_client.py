@@ -186,6 +186,8 @@ def test_all_queries_share_one_deadline():
         ([[0, 15, 30, 45.1, 60]], 15),
         ([[0, 5.004, 10, 15], [5, 10.003, 25]], 5),  # of the second target, two scrapes have failed
         ([[*range(100), 102, 105, 108]], 3),  # it was changed a moment ago
+        ([[0, 1, 3.4, 6.4, 9.4]], 3),  # the change has left a gap of its own
+        ([[0, 15, 30, 60, 90]], 15),  # never a mean of the two
     ],
 )
 def test_scrape_interval_is_the_distance_between_samples(prometheus, server, series, interval_s):
