@@ -25,6 +25,7 @@ from controller.fleet.request_labels import failed_calls
 from controller.fleet.signal_settings import SignalKind, SignalSettings
 from metrics.fleet.histograms import duration_at, slow_buckets, slow_requests
 from metrics.fleet.statistics import BEST_QUARTER
+from metrics.fleet.usual_durations import FAR_SLOWER_TIMES
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Floats, GaugeValues, RequestCounts, RouteCounts, ServiceId, Topology
 
@@ -316,8 +317,7 @@ class Stall(Gauge):
 
 READ_EVERY_S = 600.0
 YOUNG_EVERY_S = 60.0
-USUAL_SHARE = 0.93  # of a service's requests are not slow by default, so that `slow_ratio` is within its limit,
-USUAL_TIMES_MAX = 5.0  # unless they take this multiple of its median, and its best servers have no such tail
+USUAL_SHARE = 0.93  # of a good server's requests are not slow by default, so that `slow_ratio` is within its limit
 READINGS = 6  # number of medians, of which the middle one is used
 MONOTONE = 0.98  # least part of the requests in a smaller bucket, as Prometheus extrapolates each separately
 OTHERS_MAX = 6  # buckets among which nodes have their smallest
@@ -402,8 +402,8 @@ class SlowBounds:
             if sum(counts.get(math.inf, 0.0) for counts in map(_counts, own)) >= REQUESTS_MIN:
                 slower_by_s = services.slower_by_s(signal, service)
                 labels = {label for buckets in own for label in buckets if math.isfinite(float(label))}
-                tails = [reading.tails[service] for reading in readings if service in reading.tails]
-                bound = find_bound(own, slower_by_s, signal.unit_s, median_low(tails or [0.0]))
+                tails = [own.tails.get(service, 0.0) for own in readings if any(own.buckets.get(service, {}).values())]
+                bound = find_bound(own, slower_by_s, signal.unit_s, median_low(tails))
                 if bound is not None and are_mixed:
                     larger = [label for label in labels if float(label) * signal.unit_s >= bound.seconds]
                     bound = replace(bound, labels=tuple(sorted(larger, key=float)[:OTHERS_MAX]))
@@ -517,10 +517,10 @@ class Slow(Signal):
 
 
 def _read(signal: Slow, services: ServiceLookup, moment: Moment) -> Reading:
-    """The ten minutes before a time. A long tail takes a second query, since it may be that of a bad server."""
+    """The ten minutes before a time. A tail takes a second query, since it may be that of a slower server."""
     buckets, is_mixed = _read_buckets(signal, services, moment)
     tables = [_counts(own) for service, own in buckets.items() if services.slower_by_s(signal, service) is None]
-    has_tail = any(_quantile(USUAL_SHARE, own) > USUAL_TIMES_MAX * _quantile(0.5, own) for own in tables)
+    has_tail = any(_quantile(USUAL_SHARE, own) > FAR_SLOWER_TIMES * _quantile(0.5, own) for own in tables)
     return Reading(buckets, is_mixed, _read_tails(signal, services, moment) if has_tail else {})
 
 
@@ -586,9 +586,8 @@ def find_bound(
         if together.get(math.inf, 0.0) < REQUESTS_MIN:
             return None
         enough = [together]
-    median_s, high_s = (median_low(_quantile(share, own) for own in enough) * unit_s for share in (0.5, USUAL_SHARE))
-    bounds, least_s = sorted({math.inf}.union(*enough)), min(high_s, max(USUAL_TIMES_MAX * median_s, tail * unit_s))
-    bound = bounds[int(slow_buckets(np.array(bounds) * unit_s, median_s, least_s, slower_by_s))]
+    median_s, bounds = median_low(_quantile(0.5, own) for own in enough) * unit_s, sorted({math.inf}.union(*enough))
+    bound = bounds[int(slow_buckets(np.array(bounds) * unit_s, median_s, tail * unit_s, slower_by_s))]
     if math.isinf(bound):
         return None
     labels = {label for reading in readings for label in reading if float(label) == bound}

@@ -50,9 +50,9 @@ def slow_requests(
     """
     order = np.argsort(bounds_s, kind="stable")
     bounds_s, upto = bounds_s[order], np.maximum.accumulate(_with_all_buckets(upto[..., order]), axis=-1)
-    medians_s = np.array([duration_at(0.5, own, bounds_s) for own in upto[-1].sum(axis=0)])
+    medians_s = np.array([median_duration(own, bounds_s) for own in upto[-1].sum(axis=0)])
     # On a quick route, users notice no smaller difference than the service's median.
-    noticed_s = medians_s + duration_at(0.5, upto[-1].sum(axis=(0, 1)), bounds_s)
+    noticed_s = medians_s + median_duration(upto[-1].sum(axis=(0, 1)), bounds_s)
     first = slow_buckets(bounds_s, medians_s, noticed_s, slower_by_s)
     above = np.where((first < len(bounds_s) - 1)[:, None], upto[..., -1:] - upto, 0.0)
     total = np.where(first < len(bounds_s) - 1, upto[..., -1], 0.0)
@@ -92,6 +92,11 @@ def slow_buckets(bounds_s: Floats, medians_s: PerNode, least_s: PerNode, slower_
         return np.asarray(bounds_s.searchsorted(medians_s + slower_by_s - 1e-9))
     least_s = np.maximum(FAR_SLOWER_TIMES * medians_s, least_s)
     return np.asarray(np.minimum(bounds_s.searchsorted(least_s - 1e-9), len(bounds_s) - 1 - np.isfinite(medians_s)))
+
+
+def median_duration(upto: Floats, bounds: Floats) -> float:
+    """The median of `duration_at`."""
+    return duration_at(0.5, upto, bounds)
 
 
 def duration_at(share: float, upto: Floats, bounds: Floats) -> float:

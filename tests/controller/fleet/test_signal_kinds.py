@@ -115,18 +115,18 @@ def test_threshold_is_a_bucket_above_the_median(buckets, expected):
 
 @pytest.mark.parametrize("scale", [0.001, 1.0])
 @pytest.mark.parametrize(
-    ("upto", "expected"),
+    ("upto", "tail", "expected"),
     [
-        pytest.param({5: 50, 10: 600, 15: 1000, 25: 1000, 50: 1000}, 25, id="steady: twice the median"),
-        pytest.param({5: 300, 10: 550, 25: 850, 40: 950, 50: 970}, 40, id="wide: few usual requests are slow"),
-        pytest.param({5: 50, 10: 600, 25: 750, 50: 750, 100: 1000}, 50, id="one server of four is slow"),
-        pytest.param({5: 50, 10: 600, 15: 1000}, 15, id="the buckets end early"),
+        pytest.param({5: 50, 10: 600, 15: 1000, 25: 1000, 50: 1000}, 0, 25, id="steady: twice the median"),
+        pytest.param({5: 300, 10: 550, 25: 850, 40: 950, 50: 970}, 37, 40, id="wide: few usual requests are slow"),
+        pytest.param({5: 50, 10: 600, 25: 750, 50: 750, 100: 1000}, 18, 25, id="one server of four is slow"),
+        pytest.param({5: 50, 10: 600, 15: 1000}, 0, 15, id="the buckets end early"),
     ],
 )
-def test_the_default_threshold_follows_the_scale_of_a_service(upto, expected, scale):
+def test_the_default_threshold_follows_the_scale_of_a_service(upto, tail, expected, scale):
     """A service of 9 ms and one of 9 s get the same threshold, in multiples of their medians."""
     buckets = {str(bound * scale): requests for bound, requests in upto.items()} | {"+Inf": 1000}
-    assert find_bound([buckets], None).seconds == expected * scale
+    assert find_bound([buckets], None, tail=tail * scale).seconds == expected * scale
 
 
 def test_many_fast_responses_do_not_change_the_threshold():

@@ -1,4 +1,4 @@
-"""Slowness that only the mean durations in Prometheus show: all requests here take less than 50 ms."""
+"""Slowness that only the mean durations in Prometheus show, such as within the first bucket."""
 
 import time
 from contextlib import closing
@@ -23,7 +23,7 @@ from state.machine.event import EventKind
 
 pytestmark = [pytest.mark.process, pytest.mark.proof]
 
-QUICK_S, FAULT_S = 0.004, 900
+QUICK_S, FAULT_S = 0.0005, 900
 CONFIG = """
 [plant]
 kind = "fleet"
@@ -68,7 +68,7 @@ def test_only_slowness_without_an_explanation_is_a_fault(is_large, tmp_path, cap
         (tmp_path / "iace.toml").write_text(CONFIG.format(url=prometheus.url), encoding="utf-8")
         found = isolated(tmp_path / "iace.toml", capsys, last="30m")
     assert {name.split("/")[-1] for name in found} == {"faulty-0", "worse-0"}
-    assert all("slow: response time 13 ms, peers " in reason for reason in found.values())
+    assert all("slow: response time " in reason for reason in found.values())
 
 
 def test_a_server_that_was_always_slower_can_get_worse(tmp_path, capsys):
@@ -122,7 +122,7 @@ def test_pages_beside_health_checks_are_not_slow(tmp_path):
     signal = replace(make_signal("slow", settings), node=("instance",))
     with fleet.serve() as served, closing(Prometheus(served.url)) as prometheus:
         bounds = signal.at(Span(fleet.times_s[-1], 1.0), services, prometheus, time.monotonic() + 120.0).bounds
-    assert (bounds["checked"].seconds, bounds["faulty"].seconds) == (0.25, 0.025)
+    assert (bounds["checked"].seconds, bounds["faulty"].seconds) == (0.25, 0.01)
 
 
 def test_routes_are_compared_although_the_busiest_service_has_none(tmp_path, capsys):
