@@ -11,6 +11,7 @@ Source: docs/capacity.md.
 
 import math
 from collections import deque
+from itertools import islice
 from typing import NamedTuple
 
 import numpy as np
@@ -31,6 +32,7 @@ BUSY_PERIOD = 15.0  # response times for which a busy period may last by chance
 BUSY_PERIOD_MAX_S = 45.0
 OUTLASTED_S = 2.0 * BUSY_PERIOD_MAX_S  # a proof that reaches so far back needs no further wait
 LONG_REQUEST = 100.0  # response times that one request in millions takes, if their logarithm varies by 1
+BACKLOG_MIN, BACKLOG_TICKS = 4.0, 5  # open requests that a node has worked off in so many ticks, if it is catching up
 HANGING = 0.9  # share of requests without an answer
 HISTORY_TICKS = 120  # from which the sensitivity is estimated
 MISSED_MAX = 3
@@ -175,7 +177,12 @@ class Workload:
                 stopped_s = (long_request_s - ANSWER_S) * _is_waiting(view, critical)
                 catching_up_s = long_request_s * busy / (1.0 - busy)
                 chance_s = np.where(nodes & suspects, np.maximum(stopped_s, catching_up_s), chance_s)
-        return chance_s
+        return np.maximum(chance_s, 2.0 * PATIENCE_S * (suspects & self._is_catching_up()))
+
+    def _is_catching_up(self) -> Bools:
+        """bool[N], the nodes that have just worked off most of a backlog, which one that stays slow cannot."""
+        recent = np.array([open_requests for _, open_requests in islice(reversed(self._history), BACKLOG_TICKS)])
+        return np.asarray(self._has_instants & (recent.max(axis=0) - recent[0] >= np.maximum(recent[0], BACKLOG_MIN)))
 
     def fails(self, view: NodeView, critical: float) -> Bools:
         """bool[N], the nodes that are bad by their errors, unless these are timeouts in their queue."""

@@ -117,6 +117,13 @@ def test_the_backlog_after_a_long_request_is_no_slowness():
     assert not GovernedQueues(service, simulate=WithLongRequest).run().of(EventKind.ISOLATION_INTENDED)
 
 
+@pytest.mark.parametrize(("seed", "servers"), [(45054, 16), (45066, 6)])
+def test_a_half_busy_server_that_catches_up_is_not_drained(seed, servers):
+    """Its service has been quiet until shortly before, so its peers show no queues yet."""
+    service = Service(seed, servers, 1, 0.5, 4.0, "wide", quiet_s=110.0)
+    assert not GovernedQueues(service).run(170.0).drains()
+
+
 def test_a_server_that_hangs_is_drained_although_leastconn_spares_it():
     """It gets a request only now and then, and five without an answer prove its fault."""
     service = replace(SITE, servers=10, workers=2, rate=4.0, load=0.1, balance="leastconn", fault="hangs")
