@@ -177,7 +177,7 @@ class Workload:
                 stopped_s = (long_request_s - ANSWER_S) * _is_waiting(view, critical)
                 catching_up_s = long_request_s * busy / (1.0 - busy)
                 chance_s = np.where(nodes & suspects, np.maximum(stopped_s, catching_up_s), chance_s)
-        return np.maximum(chance_s, 2.0 * PATIENCE_S * (suspects & self._is_catching_up()))
+        return np.asarray(np.maximum(chance_s, 2.0 * PATIENCE_S * (suspects & self._is_catching_up())))
 
     def _is_catching_up(self) -> Bools:
         """bool[N], the nodes that have just worked off most of a backlog, which one that stays slow cannot."""
