@@ -165,7 +165,7 @@ def test_a_dead_process_is_replaced(tmp_path):
     process = started(tmp_path, limit_s=0.0)
     (first,) = until(find)
     os.kill(first, signal.SIGKILL)
-    until(lambda: first not in find())
+    os.waitid(os.P_PID, first, os.WEXITED | os.WNOWAIT)  # it loses its command line before it has ended
     process.ensure_running()
     assert until(find) != {first}
     process.close()
