@@ -23,7 +23,7 @@ from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.sequential import SIGN_EVERY_S, Hypothesis, SequentialTest, clearest
 from metrics.fleet.short_faults import ended_faults
 from metrics.fleet.slow_periods import BAD_SECONDS, PATIENCE_TIMES, SLOW, SlowPeriods
-from metrics.fleet.statistics import group_quantile, sum_of_others
+from metrics.fleet.statistics import group_quantile, group_sizes, sum_of_others
 from metrics.fleet.statuses import REJECTED, Statuses, answered_errors, by_status, rejected_signal
 from metrics.fleet.usual_durations import REQUESTS_MIN
 from metrics.fleet.warm_up import SETTLE_S, YOUNGER
@@ -46,7 +46,9 @@ UNANSWERED = "unanswered"  # name of a signal
 WINDOWS_S = USUAL_WINDOWS_S
 GAP_MAX_S = 15.0  # between two readings; counts of a longer time say nothing about the latest seconds
 IDLE_S = 15.0  # without a request, after which a server is back in service and begins anew
-MISSED_MIN = 5.0  # requests that it would usually have had in that time
+MISSED_MIN = 5.0  # requests that it would have had in that time, by the last minute,
+USUALLY_MISSED_MIN = 12.0  # and by its longer past, since a quiet server's requests come in bursts
+QUIET_RATE = 0.7  # answers a second of each server, below which their statuses take the longest window
 ERRORS_WORSE_BY = 0.02
 RESTART_S = 2.5  # after the first reading with refused connections, in which they do not count yet
 ANSWERING_S = 1.0  # after an error of a server's own, in which its retried requests are taken for the same errors
@@ -162,7 +164,10 @@ class ActivityEvidence:
 
     def _note_statuses(self, length_s: float, counts: Floats) -> None:
         """Follow the kinds of answers in the latest counts, and the refused connections."""
-        windows = [*self._counts.totals(self._at_s, WINDOWS_S[:2])]
+        totals = self._counts.totals(self._at_s, WINDOWS_S)
+        rate = totals[-1, Count.ENDED] / np.clip(self.evidence_s, 1.0, WINDOWS_S[-1])
+        is_quiet = np.bincount(self._service_of, rate)[self._service_of] < QUIET_RATE * group_sizes(self._service_of)
+        windows = [*np.where(is_quiet, totals[1:], totals[:2])]
         self.statuses.add(length_s, by_status(counts), [*map(by_status, windows)], self._service_of)
         if (usual_ms := self.slowness.usual_ms).size:
             self.statuses.note_unassigned(windows[-1], usual_ms, self._service_of)
@@ -305,7 +310,8 @@ class ActivityEvidence:
         """bool[N], whose requests before the latest pause were too many for it to be chance."""
         pause_s, window_s = at_s - self._busy_s, WINDOWS_S[-1]
         before = self._counts.total(at_s - window_s, at_s)[Count.STARTED]
-        return np.asarray((pause_s >= window_s) | (before * pause_s >= MISSED_MIN * (window_s - pause_s)))
+        is_long = (pause_s >= window_s) | (before * pause_s >= MISSED_MIN * (window_s - pause_s))
+        return np.asarray(is_long & ~(self.statuses.own_rates() * pause_s < USUALLY_MISSED_MIN))
 
     def _arrange(self, activity: Activity) -> None:
         """Follow servers that came, went or changed positions."""

@@ -88,11 +88,11 @@ class Statuses:
         has_past = self._is_newcomer | (self._past[ALL] >= PAST_MIN)
         learns = ~(self.is_other_kind & self.looks_quicker & has_past) & (windows[-1][ALL] > 0.0)
         fading = math.exp(-min(length_s / MEMORY_S, 0.25))  # a few periods count, however long they are
-        earlier = np.nan_to_num(self._own_rates()) * learns
+        earlier = np.nan_to_num(self.own_rates()) * learns
         self._past = np.where(learns, self._past * fading + latest, self._past)
         self._past_s = np.where(learns, self._past_s * fading + length_s, self._past_s)
         # A past that stands still keeps its part of the service's traffic, which may rise or fall meanwhile.
-        later = np.where(earlier > 0.0, np.nan_to_num(self._own_rates()), 0.0)
+        later = np.where(earlier > 0.0, np.nan_to_num(self.own_rates()), 0.0)
         before, after = (np.bincount(service_of, rates)[service_of] for rates in (earlier, later))
         self._past_s *= np.divide(before, after, out=np.ones(len(after)), where=~learns & (after > 0.0))
 
@@ -132,7 +132,7 @@ class Statuses:
 
     def _usual_rates(self, service_of: NDArray[np.int32]) -> _Rates:
         # Servers get different parts of the requests. One that had more than most may have had a client of its own.
-        rate = self._own_rates()
+        rate = self.own_rates()
         usual_rate = np.nan_to_num(group_quantile(rate, service_of, 0.5)[service_of])
         return _Rates(np.fmin(rate, usual_rate), np.where(np.isnan(rate), usual_rate, rate))
 
@@ -156,7 +156,7 @@ class Statuses:
             return self.is_other_kind
         return np.asarray(~self.is_other_kind & ~self.looks_quicker[server])  # slow despite refusals is slow
 
-    def _own_rates(self) -> Floats:
+    def own_rates(self) -> Floats:
         """float64[N], each server's answers a second in its past; NaN while that is unknown."""
         return np.where(self._past[ALL] >= PAST_MIN, self._past[ALL] / np.maximum(self._past_s, 1.0), np.nan)
 

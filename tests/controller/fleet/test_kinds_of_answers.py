@@ -14,7 +14,7 @@ from state.machine.event import EventKind as E
 BEGIN_S = 80
 
 
-def governed(size, serve, **options):
+def governed(size, serve, rate=12.0, **options):
     """Servers that take 80 ms, except where `serve` returns another duration and status for a server and a second."""
     draw = random.Random(1)
 
@@ -22,7 +22,7 @@ def governed(size, serve, **options):
         return serve(server, client, second) or (80.0 * draw.lognormvariate(0.0, 0.3), 200)
 
     # They are busy and have no weights: the check of capacity would keep a mildly slow one, excused or not.
-    plant = CountedFleet(size, answer, rate=12.0 * size, **options)
+    plant = CountedFleet(size, answer, rate=rate * size, **options)
     return FleetStage(size, plant=plant, policy={"checks_capacity": False})
 
 
@@ -160,4 +160,12 @@ def test_a_server_that_has_lost_one_route_is_drained():
 
     stage = governed(5, serve)
     stage.tick(BEGIN_S + 100)
+    assert acted_on(stage) == {"web2"}
+
+
+@pytest.mark.parametrize("answer", [(2.0, 404), (900.0, 200)])
+def test_counters_find_a_bad_server_with_a_request_every_five_seconds(answer):
+    """Its pauses are no restarts, and its statuses are compared over a minute."""
+    stage = governed(5, lambda server, _client, second: answer if server == "web2" and second > 200 else None, rate=0.2)
+    stage.tick(480)
     assert acted_on(stage) == {"web2"}
