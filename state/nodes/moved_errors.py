@@ -18,7 +18,7 @@ from metrics.observation import NodeId
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import NodeStatus
 from state.nodes.benefit_verdict import by_node
-from state.nodes.evidence import Evidence
+from state.nodes.evidence import LAG_TICKS, Evidence
 
 MOVED_RATIO = (0.5, 2.0)  # bad requests a second after they have moved, relative to those before
 PRESENT_SHARE = 0.7  # of the time since the drain, in which errors that have moved were at their new node
@@ -85,13 +85,24 @@ class MovedErrors:
             if back_s is None or signal not in findings.names or not looking_bad[index[node]]:
                 continue
             if looking_bad[index[source]]:
-                bad, _ = findings.latest_rates(signal)
-                if bad[index[node]] + bad[index[source]] >= BOTH_MORE * self._moved.get(source, 0.0):
+                if self._both_fail(part.view, signal, source, node, draft.now_s - back_s):
                     yield from ((name, f"{source} and {node} fail at the same time") for name in (source, node))
             elif draft.now_s - back_s > proof_s and left.back_s is None:
                 moves = sum(item.moved_from is not None for item in left_in.values() if item.cluster == left.cluster)
                 if moves < MOVES_MAX:
                     yield node, f"{source} is healthy again, and {node} still fails"
+
+    def _both_fail(self, view: NodeView, signal: str, source: NodeId, node: NodeId, back_for_s: float) -> bool:
+        """Whether a node keeps its bad requests, although the one that they seemed to come from has its own again.
+
+        Their sum alone would mislead: a node is drained before its fault fills a window, so its rate was too low.
+        """
+        counts, (bad, _) = view.findings.counts.named(signal), view.findings.latest_rates(signal)
+        if counts is None or back_for_s < counts.windows_s[0] + LAG_TICKS * self._evidence.tick_s:
+            return False
+        kept, of_source = (float(bad[view.topology.index[name]]) for name in (node, source))
+        moved = self._moved.get(source, 0.0)
+        return kept >= MOVED_RATIO[0] * moved and kept + of_source >= BOTH_MORE * moved
 
 
 def _have_moved(view: NodeView, index: int, before: _Rates, source: NodeId, isolated_for_s: float) -> bool:
