@@ -76,6 +76,14 @@ def test_a_fault_that_is_over_is_no_evidence_for_the_next():
     assert test.result().age_s[0] == 0.0
 
 
+def test_long_requests_do_not_keep_a_verdict_alive():
+    """After its fault the server has a long request every 45 s, four times."""
+    values = slower(slower(means(spread=0.3), 3.0, slice(FROM, 100)), 8.0, slice(102, 112, 3))
+    found = verdicts(values)[:, 0]
+    assert found[99]
+    assert not found[111:].any()
+
+
 def test_two_slow_servers_do_not_hide_each_other():
     found = verdicts(slower(slower(means(), 3.0), 3.0, slice(100, None), servers=1))
     assert found[115].tolist() == [True, True, *[False] * 6]
