@@ -20,6 +20,8 @@ PAST_MIN = 30.0  # samples, from which on the past of a server is known
 TIMES = 2.0  # by which sizes may always differ
 DEVIATIONS = 5.0  # by which they may differ by chance
 SAMPLE_TIMES_MAX = 20.0  # by which a single sample counts as different from the past
+DOWNLOAD_TIMES_MAX = 4.0  # by which it counts as larger, unless the server's answers are known to have grown
+CHANGING_TIMES = 1.5  # by which the recent size differs from the past if a change may have begun
 ANSWERS_TIMES_MAX = 2.5  # more answers in a sample include more of the rare large ones, so that it is not comparable
 
 
@@ -46,11 +48,15 @@ class AnswerSizes:
         at = np.flatnonzero(self._pending[1] >= ANSWERS_MIN)
         (sent, count), past, (samples, variance) = self._pending[:, at], self._past[:, at], self._spread[:, at]
         self._pending[:, at] = 0.0
-        limit = np.where(samples >= RECENT_SAMPLES, math.log(SAMPLE_TIMES_MAX), np.inf)
-        change = np.clip(np.log([np.maximum(sent / count, 1.0), count]) - past, -limit, limit)
-        self._recent[:, at] += (past + change - self._recent[:, at]) / np.minimum(samples + 1.0, RECENT_SAMPLES)
         learns = ~self._is_unusual[at]
-        weight = learns / np.minimum(samples + 1.0, PAST_SAMPLES)
+        smaller_max = np.where(samples >= RECENT_SAMPLES, math.log(SAMPLE_TIMES_MAX), np.inf)
+        has_grown = ~learns & (self._recent[0, at] > past[0])
+        larger_max = np.where(has_grown | (samples < RECENT_SAMPLES), smaller_max, math.log(DOWNLOAD_TIMES_MAX))
+        change = np.clip(np.log([np.maximum(sent / count, 1.0), count]) - past, -smaller_max, larger_max)
+        self._recent[:, at] += (past + change - self._recent[:, at]) / np.minimum(samples + 1.0, RECENT_SAMPLES)
+        # A short past would take up a change before that is certain.
+        may_change = (samples >= PAST_MIN) & (np.abs(self._recent[0, at] - past[0]) > math.log(CHANGING_TIMES))
+        weight = learns / np.where(may_change, PAST_SAMPLES, np.minimum(samples + 1.0, PAST_SAMPLES))
         self._past[:, at] += weight * change
         self._spread[:, at] = samples + learns, (1.0 - weight) * (variance + weight * change[0] ** 2)
 

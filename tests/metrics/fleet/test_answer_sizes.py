@@ -48,3 +48,16 @@ def test_downloads_and_a_lower_weight_are_not_named():
     """Fewer answers in a reading include fewer large ones."""
     assert named(lambda *_: 20_000, 1200) == {}
     assert named(lambda *_: 20_000, 200, lambda server, second: 10 if server == "web2" and second > 75 else 300) == {}
+
+
+def test_downloads_do_not_hide_an_error_page():
+    """One answer in a hundred is a download, and the past is short. Nearly all of 100 bad servers are named."""
+    rng, sizes, names = np.random.default_rng(2), AnswerSizes(), tuple(map(str, range(400)))
+    for second in range(125):
+        server = np.repeat(np.arange(400), answers := rng.integers(3, 7, 400))
+        page, kind = np.where((server % 4 == 1) & (second >= 75), 800, 16_000), rng.random(len(server))
+        sent = np.select([kind < 0.45, kind < 0.55, kind < 0.99], [page, 5000, 400], 1e7)
+        sizes.add(names, np.bincount(server, sent), answers.astype(float))
+        unusual = sizes.unusual(np.arange(400, dtype=np.int32) // 4, np.ones(400, np.bool_))
+    assert set(unusual) <= set(names[1::4])
+    assert len(unusual) >= 98
