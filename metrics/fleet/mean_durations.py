@@ -98,9 +98,9 @@ class MeanDurations:
         self._lags = np.vstack([self._lags[1:], measure], dtype=np.float32)
 
         least = np.clip(np.log(np.maximum(means - rounding, TINY)) - peers, -LAG_MAX, LAG_MAX)
-        # A long request now and then must not keep a proof alive, so the smaller of two lags counts once there is one.
-        lasting = np.where(self._is_proven & ~self.on_trial, np.minimum(least, self._lag_now), least)
-        lost_s = np.where(is_known, lasting - math.log(TOLERATED), 0.0) * length_s
+        # A long request now and then must not keep a proof alive, so after a proof the smaller of two lags counts.
+        counted_lag = np.where(self._is_proven & ~self.on_trial, np.minimum(least, self._lag_now), least)
+        lost_s = np.where(is_known, counted_lag - math.log(TOLERATED), 0.0) * length_s
         self._loss_s = accumulated(self._loss_s, lost_s, SURPLUS * self._loss_min_s)
         self.age_s += length_s
         self.begin_again(self._loss_s == 0.0)

@@ -225,8 +225,8 @@ class CapacityWatch:
             queue = Queue(peers.open, sensitivity.value + min(sensitivity.doubt, DOUBT_MAX), rise, peers.open)
         is_costly = not fault.is_total and (has_queues or sensitivity.value >= COSTLY)
         saved = MILD_LASTS if is_mild or is_costly else 1.0
-        if has_queues and fault.may_be_a_queue and not view.reduced[index]:
-            saved *= self._requests_left(index, peers)
+        if has_queues:
+            saved *= self._requests_left(index, peers, float(shares[-1]))
         yield choice.best_share(queue, saved)
         if has_steps:
             is_urgent = fault.is_total and not was_overloaded
@@ -240,10 +240,10 @@ class CapacityWatch:
             self._queued_s[group] = draft.now_s
         return draft.now_s - self._queued_s.get(group, -math.inf) < self._memory_s
 
-    def _requests_left(self, index: int, peers: Work) -> float:
-        """The part of a peer's requests that a node gets, at most 1; `leastconn` spares a slow one."""
-        work = self._workload.of(index)
-        return work.started / peers.started if work is not None and work.started < peers.started else 1.0
+    def _requests_left(self, index: int, peers: Work, share: float = 1.0) -> float:
+        """The part of its `share` of a peer's requests that a node gets, at most 1; `leastconn` spares a slow one."""
+        work, due = self._workload.of(index), share * peers.started
+        return work.started / due if work is not None and work.started < due else 1.0
 
     def _sensitivity(self, draft: Draft, view: NodeView, index: int) -> Sensitivity:
         """That of a node's healthy peers. Its value is kept for a while, or a low one would come sooner or later."""
@@ -378,7 +378,8 @@ class CapacityWatch:
         errors = [
             counts for counts in view.findings.counts.requests if counts.kpi == ERROR_RATIO and counts.name in shares
         ]
-        failed = max([work.error_share, *(shares[counts.name] for counts in errors if not counts.is_waiting)])
+        judged = (shares[counts.name] for counts in errors if not counts.is_waiting)
+        failed = max([self._workload.least_error_share(work), *judged])
         failed *= noticed_share(view, index)
         can_cope = peers.harm_s < PATIENCE_S / 2.0  # else all of them may be overloaded
         if self._workload.fails(view, self.policy.gravity_critical)[index]:

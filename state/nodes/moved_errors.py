@@ -100,9 +100,9 @@ class MovedErrors:
         counts, (bad, _) = view.findings.counts.named(signal), view.findings.latest_rates(signal)
         if counts is None or back_for_s < counts.windows_s[0] + LAG_TICKS * self._evidence.tick_s:
             return False
-        kept, of_source = (float(bad[view.topology.index[name]]) for name in (node, source))
+        of_node, of_source = (float(bad[view.topology.index[name]]) for name in (node, source))
         moved = self._moved.get(source, 0.0)
-        return kept >= MOVED_RATIO[0] * moved and kept + of_source >= BOTH_MORE * moved
+        return of_node >= MOVED_RATIO[0] * moved and of_node + of_source >= BOTH_MORE * moved
 
 
 def _have_moved(view: NodeView, index: int, before: _Rates, source: NodeId, isolated_for_s: float) -> bool:

@@ -37,6 +37,7 @@ HANGING = 0.9  # share of requests without an answer
 HISTORY_TICKS = 120  # from which the sensitivity is estimated
 MISSED_MAX = 3
 SURGE, SURGE_DEVIATIONS = 1.15, 2.0  # times the usual requests, and standard deviations above them
+ERROR_DEVIATIONS = 1.5  # standard deviations by which the latest share of errors may be too high
 _STARTED, _ENDED, _ERRORS, _OPEN = range(4)
 
 
@@ -105,6 +106,11 @@ class Workload:
         """The latest work of the node at this index; None if it is unknown."""
         return _typical(self._latest[:, [index]])
 
+    def least_error_share(self, work: Work) -> float:
+        """The share of errors in this latest work, less what chance may have added among so few requests."""
+        share, requests = work.error_share, max(1.0, work.ended * self._window_s)
+        return max(0.0, share - ERROR_DEVIATIONS * math.sqrt(share * (1.0 - share) / requests))
+
     def typical(self, nodes: Bools) -> Work | None:
         """The latest work of a typical one of these nodes; None if it is unknown."""
         return _typical(self._latest[:, nodes])
@@ -118,10 +124,13 @@ class Workload:
         return float(np.nansum(self._usual[_STARTED, nodes]))
 
     def is_surging(self, nodes: Bools) -> bool:
-        """Whether these nodes together get more requests than usual, beyond chance, and end fewer than they get."""
+        """Whether these nodes together get more requests than usual, beyond chance, and work off no backlog.
+
+        A source that counts only answers has as many started requests as ended ones.
+        """
         started, ended = np.nansum(self._latest[[_STARTED, _ENDED]][:, nodes], axis=1) * self._window_s
         usual = self.demand(nodes) * self._window_s
-        return bool(started > max(ended, SURGE * usual, usual + SURGE_DEVIATIONS * math.sqrt(usual)))
+        return bool(started >= ended and started > max(SURGE * usual, usual + SURGE_DEVIATIONS * math.sqrt(usual)))
 
     def sensitivity(self, nodes: Bools) -> Sensitivity:
         """That of these nodes (see `queueing.py`); at least what a rise above their quiet level implies."""

@@ -113,6 +113,20 @@ def test_a_quiet_moment_of_a_busy_service_is_no_spare_capacity():
     assert Guard.CAPACITY in {refusal.guard for refusal in governed.refusals}
 
 
+@pytest.mark.parametrize(
+    "service",
+    [
+        pytest.param(Service(45002, 10, 2, 0.85, 4.0, "wide", "leastconn", fault="hangs"), id="leastconn spares it"),
+        pytest.param(Service(45134, 16, 4, 0.85, 4.0, "steady", fault="5 % errors"), id="errors bunch by chance"),
+    ],
+)
+def test_a_fault_that_costs_little_takes_no_server_from_busy_peers(service):
+    """The gain of a drain is that of the requests which the server still gets, at its true share of errors."""
+    governed = GovernedQueues(service).run(360.0)
+    assert not governed.drains()
+    assert Guard.CAPACITY in {refusal.guard for refusal in governed.refusals if refusal.subject == "web1"}
+
+
 @pytest.mark.usefixtures("blind_forecast")
 def test_a_drain_that_overloads_the_others_is_undone():
     """The server returns within its back-off, with all of its requests, and the report names the harm."""
@@ -168,3 +182,12 @@ def test_busy_fleets_that_prometheus_shows_are_not_worse_off(need_programs, seed
     ended = subprocess.run(command, capture_output=True, text=True, timeout=800, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     assert "healthy servers drained 0" in ended.stdout
+
+
+@pytest.mark.process
+def test_a_surge_shows_in_prometheus_too(need_programs):
+    """It counts only answers. The surge begins at 500 s, and the third scrape after that brings the server back."""
+    need_programs("prometheus")
+    command = [sys.executable, ROOT / "benchmarks" / "bench_queues.py", "--only", "45124"]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=800, check=False)
+    assert "540 s RESTORATION_INTENDED web1 the other servers are too busy" in ended.stdout, ended.stdout + ended.stderr
