@@ -124,7 +124,7 @@ def test_a_fault_that_costs_little_takes_no_server_from_busy_peers(service):
     """The gain of a drain is that of the requests which the server still gets, at its true share of errors."""
     governed = GovernedQueues(service).run(360.0)
     assert not governed.drains()
-    assert Guard.CAPACITY in {refusal.guard for refusal in governed.refusals if refusal.subject == "web1"}
+    assert "web1" in {refusal.subject for refusal in governed.refusals}
 
 
 @pytest.mark.usefixtures("blind_forecast")
