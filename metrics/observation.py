@@ -252,6 +252,7 @@ class ProvenFaults(NamedTuple):
     age_s: Floats
     counts: ComparedCounts | None = None  # behind the shares; None if the test does not report them
     counted: Counted = Counted.REQUESTS
+    needs_windows: bool = True  # False if they also hold for a node with too few requests for the signal's windows
 
 
 class SlowerServers(NamedTuple):

@@ -67,7 +67,8 @@ def compare_counts(
     if counts.proven is not None:
         proven = _by_sequential_tests(counts.proven, evidence_s, bad_min)
         # A node that holds on to its requests may get no new ones, and so have none in the windows.
-        in_windows = np.where(able & counts.is_waiting, np.nan_to_num(result.excess), result.excess)
+        stands_alone = counts.is_waiting or not counts.proven.needs_windows
+        in_windows = np.where(able & stands_alone, np.nan_to_num(result.excess), result.excess)
         result = result.replaced(proven.excess > np.maximum(in_windows, 1.0), proven)
     from_s = counts.windows_s[-1] if counts.warms_up else 0.0  # pauses also delay a few requests by a lot
     evidence_s = evidence_s if warm_s is None else warm_s

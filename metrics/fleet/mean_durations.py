@@ -25,7 +25,7 @@ from numpy.typing import NDArray
 from metrics.fleet.model import INTERVAL_NATS, TRIAL_NATS, accumulated, independence, rank_nats
 from metrics.fleet.positions import rearranged
 from metrics.fleet.statistics import TINY, middle_of_others, sum_of_others
-from metrics.observation import Bools, Floats, Indices, PerNode, ProvenFaults, RequestCounts, SlowerServers
+from metrics.observation import Bools, Counted, Floats, Indices, PerNode, ProvenFaults, RequestCounts, SlowerServers
 from metrics.time_text import duration
 
 INTERVAL_MIN_S = 10.0  # shorter readings are combined, so that quiet servers have peers in the same interval
@@ -133,14 +133,18 @@ class MeanDurations:
 def with_slower_servers(counts: RequestCounts, result: SlowerServers, is_at_fault: Bools) -> RequestCounts:
     """A signal of slowness with the faults of some servers; `result` has means in ms.
 
-    They get the form of other sequential tests: all requests since the start of a fault count as slow.
+    They get the form of other sequential tests: all requests since the start of a fault count as slow. A signal that
+    counts periods lacks those of a quiet server, so there each interval counts in any case.
     """
-    requests = np.nan_to_num(counts.of[-1]) / counts.windows_s[-1] * result.age_s * is_at_fault
+    counts_time = counts.counted is Counted.TIME
+    rate = np.fmax(counts.of[-1] / counts.windows_s[-1], counts_time / INTERVAL_MIN_S)
+    requests = rate * result.age_s * is_at_fault
     share = np.nan_to_num(counts.bad[-1]) / np.fmax(counts.of[-1], 1.0)
     peers_share = np.full_like(share, np.nan)
     proven = ProvenFaults(result.excess * is_at_fault, requests, share, peers_share, result.age_s * is_at_fault)
     descriptions = {server: _description(result, server) for server in np.flatnonzero(is_at_fault).tolist()}
-    return replace(counts, proven=proven._replace(counted=counts.counted), descriptions=descriptions)
+    proven = proven._replace(counted=counts.counted, needs_windows=not counts_time)
+    return replace(counts, proven=proven, descriptions=descriptions)
 
 
 def _description(result: SlowerServers, server: int) -> str:

@@ -100,7 +100,7 @@ class SlowPeriods:
         self.slower_by_ms: PerNode = 0.0
         self.on_trial = np.zeros(0, np.bool_)
         self.far_slower = SequentialTest(BAD_SECONDS)
-        self.slowed = SlowedServers()
+        self.slowed = SlowedServers(took_error_ms)
         self._delays = RecurringDelays()
         self.tests = (self.far_slower, *(kind.test for kind in self._delays.kinds))
         self._statuses = statuses

@@ -17,17 +17,26 @@ LOSS_S = LOSS_MIN_S / 2.0  # a wrong drain costs less than by scrapes, since cou
 
 
 class SlowedServers:
-    """Adds up the readings of all servers to intervals, and tests their means."""
+    """Adds up the readings of all servers to intervals, and tests their means.
 
-    def __init__(self) -> None:
+    Args:
+        took_error_ms: by how much the source's sum of durations may be too high, over any time.
+    """
+
+    def __init__(self, took_error_ms: float) -> None:
+        self._took_error_ms = took_error_ms
         self._test = MeanDurations(loss_min_s=LOSS_S)
+        self._usual = UsualDurations(INTERVAL_MIN_S)  # for servers that have too few answers in shorter periods
         self._sums = np.zeros((2, 0))  # of this interval: the answers, and their durations in ms
+        self._behind = np.zeros((2, 0))  # the same since a server began to fall behind
         self._began_s = math.nan
 
     def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
         self._test.rearrange(positions)
-        self._sums = rearranged(self._sums, positions)
+        if self._usual.limit_ms.size:
+            self._usual.rearrange(positions)
+        self._sums, self._behind = rearranged(self._sums, positions), rearranged(self._behind, positions)
 
     def add(self, at_s: float, counts: Floats, group_of: Indices, *, takes_part: Bools, is_starting: Bools) -> None:
         """Take in a reading with the rows of `Count`. A server that `is_starting` is a peer, but is not judged."""
@@ -37,7 +46,10 @@ class SlowedServers:
             return
         if length_s < 2.0 * INTERVAL_MIN_S:
             answered, took_ms = self._sums
-            self._test.add(max(length_s, 0.0), took_ms / np.where(answered > 0.0, answered, np.nan), group_of)
+            mean_ms = took_ms / np.where(answered > 0.0, answered, np.nan)
+            self._behind = self._behind * (self._test.age_s > 0.0) + np.nan_to_num(self._sums)
+            self._test.add(max(length_s, 0.0), mean_ms, group_of)
+            self._usual.update(at_s, mean_ms, group_of.astype(np.int32), 0.0)
         self._test.begin_again(is_starting | ~takes_part)
         self._sums[:], self._began_s = 0.0, at_s
 
@@ -48,9 +60,14 @@ class SlowedServers:
     def added_to(self, counts: RequestCounts, usual: UsualDurations, tolerated_ms: PerNode) -> RequestCounts:
         """A signal of slowness with the proven faults.
 
-        A server is not at fault if it has never been like its peers, or if only these have become quicker.
+        A server is not at fault if it has never been like its peers, if only these have become quicker, or if the
+        rounding of the sums explains the difference.
         """
-        result = self._test.result()
-        is_at_fault = (result.excess > 0.0) & usual.has_been_alike & (result.own > TOLERATED * usual.median_ms)
+        result, (answered, took_ms) = self._test.result(), self._behind
+        if not result.excess.any():
+            return counts
+        is_at_fault = (result.excess > 0.0) & (usual.has_been_alike | self._usual.has_been_alike)
+        usual_ms = np.where(usual.has_been_alike, usual.median_ms, self._usual.median_ms)
+        is_at_fault &= (result.own > TOLERATED * usual_ms) & (took_ms - answered * result.peers > self._took_error_ms)
         is_at_fault &= result.own - result.peers > np.maximum(tolerated_ms, RESOLUTION_MS)
         return with_slower_servers(counts, result, is_at_fault) if is_at_fault.any() else counts
