@@ -227,7 +227,7 @@ class CapacityWatch:
         saved = MILD_LASTS if is_mild or is_costly else 1.0
         if has_queues:
             saved *= self._requests_left(index, peers, float(shares[-1]))
-        yield choice.best_share(queue, saved)
+        yield choice.best_share(queue, saved, 1.0 if fault.is_total else self._beyond_weight(view, index, shares[-1]))
         if has_steps:
             is_urgent = fault.is_total and not was_overloaded
             yield load.share_for((URGENT_STEP if is_urgent else STEP) * load.at(float(shares[-1])))
@@ -244,6 +244,17 @@ class CapacityWatch:
         """The part of its `share` of a peer's requests that a node gets, at most 1; `leastconn` spares a slow one."""
         work, due = self._workload.of(index), share * peers.started
         return work.started / due if work is not None and work.started < due else 1.0
+
+    def _beyond_weight(self, view: NodeView, index: int, share: float) -> float:
+        """The multiple of its `share` that a reduced node still gets, at least 1.
+
+        Where the others are full, a balancer sends it requests whatever its weight is. A drain moves all of them.
+        """
+        isolation = self._isolations.get(view.topology.nodes[index])
+        if isolation is None or not isolation.periods or not view.reduced[index] or not share:
+            return 1.0
+        own, peers = (Work(*means).started for means in np.mean(isolation.periods, axis=0).tolist())
+        return max(1.0, own / max(own, peers, 1e-9) / share)
 
     def _sensitivity(self, draft: Draft, view: NodeView, index: int) -> Sensitivity:
         """That of a node's healthy peers. Its value is kept for a while, or a low one would come sooner or later."""
@@ -427,12 +438,16 @@ class _Choice(NamedTuple):
     peers: Work
     shares: Floats
 
-    def best_share(self, queue: Queue, lasts: float) -> float:
-        """The one with which users fare best, if the peers are this queue, and this part of the fault's harm lasts."""
-        load, fault, peers, shares = self
+    def best_share(self, queue: Queue, lasts: float, beyond_weight: float) -> float:
+        """The one with which users fare best, if the peers are this queue, and this part of the fault's harm lasts.
+
+        The node gets `beyond_weight` times the requests of its share.
+        """
+        load, fault, peers, _ = self
+        shares = beyond_weight * self.shares
         own_s = peers.harm_s + lasts * (fault.harm_s - peers.harm_s)
         peers_s = peers.duration_s * queue.slowdown(load.more(shares)) + PATIENCE_S * peers.error_share
-        return float(shares[np.argmin(load.harm_s(shares, own_s, peers_s))])
+        return float(self.shares[np.argmin(load.harm_s(shares, own_s, peers_s))])
 
 
 def _after_restart(record: NodeRecord, peers: Work, view: NodeView, index: int) -> _Isolation:

@@ -118,6 +118,7 @@ def test_a_quiet_moment_of_a_busy_service_is_no_spare_capacity():
     [
         pytest.param(Service(45002, 10, 2, 0.85, 4.0, "wide", "leastconn", fault="hangs"), id="leastconn spares it"),
         pytest.param(Service(45134, 16, 4, 0.85, 4.0, "steady", fault="5 % errors"), id="errors bunch by chance"),
+        pytest.param(Service(46102, 3, 2, 0.85, 8.0, "steady", "tuned", fault="30 % errors"), id="weights are ignored"),
     ],
 )
 def test_a_fault_that_costs_little_takes_no_server_from_busy_peers(service):
