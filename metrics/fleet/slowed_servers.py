@@ -14,6 +14,7 @@ from metrics.fleet.usual_durations import RESOLUTION_MS, UsualDurations
 from metrics.observation import Bools, Count, Floats, Indices, PerNode, RequestCounts
 
 LOSS_S = LOSS_MIN_S / 2.0  # a wrong drain costs less than by scrapes, since counters end a trial within seconds
+QUIET_RATE, QUIET_EXCESS = 1.0, 1.2  # with fewer answers a second, means pass the limit of the loss by chance
 
 
 class SlowedServers:
@@ -66,8 +67,10 @@ class SlowedServers:
         result, (answered, took_ms) = self._test.result(), self._behind
         if not result.excess.any():
             return counts
-        is_at_fault = (result.excess > 0.0) & (usual.has_been_alike | self._usual.has_been_alike)
+        excess_min = np.where(answered < QUIET_RATE * result.age_s, QUIET_EXCESS, 0.0)
+        is_at_fault = (result.excess > excess_min) & (usual.has_been_alike | self._usual.has_been_alike)
         usual_ms = np.where(usual.has_been_alike, usual.median_ms, self._usual.median_ms)
-        is_at_fault &= (result.own > TOLERATED * usual_ms) & (took_ms - answered * result.peers > self._took_error_ms)
+        is_at_fault &= result.own > TOLERATED * usual_ms
+        is_at_fault &= took_ms - TOLERATED * answered * result.peers > 2.0 * self._took_error_ms
         is_at_fault &= result.own - result.peers > np.maximum(tolerated_ms, RESOLUTION_MS)
         return with_slower_servers(counts, result, is_at_fault) if is_at_fault.any() else counts
