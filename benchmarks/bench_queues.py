@@ -41,7 +41,7 @@ from past_prometheus import WritablePrometheus, encode_series  # which also find
 
 # isort: split
 from governed_queues import GovernedQueues, by_counters
-from queueing_servers import BUCKETS_S, FAULTS, QueueingServers, Service, UserResult
+from queueing_servers import BUCKETS_S, FAULTS, QueueingServers, Service, SimulatedHAProxy, UserResult
 
 from controller.config import loader
 from controller.config.settings import Config
@@ -110,12 +110,6 @@ def is_slight(service: Service) -> bool:
     took_s, answers = np.subtract(totals[1], totals[0]).T
     own_s, peers_s = np.split(took_s / np.where(answers > 0, answers, np.nan), [service.faulty])
     return bool(np.all(own_s <= SLIGHT_TIMES * np.median(peers_s)))
-
-
-class SimulatedHAProxy(QueueingServers):
-    """Its weights are as cheap to change as those of a real one, so IACE takes precautions."""
-
-    has_cheap_weights = True
 
 
 class ScrapingPrometheus(Prometheus):

@@ -66,7 +66,7 @@ def compare_counts(
         result = result._replace(excess=np.minimum(result.excess, counts.excess_max))
     if counts.proven is not None:
         proven = _by_sequential_tests(counts.proven, evidence_s, bad_min)
-        # A node that holds on to its requests may get no new ones, and so have none in the windows.
+        # A quiet node may have too few requests for the windows, and one that holds on to them may get no new ones.
         stands_alone = counts.is_waiting or not counts.proven.needs_windows
         in_windows = np.where(able & stands_alone, np.nan_to_num(result.excess), result.excess)
         result = result.replaced(proven.excess > np.maximum(in_windows, 1.0), proven)

@@ -24,7 +24,7 @@ from numpy.typing import NDArray
 from metrics.fleet.model import accumulated, bad_nats, good_nats, limit_nats, nats_between
 from metrics.fleet.positions import rearranged
 from metrics.fleet.statistics import group_sizes, sum_of_others
-from metrics.observation import Bools, ComparedCounts, Counted, Floats, Indices, ProvenFaults
+from metrics.observation import Bools, ComparedCounts, Counted, Floats, Indices, PerNode, ProvenFaults
 
 CHANCE_EVERY_S = 1000 * 3600.0
 SIGN_EVERY_S = 10 * 3600.0
@@ -102,10 +102,12 @@ class SequentialTest:
         group: NDArray[np.int32],
         *,
         still_bad: Bools | np.bool_ = np.False_,
+        usual_min: PerNode = 0.0,
     ) -> None:
         """Take in a reading that ends at `at_s`: bad and all requests, float64[N] each. Equal groups are peers.
 
         The servers `still_bad` show their fault without a new request. That keeps their evidence, and adds none.
+        `usual_min` is the share of bad requests that chance explains, even if there have been fewer so far.
         """
         hypothesis, attempt = self._hypothesis, self._attempt
         attempt.reset((attempt.score <= 0.0) | (at_s - self._last_bad_s > STALE_S))
@@ -115,7 +117,7 @@ class SequentialTest:
             bad, total = is_bad.astype(np.float64), (total > 0.0).astype(np.float64)
         reading = _Reading(at_s, length_s, bad, total, group, is_first)
 
-        usual = self._usual.share(attempt.counts, group)
+        usual = np.clip(self._usual.share(attempt.counts, group), usual_min, USUAL_MAX)
         nats_of_bad = bad_nats(hypothesis.added_share, usual)
         attempt.score = accumulated(attempt.score, self._gain(reading, nats_of_bad), SCORE_MAX)
         attempt.began_s[is_first] = at_s - length_s
@@ -275,7 +277,7 @@ class _UsualShare:
         """float64[N], the peers' usual share of bad requests, or the server's own before the attempt if higher."""
         of_peers = (sum_of_others(self._bad, group) + 1.0) / (sum_of_others(self._total, group) + 2.0)
         own = (self._bad - attempt.bad - OWN_BY_CHANCE) / np.maximum(self._total - attempt.total, 1.0)
-        return np.minimum(np.maximum(own, of_peers), USUAL_MAX)
+        return np.maximum(own, of_peers)
 
     def forget(self, servers: Bools) -> None:
         """Drop the past of these servers."""

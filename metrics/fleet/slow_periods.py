@@ -19,6 +19,7 @@ from metrics.fleet.model import limit_nats, nats_between
 from metrics.fleet.positions import rearranged
 from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.recurring_delays import RecurringDelays
+from metrics.fleet.rounding_steps import RoundingSteps
 from metrics.fleet.sequential import SIGN_PEERS_MAX, Hypothesis, SequentialTest, clearest
 from metrics.fleet.single_clients import is_steadily_slow
 from metrics.fleet.slowed_servers import SlowedServers
@@ -102,6 +103,7 @@ class SlowPeriods:
         self.far_slower = SequentialTest(BAD_SECONDS)
         self.slowed = SlowedServers(took_error_ms)
         self._delays = RecurringDelays()
+        self._steps = RoundingSteps()
         self.tests = (self.far_slower, *(kind.test for kind in self._delays.kinds))
         self._statuses = statuses
         self._took_error_ms = took_error_ms
@@ -130,6 +132,7 @@ class SlowPeriods:
         self.far_slower.rearrange(positions)
         self.slowed.rearrange(positions)
         self._delays.rearrange(positions)
+        self._steps.rearrange(positions)
         self.on_trial = rearranged(self.on_trial, positions)
         self._surplus_ms = rearranged(self._surplus_ms, positions)
         self._unconfirmed = rearranged(self._unconfirmed, positions)
@@ -173,10 +176,13 @@ class SlowPeriods:
         is_slow = looks_slow & (self._surplus_ms > self._took_error_ms)
         is_counted = ~self._statuses.is_other_kind | (is_slow & self._statuses.looks_quicker)
         # A second that rounding could explain was slow too, if it cannot explain the next one as well.
+        by_chance = self._steps.slow_by_chance(group_of)
         if (confirmed := self._unconfirmed * is_slow * is_counted).any():
-            self.far_slower.add(at_s - length_s, length_s, confirmed, confirmed, group_of)
+            self.far_slower.add(at_s - length_s, length_s, confirmed, confirmed, group_of, usual_min=by_chance)
         self._unconfirmed = answered * (looks_slow & ~is_slow & is_counted)
-        self.far_slower.add(at_s, length_s, answered * is_slow * is_counted, answered * is_counted, group_of)
+        counted = answered * is_counted
+        self.far_slower.add(at_s, length_s, counted * is_slow, counted, group_of, usual_min=by_chance)
+        self._steps.add(length_s, has_step=self._unconfirmed > 0.0, has_answers=counted > 0.0)
         is_delayed = is_slow | (check_ms - self._tolerated_ms > self._took_error_ms / 4.0)
         self._delays.add(at_s, length_s, counts, is_delayed & is_counted, group_of)
         for kind in self._delays.kinds:  # the delays that a server has from the start are usual for it
@@ -188,6 +194,7 @@ class SlowPeriods:
         self.on_trial = partly & ~drained
         for test in self.tests:
             test.forget(drained | partly)
+        self._steps.forget(drained | partly)
 
     def signals(self) -> list[RequestCounts]:
         """The signals "slow" and "slightly slow" at the time of the latest reading."""

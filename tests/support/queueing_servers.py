@@ -394,3 +394,9 @@ class QueueingServers(Actuator, ServerCounters):
         self._table.update(weights)
         for name in weights:
             self._named[name].on_probation = False
+
+
+class SimulatedHAProxy(QueueingServers):
+    """Its weights are as cheap to change as those of a real one, so IACE takes precautions."""
+
+    has_cheap_weights = True
