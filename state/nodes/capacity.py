@@ -30,9 +30,8 @@ from state.nodes.evidence import Evidence
 from state.nodes.isolation import ROUNDING, IsolationPolicy
 from state.nodes.queueing import Queue, Sensitivity
 from state.nodes.reduction import fault_of, recovery
-from state.nodes.workload import HANGING, MAY_QUEUE, PATIENCE_S, Work, busy_period_s, hanging, noticed_share
+from state.nodes.workload import HANGING, IDLE_MAX, MAY_QUEUE, PATIENCE_S, Work, busy_period_s, hanging, noticed_share
 
-IDLE_MAX = 0.8  # open requests up to which even a node with a single worker keeps up
 STEP = 1.12  # the factor by which one step may raise the requests of the others
 URGENT_STEP = 4 / 3  # the same if the node does almost no useful work: the drain of one node of four
 FIRST_SHARE = 0.5  # of its requests, which a node keeps at first if a queue may explain its fault

@@ -28,6 +28,7 @@ USUAL_S = 60.0  # time constant of the usual work
 QUIET_S = 600.0  # time constant with which a longer response time becomes the quiet level
 QUIET_BY_CHANCE = 1.4  # ratio to that level which needs no queue
 MAY_QUEUE = 0.5  # open requests of a typical node from which requests may wait for each other
+IDLE_MAX = 0.8  # open requests up to which even a node with a single worker keeps up
 BUSY_PERIOD = 15.0  # response times for which a busy period may last by chance
 BUSY_PERIOD_MAX_S = 45.0
 OUTLASTED_S = 2.0 * BUSY_PERIOD_MAX_S  # a proof that reaches so far back needs no further wait
@@ -160,8 +161,8 @@ class Workload:
         """float64[N], for how long the `suspects` may look bad by chance; 0 where no queue would explain a fault.
 
         Means still show a busy period for a window after its end. If IACE `acts`, a node that has no weight for a small
-        first step must outlast that as well. Where requests hardly queue, a single long one still stops a node that has
-        one worker. That looks like a hang, and like slowness until the node has caught up.
+        first step must outlast that as well. With few open requests a node may have one worker, which a single long
+        request stops. That looks like a hang, and like slowness until the node has caught up.
         """
         chance_s, partly = np.zeros(len(suspects)), view.servers.partly
         suspects = suspects & ~self.fails(view, critical)
@@ -180,12 +181,14 @@ class Workload:
                 if len(self._history) < HISTORY_MIN:  # nothing is known of its queues yet
                     lasts_s = np.where(hanging(view), lasts_s, np.inf)
                 chance_s = np.where(nodes & suspects, lasts_s, chance_s)
-            elif (peers := self.usual(nodes & ~suspects)) is not None:
+            if (peers := self.usual(nodes & ~suspects)) is not None and peers.open <= IDLE_MAX:
                 long_request_s = min(LONG_REQUEST * peers.duration_s, PATIENCE_S)
                 busy = min(peers.open, MAY_QUEUE)
                 stopped_s = (long_request_s - ANSWER_S) * _is_waiting(view, critical)
                 catching_up_s = long_request_s * busy / (1.0 - busy)
-                chance_s = np.where(nodes & suspects, np.maximum(stopped_s, catching_up_s), chance_s)
+                # A hang among nodes that may queue first gets a lower weight, which is undone at once.
+                waits = nodes & suspects & ~(hanging(view) & (peers.open >= MAY_QUEUE))
+                chance_s = np.maximum(chance_s, waits * np.maximum(stopped_s, catching_up_s))
         return np.asarray(np.maximum(chance_s, 2.0 * PATIENCE_S * (suspects & self._is_catching_up())))
 
     def _is_catching_up(self) -> Bools:

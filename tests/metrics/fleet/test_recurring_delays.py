@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 from counted_servers import CountedServers
 from governed_queues import GovernedQueues
-from queueing_servers import FAULTS, Fault, QueueingServers, Service
+from queueing_servers import FAULTS, Fault, QueueingServers, Service, SimulatedHAProxy
 
 from metrics.fleet.activity import ActivityEvidence
 from metrics.fleet.evidence import compare_counts
@@ -122,6 +122,18 @@ def test_a_half_busy_server_that_catches_up_is_not_drained(seed, servers):
     """Its service has been quiet until shortly before, so its peers show no queues yet."""
     service = Service(seed, servers, 1, 0.5, 4.0, "wide", quiet_s=110.0)
     assert not GovernedQueues(service).run(170.0).drains()
+
+
+def test_a_single_worker_may_catch_up_although_over_half_a_request_is_open():
+    """Its peers show no queue and have room, so there would be no lower weight before its drain."""
+    service = Service(47124, 30, 1, 0.5, 4.0, "wide", quiet_s=110.0, surge=1.8, fault_s=(150.0, 350.0), length_s=420.0)
+    assert not GovernedQueues(service).run(170.0).drains()
+
+
+def test_rounding_steps_in_a_row_prove_nothing_where_durations_vary_widely():
+    """A few long requests in a row are chance there, although HAProxy's rounding has hidden nearly all earlier ones."""
+    service = Service(45170, 16, 2, 0.1, 4.0, "wide", length_s=420.0)
+    assert not GovernedQueues(service, simulate=SimulatedHAProxy).run(160.0).drains()
 
 
 def test_a_server_that_hangs_is_drained_although_leastconn_spares_it():
