@@ -182,7 +182,9 @@ class CapacityWatch:
             return target
         load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
         is_adjustable = node in servers.adjustable and self.policy.reduced_share <= FIRST_SHARE
-        limits, is_in_doubt = [target], usual.open * load.at(target) > IDLE_MAX * load.at(present)
+        # If retries hide its errors, users gain so little that even short queues at the others may outweigh it.
+        open_max = MAY_QUEUE if fault.is_errors and noticed_share(view, index) < NOTICED_MIN else IDLE_MAX
+        limits, is_in_doubt = [target], usual.open * load.at(target) > open_max * load.at(present)
         if is_adjustable and present == 1.0 and usual.open >= MAY_QUEUE and not fault.is_errors:
             is_far_slower = fault.harm_s >= FAR_SLOWER * usual.harm_s
             if is_in_doubt or not is_far_slower or self._sensitivity(draft, view, index).may_queue:

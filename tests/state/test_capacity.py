@@ -128,6 +128,14 @@ def test_a_fault_that_costs_little_takes_no_server_from_busy_peers(service):
     assert "web1" in {refusal.subject for refusal in governed.refusals}
 
 
+def test_errors_that_retries_hide_are_weighed_against_short_queues_at_the_others():
+    """Single workers keep up with 0.7 open requests each, but users would wait a quarter longer."""
+    service = Service(48122, 4, 1, 0.5, 15.0, "reports", "tuned", fault="5 % errors", quiet_s=110.0, length_s=420.0)
+    governed = GovernedQueues(service).run()
+    assert "weight_share" in governed.of(EventKind.ISOLATION_INTENDED)[0].data
+    assert governed.servers.result().cost_s < 1.15 * QueueingServers(service).result().cost_s
+
+
 @pytest.mark.usefixtures("blind_forecast")
 def test_a_drain_that_overloads_the_others_is_undone():
     """The server returns within its back-off, with all of its requests, and the report names the harm."""
