@@ -26,7 +26,7 @@ def fleets(new_stack, tmp_path_factory):
         names = {"keeps": KEEPS_STATE, "forgets": ""}
         stack = running.enter_context(new_stack(directory, names))
         keeps = running.enter_context(GovernedFleet(stack, "keeps", directory / "keeps", "counters = false"))
-        # Its server must still be out when the other fleet's is, and HAProxy has been reloaded.
+        # Its server must still be out when HAProxy has been reloaded.
         forgets = running.enter_context(
             GovernedFleet(stack, "forgets", directory / "forgets", isolation__backoff_base_s=30)
         )
@@ -39,8 +39,7 @@ def fleets(new_stack, tmp_path_factory):
 def reloaded(fleets):
     """The same after a reload of HAProxy while one server of each was isolated; both have recovered since."""
     for fleet in (fleets.keeps, fleets.forgets):
-        fleet.suffer(ONLY_ERRORS, BAD)
-    for fleet in (fleets.keeps, fleets.forgets):
+        fleet.suffer(ONLY_ERRORS, BAD)  # the slower evidence first, or the other back-off may end during its proof
         fleet.until_event(E.ISOLATION_VERIFIED)
     fleets.stack.reload_haproxy()
     fleets.forgets.until_out(BAD)
