@@ -175,8 +175,8 @@ class SlowPeriods:
         looks_slow = surplus_ms > self._took_error_ms / 4.0
         is_slow = looks_slow & (self._surplus_ms > self._took_error_ms)
         is_counted = ~self._statuses.is_other_kind | (is_slow & self._statuses.looks_quicker)
-        # A second that rounding could explain was slow too, if it cannot explain the next one as well.
         by_chance = self._steps.slow_by_chance(group_of)
+        # A second that rounding could explain was slow too, if it cannot explain the next one as well.
         if (confirmed := self._unconfirmed * is_slow * is_counted).any():
             self.far_slower.add(at_s - length_s, length_s, confirmed, confirmed, group_of, usual_min=by_chance)
         self._unconfirmed = answered * (looks_slow & ~is_slow & is_counted)

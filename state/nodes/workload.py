@@ -186,7 +186,7 @@ class Workload:
                 busy = min(peers.open, MAY_QUEUE)
                 stopped_s = (long_request_s - ANSWER_S) * _is_waiting(view, critical)
                 catching_up_s = long_request_s * busy / (1.0 - busy)
-                # A hang among nodes that may queue first gets a lower weight, which is undone at once.
+                # Among nodes that may queue, a hang only has to outlast the busy period above.
                 waits = nodes & suspects & ~(hanging(view) & (peers.open >= MAY_QUEUE))
                 chance_s = np.maximum(chance_s, waits * np.maximum(stopped_s, catching_up_s))
         return np.asarray(np.maximum(chance_s, 2.0 * PATIENCE_S * (suspects & self._is_catching_up())))
