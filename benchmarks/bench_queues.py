@@ -12,10 +12,11 @@ fleet counts as worse off if its score with IACE exceeds the score without it by
 standard deviations of eight runs without IACE in which the balancer passes over one turn in fifty. The exit code is 1
 if any is.
 
-A server is *suspect* if its status says so in any tick, and *named* once IACE reports that it is bad or may hang. A bad
-server counts only during its fault. The row "clear or no fault" leaves out the fleets whose fault is *slight*: without
-IACE it fails no request, and makes its servers at most 1.55 times as slow as their peers. Healthy disks in production
-do that for minutes, and stuck workers may make no difference at all.
+A server is *suspect* if its status says so in any tick, and *named* once IACE reports that it is bad or may hang. It is
+*shown* if it is named, or if `iace status` lists it as slower than its peers, which raises no alert. A bad server
+counts only during its fault. The row "clear or no fault" leaves out the fleets whose fault is *slight*: without IACE
+it fails no request, and makes its servers at most 1.55 times as slow as their peers. Healthy disks in production do
+that for minutes, and stuck workers may make no difference at all.
 """
 
 from __future__ import annotations
@@ -101,7 +102,7 @@ def draw_fleet(seed: int) -> tuple[Service, float]:
 
 def is_slight(service: Service) -> bool:
     """Whether a service has a fault that changes only durations, and without IACE by at most `SLIGHT_TIMES`."""
-    if not service.fault or FAULTS[service.fault].errors:
+    if not service.fault or FAULTS[service.fault].errors or FAULTS[service.fault].stuck == 1.0:
         return False
     servers, totals = QueueingServers(service), []
     for at_s in service.fault_s:
@@ -160,16 +161,17 @@ def by_prometheus(
 
 
 class Accused(NamedTuple):
-    """Some servers, and how many of them IACE has accused; a named one is also suspect."""
+    """Some servers, and how many of them IACE has accused; a named one is also suspect and shown."""
 
     servers: int
     suspect: int
+    shown: int
     named: int
 
 
 def run_governed(governed: GovernedQueues, service: Service, faulty: set[str]) -> tuple[Accused, Accused]:
     """Govern a service to its end, and count what IACE has said of its bad servers and of its healthy ones."""
-    suspect, named = set[str](), set[str]()
+    suspect, shown, named = set[str](), set[str](), set[str]()
     while (now_s := governed.servers.now_s) < service.length_s:
         if (latest := governed.run(now_s + 0.01).latest) is None:
             continue
@@ -177,9 +179,11 @@ def run_governed(governed: GovernedQueues, service: Service, faulty: set[str]) -
         ignored = set() if service.fault_s[0] < governed.servers.now_s < service.fault_s[1] else faulty
         hanging = {node for item in findings.missing_data() if item.may_hang for node in item.nodes}
         named |= {*state.wells, *state.out_of_service(), *hanging}.intersection(nodes) - ignored
+        slower = {node for node in findings.counts.slower if findings.score[nodes.index(node)] <= findings.critical}
+        shown |= named | (slower - ignored)
         suspect |= named | ({nodes[index] for index in np.flatnonzero(findings.score > findings.critical)} - ignored)
     bad, healthy = (
-        Accused(len(own), len(own & suspect), len(own & named))
+        Accused(len(own), len(own & suspect), len(own & shown), len(own & named))
         for own in (faulty, {server.name for server in governed.servers.servers} - faulty)
     )
     return bad, healthy
@@ -227,9 +231,9 @@ class Comparison:
         return (
             f"seed {own.seed}: {', '.join(setup)}: failed {before.failed} -> {after.failed}, "
             f"score {before.cost_s:.3f} -> {after.cost_s:.3f} s, bound {self.bound_s:.3f}; "
-            f"bad servers suspect {self.bad.suspect}, named {self.bad.named}, acted on {self.found}; "
-            f"healthy servers drained {self.healthy_drained}, lowered {self.healthy_lowered}, "
-            f"named {self.healthy.named}, suspect {self.healthy.suspect}"
+            f"bad servers suspect {self.bad.suspect}, shown {self.bad.shown}, named {self.bad.named}, "
+            f"acted on {self.found}; healthy servers drained {self.healthy_drained}, lowered {self.healthy_lowered}, "
+            f"named {self.healthy.named}, shown {self.healthy.shown}, suspect {self.healthy.suspect}"
         )
 
 
@@ -281,9 +285,9 @@ def table(comparisons: Sequence[Comparison]) -> Iterator[str]:
         "clear or no fault": lambda own: not own.is_slight,
         "all": lambda _: True,
     }
-    columns = "{:<20}{:>7}{:>15}{:>15}{:>7}" + "{:>9}" * 9
-    yield columns.format("", "", "failed, %", "waited, s", "worse", "bad", "", "", "acted", "healthy", *[""] * 4)
-    said = ("servers", "suspect", "named")
+    columns = "{:<20}{:>7}{:>15}{:>15}{:>7}" + "{:>9}" * 11
+    yield columns.format("", "", "failed, %", "waited, s", "worse", "bad", *[""] * 3, "acted", "healthy", *[""] * 5)
+    said = ("servers", "suspect", "shown", "named")
     yield columns.format("", "fleets", *["without / with"] * 2, "off", *said, "on", *said, "lowered", "drained")
     for name, selects in parts.items():
         if not (part := list(filter(selects, comparisons))):

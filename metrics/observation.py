@@ -549,6 +549,7 @@ class Counts:
         activity, traits: the reading that the signals end with, for saved incidents; None unless all signals follow
             from such readings.
         early_signs: nodes with a clear sign of a fault that is not proven yet, each with the name of the signal.
+        slower: the response times of the nodes that are slower than their peers beyond chance. It decides nothing.
     """
 
     requests: tuple[RequestCounts, ...]
@@ -569,6 +570,7 @@ class Counts:
     activity: Activity | None = None
     traits: CounterTraits | None = None
     early_signs: Mapping[NodeId, str] = field(default_factory=dict)
+    slower: Mapping[NodeId, str] = field(default_factory=dict)
 
     def named(self, signal: str) -> RequestCounts | None:
         """The counts of the signal with this name; None if there is none, or if it is a gauge."""

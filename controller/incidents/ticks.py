@@ -61,6 +61,7 @@ def _tick(service: ServiceId, observed: Observed, start_s: float) -> Tick:
             missing_data=tuple(replace(own, text="no data", to_do="") for own in counts.missing_data),
             not_judged={},
             early_signs={},
+            slower={},
             service_requests=_of_service(whole.counts.service_requests, all_servers, service),
         )
         return replace(tick, counts=counts, excuses=_only(fleet.excuses, topology))

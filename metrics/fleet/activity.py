@@ -152,7 +152,7 @@ class ActivityEvidence:
         self.slowness.add(activity.at_s, activity.length_s, counts, self.evidence_s, service_of)
         self._late.add(activity.at_s, self.slowness.late_answers(counts)[None])
         self._test(activity.length_s, precise, group_of)
-        self.slowness.test(activity.length_s, precise, group_of, check_ms)
+        self.slowness.test(activity.length_s, precise, group_of, check_ms, self._backlog)
         self._test_means(precise, group_of.astype(np.intp))
 
     def _test_means(self, counts: Floats, group_of: Indices) -> None:
@@ -229,6 +229,11 @@ class ActivityEvidence:
             "errors": self._only_errors.has_sign,
         }
         return {self.servers[index]: signal for signal, own in signs.items() for index in np.flatnonzero(own).tolist()}
+
+    def slower_servers(self) -> dict[str, str]:
+        """The figures of the servers that are slower than their peers beyond chance, even if that is no fault."""
+        reported = self.slowness.slowed.reported(self.slowness.slower_by_ms)
+        return {self.servers[index]: text for index, text in reported.items()}
 
     def _piles_up(self) -> NDArray[np.bool_]:
         """bool[N], the servers with more open requests than a Poisson distribution explains once in `SIGN_EVERY_S`.

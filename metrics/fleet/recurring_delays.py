@@ -2,13 +2,16 @@
 
 Lost packets delay one request in six. A server with a single worker left stops whenever that has a long request. Both
 look like single long requests in the mean of a second, and so are left out by `slow_periods.py`. What gives them away
-is how often that happens, beside the peers. Two kinds of delays are counted, each by a test of `sequential.py`:
+is how often that happens, beside the peers. Two kinds of delays are counted, by tests of `sequential.py`:
 
 - a second in which the server is far slower than its peers, or in which its health check was: rounding hides many
   single delays of requests, but none of checks,
 - a *stall*, in which requests pile up at the server. That shows even where all servers have long requests.
 
-The seconds of one delay depend on each other, so only its first one counts.
+The seconds of one delay depend on each other, so only its first one counts. A proof holds until its stall is over.
+
+Stalls are also compared with the seconds in which a request stays open and holds up no others. A server with free
+workers has many of these, and one with a single worker has none. So three or four stalls can suffice.
 """
 
 from typing import NamedTuple
@@ -22,6 +25,7 @@ from metrics.fleet.statistics import group_quantile
 from metrics.observation import Bools, Count, Floats, Indices
 
 DELAYS = Hypothesis(added_share=0.05, lasts_s=0.0, worse_by=0.02, once_a_reading=True, by_seconds=True)
+NO_FREE_WORKER = DELAYS._replace(added_share=0.8)
 STALL_MIN = 3.0  # requests that begin in two readings and do not end
 STALL_TIMES = 3.0  # multiple of a peer's open requests that is required besides
 
@@ -45,26 +49,47 @@ class RecurringDelays:
         self.kinds = (
             Delays("over twice as slow", SequentialTest(DELAYS)),
             Delays("requests piled up", SequentialTest(DELAYS)),
+            Delays("requests piled up", SequentialTest(NO_FREE_WORKER)),
         )
-        self._is_delayed = np.zeros((len(self.kinds), 0), np.bool_)  # in the latest reading
+        self._latest = np.zeros((3, 0), np.bool_)  # whether each server was slow, was stalled, and had a backlog
         self._growth = np.zeros(0)  # of the requests without an answer, in the latest reading
 
     def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
-        self._is_delayed, self._growth = rearranged(self._is_delayed, positions), rearranged(self._growth, positions)
+        self._latest, self._growth = rearranged(self._latest, positions), rearranged(self._growth, positions)
         for kind in self.kinds:
             kind.test.rearrange(positions)
 
-    def add(self, at_s: float, length_s: float, counts: Floats, is_slow: Bools, group_of: NDArray[np.int32]) -> None:
-        """Take in a reading with the rows of `Count`, in which the servers `is_slow` were far slower than others."""
-        started = counts[Count.STARTED]
-        growth = started - counts[Count.ENDED]
-        pile, self._growth = np.minimum(growth + np.maximum(self._growth, 0.0), counts[Count.WAITING]), growth
+    def add(
+        self,
+        at_s: float,
+        length_s: float,
+        counts: Floats,
+        group_of: NDArray[np.int32],
+        *,
+        is_slow: Bools,
+        backlog: Floats,
+    ) -> None:
+        """Take in a reading with the rows of `Count`.
+
+        The servers `is_slow` were far slower than others in it. `backlog` has their open requests without an answer.
+        """
+        started, ended, waiting = counts[[Count.STARTED, Count.ENDED, Count.WAITING]]
+        was_slow, was_stalled, had_backlog = self._latest
+        growth, has_backlog = started - ended, backlog.round() > 0.0
+        pile, self._growth = np.minimum(growth + np.maximum(self._growth, 0.0), waiting), growth
         is_open = np.maximum(pile, counts[Count.TOOK_MS] / (1000.0 * max(length_s, 1e-3))).clip(min=0.0)
         is_open[started == 0.0] = np.nan  # a server without requests may be out of service
         of_a_peer = group_quantile(is_open, group_of, 0.5)[group_of]
-        is_delayed = np.array([is_slow, pile >= STALL_MIN + np.floor(STALL_TIMES * of_a_peer)])
-        for kind, now, before in zip(self.kinds, is_delayed, self._is_delayed, strict=True):
-            is_counted = (now | (started > 0.0)) & ~(now & before)
-            kind.test.add(at_s, length_s, 1.0 * (now & ~before), 1.0 * is_counted, group_of)
-        self._is_delayed = is_delayed
+        is_stalled = pile >= STALL_MIN + np.floor(STALL_TIMES * of_a_peer)
+        is_stalled |= was_stalled & (backlog >= STALL_MIN) & (ended == 0.0)
+        self._latest = np.array([is_slow, is_stalled, has_backlog])
+
+        new_delay, new_stall = is_slow & ~was_slow, is_stalled & ~was_stalled
+        no_delay, no_stall = (started > 0.0) & ~is_slow, (started > 0.0) & ~is_stalled
+        holds_up_none = no_stall & had_backlog & has_backlog & ~was_stalled & (ended >= started)
+        of_delays, of_stalls, of_workers = (kind.test for kind in self.kinds)
+        of_delays.add(at_s, length_s, new_delay.astype(np.float64), 1.0 * (new_delay | no_delay), group_of)
+        goes_on = is_stalled | was_stalled  # durations show a stall only when its requests have ended
+        of_stalls.add(at_s, length_s, 1.0 * new_stall, 1.0 * (new_stall | no_stall), group_of, still_bad=goes_on)
+        of_workers.add(at_s, length_s, pile * new_stall, 1.0 * (new_stall | holds_up_none), group_of, still_bad=goes_on)

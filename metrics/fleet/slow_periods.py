@@ -162,8 +162,10 @@ class SlowPeriods:
             flags = np.array([is_known & (mean_ms > limit_ms), is_known], dtype=np.float32)
             self._slow[periods].add(at_s, flags * np.float32(part))
 
-    def test(self, length_s: float, counts: Floats, group_of: NDArray[np.int32], check_ms: PerNode) -> None:
-        """Add the latest reading and health checks to the sequential tests; servers of one group are peers."""
+    def test(
+        self, length_s: float, counts: Floats, group_of: NDArray[np.int32], check_ms: PerNode, backlog: Floats
+    ) -> None:
+        """Add the latest reading, health checks and unanswered requests to the tests; equal groups are peers."""
         at_s, answered = self._at_s, counts[Count.ANSWERED]
         # A second is slow if its requests exceeded the tolerated time by more than a rounding error.
         recent, recent_ms = self._answers(at_s - LATEST_S)
@@ -184,7 +186,7 @@ class SlowPeriods:
         self.far_slower.add(at_s, length_s, counted * is_slow, counted, group_of, usual_min=by_chance)
         self._steps.add(length_s, has_step=self._unconfirmed > 0.0, has_answers=counted > 0.0)
         is_delayed = is_slow | (check_ms - self._tolerated_ms > self._took_error_ms / 4.0)
-        self._delays.add(at_s, length_s, counts, is_delayed & is_counted, group_of)
+        self._delays.add(at_s, length_s, counts, group_of, is_slow=is_delayed & is_counted, backlog=backlog)
         for kind in self._delays.kinds:  # the delays that a server has from the start are usual for it
             kind.test.begin_again(self.usual_ms == 0.0)
 
@@ -297,9 +299,12 @@ class SlowPeriods:
         The mean of such a server is twice its peers'. It also has far more delays for each request, which a server with
         a higher weight does not.
         """
-        descriptions = {}
+        descriptions: dict[int, str] = {}
+        if faults.counts is None:
+            return descriptions
         for server in np.flatnonzero(faults.excess > 1.0).tolist():
-            age_s, delays = float(faults.age_s[server]), float(faults.bad[server])
+            age_s = float(faults.age_s[server])
+            delays, of_peers = float(faults.counts.bad[server]), float(faults.counts.peers_bad[server])
             answers, is_peer = self._answers(self._at_s - age_s), self._service_of == self._service_of[server]
             is_peer &= ~self._statuses.is_other_kind & (np.arange(len(is_peer)) != server)
             own, peers = (float(answers.answered[among].sum()) for among in (server, is_peer))
@@ -309,7 +314,6 @@ class SlowPeriods:
             )
             tolerance_ms = np.broadcast_to(self.slower_by_ms, len(is_peer))[server]
             tolerated_ms = alike_up_to_ms(peers_ms, FAR_SLOWER_TIMES, tolerance_ms)
-            of_peers = 0.0 if faults.counts is None else float(faults.counts.peers_bad[server])
             is_slower = (own_ms - tolerated_ms) * own > self._took_error_ms
             if is_slower and of_peers * own < SIGN_PEERS_MAX * delays * peers:
                 descriptions[server] = (

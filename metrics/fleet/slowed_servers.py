@@ -8,12 +8,19 @@ import math
 
 import numpy as np
 
-from metrics.fleet.mean_durations import INTERVAL_MIN_S, LOSS_MIN_S, TOLERATED, MeanDurations, with_slower_servers
+from metrics.fleet.mean_durations import (
+    INTERVAL_MIN_S,
+    TO_DRAIN,
+    TO_REPORT,
+    TOLERATED,
+    MeanDurations,
+    with_slower_servers,
+)
 from metrics.fleet.positions import rearranged
 from metrics.fleet.usual_durations import RESOLUTION_MS, UsualDurations
 from metrics.observation import Bools, Count, Floats, Indices, PerNode, RequestCounts
 
-LOSS_S = LOSS_MIN_S / 2.0  # a wrong drain costs less than by scrapes, since counters end a trial within seconds
+LOSS_S = TO_DRAIN.loss_s / 2.0  # a wrong drain costs less than by scrapes, as counters end a trial within seconds
 QUIET_RATE, QUIET_EXCESS = 1.0, 1.2  # with fewer answers a second, means pass the limit of the loss by chance
 
 
@@ -26,7 +33,8 @@ class SlowedServers:
 
     def __init__(self, took_error_ms: float) -> None:
         self._took_error_ms = took_error_ms
-        self._test = MeanDurations(loss_min_s=LOSS_S)
+        self._test = MeanDurations(limits=TO_DRAIN._replace(loss_s=LOSS_S))
+        self._report = MeanDurations(limits=TO_REPORT)
         self._usual = UsualDurations(INTERVAL_MIN_S)  # for servers that have too few answers in shorter periods
         self._sums = np.zeros((2, 0))  # of this interval: the answers, and their durations in ms
         self._behind = np.zeros((2, 0))  # the same since a server began to fall behind
@@ -35,6 +43,7 @@ class SlowedServers:
     def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
         self._test.rearrange(positions)
+        self._report.rearrange(positions)
         if self._usual.limit_ms.size:
             self._usual.rearrange(positions)
         self._sums, self._behind = rearranged(self._sums, positions), rearranged(self._behind, positions)
@@ -50,13 +59,21 @@ class SlowedServers:
             mean_ms = took_ms / np.where(answered > 0.0, answered, np.nan)
             self._behind = self._behind * (self._test.age_s > 0.0) + np.nan_to_num(self._sums)
             self._test.add(max(length_s, 0.0), mean_ms, group_of)
+            rounding_ms = self._took_error_ms / 2.0 / np.maximum(answered, 1.0)
+            self._report.add(max(length_s, 0.0), mean_ms, group_of, rounding_ms)
             self._usual.update(at_s, mean_ms, group_of.astype(np.int32), 0.0)
         self._test.begin_again(is_starting | ~takes_part)
+        self._report.begin_again(is_starting | ~takes_part)
         self._sums[:], self._began_s = 0.0, at_s
 
     def drop_before(self, since_s: Floats) -> None:
         """Drop the evidence that began before each server's time, float64[N]."""
-        self._test.begin_again(self._began_s - self._test.age_s < since_s)
+        for test in (self._test, self._report):
+            test.begin_again(self._began_s - test.age_s < since_s)
+
+    def reported(self, tolerated_ms: PerNode) -> dict[int, str]:
+        """The figures of the servers that are slower than their peers beyond chance, by index; see `TO_REPORT`."""
+        return self._report.descriptions(tolerated_ms=np.maximum(tolerated_ms, RESOLUTION_MS))
 
     def added_to(self, counts: RequestCounts, usual: UsualDurations, tolerated_ms: PerNode) -> RequestCounts:
         """A signal of slowness with the proven faults.

@@ -160,7 +160,13 @@ class BalancerEvidence(EvidenceSource):
             reports += unusual_sizes(self._sizes, counters, topology, is_usual)
         # A lower weight does not move the clients that stay with their server.
         signs = {node: own for node, own in self._evidence.early_signs().items() if node not in traits.with_own_clients}
-        fleet = fleet.with_counts(activity=activity, traits=traits, missing_data=tuple(reports), early_signs=signs)
+        fleet = fleet.with_counts(
+            activity=activity,
+            traits=traits,
+            missing_data=tuple(reports),
+            early_signs=signs,
+            slower=self._evidence.slower_servers(),
+        )
         return [replace(observation, fleet=fleet)]
 
     def _look_closer(self, latest: Activity, read_s: float, group_of: NDArray[np.int32], ends_s: float) -> None:

@@ -205,7 +205,8 @@ class CombinedEvidence(EvidenceSource):
         # Where a histogram judges slowness, no proof would follow in time.
         signs = fleet.counts.early_signs
         signs = {node: own for node, own in signs.items() if own != SLOW or not has_histogram[topology.index[node]]}
-        return replace(combined, fleet=both.with_counts(early_signs=signs))
+        slower = {node: own for node, own in fleet.counts.slower.items() if not has_histogram[topology.index[node]]}
+        return replace(combined, fleet=both.with_counts(early_signs=signs, slower={**slower, **metrics.slower}))
 
 
 def _have_data(signals: Sequence[RequestCounts], topology: Topology) -> Bools:

@@ -18,7 +18,14 @@ from controller.fleet.prometheus_client import Moment, Prometheus, Span, Table
 from controller.fleet.services import Services
 from controller.fleet.signal_kinds import READ_EVERY_S, Slow
 from controller.fleet.sources.prometheus.scrape import Scrape
-from metrics.fleet.mean_durations import INTERVAL_MIN_S, RANKED_TIMES, TOLERATED, MeanDurations, with_slower_servers
+from metrics.fleet.mean_durations import (
+    INTERVAL_MIN_S,
+    RANKED_TIMES,
+    TO_REPORT,
+    TOLERATED,
+    MeanDurations,
+    with_slower_servers,
+)
 from metrics.fleet.positions import previous_positions
 from metrics.fleet.statistics import TINY
 from metrics.fleet.warm_up import SETTLE_S
@@ -45,6 +52,7 @@ class SlowerServerFinder:
     def __init__(self, prometheus: Prometheus, services: Services) -> None:
         self._prometheus, self._services = prometheus, services
         self._test, self._nodes = MeanDurations(), tuple[NodeId, ...]()
+        self._report = MeanDurations(limits=TO_REPORT)
         self._result = self._test.result()
         self._at_s = -math.inf  # the end of the latest interval
         self._allowed: dict[NodeId, tuple[float, float]] = {}  # the multiple of its peers' mean, and until when
@@ -61,6 +69,7 @@ class SlowerServerFinder:
         length_s = step_s * math.ceil(max(INTERVAL_MIN_S, scrape.survey.interval_s) / step_s - 1e-6)
         if not 0.0 <= observations[0].plant_time_s - self._at_s <= GAP_MAX_S + length_s:
             self._test, self._nodes, self._at_s = MeanDurations(), (), -math.inf
+            self._report = MeanDurations(limits=TO_REPORT)
         ends = _interval_ends([own.plant_time_s for own in observations], self._at_s, length_s - step_s / 2.0)
         means = self._read(slow, scrape, ends, length_s, ends_s) if ends else {}
         completed = []
@@ -71,7 +80,7 @@ class SlowerServerFinder:
                 self._examine(observation, slow, scrape, Moment(self._prometheus, observation.plant_time_s, ends_s))
             is_needed = self._at_fault or self._test.on_trial.any()
             completed.append(self._with_faults(observation, slow) if is_needed else observation)
-        return completed
+        return [*completed[:-1], self._with_report(completed[-1], slow)]
 
     def beyond_their_past(self, topology: Topology, counts: RequestCounts) -> set[int]:
         """The servers that these counts prove to be slower than their past and their routes explain."""
@@ -95,7 +104,9 @@ class SlowerServerFinder:
     def _follow(self, nodes: tuple[NodeId, ...]) -> None:
         """Follow servers that came, went or changed positions."""
         if nodes != self._nodes:
-            self._test.rearrange(previous_positions(self._nodes, nodes))
+            positions = previous_positions(self._nodes, nodes)
+            self._test.rearrange(positions)
+            self._report.rearrange(positions)
             self._nodes, self._result = nodes, self._test.result()
 
     def _add(self, observation: Observation, slow: Slow, means: Floats, length_s: float) -> None:
@@ -108,13 +119,15 @@ class SlowerServerFinder:
         is_out = ~fleet.servers.held & (~fleet.servers.admitted | (fleet.counts.evidence_s < length_s))
         takes_part = self._takes_part(observation, slow) & ~is_out
         is_new = takes_part if fleet.counts.repeated is None else takes_part & ~fleet.counts.repeated
-        self._test.add(length_s, np.where(is_new, means, np.nan), topology.cluster_of.astype(np.intp))
+        for test in (self._test, self._report):
+            test.add(length_s, np.where(is_new, means, np.nan), topology.cluster_of.astype(np.intp))
         is_starting = False
         if fleet.counts.up_s is not None:
             warm_up_s = np.asarray(fleet.counts.warm_up_s)
             is_starting = fleet.counts.up_s < np.maximum(warm_up_s, SETTLE_S * (warm_up_s > 0.0))
         self._test.pause(is_out)
         self._test.begin_again((~takes_part | is_starting) & ~is_out)  # a drain looks like a start
+        self._report.begin_again(~takes_part | is_starting)
         self._result = self._test.result()
 
     def _takes_part(self, observation: Observation, slow: Slow) -> Bools:
@@ -148,6 +161,16 @@ class SlowerServerFinder:
 
     def _allowed_times(self, node: NodeId) -> float:
         return self._allowed[node][0] if node in self._allowed else 1.0
+
+    def _with_report(self, observation: Observation, slow: Slow) -> Observation:
+        """The tick with the servers that are slower than their peers, unless their routes or their past explain it."""
+        figures = {
+            self._nodes[number]: text for number, text in self._report.descriptions(1000.0 * slow.unit_s).items()
+        }
+        slower = {node: text for node, text in figures.items() if node not in self._allowed}
+        return (
+            replace(observation, fleet=fleet_of(observation)[0].with_counts(slower=slower)) if slower else observation
+        )
 
     def _with_faults(self, observation: Observation, slow: Slow) -> Observation:
         """The tick with the faults of the servers that are in service, and with those on trial."""

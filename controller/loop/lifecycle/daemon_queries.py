@@ -122,6 +122,7 @@ class DaemonQueries:
             "service_counts": counts if all_services else None,
             "healthy_services": healthy if len(healthy) <= HEALTHY_LISTED else [],
             "not_judged": services.not_judged(all_services),
+            "slower_nodes": servers.slower_nodes(status),
             "causes": list(shared_causes.causes(status)),
             "approvals": self.approvals(),
             "settings_problems": self._settings_problems(all_services),

@@ -193,7 +193,11 @@ class ServerTexts:
         server, findings = self.server, self.view.findings
         match state:
             case ServerState.HEALTHY:
-                cases = {"untrusted": self._is_untrusted, "failing": server.failing_share is not None}
+                cases = {
+                    "untrusted": self._is_untrusted,
+                    "failing": server.failing_share is not None,
+                    "slower": self.name in findings.counts.slower,
+                }
             case ServerState.NO_DATA:
                 cases = {"known_cause": findings.missing_data_of(self.name) is not None}
             case ServerState.ISOLATED:
@@ -389,6 +393,7 @@ _FIELDS: Mapping[str, Callable[[Any], object]] = {
     "reason": ServerTexts.reason,
     "refused_share": lambda own: percent(own.server.refusal.observed),
     "return_reason": lambda own: own.early_return["reason"],
+    "slower_figures": lambda own: own.view.findings.counts.slower[own.name],
     "watched_because": lambda own: own.view.findings.watched_because(own.index),
     # Its group and service.
     "group": lambda own: own.group,

@@ -55,6 +55,15 @@ def bad_nodes(status: DaemonStatus) -> list[NodeId]:
     return [server.server for server in sorted(bad, key=lambda server: -(server.finding.score or 0.0))]
 
 
+def slower_nodes(status: DaemonStatus) -> list[NodeId]:
+    """The healthy nodes that are slower than their peers beyond chance, by name."""
+    view = status.view
+    if view is None:
+        return []
+    servers = (status.server(view, index) for index in np.flatnonzero(view.among(view.findings.counts.slower)).tolist())
+    return sorted(server.server for server in servers if server.state is ServerState.HEALTHY)
+
+
 def described(status: DaemonStatus, view: NodeView, index: int) -> dict[str, Any]:
     """One node with `does` and `to_do`."""
     texts = ServerTexts(status, view, index)

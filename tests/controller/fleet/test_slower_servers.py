@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
-from governed_queues import GovernedQueues
+from governed_queues import GovernedQueues, by_counters
 from queueing_servers import Service
 from real_servers import need
 from repository import ROOT
@@ -102,6 +102,21 @@ def test_a_server_passes_its_trial_only_once_its_mean_has_recovered(tmp_path, mo
     assert sum(event.at_s < fault_s[1] for event in drains) > 1
     assert min(event.at_s for event in advances) > fault_s[1]
     assert advances[-1].data["earned_share"] == 1.0
+
+
+@pytest.mark.parametrize("scrape_s", [0.0, 15.0], ids=["counters", "Prometheus"])
+def test_a_small_difference_is_reported_while_it_lasts_and_not_drained(scrape_s, tmp_path, monkeypatch):
+    """The server takes 1.7 s beside peers with 1.2 s."""
+    need("prometheus")
+    monkeypatch.syspath_prepend(ROOT / "benchmarks")
+    bench = import_module("bench_queues")
+    service = Service(workers=16, rate=4.0, load=0.3, work="steady", fault="0.5 s late", length_s=480.0)
+    with bench.WritablePrometheus(tmp_path) as prometheus:
+        source = partial(bench.by_prometheus, prometheus, 0, scrape_s) if scrape_s else by_counters
+        with closing(GovernedQueues(service, source)) as governed:
+            reported = [list(governed.run(at_s).latest.findings.counts.slower) for at_s in (150.0, 300.0, 345.0, 480.0)]
+    assert reported == [[], ["web1"], ["web1"], []]
+    assert not governed.of(EventKind.GRAVITY_WELL_CONFIRMED)
 
 
 def test_pages_beside_health_checks_are_not_slow(tmp_path):

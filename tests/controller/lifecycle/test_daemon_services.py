@@ -124,6 +124,19 @@ def change_signals(monkeypatch, changes):
     monkeypatch.setattr(VirtualFleet, "observe", observe_changed)
 
 
+def test_a_slightly_slower_server_is_shown_without_a_problem(governing, monkeypatch):
+    """It is not called "like its peers", and nobody is alerted."""
+    figures = "response time 150 ms, peers 100 ms, for 2 min"
+    change_signals(monkeypatch, lambda _: {"slower": {"shop/web-2": figures}})
+    daemon = governing("shop", "api", ticks=40).daemon
+    state = daemon.state()
+    assert (state["slower_nodes"], state["problems"], state["service_counts"]["healthy"]) == (["shop/web-2"], [], 2)
+    assert "iace explain shop/web-2" in text(status_screen(state))
+    explanation = " ".join(text(explanation_screen(daemon.explain("shop/web-2"))).split())
+    assert figures in explanation
+    assert "like its peers" not in explanation
+
+
 @pytest.mark.parametrize(("failing", "share", "is_named"), [([2], 0.6, True), (range(1, 9), 0.06, False)])
 def test_a_server_that_has_most_errors_is_named_before_it_is_judged(governing, monkeypatch, failing, share, is_named):
     """In a crash loop it never runs for long enough to be compared. Errors of all servers have no single cause."""

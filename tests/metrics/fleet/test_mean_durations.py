@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from metrics.fleet.mean_durations import MeanDurations
+from metrics.fleet.mean_durations import TO_REPORT, MeanDurations
 
 STEP_S, ROWS, FROM = 15.0, 160, 60
 
@@ -115,3 +115,13 @@ def test_evidence_follows_a_server_to_its_new_position():
         test.add(STEP_S, row, np.zeros(8, np.intp))
     test.rearrange(np.array([-1, 3, 0, 2]))
     assert (test.result().excess > 1.0).tolist() == [False, False, True, False]
+
+
+@pytest.mark.parametrize(("times", "spread", "expected"), [(1.5, 0.1, {0}), (1.2, 0.05, set()), (1.0, 1.0, set())])
+def test_a_report_needs_three_minutes_at_most_and_a_clear_difference(times, spread, expected):
+    """Neither a fifth nor wildly varying means are reported."""
+    test, reported = MeanDurations(8, TO_REPORT), set()
+    for row in slower(means(spread=spread), times, slice(FROM, FROM + 12)):
+        test.add(STEP_S, row, np.zeros(8, np.intp))
+        reported |= test.descriptions().keys()
+    assert (reported, test.descriptions()) == (expected, {})
