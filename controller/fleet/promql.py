@@ -197,9 +197,14 @@ def mean(time: Selector, work: Selector, window_s: float, labels: Sequence[str],
     return f"{_sum(labels, spent)} / ({expected} > 0) * scalar(quantile(0.5, {means}))"
 
 
+def rate_of_last_scrape(counter: Selector, window_s: float, labels: Sequence[str]) -> str:
+    """The increase of counters in a second, between the last two samples in the window."""
+    return _sum(labels, f"irate({counter}[{_duration(window_s)}])")
+
+
 def mean_of_last_scrape(time: Selector, work: Selector, window_s: float, labels: Sequence[str]) -> str:
     """The time for a unit of work between the last two samples in the window; no value without work."""
-    spent, done = (_sum(labels, f"irate({counter}[{_duration(window_s)}])") for counter in (time, work))
+    spent, done = (rate_of_last_scrape(counter, window_s, labels) for counter in (time, work))
     return f"{spent} / ({done} > 0)"
 
 

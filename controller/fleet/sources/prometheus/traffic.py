@@ -2,8 +2,12 @@
 
 By Little's law, that is the increase of the histogram's sum in a second. A server reports a request when it ends, and
 usually without the time that it waited in the kernel's queue. So this shows less than a balancer's counters do.
+
+A tick is one scrape behind, and its window has two more. An overload must not wait for these. So while the controller
+withholds a server, the newest scrape is read as well, and counts for the groups whose open requests have jumped in it.
 """
 
+from contextlib import suppress
 from dataclasses import replace
 
 import numpy as np
@@ -13,8 +17,12 @@ from controller.fleet.prometheus_client import Moment
 from controller.fleet.signal_kinds import Slow
 from controller.fleet.sources.prometheus.scrape import Scrape
 from metrics.errors import PlantError
+from metrics.fleet.statistics import group_quantile
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import Observation, Traffic, fleet_of
+from metrics.observation import Floats, Observation, Servers, Traffic, fleet_of
+
+JUMP = 1.5  # times the open requests of a typical server in the tick's window
+SCRAPE_MIN_S = 4.0  # a shorter interval has too few requests, and delays little
 
 
 def with_traffic(observation: Observation, scrape: Scrape, moment: Moment) -> Observation:
@@ -25,14 +33,32 @@ def with_traffic(observation: Observation, scrape: Scrape, moment: Moment) -> Ob
         return observation
     durations = next(counts for counts in fleet.counts.requests if counts.name == slow.name)
     window_s = durations.windows_s[0]
+
+    def by_node(at: Moment, *queries: str) -> Floats:
+        nodes, tables = scrape.nodes, at.ask(*queries)
+        values = [nodes.series(own.labels, slow.node).by_node(own.values, len(nodes.names))[0] for own in tables]
+        return np.array(values)[:, nodes.places(topology.nodes)]
+
     try:
-        (table,) = moment.ask(promql.increase(slow.sum, window_s, slow.node))
+        (took,) = by_node(moment, promql.increase(slow.sum, window_s, slow.node)) / window_s
     except PlantError:
         return observation
-    took = scrape.nodes.series(table.labels, slow.node).by_node(table.values, len(scrape.nodes.names))
-    took_s = took[0, scrape.nodes.places(topology.nodes)] * slow.unit_s
-    rate, error_share = durations.of[0] / window_s, np.zeros(len(topology.nodes))
+    rate, interval_s, group = durations.of[0] / window_s, scrape.survey.interval_s, topology.cluster_of
+    if interval_s >= SCRAPE_MIN_S and _is_any_withheld(fleet.servers):
+        queries = (promql.rate_of_last_scrape(counter, window_s, slow.node) for counter in (slow.measure, slow.sum))
+        with suppress(PlantError):
+            newest = by_node(replace(moment, now_s=moment.now_s + interval_s), *queries)
+            rise = newest[1] / np.where(fleet.servers.active() & (took > 0.0), took, np.nan)
+            has_jumped = group_quantile(rise, group, 0.5)[group] > JUMP
+            rate, took = np.where(has_jumped & np.isfinite(newest).all(axis=0), newest, [rate, took])
+    error_share = np.zeros(len(topology.nodes))
     for counts in (counts for counts in fleet.counts.requests if counts.kpi == ERROR_RATIO):
         error_share = np.fmax(error_share, counts.bad[0] / np.maximum(counts.of[0], 1.0))
-    traffic = Traffic(window_s, rate, rate, rate * np.minimum(error_share, 1.0), took_s / window_s)
+    traffic = Traffic(window_s, rate, rate, rate * np.minimum(error_share, 1.0), took * slow.unit_s)
     return replace(observation, fleet=fleet.with_counts(traffic=traffic))
+
+
+def _is_any_withheld(servers: Servers) -> bool:
+    """Whether the controller has drained some server, or gives it only a part of its requests."""
+    is_drained = ~servers.admitted & ~servers.held
+    return bool(is_drained.any() or servers.reduced or (servers.partly is not None and servers.partly.any()))
