@@ -27,6 +27,7 @@ from state.nodes.doubts import (
 )
 from state.nodes.isolation import IsolationPolicy, lasting_ticks
 from state.nodes.usual_gravity import UsualGravity
+from state.nodes.workload import has_errors
 
 GONE_TICKS = 20  # length of the gravity field's averages
 DRIFT_SPREAD = 1.15  # above it the environment has changed; a detuned cluster leaves the spread of the nodes at 1.0
@@ -127,6 +128,9 @@ class BadNodeDetector:
         )
         if suspect is not None:
             unconfirmed = (self.nodes.bad >= 0) & (self.nodes.bad < policy.confirm_ticks)
+            if findings.separates_clusters:  # slow peers cast no doubt on the errors of a single server
+                fails, cluster_of = has_errors(view, policy.gravity_critical), view.topology.cluster_of
+                unconfirmed &= ~(fails & (np.bincount(cluster_of, fails)[cluster_of] == 1))
             self.nodes.delay_confirmation(self.looking_bad & suspect & unconfirmed, extra_ticks)
         if view.held is not None:
             # Evidence from before a node is restored by hand does not count.

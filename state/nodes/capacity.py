@@ -28,9 +28,20 @@ from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, NodeRecord, NodeStatus
 from state.nodes.evidence import Evidence
 from state.nodes.isolation import ROUNDING, IsolationPolicy
-from state.nodes.queueing import Queue, Sensitivity
+from state.nodes.queueing import NO_QUEUE_MAX, Queue, Sensitivity
 from state.nodes.reduction import fault_of, recovery
-from state.nodes.workload import HANGING, IDLE_MAX, MAY_QUEUE, PATIENCE_S, Work, busy_period_s, hanging, noticed_share
+from state.nodes.workload import (
+    BACKLOG_TICKS,
+    HANGING,
+    IDLE_MAX,
+    MAY_QUEUE,
+    PATIENCE_S,
+    Work,
+    busy_period_s,
+    hanging,
+    least_share,
+    noticed_share,
+)
 
 STEP = 1.12  # the factor by which one step may raise the requests of the others
 URGENT_STEP = 4 / 3  # the same if the node does almost no useful work: the drain of one node of four
@@ -78,6 +89,7 @@ class _Fault(NamedTuple):
     harm_s: float  # of one of its requests
     is_errors: bool  # which no queue explains
     is_total: bool  # it does almost no useful work
+    is_hidden: bool = False  # the balancer retries most of its errors
 
     @property
     def may_be_a_queue(self) -> bool:
@@ -183,7 +195,7 @@ class CapacityWatch:
         load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
         is_adjustable = node in servers.adjustable and self.policy.reduced_share <= FIRST_SHARE
         # If retries hide its errors, users gain so little that even short queues at the others may outweigh it.
-        open_max = MAY_QUEUE if fault.is_errors and noticed_share(view, index) < NOTICED_MIN else IDLE_MAX
+        open_max = MAY_QUEUE if fault.is_hidden else IDLE_MAX
         limits, is_in_doubt = [target], usual.open * load.at(target) > open_max * load.at(present)
         if is_adjustable and present == 1.0 and usual.open >= MAY_QUEUE and not fault.is_errors:
             is_far_slower = fault.harm_s >= FAR_SLOWER * usual.harm_s
@@ -216,12 +228,12 @@ class CapacityWatch:
             yield 1.0
         has_queues = has_risen or sensitivity.value >= max(1.0, sensitivity.doubt)  # beyond chance
         has_queues = self._queued_lately(draft, _group(view, index), has_queues=has_queues)
-        are_errors_noticed = fault.is_errors and noticed_share(view, index) >= NOTICED_MIN
-        is_mild = not are_errors_noticed and fault.harm_s < FAR_SLOWER * peers.harm_s
+        is_mild = (fault.is_hidden or not fault.is_errors) and fault.harm_s < FAR_SLOWER * peers.harm_s
         rise = self._workload.above_quiet(healthy)
         if has_steps or is_mild or has_queues or fault.may_be_a_queue:
             # At worst the peers share one queue, which shows its limit the latest.
-            queue = Queue(load.peers * peers.open, sensitivity.value + sensitivity.doubt, rise, peers.open)
+            least = NO_QUEUE_MAX if is_mild and not has_steps else 0.0  # so short a queue may not show
+            queue = Queue(load.peers * peers.open, max(sum(sensitivity), least), rise, peers.open)
         else:  # the alternative is to leave a serious fault in service
             queue = Queue(peers.open, sensitivity.value + min(sensitivity.doubt, DOUBT_MAX), rise, peers.open)
         is_costly = not fault.is_total and (has_queues or sensitivity.value >= COSTLY)
@@ -331,10 +343,15 @@ class CapacityWatch:
             return None
         if isolation.fault.is_errors:  # they may be rare, and need the longest window
             has_recovered = recovery(view, view.among([node]), view.group_of(index), fault_of(record)).is_proven
-            return None if has_recovered else isolation.target
+            share = (isolation.fault.harm_s - isolation.before_s) / PATIENCE_S
+            has_stopped = self._workload.lacks_errors(isolation.periods[-1][0], share)
+            return None if has_recovered or has_stopped else isolation.target
         own, peers = (Work(*means) for means in np.mean(isolation.periods, axis=0).tolist())
         (first, _), (latest, _) = isolation.periods[0], isolation.periods[-1]
         is_catching_up = latest.open < first.open / WORSE - 1.0
+        # The first answers after a hang are late, and make a node look slow that has just recovered.
+        has_answered = [work.ended > work.errors for work, _ in isolation.periods][-BACKLOG_TICKS - 1 :]
+        is_catching_up |= has_answered[-1] and not all(has_answered)
         has_lasted = len(isolation.periods) * self._evidence.tick_s >= min(busy_period_s(peers.duration_s), PERIODS_MAX)
         is_slower = min(own.duration_s, latest.duration_s) > WORSE**2 * peers.duration_s and own.ended < peers.ended
         return isolation.target if has_lasted and is_slower and not is_catching_up else None
@@ -358,8 +375,9 @@ class CapacityWatch:
         """Add a tick to an isolation; returns whether it has cost more than it saves, beyond chance."""
         tick_s, traffic, own = self._evidence.tick_s, view.findings.counts.traffic, self._workload.of(index)
         gain_s = isolation.gain_s * (1.0 - _share(draft, view, index))
+        debt_max = DEBT_MIN + DEBT_USUAL_S * isolation.before_s
         if self._workload.is_surging(view.group_of(index)):  # no gain outweighs a queue that keeps growing
-            gain_s = 0.0
+            gain_s, debt_max = 0.0, debt_max / 2.0
         tolerated_s = (1.0 + NOISE) * isolation.before_s + NOISE_MIN_S + gain_s
         if view.reduced[index] and np.count_nonzero(_peers(view, index)) == 1:
             peers = peers._replace(errors=0.0)  # they may be its own fault: `reduction.py` decides on these
@@ -368,21 +386,23 @@ class CapacityWatch:
         settling_s = (traffic.window_s if traffic else 0.0) + SETTLING_DURATIONS * min(peers.duration_s, PATIENCE_S)
         if own is not None and draft.now_s - draft.state.nodes[view.topology.nodes[index]].since_s >= settling_s:
             isolation.periods.append((own, peers))
-        return isolation.debt > DEBT_MIN + DEBT_USUAL_S * isolation.before_s
+        return isolation.debt > debt_max
 
     def _fault(self, view: NodeView, index: int, peers: Work) -> _Fault | None:
         """What the node at this index does to its users now; None if its work is unknown."""
         work, isolation = self._workload.of(index), self._isolations.get(view.topology.nodes[index])
         if work is None:
             return None
+        noticed = noticed_share(view, index)
         if isolation is not None and isolation.fault is not None and view.reduced[index]:
             if not isolation.periods:
                 return isolation.fault
             own = Work(*np.mean(isolation.periods, axis=0)[0].tolist())  # without the queue that it had at first
             if isolation.fault.is_errors:  # a new fault was diluted by the good requests before it
-                own = own._replace(errors=own.errors * noticed_share(view, index))
-                is_total = isolation.fault.is_total or own.error_share >= USELESS_ERRORS
-                return _Fault(max(isolation.fault.harm_s, own.harm_s), is_errors=True, is_total=is_total)
+                failed = own.error_share * noticed
+                is_total = isolation.fault.is_total or failed >= USELESS_ERRORS
+                harm_s = max(isolation.fault.harm_s, _harm_of_errors_s(own, peers, failed))
+                return _Fault(harm_s, is_errors=True, is_total=is_total, is_hidden=noticed < NOTICED_MIN)
             is_total = isolation.fault.is_total and own.ended < (1.0 - HANGING) * own.started
             return isolation.fault if is_total else _Fault(own.harm_s, is_errors=False, is_total=False)
         # The shares by which it was judged, since a new fault fills only a part of the latest window.
@@ -390,13 +410,12 @@ class CapacityWatch:
         errors = [
             counts for counts in view.findings.counts.requests if counts.kpi == ERROR_RATIO and counts.name in shares
         ]
-        judged = (shares[counts.name] for counts in errors if not counts.is_waiting)
-        failed = max([self._workload.least_error_share(work), *judged])
-        failed *= noticed_share(view, index)
+        judged = (least_share(shares[own.name], own.bad[-1, index]) for own in errors if not own.is_waiting)
+        failed = noticed * max([self._workload.least_error_share(work), *judged])
         can_cope = peers.harm_s < PATIENCE_S / 2.0  # else all of them may be overloaded
         if self._workload.fails(view, self.policy.gravity_critical)[index]:
-            harm_s = max(work.duration_s, peers.duration_s) + PATIENCE_S * failed
-            return _Fault(harm_s, is_errors=True, is_total=failed >= USELESS_ERRORS and can_cope)
+            harm_s, is_total = _harm_of_errors_s(work, peers, failed), failed >= USELESS_ERRORS and can_cope
+            return _Fault(harm_s, is_errors=True, is_total=is_total, is_hidden=noticed < NOTICED_MIN)
         is_hanging = bool(hanging(view)[index])
         harm_s = 2.0 * PATIENCE_S if is_hanging else work.harm_s
         return _Fault(harm_s, is_errors=False, is_total=is_hanging and can_cope)
@@ -449,6 +468,12 @@ class _Choice(NamedTuple):
         own_s = peers.harm_s + lasts * (fault.harm_s - peers.harm_s)
         peers_s = peers.duration_s * queue.slowdown(load.more(shares)) + PATIENCE_S * peers.error_share
         return float(self.shares[np.argmin(load.harm_s(shares, own_s, peers_s))])
+
+
+def _harm_of_errors_s(own: Work, peers: Work, failed: float) -> float:
+    """What a request costs at a node that fails this share; a small difference in its latest durations is chance."""
+    is_slower = own.duration_s >= FAR_SLOWER * peers.duration_s
+    return (own if is_slower else peers).duration_s + PATIENCE_S * failed
 
 
 def _after_restart(record: NodeRecord, peers: Work, view: NodeView, index: int) -> _Isolation:

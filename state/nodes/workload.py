@@ -33,12 +33,14 @@ BUSY_PERIOD = 15.0  # response times for which a busy period may last by chance
 BUSY_PERIOD_MAX_S = 45.0
 OUTLASTED_S = 2.0 * BUSY_PERIOD_MAX_S  # a proof that reaches so far back needs no further wait
 LONG_REQUEST = 100.0  # response times that one request in millions takes, if their logarithm varies by 1
+CATCHING_UP_S = 2.0 * PATIENCE_S  # for the longest request, and the backlog behind it
 BACKLOG_MIN, BACKLOG_TICKS = 4.0, 5  # open requests that a node has worked off in so many ticks, if it is catching up
 HANGING = 0.9  # share of requests without an answer
 HISTORY_TICKS = 120  # from which the sensitivity is estimated
 MISSED_MAX = 3
 SURGE, SURGE_DEVIATIONS = 1.15, 2.0  # times the usual requests, and standard deviations above them
 ERROR_DEVIATIONS = 1.5  # standard deviations by which the latest share of errors may be too high
+ERRORS_EXPECTED = 3.0  # of which chance leaves none in one of twenty cases
 _STARTED, _ENDED, _ERRORS, _OPEN = range(4)
 
 
@@ -109,8 +111,11 @@ class Workload:
 
     def least_error_share(self, work: Work) -> float:
         """The share of errors in this latest work, less what chance may have added among so few requests."""
-        share, requests = work.error_share, max(1.0, work.ended * self._window_s)
-        return max(0.0, share - ERROR_DEVIATIONS * math.sqrt(share * (1.0 - share) / requests))
+        return least_share(work.error_share, work.errors * self._window_s, ERROR_DEVIATIONS)
+
+    def lacks_errors(self, work: Work, share: float) -> bool:
+        """Whether this latest work has no errors, although a fault with this share should have caused several."""
+        return not work.errors and share * work.ended * self._window_s > ERRORS_EXPECTED
 
     def typical(self, nodes: Bools) -> Work | None:
         """The latest work of a typical one of these nodes; None if it is unknown."""
@@ -162,7 +167,8 @@ class Workload:
 
         Means still show a busy period for a window after its end. If IACE `acts`, a node that has no weight for a small
         first step must outlast that as well. With few open requests a node may have one worker, which a single long
-        request stops. That looks like a hang, and like slowness until the node has caught up.
+        request stops. That looks like a hang, and like slowness until the node has caught up. It does not explain a
+        proof that reaches further back.
         """
         chance_s, partly = np.zeros(len(suspects)), view.servers.partly
         suspects = suspects & ~self.fails(view, critical)
@@ -182,6 +188,8 @@ class Workload:
                     lasts_s = np.where(hanging(view), lasts_s, np.inf)
                 chance_s = np.where(nodes & suspects, lasts_s, chance_s)
             if (peers := self.usual(nodes & ~suspects)) is not None and peers.open <= IDLE_MAX:
+                if peers.open < MAY_QUEUE:
+                    suspects &= ~(nodes & (_proven_for_s(view) > CATCHING_UP_S))
                 long_request_s = min(LONG_REQUEST * peers.duration_s, PATIENCE_S)
                 busy = min(peers.open, MAY_QUEUE)
                 stopped_s = (long_request_s - ANSWER_S) * _is_waiting(view, critical)
@@ -189,7 +197,7 @@ class Workload:
                 # Among nodes that may queue, a hang only has to outlast the busy period above.
                 waits = nodes & suspects & ~(hanging(view) & (peers.open >= MAY_QUEUE))
                 chance_s = np.maximum(chance_s, waits * np.maximum(stopped_s, catching_up_s))
-        return np.asarray(np.maximum(chance_s, 2.0 * PATIENCE_S * (suspects & self._is_catching_up())))
+        return np.asarray(np.maximum(chance_s, CATCHING_UP_S * (suspects & self._is_catching_up())))
 
     def _is_catching_up(self) -> Bools:
         """bool[N], the nodes that have just worked off most of a backlog, which one that stays slow cannot."""
@@ -198,10 +206,7 @@ class Workload:
 
     def fails(self, view: NodeView, critical: float) -> Bools:
         """bool[N], the nodes that are bad by their errors, unless these are timeouts in their queue."""
-        signals = view.findings.counts.requests
-        errors = [number for number, own in enumerate(signals) if own.kpi == ERROR_RATIO and not own.is_waiting]
-        is_failing = (view.findings.signal_scores[:, errors] > view.findings.limit(critical)).any(axis=1)
-        return np.asarray(is_failing & ~(_duration_s(self._latest) >= PATIENCE_S / 2.0))
+        return np.asarray(has_errors(view, critical) & ~(_duration_s(self._latest) >= PATIENCE_S / 2.0))
 
     def _sensitivity_by_history(self, nodes: Bools) -> Sensitivity:
         history = np.array([row[:, nodes] for row in self._history], np.float64)
@@ -221,6 +226,11 @@ class Workload:
         return np.asarray(np.maximum(self._usual, (self._usual + self._latest) / 2.0))
 
 
+def least_share(share: float, errors: float, deviations: float = 1.0) -> float:
+    """A share of so many errors, less some standard deviations. A fault is found when its errors bunch by chance."""
+    return max(0.0, share * (1.0 - deviations * math.sqrt(max(0.0, 1.0 - share) / max(1.0, errors))))
+
+
 def noticed_share(view: NodeView, index: int) -> float:
     """The share of the errors of this node that reach its users; the balancer retries the others."""
     counts, service_of = view.findings.counts, view.topology.service_of
@@ -231,7 +241,15 @@ def noticed_share(view: NodeView, index: int) -> float:
     if counted and max(counted, key=lambda own: np.nan_to_num(own.bad[-1, index])).is_rejection:
         return 1.0
     errors = max((np.nansum(own.bad[-1, members]) for own in counted if own.windows_s[-1] == longest_s), default=0.0)
-    return min(1.0, float(counts.service_requests.failed[-1, service_of[index]] + 1.0) / float(errors + 1.0))
+    failed = counts.service_requests.failed[-1, service_of[index]]
+    return float(failed / errors) if failed < errors else 1.0
+
+
+def has_errors(view: NodeView, critical: float) -> Bools:
+    """bool[N], the nodes that look bad by their failed requests."""
+    signals = view.findings.counts.requests
+    errors = [number for number, own in enumerate(signals) if own.kpi == ERROR_RATIO and not own.is_waiting]
+    return np.asarray((view.findings.signal_scores[:, errors] > view.findings.limit(critical)).any(axis=1))
 
 
 def hanging(view: NodeView) -> Bools:

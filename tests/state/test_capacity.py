@@ -7,7 +7,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 from governed_queues import GovernedQueues, by_counters
-from queueing_servers import QueueingServers, Service
+from queueing_servers import QueueingServers, Service, SimulatedHAProxy
 from repository import ROOT
 
 from controller.views.report.event_text import sentence
@@ -132,8 +132,30 @@ def test_errors_that_retries_hide_are_weighed_against_short_queues_at_the_others
     """Single workers keep up with 0.7 open requests each, but users would wait a quarter longer."""
     service = Service(48122, 4, 1, 0.5, 15.0, "reports", "tuned", fault="5 % errors", quiet_s=110.0, length_s=420.0)
     governed = GovernedQueues(service).run()
-    assert "weight_share" in governed.of(EventKind.ISOLATION_INTENDED)[0].data
-    assert governed.servers.result().cost_s < 1.15 * QueueingServers(service).result().cost_s
+    assert Guard.CAPACITY in {refusal.guard for refusal in governed.refusals if refusal.subject == "web1"}
+    assert governed.servers.result().cost_s < 1.02 * QueueingServers(service).result().cost_s
+
+
+def test_late_answers_after_a_hang_lead_to_no_drain():
+    """The server has had a low weight during its hang, and is healthy once it answers the requests that it held."""
+    governed = GovernedQueues(
+        Service(49054, 6, 2, 0.7, 10.0, "steady", "tuned", fault="hangs"), simulate=SimulatedHAProxy
+    )
+    assert shares(governed.run(380.0)) == [0.1]
+
+
+def test_no_further_step_follows_once_errors_have_stopped():
+    """They end at 350 s, and the windows still show them for a minute."""
+    service = Service(49282, 6, 4, 0.85, 10.0, "steady", fault="30 % errors")
+    steps = GovernedQueues(service, simulate=SimulatedHAProxy).run(380.0).of(EventKind.ISOLATION_INTENDED)
+    assert 300.0 < steps[-1].at_s <= 355.0
+
+
+def test_a_surge_ends_a_drain_within_three_seconds():
+    """It begins at 250 s, and overloads the service. Each second without the slow server lengthens the queue."""
+    service = Service(49010, 4, 4, 0.5, 8.0, "steady", "tuned", fault="five times as slow", surge=1.8)
+    (undoing,) = undone(GovernedQueues(service, simulate=SimulatedHAProxy).run(260.0))
+    assert 250.0 < undoing.at_s <= 253.0
 
 
 @pytest.mark.usefixtures("blind_forecast")
@@ -182,6 +204,8 @@ def test_an_unlucky_server_gets_its_weight_back():
     [
         pytest.param(21075, id="a healthy server has a long queue"),
         pytest.param(30239, id="two servers fail at once"),
+        pytest.param(49257, id="traffic surges while one server of three is drained"),
+        pytest.param(49391, id="a mild fault without weights, and peers that hardly show their queues"),
     ],
 )
 def test_busy_fleets_that_prometheus_shows_are_not_worse_off(need_programs, seed):
@@ -195,8 +219,18 @@ def test_busy_fleets_that_prometheus_shows_are_not_worse_off(need_programs, seed
 
 @pytest.mark.process
 def test_a_surge_shows_in_prometheus_too(need_programs):
-    """It counts only answers. The surge begins at 500 s, and the third scrape after that brings the server back."""
+    """It counts only answers. The surge begins at 500 s, and the second scrape after that brings the server back."""
     need_programs("prometheus")
     command = [sys.executable, ROOT / "benchmarks" / "bench_queues.py", "--only", "45124"]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=800, check=False)
-    assert "540 s RESTORATION_INTENDED web1 the other servers are too busy" in ended.stdout, ended.stdout + ended.stderr
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    assert "525 s RESTORATION_INTENDED web1 the other servers are too busy" in ended.stdout, ended.stdout + ended.stderr
+
+
+@pytest.mark.process
+def test_the_queue_of_a_peer_does_not_hide_errors(need_programs):
+    """Of three busy servers one fails, and another looks slow so often that many ticks are a storm."""
+    need_programs("prometheus")
+    command = [sys.executable, ROOT / "benchmarks" / "bench_queues.py", "--only", "48175"]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=800, check=True)
+    assert "bad servers suspect 1, shown 1, named 1" in ended.stdout

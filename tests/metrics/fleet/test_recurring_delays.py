@@ -29,6 +29,19 @@ class WithReports(QueueingServers):
         )
 
 
+class WithQueries(SimulatedHAProxy):
+    """Most requests take 3 ms, one in eight about 60 ms, and one in fifty up to 4.5 s."""
+
+    def __init__(self, service):
+        super().__init__(service)
+        draw = random.Random(service.seed)
+
+        def work_s():
+            return draw.choices((0.003, draw.lognormvariate(-2.8, 0.8), draw.uniform(0.5, 4.5)), (86, 12, 2))[0]
+
+        self._arrivals = deque((at_s, work_s(), luck) for at_s, _, luck in self._arrivals)
+
+
 def first_drain(governed, until_s):
     """The server that is drained first, and the reason."""
     while not governed.drains() and governed.servers.now_s < until_s:
@@ -54,6 +67,24 @@ def test_a_server_with_one_worker_left_is_drained():
     governed = GovernedQueues(replace(SITE, rate=8.0, fault="most workers stuck"), simulate=WithReports)
     ((node, reason),) = first_drain(governed, 195.0)
     assert (node, "requests piled up" in reason) == ("web1", True)
+
+
+@pytest.mark.proof
+def test_a_few_stalls_prove_that_workers_are_stuck():
+    """The server catches up after each of them. By chance, a run may have too few long requests in two minutes."""
+    services = [replace(SITE, seed=seed, fault="most workers stuck") for seed in range(10)]
+    drains = [first_drain(GovernedQueues(own, simulate=WithQueries), own.fault_s[0] + 120.0) for own in services]
+    drained = [node for own in drains for node, _ in own]
+    assert set(drained) == {"web1"}
+    assert len(drained) >= 9
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("workers", [1, 2, 4])
+def test_stalls_that_all_servers_may_have_prove_nothing(workers):
+    """With equally many workers, no server is isolated for the requests that pile up behind its long ones."""
+    governed = GovernedQueues(replace(SITE, workers=workers), simulate=WithQueries).run()
+    assert not governed.of(EventKind.ISOLATION_INTENDED)
 
 
 def test_a_server_that_loses_packets_is_drained(monkeypatch):
