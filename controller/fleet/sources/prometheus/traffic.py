@@ -34,23 +34,25 @@ def with_traffic(observation: Observation, scrape: Scrape, moment: Moment) -> Ob
     durations = next(counts for counts in fleet.counts.requests if counts.name == slow.name)
     window_s = durations.windows_s[0]
 
-    def by_node(at: Moment, *queries: str) -> Floats:
-        nodes, tables = scrape.nodes, at.ask(*queries)
-        values = [nodes.series(own.labels, slow.node).by_node(own.values, len(nodes.names))[0] for own in tables]
-        return np.array(values)[:, nodes.places(topology.nodes)]
+    def by_node(at: Moment, query: str) -> Floats:
+        (table,) = at.ask(query)
+        values = scrape.nodes.series(table.labels, slow.node).by_node(table.values, len(scrape.nodes.names))
+        return np.asarray(values[0, scrape.nodes.places(topology.nodes)])
 
     try:
-        (took,) = by_node(moment, promql.increase(slow.sum, window_s, slow.node)) / window_s
+        took = by_node(moment, promql.increase(slow.sum, window_s, slow.node)) / window_s
     except PlantError:
         return observation
     rate, interval_s, group = durations.of[0] / window_s, scrape.survey.interval_s, topology.cluster_of
     if interval_s >= SCRAPE_MIN_S and _is_any_withheld(fleet.servers):
-        queries = (promql.rate_of_last_scrape(counter, window_s, slow.node) for counter in (slow.measure, slow.sum))
+        newest = replace(moment, now_s=moment.now_s + interval_s)
         with suppress(PlantError):
-            newest = by_node(replace(moment, now_s=moment.now_s + interval_s), *queries)
-            rise = newest[1] / np.where(fleet.servers.active() & (took > 0.0), took, np.nan)
-            has_jumped = group_quantile(rise, group, 0.5)[group] > JUMP
-            rate, took = np.where(has_jumped & np.isfinite(newest).all(axis=0), newest, [rate, took])
+            newest_took = by_node(newest, promql.rate_of_last_scrape(slow.sum, window_s, slow.node))
+            rise = newest_took / np.where(fleet.servers.active() & (took > 0.0), took, np.nan)
+            if (has_jumped := group_quantile(rise, group, 0.5)[group] > JUMP).any():
+                newest_rate = by_node(newest, promql.rate_of_last_scrape(slow.measure, window_s, slow.node))
+                has_jumped &= np.isfinite(newest_rate + newest_took)
+                rate, took = np.where(has_jumped, [newest_rate, newest_took], [rate, took])
     error_share = np.zeros(len(topology.nodes))
     for counts in (counts for counts in fleet.counts.requests if counts.kpi == ERROR_RATIO):
         error_share = np.fmax(error_share, counts.bad[0] / np.maximum(counts.of[0], 1.0))
