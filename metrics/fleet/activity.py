@@ -127,12 +127,12 @@ class ActivityEvidence:
         activity: Activity,
         service_of: NDArray[np.int32],
         group_of: NDArray[np.int32] | None = None,
-        check_ms: PerNode = 0.0,
+        reach_ms: PerNode = 0.0,
     ) -> None:
         """Take the latest counts in.
 
         Both arrays are int32[N]: servers of one service do the same work, and those of one group are peers. By default
-        each service is one group. `check_ms` has the durations of the health checks that have just ended.
+        each service is one group. `reach_ms` has the latest delays of health checks or new connections.
         """
         self._arrange(activity)
         self._at_s, self._service_of = activity.at_s, service_of
@@ -152,7 +152,7 @@ class ActivityEvidence:
         self.slowness.add(activity.at_s, activity.length_s, counts, self.evidence_s, service_of)
         self._late.add(activity.at_s, self.slowness.late_answers(counts)[None])
         self._test(activity.length_s, precise, group_of)
-        self.slowness.test(activity.length_s, precise, group_of, check_ms, self._backlog)
+        self.slowness.test(activity.length_s, precise, group_of, reach_ms, self._backlog)
         self._test_means(precise, group_of.astype(np.intp))
 
     def _test_means(self, counts: Floats, group_of: Indices) -> None:

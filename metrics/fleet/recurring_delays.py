@@ -4,11 +4,12 @@ Lost packets delay one request in six. A server with a single worker left stops 
 look like single long requests in the mean of a second, and so are left out by `slow_periods.py`. What gives them away
 is how often that happens, beside the peers. Two kinds of delays are counted, by tests of `sequential.py`:
 
-- a second in which the server is far slower than its peers, or in which its health check was: rounding hides many
-  single delays of requests, but none of checks,
+- a second in which the server is far slower than its peers, or in which a health check or a new connection was:
+  rounding hides many single delays of requests,
 - a *stall*, in which requests pile up at the server. That shows even where all servers have long requests.
 
-The seconds of one delay depend on each other, so only its first one counts. A proof holds until its stall is over.
+The seconds of one delay depend on each other, so only its first one counts. A slow check or connection is a delay of
+its own, unless requests have been waiting since the previous one. A proof holds until its stall is over.
 
 Stalls are also compared with the seconds in which a request stays open and holds up no others. A server with free
 workers has many of these, and one with a single worker has none. So three or four stalls can suffice.
@@ -42,6 +43,15 @@ class Delays(NamedTuple):
     test: SequentialTest
 
 
+class _Second(NamedTuple):
+    """What a reading showed of each server, bool[N] each."""
+
+    is_slow: Bools  # its answers
+    is_delayed: Bools  # these, a health check or a connection
+    is_stalled: Bools
+    has_backlog: Bools
+
+
 class RecurringDelays:
     """Counts the delays of all servers of a fleet."""
 
@@ -51,12 +61,13 @@ class RecurringDelays:
             Delays("requests piled up", SequentialTest(DELAYS)),
             Delays("requests piled up", SequentialTest(NO_FREE_WORKER)),
         )
-        self._latest = np.zeros((3, 0), np.bool_)  # whether each server was slow, was stalled, and had a backlog
+        self._latest = _Second(*np.zeros((len(_Second._fields), 0), np.bool_))
         self._growth = np.zeros(0)  # of the requests without an answer, in the latest reading
 
     def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
-        self._latest, self._growth = rearranged(self._latest, positions), rearranged(self._growth, positions)
+        self._latest = _Second(*(rearranged(flags, positions) for flags in self._latest))
+        self._growth = rearranged(self._growth, positions)
         for kind in self.kinds:
             kind.test.rearrange(positions)
 
@@ -68,14 +79,16 @@ class RecurringDelays:
         group_of: NDArray[np.int32],
         *,
         is_slow: Bools,
+        is_slow_to_reach: Bools,
         backlog: Floats,
     ) -> None:
         """Take in a reading with the rows of `Count`.
 
-        The servers `is_slow` were far slower than others in it. `backlog` has their open requests without an answer.
+        The servers `is_slow` answered far slower than others in it, and those `is_slow_to_reach` delayed a health check
+        or a connection. `backlog` has their open requests without an answer.
         """
         started, ended, waiting = counts[[Count.STARTED, Count.ENDED, Count.WAITING]]
-        was_slow, was_stalled, had_backlog = self._latest
+        was_slow, was_delayed, was_stalled, had_backlog = self._latest
         growth, has_backlog = started - ended, backlog.round() > 0.0
         pile, self._growth = np.minimum(growth + np.maximum(self._growth, 0.0), waiting), growth
         is_open = np.maximum(pile, counts[Count.TOOK_MS] / (1000.0 * max(length_s, 1e-3))).clip(min=0.0)
@@ -83,10 +96,12 @@ class RecurringDelays:
         of_a_peer = group_quantile(is_open, group_of, 0.5)[group_of]
         is_stalled = pile >= STALL_MIN + np.floor(STALL_TIMES * of_a_peer)
         is_stalled |= was_stalled & (backlog >= STALL_MIN) & (ended == 0.0)
-        self._latest = np.array([is_slow, is_stalled, has_backlog])
+        is_delayed = is_slow | is_slow_to_reach
+        self._latest = _Second(is_slow, is_delayed, is_stalled, has_backlog)
 
-        new_delay, new_stall = is_slow & ~was_slow, is_stalled & ~was_stalled
-        no_delay, no_stall = (started > 0.0) & ~is_slow, (started > 0.0) & ~is_stalled
+        new_delay = ((is_slow & ~was_slow) | is_slow_to_reach) & ~(was_delayed & had_backlog)
+        new_stall = is_stalled & ~was_stalled
+        no_delay, no_stall = (started > 0.0) & ~is_delayed, (started > 0.0) & ~is_stalled
         holds_up_none = no_stall & had_backlog & has_backlog & ~was_stalled & (ended >= started)
         of_delays, of_stalls, of_workers = (kind.test for kind in self.kinds)
         of_delays.add(at_s, length_s, new_delay.astype(np.float64), 1.0 * (new_delay | no_delay), group_of)

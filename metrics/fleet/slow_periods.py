@@ -163,7 +163,7 @@ class SlowPeriods:
             self._slow[periods].add(at_s, flags * np.float32(part))
 
     def test(
-        self, length_s: float, counts: Floats, group_of: NDArray[np.int32], check_ms: PerNode, backlog: Floats
+        self, length_s: float, counts: Floats, group_of: NDArray[np.int32], reach_ms: PerNode, backlog: Floats
     ) -> None:
         """Add the latest reading, health checks and unanswered requests to the tests; equal groups are peers."""
         at_s, answered = self._at_s, counts[Count.ANSWERED]
@@ -185,8 +185,11 @@ class SlowPeriods:
         counted = answered * is_counted
         self.far_slower.add(at_s, length_s, counted * is_slow, counted, group_of, usual_min=by_chance)
         self._steps.add(length_s, has_step=self._unconfirmed > 0.0, has_answers=counted > 0.0)
-        is_delayed = is_slow | (check_ms - self._tolerated_ms > self._took_error_ms / 4.0)
-        self._delays.add(at_s, length_s, counts, group_of, is_slow=is_delayed & is_counted, backlog=backlog)
+        is_slow &= is_counted
+        is_slow_to_reach = is_counted & (reach_ms - self._tolerated_ms > self._took_error_ms / 4.0)
+        self._delays.add(
+            at_s, length_s, counts, group_of, is_slow=is_slow, is_slow_to_reach=is_slow_to_reach, backlog=backlog
+        )
         for kind in self._delays.kinds:  # the delays that a server has from the start are usual for it
             kind.test.begin_again(self.usual_ms == 0.0)
 

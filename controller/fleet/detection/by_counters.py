@@ -54,10 +54,10 @@ WARM_UPS_S = 86_400.0  # how far back it searches for starts
 
 
 @runtime_checkable
-class TimesChecks(Protocol):
-    """`ServerCounters` that also know how long health checks take."""
+class TimesReaching(Protocol):
+    """`ServerCounters` that also know how long health checks and new connections take."""
 
-    check_ms: Floats  # float64[N], of each server's check that has ended in the latest reading; 0 without one
+    reach_ms: Floats  # float64[N], for how long each server delayed one of them in the latest reading; else 0
 
 
 class BalancerEvidence(EvidenceSource):
@@ -134,8 +134,8 @@ class BalancerEvidence(EvidenceSource):
             self._evidence.look_closer(activity, group_of)
             activity = _joined([*parts, activity])
         self._keep(activity)
-        check_ms = self._counters.check_ms if isinstance(self._counters, TimesChecks) else 0.0
-        self._add(self._evidence, activity, members, check_ms)
+        reach_ms = self._counters.reach_ms if isinstance(self._counters, TimesReaching) else 0.0
+        self._add(self._evidence, activity, members, reach_ms)
         self._evidence.note_trials(
             drained=np.array([member.drained and not member.held for member in members], np.bool_),
             partly=np.array([member.partly for member in members], np.bool_),
@@ -210,12 +210,12 @@ class BalancerEvidence(EvidenceSource):
         return replace(activity, counts=counts)
 
     def _add(
-        self, evidence: ActivityEvidence, activity: Activity, members: Sequence[Member], check_ms: PerNode = 0.0
+        self, evidence: ActivityEvidence, activity: Activity, members: Sequence[Member], reach_ms: PerNode = 0.0
     ) -> None:
         """Add counts of these servers to the evidence. The durations of health checks are not stored."""
         topology, _ = self._services.of_members(members)
         evidence.slowness.slower_by_ms = slower_by_ms(self._services, topology)
-        evidence.add(activity, topology.service_of, topology.cluster_of, check_ms)
+        evidence.add(activity, topology.service_of, topology.cluster_of, reach_ms)
 
     def _observation(
         self, evidence: ActivityEvidence, at_s: float, members: Sequence[Member], admission: Admission | None

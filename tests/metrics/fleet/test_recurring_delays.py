@@ -12,6 +12,8 @@ from queueing_servers import FAULTS, Fault, QueueingServers, Service, SimulatedH
 
 from metrics.fleet.activity import ActivityEvidence
 from metrics.fleet.evidence import compare_counts
+from metrics.fleet.recurring_delays import RecurringDelays
+from metrics.observation import Count
 from state.machine.event import EventKind
 
 SITE = Service(workers=4, rate=4.5, load=0.01, work="steady", fault_s=(75.0, 400.0), length_s=400.0)
@@ -102,10 +104,22 @@ def test_slow_health_checks_count_if_requests_are_slower_too(slower_ms, checked,
     for activity in servers.seconds(80):
         evidence.add(activity, group)
     for second, activity in enumerate(servers.seconds(20, slower_ms={0: slower_ms})):
-        evidence.add(activity, group, check_ms=np.isin(np.arange(4), checked) * (second % 4 == 0) * 1010.0)
+        evidence.add(activity, group, reach_ms=np.isin(np.arange(4), checked) * (second % 4 == 0) * 1010.0)
         proven = evidence.slowness.signals()[0].proven
         found |= proven is not None and proven.excess[0] > 1.0 and proven.bad[0] >= 5
     assert found == is_bad
+
+
+@pytest.mark.parametrize(("backlog", "is_proven"), [(0.0, True), (1.0, False)])
+def test_slow_connections_in_a_row_are_one_delay_only_while_requests_wait(backlog, is_proven):
+    """Lost packets are independent of each other, but a pause of the server delays everything."""
+    delays, counts, nobody = RecurringDelays(), np.zeros((len(Count), 4)), np.zeros(4, np.bool_)
+    delays.rearrange(np.full(4, -1))
+    counts[[Count.STARTED, Count.ENDED]] = 5.0
+    for second in range(106):
+        hit = (np.arange(4) == 0) & (second >= 100)
+        delays.add(second, 1.0, counts, np.zeros(4, int), is_slow=nobody, is_slow_to_reach=hit, backlog=backlog * hit)
+    assert (delays.kinds[0].test.faults is not None) == is_proven
 
 
 @pytest.mark.parametrize("workers", [1, 4])
