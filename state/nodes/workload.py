@@ -11,6 +11,7 @@ Source: docs/capacity.md.
 
 import math
 from collections import deque
+from collections.abc import Callable
 from itertools import islice
 from typing import NamedTuple
 
@@ -18,7 +19,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import ANSWER_S, Bools, Floats, NodeId, PerNode, columns_of
+from metrics.observation import ANSWER_S, Bools, Floats, NodeId, PerNode, RequestCounts, columns_of
 from state.governor_inputs import NodeView
 from state.nodes import queueing
 from state.nodes.queueing import HISTORY_MIN, Sensitivity
@@ -41,6 +42,7 @@ MISSED_MAX = 3
 SURGE, SURGE_DEVIATIONS = 1.15, 2.0  # times the usual requests, and standard deviations above them
 ERROR_DEVIATIONS = 1.5  # standard deviations by which the latest share of errors may be too high
 ERRORS_EXPECTED = 3.0  # of which chance leaves none in one of twenty cases
+SEEN_MIN = 0.25  # part of a node's errors that a balancer counts if it can see them, although the windows differ
 _STARTED, _ENDED, _ERRORS, _OPEN = range(4)
 
 
@@ -192,7 +194,7 @@ class Workload:
                     suspects &= ~(nodes & (_proven_for_s(view) > CATCHING_UP_S))
                 long_request_s = min(LONG_REQUEST * peers.duration_s, PATIENCE_S)
                 busy = min(peers.open, MAY_QUEUE)
-                stopped_s = (long_request_s - ANSWER_S) * _is_waiting(view, critical)
+                stopped_s = (long_request_s - ANSWER_S) * _looks_bad_by(view, critical, lambda own: own.is_waiting)
                 catching_up_s = long_request_s * busy / (1.0 - busy)
                 # Among nodes that may queue, a hang only has to outlast the busy period above.
                 waits = nodes & suspects & ~(hanging(view) & (peers.open >= MAY_QUEUE))
@@ -232,24 +234,36 @@ def least_share(share: float, errors: float, deviations: float = 1.0) -> float:
 
 
 def noticed_share(view: NodeView, index: int) -> float:
-    """The share of the errors of this node that reach its users; the balancer retries the others."""
+    """The share of the errors of this node that reach its users.
+
+    The balancer retries the others. It cannot retry what it takes for a success, such as a 404 or a gRPC error.
+    """
     counts, service_of = view.findings.counts, view.topology.service_of
-    if counts.service_requests is None:
+    clients, service, signals = counts.service_requests, service_of[index], [*filter(_counts_errors, counts.requests)]
+    if clients is None or not signals:
         return 1.0
-    longest_s, members = counts.service_requests.windows_s[-1], service_of == service_of[index]
-    counted = [own for own in counts.requests if own.kpi == ERROR_RATIO and not own.is_waiting]
-    if counted and max(counted, key=lambda own: np.nan_to_num(own.bad[-1, index])).is_rejection:
+    longest_s, members = clients.windows_s[-1], service_of == service
+    worst = max(signals, key=lambda own: _bad_in(own, longest_s)[index])
+    if worst.is_rejection or clients.of_servers[-1, service] < SEEN_MIN * _bad_in(worst, longest_s)[index]:
         return 1.0
-    errors = max((np.nansum(own.bad[-1, members]) for own in counted if own.windows_s[-1] == longest_s), default=0.0)
-    failed = counts.service_requests.failed[-1, service_of[index]]
+    errors = max((np.nansum(own.bad[-1, members]) for own in signals if own.windows_s[-1] == longest_s), default=0.0)
+    failed = clients.failed[-1, service]
     return float(failed / errors) if failed < errors else 1.0
+
+
+def _bad_in(counts: RequestCounts, length_s: float) -> Floats:
+    """float64[N], the bad requests in the last `length_s`, estimated from the window that is nearest in length."""
+    nearest = int(np.abs(np.array(counts.windows_s) - length_s).argmin())
+    return np.asarray(np.nan_to_num(counts.bad[nearest]) * length_s / counts.windows_s[nearest])
 
 
 def has_errors(view: NodeView, critical: float) -> Bools:
     """bool[N], the nodes that look bad by their failed requests."""
-    signals = view.findings.counts.requests
-    errors = [number for number, own in enumerate(signals) if own.kpi == ERROR_RATIO and not own.is_waiting]
-    return np.asarray((view.findings.signal_scores[:, errors] > view.findings.limit(critical)).any(axis=1))
+    return _looks_bad_by(view, critical, _counts_errors)
+
+
+def _counts_errors(counts: RequestCounts) -> bool:
+    return counts.kpi == ERROR_RATIO and not counts.is_waiting
 
 
 def hanging(view: NodeView) -> Bools:
@@ -261,10 +275,10 @@ def hanging(view: NodeView) -> Bools:
     return hangs
 
 
-def _is_waiting(view: NodeView, critical: float) -> Bools:
-    """bool[N], the nodes that look bad by their unanswered requests."""
-    waiting = [number for number, own in enumerate(view.findings.counts.requests) if own.is_waiting]
-    return np.asarray((view.findings.signal_scores[:, waiting] > view.findings.limit(critical)).any(axis=1))
+def _looks_bad_by(view: NodeView, critical: float, selects: Callable[[RequestCounts], bool]) -> Bools:
+    """bool[N], the nodes that look bad by one of the selected signals."""
+    columns = [number for number, own in enumerate(view.findings.counts.requests) if selects(own)]
+    return np.asarray((view.findings.signal_scores[:, columns] > view.findings.limit(critical)).any(axis=1))
 
 
 def _proven_for_s(view: NodeView) -> Floats:
