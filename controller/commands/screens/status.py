@@ -75,7 +75,7 @@ def _status(state: Json, services_max: int) -> RenderableType:
         parts.append(line(f"not judged{scope}: {item['text']}. More: {iace_command('explain', names[0])}"))
     if slower := state.get("slower_nodes"):
         more = iace_command("explain", slower[0])
-        parts.append(line(f"slower than peers, but not slow enough to drain: {named(slower)}. More: {more}"))
+        parts.append(line(f"slower than peers, too slightly or briefly to drain: {named(slower)}. More: {more}"))
     problems = _problems(state)
     styles = [tables.SEVERITY_STYLES.get(str(problem.get("severity")), "") for problem in problems]
     texts = [f"{problem.get('what')} (since {when(problem, 'since')})" for problem in problems]

@@ -163,7 +163,7 @@ class SlowerServerFinder:
         return self._allowed[node][0] if node in self._allowed else 1.0
 
     def _with_report(self, observation: Observation, slow: Slow) -> Observation:
-        """The tick with the servers that are slower than their peers, unless their routes or their past explain it."""
+        """The tick with the servers that are slower than their peers, except those that `_examine` has explained."""
         figures = {
             self._nodes[number]: text for number, text in self._report.descriptions(1000.0 * slow.unit_s).items()
         }

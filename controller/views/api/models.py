@@ -237,7 +237,7 @@ class StateFields(OpenModel):
     service_counts: dict[str, int] | None = about("Of a fleet: total, healthy, unseen and unjudged; else null.", None)
     healthy_services: list[str] = about("The names of the healthy services of a fleet, if they are at most 40.")
     not_judged: list[dict[str, Any]] = about("Faults that no signal shows: text, to_do, services and their count.", [])
-    slower_nodes: list[str] = about("Servers that are slower than their peers, but not slow enough to drain.", [])
+    slower_nodes: list[str] = about("Servers that are slower than their peers, too slightly or briefly to drain.", [])
     approvals: list[ApprovalFields] = about("Isolations that wait for approval.")
     causes: list[CauseFields] = about("What the bad servers share, the best explanation first.")
     reduced: list[dict[str, Any]] = about("Servers with a reduced weight: node, service, weight_share, zone.", [])
