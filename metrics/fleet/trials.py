@@ -254,6 +254,8 @@ class _RequestTest:
         usual, worse_by = (peers_bad + 1.0) / (peers_total + 2.0), tick.limit(counts.worse_by, index)
         good = max(0.0, total - bad - self._idle[1] * max(0.0, elapsed_s / window_s - 1.0))
         trial = Trial(_progress(counts, index, elapsed_s, *_fault_nats(bad, good, usual, worse_by)), total)
+        # Requests that came in spite of the drain prove no health. But some fail by chance, so they count in the share.
+        total += float(self._idle[1]) * (elapsed_s / window_s % 1.0)  # the part of a window that left them out
         self._has_failed = bool(
             (bad > bad_before or (self._has_failed and own[0] > 0.0))
             and bad + 0.5 >= tick.limit(tick.fleet.counts.bad_min, index)
