@@ -235,7 +235,7 @@ class Trials:
 
 def print_times(trials: Trials, faults: Sequence[str], seconds: float, rounds: int, skip_s: float) -> None:
     """Print the median and the range of the times until a drain; the faults hit one server after the other."""
-    print("| fault | IACE, s | IACE with HAProxy alone, s |\n|---|---|---|")
+    print("| fault | IACE, s | IACE without Prometheus, s |\n|---|---|---|")
     trials.run((), LEARN_S + skip_s)
     servers = itertools.cycle(f"s{number}" for number in range(1, SERVERS))
     for name in [name for name in TIMED if name in faults]:
