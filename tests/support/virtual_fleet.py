@@ -288,15 +288,16 @@ def proposed(url, directory, capsys):
     return config
 
 
-def isolated(config, capsys, last="80m"):
-    """Return the nodes that `iace backtest` would isolate, each with the reason."""
+def isolations(config, capsys, last):
+    """Return the decisions to isolate a node in `iace backtest`."""
     assert main(["backtest", "--from", "prometheus", "--config", str(config), "--last", last, "--format", "json"]) == 0
     decisions = json.loads(capsys.readouterr().out)["configurations"][0]["decisions"]
-    return {
-        decision["subject"]: decision["data"]["reason"]
-        for decision in decisions
-        if decision["kind"] == "ISOLATION_INTENDED"
-    }
+    return [decision for decision in decisions if decision["kind"] == "ISOLATION_INTENDED"]
+
+
+def isolated(config, capsys, last="80m"):
+    """Return the nodes that `iace backtest` would isolate, each with the reason."""
+    return {decision["subject"]: decision["data"]["reason"] for decision in isolations(config, capsys, last)}
 
 
 def _route(route):

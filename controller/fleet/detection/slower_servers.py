@@ -112,7 +112,7 @@ class SlowerServerFinder:
     def _add(self, observation: Observation, slow: Slow, means: Floats, length_s: float) -> None:
         """Take in the interval that ends with this tick."""
         (fleet, topology), self._at_s = fleet_of(observation), observation.plant_time_s
-        self._allowed = {node: own for node, own in self._allowed.items() if own[1] > self._at_s}
+        self._drop_old_explanations()
         for node, (times, _) in self._allowed.items():
             if node in topology.index:
                 means[topology.index[node]] /= times
@@ -129,6 +129,11 @@ class SlowerServerFinder:
         self._test.begin_again((~takes_part | is_starting) & ~is_out)  # a drain looks like a start
         self._report.begin_again(~takes_part | is_starting)
         self._result = self._test.result()
+
+    def _drop_old_explanations(self) -> None:
+        """A server under suspicion keeps its explanation: without it, its usual slowness would hide its recovery."""
+        suspects = {self._nodes[own] for own in np.flatnonzero((self._test.age_s > 0.0) | self._test.on_trial).tolist()}
+        self._allowed = {node: own for node, own in self._allowed.items() if own[1] > self._at_s or node in suspects}
 
     def _takes_part(self, observation: Observation, slow: Slow) -> Bools:
         """bool[N], the servers in service, unless the settings of their service say what is slow."""

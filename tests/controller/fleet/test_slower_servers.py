@@ -13,7 +13,7 @@ from governed_queues import GovernedQueues, by_counters
 from queueing_servers import Service
 from real_servers import need
 from repository import ROOT
-from virtual_fleet import RecordedFleet, Work, isolated
+from virtual_fleet import RecordedFleet, Work, isolated, isolations
 
 from controller.fleet.prometheus_client import Prometheus, Span
 from controller.fleet.signal_kinds import make_signal
@@ -83,6 +83,25 @@ def test_a_server_that_was_always_slower_can_get_worse(tmp_path, capsys):
         config = CONFIG.format(url=prometheus.url).partition("[services")[0]
         (tmp_path / "iace.toml").write_text(config, encoding="utf-8")
         assert [name.split("/")[-1] for name in isolated(tmp_path / "iace.toml", capsys, last="10m")] == ["worse-0"]
+
+
+def test_a_fault_ends_when_the_server_is_as_slow_as_before(tmp_path, capsys):
+    """Routes or hardware explain twice the peers' mean. IACE found that out an hour before the middle of the fault."""
+    need("prometheus", "promtool")
+    fleet, ended_ago_s = RecordedFleet(tmp_path, span_s=9600.0, has_sums=True), 1200
+    own_s = QUICK_S * np.where((fleet.ago_s < 1900) & (fleet.ago_s > ended_ago_s), 4, 1)
+    fleet.server("routes-0", Work(60, own_s, route="/item"), Work(90, 3 * own_s, route="/report"), job="routes")
+    fleet.server("older-0", Work(60, 2 * own_s, route="/item"), job="older")
+    for number in range(1, 5):
+        usual = Work(60, QUICK_S, route="/item")
+        fleet.server(f"routes-{number}", usual, Work(5, 3 * QUICK_S, route="/report"), job="routes")
+        fleet.server(f"older-{number}", usual, job="older")
+    with fleet.serve() as prometheus:
+        config = CONFIG.format(url=prometheus.url).partition("[services")[0]
+        (tmp_path / "iace.toml").write_text(config, encoding="utf-8")
+        decisions = isolations(tmp_path / "iace.toml", capsys, last="90m")
+    assert {decision["subject"].split("/")[-1] for decision in decisions} == {"routes-0", "older-0"}
+    assert min(fleet.times_s[-1] - decision["at_s"] for decision in decisions) > ended_ago_s - 60
 
 
 def test_a_server_passes_its_trial_only_once_its_mean_has_recovered(tmp_path, monkeypatch):
