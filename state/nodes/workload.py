@@ -22,6 +22,7 @@ from metrics.kpi import ERROR_RATIO
 from metrics.observation import ANSWER_S, Bools, Floats, NodeId, PerNode, RequestCounts, columns_of
 from state.governor_inputs import NodeView
 from state.nodes import queueing
+from state.nodes.calm_periods import BETTER_TIMES, CalmPeriods, has_fewer_requests
 from state.nodes.queueing import HISTORY_MIN, Sensitivity
 
 PATIENCE_S = 10.0  # a failed request does as much harm as waiting for so long
@@ -62,12 +63,12 @@ class Work(NamedTuple):
     @property
     def error_share(self) -> float:
         """The share of its requests that fail."""
-        return min(1.0, self.errors / self.ended) if self.ended else 0.0
+        return float(_error_share(np.array(self)))
 
     @property
     def harm_s(self) -> float:
         """What a request costs its user: the wait, and `PATIENCE_S` more if it fails."""
-        return self.duration_s + PATIENCE_S * self.error_share
+        return float(_harm_s(np.array(self)))
 
 
 class Workload:
@@ -79,6 +80,7 @@ class Workload:
         # [2, N]: for how long each node has been measured, and its shortest usual duration lately.
         self._quiet = np.zeros((2, 0))
         self._history: deque[NDArray[np.float32]] = deque(maxlen=HISTORY_TICKS)  # [2, N]: started and open requests
+        self._calm = CalmPeriods(len(Work._fields))
         self._has_instants = False  # whether those open requests are of single instants, and no means
         self._missed = 0  # ticks in a row without a measurement
         self._window_s = 1.0  # of the started ones
@@ -96,6 +98,7 @@ class Workload:
             self._usual = columns_of(self._usual, before, self._nodes)
             self._quiet = columns_of(self._quiet, before, self._nodes)
             self._history = deque((columns_of(row, before, self._nodes) for row in self._history), HISTORY_TICKS)
+            self._calm.rearrange(before, self._nodes)
         self._latest, waiting = _latest_work(view)
         latest, self._has_instants = self._latest, waiting is not None
         if view.findings.counts.traffic is not None:
@@ -105,7 +108,25 @@ class Workload:
         learned = self._usual + tick_s / np.clip(age_s, tick_s, max(USUAL_S, tick_s)) * (latest - self._usual)
         self._usual = np.where(np.isnan(learned), np.fmax(latest, self._usual), learned)
         usual_s = np.where((age_s >= USUAL_S) & (self._usual[_ENDED] > 0.0), _duration_s(self._usual), np.nan)
-        self._quiet = np.array([age_s, np.fmin(usual_s, quiet_s + (usual_s - quiet_s) * min(1.0, tick_s / QUIET_S))])
+        good_s = usual_s / np.maximum(1.0 - _error_share(self._usual), 1e-9)  # quick errors are no quiet level
+        quiet_s = np.where(np.isnan(quiet_s), usual_s, quiet_s + (usual_s - quiet_s) * min(1.0, tick_s / QUIET_S))
+        self._quiet = np.array([age_s, np.fmin(good_s, quiet_s)])
+        self._forget_disturbances(view.topology.cluster_of)
+
+    def _forget_disturbances(self, group_of: NDArray[np.int32]) -> None:
+        """Keep only the work since the end of a disturbance that a group shared; see `calm_periods.py`."""
+        calm, usual = self._calm, self._usual.copy()
+        usual[_ERRORS] = np.maximum(usual[_ERRORS] - 1.0 / self._window_s, 0.0)  # a window may lack one by chance
+        is_better = BETTER_TIMES * _harm_s(self._latest) < _harm_s(usual)
+        calm.add(self._latest, is_better, self._latest[_STARTED] > 0.0, group_of)
+        for group in calm.have_lasted(_duration_s(calm.work), group_of, self._tick_s):
+            nodes = np.flatnonzero(group_of == group)
+            ticks, work = min(int(calm.ticks[nodes].max()), len(self._history)), calm.work[:, nodes]
+            if not has_fewer_requests(np.array([rate[nodes] for rate, _ in self._history]), ticks, self._tick_s):
+                self._usual[:, nodes] = np.where(np.isnan(work), self._usual[:, nodes], work)
+                for row in islice(self._history, len(self._history) - ticks):
+                    row[:, nodes] = np.nan
+                calm.ticks[nodes] = 0
 
     def of(self, index: int) -> Work | None:
         """The latest work of the node at this index; None if it is unknown."""
@@ -320,6 +341,14 @@ def _latest_work(view: NodeView) -> tuple[Floats, Floats | None]:
 def _duration_s(work: Floats) -> Floats:
     rate = np.maximum((work[_STARTED] + work[_ENDED]) / 2.0, 1e-9)
     return np.asarray(np.minimum(work[_OPEN] / rate, 3.0 * PATIENCE_S))
+
+
+def _error_share(work: Floats) -> Floats:
+    return np.asarray(np.minimum(work[_ERRORS] / np.where(work[_ENDED] == 0.0, np.inf, work[_ENDED]), 1.0))
+
+
+def _harm_s(work: Floats) -> Floats:
+    return _duration_s(work) + PATIENCE_S * _error_share(work)
 
 
 def _typical(work: Floats) -> Work | None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 from governed_queues import GovernedQueues, by_counters
-from queueing_servers import QueueingServers, Service, SimulatedHAProxy
+from queueing_servers import HEALTHY, Fault, QueueingServers, Service, SimulatedHAProxy
 from repository import ROOT
 
 from controller.views.report.event_text import sentence
@@ -63,6 +63,20 @@ def test_a_far_slower_server_among_peers_without_queues_is_drained_at_once():
     """No queue by chance explains it, so it needs no first step, although its peers have some requests open."""
     service = Service(servers=10, workers=32, rate=20.0, load=0.018, work="steady", fault="0.5 s late", **SHORT)
     assert shares(GovernedQueues(service).run(102.0)) == [0.0]
+
+
+@pytest.mark.parametrize("shared", [Fault(late_s=0.3), Fault(late_s=1.5), Fault(errors=0.2)])
+@pytest.mark.parametrize(
+    ("load", "fault"), [(0.004, "0.5 s late"), (0.004, "30 % errors"), (0.02, "five times as slow")]
+)
+def test_a_shared_disturbance_that_is_over_is_no_sign_of_load(shared, load, fault):
+    """Half a minute after a slow or failing database has recovered, a bad server is drained within seconds."""
+    service = Service(servers=8, workers=64, rate=11.0, load=load, work="steady", fault=fault, fault_s=(185.0, 420.0))
+    governed = GovernedQueues(service, simulate=SimulatedHAProxy)
+    for at_s, of_all in ((85.0, shared), (155.0, HEALTHY)):
+        for server in governed.run(at_s).servers.servers:
+            server.fault = of_all
+    assert [event.data["node"] for event in governed.run(197.0).drains()] == ["web1"]
 
 
 def test_in_doubt_the_weight_is_lowered_in_steps():

@@ -1,4 +1,4 @@
-"""What the errors of a server cost its users."""
+"""What the errors of a server cost its users, and which work counts as usual."""
 
 from dataclasses import replace
 
@@ -7,9 +7,11 @@ import pytest
 from fleet_nodes import WINDOWS_S, errors, seen
 
 from metrics.fleet.assessor import FleetAssessor
-from metrics.observation import ServiceRequests
+from metrics.observation import ServiceRequests, Traffic
 from state.governor_inputs import view_nodes
-from state.nodes.workload import noticed_share
+from state.nodes.workload import Workload, noticed_share
+
+ALL = np.ones(4, np.bool_)
 
 
 @pytest.mark.parametrize("windows_s", [WINDOWS_S, (35.0, 60.0, 180.0)])
@@ -29,3 +31,38 @@ def test_a_balancer_hides_only_errors_that_it_sees(windows_s, counted, failed, e
     tick = seen(signal("errors", 10.0, windows_s), signal("errors at the balancer", counted, WINDOWS_S))
     tick = replace(tick, fleet=tick.fleet.with_counts(service_requests=clients))
     assert noticed_share(view_nodes(FleetAssessor().assess(tick)), 0) == pytest.approx(expected)
+
+
+def workload_after(*periods, tick_s=1):
+    """That of four servers; each period has its seconds, requests a second, response time and share of errors."""
+    workload, tick = Workload(), seen(errors([0.0] * 4, [100.0] * 4))
+    for length_s, rate, duration_s, failed in periods:
+        rates = np.full(4, rate, float)
+        traffic = Traffic(5.0, rates, rates, failed * rates, duration_s * rates)
+        view = view_nodes(FleetAssessor().assess(replace(tick, fleet=tick.fleet.with_counts(traffic=traffic))))
+        for _ in range(length_s // tick_s):
+            workload.update(view, tick_s)
+    return workload
+
+
+@pytest.mark.parametrize("tick_s", [1, 5, 15])
+def test_a_slowdown_that_has_ended_at_the_same_load_is_forgotten(tick_s):
+    """The usual response time is then the present one."""
+    workload = workload_after((90, 20, 0.02, 0), (60, 20, 0.5, 0), (45, 20, 0.02, 0), tick_s=tick_s)
+    assert workload.usual(ALL).duration_s == pytest.approx(0.02)
+
+
+@pytest.mark.parametrize(
+    "afterwards",
+    [(45, 14, 0.02, 0), (45, [56, 8, 8, 8], 0.02, 0), (45, 20, 0.001, 1), (10, 20, 0.02, 0), (25, 20, 0.3, 0)],
+    ids=["less traffic", "one server attracts it", "quick errors", "a few seconds", "a few response times"],
+)
+def test_an_overload_is_remembered(afterwards):
+    """Quicker answers do not show spare capacity if something else explains them."""
+    assert workload_after((90, 20, 0.02, 0), (60, 20, 2.0, 0), afterwards).usual(ALL).duration_s > 0.5
+
+
+def test_quick_errors_are_no_quiet_level():
+    """After them, ordinary response times do not look like a queue."""
+    workload = workload_after((90, 20, 0.1, 0), (120, 20, 0.02, 0.8), (60, 20, 0.1, 0))
+    assert workload.rise(ALL) < 1.0
