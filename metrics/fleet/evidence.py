@@ -23,7 +23,7 @@ the counts for nodes that serve routes in different proportions.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import combinations
 from typing import NamedTuple
 
@@ -33,7 +33,7 @@ from metrics.findings import Check, Measured
 from metrics.fleet import routes
 from metrics.fleet.comparison import Basis, SignalComparison
 from metrics.fleet.model import limit_nats, nats_between, over_nats
-from metrics.fleet.statistics import TINY, best_quarter, group_sizes, has_requests, sum_of_peers
+from metrics.fleet.statistics import TINY, best_quarter, group_sizes, has_requests, renumbered, sum_of_peers
 from metrics.observation import Bools, ComparedCounts, Floats, Indices, PerNode, ProvenFaults, RequestCounts
 
 CHANCE_DEVIATIONS = 2.0  # standard deviations by which a reference node's bad requests may exceed the tolerated ones
@@ -70,16 +70,10 @@ def compare_counts(
         stands_alone = counts.is_waiting or not counts.proven.needs_windows
         in_windows = np.where(able & stands_alone, np.nan_to_num(result.excess), result.excess)
         result = result.replaced(proven.excess > np.maximum(in_windows, 1.0), proven)
-    from_s = counts.windows_s[-1] if counts.warms_up else 0.0  # pauses also delay a few requests by a lot
-    evidence_s = evidence_s if warm_s is None else warm_s
-    for by_route in counts.by_route:
-        nodes = by_route.nodes
-        worse_by = np.broadcast_to(counts.worse_by, len(group))[nodes]
-        route_bad_min = routes.ROUTE_BAD_MIN * np.broadcast_to(bad_min, len(group))[nodes]
-        for fault in routes.narrow_faults(counts, by_route, worse_by, route_bad_min):
-            narrow = _compare_windows(fault.counts, group[nodes], able[nodes], evidence_s[nodes], route_bad_min, from_s)
-            result = _with_narrow_fault(result, nodes, narrow, fault)
-    return result
+    if not counts.by_route:
+        return result
+    narrow = _compare_narrow_faults(counts, group, able, evidence_s if warm_s is None else warm_s, bad_min)
+    return _with_narrow_faults(result, narrow)
 
 
 def _by_sequential_tests(proven: ProvenFaults, evidence_s: Floats, bad_min: PerNode) -> SignalComparison:
@@ -95,20 +89,46 @@ def _by_sequential_tests(proven: ProvenFaults, evidence_s: Floats, bad_min: PerN
     return SignalComparison(proven_excess(proven, evidence_s, bad_min), proven.share, proven.peers_share, basis)
 
 
-def _with_narrow_fault(
-    result: SignalComparison, nodes: Indices, narrow: SignalComparison, fault: routes.NarrowFault
-) -> SignalComparison:
-    """The result of all nodes, raised where a fault of few requests is clearer; `narrow` has only the given `nodes`."""
-    excess, own, peers = result.excess.copy(), result.own, result.peers
-    if fault.counts.warms_up:  # by the usual threshold, such a node may have no more slow requests than its peers
-        is_bad = narrow.excess > np.maximum(excess[nodes], 1.0)
-        own, peers = own.copy(), peers.copy()
-        own[nodes[is_bad]], peers[nodes[is_bad]] = narrow.own[is_bad], narrow.peers[is_bad]
-    excess[nodes] = np.fmax(excess[nodes], narrow.excess)
+class _NarrowComparison(NamedTuple):
+    """The nodes of one service, compared by a fault of few requests."""
+
+    nodes: Indices
+    fault: routes.NarrowFault
+    result: SignalComparison  # of these nodes only
+
+
+def _compare_narrow_faults(
+    counts: RequestCounts, group: Indices, able: Bools, evidence_s: Floats, bad_min: PerNode
+) -> Iterator[_NarrowComparison]:
+    """Compare the nodes of each service that is counted by route, once for each fault that one of them may have."""
+    from_s = counts.windows_s[-1] if counts.warms_up else 0.0  # pauses also delay a few requests by a lot
+    for by_route in counts.by_route:
+        nodes = by_route.nodes
+        worse_by = np.broadcast_to(counts.worse_by, len(group))[nodes]
+        route_bad_min = routes.ROUTE_BAD_MIN * np.broadcast_to(bad_min, len(group))[nodes]
+        for fault in routes.narrow_faults(counts, by_route, worse_by, route_bad_min):
+            own_group = renumbered(group[nodes])
+            result = _compare_windows(fault.counts, own_group, able[nodes], evidence_s[nodes], route_bad_min, from_s)
+            yield _NarrowComparison(nodes, fault, result)
+
+
+def _with_narrow_faults(result: SignalComparison, comparisons: Iterable[_NarrowComparison]) -> SignalComparison:
+    """The result of all nodes, raised where a fault of few requests is clearer."""
+    excess, own, peers = result.excess.copy(), result.own.copy(), result.peers.copy()
+    clearest: dict[int, _NarrowComparison] = {}  # by node
+    for comparison in comparisons:
+        nodes, fault, narrow = comparison
+        if fault.counts.warms_up:  # by the usual threshold, such a node may have no more slow requests than its peers
+            is_bad = narrow.excess > np.maximum(excess[nodes], 1.0)
+            own[nodes[is_bad]], peers[nodes[is_bad]] = narrow.own[is_bad], narrow.peers[is_bad]
+        is_clearer = narrow.excess > np.fmax(excess[nodes], -np.inf)
+        excess[nodes[is_clearer]] = narrow.excess[is_clearer]
+        clearest |= dict.fromkeys(nodes[is_clearer].tolist(), comparison)
 
     def basis(node: int) -> Basis:
-        if excess[node] == result.excess[node]:
+        if node not in clearest:
             return result.basis(node)
+        nodes, fault, narrow = clearest[node]
         return narrow.basis(int(np.argmax(nodes == node)))._replace(test=fault.test, route=fault.route)
 
     return SignalComparison(excess, own, peers, basis)

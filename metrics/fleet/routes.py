@@ -20,7 +20,14 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.findings import Check
-from metrics.fleet.statistics import BEST_QUARTER, best_quarter, has_requests, sum_of_others_along, sum_of_peers
+from metrics.fleet.statistics import (
+    BEST_QUARTER,
+    best_quarter,
+    has_requests,
+    renumbered,
+    sum_of_others_along,
+    sum_of_peers,
+)
 from metrics.observation import Bools, ComparedCounts, Floats, Indices, PerNode, RequestCounts, RouteCounts
 
 PEER_REQUESTS_MIN = 5.0  # on a route, for it to count
@@ -50,31 +57,33 @@ def expected(counts: RouteCounts, group: NDArray[np.intp], able: Bools, worse_by
         worse_by: float64[M], by how much a node may be worse than its peers.
     """
     rare = counts.of[-1].sum(axis=0) < RARE
-    total, bad, bad_of_peer = (_merged(part, rare) for part in (counts.of, counts.bad, counts.bad_of_peer))
-    result = np.full((4, *total.shape[:2]), np.nan)
-    for window in range(len(total)):
-        requests = np.maximum(total[window].sum(axis=1), 1.0)
-        reference, group_of_able = able[window], np.where(able[window], group, group.max() + 1)
-        for _ in range(PASSES):
-            peers_total = sum_of_peers(total[window], reference, group)
-            peers_bad = sum_of_peers(bad_of_peer[window], reference, group)
-            comparable = peers_total >= np.maximum(PEER_REQUESTS_MIN, PEER_PART_MIN * total[window])
-            own = np.where(comparable, bad[window], 0.0)
-            usual = np.where(comparable, total[window] * peers_bad / np.maximum(peers_total, 1.0), 0.0)
-            surplus = (own - usual).sum(axis=1) / requests
-            tolerated = np.nan_to_num(best_quarter(surplus, group_of_able))[group] + worse_by
-            deviation = ROUTE_CHANCE_DEVIATIONS * np.sqrt(own.sum(axis=1) + 1.0) / requests
-            reference, previous = able[window] & (surplus <= tolerated + deviation), reference
-            if (reference == previous).all():
-                break
-        weight = np.where(comparable, total[window], 0.0)
-        comparable_total = weight.sum(axis=1)
-        worth = comparable_total**2 / np.maximum(
-            (weight**2 / np.maximum(peers_total, _TINY_COUNT)).sum(axis=1), _TINY_COUNT
-        )
-        rows = np.array([own.sum(axis=1), requests, worth * usual.sum(axis=1) / requests, worth])
-        result[:, window] = np.where(comparable_total > 0.0, rows, np.nan)
-    return ComparedCounts(*result)
+    # All windows are computed at once: a row is a node in one window, and each window has its own groups.
+    windows, nodes = able.shape
+    total, bad, bad_of_peer = (
+        _merged(part, rare).reshape(able.size, -1) for part in (counts.of, counts.bad, counts.bad_of_peer)
+    )
+    group = (renumbered(group) + nodes * np.arange(windows)[:, None]).ravel()
+    able, worse_by = able.ravel(), np.tile(worse_by, windows)
+
+    requests = np.maximum(total.sum(axis=1), 1.0)
+    reference, group_of_able = able, np.where(able, group, group.max() + 1)
+    for _ in range(PASSES):
+        peers_total, peers_bad = sum_of_peers(total, reference, group), sum_of_peers(bad_of_peer, reference, group)
+        comparable = peers_total >= np.maximum(PEER_REQUESTS_MIN, PEER_PART_MIN * total)
+        own = np.where(comparable, bad, 0.0)
+        usual = np.where(comparable, total * peers_bad / np.maximum(peers_total, 1.0), 0.0)
+        surplus = (own - usual).sum(axis=1) / requests
+        tolerated = best_quarter(surplus, group_of_able)[group_of_able] + worse_by
+        deviation = ROUTE_CHANCE_DEVIATIONS * np.sqrt(own.sum(axis=1) + 1.0) / requests
+        reference, previous = able & (surplus <= tolerated + deviation), reference
+        if (reference == previous).all():
+            break
+    weight = np.where(comparable, total, 0.0)
+    comparable_total = weight.sum(axis=1)
+    variance = (weight**2 / np.maximum(peers_total, _TINY_COUNT)).sum(axis=1)
+    worth = comparable_total**2 / np.maximum(variance, _TINY_COUNT)
+    rows = np.array([own.sum(axis=1), requests, worth * usual.sum(axis=1) / requests, worth])
+    return ComparedCounts(*np.where(comparable_total > 0.0, rows, np.nan).reshape(-1, windows, nodes))
 
 
 class BadRoute(NamedTuple):
@@ -87,7 +96,7 @@ class BadRoute(NamedTuple):
 
 def worst_route(counts: RouteCounts, node: int) -> BadRoute | None:
     """The route with most of a node's unexpected bad requests; None if they are spread over several routes."""
-    if node not in counts.nodes or len(counts.routes) == 1:
+    if len(counts.routes) == 1 or node not in counts.nodes:
         return None
     own = counts.nodes == node
     total, bad = counts.of[-1, own][0], counts.bad[-1, own][0]

@@ -68,6 +68,11 @@ def sum_of_peers(values: Floats, included: Floats | Bools, group: NDArray[np.int
     return np.asarray(np.maximum(sums[group] - values, 0.0))
 
 
+def renumbered(group: NDArray[np.integer]) -> Indices:
+    """The same groups, numbered from 0 without gaps: the cost of sums by group grows with the highest number."""
+    return np.asarray(np.unique(group).searchsorted(group))
+
+
 def group_sizes(group: NDArray[np.integer]) -> Indices:
     """intp[N], the number of nodes in each one's group."""
     return np.asarray(np.bincount(group)[group])

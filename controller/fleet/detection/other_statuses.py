@@ -36,7 +36,17 @@ from metrics.fleet.statuses import (
     Statuses,
     rejected_signal,
 )
-from metrics.observation import Fleet, Floats, Indices, NodeId, Observation, ServiceId, Topology, fleet_of
+from metrics.observation import (
+    Fleet,
+    Floats,
+    Indices,
+    NodeId,
+    Observation,
+    RequestCounts,
+    ServiceId,
+    Topology,
+    fleet_of,
+)
 
 PERIODS_MAX = 36  # of `MEMORY_S` each, that are read of the past of a service
 PAST_TIME_SHARE = 0.25  # of the time that is left of a tick, for a query of the past
@@ -185,7 +195,10 @@ def _without_measure(
     fleet: Fleet, topology: Topology, services: Sequence[tuple[Indices, Statuses]]
 ) -> Iterator[tuple[NodeId, Excused]]:
     """The servers of these services that are not slow beside peers of their own kind, each with the reason."""
-    for counts in (own for own in fleet.counts.requests if services and own.warms_up and own.by_route):
+    nodes = {node for members, _ in services for node in members.tolist()}
+    slow = [number for number, own in enumerate(fleet.counts.requests) if nodes and own.warms_up and own.by_route]
+    fleet = fleet.with_counts(requests=tuple(_with_routes_of(nodes, own) for own in fleet.counts.requests))
+    for counts in (fleet.counts.requests[number] for number in slow):
         only_slow = only_slow_nodes(fleet, topology, counts)
         for members, statuses in services:
             for position in np.flatnonzero(np.isin(members, only_slow)).tolist():
@@ -200,3 +213,8 @@ def _without_measure(
                         "check whether those redirect or reject requests"
                     )
                     yield topology.nodes[members[position]], Excused(Excuse.OTHER_STATUSES, text)
+
+
+def _with_routes_of(nodes: set[int], counts: RequestCounts) -> RequestCounts:
+    """The counts with only the routes of these nodes' services, since comparing routes is expensive."""
+    return replace(counts, by_route=tuple(own for own in counts.by_route if not nodes.isdisjoint(own.nodes.tolist())))
