@@ -229,6 +229,11 @@ class NodesOfSeries:
         """
         servers = None if members is None else [(member.name, member.address, member.alias) for member in members]
         if servers == self._servers and [own.labels for own in self.answers] == [labels for labels, _ in series]:
+            # The client parses labels again unless they are in use, and those of a range do not serve for an instant.
+            self.answers = [
+                self.index.series(labels, node) if labels and labels is not own.labels else own
+                for own, (labels, node) in zip(self.answers, series, strict=True)
+            ]
             return
         self.index = NodeIndex(members)
         if members is None:
