@@ -46,16 +46,19 @@ class Telemetry:
 
     Attributes:
         last: the newest frame, None before the first.
+        is_interrupted: whether the plant was lost after that frame.
     """
 
     def __init__(self) -> None:
         self.last: Frame | None = None
+        self.is_interrupted = False
         self._lock = threading.Lock()
         self._subscribers: tuple[Subscriber, ...] = ()
 
     def publish(self, frame: Frame) -> None:
         """Give `frame` to every subscriber, without waiting."""
         self.last = frame
+        self.is_interrupted = False
         for subscriber in self._subscribers:
             if not subscriber.closed:
                 subscriber.offer(frame)

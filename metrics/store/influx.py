@@ -395,7 +395,7 @@ SERIES_TAGS = {KPI: "", PARAMETER: "", NODE: "node", OTHER: "series"}  # the tag
 # Queries over all times are repeated for recent ones if the server limits the range, as 3.x Core does.
 _SPAN = "\0"  # in a statement: where the bound goes; no name contains it
 _SPANS = ("", " AND time >= now() - 71h", " AND time >= now() - 24h")
-_TOO_WIDE = "smaller time range"  # the server's message in that case
+_TOO_WIDE = re.compile(r"time range|file limit", re.IGNORECASE)  # the wording differs between versions
 
 
 class InfluxHistory:
@@ -468,7 +468,7 @@ class InfluxHistory:
         try:
             return self._client.query(statement.replace(_SPAN, spans[0]))
         except StoreFailedError as error:
-            if len(spans) == 1 or _SPAN not in statement or _TOO_WIDE not in str(error):
+            if len(spans) == 1 or _SPAN not in statement or not _TOO_WIDE.search(str(error)):
                 raise
             return self._parts(statement, spans[1:])
 

@@ -45,8 +45,9 @@ if TYPE_CHECKING:
 DIRECTORY = "influxdb"  # in the data directory: unsent data waits there for the next run
 CLOSE_S = 5.0  # for InfluxDB
 DAEMON_CLOSE_S = 0.5  # the same for a daemon, which restarts soon, and sends the rest then
-LATE_MAX_NS = 60 * NS_PER_S
-_SEQ_NS_MAX = 1_000_000
+LATE_MAX_NS = 60 * NS_PER_S  # for ticks that have waited at the plant
+JITTER_NS = 2 * NS_PER_S  # ticks arrive irregularly
+_SEQ_NS_MAX = 1_000_000  # a millisecond
 VIRTUAL_BATCH_TICKS = 200  # in virtual time they pass within a second, and each batch writes a page for every series
 
 _log = logging.getLogger(f"iace.{__name__}")
@@ -120,6 +121,9 @@ class Sinks:
         counters: Mapping[str, float] = MappingProxyType({}),
     ) -> None:
         """Write one tick, which started in `phase`; `counters` has further points for the local store."""
+        last = self.telemetry.last
+        if self.telemetry.is_interrupted and last is not None and observation.tick == last.tick:
+            return  # a plant that stands still sends its last tick again at each reconnection
         points = {f"kpi.{name}": verdict.value for name, verdict in assessment.kpis.items()}
         if observation.parameters is not None:
             points |= {f"parameter.{name}": value for name, value in observation.parameters.as_dict().items()}
@@ -142,6 +146,8 @@ class Sinks:
 
     def event(self, recorded: Recorded) -> None:
         """Publish an event that has just become durable."""
+        if recorded.event.kind is EventKind.PLANT_LOST:
+            self.telemetry.is_interrupted = True
         if self._influx is not None:
             self._influx.event(recorded)
 
@@ -227,10 +233,12 @@ def influx_history(config: Config, plant: str) -> Iterator[InfluxHistory]:
 
 
 class Anchor:
-    """Converts plant time to nanoseconds UTC.
+    """Gives ticks and events their time in nanoseconds UTC.
 
-    Without a base, plant time 0 is chosen so that the first tick is now. It is chosen again if the plant has restarted,
-    or lags more than a minute behind the wall clock: never earlier, which would overwrite data.
+    With a base, both are dated by plant time alone. Without one, the plant runs in real time: an event is dated by the
+    wall clock, since plant time stands still during an outage. The first tick is now, and later ones follow by plant
+    seconds, so that a backlog keeps its spacing. A tick is dated now again if the plant has restarted, if its clock is
+    ahead of the wall clock, or if it lags and does not catch up.
 
     Args:
         base_ns: nanoseconds UTC at plant time 0, or None.
@@ -238,35 +246,37 @@ class Anchor:
     """
 
     def __init__(self, base_ns: int | None, wall_ns: Callable[[], int] = time.time_ns) -> None:
-        self._base_ns = base_ns
-        self._fixed = base_ns is not None
+        self._base_ns = base_ns or 0
+        self._is_fixed = base_ns is not None
         self._wall_ns = wall_ns
-        self._last_s = 0.0
-        self._late_max_ns = LATE_MAX_NS
+        self._lag_ns: int | None = None  # of the previous tick; None if the next one is now
 
     def restart(self) -> None:
         """Note a restart: plant time stood still until the next tick, which is now."""
-        self._late_max_ns = 0
+        self._lag_ns = None
 
     def tick(self, plant_time_s: float) -> int:
         """The time of a tick that was just received."""
-        if not self._fixed:
-            wanted_ns = self._wall_ns() - round(plant_time_s * NS_PER_S)
-            if self._base_ns is None or plant_time_s < self._last_s or wanted_ns - self._base_ns > self._late_max_ns:
-                self._base_ns = wanted_ns
-            self._last_s, self._late_max_ns = plant_time_s, LATE_MAX_NS
-        return self.at_ns(plant_time_s)
+        plant_ns = round(plant_time_s * NS_PER_S)
+        if not self._is_fixed:
+            lag_ns = self._wall_ns() - plant_ns - self._base_ns
+            if self._lag_ns is None or not 0 <= lag_ns <= LATE_MAX_NS or JITTER_NS < self._lag_ns <= lag_ns:
+                self._base_ns += lag_ns
+                lag_ns = 0
+            self._lag_ns = lag_ns
+        return self._base_ns + plant_ns
 
-    def at_ns(self, plant_time_s: float) -> int:
-        """The time of an event; before the first tick this is the current time."""
-        return self._wall_ns() if self._base_ns is None else self._base_ns + round(plant_time_s * NS_PER_S)
+    def event(self, plant_time_s: float, seq: int) -> int:
+        """The time of an event that has just happened; `seq` is its number in the journal."""
+        # Events of the same time would overwrite each other.
+        if self._is_fixed:
+            return self._base_ns + round(plant_time_s * NS_PER_S) + seq % _SEQ_NS_MAX
+        previous_ms = self._wall_ns() // _SEQ_NS_MAX - 1
+        return previous_ms * _SEQ_NS_MAX + seq % _SEQ_NS_MAX
 
 
 class InfluxSink:
     """Passes ticks and events to InfluxDB's store; for the loop's thread only.
-
-    Events of one tick share its time: each is shifted by its number in the journal, in nanoseconds, so that they stay
-    distinct and in order.
 
     Raises:
         ConfigInvalidError: a file that `[influxdb]` names cannot be used.
@@ -332,5 +342,5 @@ class InfluxSink:
             state=self._state.phase.value,
             text=printable(sentence(event)),  # VictoriaMetrics accepts no text with a line break
             seq=recorded.seq,
-            at_ns=self._anchor.at_ns(event.at_s) + recorded.seq % _SEQ_NS_MAX,
+            at_ns=self._anchor.event(event.at_s, recorded.seq),
         )

@@ -136,10 +136,9 @@ def test_plant_times_are_converted_to_times_of_day():
     """The first tick is now, and later ones follow by plant seconds, until the plant lags behind or restarts."""
     wall = [1_000 * S]
     anchor = Anchor(None, lambda: wall[0])
-    assert anchor.at_ns(0.0) == anchor.tick(300.0) == 1_000 * S
+    assert anchor.tick(300.0) == 1_000 * S
     wall[0] += 7 * S
     assert anchor.tick(305.0) == 1_005 * S
-    assert anchor.at_ns(302.0) == 1_002 * S
     wall[0] = 1_040 * S  # the plant was away for half a minute
     anchor.restart()
     assert anchor.tick(305.0) == 1_040 * S
@@ -149,7 +148,39 @@ def test_plant_times_are_converted_to_times_of_day():
     assert anchor.tick(306.0) == wall[0]
     assert anchor.tick(2.0) == wall[0]
     configured = Anchor(5 * S, lambda: wall[0])
-    assert (configured.at_ns(1.0), configured.tick(2.5)) == (6 * S, 7_500_000_000)
+    assert (configured.event(1.0, 7), configured.tick(2.5)) == (6 * S + 7, 7_500_000_000)
+
+
+@pytest.mark.parametrize("interval_s", [0.05, 0.2, 1.0, 2.0])
+def test_ticks_are_neither_in_the_future_nor_far_in_the_past(interval_s):
+    """That holds for a plant of any speed, and no tick overwrites an earlier one."""
+    wall = [1_000 * S]
+    anchor = Anchor(None, lambda: wall[0])
+    times = []
+    for tick in range(500):
+        wall[0] += round(interval_s * S)
+        times.append(anchor.tick(float(tick)))
+        assert wall[0] - 3 * S <= times[-1] <= wall[0]
+    assert times == sorted(set(times))
+
+
+def test_a_backlog_keeps_its_spacing():
+    """Ticks that have waited at the plant are dated when they were measured."""
+    wall = [1_000 * S]
+    anchor = Anchor(None, lambda: wall[0])
+    anchor.tick(0.0)
+    wall[0] += 20 * S
+    assert [anchor.tick(float(tick)) for tick in range(1, 21)] == [second * S for second in range(1_001, 1_021)]
+
+
+def test_events_during_an_outage_are_dated_when_they_happen():
+    """Plant time stands still meanwhile. Events of the same moment stay distinct and in order."""
+    wall = [1_000 * S]
+    anchor = Anchor(None, lambda: wall[0])
+    anchor.tick(300.0)
+    wall[0] += 25 * S
+    first, second = anchor.event(300.0, 41), anchor.event(300.0, 42)
+    assert wall[0] - S // 100 < first < second <= wall[0]
 
 
 def test_times_of_day_are_parsed_exactly():

@@ -476,16 +476,23 @@ def test_queries_name_database_retention_policy_and_token(answering):
     assert requests == [f"/query?db=db&{expected}&rp=week", f"/query?db=mapped&{expected}"]
 
 
-def test_a_server_that_wants_a_bound_in_time_gets_one(answering):
+@pytest.mark.parametrize(
+    "message",
+    [
+        "Query would exceed file limit of 432 parquet files. Please specify a smaller time range",
+        "Use a narrower time range",  # from 3.8 on
+    ],
+)
+def test_a_server_that_wants_a_bound_in_time_gets_one(answering, message):
     """InfluxDB 3 Core reads 72 hours together; the newest sample and the names of series are found in these."""
-    refused = b'{"error":"Query would exceed file limit of 432 parquet files. Please specify a smaller time range"}'
+    refused = json.dumps({"error": message}).encode()
     answer = b'{"results":[{"series":[{"name":"iace_kpi","columns":["time","last_gas"],"values":[[5,0.5]]}]}]}'
     url = answering(lambda _method, path, _body: (200, {}, answer) if "now" in path else (500, {}, refused))
     client = InfluxClient(InfluxTarget(url, "b"))
     history = InfluxHistory(client, "p")
     assert history.latest("kpi.gas") == Sample(5, 0.5)
     assert "kpi.gas" in history.series()
-    with pytest.raises(StoreFailedError, match="specify a smaller time range"):
+    with pytest.raises(StoreFailedError, match=message):
         history.range("kpi.gas", 0, 10)
     client.close()
 
