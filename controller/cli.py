@@ -32,7 +32,7 @@ COMMANDS = {
     "config": ("config",),
     "release_flags": ("release",),
     "haproxy": ("haproxy",),
-    "questions": ("status", "nodes", "clusters", "watch", "explain"),
+    "questions": ("status", "nodes", "clusters", "anomalies", "watch", "explain"),
     "controls": (
         *("isolate", "restore", "exempt", "pause", "resume", "step-down", "reload", "safe-mode", "approve"),
         *("deploy-started", "deploy-ended"),

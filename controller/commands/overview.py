@@ -20,7 +20,7 @@ MAIN_COMMANDS = {
 
 # Every other command is in one of these.
 GROUPS = {
-    "look closer": ("nodes", "clusters", "watch", "history", "report", "journal", "diagram"),
+    "look closer": ("nodes", "clusters", "anomalies", "watch", "history", "report", "journal", "diagram"),
     "steer": ("isolate", "exempt", "approve", "pause", "resume", "safe-mode", "release"),
     "pipelines": ("canary", "deploy-started", "deploy-ended"),
     "QECS clusters": ("qecs", "proposals", "simulate"),

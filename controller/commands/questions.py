@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 
 NODES_SHOWN = 30
+ANOMALIES_SHOWN = 20
 RUN_FAILED = "IaceRunFailed"  # the alert about a run, which no daemon can answer for
 
 
@@ -45,6 +46,16 @@ def add_commands(commands: cli.Commands) -> None:
     cli.add_options(nodes, *cli.API_OPTIONS)
 
     cli.add_command(commands, "clusters", _clusters, *cli.API_OPTIONS)
+
+    anomalies = cli.add_command(commands, "anomalies", _anomalies)
+    kpi = cli.add_argument(anomalies, "--kpi NAME", "only anomalies of this KPI", type=cli.name)
+    cli.suggest(kpi, tuple(EVERY_KPI))
+    cli.add_argument(anomalies, "--node SERVER", "only anomalies of this node")
+    cli.add_argument(anomalies, "--severity {warning,critical}", "only anomalies of this severity")
+    cli.add_argument(anomalies, "--last DURATION", "only anomalies of this time, such as 15m", dest="last_s")
+    limit = "number of anomalies to show (default %(default)s)"
+    cli.add_argument(anomalies, "--limit N", limit, type=cli.count, default=ANOMALIES_SHOWN)
+    cli.add_options(anomalies, *cli.API_OPTIONS)
 
     watch = cli.add_command(commands, "watch", _watch)
     cli.add_argument(watch, "--ticks N", "stop after N measurements (default never)", type=cli.count)
@@ -109,6 +120,12 @@ def _clusters(options: argparse.Namespace) -> int:
     """List the groups of servers, the worst first."""
     answer = client_of(options).get("api", "clusters")
     return show(options, answer["clusters"], "tables.clusters", answer["clusters"], answer["system"])
+
+
+def _anomalies(options: argparse.Namespace) -> int:
+    """List the unusual values that a running daemon has found, the newest first."""
+    filters = {key: getattr(options, key) for key in ("kpi", "node", "severity", "last_s", "limit")}
+    return show(options, client_of(options).get("api", "anomalies", **filters), "tables.anomalies")
 
 
 def _watch(options: argparse.Namespace) -> int:
@@ -190,13 +207,15 @@ def _in_context(answer: Mapping[str, Any], client: ApiClient) -> Mapping[str, An
     a problem names no single server as the worst.
     """
     node = answer.get("node") or {}
-    if answer.get("system") != "fleet" or not node:
+    if not answer.get("outdated") and (answer.get("system") != "fleet" or not node):
         return answer
-    from controller.commands.screens.status import outdated
+    from controller.commands.screens.status import is_outdated, outdated
 
     state = client.get("api", "control", "state")["data"]
-    if state.get("connected") is False:
+    if is_outdated(state):
         return {**answer, "outdated": outdated(state)}
+    if answer.get("outdated"):  # they have not begun yet, or are back since this answer
+        return answer
     is_only_service = state.get("service_counts", {}).get("total") == 1
     is_compared = node.get("status") not in ("healthy", "unseen")  # it may be the only server
     for service in state.get("services") or ():

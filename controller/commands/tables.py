@@ -79,6 +79,23 @@ def server_reason(node: Json) -> str:
     return f"by {actor(node.get('by'))}: {node['reason']}"
 
 
+def anomalies(answer: Json) -> RenderableType:
+    """A table of anomalies, the newest first, from an answer of `/api/anomalies`."""
+    parts: list[RenderableType] = []
+    if answer["outdated"]:
+        parts.append(styled(f"IACE cannot find anomalies at present: {answer['outdated']}", "yellow"))
+    if not answer["anomalies"]:
+        return Group(*parts, Text("no anomalies to show"))
+    table = new_table("time", "severity", "reason", flowing=("time", "reason"))
+    for anomaly in answer["anomalies"]:
+        severity = styled(anomaly["severity"], SEVERITY_STYLES.get(anomaly["severity"], ""))
+        table.add_row(when(anomaly, "at"), severity, plain(anomaly["reason"]))
+    parts.append(table)
+    if more := answer["total"] - len(answer["anomalies"]):
+        parts.append(Text(f"and {more} more; show them with --limit", "dim"))
+    return Group(*parts)
+
+
 def proposals(items: Sequence[Json]) -> RenderableType:
     """A table of proposals."""
     return _rows(items, "id", "status", "kind", "title") if items else Text("no proposals yet")

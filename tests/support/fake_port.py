@@ -49,6 +49,14 @@ class FakePort:
         self.answer = Answer(accepted=True, text="it will be done")
         self.busy = False
         self.alive, self.missing = True, []
+        self.outdated_because = None
+        self.found_anomalies = [
+            {"kpi": kpi, "node": node, "severity": severity, "score": 9.5, "reason": f"{kpi} is unusual", "at": at}
+            for kpi, node, severity, at in (
+                ("coherence", "node-0004", "critical", "2100-01-01T00:00:00.000+00:00"),
+                ("emission", None, "warning", "2026-01-01T00:00:05.000+00:00"),
+            )
+        ]
         self.lock = threading.Lock()
         self.services_answer = [
             {
@@ -115,6 +123,12 @@ class FakePort:
     @property
     def calendar(self):
         return PlantCalendar(times=self.times)
+
+    def outdated(self):
+        return self.outdated_because
+
+    def anomalies(self):
+        return self.found_anomalies
 
     def state(self):
         return {

@@ -31,9 +31,10 @@ _UNJUDGED: Mapping[object, str] = {  # why a server has no evidence, and what to
 
 def explanation(data: Json) -> RenderableType:
     """Explain a node, a cluster, a KPI, an alert, a proposal, a term or an event."""
+    parts: list[RenderableType] = [styled(data["outdated"], "yellow")] if data.get("outdated") else []
     if data.get("term"):
-        return Group(*_term(data))
-    parts = list(problem_lines(data))
+        return Group(*parts, *_term(data))
+    parts += problem_lines(data)
     node, cluster, proposal, service = (data.get(name) or {} for name in ("node", "cluster", "proposal", "service"))
     gravity = vocabulary(str(data.get("system", ""))).gravity
     if proposal:
@@ -114,7 +115,7 @@ def _refusals(data: Json, node: Json) -> Iterator[str]:
 def _server_advice(data: Json) -> Json:
     """What IACE does about a server, and what to do; a problem of its whole service comes first."""
     node: Json = data.get("node") or {}
-    if data.get("outdated"):
+    if node and data.get("outdated"):
         return {"to_do": "Run `iace doctor`: it names the connection that fails, and why"}
     if service := data.get("service_problem"):
         return {"to_do": service["to_do"]}

@@ -66,8 +66,6 @@ def server_lines(node: Json, data: Json) -> Iterator[RenderableType]:
     is_slow = node.get("reason_signal") == SLOW
     signals = [own for own in node.get("signals") or () if not (is_slow and own.get("signal") == SLIGHTLY_SLOW)]
     repeated = {_signal_text(signal) for signal in signals}
-    if data.get("outdated"):
-        yield styled(data["outdated"], "yellow")
     yield styled(title, tables.STATUS_STYLES.get(status, "bold"))
     yield from (line(reason) for reason in reasons if reason not in repeated)
     has_note_already = node.get("weight_share") or status in (OUT_ELSEWHERE, NodeStatus.UNSEEN, UNUSED)

@@ -98,12 +98,12 @@ def _briefly(service: Json, explained: set[str]) -> Json:
 
 def _problems(state: Json) -> list[Json]:
     """The problems that call for action and that no other line shows: services and isolated nodes have their own."""
-    is_fleet, is_outdated = state.get("system") == "fleet", state.get("connected") is False
+    is_fleet = state.get("system") == "fleet"
     return [
         problem
         for problem in distinct_problems(state.get("problems") or ())
         if not (problem.get("remedies") if is_fleet else problem.get("alert") == "IaceNodeIsolated")
-        and not (is_outdated and problem.get("alert") == "IacePlantDown")  # the first line says so
+        and not (is_outdated(state) and problem.get("alert") == "IacePlantDown")  # the first line says so
         and not _is_warm_up(problem, state)
     ]
 
@@ -113,7 +113,7 @@ def _inactive(state: Json) -> Iterator[str]:
     phase = str(state.get("phase"))
     if held_by := state.get("held_by"):
         yield f"This IACE only observes, because another one governs these servers ({held_by})"
-    elif state.get("connected") is False:
+    elif is_outdated(state):
         yield outdated(state)
     if held := state.get("safe_mode"):
         reason = held.get("text") or held.get("reason")
@@ -124,13 +124,19 @@ def _inactive(state: Json) -> Iterator[str]:
     if state.get("dry_run"):
         yield "This is a dry run: IACE judges the servers, but isolates none"
     yield from state.get("settings_problems") or ()
-    if phase in BEFORE_GOVERNING and state.get("connected") is not False:
+    if phase in BEFORE_GOVERNING and not is_outdated(state):
         yield "IACE has just started and checks its measurements first: it isolates no server yet"
+
+
+def is_outdated(state: Json) -> bool:
+    """Whether IACE has no connection, or its measurements have stopped for another reason."""
+    return state.get("connected") is False or bool(state.get("outdated") and _is_measured(state))
 
 
 def outdated(state: Json) -> str:
     """The message while there are no new measurements."""
-    cause = state.get("unreachable") or f"{vocabulary(str(state.get('system', ''))).source} does not answer"
+    source = vocabulary(str(state.get("system", ""))).source
+    cause = state.get("outdated") or state.get("unreachable") or f"{source} does not answer"
     since = f"; what follows is from {tables.past(state['time'])}" if _is_measured(state) else ""
     return f"IACE judges no server and changes nothing: {cause}{since}"
 
@@ -156,7 +162,7 @@ def _only_service(service: Json, state: Json, explained: set[str]) -> Iterator[R
     is_explained = any(problem.get("subject") for problem in problems)
     if 0 < unseen < int(service["nodes"]) and not is_explained:
         yield line(f"{counted(unseen, 'server')} without enough data yet: iace nodes --status no-data")
-    elif not unseen and not service.get("problem") and state.get("connected") is not False and is_judged:
+    elif not unseen and not service.get("problem") and not is_outdated(state) and is_judged:
         yield line("no server looks bad", "green")
 
 
@@ -180,7 +186,7 @@ def _cluster(state: Json) -> Iterator[RenderableType]:
     for item in state.get("waiting") or ():
         yield line(f"approved: {item.get('proposal')} waits for {item.get('waits_for')}")
     yield from map(line, map(refusal, state.get("held_back") or ()))
-    if "problems" in state and not distinct_problems(state["problems"]):
+    if "problems" in state and not is_outdated(state) and not distinct_problems(state["problems"]):
         in_service = int(state.get("nodes") or 0) - int(state.get("out") or 0)
         is_judged = state.get("tick") is not None and state.get("phase") not in BEFORE_GOVERNING
         if not is_judged or int(missing.get("count") or 0) >= max(1, in_service):

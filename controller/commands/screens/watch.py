@@ -58,6 +58,8 @@ def tick_line(tick: Json) -> str:
     """One tick on one line."""
     kpis = [f"{name} {number(tick.get(name))}" for name in _KPIS if tick.get(name) is not None]
     at = date_time(unix_time(str(tick.get("timestamp"))))
+    if tick.get("outdated"):
+        return plain(f"no measurements since {at}: {tick['outdated']}").plain
     if "unseen_nodes" in tick and "coherence" not in tick:  # a fleet
         bad = f"{counted(int(tick.get('gravity_well_count') or 0), 'bad server')} in service"
         unseen = [f"{number(tick['unseen_nodes'])} without data"] if tick["unseen_nodes"] else []

@@ -9,11 +9,12 @@ import json
 import logging
 import sys
 import time
+from abc import ABC, abstractmethod
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
-from itertools import islice
+from itertools import compress, islice
 from pathlib import Path
 from typing import Any
 
@@ -27,9 +28,20 @@ from controller.views.alerting.alerts import by_name
 from controller.views.alerting.notifications import Notifier
 from controller.views.api.port import Json
 from controller.views.report import terms
+from controller.views.report.event_text import vocabulary
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import RunRecord
-from controller.views.status import daemon_status, groups, problem_summary, problems, servers, services, shared_causes
+from controller.views.status import (
+    anomalies,
+    daemon_status,
+    groups,
+    outdated,
+    problem_summary,
+    problems,
+    servers,
+    services,
+    shared_causes,
+)
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.status.service_report import service_report
 from controller.views.status.terms import explained_term
@@ -53,7 +65,7 @@ SERVICES_LISTED = 100  # in the state; GET /api/services has them all
 HEALTHY_LISTED = 40  # a number of healthy services up to which the state names them
 
 
-class DaemonQueries:
+class DaemonQueries(ABC):
     """Implements the queries of `controller.views.api.port.Port`.
 
     Args:
@@ -105,6 +117,31 @@ class DaemonQueries:
         """Converts plant times to times of day."""
         return self._record.calendar
 
+    @abstractmethod
+    def live(self) -> bool:
+        """Whether the daemon is ticking, even if the plant does not answer."""
+
+    def outdated(self) -> str | None:
+        """Why there are no current measurements; None if the latest tick is current."""
+        status = self._status
+        source = vocabulary(self.system).source
+        if status.held_by:
+            return f"another controller governs the same system: {status.held_by}"
+        if self.telemetry.last is None:
+            return status.unreachable or "nothing has been measured yet"
+        # While the shared journal is away, the loss of the plant is no event.
+        if not status.connected:
+            return status.unreachable or f"{source} does not answer"
+        if self.telemetry.is_interrupted:
+            return f"{source} answers, but has no new measurements"
+        if self._metrics.tick_interval_s is not None and not self.live():  # without a schedule, no tick is due
+            return "the daemon has stopped measuring; see its log"
+        return None
+
+    def anomalies(self) -> Sequence[Json]:
+        """The anomalies since the start, the newest first."""
+        return [anomalies.described(anomaly, self.calendar) for anomaly in self._record.anomalies[::-1]]
+
     def state(self) -> Json:
         """The controller's state, with isolated nodes, problems and recent changes."""
         status, all_services = self._status, self.services()
@@ -126,7 +163,21 @@ class DaemonQueries:
             "causes": list(shared_causes.causes(status)),
             "approvals": self.approvals(),
             "settings_problems": self._settings_problems(all_services),
+            **self._age_fields(status),
         }
+
+    def _age_fields(self, status: DaemonStatus) -> Json:
+        """The fields of the state that depend on the age of the latest tick."""
+        reason = self.outdated()
+        frame = self.telemetry.last
+        fields: dict[str, Any] = {"outdated": reason}
+        if frame is not None:
+            fields["time"] = status.calendar.sample_unix_s(frame.plant_time_s)
+        if reason is not None and (view := status.view) is not None:
+            names = list(compress(view.topology.nodes, view.active))
+            fields["unseen"] = {"count": len(names), "nodes": names[: daemon_status.UNSEEN_LISTED], "forbids": None}
+            fields["unknown"] = list(self.catalogue)
+        return fields
 
     def _settings_problems(self, all_services: Sequence[Json]) -> list[str]:
         """The settings of services without an effect: tables that apply to none, and invalid annotations."""
@@ -139,7 +190,8 @@ class DaemonQueries:
 
     def clusters(self) -> Sequence[Json]:
         """Each cluster or group, the worst first."""
-        return groups.clusters(self._status)
+        clusters = groups.clusters(self._status)
+        return list(map(outdated.cluster, clusters)) if self.outdated() else clusters
 
     def services(self) -> Sequence[Json]:
         """Each service of a fleet, those with a problem first."""
@@ -148,7 +200,7 @@ class DaemonQueries:
             causes = self._causes = shared_causes.causes(status)
             all_services = [shared_causes.with_cause(service, causes) for service in services.services(status)]
             described = self._described = status, all_services
-        return described[1]
+        return list(map(outdated.service, described[1])) if self.outdated() else described[1]
 
     def service(self, name: str) -> Json | None:
         """One service, with its servers that are not healthy."""
@@ -157,7 +209,7 @@ class DaemonQueries:
         service = next((item for item in self.services() if item["service"] == name), None)
         if service is None:
             return None
-        members = servers.nodes(self._status, among=self._status.members(name))
+        members = self._as_known_now(servers.nodes(self._status, among=self._status.members(name)))
         listed = [server for server in members if server["status"] != NodeStatus.HEALTHY]
         return {**service, "servers": listed[:SERVERS_LISTED]}
 
@@ -199,7 +251,12 @@ class DaemonQueries:
 
     def nodes(self) -> Sequence[Json]:
         """Each node, the worst first."""
-        return servers.nodes(self._status)
+        return self._as_known_now(servers.nodes(self._status))
+
+    def _as_known_now(self, nodes: Sequence[Json]) -> Sequence[Json]:
+        """The nodes of the latest tick, of which none is healthy once that is outdated."""
+        reason = self.outdated()
+        return nodes if reason is None else [outdated.node(node, reason) for node in nodes]
 
     def out_nodes(self) -> Sequence[Json]:
         """All servers that are out of service."""
@@ -241,7 +298,9 @@ class DaemonQueries:
         if not answer and (term := terms.find(subject)):  # a server may have the name of a term
             answer = explained_term(status, term, self.catalogue)
         if answer:
-            return {**common, "not_done": [], "events": [], **answer}
+            reason = self.outdated()
+            fields = {**common, "outdated": reason, "not_done": [], "events": [], **answer}
+            return fields if reason is None else outdated.explanation(fields, reason)
         # No other subject is a number, so that is the number of an event.
         seq = int(subject) if subject.isdecimal() else 0
         event = next(iter(self.journal(seq - 1, 1)), None) if seq else None
@@ -288,7 +347,10 @@ class DaemonQueries:
     def not_ready(self) -> Sequence[str]:
         """What prevents it from governing, or soon will; empty when ready."""
         disk_problem = self._space.problem
-        return daemon_status.not_ready(self._status) + ([] if disk_problem is None else [disk_problem])
+        missing = daemon_status.not_ready(self._status)
+        if not missing and self.telemetry.last is not None and (reason := self.outdated()):
+            missing.append(reason)
+        return missing + ([] if disk_problem is None else [disk_problem])
 
 
 def _is_about(event: Event, service: str, status: DaemonStatus) -> bool:

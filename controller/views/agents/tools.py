@@ -36,7 +36,7 @@ from controller.recordings.notation import Hints
 from controller.recordings.recording import Recording
 from controller.system.data_dir import DAEMON, JOURNAL
 from controller.views.api.client import ApiClient, ApiRefusedError, ApiUnreachableError, Json
-from controller.views.api.models import NodeName, NodeStanding, ProposalStanding, Reason, ServiceName
+from controller.views.api.models import AnomalySeverity, NodeName, NodeStanding, ProposalStanding, Reason, ServiceName
 from controller.views.report.event_text import printable
 from metrics.errors import BadDataError, ConfigInvalidError, IaceError
 from metrics.kpi import KpiStatus, Limit, Side
@@ -149,7 +149,8 @@ class Tools:
         Start here: `problems` lists each problem with its start, the actions taken and refused with reasons, and what
         to do; `out_nodes` the nodes out of service; `changes` the changes before a problem started. In GOVERNING the
         controller acts automatically; in SAFE_MODE or PAUSED it observes and changes nothing, and `safe_mode.way_out`
-        says what ends that. Read it again after every command. For figures use `kpis`.
+        says what ends that. Read it again after every command. For figures use `kpis`. If `outdated` is set, no
+        measurements arrive, and nothing is known to be healthy.
         """
         state = self._get("control", "state")["data"]
         return _shortened({name: state[name] for name in _STATE} | state)
@@ -158,12 +159,14 @@ class Tools:
         """Every KPI now with unit, limits and status, those outside their limits first, and the plant's parameters.
 
         A single tick outside a limit is not significant: limits are judged by persistence, so check `history` first.
-        `unknown` means that a window has not filled or nothing was measured; do not guess a value.
+        `unknown` means that a window has not filled or nothing was measured; do not guess a value. While
+        `outdated` says why no measurements arrive, the values are from `timestamp`, and no KPI counts as healthy.
         """
         current = self._get("telemetry", "current")["data"]
         kpis = [_kpi(kpi, current) for kpi in self._get("telemetry", "metrics", detail=1)["metrics"]]
         return {
             **{name: current[name] for name in ("timestamp", "tick", "phase", "system_health", "parameters")},
+            "outdated": current.get("outdated"),
             "kpis": sorted(kpis, key=lambda kpi: _WORST_FIRST.index(kpi["status"])),
         }
 
@@ -198,6 +201,24 @@ class Tools:
             "least": min(values, default=None),
             "greatest": max(values, default=None),
         }
+
+    def anomalies(
+        self,
+        kpi: Filter = "",
+        node: Filter = "",
+        severity: AnomalySeverity = "",
+        last: Annotated[str | None, Field(max_length=40, description="Only those of this time, like 15m.")] = None,
+        limit: Count = 20,
+    ) -> Answer:
+        """The unusual values since the controller's start, the newest first; `total` counts all that match.
+
+        Each has its KPI, its node if one stands out, severity, score, reason and times. An anomaly is a lead, and the
+        controller isolates no node for it: follow it with `history` and `explain`. While `outdated` is set there are no
+        measurements, so an empty list does not mean that all is well.
+        """
+        filters = {"kpi": kpi or None, "node": node or None, "severity": severity or None}
+        answer = self._get("anomalies", **filters, last_s=None if last is None else seconds(last), limit=limit)
+        return _shortened({name: answer[name] for name in ("total", "outdated", "anomalies")})
 
     def nodes(self, status: NodeStanding = "", cluster: Filter = "", service: Filter = "", limit: Count = 20) -> Answer:
         """The nodes, the worst by |g| first, each with status and why; `total` counts all that match.
@@ -563,6 +584,8 @@ def _kpi(kpi: Mapping[str, Any], current: Mapping[str, Any]) -> Answer:
     if limits is not None:
         limit = Limit(Side(limits["side"]), limits["healthy"], limits["critical"])
         status = limit.status(float("nan") if value is None else value).value
+    if current.get("outdated") and status == KpiStatus.HEALTHY:
+        status = KpiStatus.UNKNOWN.value
     answer = {"name": kpi["name"], "value": value, "unit": kpi["unit"], "status": status, "help": kpi["help"]}
     return answer | (limits or dict.fromkeys(("side", "healthy", "critical")))
 

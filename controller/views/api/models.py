@@ -24,6 +24,7 @@ NODE, CLUSTER = "node-0007", "cluster-01"
 SERVICE, SERVER = "shop", "shop/web-3"
 NO_EVIDENCE = "out, leaving, starting, no_requests, no_answers, only_server, few_requests, no_data"
 NOT_JUDGED = "Faults that none of its signals shows: text, and to_do with the signal that would; else null."
+OUTDATED = "Why there are no current measurements; null while there are."
 WEIGHT_SHARE = "The share of its usual requests that it gets"
 BAD = "errors: 30 % of requests answered with an error, peers 0.4 %"
 
@@ -145,6 +146,18 @@ class ClusterFields(OpenModel):
     reason: str | None = about("The problem of the cluster as a whole.", None)
 
 
+class AnomalyFields(OpenModel):
+    """An unusual value, or a published figure that differs from its recomputation."""
+
+    kpi: str = about("The figure that shows it.", "coherence")
+    node: str | None = about("The node that shows it; null for the whole system.", NODE)
+    severity: Literal["warning", "critical"] = about("", "warning")
+    score: float | None = about("The detector's score, or the difference that was found; null if it is infinite.", 14.2)
+    reason: str = about("A description with the values.")
+    at: str | None = about("When it was reported.", AT)
+    since: str | None = about("Since when the figure had been unusual; `at` if that is not known.", AT)
+
+
 class ApprovalFields(OpenModel):
     """An isolation that waits for approval."""
 
@@ -228,6 +241,7 @@ class StateFields(OpenModel):
     plant: str = about("", "http://127.0.0.1:8600")
     connected: bool = about("Whether the plant answers.", True)  # noqa: FBT003 - an example
     unreachable: str | None = about("Why the plant cannot be reached; else null.")
+    outdated: str | None = about(OUTDATED, None)
     safe_mode: dict[str, Any] | None = about("Null, or reason, text, cause, since and way_out.")
     pause: dict[str, Any] | None = about("Null, or by, reason and until.")
     nodes: int | str | None = about("", 20)
@@ -256,6 +270,7 @@ class ExplanationFields(OpenModel):
     """The data on a subject."""
 
     subject: str = about("", NODE)
+    outdated: str | None = about(OUTDATED, None)
     node: dict[str, Any] | None = about("As in /api/nodes, with does and to_do.")
     cluster: dict[str, Any] | None = about("A cluster or group.")
     service: dict[str, Any] | None = about("A service, as in /api/services.")
@@ -272,6 +287,7 @@ OUT = "out"  # all nodes out of service: isolating, isolated, and drained by ope
 NodeStanding = Literal[
     "", "out", "healthy", "suspect", "isolating", "isolated", "reduced", "probation", "unseen", "out, not by us"
 ]
+AnomalySeverity = Literal["", "warning", "critical"]
 ProposalStanding = Literal["", "proposed", "approved", "rejected", "expired", "applied", "verified", "rolled_back"]
 
 DURATION_MAX_S = 31_536_000.0
@@ -367,6 +383,16 @@ class NodesQuery(Strict):
     limit: int = Field(default=1000, ge=1, le=NODES_MAX, description="The worst by |g|, at most this many.")
 
 
+class AnomaliesQuery(Strict):
+    """The anomalies to return; each filter that is given must match."""
+
+    kpi: str = Field(default="", max_length=200, description="Only those of this KPI.")
+    node: str = Field(default="", max_length=200, description="Only those of this node.")
+    severity: AnomalySeverity = Field(default="", description="Only those of this severity; empty: all.")
+    last_s: float = Field(default=0.0, ge=0, le=DURATION_MAX_S, description="Only those of the last seconds; 0: all.")
+    limit: int = Field(default=100, ge=1, le=EVENTS_MAX, description="The newest, at most this many.")
+
+
 class ReportQuery(Strict):
     """Which service, and for how long."""
 
@@ -452,7 +478,8 @@ class Current(BaseModel):
     gravity_well_count: float | None
     stable_clusters: float | None
     transaction_rate: float | None
-    system_health: Literal["STABLE", "WARNING", "CRITICAL"]
+    system_health: Literal["STABLE", "WARNING", "CRITICAL", "NO_DATA"]
+    outdated: str | None = about(OUTDATED, None)
     tick: int
     plant_time_s: float
     parameters: dict[str, float | None]
@@ -496,6 +523,7 @@ class StatusAnswer(Answer):
     """The state of telemetry."""
 
     system_status: Literal["STABLE", "WARNING", "CRITICAL", "NO_DATA"]
+    outdated: str | None = about(OUTDATED, None)
     latest_update: str | None
     history_records: int
     subscribers: int

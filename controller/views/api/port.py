@@ -81,6 +81,12 @@ class Port(Protocol):
     def calendar(self) -> PlantCalendar:
         """Converts plant times to times of day."""
 
+    def outdated(self) -> str | None:
+        """Why there are no current measurements; None if the latest tick is current."""
+
+    def anomalies(self) -> Sequence[Json]:
+        """The anomalies since the start, the newest first: `kpi`, `node`, `severity`, `score`, `reason`, and times."""
+
     def state(self) -> Json:
         """The controller's state.
 

@@ -22,6 +22,7 @@ from controller.views.api.routing import EVENTS_TYPE, JSON_TYPE, Call, Json, Rou
 from controller.views.api.stream import FullError, StreamHub, Subscriber
 from controller.views.report.event_text import refused_command, vocabulary
 from metrics.export.exporter import Exporter, Scrape, wants_openmetrics
+from metrics.time_text import unix_time
 from state import action
 from state.governor_inputs import Answer
 from state.operator_commands import unknown_node
@@ -41,6 +42,7 @@ def add_routes(routes: Routes, port: Port, hub: StreamHub, access: Access) -> No
     _add_telemetry(routes, port, hub)
     _add_commands(routes, port)
     _add_queries(routes, port)
+    _add_anomalies(routes, port)
     _add_proposals(routes, port)
     _add_events(routes, port, hub, access)
 
@@ -111,11 +113,11 @@ def _add_telemetry(routes: Routes, port: Port, hub: StreamHub) -> None:
 
     @get("/api/telemetry/current", answer={"data": models.Current}, errors=(503,))
     def telemetry_current(_call: Call) -> Json:
-        """The latest tick."""
+        """The latest tick; its `system_health` is NO_DATA once it is outdated."""
         frame = port.telemetry.last
         if frame is None:
             raise ApiError(503, "nothing has been measured yet; try again", retry_after_s=1)
-        return {"data": telemetry.current(frame, port.catalogue, port.calendar)}
+        return {"data": telemetry.current(frame, port.catalogue, port.calendar, port.outdated())}
 
     @get(
         "/api/telemetry/history/<metric_name>",
@@ -149,10 +151,12 @@ def _add_telemetry(routes: Routes, port: Port, hub: StreamHub) -> None:
     def telemetry_status(_call: Call) -> Json:
         """The state of telemetry."""
         frame = port.telemetry.last
-        received_at = None if frame is None else port.calendar.iso(frame.plant_time_s)
+        outdated = port.outdated()
+        health = telemetry.NO_DATA if frame is None or outdated else telemetry.health(frame, port.catalogue)
         return {
-            "system_status": "NO_DATA" if frame is None else telemetry.health(frame, port.catalogue),
-            "latest_update": received_at,
+            "system_status": health,
+            "outdated": outdated,
+            "latest_update": None if frame is None else telemetry.timestamp(frame, port.calendar),
             "history_records": telemetry.count(port),
             "subscribers": hub.subscribers,
             "subscribers_dropped": hub.dropped,
@@ -170,7 +174,7 @@ def _add_telemetry(routes: Routes, port: Port, hub: StreamHub) -> None:
 
         Each event's data is that of /api/telemetry/current; ids increase, also over restarts. A client that reconnects
         with Last-Event-ID gets the missed events that are still available. The stream ends when its token becomes
-        invalid.
+        invalid. If the measurements stop, the last tick is sent once more, with the `system_health` NO_DATA.
         """
         # An invalid id counts as unknown, which returns all available events.
         unknown_id = UNKNOWN_ID if "Last-Event-ID" in request.headers else None
@@ -438,6 +442,41 @@ def _badness(node: Mapping[str, Any]) -> tuple[bool, float]:
     """The sort key of nodes: those out of service first, as a node without requests may have no |g| any more."""
     gravity = node.get("gravity")
     return node.get("active") is False, -math.inf if gravity is None else float(gravity)
+
+
+def _add_anomalies(routes: Routes, port: Port) -> None:
+    """Add the anomalies."""
+
+    @routes.get(
+        "/api/anomalies",
+        tag="telemetry",
+        answer={"total": int, "anomalies": list[models.AnomalyFields], "outdated": str | None},
+        query=models.AnomaliesQuery,
+        errors=(404,),
+    )
+    def anomalies(call: Call) -> Json:
+        """The anomalies since the daemon's start, the newest first; none is found while `outdated` is set."""
+        query: models.AnomaliesQuery = call.query
+        all_anomalies = port.anomalies()
+        kpi = telemetry.kpi_name(port.catalogue, query.kpi)
+        # For a misspelt name, an empty list would look like a healthy one.
+        kpis = {*port.catalogue, *(anomaly["kpi"] for anomaly in all_anomalies)}
+        if kpi and kpi not in kpis:
+            raise telemetry.unknown("such KPI", kpi, kpis, "/api/telemetry/metrics lists all")
+        if query.node:
+            nodes = {*port.names(), *(anomaly["node"] for anomaly in all_anomalies if anomaly["node"])}
+            if query.node not in nodes:
+                raise telemetry.unknown("such node", query.node, nodes, "/api/nodes lists all")
+        start_s = time.time() - query.last_s
+        matches = [
+            dict(anomaly)
+            for anomaly in all_anomalies
+            if kpi in ("", anomaly["kpi"])
+            and query.node in ("", anomaly["node"])
+            and query.severity in ("", anomaly["severity"])
+            and (not query.last_s or (anomaly["at"] is not None and unix_time(anomaly["at"]) >= start_s))
+        ]
+        return {"total": len(matches), "anomalies": matches[: query.limit], "outdated": port.outdated()}
 
 
 def _add_proposals(routes: Routes, port: Port) -> None:

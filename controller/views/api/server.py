@@ -124,10 +124,11 @@ def create_app(port: Port, settings: ApiSettings, tokens: TokenFile, qecs_bluepr
     app.url_map.strict_slashes = False
 
     def encode(frame: Frame) -> str:
-        data = telemetry.current(frame, port.catalogue, port.calendar)
+        data = telemetry.current(frame, port.catalogue, port.calendar, port.outdated())
         return json.dumps(data, separators=(",", ":"), allow_nan=False)
 
-    hub = app.extensions[STREAM] = StreamHub(port.telemetry, encode, settings.streams_max)
+    hub = StreamHub(port.telemetry, encode, settings.streams_max, lambda: port.outdated() is not None)
+    app.extensions[STREAM] = hub
     routes = Routes(app)
     access = Access(tokens, settings.anonymous_read)
     _add_limit(app, access, settings)

@@ -8,7 +8,6 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 
 from metrics.store.frame_stream import Frame, Telemetry
@@ -92,17 +91,28 @@ class StreamHub:
     The id of an event is the time at which it was sent, since the ticks of an embedded plant restart with the daemon: a
     client would take new events for old ones. A client with an id above the newest gets the whole buffer.
 
+    When the last frame becomes outdated, it is encoded and sent once more, so that subscribers learn of that.
+
     Args:
         telemetry: the source of the frames.
         encode: encodes a frame as JSON on one line.
         subscribers_max: maximum number of simultaneous subscribers.
+        is_outdated: returns whether the last frame is outdated.
 
     Attributes:
         dropped: subscribers dropped so far for being too slow.
     """
 
-    def __init__(self, telemetry: Telemetry, encode: Callable[[Frame], str], subscribers_max: int) -> None:
+    def __init__(
+        self,
+        telemetry: Telemetry,
+        encode: Callable[[Frame], str],
+        subscribers_max: int,
+        is_outdated: Callable[[], bool] = lambda: False,
+    ) -> None:
         self.closed = False
+        self._is_outdated = is_outdated
+        self._was_outdated = False  # at the newest event
         self._telemetry = telemetry
         self._encode = encode
         self._subscribers_max = subscribers_max
@@ -177,8 +187,11 @@ class StreamHub:
 
     def _run(self) -> None:
         while not self.closed:
-            with suppress(queue.Empty):
-                self._take(self._frames.get(timeout=ADMIT_EVERY_S))
+            try:
+                frame = self._frames.get(timeout=ADMIT_EVERY_S)
+            except queue.Empty:
+                frame = self._telemetry.last
+            self._take(frame)
             if time.monotonic() - self._admitted_s >= ADMIT_EVERY_S:
                 self._admit()
                 self._admitted_s = time.monotonic()
@@ -196,8 +209,10 @@ class StreamHub:
         if frame is None:
             return
         newest = self._ring[-1] if self._ring else Event(0, -1, b"")
-        if frame.tick == newest.tick:
+        is_outdated = self._is_outdated()
+        if frame.tick == newest.tick and is_outdated == self._was_outdated:
             return
+        self._was_outdated = is_outdated
         event_id = max(newest.id + 1, time.time_ns() // 1_000_000)
         event = Event(event_id, frame.tick, f"id: {event_id}\ndata: {self._encode(frame)}\n\n".encode())
         with self._lock:

@@ -21,13 +21,14 @@ from metrics.kpi import Kpi, KpiStatus
 from metrics.store.frame_stream import Frame
 from metrics.store.rollups import HOUR_NS, MINUTE_NS, Aggregate, Sample, Store
 from metrics.store.writer import NS_PER_S
-from metrics.time_text import unix_time
+from metrics.time_text import iso_time, unix_time
 
 if TYPE_CHECKING:
     from controller.views.api.models import HistoryQuery
     from controller.views.report.plant_calendar import PlantCalendar
 
 
+NO_DATA = "NO_DATA"  # the health of a system without current measurements
 SCREEN_SAMPLES = 2_000  # about the width of a screen: the default without a step
 SAMPLES_MAX = 10_000  # maximum with a step; about 600 kB of JSON
 _STEPS_S = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600)  # from a minute on, stores have precomputed values
@@ -45,15 +46,24 @@ def timestamps(calendar: PlantCalendar, samples: Sequence[Sample]) -> list[str]:
     return [f"{text}+00:00" for text in texts.tolist()]
 
 
-def current(frame: Frame, catalogue: Mapping[str, Kpi], calendar: PlantCalendar) -> dict[str, object]:
-    """One tick: the fields that dashboards read, then all others."""
+def timestamp(frame: Frame, calendar: PlantCalendar) -> str | None:
+    """When a tick was measured. Plant time stands still during an outage, so later events may have the same."""
+    unix_s = calendar.sample_unix_s(frame.plant_time_s)
+    return None if unix_s is None else iso_time(unix_s)
+
+
+def current(
+    frame: Frame, catalogue: Mapping[str, Kpi], calendar: PlantCalendar, outdated: str | None
+) -> dict[str, object]:
+    """One tick: the fields that dashboards read, then all others; `outdated` says why no later tick follows."""
     kpis = {name: _known(frame.points.get(f"kpi.{name}")) for name in catalogue}
-    fields: dict[str, object] = {"timestamp": calendar.iso(frame.plant_time_s), "phase": frame.state}
+    fields: dict[str, object] = {"timestamp": timestamp(frame, calendar), "phase": frame.state}
     fields |= {_NAMES.get(name, name): kpis[name] for name in (*_ANNOUNCED, *kpis) if name in kpis}
     parameters = {name: value for name, value in frame.points.items() if name.startswith("parameter.")}
     return {
         **fields,
-        "system_health": health(frame, catalogue),
+        "system_health": NO_DATA if outdated else health(frame, catalogue),
+        "outdated": outdated,
         "tick": frame.tick,
         "plant_time_s": frame.plant_time_s,
         "parameters": {name.removeprefix("parameter."): _known(value) for name, value in parameters.items()},
@@ -143,11 +153,15 @@ def count(port: Port) -> int:
         return 0 if newest is None else _count(store, series, 0, newest.at_ns + 1)
 
 
+def kpi_name(catalogue: Mapping[str, Kpi], name: str) -> str:
+    """IACE's name for a KPI that a dashboard or an older client calls `name`; any other name is returned as it is."""
+    name = _OURS.get(name, name)
+    return next((kpi.name for kpi in catalogue.values() if name in kpi.aliases), name)
+
+
 def _series(port: Port, store: Store, metric: str) -> str | None:
     """The series for a name: a KPI's own name, the name in a dashboard or an older client, or the series' own."""
-    name = _OURS.get(metric, metric)
-    aliases = {alias: kpi.name for kpi in port.catalogue.values() for alias in kpi.aliases}
-    name = aliases.get(name, name)
+    name = kpi_name(port.catalogue, metric)
     if name in port.catalogue:
         return f"kpi.{name}"
     last = port.telemetry.last

@@ -32,7 +32,7 @@ from state.machine.event import Event, EventKind
 from state.nodes.guards import Guard
 
 READ = {"state", "kpis", "history", "nodes", "clusters", "explain", "proposals", "proposal", "verify_proposal"}
-READ |= {"journal", "backtest_change", "services", "service_report"}
+READ |= {"journal", "backtest_change", "services", "service_report", "anomalies"}
 HARMLESS = {"reject_proposal", "resume", "end_deployment"}
 DESTRUCTIVE = {"approve_proposal", "pause", "isolate", "restore", "approve_isolation", "start_deployment"}
 ACT = HARMLESS | DESTRUCTIVE
@@ -102,7 +102,7 @@ def listed(server):
 
 
 def test_by_default_there_are_only_reading_tools(agent, token):
-    """There are ten, each with a description, strict arguments and a structured answer."""
+    """Each has a description, strict arguments and a structured answer."""
     tools = listed(agent(token=token(Role.OPERATOR)).server)
     assert tools.keys() == READ
     for tool in tools.values():
@@ -619,3 +619,11 @@ def test_an_agent_and_a_daemon_over_standard_input_and_output(governing, tmp_pat
     assert [(data["asked"]["command"], data["by"]) for data in refused] == [("isolate", "agent"), ("resume", "agent")]
     assert secret not in (tmp_path / "log").read_text()
     assert not [text for text in map(str, results.values()) if secret in text]
+
+
+def test_anomalies_are_listed_with_their_fields(agent, daemon):
+    """The tool passes its filters on, and says whether anomalies can be found at present."""
+    assert answer(agent()("anomalies"))["anomalies"] == daemon.found_anomalies
+    daemon.outdated_because = "no answer"
+    selected = answer(agent()("anomalies", severity="critical", last="1h"))
+    assert (selected["anomalies"], selected["outdated"]) == (daemon.found_anomalies[:1], "no answer")

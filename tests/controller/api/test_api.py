@@ -230,6 +230,7 @@ def test_metrics_are_listed_and_described(api):
 def test_status_summarises_telemetry(api):
     """It has the health, the latest update, and the numbers of stored values and of subscribers."""
     assert api.client.get("/api/telemetry/status").get_json() == {
+        "outdated": None,
         "status": "success",
         "system_status": "STABLE",
         "latest_update": "2026-01-01T00:01:40.000+00:00",
@@ -819,3 +820,30 @@ def test_every_route_conforms_to_the_openapi_document(tmp_path):
     )
     assert result.returncode == 0, result.stdout[-20_000:]
     assert int(re.search(r"(\d+) passed", result.stdout)[1]) >= 36  # one for each operation
+
+
+@pytest.mark.parametrize(
+    ("query", "total", "kpis"),
+    [
+        ("", 2, ["coherence", "emission"]),
+        ("limit=1", 2, ["coherence"]),
+        ("kpi=cs", 1, ["coherence"]),
+        ("kpi=caf_emission", 1, ["emission"]),
+        ("node=node-0004", 1, ["coherence"]),
+        ("node=node-0001", 0, []),
+        ("severity=warning", 1, ["emission"]),
+        ("last_s=60", 1, ["coherence"]),
+    ],
+)
+def test_anomalies_can_be_selected(api, query, total, kpis):
+    """Every filter must match, and `total` counts the matches beyond the limit as well."""
+    answer = api.client.get(f"/api/anomalies?{query}").get_json()
+    assert (answer["total"], [anomaly["kpi"] for anomaly in answer["anomalies"]]) == (total, kpis)
+
+
+@pytest.mark.parametrize(("query", "meant"), [("kpi=coherense", "coherence"), ("node=node-00004", "node-0004")])
+def test_anomalies_of_an_unknown_name_are_an_error(api, query, meant):
+    """An empty list would look like a healthy system."""
+    response = api.client.get(f"/api/anomalies?{query}")
+    assert response.status_code == 404
+    assert meant in response.get_json()["suggestions"]

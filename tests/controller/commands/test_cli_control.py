@@ -103,7 +103,7 @@ def test_status_shows_what_is_special(daemon, capsys, fields, expected):
     change(daemon, problems=[], **fields)
     text = out(capsys, "status")
     assert expected in text
-    assert ("nothing is wrong" in text) is not expected.startswith("IACE does not know")
+    assert ("nothing is wrong" in text) is not expected.startswith(("IACE does not know", "IACE judges no server"))
 
 
 def test_nodes_are_a_table_with_gravity_status_and_why(capsys):
@@ -661,3 +661,12 @@ def test_the_balancers_of_a_running_daemon_are_checked(state, sockets):
     client = SimpleNamespace(get=lambda *_: {"data": state})
     config = configuration.load(None, governed_plant(client))
     assert getattr(config.fleet.actuator.balancer, "sockets", ()) == sockets
+
+
+def test_anomalies_are_printed_as_a_table_or_as_json(daemon, capsys):
+    """The filters are passed on, and the table says how many it leaves out."""
+    answer = json.loads(out(capsys, "anomalies", "--kpi", "emission", "--format", "json"))
+    assert answer["anomalies"] == daemon.found_anomalies[1:]
+    table = out(capsys, "anomalies", "--limit", "1")
+    assert "coherence is unusual" in table
+    assert "1 more" in table
