@@ -32,6 +32,7 @@ COMMANDS = {
     "config": ("config",),
     "release_flags": ("release",),
     "haproxy": ("haproxy",),
+    "alert_rules": ("alert-rules",),
     "questions": ("status", "nodes", "clusters", "anomalies", "watch", "explain"),
     "controls": (
         *("isolate", "restore", "exempt", "pause", "resume", "step-down", "reload", "safe-mode", "approve"),
@@ -179,3 +180,7 @@ def _numbered(error: UnicodeError) -> tuple[str, int]:
 def _discard_output() -> None:
     """Discard buffered standard output."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+if __name__ == "__main__":
+    sys.exit(main())

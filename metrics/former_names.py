@@ -35,6 +35,14 @@ def moved() -> Mapping[str, str]:
     return paths
 
 
+def _new_path(module: str) -> str:
+    """Where a former module is today; "" if it has not moved. The `__main__` of a package has moved with it."""
+    package, _, name = module.rpartition(".")
+    if name == "__main__" and module not in moved() and (new_package := moved().get(package)):
+        return f"{new_package}.__main__"
+    return moved().get(module, "")
+
+
 class _Module(SourceFileLoader):
     """Loads a module of today, which also serves its renamed members under their former names."""
 
@@ -58,10 +66,11 @@ class _FormerNames:
             if isinstance(spec.loader, SourceFileLoader):
                 spec.loader = _Module(fullname, spec.loader.path)
             return spec
-        if not moved().get(fullname):
+        new = _new_path(fullname)
+        if not new:
             return None
         is_package = any(old.startswith(f"{fullname}.") for old in moved())
-        return ModuleSpec(fullname, cast("Loader", self), origin=moved()[fullname], is_package=is_package)
+        return ModuleSpec(fullname, cast("Loader", self), origin=new, is_package=is_package)
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
         """Return a placeholder for the moved module, which looks names up at the new path."""
@@ -71,13 +80,14 @@ class _FormerNames:
 
     def exec_module(self, module: ModuleType) -> None:
         """Warn that the path is deprecated."""
-        names = vars(import_module(moved()[module.__name__]))  # if it cannot be imported, fail here
+        new = _new_path(module.__name__)
+        names = vars(import_module(new))  # if it cannot be imported, fail here
         vars(module)["__all__"] = [name for name in names if not name.startswith("_")]
-        _warn(module.__name__, moved()[module.__name__], stacklevel=3)
+        _warn(module.__name__, new, stacklevel=3)
 
     def get_code(self, fullname: str) -> CodeType:
         """Return the code that `python -m` runs for a former path: it runs the module at its new one."""
-        new = moved()[fullname]
+        new = _new_path(fullname)
         source = f"from runpy import run_module; run_module({new!r}, run_name='__main__', alter_sys=True)"
         return compile(source, new, "exec")
 
@@ -94,7 +104,7 @@ def former_member(module: str) -> Callable[[str], object]:
     def find(name: str) -> object:
         old = f"{module}.{name}"
         # Some modules have not moved, and only a name in them has changed.
-        new = moved().get(old, f"{moved().get(module, module)}.{name}")
+        new = moved().get(old, f"{_new_path(module) or module}.{name}")
         unknown = AttributeError(f"module {module!r} has no attribute {name!r}")
         if name.startswith("__") or new == old:
             raise unknown

@@ -24,7 +24,7 @@ GROUPS = {
     "steer": ("isolate", "exempt", "approve", "pause", "resume", "safe-mode", "release"),
     "pipelines": ("canary", "deploy-started", "deploy-ended"),
     "QECS clusters": ("qecs", "proposals", "simulate"),
-    "administration": ("config", "reload", "notify", "token", "step-down", "influxdb", "haproxy", "mcp"),
+    "administration": ("config", "reload", "notify", "alert-rules", "token", "step-down", "influxdb", "haproxy", "mcp"),
     "help": ("help", "man", "completion"),
 }
 

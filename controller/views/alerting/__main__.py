@@ -1,13 +1,13 @@
 """`python -m controller.views.alerting` updates the runbooks' index, or copies the rules for Prometheus."""
 
 import argparse
-import re
 from collections.abc import Iterable
 from pathlib import Path
 
 from controller.views.alerting.alerts import Alert, Reader, Severity, by_name
+from controller.views.alerting.rule_files import write_rules
+from metrics.errors import IaceError
 
-RULES = Path(__file__).with_name("rules")  # in a checkout a link to prometheus/rules
 WRITTEN, INDEX = Path("prometheus/rules"), Path("docs/runbooks/README.md")
 _HEAD = "| alert | severity | what is wrong | what IACE does | what you do |\n|---|---|---|---|---|\n"
 
@@ -18,13 +18,12 @@ def main() -> None:
     parser.add_argument("directory", nargs="?", type=Path, help="write only the rules, into this directory")
     parser.add_argument("--runbooks", metavar="ADDRESS", help="address of the runbooks (default: the controller's API)")
     arguments = parser.parse_args()
-    if arguments.directory or arguments.runbooks:
-        address = (arguments.runbooks or "").rstrip("/")
-        for file in RULES.glob("*.yml"):
-            text = file.read_text(encoding="utf-8")
-            text = re.sub(r"(?<=runbook_url: ').*(?=/Iace)", lambda default: address or default[0], text)
-            ((arguments.directory or WRITTEN) / file.name).write_text(text, encoding="utf-8")
-    if not arguments.directory:
+    if arguments.directory or arguments.runbooks or not INDEX.exists():
+        try:
+            write_rules(arguments.directory or WRITTEN, arguments.runbooks or "")
+        except IaceError as error:
+            parser.exit(1, f"{parser.prog}: {error}\n")
+    if not arguments.directory and INDEX.exists():  # in a checkout
         INDEX.write_text(with_table(INDEX.read_text(encoding="utf-8"), by_name().values()), encoding="utf-8")
 
 
