@@ -9,12 +9,15 @@ ENV PIP_CONSTRAINT=/src/constraints.txt \
 WORKDIR /src
 COPY constraints.txt pyproject.toml README.md LICENSE ./
 COPY controller controller
+COPY deploy/package_version.py deploy/package_version.py
 COPY docs/glossary.md docs/glossary.md
 COPY docs/runbooks docs/runbooks
 COPY metrics metrics
 COPY prometheus/rules prometheus/rules
 COPY qecs qecs
 COPY state state
+# The build sees no repository. Without this argument, the version has the time of the newest file.
+ARG BUILD_IACE_VERSION
 RUN pip wheel --wheel-dir /wheels '.[postgresql]' \
     && python -m venv --without-pip /opt/iace \
     && pip --python /opt/iace/bin/python install --no-index --find-links /wheels /wheels/iace-*.whl /wheels/psycopg-*.whl \

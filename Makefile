@@ -43,10 +43,12 @@ lint: $(VENV)/installed-test  ## style, types, layers
 
 wheel: $(VENV)/installed-test  ## build the wheel, and run it in a bare environment outside of this tree
 	$(STEP) 'wheel (budget: 3 minutes)'
+	@rm -f dist/iace-*.whl
 	@$(BIN)/python .ci/wheel.py
 
 deb: $(VENV)/installed-test  ## build the Debian package for machines with HAProxy into dist/
 	$(STEP) 'Debian package (budget: 2 minutes)'
+	@rm -f dist/iace_*.deb  # each commit has another version, and apt must find only one
 	@$(BIN)/python deploy/debian/build.py
 
 versions: $(VENV)/installed  ## some tests with Python 3.11 to 3.14, and with the oldest dependencies

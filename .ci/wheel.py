@@ -42,6 +42,9 @@ def main() -> int:
                 print(f"wheel: {where} belongs to {owners}, not to the wheel alone")
                 return 1
         _run(outside, iace, "--help")
+        if (shown := _run(outside, iace, "--version").stdout.split()) != wheel.name.split("-")[:2]:
+            print(f"wheel: {wheel.name} calls itself {' '.join(shown)}")
+            return 1
         finished = _run(outside, iace, "run", "--data-dir", "data", "--report", "reports")
         print(f"{wheel.name}: iace --help and iace run in a bare environment: {finished.stdout.strip()}")
     return 0

@@ -11,7 +11,6 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import tomllib
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -104,8 +103,8 @@ def _output(*command: str) -> str:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Build the package of this version."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    parser.add_argument("--version", default=project["version"], help="of the package (default %(default)s)")
+    version = _output(sys.executable, str(ROOT / "deploy" / "package_version.py"))
+    parser.add_argument("--version", default=version, help="of the package (default %(default)s)")
     parser.add_argument("--directory", type=Path, default=ROOT / "dist", help="where it goes (default dist/)")
     options = parser.parse_args(arguments)
     print(build(options.directory, options.version))

@@ -117,6 +117,8 @@ def repository(tmp_path_factory):
     for name in ("constraints.txt", "pyproject.toml", "README.md", "LICENSE", "controller", "metrics", "qecs", "state"):
         copy = shutil.copytree if (ROOT / name).is_dir() else shutil.copy
         copy(ROOT / name, directory / name)
+    (directory / "deploy").mkdir()
+    shutil.copy(ROOT / "deploy" / "package_version.py", directory / "deploy")
     who = ("-c", "user.name=test", "-c", "user.email=test@localhost", "-c", "commit.gpgsign=false")
     for command in (("init", "--quiet"), ("add", "."), (*who, "commit", "--quiet", "-m", "x"), ("tag", TAG)):
         subprocess.run(["git", *command], cwd=directory, check=True, timeout=60)
@@ -203,9 +205,10 @@ def test_both_services_install_what_stands_at_the_tag(service, repository, tmp_p
     service.succeed(install, **path, **PIP)
     module_path = service.succeed("cd / && python -c 'import controller; print(controller.__file__)'", **path).stdout
     assert Path(module_path.strip()).is_relative_to(packages)
+    version = service.succeed(f"python {repository}/deploy/package_version.py", **path).stdout.strip()
     assert service.succeed("command -v iace && iace --version", **path).stdout.splitlines() == [
         str(environment / "bin" / "iace"),
-        "iace 2.0.0",
+        f"iace {version}",
     ]
 
 

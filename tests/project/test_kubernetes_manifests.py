@@ -5,7 +5,6 @@ import json
 import re
 import shutil
 import subprocess
-import tomllib
 from contextlib import closing
 
 import jsonschema
@@ -14,7 +13,7 @@ import yaml
 from kubernetes_server import definition_of, granted, problems
 from kubernetes_stage import SELECTOR, KubernetesStage
 from real_servers import binary
-from repository import ROOT
+from repository import ROOT, SERIES
 
 from controller.cli import _parser
 from controller.config import loader as configuration
@@ -75,8 +74,7 @@ def test_kustomization_names_every_file():
 def test_image_is_that_of_the_project():
     """The image has the project's version, and its user may write to the data directory."""
     (image,) = KUSTOMIZATION["images"]
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    assert (image["name"], image["newTag"]) == (CONTAINER["image"], project["version"])
+    assert (image["name"], image["newTag"]) == (CONTAINER["image"], f"{SERIES}.0")
     dockerfile = (ROOT / "Dockerfile").read_text(encoding="utf-8")
     security = POD["spec"]["securityContext"]
     assert f"USER {security['runAsUser']}:{security['runAsGroup']}\n" in dockerfile
@@ -299,7 +297,6 @@ def test_chart_fits_older_clusters_and_openshift(render):
 
 def test_version_is_that_of_the_project():
     """The image and the chart are released together."""
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text(encoding="utf-8"))
     values = yaml.safe_load((CHART / "values.yaml").read_text(encoding="utf-8"))
-    assert {chart["version"], chart["appVersion"], values["image"].partition(":")[2]} == {project["version"]}
+    assert {chart["version"], chart["appVersion"], values["image"].partition(":")[2]} == {f"{SERIES}.0"}

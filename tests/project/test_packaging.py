@@ -11,7 +11,7 @@ import zipfile
 from pathlib import Path, PurePosixPath
 
 import pytest
-from repository import ROOT
+from repository import ROOT, SERIES
 
 PACKAGES = ("controller", "metrics", "qecs", "state")
 
@@ -79,8 +79,9 @@ def test_the_wheel_holds_every_module_and_every_shipped_file(wheel_names):
 
 def test_the_wheel_holds_nothing_else(wheel_names):
     """The wheel contains no tests, benchmarks or documents."""
-    assert {name.parts[0] for name in wheel_names} == {*PACKAGES, "iace-2.0.0.dist-info"}
-    assert PurePosixPath("iace-2.0.0.dist-info/licenses/LICENSE") in wheel_names
+    (metadata,) = {name.parts[0] for name in wheel_names}.difference(PACKAGES)
+    assert re.fullmatch(rf"iace-{SERIES}\.\d{{14}}\S+\.dist-info", metadata)
+    assert PurePosixPath(metadata, "licenses", "LICENSE") in wheel_names
 
 
 def test_everything_that_is_asked_for_is_pinned():

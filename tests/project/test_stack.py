@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 import jsonschema
 import pytest
 import yaml
-from repository import ROOT
+from repository import ROOT, SERIES
 
 from controller.config import loader as configuration
 from controller.views.api.tokens import Role, TokenFile, TokenStatus
@@ -194,7 +194,7 @@ def test_every_service_can_do_little_harm(name):
     image, _, tag = service["image"].partition(":")
     assert re.fullmatch(r"\d+\.\d+" if image == "postgres" else r"v?\d+\.\d+\.\d+", tag)
     assert (image == "iace") == (name in OURS)
-    assert name not in OURS or tag == PROJECT["project"]["version"]
+    assert name not in OURS or tag == f"{SERIES}.0"
     assert re.fullmatch(r"[1-9]\d*:\d+", service["user"])
     assert service["read_only"] is True
     assert (service["cap_drop"], service["security_opt"]) == (["ALL"], ["no-new-privileges:true"])
@@ -458,6 +458,7 @@ def test_the_image_is_built_from_what_the_wheel_is_made_of():
     assert rules[1] == "*"
     assert sorted(rule[1:] for rule in rules if rule.startswith("!")) == sorted(copied)
     needed = {PROJECT["project"]["readme"], *PROJECT["project"]["license-files"]}
+    assert PROJECT["tool"]["hatch"]["version"]["path"] in copied
     assert {path.split("/")[0] for path in needed} <= set(copied)
 
 

@@ -14,7 +14,6 @@ import sys
 import tempfile
 import time
 from contextlib import closing, redirect_stderr, redirect_stdout
-from importlib.metadata import version
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -182,7 +181,8 @@ class Recorder:
             for server in run.daemon.nodes()[:1]:
                 self._screen(f"iace explain {server['node']}", explanation_screen(run.daemon.explain(server["node"])))
         text = "".join(f"{line}\n" for line in self.lines)
-        return _DATE.sub("", text).replace(str(run.directory), "DATA").replace(f"IACE {version('iace')}", "IACE")
+        text = re.sub(r"IACE \d+\.\d+ governs", "IACE governs", text)
+        return _DATE.sub("", text).replace(str(run.directory), "DATA")
 
     def _write(self, facts, sentence=""):
         self.lines.append(f"{self.run.second:3} {facts}" + (f": {sentence}" if sentence and self._wording else ""))

@@ -241,4 +241,5 @@ def _governed(state: Json) -> str:
     measured = f"last measured at {tables.past(state['time'])}" if _is_measured(state) else "not measured yet"
     phase = "" if state.get("system") == "fleet" else f"; {state.get('phase')}: {state.get('meaning')}"
     size = counted(int(state.get("nodes") or 0), vocabulary(str(state.get("system", ""))).node)
-    return f"IACE {state.get('version')} governs {size}{services}, {measured}{phase}"
+    series = ".".join(str(state.get("version")).split(".")[:2])  # the whole version would fill a third of the line
+    return f"IACE {series} governs {size}{services}, {measured}{phase}"
