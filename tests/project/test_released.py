@@ -17,6 +17,7 @@ import jsonschema
 import numpy as np
 import pytest
 from haproxy_server import HAProxyServer
+from nginx_stage import NginxServer
 from repository import ROOT, SHARED
 from waiting import until
 
@@ -24,8 +25,11 @@ from controller.cli import main
 from controller.config.loader import load
 from controller.fleet.balancers.settings import KINDS
 from controller.fleet.readmission_process import FILE_VERSION
+from controller.incidents.incident import read_incident
 from controller.system.format_version import read_document
 from controller.views.api.tokens import FILE, Role, TokenFile, TokenStatus
+from metrics.anomaly.detector import StreamingDetector
+from metrics.haru.autoregression import HarmonicAutoregression
 from metrics.store.activity_store import ActivityStore
 from metrics.store.spool import Outbox
 from metrics.store.sqlite import SqliteStore
@@ -35,9 +39,16 @@ from state.journal.records import NodeStatus
 from state.machine.event import Event, EventKind
 
 RELEASED = SHARED / "released"
-RELEASES = ("6d8effc", "b90c078", "344d1468", "f4ce911f")
+RELEASES = ("6d8effc", "b90c078", "344d1468", "f4ce911f", "75d583df")
 FIRST = RELEASED / RELEASES[0]
-DAEMONS = {"6d8effc": "6d8effc/govern-data"} | {release: f"{release}/fleet-data" for release in RELEASES[1:]}
+NGINX, HAPROXY = "75d583df/nginx", "75d583df/haproxy"  # that release has a folder for each balancer
+DAEMONS = {
+    "6d8effc": "6d8effc/govern-data",
+    **{release: f"{release}/fleet-data" for release in RELEASES[1:4]},
+    NGINX: f"{NGINX}/nginx-data",
+    HAPROXY: f"{HAPROXY}/haproxy-data",
+}
+DRAINED, LOWERED = "web/127.0.0.1:38757", "pair/127.0.0.1:39787"  # at that nginx
 
 pytestmark = pytest.mark.skipif(
     not (FIRST / "data.tar.gz").is_file(), reason="samples of earlier releases are not beside this checkout"
@@ -72,6 +83,8 @@ def test_every_sample_is_tested():
         ("b90c078/fleet-data/govern", 19, "aeb5bf00018232ac4e27657c94682d2a5dae26d2763983ed3e378fb6f64ce841"),
         ("344d1468/fleet-data/govern", 23, "55d47b5357061121b7b9de2931e18d7947fb3dd3925e2ff31a0898f0bdb50e6f"),
         ("f4ce911f/fleet-data/govern", 41, "489b5ec478f005310c6baf75c18beb48499470d66668db140d5b7de5e537c1c5"),
+        (f"{DAEMONS[NGINX]}/govern", 20, "6208dd73d6f7aad757f625d945228065701f3690b4b9064e16c5c04a7cf0424b"),
+        (f"{DAEMONS[HAPROXY]}/govern", 28, "1334cfba104c9b950b12784a6d92f49266588f5c763ac7e205546a2231b3e9ec"),
     ],
 )
 def test_a_journal_is_whole(stored, journal, events, tip):
@@ -81,7 +94,7 @@ def test_a_journal_is_whole(stored, journal, events, tip):
         assert opened.tip.hash == tip
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", RELEASES[:4])
 def test_a_journal_gets_the_new_number_with_its_first_new_event(stored, release):
     """Until then the release that wrote it can still use it; afterwards it refuses it, and misreads nothing."""
     with closing(Journal(stored / DAEMONS[release] / "govern" / "journal.db")) as journal:
@@ -98,6 +111,7 @@ def test_a_journal_gets_the_new_number_with_its_first_new_event(stored, release)
         ("b90c078", {"svc0001-s1": "policy", "svc0002-s4": "ops"}, "svc0000-s2"),
         ("344d1468", {"web/web3": "policy", "api/app4": "policy"}, "web/web1"),
         ("f4ce911f", {"web/web3": "policy", "pair/two": "policy"}, "web/web1"),
+        (NGINX, {DRAINED: "policy", LOWERED: "policy"}, "web/127.0.0.1:38263"),
     ],
 )
 def test_a_fleets_daemon_knows_its_isolations_and_exemptions(stored, release, isolated, exempt):
@@ -116,6 +130,10 @@ def test_a_daemon_goes_on_with_what_its_operators_had_decided(stored):
     assert fourth.nodes["pair/two"].weight_share == 0.04
     assert fourth.nodes["web/web6"].status is NodeStatus.PROBATION
     assert list(fourth.requests) == ["api/app4"]
+    at_nginx, at_haproxy = state_of(stored, NGINX), state_of(stored, HAPROXY)
+    assert at_nginx.nodes[LOWERED].weight_share == 0.12
+    assert list(at_nginx.requests) == ["api/127.0.0.1:44227"]
+    assert at_haproxy.nodes["web/web6"].status is NodeStatus.PROBATION
 
 
 @pytest.mark.parametrize(
@@ -126,6 +144,7 @@ def test_a_daemon_goes_on_with_what_its_operators_had_decided(stored):
         ("b90c078/fleet-data/govern", "error_ratio", 95, 0.0018027045414551024),
         ("344d1468/fleet-data/govern", "error_ratio", 94, None),
         ("f4ce911f/fleet-data/govern", "error_ratio", 129, None),
+        (f"{DAEMONS[NGINX]}/govern", "error_ratio", 89, None),
     ],
 )
 def test_telemetry_is_whole(stored, store, kpi, count, first):
@@ -136,13 +155,15 @@ def test_telemetry_is_whole(stored, store, kpi, count, first):
     assert first is None or samples[0].value == first
 
 
-@pytest.mark.parametrize(("release", "servers"), [("344d1468", 10), ("f4ce911f", 14)])
+@pytest.mark.parametrize(("release", "servers"), [("344d1468", 10), ("f4ce911f", 14), (NGINX, 14), (HAPROXY, 8)])
 def test_the_recorded_counters_are_whole(stored, release, servers):
-    """Every server is there with its requests."""
+    """Every server is there with its requests, except the one that a person has taken out of nginx."""
     activities = list(ActivityStore(stored / DAEMONS[release] / "servers.db", np.inf).read(0.0, 2e9))
     assert len(activities) > 60
     assert {len(activity.servers) for activity in activities} == {servers}
-    assert sum(np.nansum(activity.counts, axis=0) for activity in activities).all()
+    counted = sum(np.nansum(activity.counts, axis=0) for activity in activities)
+    idle = [server for server, count in zip(activities[0].servers, counted, strict=True) if not count]
+    assert idle == (["web/127.0.0.1:39123"] if release == NGINX else [])
 
 
 def test_waiting_points_reach_influxdb(stored):
@@ -153,7 +174,7 @@ def test_waiting_points_reach_influxdb(stored):
     assert len(sent) == 304
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", [*RELEASES[:4], NGINX])
 def test_a_token_is_still_an_operators(stored, release):
     """Tokens remain valid after an upgrade."""
     token = (stored / release / "ops.token").read_text(encoding="utf-8").strip()
@@ -170,17 +191,44 @@ def test_the_balancer_of_an_ended_daemon_is_known(stored):
 
 
 @pytest.mark.proof
-def test_lowered_weights_are_restored_from_the_saved_notes(stored, tmp_path_factory, need_programs):
+@pytest.mark.parametrize(("release", "raised"), [("f4ce911f", 50), (HAPROXY, 20)])
+def test_lowered_weights_are_restored_from_the_saved_notes(release, raised, stored, tmp_path_factory, need_programs):
     """At a HAProxy that has lost IACE's variables, `iace release --all` brings back the original weights."""
     need_programs("haproxy")
-    data_dir, backends = stored / DAEMONS["f4ce911f"], {"pair": {"one": "127.0.0.1:1", "two": "127.0.0.1:1"}}
+    data_dir, backends = stored / DAEMONS[release], {"pair": {"one": "127.0.0.1:1", "two": "127.0.0.1:1"}}
     with HAProxyServer(tmp_path_factory.mktemp("h"), backends) as haproxy:
-        haproxy.ask("set server pair/one weight 50")
+        haproxy.ask(f"set server pair/one weight {raised}")
         name = hashlib.sha256(haproxy.socket.encode()).hexdigest()[:12]
         (data_dir / "weights-77692834eea7.json").rename(data_dir / f"weights-{name}.json")
         (data_dir / "govern" / "balancer.json").unlink()  # it names another HAProxy
         assert main(["release", "--all", "--haproxy", haproxy.socket, "--data-dir", str(data_dir)]) == 0
         assert [haproxy.ask(f"get weight pair/{server}") for server in ("one", "two")] == ["1 (initial 1)"] * 2
+
+
+@pytest.mark.proof
+def test_the_marks_in_the_files_of_nginx_are_released(stored, tmp_path_factory):
+    """`iace release --all` leaves the file as it was, with a person's own drain."""
+    sample, data_dir = stored / NGINX, stored / DAEMONS[NGINX]
+    nginx = NginxServer(tmp_path_factory.mktemp("n"), (sample / "upstreams.conf").read_text())
+    nginx.edit("http://shop", "http://web", nginx.config)
+    shutil.copytree(sample / ".iace-nginx", nginx.config.with_name(".iace-nginx"))
+    locks = nginx.config.parent.glob(".iace-nginx/*.json")
+    for file in (sample / "iace.toml", data_dir / "govern" / "balancer.json", *locks):
+        file.write_text(file.read_text().replace("/srv/shop", str(nginx.config.parent)))
+    with nginx:
+        assert main(["release", "--all", "--config", str(sample / "iace.toml"), "--data-dir", str(data_dir)]) == 0
+    assert nginx.upstreams.read_bytes() == (sample / "upstreams.conf.before").read_bytes()
+
+
+def test_saved_models_are_restored(stored):
+    """The forecaster continues its sine and its constant, and the detector has its learned state."""
+    forecaster, detector = HarmonicAutoregression(series=2, inputs=1), StreamingDetector(series=2)
+    with np.load(stored / "75d583df/forecaster.npz") as arrays:
+        forecaster.restore(dict(arrays))
+    assert forecaster.forecast(5).mean == pytest.approx([0.95, 5.0], abs=0.05)
+    with np.load(stored / "75d583df/detector.npz") as arrays:
+        detector.restore(dict(arrays))
+        assert np.array_equal(detector.state()["rows"], arrays["rows"])
 
 
 def test_a_ledger_goes_on_from_its_last_block(stored, tmp_path):
@@ -196,7 +244,7 @@ def test_a_ledger_goes_on_from_its_last_block(stored, tmp_path):
     [
         ("report", "report.json", RELEASES),
         ("proposal", "proposals/*.json", RELEASES[:1]),
-        ("canary", "canary.json", RELEASES[3:]),
+        ("canary", "canary.json", RELEASES[3:4]),
         ("backtest", "backtest.json", RELEASES[3:]),
     ],
 )
@@ -204,7 +252,7 @@ def test_reports_fit_the_published_schemas(stored, schema, pattern, releases):
     """A program that reads reports by the schema reads those of earlier releases, too."""
     validator = jsonschema.Draft202012Validator(json.loads((ROOT / "docs" / f"{schema}.schema.json").read_text()))
     for release in releases:
-        documents = list((stored / release).glob(f"*report*/{pattern}"))
+        documents = list((stored / release).glob(f"**/*report*/{pattern}"))
         assert documents
         for document in documents:
             validator.validate(json.loads(document.read_text(encoding="utf-8")))
@@ -220,7 +268,7 @@ def test_proposals_are_still_proven_by_their_journal(stored, report, run, capsys
         assert "chain whole" in capsys.readouterr().out
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", DAEMONS)
 def test_a_configuration_is_read_without_a_complaint(stored, release, monkeypatch):
     """iace.toml needs no change after an upgrade."""
     monkeypatch.chdir(stored / release)
@@ -261,3 +309,33 @@ def test_an_old_drain_is_explained_and_saved(stored, release, capsys, tmp_path):
     assert (answer["event"]["seq"], answer["finding"], answer["saved"]["was_recorded"]) == (drain.seq, None, False)
     assert answer["decision"] == "drain"
     assert answer["saved"]["replayed"]["at_s"] == pytest.approx(drain.event.at_s, abs=3)  # it had other tests
+
+
+@pytest.mark.parametrize(("server", "at", "decision"), [(DRAINED, "17", "drain"), (LOWERED, "27", "lower_weight")])
+def test_a_recorded_incident_is_explained_and_saved(stored, server, at, decision, capsys, tmp_path):
+    """Its counts come from the recorded incident, without servers.db."""
+    data_dir, file = stored / DAEMONS[NGINX], tmp_path / "incident.json"
+    (data_dir / "servers.db").unlink()
+    options = ["--data-dir", str(data_dir), "--format", "json", "--save", str(file)]
+    with mock.patch("time.time", return_value=4e9):
+        assert main(["explain", server, "--at", f"2026-12-30T03:36:{at}Z", *options]) == 0
+    answer = json.loads(capsys.readouterr().out)
+    assert (answer["decision"], answer["saved"]["was_recorded"]) == (decision, True)
+    assert answer.keys() >= json.loads((stored / NGINX / "explain.json").read_text()).keys()
+    assert read_incident(file).server == server
+
+
+def test_a_saved_incident_is_read(stored):
+    """It has its server, its decision and its counts."""
+    incident = read_incident(stored / NGINX / "incident.json.gz")
+    assert (incident.server, incident.expected.decision) == (DRAINED, "drain")
+    assert len(incident.ticks) >= 38
+
+
+def test_a_log_in_the_format_that_was_recommended_is_judged(stored, capsys):
+    """All lines are read, the answer is the same, and its fields stay."""
+    released = json.loads((stored / NGINX / "log-report/backtest.json").read_text())["log"]
+    assert main(["backtest", "--from", str(stored / NGINX / "access.log.gz"), "--format", "json"]) == 0
+    log = json.loads(capsys.readouterr().out)["log"]
+    assert log.keys() >= released.keys()
+    assert (log["lines"], log["answer"]) == (released["lines"], "server")

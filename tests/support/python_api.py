@@ -54,16 +54,21 @@ def differences(released, value):
             problems.append(f"{name} is gone")
         elif parameters != "":
             member = value if name == "()" else getattr(value, name)
-            function = vars(member).get("__init__") if inspect.isclass(member) else member
-            forms = [_listed(signature) for signature in getattr(function, "signatures", ())]
-            forms = [form[1:] for form in forms] if inspect.isclass(member) else forms
-            if not any(_accepts(form, parameters) for form in forms or [_parameters(member)]):
+            if not any(_accepts(form, parameters) for form in _forms(member)):
                 problems.append(f"{name} does not accept {parameters}")
     return problems
 
 
 def _parameters(function):
-    return _listed(inspect.signature(function))
+    return _forms(function)[0]
+
+
+def _forms(member):
+    """The ways to call a class or function: today's first, then that of an earlier release if it differs."""
+    function = vars(member).get("__init__") if inspect.isclass(member) else member
+    forms = [_listed(signature) for signature in getattr(function, "signatures", ())]
+    forms = [form[1:] for form in forms] if inspect.isclass(member) else forms
+    return forms or [_listed(inspect.signature(member))]
 
 
 def _listed(signature):
