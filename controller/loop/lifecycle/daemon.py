@@ -417,18 +417,20 @@ class Daemon(DaemonQueries):
             return
         if runner.loop.governor.state.probes and runner.checks is None:
             runner.undo_probes()
+        previous_s = self._time.now_s
         for tick in runner.loop.tick():
             self._ticked_s, self._attempts = self._clock.monotonic_s(), 0
             runner.advance(tick)
             self._ticked_s = self._clock.monotonic_s()  # this time does not count as silence of the plant
-        self._sync_calendar()
+        self._sync_calendar(is_measured=self._time.now_s > previous_s)
         if self._is_silent(runner):
             raise errors.PlantUnavailableError(f"there were no new measurements for {self._patience_s(runner):g} s")
 
-    def _sync_calendar(self) -> None:
+    def _sync_calendar(self, *, is_measured: bool = True) -> None:
         """Adjust the conversion of plant time to wall-clock time, since plant seconds may be longer or shorter."""
         now_s = time.time()
-        self._record.calendar.note(self._time.now_s - RESTART_S, now_s - RESTART_S)  # the latest sample is from now
+        if is_measured:  # the latest sample is from now; an older one must keep its time
+            self._record.calendar.note(self._time.now_s - RESTART_S, now_s - RESTART_S)
         self._record.calendar.ahead_s = self._steady.now_s() - now_s
 
     def _connect(self) -> PhaseRunner | None:
