@@ -34,7 +34,8 @@ def run_module(directory, *arguments):
 
 def runbook_folders(directory):
     groups = yaml.safe_load((directory / "alerts.yml").read_text(encoding="utf-8"))["groups"]
-    return {rule["annotations"]["runbook_url"].rpartition("/")[0] for group in groups for rule in group["rules"]}
+    alerts = [rule for group in groups for rule in group["rules"] if "alert" in rule]
+    return {alert["annotations"]["runbook_url"].rpartition("/")[0] for alert in alerts}
 
 
 def test_every_module_that_the_manual_offers_is_listed():
