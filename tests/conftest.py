@@ -28,7 +28,7 @@ from proofs import (  # noqa: F401 - hooks that pytest finds here
 from served import served_qecs
 from waiting import until
 
-from controller.loop.phases.transaction_security import ChainAudit
+from controller.loop.phases.chain_audit import ChainAudit
 from controller.views.report.run_record import Recorded, RunRecord
 from metrics.assessment import Anomaly
 from metrics.kpi import CATALOGUE

@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 from metrics.shell_text import iace_command
 from metrics.store.writer import StoreAccounts
 
+LEDGER_PREFIX = "ledger."  # of the names of its checks
+
 
 @dataclass(frozen=True, slots=True)
 class NodeSample:
@@ -121,6 +123,40 @@ class ProblemSample:
 
 
 @dataclass(frozen=True, slots=True)
+class RepeatedChecks:
+    """The checks of phases I and II that are repeated on a QECS cluster; one without a current result is left out.
+
+    Attributes:
+        passed: the names of those that passed in the latest round.
+        failures: what is wrong, by the name of the check.
+        audited_height: the ledger's latest block that was audited; None before the first audit.
+        rechecked_height: the block that the recheck of older ones has reached; None likewise.
+    """
+
+    passed: tuple[str, ...] = ()
+    failures: Mapping[str, str] = field(default_factory=dict)
+    audited_height: int | None = None
+    rechecked_height: int | None = None
+
+    @property
+    def failed(self) -> Mapping[str, float]:
+        """1 for each check that has failed, and 0 for each that has passed."""
+        return dict.fromkeys(self.passed, 0.0) | dict.fromkeys(self.failures, 1.0)
+
+    @property
+    def ledger_failures(self) -> Mapping[str, str]:
+        """The failures of the ledger's checks."""
+        return {name: text for name, text in self.failures.items() if name.startswith(LEDGER_PREFIX)}
+
+    @property
+    def ledger_damaged(self) -> float | None:
+        """1 if the ledger is damaged, 0 if its latest audit has found nothing; None without a current one."""
+        if self.ledger_failures:
+            return 1.0
+        return 0.0 if any(name.startswith(LEDGER_PREFIX) for name in self.passed) else None
+
+
+@dataclass(frozen=True, slots=True)
 class Durations:
     """Histogram of durations since the start.
 
@@ -193,6 +229,7 @@ class ExportSnapshot:
         started_s: Unix time at which the process of a daemon or standby started; None for a run.
         exit_code: exit code of the run; None until it has ended.
         build: build information, such as the version.
+        checks: the repeated checks of a QECS cluster.
     """
 
     state: str
@@ -250,6 +287,7 @@ class ExportSnapshot:
     config_refused: str | None = None
     exit_code: int | None = None
     build: Mapping[str, str] = field(default_factory=dict)
+    checks: RepeatedChecks = field(default_factory=RepeatedChecks)
 
     # Metrics that are no field of their own, by their labels.
 

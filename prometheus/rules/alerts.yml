@@ -233,6 +233,32 @@ groups:
           command: 'iace explain IaceSourceMissing'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceSourceMissing.md'
       # In a fleet, and while a KPI breaks its limit, other alerts say what is wrong.
+      - alert: IaceLedgerDamaged
+        expr: |-
+          iace_ledger_damaged{job="iace"} == 1
+        for: 0s
+        keep_firing_for: 5m
+        labels:
+          severity: 'critical'
+          scope: 'ledger'
+        annotations:
+          summary: 'The ledger is damaged, so its balances cannot be trusted.'
+          description: 'The audit of {{ $labels.instance }} has found a fork, a changed block, wrong sums or wash trades.'
+          command: 'iace explain IaceLedgerDamaged'
+          runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceLedgerDamaged.md'
+      - alert: IaceClusterCheckFailed
+        expr: |-
+          iace_check_failed{job="iace",check!~"ledger[.].*"} == 1
+        for: 0s
+        keep_firing_for: 1m
+        labels:
+          severity: 'critical'
+          scope: 'plant'
+        annotations:
+          summary: 'A module of the cluster is offline, or its stream of ticks is broken.'
+          description: 'The cluster of {{ $labels.instance }} has failed the check {{ $labels.check }} three times in a row.'
+          command: 'iace explain IaceClusterCheckFailed'
+          runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceClusterCheckFailed.md'
       - alert: IaceAnomaly
         expr: |-
           kpi_severity:iace_anomalies:increase5m{job="iace",severity="warning"} > 0

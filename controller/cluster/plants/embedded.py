@@ -194,7 +194,7 @@ class EmbeddedPlant(Plant):
 
     def blocks(self, start: int, limit: int) -> Sequence[Mapping[str, object]]:
         """Up to `limit` blocks from height `start` on, in the format of `GET /ledger/blocks`."""
-        with self.host.lock:
+        with self.host.lock, _translated("to read blocks"):
             blocks = self.host.cluster.ledger.blocks(start, limit)
         return [block.to_dict() for block in blocks]
 

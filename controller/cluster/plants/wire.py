@@ -185,12 +185,14 @@ def read_ledger(tips: Fields) -> LedgerState:
         summary.whole(name, -WHOLE_MAX) for name in ("supply", "supply_genesis", "supply_nodes", "supply_guests")
     )
     tip_of = tips.indices("tip_of", len(nodes), len(distinct)).tolist()
+    tip = _tip(summary.fields("tip"))
     return LedgerState(
-        tip=_tip(summary.fields("tip")),
+        tip=tip,
         supply=supply,
         supply_genesis=supply_genesis,
         balances_total=of_nodes + of_guests,
         node_tips={NodeId(node): distinct[index] for node, index in zip(nodes, tip_of, strict=True)},
+        last_tick=summary.whole("last_tick") if "last_tick" in summary.values else tip.height,
     )
 
 

@@ -3,7 +3,7 @@
 import threading
 from collections.abc import Callable
 
-from controller.loop.loop import Loop
+from controller.loop.loop import Loop, ProcessedTick
 from controller.loop.phases.session import Ticking
 from controller.system.clock import Clock
 from metrics import errors
@@ -48,6 +48,7 @@ class Driver:
         unavailable_s: float,
         deadline_s: float,
         before_tick: Callable[[], None] = lambda: None,
+        monitor: Callable[[ProcessedTick], None] = lambda _: None,
     ) -> None:
         """Begin a lifecycle.
 
@@ -57,8 +58,10 @@ class Driver:
             unavailable_s: how long the plant may go without a new tick.
             deadline_s: wall time after which the run is stopped.
             before_tick: called before the lifecycle receives a tick.
+            monitor: receives each tick before the lifecycle does.
         """
         self._loop, self._lifecycle, self._before_tick = loop, lifecycle, before_tick
+        self._monitor = monitor
         self._unavailable_s, self._silent_s = unavailable_s, 0.0  # `_silent_s` is the observed time without a tick
         self._looked_s = self._clock.monotonic_s()
         self._ends_s = self._looked_s + deadline_s
@@ -107,6 +110,7 @@ class Driver:
             if tick is None:
                 break
             self._before_tick()
+            self._monitor(tick)
             self._lifecycle.send(tick)
             self._silent_s, self._looked_s = 0.0, self._clock.monotonic_s()  # this time does not count as silence
         # End the run after several observations without a tick; a suspension of this machine counts only once.

@@ -13,7 +13,7 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -57,10 +57,12 @@ from state.status import Status
 
 if TYPE_CHECKING:
     from controller.cluster.plants.embedded import EmbeddedPlant, Scenario
+    from controller.loop.phases.monitoring import ClusterMonitor
 
 HISTORY_VALUES_MAX = 50_000  # nodes times ticks, which a daemon reads before it begins to observe
 BODIES_MAX = 3600  # an hour of an embedded plant's transactions
 PLANT_NOTE = "plant"
+AUDIT_NOTE = "ledger_audit"
 LOST = "the plant was lost"
 CHECK_TURN_S = 0.5  # a longer check is interrupted for a tick and for commands
 
@@ -114,6 +116,7 @@ class PlantConnection:
         interrupted: why governing was interrupted.
         readmission: readmits drained servers after the end of this process; None if it drains none.
         recorder: keeps the counts behind a fleet's decisions; None for other plants.
+        monitor: repeats the checks of a QECS cluster; None for other plants.
         next_epoch: returns a fencing epoch above the given one.
     """
 
@@ -150,6 +153,15 @@ class PlantConnection:
         self.recorder: IncidentRecorder | None = None
         if job.config.plant.kind == "fleet":
             self.recorder = IncidentRecorder(directory, job.config, lambda: self.plant.service_settings())  # noqa: PLW0108 - there is no adapter yet
+        self.monitor = self._new_monitor() if job.config.plant.kind in ("embedded", "http") else None
+
+    def _new_monitor(self) -> ClusterMonitor:
+        from controller.loop.phases.monitoring import ClusterMonitor  # noqa: PLC0415 - fleets do not load it
+
+        if not self._is_daemon:
+            return ClusterMonitor(self.record, self.console)
+        store = partial(self.journal.note, AUDIT_NOTE)
+        return ClusterMonitor(self.record, self.console, self.journal.noted(AUDIT_NOTE), store)
 
     @cached_property
     def _adapter(self) -> Plant:
@@ -224,7 +236,9 @@ class PlantConnection:
         self._require_same(info)
         epoch = epoch or self._lead(config)
         self.time.rebase()
-        runner = PhaseRunner(self.session(config, info, epoch))
+        if self.monitor is not None:
+            self.monitor.interrupt()
+        runner = PhaseRunner(self.session(config, info, epoch), monitor=self.monitor)
         cause, self.interrupted = "start" if state.phase is Phase.IDLE else self.interrupted, RESTART
         facts = {**start_facts(runner.session), "reason": "the plant is back" if cause == LOST else cause}
         if not again:
@@ -312,6 +326,7 @@ class PlantConnection:
             recovering=recovering,
             daemon=is_daemon,
             turn_s=CHECK_TURN_S if is_daemon else math.inf,
+            auditor=None if self.monitor is None else self.monitor.auditor,
         )
 
     def clear_up(self, runs: Iterable[cleanup.Leftover], epoch: int, name: str) -> bool:
@@ -415,6 +430,10 @@ class PlantConnection:
             leader=leader,
             earlier=earlier,
         )
+        if self.monitor is not None:
+            checks = self.monitor.checks()
+            is_current = loop is not None and leader and values.plant_up is not False
+            values = replace(values, checks=checks if is_current else replace(checks, passed=()))
         if self._is_daemon and self.plant_clock is self.virtual and values.received_s is not None:
             return replace(values, received_s=self.virtual.advanced_at)
         return values
@@ -472,6 +491,7 @@ class PhaseRunner:
 
     session: Session  # shared by the phases
     checks: Ticking[None] | None = None  # the checks in progress; None while none may run
+    monitor: ClusterMonitor | None = None  # repeats checks after their phase
 
     @property
     def loop(self) -> Loop:
@@ -479,7 +499,9 @@ class PhaseRunner:
         return self.session.loop
 
     def advance(self, tick: ProcessedTick) -> None:
-        """Continue the checks after a tick; an operator's pause aborts them."""
+        """Continue the checks after a tick; an operator's pause aborts those of a phase."""
+        if self.monitor is not None:
+            self.monitor.advance(self.session, tick)
         if self.loop.governor.state.pause is not None:
             self.abandon()
             return

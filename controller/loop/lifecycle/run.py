@@ -11,6 +11,7 @@ import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from controller.cluster.proposals.builder import clear
@@ -147,6 +148,7 @@ class _Run:
             unavailable_s=info.patience_s(config.plant.unavailable_s),
             deadline_s=self._deadline_s,
             before_tick=faults.tick,
+            monitor=(lambda _: None) if connection.monitor is None else partial(connection.monitor.advance, session),
         )
         if info.real_time:
             self._drive_in_real_time(driver)
@@ -251,6 +253,8 @@ class _Run:
             self._ended(result)
             session.loop.submit(PhaseEnded(result))
             if result.verdict is not PhaseVerdict.PASSED:
+                if phase is Phase.PHASE_III:
+                    yield from self._check_again(session)
                 faults.end()
                 return
         if self._config.plant.kind == "replay":
@@ -260,19 +264,35 @@ class _Run:
         crash_report.fail_if_asked()
         faults.begin(Phase.GOVERNING)
         yield from self._govern(session)
-        self._console.phase_started(Phase.PHASE_IV)
-        self._ended((yield from improvement(session, self._job.report_dir / PROPOSALS, self._job.command)))
+        if not self._is_ledger_damaged:
+            self._console.phase_started(Phase.PHASE_IV)
+            self._ended((yield from improvement(session, self._job.report_dir / PROPOSALS, self._job.command)))
+        yield from self._check_again(session)
         self._final = final_facts(self._record, session.loop.governor, self._config, session.loop)
         faults.end()
+
+    @property
+    def _is_ledger_damaged(self) -> bool:
+        return self._connection.monitor is not None and self._connection.monitor.is_ledger_damaged
+
+    def _check_again(self, session: Session) -> Ticking[None]:
+        """Repeat the checks of phases I and II, so that the verdict includes the last tick."""
+        if self._connection.monitor is not None:
+            yield from self._connection.monitor.finish(session)
 
     def _ended(self, result: PhaseResult) -> None:
         self._record.phases.append(result)
         self._console.phase_ended(result)
 
     def _govern(self, session: Session) -> Ticking[None]:
-        """The governing window, and the time after it in which actions in flight are completed."""
+        """The governing window, and the time after it in which actions in flight are completed.
+
+        A damaged ledger closes the window early.
+        """
         try:
             for _ in range(self._config.schedule.ticks):
+                if self._is_ledger_damaged:
+                    break
                 yield
         except errors.RecordingEndedError as ended:
             self._console.say(f"{ended}, which ends the governing window")

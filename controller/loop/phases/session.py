@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, replace
 from itertools import pairwise
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from controller.config.rules import CLUSTER_NODES_MIN
 from controller.config.settings import Config
@@ -23,6 +23,9 @@ from metrics.store.rollups import Store
 from metrics.store.writer import NS_PER_S, StoreWriter
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.machine.event import Phase
+
+if TYPE_CHECKING:  # fleets have no ledger
+    from controller.loop.phases.ledger_audit import LedgerAuditor
 
 Result = TypeVar("Result")
 Ticking = Generator[None, ProcessedTick, Result]
@@ -49,6 +52,7 @@ class Session:
     daemon: bool = False  # True under `iace govern`
     # real time that a check may take before it must let a tick pass: a daemon has waiting commands
     turn_s: float = math.inf
+    auditor: "LedgerAuditor | None" = None  # continues the audit of Phase II afterwards
 
     def offers(self, capability: Capability) -> bool:
         """Whether the plant has a capability."""

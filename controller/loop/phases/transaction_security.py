@@ -1,221 +1,20 @@
-"""Audits the plant's ledger by recomputing it, block by block, from the published byte format.
+"""Phase II: probes and loads the live ledger, audits all of it, and judges entropy and action cost."""
 
-This is deliberately a second implementation, since an audit with the audited party's code proves nothing. It uses only
-the format that QECS publishes for `GET /ledger/blocks`, and does not depend on how the ledger is stored.
-
-- header hash = SHA-256(0x02 ‖ JSON of the header with sorted keys and no white space);
-- leaf hash = SHA-256(0x00 ‖ leaf), inner node = SHA-256(0x01 ‖ left ‖ right), an odd last node moves up (RFC 6962);
-- tick numbers of tick blocks increase, and a commit has the number of the tick before it;
-- genesis and tick blocks: a leaf for each cluster, little-endian int64; commit blocks: one leaf, the entry's text;
-- a tick's commit pays 1000 and burns 5; a single transaction burns half of its hundredth;
-- emission is at most 0.0103·R·S0 + carry, R = α·max(0, ln(C_30/GT))/φ, and the unused rest is the next carry.
-
-Source: docs/qecs/model.md section 1.
-"""
-
-import hashlib
-import json
 import math
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from enum import StrEnum
-from typing import Any
-
-import numpy as np
-from numpy.typing import NDArray
+from dataclasses import replace
 
 from controller.loop.loop import ProcessedTick
+from controller.loop.phases.chain_audit import AMOUNT
+from controller.loop.phases.ledger_audit import LEDGER_CHECKS, LedgerAuditor
 from controller.loop.phases.session import Session, Ticking, judged, ticks
-from controller.loop.plants.plant import CommitAnswer, LedgerState
+from controller.loop.plants.plant import CommitAnswer
 from metrics.errors import PlantError
 from metrics.observation import Capability, NodeId
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor_inputs import ProbeEnded, ProbeIntended
 from state.machine.event import Phase
-
-AMOUNT = 1000
-BURN = 5
-EMISSION_RATE = 0.0103
-ALPHA_MAX = 2.0
-ENTRY_MAX = 10**12  # so that no sum over a million nodes and no price exceeds 64 bits
-GOLDEN_RATIO = (1 + math.sqrt(5)) / 2
-COLUMNS = ("committed", "paid", "received", "emitted", "burned")
-TOLERANCE_TOKENS = 1e-6
-TOLERANCE_RELATIVE = 1e-9  # log differs in its last bit between processors
-FINDINGS_MAX = 20
-_CANONICAL = json.JSONEncoder(sort_keys=True, separators=(",", ":"), allow_nan=False)
-
-
-class Claim(StrEnum):
-    """The claims about a chain, each audited separately."""
-
-    CHAIN = "chain"
-    ROOTS = "roots"
-    SUPPLY = "supply"
-    BURN = "burn"
-    EMISSION = "emission"
-
-
-@dataclass(slots=True)
-class ChainAudit:
-    """An audit in progress: blocks are added in order from genesis on, findings are collected by claim."""
-
-    # sentences by claim, at most `FINDINGS_MAX` each
-    findings: dict[Claim, list[str]] = field(default_factory=lambda: {claim: [] for claim in Claim})
-    blocks: int = 0  # blocks audited
-    bodies: int = 0  # blocks that still had a body, and so could be recomputed
-    tip: tuple[int, str] = (-1, "0" * 64)  # height and hash of the last block
-    supply: int = 0  # supply after the last block
-    supply_genesis: int = 0  # supply after the first block
-    _bounds: list[int] = field(default_factory=list)
-    _carry: float = 0.0
-    _tick: int = 0
-
-    def feed(self, block: Mapping[str, Any]) -> None:
-        """Audit one block; an unreadable block is a finding against the chain."""
-        height = self.tip[0] + 1
-        try:
-            self._audit(height, block["header"], str(block["hash"]), block.get("body"))
-        except (LookupError, TypeError, ValueError, ArithmeticError, AttributeError, RecursionError) as error:
-            self._find(Claim.CHAIN, height, f"cannot be read: {type(error).__name__} {error}")
-            self.tip = (height, str(block.get("hash")))
-        self.blocks += 1
-
-    def _audit(self, height: int, header: Mapping[str, Any], digest: str, body: Mapping[str, Any] | None) -> None:
-        self._chain(height, header, digest)
-        if body is not None:
-            self.bodies += 1
-            self._body(height, header, body)
-        self._supply(height, header)
-        if header["kind"] == "tick":
-            self._emission(height, header, body)
-        elif header["emission"] != 0:
-            self._find(Claim.EMISSION, height, f"a {header['kind']} block mints {header['emission']}")
-        self.tip = (height, digest)
-        self.supply = _whole(header, "supply")
-
-    def _chain(self, height: int, header: Mapping[str, Any], digest: str) -> None:
-        if header["height"] != height:
-            self._find(Claim.CHAIN, height, f"states height {header['height']}")
-        if header["previous_hash"] != self.tip[1]:
-            self._find(Claim.CHAIN, height, "does not continue the previous block")
-        if hashlib.sha256(b"\x02" + _CANONICAL.encode(header).encode("ascii")).hexdigest() != digest:
-            self._find(Claim.CHAIN, height, "its hash does not match its header")
-        kind, tick = header["kind"], _whole(header, "tick")
-        if kind not in (("genesis",) if height == 0 else ("tick", "commit")):
-            self._find(Claim.CHAIN, height, f"a {kind} block is not allowed here")
-        if (height and tick < self._tick + (kind == "tick")) or (kind == "commit" and tick != self._tick):
-            self._find(Claim.CHAIN, height, f"tick {tick} cannot follow tick {self._tick}")
-        self._tick = tick
-
-    def _body(self, height: int, header: Mapping[str, Any], body: Mapping[str, Any]) -> None:
-        kind = header["kind"]
-        if kind == "genesis":
-            self._bounds = _whole_column(body, "cluster_bounds").tolist()
-            balances = _whole_column(body, "balances", self._bounds[-1])
-            leaves = [balances[a:b].tobytes() for a, b in self._spans()]
-            self._expect(Claim.SUPPLY, height, "supply", header["supply"], int(balances.sum()))
-        elif kind == "tick":
-            flows = np.array([_whole_column(body, name, self._bounds[-1]) for name in COLUMNS])
-            leaves = [flows[:, a:b].tobytes() for a, b in self._spans()]
-            self._flows(height, header, flows)
-        else:
-            leaves = [str(body["entry"]).encode()]
-            self._entry(height, header, json.loads(body["entry"]))
-        if _merkle_root(leaves) != header["root"]:
-            self._find(Claim.ROOTS, height, "its Merkle root does not match its entries")
-
-    def _flows(self, height: int, header: Mapping[str, Any], flows: NDArray[np.int64]) -> None:
-        """Compare the flows of a tick, int64[5, N] with the rows of `COLUMNS`, with each other and with the header."""
-        committed, paid, received, emitted, burned = flows.sum(axis=1).tolist()
-        self._expect(Claim.SUPPLY, height, "received", received, paid - burned)
-        self._expect(Claim.EMISSION, height, "emission", header["emission"], emitted)
-        self._expect(Claim.BURN, height, "burn", header["burn"], BURN * committed)
-        of_node = dict(zip(COLUMNS, flows, strict=True))
-        if not np.array_equal(of_node["burned"], BURN * of_node["committed"]):
-            self._find(Claim.BURN, height, f"a node burned other than {BURN} tokens a commit")
-        if not np.array_equal(of_node["paid"], AMOUNT * of_node["committed"]):
-            self._find(Claim.SUPPLY, height, f"a node paid other than {AMOUNT} tokens a commit")
-
-    def _entry(self, height: int, header: Mapping[str, Any], entry: Mapping[str, Any]) -> None:
-        amount = _whole(entry, "amount")
-        fee = amount // 100
-        for name, stated in (("burn", header["burn"]), ("burned", entry["burned"])):
-            self._expect(Claim.BURN, height, name, stated, fee // 2)
-        self._expect(Claim.SUPPLY, height, "fee", entry["fee"], fee)
-        self._expect(Claim.SUPPLY, height, "credited", entry["credited"], amount - fee // 2)
-
-    def _supply(self, height: int, header: Mapping[str, Any]) -> None:
-        supply, emission, burn = (_whole(header, name) for name in ("supply", "emission", "burn"))
-        if burn < 0:
-            self._find(Claim.BURN, height, f"burns {burn}, which mints")
-        if height == 0:
-            self.supply_genesis = supply
-        else:
-            self._expect(Claim.SUPPLY, height, "supply", supply, self.supply + emission - burn)
-
-    def _emission(self, height: int, header: Mapping[str, Any], body: Mapping[str, Any] | None) -> None:
-        names = ("coherence_30", "gas_target", "supply_genesis", "alpha", "carry")
-        coherence, target, genesis, alpha, carry = (float.fromhex(header[name]) for name in names)
-        if not (
-            0.0 <= coherence <= 1.0 + TOLERANCE_RELATIVE
-            and 0.0 < target <= 1.0 + TOLERANCE_RELATIVE
-            and 0.0 <= alpha <= ALPHA_MAX
-            and math.isfinite(carry)
-        ):
-            self._find(Claim.EMISSION, height, "its emission is based on impossible values")
-            return
-        rate = alpha * max(0.0, math.log(coherence / target)) / GOLDEN_RATIO if coherence > 0 else 0.0
-        allowed = EMISSION_RATE * rate * genesis + carry
-        slack = TOLERANCE_TOKENS + TOLERANCE_RELATIVE * abs(allowed)
-        emission = int(header["emission"])
-        if genesis != self.supply_genesis:
-            self._find(Claim.EMISSION, height, f"states genesis supply {genesis:g}, not {self.supply_genesis}")
-        if not 0 <= emission <= allowed + slack:
-            self._find(Claim.EMISSION, height, f"mints {emission}, but {allowed:.3f} are allowed")
-        if body is not None and 0 < emission < allowed - len(body["emitted"]) - 1:
-            self._find(Claim.EMISSION, height, f"withholds more of {allowed:.3f} than rounding explains")
-        if abs(carry - self._carry) > slack:
-            self._find(Claim.EMISSION, height, f"carries {carry!r}, but {self._carry!r} was left over")
-        self._carry = allowed - emission
-
-    def _spans(self) -> list[tuple[int, int]]:
-        return list(zip(self._bounds[:-1], self._bounds[1:], strict=True))
-
-    def _expect(self, claim: Claim, height: int, name: str, stated: object, expected: int) -> None:
-        if stated != expected:
-            self._find(claim, height, f"{name} {stated}, recomputed {expected}")
-
-    def _find(self, claim: Claim, height: int, text: str) -> None:
-        if len(self.findings[claim]) < FINDINGS_MAX:
-            self.findings[claim].append(f"block {height}: {text}")
-
-
-def _whole(table: Mapping[str, Any], name: str) -> int:
-    value = table[name]
-    if isinstance(value, bool) or not isinstance(value, int):
-        raise TypeError(f"{name} is {value!r}, not a whole number")
-    return value
-
-
-def _whole_column(body: Mapping[str, Any], name: str, length: int | None = None) -> NDArray[np.int64]:
-    """A column of `body`: whole numbers, none negative, one for each node."""
-    column = body[name]
-    if set(map(type, column)) - {int} or min(column, default=0) < 0 or max(column, default=0) > ENTRY_MAX:
-        raise TypeError(f"{name} has values other than whole numbers from 0 to {ENTRY_MAX}")
-    if length is not None and len(column) != length:
-        raise ValueError(f"{name} has {len(column)} entries for {length} nodes")
-    return np.array(column, dtype="<i8")
-
-
-def _merkle_root(leaves: list[bytes]) -> str:
-    level = [hashlib.sha256(b"\x00" + leaf).digest() for leaf in leaves]
-    while len(level) > 1:
-        paired = [hashlib.sha256(b"\x01" + a + b).digest() for a, b in zip(level[::2], level[1::2], strict=False)]
-        level = paired + level[len(paired) * 2 :]
-    return level[0].hex()
-
 
 CREDITED = 995  # 1000 minus half of the fee of one per cent, which is burned
 OVERDRAFT = 10**15
@@ -378,14 +177,6 @@ SPIKE_TICKS = 3  # with N = 5 a healthy system may have a single one
 STRESS_TRANSACTIONS = 1000
 STRESS_AMOUNT = 20
 STRESS_PER_TICK = 100
-PAGE_BLOCKS = 500
-_CLAIMS = {
-    Claim.CHAIN: "every block continues the previous one",
-    Claim.ROOTS: "every Merkle root matches its entries",
-    Claim.SUPPLY: "supply is conserved to the token",
-    Claim.BURN: "every burn follows the rule",
-    Claim.EMISSION: "every emission follows the rule",
-}
 
 
 def transactions(session: Session) -> Ticking[PhaseResult]:
@@ -471,65 +262,21 @@ def _one_of_each_cluster(session: Session) -> list[NodeId]:
 
 
 def _audits(session: Session) -> Ticking[list[CheckResult]]:
-    """Recompute the whole chain, compare every node's latest block, and the supply with the balances."""
-    names = [*(f"ledger.{claim}" for claim in Claim), "ledger.fork"]
+    """Audit the whole ledger, up to its tip at the start of the audit; a long chain takes several ticks."""
     if not session.offers(Capability.LEDGER):
-        return [_skipped(name, "the plant does not show its ledger") for name in names]
+        return [_skipped(name, "the plant does not show its ledger") for name in LEDGER_CHECKS]
+    auditor = session.auditor or LedgerAuditor()
+    began_s = time.monotonic()
     try:
-        state = session.plant.ledger()
-        audit = yield from _audit_chain(session, state.tip.height)
-    except PlantError as error:
-        return [CheckResult(name, CheckStatus.ERROR, str(error)) for name in names]
-    _compare(audit, state)
-    return [*(_claim(audit, claim) for claim in Claim), _fork(state)]
-
-
-def _audit_chain(session: Session, height: int) -> Ticking[ChainAudit]:
-    """The chain up to `height`, its end at the start of the audit; a long one takes several ticks."""
-    audit, began_s = ChainAudit(), time.monotonic()
-    while audit.blocks <= height:
-        if time.monotonic() - began_s > session.turn_s:
-            yield
-            while session.loop.backlog:  # process the waiting ticks in the same turn
+        for _ in auditor.audit_all(session.plant):
+            if time.monotonic() - began_s > session.turn_s:
                 yield
-            began_s = time.monotonic()
-        page = session.plant.blocks(audit.blocks, min(PAGE_BLOCKS, height + 1 - audit.blocks))
-        if not page:
-            audit.findings[Claim.CHAIN].append(f"block {audit.blocks}: is missing below the tip at {height}")
-            break
-        for block in page:
-            audit.feed(block)
-    return audit
-
-
-def _compare(audit: ChainAudit, state: LedgerState) -> None:
-    """Compare the audited chain with the plant's other data."""
-    if audit.tip != (state.tip.height, state.tip.hash):
-        audit.findings[Claim.CHAIN].append(f"the chain ends in {audit.tip[1][:12]}, the tip is {state.tip.hash[:12]}")
-    if audit.supply != state.supply:
-        audit.findings[Claim.SUPPLY].append(f"the chain has {audit.supply} tokens, the plant reports {state.supply}")
-    if state.balances_total != state.supply:
-        difference = state.balances_total - state.supply
-        audit.findings[Claim.SUPPLY].append(f"balances differ from the supply by {difference} tokens")
-
-
-def _claim(audit: ChainAudit, claim: Claim) -> CheckResult:
-    findings = audit.findings[claim]
-    evidence: dict[str, object] = {"blocks": audit.blocks, "bodies": audit.bodies, "findings": findings}
-    text = "; ".join(findings[:3]) or f"{_CLAIMS[claim]} ({audit.blocks} blocks recomputed)"
-    return judged(f"ledger.{claim}", findings, text, len(findings), 0, "findings", evidence)
-
-
-def _fork(state: LedgerState) -> CheckResult:
-    different = sorted(node for node, tip in state.node_tips.items() if tip != state.tip)
-    nodes, evidence = len(state.node_tips), {"nodes": len(state.node_tips), "apart": different[:20]}
-    if not nodes:
-        text = "no node reports its latest block"
-        return CheckResult("ledger.fork", CheckStatus.INCONCLUSIVE, text, evidence=evidence)
-    text = f"all {nodes} nodes have the same tip"
-    if different:
-        text = f"{len(different)} of {nodes} nodes have a different chain: {', '.join(different[:5])}"
-    return judged("ledger.fork", different, text, len(different), 0, "nodes", evidence)
+                while session.loop.backlog:  # process the waiting ticks in the same turn
+                    yield
+                began_s = time.monotonic()
+    except PlantError as error:
+        return [CheckResult(name, CheckStatus.ERROR, str(error)) for name in LEDGER_CHECKS]
+    return auditor.results
 
 
 def _entropy(session: Session, observed: Sequence[ProcessedTick]) -> CheckResult:

@@ -53,7 +53,8 @@ class LedgerTip:
 class LedgerState:
     """The state of the ledger as the plant reports it: tip, supply, supply at genesis, and each node's tip.
 
-    `balances_total` is the sum of all balances that the plant itself holds (nodes and other accounts).
+    `balances_total` is the sum of all balances that the plant itself holds (nodes and other accounts). `last_tick`
+    is the latest tick in the chain; it goes back only if the cluster is started anew, or from a copy.
     """
 
     tip: LedgerTip
@@ -61,6 +62,7 @@ class LedgerState:
     supply_genesis: int
     balances_total: int
     node_tips: Mapping[NodeId, LedgerTip] = field(default_factory=dict)
+    last_tick: int = 0
 
 
 OBSERVE_INTERVALS = 3.0  # that one observation may take on a busy machine,

@@ -471,6 +471,17 @@ def _storm(now: LiveStatus) -> Matches:
         yield {"why": now.safe_mode.reason, "since_s": now.unix_s(now.safe_mode.since_s)}
 
 
+def _damaged_ledger(now: LiveStatus) -> Matches:
+    failures = now.metrics.checks.ledger_failures
+    return when(failures, what="; ".join(f"{text} ({name})" for name, text in failures.items()))
+
+
+def _failed_checks(now: LiveStatus) -> Matches:
+    checks = now.metrics.checks
+    names = checks.failures.keys() - checks.ledger_failures.keys()
+    return [{"subject": name, "what": checks.failures[name]} for name in sorted(names)]
+
+
 # By alert.
 CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
     "IaceLeadershipLost": _not_leading,
@@ -483,6 +494,8 @@ CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
         now.metrics.plant_up is False or not (now.connected or now.held_by), source=now.source
     ),
     "IaceObservationStale": _stale,
+    "IaceLedgerDamaged": _damaged_ledger,
+    "IaceClusterCheckFailed": _failed_checks,
     "IaceSourceMissing": lambda now: [{"subject": own.name, "source": own.text} for own in now.missing_sources],
     "IaceJournalFailed": lambda now: when(now.increase("journal", now.metrics.journal_failures, _STORE_WINDOW_S)),
     "IaceDiskFull": lambda now: _disk(now, 0, 1),

@@ -344,6 +344,31 @@ IaceHealingExhausted:
       iace_healing_exhausted: '1x10 0x60'
     at: [1m50s]
 
+IaceLedgerDamaged:
+  - situation: forked
+    series:
+      iace_ledger_damaged: '0x30 1x30'
+    at: [1m10s]
+    labels: {}
+    text: 'The audit of one:8470 has found a fork, a changed block, wrong sums or wash trades.'
+  - situation: not-audited
+    series:
+      iace_ledger_damaged: '0x10 stale _x60'
+    at: [10s, 1m10s]
+
+IaceClusterCheckFailed:
+  - situation: module-offline
+    series:
+      'iace_check_failed{check="plant.modules"}': '0x30 1x30'
+    at: [1m10s]
+    labels: {check: plant.modules}
+    text: 'The cluster of one:8470 has failed the check plant.modules three times in a row.'
+  - situation: ledger
+    series:
+      'iace_check_failed{check="plant.modules"}': '0x60'
+      'iace_check_failed{check="ledger.fork"}': '0x30 1x30'
+    at: [1m10s]
+
 IaceRollbackFailed:
   - situation: failed
     series:

@@ -15,7 +15,7 @@ from controller.views.report.event_text import because
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.status.problems import ProblemDetector
 from metrics.errors import PlantUnavailableError
-from metrics.export.snapshot import Durations, ExportSnapshot
+from metrics.export.snapshot import Durations, ExportSnapshot, RepeatedChecks
 from metrics.figures import SharedFault
 from metrics.kpi import CATALOGUE, KpiStatus, KpiVerdict
 from metrics.observation import MissingSource
@@ -63,6 +63,7 @@ WRONG = {
     "IaceApprovalWaiting": {},
     "IaceAnomaly": {"anomalies": {("gas", "warning"): 1}},
     "IaceAnomalyCritical": {"anomalies": {("gas", "critical"): 1}},
+    "IaceClusterCheckFailed": {"checks": RepeatedChecks(failures={"plant.modules": "ledger offline"})},
     "IaceCommonCause": {},
     "IaceDiskFilling": {"disk_free_bytes": 3e6, "disk_free_min_bytes": 1e6},
     "IaceDiskFull": {"disk_free_bytes": 5e5, "disk_free_min_bytes": 1e6},
@@ -73,6 +74,7 @@ WRONG = {
     "IaceIsolationBlocked": {},
     "IaceJournalFailed": {"journal_failures": 1},
     "IaceLeadershipLost": {"leader": False},
+    "IaceLedgerDamaged": {"checks": RepeatedChecks(failures={"ledger.fork": "another chain"})},
     "IaceNodeIsolated": {"nodes": {"isolated": 1}},
     "IaceObservationStale": {},
     "IaceOutage": {"outage": True},

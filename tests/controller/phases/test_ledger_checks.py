@@ -12,7 +12,8 @@ import pytest
 from hypothesis import given, settings, strategies as st
 
 from controller.cluster.plants.embedded import EmbeddedPlant
-from controller.loop.phases.transaction_security import COLUMNS, PROBES, ChainAudit, Claim, LedgerProbe
+from controller.loop.phases.chain_audit import COLUMNS, ChainAudit, Claim
+from controller.loop.phases.transaction_security import PROBES, LedgerProbe
 from controller.loop.plants.plant import CommitAnswer
 from controller.system.clock import VirtualClock
 from metrics.errors import PlantUnavailableError

@@ -20,11 +20,12 @@ from controller.loop.phases import (
     field_security as field,
     fleet,
     improvement,
+    ledger_audit,
     session as initialization,
     transaction_security as transactions,
 )
+from controller.loop.phases.chain_audit import ChainAudit, Claim
 from controller.loop.phases.session import Session, caught_up, settle, until
-from controller.loop.phases.transaction_security import ChainAudit, Claim
 from controller.loop.plants.plant import LedgerState, LedgerTip, PlantInfo
 from controller.system.clock import VirtualClock
 from metrics.errors import ConfigInvalidError, PlantUnavailableError, StoreFailedError
@@ -172,7 +173,7 @@ def gas(persistent):
 
 
 def fork(**tips):
-    return transactions._fork(LedgerState(TIP, 1, 1, 1, tips))
+    return ledger_audit._fork(LedgerState(TIP, 1, 1, 1, tips))
 
 
 def entropy(spikes):
@@ -309,7 +310,7 @@ def embedded():
 
 def test_a_live_ledger_is_audited_in_pages(embedded, monkeypatch):
     """The whole chain is read page by page, up to the tip."""
-    monkeypatch.setattr(transactions, "PAGE_BLOCKS", 7)
+    monkeypatch.setattr(ledger_audit, "PAGE_BLOCKS", 7)
     results = waited(transactions._audits(session_of(plant=embedded)))
     assert {result.status for result in results} == {PASSED}
     assert results[0].evidence["blocks"] == 21
@@ -317,7 +318,7 @@ def test_a_live_ledger_is_audited_in_pages(embedded, monkeypatch):
 
 def test_a_long_audit_lets_ticks_pass_where_others_wait(embedded, monkeypatch):
     """A daemon's audit reads one page per tick if pages are slow, and ends at the tip with which it began."""
-    monkeypatch.setattr(transactions, "PAGE_BLOCKS", 7)
+    monkeypatch.setattr(ledger_audit, "PAGE_BLOCKS", 7)
     loop, read = Loop(), []
     plant = SimpleNamespace(
         ledger=embedded.ledger, blocks=lambda *page: (read.append(page[0]), embedded.blocks(*page))[1]
@@ -370,7 +371,7 @@ def test_a_ledger_that_does_not_answer_leaves_every_claim_open():
 def test_what_the_plant_says_beside_its_chain_must_agree(state, claim, text):
     """Tip, supply and balances are compared with the audited chain."""
     audit = ChainAudit(tip=(7, "aa" * 32), supply=100)
-    transactions._compare(audit, state)
+    ledger_audit._compare(audit, state)
     assert [name for name, texts in audit.findings.items() if texts] == [claim]
     assert text in audit.findings[claim][0]
 

@@ -10,7 +10,7 @@ import pytest
 from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.cluster.plants.http import HttpPlant
 from controller.loop.executor import ActionExecutor
-from controller.loop.phases.transaction_security import ChainAudit
+from controller.loop.phases.chain_audit import ChainAudit
 from controller.system.clock import SystemClock, VirtualClock
 from metrics.errors import PlantRefusedError
 from metrics.observation import PARAMETER_BOUNDS, SIGNAL_NAMES, Capability, Parameters

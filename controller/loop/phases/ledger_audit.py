@@ -1,0 +1,270 @@
+"""Audits a live ledger: all of it in Phase II, and from then on in rounds.
+
+A round recomputes the blocks since the last one, compares the chain with the balances and with each node's tip, and
+rechecks a fixed number of older blocks. So its cost does not depend on the length of the chain. The recheck walks from
+genesis to the tip, which is one *pass*, and then starts again.
+
+Damage is remembered until a whole pass finds none. A ledger whose ticks went back belongs to a cluster that was started
+anew or from a copy: that is no damage, and the audit starts again at genesis.
+"""
+
+import json
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from controller.loop.phases.chain_audit import FINDINGS_MAX, ChainAudit, Claim
+from controller.loop.plants.plant import LedgerState, LedgerTip, Plant
+from metrics.errors import PlantUnavailableError
+from state.exit_codes import CheckResult, CheckStatus
+
+Block = Mapping[str, object]
+
+FORK = "ledger.fork"
+LEDGER_CHECKS = (*(f"ledger.{claim}" for claim in Claim), FORK)
+PAGE_BLOCKS = 500  # the most in one request
+PAGE_BLOCKS_MIN = 5
+PAGE_ENTRIES = 50_000  # blocks times nodes in one request
+RECHECK_BLOCKS = 50  # older blocks in a round, but no more than a page
+OVERLAP_TICKS = 3  # the latest ticks are read again in the next round, since their blocks may still be written to
+FORMAT = 1  # of `LedgerAuditor.stored`
+_FINDINGS_SHOWN = 3
+_CLAIMS = {
+    Claim.CHAIN: "every block continues the previous one",
+    Claim.ROOTS: "every Merkle root matches its entries",
+    Claim.SUPPLY: "supply is conserved to the token",
+    Claim.BURN: "every burn follows the rule",
+    Claim.EMISSION: "every emission follows the rule",
+}
+
+
+class LedgerAuditor:
+    """The audit of one plant's ledger, across connections and restarts.
+
+    Both audits are iterators that yield before each request for blocks, so that the caller can let ticks pass. They
+    raise `PlantError` if the ledger does not answer.
+
+    Args:
+        stored: what `stored` has returned in an earlier process; None starts at genesis.
+
+    Attributes:
+        results: those of the latest audit that reached the tip, one for each of `LEDGER_CHECKS`.
+        damage: the findings of each check that has failed, since the last pass without any.
+    """
+
+    def __init__(self, stored: str | None = None) -> None:
+        self.results: list[CheckResult] = []
+        self.damage: dict[str, list[str]] = {}
+        self._start = ChainAudit()  # of the next round
+        self._tip: LedgerTip | None = None  # the latest block that was audited
+        self._recheck = ChainAudit()
+        self._pass_end: LedgerTip | None = None  # None between two passes
+        self._is_pass_clean = False
+        # Pruning a damaged body hides the damage, and does not repair it.
+        self._damaged_bodies: set[int] = set()
+        self._last_tick = 0
+        self._was_interrupted = True
+        if stored is not None and (values := json.loads(stored))["format"] == FORMAT:
+            self._restore(values)
+
+    @property
+    def height(self) -> int | None:
+        """The height up to which the ledger was audited; None before the first audit."""
+        return None if self._tip is None else self._tip.height
+
+    @property
+    def rechecked_height(self) -> int:
+        """The height that the current pass has reached."""
+        return max(0, self._recheck.tip[0])
+
+    def stored(self) -> str:
+        """The progress and the damage, as JSON text."""
+        values = {
+            "format": FORMAT,
+            "damage": self.damage,
+            "damaged_bodies": sorted(self._damaged_bodies),
+            "start": self._start.as_plain(),
+            "tip": self._tip and (self._tip.height, self._tip.hash),
+            "recheck": self._recheck.as_plain(),
+            "pass_end": self._pass_end and (self._pass_end.height, self._pass_end.hash),
+            "is_pass_clean": self._is_pass_clean,
+        }
+        return json.dumps(values)
+
+    def failures(self) -> list[CheckResult]:
+        """A failed result for each check with damage."""
+        return [_failed(name, findings) for name, findings in self.damage.items()]
+
+    def interrupt(self) -> None:
+        """Note that the ledger was out of sight, so that its cluster may have been restarted."""
+        self._was_interrupted = True
+
+    def audit_all(self, plant: Plant) -> Iterator[None]:
+        """Audit the chain from genesis to its present tip."""
+        state = self._state(plant)
+        yield from self._audit_to_tip(plant, state, ChainAudit())
+
+    def audit_round(self, plant: Plant) -> Iterator[None]:
+        """Audit the new blocks, then recheck the next older ones."""
+        state = self._state(plant)
+        yield from self._audit_to_tip(plant, state, self._start.checkpoint())
+        yield from self._recheck_next(plant, state)
+
+    def _state(self, plant: Plant) -> LedgerState:
+        """Read the state of the ledger, and start again if it has another chain since a restart of its cluster."""
+        state = plant.ledger()
+        may_have_restarted = self._was_interrupted or state.last_tick < self._last_tick
+        if may_have_restarted and self._tip is not None:
+            hashes = [block.get("hash") for block in plant.blocks(self._tip.height, 1)]
+            if hashes != [self._tip.hash]:
+                self._start = ChainAudit()
+                self._tip = None
+                self._pass_end = None
+                self._damaged_bodies.clear()
+        self._last_tick = state.last_tick
+        self._was_interrupted = False
+        return state
+
+    def _audit_to_tip(self, plant: Plant, state: LedgerState, audit: ChainAudit) -> Iterator[None]:
+        is_whole = audit.blocks == 0
+        checkpoints = deque([audit.checkpoint()], maxlen=OVERLAP_TICKS)
+        damaged_bodies = set(self._damaged_bodies)
+
+        def feed(block: Block) -> None:
+            if _is_tick(block):
+                checkpoints.append(audit.checkpoint())
+            _feed(audit, block, self._tip, damaged_bodies)
+
+        yield from _read(plant, state, audit, state.tip.height, feed)
+        _compare(audit, state)
+        results = [*(_claim(audit, claim) for claim in Claim), _fork(state)]
+        findings = _by_check(audit)
+        if results[-1].status is CheckStatus.FAILED:
+            findings[FORK] = [results[-1].message]
+        self._note(plant, state, findings, damaged_bodies)
+        self.results = results
+        self._start = checkpoints[0]
+        self._tip = LedgerTip(*audit.tip) if audit.blocks else None
+        if is_whole and not findings and not damaged_bodies:
+            self.damage = {}
+
+    def _recheck_next(self, plant: Plant, state: LedgerState) -> Iterator[None]:
+        if self._pass_end is None:
+            self._pass_end = self._tip
+            self._recheck = ChainAudit()
+            self._is_pass_clean = all(result.status is not CheckStatus.FAILED for result in self.results)
+        if self._pass_end is None:
+            return
+        audit = self._recheck.checkpoint()
+        damaged_bodies = set(self._damaged_bodies)
+        last_height = min(self._pass_end.height, audit.tip[0] + min(RECHECK_BLOCKS, _page_blocks(state)))
+        feed = partial(_feed, audit, audited=self._pass_end, damaged_bodies=damaged_bodies)
+        yield from _read(plant, state, audit, last_height, feed)
+        self._note(plant, state, _by_check(audit), damaged_bodies)
+        self._recheck = audit
+        has_hole = audit.tip[0] < last_height
+        if has_hole or audit.tip[0] == self._pass_end.height:
+            self._pass_end = None
+            if self._is_pass_clean and not damaged_bodies:
+                self.damage = {}
+
+    def _note(
+        self, plant: Plant, state: LedgerState, findings: Mapping[str, list[str]], damaged_bodies: set[int]
+    ) -> None:
+        """Add findings to the damage, unless they come from reading two different chains."""
+        if findings and plant.ledger().last_tick < state.last_tick:
+            raise PlantUnavailableError("the cluster was restarted during the audit of its ledger")
+        self._damaged_bodies = damaged_bodies
+        for name, texts in findings.items():
+            self._is_pass_clean = False
+            self.damage[name] = list(dict.fromkeys([*self.damage.get(name, ()), *texts]))[:FINDINGS_MAX]
+
+    def _restore(self, values: Mapping[str, Any]) -> None:
+        self.damage = values["damage"]
+        self._damaged_bodies = set(values["damaged_bodies"])
+        self._start = ChainAudit.from_plain(values["start"])
+        self._tip = values["tip"] and LedgerTip(*values["tip"])
+        self._recheck = ChainAudit.from_plain(values["recheck"])
+        self._pass_end = values["pass_end"] and LedgerTip(*values["pass_end"])
+        self._is_pass_clean = values["is_pass_clean"]
+
+
+def _page_blocks(state: LedgerState) -> int:
+    return min(PAGE_BLOCKS, max(PAGE_BLOCKS_MIN, PAGE_ENTRIES // max(1, len(state.node_tips))))
+
+
+def _read(
+    plant: Plant, state: LedgerState, audit: ChainAudit, last_height: int, feed: Callable[[Block], None]
+) -> Iterator[None]:
+    """Pass the blocks after those of `audit` to `feed`, up to `last_height`; yields before each request."""
+    while audit.blocks <= last_height:
+        yield
+        page = plant.blocks(audit.blocks, min(_page_blocks(state), last_height + 1 - audit.blocks))
+        if not page:
+            audit.findings[Claim.CHAIN].append(f"block {audit.blocks}: is missing below the tip at {state.tip.height}")
+            return
+        for block in page:
+            feed(block)
+
+
+def _is_tick(block: Block) -> bool:
+    header = block.get("header")
+    return isinstance(header, Mapping) and header.get("kind") == "tick"
+
+
+def _feed(audit: ChainAudit, block: Block, audited: LedgerTip | None, damaged_bodies: set[int]) -> None:
+    """Audit a block, compare it with the `audited` one of its height, and note whether its body is damaged."""
+    audit.feed(block)
+    height, digest = audit.tip
+    if audited is not None and height == audited.height and digest != audited.hash:
+        audit.findings[Claim.CHAIN].append(f"block {height}: was rewritten since it was audited")
+    if block.get("body") is None:
+        return
+    if audit.damaged_height != height:
+        damaged_bodies.discard(height)
+    elif len(damaged_bodies) < FINDINGS_MAX:
+        damaged_bodies.add(height)
+
+
+def _compare(audit: ChainAudit, state: LedgerState) -> None:
+    """Compare the audited chain with the plant's other data."""
+    if audit.tip != (state.tip.height, state.tip.hash):
+        audit.findings[Claim.CHAIN].append(f"the chain ends in {audit.tip[1][:12]}, the tip is {state.tip.hash[:12]}")
+    if audit.supply != state.supply:
+        audit.findings[Claim.SUPPLY].append(f"the chain has {audit.supply} tokens, the plant reports {state.supply}")
+    if state.balances_total != state.supply:
+        difference = state.balances_total - state.supply
+        audit.findings[Claim.SUPPLY].append(f"balances differ from the supply by {difference} tokens")
+
+
+def _by_check(audit: ChainAudit) -> dict[str, list[str]]:
+    return {f"ledger.{claim}": texts for claim, texts in audit.findings.items() if texts}
+
+
+def _failed(name: str, findings: list[str]) -> CheckResult:
+    text = "; ".join(findings[:_FINDINGS_SHOWN])
+    return CheckResult(name, CheckStatus.FAILED, text, len(findings), 0, "findings", {"findings": findings})
+
+
+def _claim(audit: ChainAudit, claim: Claim) -> CheckResult:
+    name = f"ledger.{claim}"
+    findings = audit.findings[claim]
+    evidence = {"blocks": audit.blocks, "bodies": audit.bodies, "findings": findings}
+    if findings:
+        return replace(_failed(name, findings), evidence=evidence)
+    text = f"{_CLAIMS[claim]} ({audit.blocks} blocks recomputed)"
+    return CheckResult(name, CheckStatus.PASSED, text, 0, 0, "findings", evidence)
+
+
+def _fork(state: LedgerState) -> CheckResult:
+    different = sorted(node for node, tip in state.node_tips.items() if tip != state.tip)
+    nodes = len(state.node_tips)
+    evidence = {"nodes": nodes, "apart": different[:20]}
+    if not nodes:
+        return CheckResult(FORK, CheckStatus.INCONCLUSIVE, "no node reports its latest block", evidence=evidence)
+    if not different:
+        return CheckResult(FORK, CheckStatus.PASSED, f"all {nodes} nodes have the same tip", 0, 0, "nodes", evidence)
+    text = f"{len(different)} of {nodes} nodes have a different chain: {', '.join(different[:5])}"
+    return CheckResult(FORK, CheckStatus.FAILED, text, len(different), 0, "nodes", evidence)
