@@ -202,10 +202,7 @@ def _report_lines(document: Json) -> Iterator[str]:
     service, mode = document["service"], document["mode"]
     yield f"{service}, since {when(document, 'since')}; {mode_text(document)}"
     yield ""
-    would_isolate, lowered = (
-        document["would_isolate"],
-        [item for item in document["isolated"] if item.get("weight_share")],
-    )
+    lowered = [item for item in document["isolated"] if item.get("weight_share")]
     isolated = [item for item in document["isolated"] if item not in lowered]
     yield f"IACE isolated {_servers(isolated)}" + (":" if isolated else "")
     yield from map(_action_line, isolated)
@@ -220,10 +217,21 @@ def _report_lines(document: Json) -> Iterator[str]:
         yield f"There are no measurements of {counted(unseen, 'server')} at present, so more may be bad: iace doctor"
     if unjudged := document.get("unjudged"):
         yield f"Its servers cannot be judged at present: {unjudged}"
-    if not would_isolate and mode == "act":
-        return
+    if document["would_isolate"] or mode != "act":
+        yield from _not_isolated_lines(document)
+
+
+def _not_isolated_lines(document: Json) -> Iterator[str]:
+    """The bad servers that IACE was not allowed or able to isolate, and what that cost."""
+    service = document["service"]
+    mode = document["mode"]
+    would_isolate = document["would_isolate"]
     servers = _servers(would_isolate) + (":" if would_isolate else "")
-    yield f"If it had been allowed to act, it would have isolated {servers}"
+    only_observes = document.get("only_observes", mode != "act")
+    if only_observes:
+        yield f"If it had been allowed to act, it would have isolated {servers}"
+    else:
+        yield f"For a time, it could not take action on {servers}"
     if not would_isolate:
         return
     for item in would_isolate:
@@ -233,10 +241,11 @@ def _report_lines(document: Json) -> Iterator[str]:
         yield f"  {item['node']} from {when(item, 'from')}{lower}: {requests}; {reason}"
     yield ""
     healthy = document["healthy"]
-    yield f"This would have spared clients {counted(round(document['avoidable_requests']), 'bad request')}."
+    spared = counted(round(document["avoidable_requests"]), "bad request")
+    yield f"{'This' if only_observes else 'Acting at once'} would have spared clients {spared}."
     if healthy:
-        yield f"But it would have isolated servers that were healthy or nearly healthy: {', '.join(healthy)}."
-    else:
+        yield f"For these servers it would have gained hardly anything, and they are not bad now: {', '.join(healthy)}."
+    elif only_observes:
         yield "It would have isolated no healthy server: each had more bad requests than its peers, or is still bad."
     if mode != "act" and not healthy:
         yield f'To let IACE act: set mode = "act" below [services."{service}"] in the configuration, then: iace reload'
@@ -257,7 +266,7 @@ def _benefit_lines(document: Json) -> Iterator[str]:
         servers = ", ".join(f"{item['requests']:.0f} at {item['node']}" for item in avoided)
         total = counted(round(document["avoided_requests"]), "bad request")
         yield f"This spared clients about {total} ({servers}), if these servers would have stayed bad"
-    elif document.get("isolated"):
+    elif document.get("isolated") and not any(item.get("helped") for item in document["isolated"]):
         yield "The service as a whole has shown no benefit of that so far"
     if harmful := [item for item in document.get("isolated", ()) if "harm" in item]:
         yield f"Users fared worse after {len(harmful)} of {counted(len(document['isolated']), 'isolation')}"

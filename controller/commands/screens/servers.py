@@ -17,6 +17,7 @@ from state.journal.records import POLICY, NodeStatus
 SLOW, SLIGHTLY_SLOW = "slow", "slightly slow"  # signals
 UNUSED = "not in use"  # a status
 LISTED_MAX = 5  # servers that are described in full, and events, so that the rest stays visible
+OBSTACLES_MAX = 3
 _FOUND = " (when it was found)"
 
 
@@ -73,6 +74,7 @@ def server_lines(node: Json, data: Json) -> Iterator[RenderableType]:
         yield line(f"{note['text']}. {note['to_do']}")
     yield from (line(_signal_text(signal) + _effect(signal)) for signal in signals)
     yield from not_judged_lines(node)
+    yield from obstacle_lines(node.get("obstacles") or ())
     if vocabulary(str(data.get("system", ""))).gravity and node.get("components"):
         components = ", ".join(f"{part} {number(value)}" for part, value in node["components"].items())
         yield line(f"|g| {number(node.get('gravity'))}, with the components {components}")
@@ -87,6 +89,13 @@ def _effect(signal: Json) -> str:
     if not signal.get("effect"):
         return ""
     return f"; whole service {percent(signal['everyone'])}, and {percent(signal['without'])} without it"
+
+
+def obstacle_lines(texts: Sequence[str]) -> Iterator[RenderableType]:
+    """What keeps IACE from seeing, draining or readmitting servers."""
+    yield from (styled(text, "yellow") for text in texts[:OBSTACLES_MAX])
+    if len(texts) > OBSTACLES_MAX:
+        yield line(f"and {len(texts) - OBSTACLES_MAX} more such obstacles: iace doctor")
 
 
 def not_judged_lines(subject: Json) -> Iterator[RenderableType]:

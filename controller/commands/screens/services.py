@@ -7,7 +7,7 @@ from rich.padding import Padding
 from rich.table import Table
 
 from controller.commands import tables
-from controller.commands.screens.servers import not_judged_lines
+from controller.commands.screens.servers import not_judged_lines, obstacle_lines
 from controller.commands.tables import Json, actor, line, number, plain, styled, when
 from controller.views.report.event_text import (
     headline,
@@ -59,6 +59,7 @@ def one_service(service: Json, system: str = "fleet") -> RenderableType:
         parts.append(line(_condition(service)))
     parts.append(line(tables.mode_text(service)))
     parts += not_judged_lines(service)
+    parts += obstacle_lines(service.get("obstacles") or ())
     if listed:
         parts.append(tables.nodes(listed, len(listed), system))
     if service.get("to_do"):

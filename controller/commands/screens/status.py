@@ -11,7 +11,7 @@ from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderR
 
 from controller.commands import tables
 from controller.commands.screens.problems import distinct_problems
-from controller.commands.screens.servers import LISTED_MAX, bad_lines, out_lines
+from controller.commands.screens.servers import LISTED_MAX, bad_lines, obstacle_lines, out_lines
 from controller.commands.screens.services import cluster_text, notes, overview
 from controller.commands.tables import Json, line, section, styled, when
 from controller.views.alerting.alerts import dated, refusal
@@ -57,6 +57,7 @@ def _status(state: Json, services_max: int) -> RenderableType:
     counts = state.get("service_counts") or {"total": 0, "healthy": 0}
     services: Sequence[Json] = state.get("services") or ()
     parts: list[RenderableType] = [styled(text, "yellow") for text in _inactive(state)]
+    parts += obstacle_lines([obstacle["text"] for obstacle in state.get("obstacles") or ()])
     causes = (state.get("causes") or ())[:services_max]
     parts += [styled(f"{cause['text']}: {named(cause['servers'])}", "bold red") for cause in causes]
     explained = {server for cause in causes for server in cause["servers"]}

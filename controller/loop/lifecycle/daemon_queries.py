@@ -35,6 +35,7 @@ from controller.views.status import (
     anomalies,
     daemon_status,
     groups,
+    obstacles,
     outdated,
     problem_summary,
     problems,
@@ -159,6 +160,7 @@ class DaemonQueries(ABC):
             "service_counts": counts if all_services else None,
             "healthy_services": healthy if len(healthy) <= HEALTHY_LISTED else [],
             "not_judged": services.not_judged(all_services),
+            "obstacles": obstacles.obstacles(status),
             "slower_nodes": servers.slower_nodes(status),
             "causes": list(shared_causes.causes(status)),
             "approvals": self.approvals(),
@@ -211,7 +213,7 @@ class DaemonQueries(ABC):
             return None
         members = self._as_known_now(servers.nodes(self._status, among=self._status.members(name)))
         listed = [server for server in members if server["status"] != NodeStatus.HEALTHY]
-        return {**service, "servers": listed[:SERVERS_LISTED]}
+        return {**service, "servers": listed[:SERVERS_LISTED], "obstacles": obstacles.obstacles_in(self._status, name)}
 
     def service_report(self, service: str, last_s: float) -> Json | None:
         """The isolations in a service in the last `last_s` seconds, and what further ones would have gained."""

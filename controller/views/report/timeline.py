@@ -46,6 +46,12 @@ class Isolation:
     helped: bool | None = None
     benefit: str | None = None  # the same as text, with the figures
     weight_share: float | None = None  # the share of its requests that it kept; None if it got none
+    # Only `whole_isolations` and its users need these.
+    is_next_step: bool = False  # it continues the node's isolation before it
+    is_abandoned: bool = False
+    approved_by: str | None = None
+    harm: str | None = None  # the figures by which users fared worse, so that it was undone
+    undone_at_s: float | None = None
 
     @property
     def verified(self) -> bool:
@@ -55,7 +61,9 @@ class Isolation:
     def as_dict(self) -> dict[str, Any]:
         """The isolation as JSON values, without the optional fields that have no value."""
         optional = ("helped", "benefit", "weight_share")
-        return {name: value for name, value in asdict(self).items() if value is not None or name not in optional}
+        internal = ("is_next_step", "is_abandoned", "approved_by", "harm", "undone_at_s")
+        values = {name: value for name, value in asdict(self).items() if name not in internal}
+        return {name: value for name, value in values.items() if value is not None or name not in optional}
 
     @property
     def out(self) -> bool:
@@ -109,13 +117,34 @@ ONLY_LOWER_WEIGHT = "too few servers would have remained, so it only got a lower
 AT_BALANCER = "put back into service at the load balancer, by an operator or a reload"
 
 
+def whole_isolations(events: Iterable[Event]) -> list[Isolation]:
+    """The isolations that were carried out or are under way, each once however many steps it took.
+
+    Each has the start and the reason of its first step, and the weight and the end of its last one.
+    """
+    isolations: list[Isolation] = []
+    latest: dict[str, int] = {}  # by node, the index of its last isolation
+    for step in _isolations(events):
+        had_effect = step.failure is None and (step.applied_at_s is not None or not step.is_abandoned)
+        if step.is_next_step and step.node in latest:
+            earlier = isolations[latest[step.node]]
+            start = {name: getattr(earlier, name) for name in ("intended_at_s", "reason", "by", "approved_by")}
+            helped = earlier.helped if step.helped is None else step.helped
+            weight_share = step.weight_share if had_effect else earlier.weight_share
+            isolations[latest[step.node]] = replace(step, **start, helped=helped, weight_share=weight_share)
+        elif had_effect:
+            latest[step.node] = len(isolations)
+            isolations.append(step)
+    return isolations
+
+
 def undone_isolations(events: Sequence[Event]) -> dict[str, Any]:
     """How many of the policy's isolations an operator ended within `UNDONE_WITHIN_S`, and why, as JSON values."""
     restorations: list[Mapping[str, Any]] = [own.data for own in events if own.kind is EventKind.RESTORATION_INTENDED]
     by_operators = {
         (own["node"], own["reason"]) for own in restorations if own.get("by", POLICY) not in (POLICY, EXPIRY)
     }
-    isolations = [item for item in _isolations(events) if item.by == POLICY and item.failure is None]
+    isolations = [item for item in whole_isolations(events) if item.by == POLICY]
     reasons = Counter[str]()
     for item in isolations:
         if item.restored_at_s is None or item.restored_at_s - item.intended_at_s > UNDONE_WITHIN_S:
@@ -152,7 +181,9 @@ def _isolations(events: Iterable[Event]) -> Iterable[Isolation]:
 
     def latest(node: str) -> str:
         """The key of the isolation that is not over; "" without one."""
-        return next((key for key, item in reversed(isolations.items()) if item.node == node and item.out), "")
+        open_keys = [key for key, item in isolations.items() if item.node == node and item.out]
+        carried_out = [key for key in open_keys if not isolations[key].is_abandoned]
+        return (carried_out or open_keys or [""])[-1]
 
     for event in events:
         data: Mapping[str, Any] = event.data
@@ -178,16 +209,22 @@ def _isolations(events: Iterable[Event]) -> Iterable[Isolation]:
     return isolations.values()
 
 
-_WITH_KEY = (EventKind.ACTION_APPLIED, EventKind.ISOLATION_VERIFIED, EventKind.ISOLATION_FAILED)
+_WITH_KEY = (
+    EventKind.ACTION_APPLIED,
+    EventKind.ACTION_ABANDONED,
+    EventKind.ISOLATION_VERIFIED,
+    EventKind.ISOLATION_FAILED,
+)
 
 
 _Changes = Mapping[EventKind, Callable[[Mapping[str, Any], float], dict[str, Any]]]
 # The fields of an isolation that an event changes, by its data and time.
 _CHANGES: _Changes = {
     EventKind.ACTION_APPLIED: lambda _, at_s: {"applied_at_s": at_s},
+    EventKind.ACTION_ABANDONED: lambda _data, _at_s: {"is_abandoned": True},
     EventKind.ISOLATION_VERIFIED: lambda _, at_s: {"verified_at_s": at_s},
     EventKind.ISOLATION_FAILED: lambda data, _: {"failure": data["reason"]},
-    EventKind.RESTORATION_INTENDED: lambda data, _: {"return_reason": data["reason"], **_harm_done(data)},
+    EventKind.RESTORATION_INTENDED: lambda data, at_s: {"return_reason": data["reason"], **_harm_done(data, at_s)},
     EventKind.ISOLATION_JUDGED: lambda data, _: {"helped": data["helped"], "benefit": benefit(data)},
     EventKind.RESTORATION_VERIFIED: lambda _, at_s: {"restored_at_s": at_s},
     EventKind.ISOLATION_EXPIRED: lambda data, at_s: {"return_reason": data["reason"], "restored_at_s": at_s},
@@ -205,9 +242,12 @@ _TRIAL_CHANGES: _Changes = {
 }
 
 
-def _harm_done(data: Mapping[str, Any]) -> dict[str, Any]:
+def _harm_done(data: Mapping[str, Any], at_s: float) -> dict[str, Any]:
     """The fields of an isolation that this restoration undoes because users fared worse; none for another one."""
-    return {"helped": False, "benefit": f"made users fare worse ({harm(data)})"} if "harm_after_s" in data else {}
+    if "harm_after_s" not in data:
+        return {}
+    figures = harm(data)
+    return {"helped": False, "benefit": f"made users fare worse ({figures})", "harm": figures, "undone_at_s": at_s}
 
 
 def _intended(data: Mapping[str, Any], at_s: float, probe: str | None) -> Isolation:
@@ -219,6 +259,8 @@ def _intended(data: Mapping[str, Any], at_s: float, probe: str | None) -> Isolat
         intended_at_s=at_s,
         by=data.get("by", POLICY),
         weight_share=data.get("weight_share"),
+        is_next_step=bool(data.get("is_next_step")),
+        approved_by=data.get("approved_by"),
     )
 
 

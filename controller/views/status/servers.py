@@ -10,6 +10,7 @@ from numpy.typing import NDArray
 from controller.views.report.event_text import compared, why_refused
 from controller.views.report.run_record import Recorded, Refused
 from controller.views.status.daemon_status import EVENTS_LISTED, DaemonStatus, dated_events, lasts, subjects
+from controller.views.status.obstacles import obstacles_of
 from controller.views.status.server_texts import ServerTexts
 from controller.views.telemetry.counters import REASONS, heaviest
 from controller.views.telemetry.server_states import OUT_ELSEWHERE, shown_status
@@ -68,7 +69,8 @@ def described(status: DaemonStatus, view: NodeView, index: int) -> dict[str, Any
     """One node with `does` and `to_do`."""
     texts = ServerTexts(status, view, index)
     advice = texts.advice()
-    return {**node_fields(texts), "does": advice.does, "to_do": advice.to_do}
+    obstacles = obstacles_of(status, texts.name)
+    return {**node_fields(texts), "does": advice.does, "to_do": advice.to_do, "obstacles": obstacles}
 
 
 def node_fields(texts: ServerTexts) -> dict[str, Any]:

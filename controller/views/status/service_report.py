@@ -1,31 +1,31 @@
 """Summarises the isolations of one service, and what further isolations would have gained.
 
 The journal has the isolations with their benefit, and why servers were judged bad. The telemetry has the bad requests
-at servers that were not isolated only because of the service's mode or a dry run (`AvoidableRequests`).
+at servers that IACE had to leave in service, as in a dry run or while it waited (`AvoidableRequests`).
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
-from controller.views.report.event_text import harm
-from controller.views.report.timeline import kept_in_service, undone_isolations
-from controller.views.status.daemon_status import DaemonStatus
+from controller.views.report.timeline import Isolation, kept_in_service, undone_isolations, whole_isolations
+from controller.views.status.daemon_status import DaemonStatus, Idleness
 from controller.views.telemetry.counters import AVOIDED_END, SERIES_END
 from metrics.store.rollups import Aggregate, Reader
 from metrics.store.writer import NS_PER_S
-from state.journal.records import POLICY
 from state.machine.event import Event, EventKind
+from state.nodes.isolation import Mode
 
-HEALTHY_MAX = 5.0  # with fewer avoidable bad requests a server counts as healthy, as for `fleet.bad_min`
+HEALTHY_MAX = 5.0  # with fewer avoidable bad requests an isolation counts as needless, as for `fleet.bad_min`
 STEP_S = 60.0
 _PREFIX = "node."
+_NOT_ALLOWED = (Idleness.DRY_RUN, Idleness.NO_BALANCER, Idleness.CAPABILITY, Idleness.OTHER_CONTROLLER)
 
 
 def service_report(
     status: DaemonStatus, service: str, store: Reader, events: Iterable[Event], from_s: float
 ) -> dict[str, Any]:
     """The report on a service since plant time `from_s`, from the telemetry and the events since then."""
-    iso, reasons, isolated = status.calendar.iso, dict[str, str](), list[dict[str, Any]]()
+    iso, reasons = status.calendar.iso, dict[str, str]()
     own_events, zones, found_s = [], [], dict[str, float]()
     groups = set(status.view.topology.clusters).difference(status.view.topology.nodes) if status.view else ()
     for event in events:
@@ -35,20 +35,10 @@ def service_report(
         if status.service_of(node) != service or node in groups:
             continue
         own_events.append(event)
-        latest = [isolation for isolation in isolated if isolation["node"] == node][-1:]
         if event.kind is EventKind.GRAVITY_WELL_CONFIRMED:
             reasons[node] = str(data["reason"])
             found_s.setdefault(node, event.at_s)
-        elif event.kind is EventKind.ISOLATION_INTENDED and data.get("is_next_step") and latest:
-            latest[0]["weight_share"] = data.get("weight_share")
-        elif event.kind is EventKind.ISOLATION_INTENDED:
-            author = data.get("approved_by") or data.get("by", POLICY)
-            isolation = {"node": node, "at": iso(event.at_s), "by": author, "reason": data.get("reason")}
-            isolated.append({**isolation, "helped": None, "weight_share": data.get("weight_share")})
-        elif event.kind is EventKind.ISOLATION_JUDGED and latest:
-            latest[0]["helped"] = data["helped"]
-        elif event.kind is EventKind.RESTORATION_INTENDED and "harm_after_s" in data and latest:
-            latest[0] |= {"helped": False, "harm": harm(data), "undone_at": iso(event.at_s)}
+    isolated = [_isolation_fields(isolation, iso) for isolation in whole_isolations(own_events)]
     would_isolate, avoided = list[dict[str, Any]](), dict[str, float]()
     # Only the service as a whole shows a benefit, and none is claimed for a server whose isolation has done harm.
     helped = {own["node"] for own in isolated if own["helped"]} - {own["node"] for own in isolated if "harm" in own}
@@ -66,7 +56,9 @@ def service_report(
             details = {"requests": requests, "reason": reasons.get(node), "weight_share": status.refused_share(node)}
             would_isolate.append({"node": node, **times, **details})
     would_isolate.sort(key=lambda server: -server["requests"])
+    known_bad = status.decided.confirmed.union(isolation["node"] for isolation in isolated)
     return {
+        "only_observes": status.decided.services[service].mode is not Mode.ACT or status.idleness in _NOT_ALLOWED,
         "avoided_requests": round(sum(avoided.values()), 1),
         "avoided": [{"node": node, "requests": requests} for node, requests in avoided.items() if requests],
         "undone": undone_isolations(own_events),
@@ -76,11 +68,25 @@ def service_report(
         "healthy": [
             server["node"]
             for server in would_isolate
-            if server["requests"] < HEALTHY_MAX and server["node"] not in status.decided.confirmed
+            if server["requests"] < HEALTHY_MAX and server["node"] not in known_bad
         ],
         "isolated": isolated,
         "zones": zones,
     }
+
+
+def _isolation_fields(isolation: Isolation, iso: Callable[[float], str | None]) -> dict[str, Any]:
+    fields = {
+        "node": isolation.node,
+        "at": iso(isolation.intended_at_s),
+        "by": isolation.approved_by or isolation.by,
+        "reason": isolation.reason,
+        "helped": isolation.helped,
+        "weight_share": isolation.weight_share,
+    }
+    if isolation.undone_at_s is not None:
+        fields |= {"harm": isolation.harm, "undone_at": iso(isolation.undone_at_s)}
+    return fields
 
 
 def _requests(store: Reader, series: str, from_s: float, to_s: float) -> list[tuple[float, float]]:
