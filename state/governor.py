@@ -19,7 +19,8 @@ from state.governor_inputs import Decision, Draft, known
 from state.healing import HealingPolicy, Trials
 from state.journal.records import STATE_VERSION, DurableState
 from state.journal.replay import RETRIED, SELF_ENDING
-from state.machine.event import EventKind, Phase, PhaseMachine
+from state.machine.event import EventKind, Phase
+from state.machine.state_machine import PhaseMachine
 from state.nodes.guards import SAFETY_GUARDS, AllowedActions, Conditions, Guard, stopping_guards
 from state.nodes.intents import restore
 from state.nodes.isolation import IsolationPolicy, ServicePolicies

@@ -24,7 +24,8 @@ from state.healing import Change, Trials
 from state.journal import records
 from state.journal.records import POLICY, DurableState, NodeStatus, ProposalRecord, ProposalStatus
 from state.journal.replay import SELF_ENDING
-from state.machine.event import PAUSABLE, EventKind, Phase
+from state.machine.event import EventKind, Phase
+from state.machine.state_machine import PAUSABLE
 from state.nodes import zones
 from state.nodes.candidate import IsolationOrder
 from state.nodes.guards import SAFETY_GUARDS, AllowedActions, Guard

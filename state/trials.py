@@ -22,8 +22,10 @@ from metrics.observation import Parameters
 from state import tuner
 from state.action import RESTART, ApplyParameters, Refusal, Reply
 from state.governor_inputs import Assessed, Draft, known
-from state.healing import SMOOTHING_TICKS, SUPPLY_KPI, Change, HealingPolicy, Trials
-from state.journal.records import ALPHA, IMPROVEMENT, MODELLED, OPTIONAL_TRIALS, RollbackFault, Trial
+from state.healing import DELTA_ENTROPY_MAX, SMOOTHING_TICKS, SUPPLY_KPI, Change, HealingPolicy, Trials
+from state.healing.supply import SupplyBalance
+from state.healing.usual_values import ReturnWatch, usual_values
+from state.journal.records import ALPHA, IMPROVEMENT, MODELLED, OPTIONAL_TRIALS, RETURN, RollbackFault, Trial
 from state.machine.event import EventKind, Phase
 from state.nodes.guards import Guard
 from state.nodes.verification import REPLY_EVENTS, Replies
@@ -138,7 +140,7 @@ def compare_supply(before: Mapping[str, float], after: Mapping[str, float], poli
         return others
     fall = before[SUPPLY_KPI] - after[SUPPLY_KPI]
     beyond = noise(before, after, SUPPLY_KPI, policy.level)
-    if after[SUPPLY_KPI] <= tuner.DELTA_ENTROPY_MAX:
+    if after[SUPPLY_KPI] <= DELTA_ENTROPY_MAX:
         return Comparison(Effect.HEALED, fall, beyond)
     return Comparison(Effect.IMPROVED if fall > beyond else Effect.INCONCLUSIVE, fall, beyond)
 
@@ -190,7 +192,8 @@ class TrialGovernance(Trials):
         self._dry_run = dry_run
         self._gate = tuner.TrialGate(policy, gravity_critical)
         self._window = Window(max(EXTENSION * policy.measure_ticks, policy.baseline_ticks))
-        self._supply = tuner.SupplyBalance(policy)
+        self._supply = SupplyBalance(policy)
+        self._returns = ReturnWatch(policy)
         self._improvements = tuner.ImprovementWatch(policy)
         self._settled_ticks = self._idle_ticks = self._fading_ticks = self._replaced_ticks = 0
         self._replies = Replies()
@@ -207,6 +210,7 @@ class TrialGovernance(Trials):
             self._window.add({})
             self._gate.doubt(assessment)
             self._improvements.forget()
+            self._returns.interrupt()
             return
         if self._fading_ticks:  # the KPIs are averages, which still contain the effect of a rolled-back trial
             self._fading_ticks -= 1
@@ -242,17 +246,18 @@ class TrialGovernance(Trials):
             self._measure(draft, trial, tick)
 
     def start(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> None:
-        """Begin a trial if the KPIs or the supply need one and no guard forbids it."""
+        """Begin a trial that the KPIs or the supply need, or one back to the usual values, if no guard forbids it."""
         if not self._policy.enabled or draft.state.trial is not None:
             return
         need = self._gate.need(tick)
         if need is None:
             self._idle_ticks = 0
-            if self._stabilise_supply(draft, tick, forbidden_by):
+            if self._stabilise_supply(draft, tick, forbidden_by) or draft.state.phase is not Phase.GOVERNING:
                 return
-            if self._policy.preventive and draft.state.phase is Phase.GOVERNING:
+            if not self._return(draft, tick, forbidden_by) and self._policy.preventive:
                 self._optimise(draft, tick, forbidden_by)
             return
+        self._returns.interrupt()
         refusal = self._gate.forbid(draft.state, tick, forbidden_by, need)
         if refusal is None and (change := self._change(draft, tick, need)) is not None:
             self._idle_ticks = 0
@@ -336,11 +341,13 @@ class TrialGovernance(Trials):
         return change
 
     def _stabilise_supply(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> bool:
-        """Try a step of α if the supply has driven ΔH out of its limit; returns whether one is needed."""
-        is_breached = SUPPLY_KPI in tick.assessment.unhealthy()
-        change = None if tick.parameters is None else self._supply.stabilise(tick.parameters)
-        if change is None or not (is_breached or self._policy.preventive):
+        """Try a step of α that keeps the supply level; returns whether one is needed."""
+        if tick.parameters is None:
             return False
+        change = self._supply.stabilise(tick.parameters, usual_values(draft.state, tick.parameters).get(ALPHA))
+        if change is None:
+            return False
+        is_breached = SUPPLY_KPI in tick.assessment.unhealthy()
         need = tuner.Need(breached=(SUPPLY_KPI,)) if is_breached else tuner.Need(heading=(SUPPLY_KPI,))
         refusal = self._gate.forbid(draft.state, tick, forbidden_by, need)
         if refusal is None:
@@ -348,6 +355,15 @@ class TrialGovernance(Trials):
         else:
             draft.refuse(refusal)
         return True
+
+    def _return(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> bool:
+        """Try the usual couplings and I_lim once the cause of a healing is gone; returns whether that is due."""
+        if tick.parameters is None:
+            return False
+        change = self._returns.next_change(draft.state, tick.assessment, tick.parameters)
+        if change is not None and self._gate.forbid(draft.state, tick, forbidden_by, tuner.Need()) is None:
+            self._try(draft, tick, change, tuner.Need())
+        return change is not None
 
     def _optimise(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> None:
         """Try a change that restores margins, saves cost or keeps the supply level, while no KPI needs a trial."""
@@ -404,6 +420,10 @@ class TrialGovernance(Trials):
             draft.record(EventKind.TRIAL_APPLIED, trial=trial.number)
             self._settled_ticks = self._replaced_ticks = 0
             self._window.clear()
+            self._supply.note_change()
+            self._returns.interrupt()
+            if trial.direction == RETURN:
+                self._returns.note_return(draft.now_s)
         elif confirmed is False:
             reason = f"the change was not seen within {self._policy.verify_s:g} s"
             self.roll_back(draft, reason, RollbackFault.PLANT)
@@ -482,8 +502,14 @@ class TrialGovernance(Trials):
         measured = self._measured()
         if measured is None:
             return
+        if trial.direction == RETURN:  # the usual values may cost more than tuned ones, as long as the limits hold
+            if measured["violation"] <= policy.min_effect:
+                self._keep(draft, tick, "the limits hold without healing")
+            else:
+                self.roll_back(draft, "the limits do not hold without healing", RollbackFault.VALUES)
+            return
         saving = trial.direction == IMPROVEMENT
-        for_supply = trial.direction == ALPHA and trial.baseline.get(SUPPLY_KPI, 0.0) > tuner.DELTA_ENTROPY_MAX
+        for_supply = trial.direction == ALPHA and trial.baseline.get(SUPPLY_KPI, 0.0) > DELTA_ENTROPY_MAX
         if for_supply and not was_violated:
             comparison = compare_supply(trial.baseline, measured, policy)
         else:

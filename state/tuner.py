@@ -1,9 +1,7 @@
 """Decides whether a trial of other parameters is needed and may begin, and chooses the values.
 
 If HARU has identified the environment, its model chooses the couplings; if it cannot (a plant that shows no phases),
-the fixed-step rule does. α follows the supply by feed-forward, slowly and only while everything else is well, because
-it moves balances, not phases; it follows at once if the supply changes so fast that ΔH leaves its limit. `trials.py`
-runs the trial.
+the fixed-step rule does. `healing/supply.py` chooses α, and `trials.py` runs the trial.
 
 Source: docs/qecs/model.md sections 2, 5 and 6.
 """
@@ -16,7 +14,6 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from metrics.assessment import Assessment
-from metrics.averages import Ewma
 from metrics.haru import plant_model, tuning
 from metrics.haru.autoregression import KpiForecasts
 from metrics.haru.plant_model import Environment
@@ -24,15 +21,16 @@ from metrics.kpi import KpiStatus
 from metrics.observation import PARAMETER_BOUNDS, Parameters
 from state.action import Refusal
 from state.governor_inputs import Assessed
-from state.healing import COUPLINGS, SMOOTHING_TICKS, SUPPLY_KPI, TUNABLE_KPIS, Change, HealingPolicy
-from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT, DurableState, NodeStatus
+from state.healing import COUPLINGS, SUPPLY_KPI, TUNABLE_KPIS, Change, HealingPolicy
+from state.healing.supply import sheds_most
+from state.healing.usual_values import typical
+from state.journal.records import GRAY_BOX, IMPROVEMENT, DurableState, NodeStatus
 from state.nodes.bad_nodes import DRIFT_SPREAD
 from state.nodes.guards import Guard
 
 COHERENCE_MIN = 0.90  # the constraints of J, fixed weights: docs/qecs/model.md section 2
 GAS_MIN = 0.95
 ACTION_COST_MAX = 0.05
-DELTA_ENTROPY_MAX = 0.002
 DIGITS = 6  # significant digits of a proposed coupling, for readability
 
 
@@ -110,12 +108,14 @@ def _costliest(assessment: Assessment, need: Need) -> str:
 
 
 def _evidence(assessment: Assessment, need: Need, parameters: Parameters | None) -> Iterator[tuple[str, float]]:
-    for name in need.kpis:
-        yield name, assessment.kpis[name].value
-        if name in TUNABLE_KPIS and assessment.environment is not None and parameters is not None:
-            yield f"{name}_untuned", getattr(tuning.outlook(assessment.environment, parameters), name)
-        if name in assessment.forecasts:
+    for name in dict.fromkeys((*need.kpis, *TUNABLE_KPIS)):
+        if name in assessment.kpis:
+            yield name, assessment.kpis[name].value
+        if name in need.kpis and name in assessment.forecasts:
             yield f"{name}_forecast", assessment.forecasts[name].mean
+    if TUNABLE_KPIS.keys() & set(need.kpis) and assessment.environment is not None and parameters is not None:
+        untuned = tuning.outlook(assessment.environment, parameters)
+        yield from ((f"{name}_untuned", getattr(untuned, name)) for name in TUNABLE_KPIS)
     if assessment.findings is not None:
         yield "gravity_max", _worst(assessment)
         yield "spread", assessment.findings.spread
@@ -223,16 +223,9 @@ def propose(
 
 
 def explained(assessment: Assessment, parameters: Parameters) -> bool:
-    """Whether the identified environment alone explains a broken limit.
-
-    The model's bias, whose cause is unknown, is ignored, and so are single nodes with unusual frequencies.
-    """
+    """Whether the identified environment alone explains a broken limit."""
     environment = assessment.environment
-    if environment is None:
-        return False
-    spread = min(environment.frequency_spread, environment.typical_spread)
-    typical = replace(environment, frequency_spread=spread, bias=plant_model.Bias())
-    return tuning.outlook(typical, parameters, LIMITS).shortfall > 0.0
+    return environment is not None and tuning.outlook(typical(environment), parameters, LIMITS).shortfall > 0.0
 
 
 def contradicted(assessment: Assessment, parameters: Parameters | None) -> plant_model.Contradiction | None:
@@ -255,100 +248,9 @@ def out_of_reach(assessment: Assessment) -> str:
         "no couplings within their bounds are expected to hold the limits: at best "
         f"coherence {best.coherence:.3f}, gas {best.gas:.3f}, action_cost {best.action_cost:.4f}"
     )
-    if _sheds_most(assessment):
+    if sheds_most(assessment):
         reason += f"; {environment.load:.3g} transactions per second and node need more capacity or less demand"
     return reason
-
-
-def _sheds_most(assessment: Assessment) -> bool:
-    """Whether rejected transactions are the largest part of the action cost."""
-    return assessment.costs is not None and assessment.costs.shed == max(assessment.costs.as_dict().values())
-
-
-SUPPLY_TICKS = 30.0
-REWARD_MIN = 0.005  # excess of C over its target below which α mints next to nothing
-ALPHA_STEP_MIN = 0.05
-RELIEF_PULL = 15.0  # of the balances of nodes that shed: back within some five minutes, where the supply may take 35
-ENTROPY_TICKS = 10  # over which ΔH is taken
-SUPPLY_SHARE = 0.5  # of the limit of ΔH, from which the change of the supply is a cause of its breach
-
-
-class SupplyBalance:
-    """Smoothed figures of supply and balances, from which α follows; volatile."""
-
-    def __init__(self, policy: HealingPolicy) -> None:
-        self._policy = policy
-        self._burn, self._coherence = Ewma(SUPPLY_TICKS), Ewma(SUPPLY_TICKS)
-        self._target = self._supply = self._genesis = math.nan
-        self._growth = Ewma(SMOOTHING_TICKS)  # of the supply in a tick, as a share of it
-        self.is_running_away = False  # the supply has driven ΔH out of its limit, and still changes fast
-
-    def count(self, assessment: Assessment) -> None:
-        """Add one tick."""
-        kpis = {name: verdict.value for name, verdict in assessment.kpis.items()}
-        self._burn.update(kpis.get("burned", math.nan))
-        self._coherence.update(kpis.get("coherence", math.nan))
-        self._target, self._supply = (kpis.get(name, math.nan) for name in ("gas_target", "supply"))
-        if assessment.topology is not None:
-            self._genesis = float(len(assessment.topology.nodes) * plant_model.GENESIS_BALANCE)
-        if self._supply > 0.0:
-            self._growth.update((kpis.get("emission", math.nan) - kpis.get("burned", math.nan)) / self._supply)
-        is_fast = abs(self._growth.value) * ENTROPY_TICKS > SUPPLY_SHARE * DELTA_ENTROPY_MAX
-        self.is_running_away = is_fast and (self.is_running_away or SUPPLY_KPI in assessment.unhealthy())
-
-    def stabilise(self, parameters: Parameters) -> Change | None:
-        """A step of α against a supply that runs away; None if it does not, or if α cannot change that."""
-        if not (self.is_running_away and self._coherence.value - self._target > REWARD_MIN):
-            return None
-        growth = self._growth.value
-        trend = f"the supply {'grows' if growth > 0.0 else 'shrinks'} by {60.0 * abs(growth):.1%} in 60 ticks"
-        change = self._step(parameters, self._supply, tuning.SUPPLY_PULL, f"{trend}; α {{:.2f}} would balance it")
-        return None if change is None or (change.parameters.alpha - parameters.alpha) * growth > 0.0 else change
-
-    def next_alpha(self, parameters: Parameters) -> Change | None:
-        """A step of α that brings the supply back, or None if it is close enough or α cannot change it."""
-        error = self._supply / self._genesis - 1.0
-        if not (abs(error) > self._policy.supply_tolerance and self._coherence.value - self._target > REWARD_MIN):
-            return None
-        reason = f"the supply is {error:+.1%} off its start; α {{:.2f}} would bring it back"
-        change = self._step(parameters, self._supply, tuning.SUPPLY_PULL, reason)
-        # After a burst of burning the step may point the wrong way; it is not taken then.
-        return None if change is None or (change.parameters.alpha - parameters.alpha) * error > 0.0 else change
-
-    def relieve(self, parameters: Parameters, change: Change | None, assessment: Assessment) -> Change | None:
-        """`change`, with α a step higher if shed transactions are the largest cost.
-
-        Nodes with falling balances serve less and shed more: if more is burned than minted, or if much of the supply is
-        frozen with an isolated node. Without a change of couplings the step is a separate change.
-        """
-        supply, environment = self._supply, assessment.environment
-        if environment is not None:
-            supply = environment.balance / plant_model.GENESIS_BALANCE * self._genesis
-        reason = "α {:.2f} would give active nodes what they lack to serve"
-        step = self._step(parameters, supply, RELIEF_PULL, reason) if _sheds_most(assessment) else None
-        if step is None or step.parameters.alpha < parameters.alpha:
-            return change
-        if change is None:
-            return step
-        raised = replace(change.parameters, alpha=step.parameters.alpha)
-        return replace(change, parameters=raised, reason=f"{change.reason}; {step.reason}")
-
-    def _step(self, parameters: Parameters, supply: float, pull: float, reason: str) -> Change | None:
-        """The first step towards the α that restores the supply; None if it is too small, or the burn is unknown."""
-        if not math.isfinite(self._burn.value):
-            return None
-        target = tuning.balancing_alpha(
-            burn=self._burn.value,
-            supply=supply,
-            supply_genesis=self._genesis,
-            coherence=self._coherence.value,
-            gas_target=self._target,
-            pull=pull,
-        )
-        step = min(self._policy.alpha_step, max(-self._policy.alpha_step, target - parameters.alpha))
-        if abs(step) < ALPHA_STEP_MIN:
-            return None
-        return Change(ALPHA, replace(parameters, alpha=parameters.alpha + step), reason.format(target))
 
 
 LOOK_TICKS = 10  # between two evaluations
@@ -430,6 +332,7 @@ DISTURBING_SHARE = 0.01  # of the nodes, if they left or returned; fewer move th
 DRIFT_S = 60.0  # how long a drift of the environment is remembered, because the spread of the nodes fluctuates
 MODEL_CONTRADICTED = "model_contradicted"  # the guard where the model does not explain the present
 TAIL = 1.35  # times the critical gravity; a drift does not explain higher values
+PLANT_SAFE_MIN = {"gas": 0.90, "rsi": 0.65}  # below either, a QECS cluster reports its own safe mode
 OUTSIDE = (KpiStatus.WARNING, KpiStatus.CRITICAL)
 
 
@@ -442,8 +345,8 @@ class TrialGate:
     the tail of the frequencies soon become wells.
 
     A trial is forbidden whenever the KPIs are no evidence about the parameters: while nodes are the cause or may soon
-    prove to be, actions are in progress, the evidence is doubted or the plant is in its own safe mode, and after trials
-    that did not help.
+    prove to be, actions are in progress, or the evidence is doubted, and after trials that did not help. The plant's
+    own safe mode forbids one only if bad KPIs do not explain it.
 
     In an environment that has drifted, nodes at the tail of the frequencies look like wells. A trial may correct that,
     so such a well, slightly above the critical gravity, neither forbids nor ends one.
@@ -520,7 +423,7 @@ class TrialGate:
             (forbidden_by is not None, forbidden_by or "", 0.0, 1.0),
             (self.wells_matter(state, assessment), "gravity_well", len(state.wells), 0.0),
             (bool(state.intents), Guard.IN_FLIGHT, len(state.intents), 0.0),
-            (bool(assessment.plant_safe_mode), "plant_safe_mode", 1.0, 0.0),
+            (_is_held_by_plant(assessment), "plant_safe_mode", 1.0, 0.0),
             (suspect_s < policy.suspect_s and not need.modelled, "suspect_node", suspect_s, policy.suspect_s),
             (quiet_s < holdoff_s, "holdoff", quiet_s, holdoff_s),
             (undoubted_s < policy.holdoff_s, "holdoff", undoubted_s, policy.holdoff_s),
@@ -547,6 +450,13 @@ class TrialGate:
     @property
     def _drifted(self) -> bool:
         return self._now_s - self._drifted_at_s <= DRIFT_S
+
+
+def _is_held_by_plant(assessment: Assessment) -> bool:
+    """Whether the plant is in its own safe mode for another reason than bad KPIs, which a trial may correct."""
+    values = {name: verdict.value for name, verdict in assessment.kpis.items()}
+    is_explained = any(values.get(name, math.nan) < limit for name, limit in PLANT_SAFE_MIN.items())
+    return bool(assessment.plant_safe_mode) and not is_explained
 
 
 def _drifting(assessment: Assessment) -> set[str]:

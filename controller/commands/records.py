@@ -283,7 +283,7 @@ def _written(entry: Entry, calendar: PlantCalendar) -> str:
 
 def _diagram(_options: argparse.Namespace) -> int:
     """Print the state machine as a Mermaid diagram."""
-    from state.machine.event import mermaid
+    from state.machine.state_machine import mermaid
 
     return cli.output(mermaid())
 

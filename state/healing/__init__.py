@@ -1,7 +1,7 @@
 """Defines what the governor knows of healing: its settings, and what it asks of the trials.
 
-`tuner.py` and `trials.py` do the healing, with the forecasts of `metrics.haru`. They are loaded only for a plant that
-has parameters, and so not for a fleet.
+`tuner.py`, `trials.py` and the modules of this folder do the healing, with the forecasts of `metrics.haru`. They are
+loaded only for a plant that has parameters, and so not for a fleet.
 """
 
 from collections.abc import Mapping
@@ -24,6 +24,7 @@ TUNABLE_KPIS: Mapping[str, tuple[str, ...]] = {
     "action_cost": (*COUPLINGS, "action_cost_limit", "alpha"),
 }
 SUPPLY_KPI = "delta_entropy"  # it includes the change of the supply, which α alone controls
+DELTA_ENTROPY_MAX = 0.002
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +114,7 @@ class Trials:
         """Advance the open trial by one tick."""
 
     def start(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> None:
-        """Begin a trial if the KPIs or the supply need one and no guard forbids it."""
+        """Begin a trial that the KPIs or the supply need, or one back to the usual values, if no guard forbids it."""
 
     def carry_out(
         self, draft: Draft, tick: Assessed, forbidden_by: Guard | None, change: Change, proposal: str

@@ -29,7 +29,8 @@ from metrics.errors import BadDataError
 from metrics.write_ahead_log import close_and_keep_log
 from state.journal.records import STATE_VERSION, DurableState
 from state.journal.replay import apply
-from state.machine.event import Event, EventKind, Phase, PhaseMachine
+from state.machine.event import Event, EventKind, Phase
+from state.machine.state_machine import PhaseMachine
 
 _types_of = cache(get_type_hints)
 REQUIRED = frozenset({"nodes", "intents", "wells", "trial", "safe_mode_cause", "pause", "exemptions"})

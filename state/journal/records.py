@@ -12,7 +12,8 @@ from enum import StrEnum
 from typing import Any, NewType, Self
 
 from state.action import ExemptionKind, Reply
-from state.machine.event import EventKind, Phase, PhaseMachine
+from state.machine.event import EventKind, Phase
+from state.machine.state_machine import PhaseMachine
 
 Actor = NewType("Actor", str)  # who acted, as journaled; use `operator` for persons, whose names may equal these
 POLICY = Actor("policy")  # on evidence
@@ -26,10 +27,12 @@ def operator(name: str) -> Actor:
 
 
 # Directions of a trial that do not come from the fixed-step rule.
-GRAY_BOX, ALPHA, IMPROVEMENT = "gray_box", "alpha", "improvement"
-OPTIONAL_TRIALS = frozenset(
-    {ALPHA, IMPROVEMENT}
-)  # tried while all KPIs are healthy, so a failed trial is no failure to heal
+GRAY_BOX = "gray_box"
+ALPHA = "alpha"
+IMPROVEMENT = "improvement"
+RETURN = "return"  # to the usual values
+# Tried while all KPIs are healthy, so a failed trial is no failure to heal.
+OPTIONAL_TRIALS = frozenset({ALPHA, IMPROVEMENT, RETURN})
 MODELLED = frozenset({GRAY_BOX, IMPROVEMENT})  # proposed by the model; their results change its trust
 
 
@@ -436,7 +439,17 @@ ADDED = (  # to records since version 4
     "servers",
     "to_backup",
 )
-STATE_VERSION = 5  # of the fields and the effect of events; snapshots of other versions cannot be compared
+
+
+@dataclass(frozen=True, slots=True)
+class TunedParameter:
+    """A parameter that healing has changed."""
+
+    usual: float  # its value before that
+    healed: float  # the value that healing has left it at
+
+
+STATE_VERSION = 6  # of the fields and the effect of events; snapshots of other versions cannot be compared
 
 
 @dataclass(slots=True)
@@ -478,6 +491,7 @@ class DurableState:
         requests: isolations that wait for an operator's approval, by node or zone.
         zones: the zones that requests are moved away from, by the names of their groups.
         precautions: the nodes that have a lower weight for some seconds without being isolated, by name.
+        tuned: the parameters that healing has moved away from their usual values, by name.
     """
 
     machine: PhaseMachine
@@ -515,6 +529,7 @@ class DurableState:
     requests: dict[str, IsolationRequest] = field(default_factory=dict)
     zones: dict[str, ZoneShift] = field(default_factory=dict)
     precautions: dict[str, Precaution] = field(default_factory=dict)
+    tuned: dict[str, TunedParameter] = field(default_factory=dict)
 
     @property
     def phase(self) -> Phase:
@@ -533,7 +548,7 @@ class DurableState:
     def as_plain(self) -> dict[str, Any]:
         """The state as JSON values; `restored` is the way back."""
         values = {item.name: plain(getattr(self, item.name)) for item in fields(self)[1:]}
-        for name in ("left_in", "services", "requests", "zones", "precautions"):
+        for name in ("left_in", "services", "requests", "zones", "precautions", "tuned"):
             if not values[name]:  # added since version 4, and omitted so that older journals give the same bytes
                 del values[name]
         commands = [{"key": key, **command} for key, command in self.commands.items()]

@@ -12,7 +12,8 @@ from metrics.errors import BadDataError
 from state.action import ExemptionKind, Reply
 from state.journal import records
 from state.journal.records import POLICY, DurableState, IntentKind, NodeRecord, NodeStatus, ProposalStatus, Trial
-from state.machine.event import TRIGGERS, Event, EventKind as E, Facts, Phase
+from state.machine.event import Event, EventKind as E, Phase
+from state.machine.state_machine import TRIGGERS, Facts
 
 Effect = Callable[[DurableState, Event], object]
 Record = TypeVar("Record")
@@ -295,10 +296,25 @@ def _trial_kept(state: DurableState, event: Event) -> None:
         state.failed_trials += not any(data.get(name) for name in ("improved", "interrupted", "well"))
     if trial.direction in records.MODELLED and not replaced:
         state.trust = _trust_after(state.trust, kept=True)
+    if not replaced:
+        _note_tuned(state, trial)
     status = ProposalStatus.ROLLED_BACK if replaced else ProposalStatus.APPLIED  # replaced values no longer apply
     if data.get("healed") or data.get("improved"):
         status = ProposalStatus.VERIFIED
     _carried_out(state, trial, event, status, _judged(trial, event))
+
+
+def _note_tuned(state: DurableState, trial: Trial) -> None:
+    """Remember the usual values of what a kept trial has changed; an approved or a cheaper value is the usual one."""
+    is_healing = trial.proposal is None and trial.direction != records.IMPROVEMENT
+    for name, value in trial.proposed.items():
+        previous = trial.previous.get(name, value)
+        if value == previous:
+            continue
+        earlier = state.tuned.pop(name, None)
+        usual = earlier.usual if earlier is not None and earlier.healed == previous else previous
+        if is_healing and value != usual:
+            state.tuned[name] = records.TunedParameter(usual, value)
 
 
 @_on(E.TRIAL_ROLLED_BACK)

@@ -20,7 +20,8 @@ from waiting import until
 from controller.cli import _parser
 from controller.views.report.guard_reference import with_guards
 from state.exit_codes import PRECEDENCE, ExitCode
-from state.machine.event import Phase, mermaid
+from state.machine.event import Phase
+from state.machine.state_machine import mermaid
 from state.nodes.guards import Guard
 
 DOCS = ROOT / "docs"

@@ -41,7 +41,7 @@ HOMES = {
         "state/journal/journal.py",
         "state/journal/journal.py",
     ),
-    "transitions": ("state/machine/event.py",),
+    "transitions": ("state/machine/state_machine.py",),
     "urllib3": ("metrics/store/influx.py",),
     "waitress": ("controller/system/http_server.py", "controller/views/api/connections.py"),
     "yaml": (

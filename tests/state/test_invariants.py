@@ -7,7 +7,8 @@ from metrics.errors import InvariantBreachError
 from metrics.observation import Parameters
 from state import invariants
 from state.journal.records import DurableState, Intent, IntentKind, NodeRecord, NodeStatus, PauseRecord, Trial
-from state.machine.event import Phase, PhaseMachine
+from state.machine.event import Phase
+from state.machine.state_machine import PhaseMachine
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
 
 P = Phase

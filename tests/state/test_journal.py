@@ -18,7 +18,8 @@ from state.governor_inputs import InvariantBroken, ProbeIntended, ProposalWritte
 from state.journal.journal import GENESIS, Journal, Tip, chained, recover, restored
 from state.journal.records import DurableState, NodeRecord, NodeStatus
 from state.journal.replay import apply, replay
-from state.machine.event import Event, EventKind as E, Phase, PhaseMachine
+from state.machine.event import Event, EventKind as E, Phase
+from state.machine.state_machine import PhaseMachine
 from state.nodes.isolation import IsolationPolicy
 from state.tuner import HealingPolicy
 

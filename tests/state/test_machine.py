@@ -4,7 +4,8 @@ import itertools
 
 import pytest
 
-from state.machine.event import TABLE, EventKind, EventKind as E, Facts, Guard, Phase, PhaseMachine, mermaid
+from state.machine.event import EventKind, EventKind as E, Phase
+from state.machine.state_machine import TABLE, Facts, Guard, PhaseMachine, mermaid
 
 
 def moved(*events, daemon=False, phase=Phase.IDLE):

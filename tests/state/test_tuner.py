@@ -12,7 +12,8 @@ from metrics.haru.plant_model import Bias, Environment, predict
 from metrics.kpi import CATALOGUE
 from metrics.observation import Parameters
 from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT, DurableState
-from state.machine.event import EventKind as E, PhaseMachine
+from state.machine.event import EventKind as E
+from state.machine.state_machine import PhaseMachine
 from state.tuner import HealingPolicy, Need, diagnose, explained, next_change, out_of_reach, propose
 
 POLICY = HealingPolicy()

@@ -33,7 +33,8 @@ from controller.loop.leadership.election import Database
 from controller.loop.leadership.shared_journal import SharedJournal
 from state.journal.records import DurableState, NodeStatus
 from state.journal.replay import apply
-from state.machine.event import EventKind, PhaseMachine
+from state.machine.event import EventKind
+from state.machine.state_machine import PhaseMachine
 from state.nodes.isolation import IsolationPolicy
 
 TICK_S, LEASE_S, DEADLINE_S = 0.2, 3.0, 1.0

@@ -42,7 +42,8 @@ from state.governor_inputs import Assessed, Commanded, PhaseEnded, Replied, Rest
 from state.journal.journal import Journal, restored
 from state.journal.records import DurableState
 from state.journal.replay import replay
-from state.machine.event import Event, EventKind, Phase, PhaseMachine
+from state.machine.event import Event, EventKind, Phase
+from state.machine.state_machine import PhaseMachine
 from state.nodes.isolation import IsolationPolicy
 from state.nodes.readmission import nodes_with_partial_load
 from state.tuner import HealingPolicy

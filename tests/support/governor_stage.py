@@ -22,7 +22,8 @@ from state.governor import Governor, GovernorSettings
 from state.governor_inputs import Assessed, Commanded, PhaseEnded, Replied, Restarted, Started
 from state.journal.records import DurableState
 from state.journal.replay import apply
-from state.machine.event import Event, EventKind, Phase, PhaseMachine
+from state.machine.event import Event, EventKind, Phase
+from state.machine.state_machine import PhaseMachine
 from state.nodes.isolation import IsolationPolicy
 from state.tuner import HealingPolicy
 

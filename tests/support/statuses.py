@@ -2,7 +2,7 @@
 
 from state.governor_inputs import view_nodes
 from state.journal.records import DurableState
-from state.machine.event import PhaseMachine
+from state.machine.state_machine import PhaseMachine
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
 from state.nodes.statuses import observed_status
 

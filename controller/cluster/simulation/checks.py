@@ -24,7 +24,8 @@ from state.healing import HealingPolicy
 from state.journal.journal import restored
 from state.journal.records import OUT, POLICY, DurableState
 from state.journal.replay import apply
-from state.machine.event import Event, EventKind, Phase, PhaseMachine
+from state.machine.event import Event, EventKind, Phase
+from state.machine.state_machine import PhaseMachine
 from state.nodes.guards import Guard
 from state.nodes.isolation import IsolationPolicy
 

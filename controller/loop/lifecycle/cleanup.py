@@ -35,7 +35,7 @@ from metrics.time_text import date_time_and_age
 from state.journal.journal import Journal
 from state.journal.records import OUT, POLICY, DurableState, NodeStatus
 from state.journal.replay import replay
-from state.machine.event import PhaseMachine
+from state.machine.state_machine import PhaseMachine
 
 
 @dataclass(frozen=True, slots=True)

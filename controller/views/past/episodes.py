@@ -9,7 +9,8 @@ from controller.views.past.period import Period
 from state.journal.journal import restored
 from state.journal.records import DurableState
 from state.journal.replay import apply
-from state.machine.event import Event, EventKind, PhaseMachine
+from state.machine.event import Event, EventKind
+from state.machine.state_machine import PhaseMachine
 
 NEARBY_S = 900.0  # users remember a time roughly; an episode this close is explained if none covers it
 

@@ -16,7 +16,7 @@ from controller.config import loader as configuration
 from controller.fleet.readmission_process import RELEASED, return_times
 from controller.loop.lifecycle.cleanup import ReadmissionProcess
 from state.journal.records import DurableState, NodeRecord, NodeStatus
-from state.machine.event import PhaseMachine
+from state.machine.state_machine import PhaseMachine
 
 pytestmark = pytest.mark.process
 

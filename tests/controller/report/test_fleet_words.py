@@ -37,7 +37,8 @@ from metrics.kpi import FLEET_CATALOGUE
 from metrics.observation import BalancerNote
 from state.action import ExemptionKind, Refusal
 from state.journal.records import DurableState, Exemption, IsolationRequest, NodeRecord, NodeStatus, ZoneShift
-from state.machine.event import Event, EventKind, PhaseMachine
+from state.machine.event import Event, EventKind
+from state.machine.state_machine import PhaseMachine
 from state.nodes.guards import Guard
 
 SETTINGS = {

@@ -19,7 +19,8 @@ from metrics.store.influx import InfluxStore
 from metrics.store.sqlite import SqliteStore
 from state.governor import Governor
 from state.journal.records import DurableState
-from state.machine.event import Event, EventKind, Phase, PhaseMachine
+from state.machine.event import Event, EventKind, Phase
+from state.machine.state_machine import PhaseMachine
 
 NOWHERE = "http://127.0.0.1:9"  # the discard port, without a server
 S = 1_000_000_000

@@ -29,7 +29,8 @@ from metrics.store.writer import StoreAccounts
 from state.exit_codes import CheckResult, CheckStatus, ExitCode, Outcome, PhaseResult
 from state.governor_inputs import view_nodes
 from state.journal.records import DurableState, NodeRecord, NodeStatus, ProposalRecord, ProposalStatus
-from state.machine.event import Event, EventKind, Phase, PhaseMachine
+from state.machine.event import Event, EventKind, Phase
+from state.machine.state_machine import PhaseMachine
 from state.nodes.guards import SAFETY_GUARDS
 
 E = EventKind

@@ -1,0 +1,75 @@
+"""Decides when parameters that healing has changed go back to their usual values.
+
+The usual value of a parameter is the one that it had before IACE changed it. A value that somebody else sets, or that
+an operator approves, is the usual one from then on. The way back is a trial like any other.
+"""
+
+import math
+from dataclasses import replace
+
+from metrics.assessment import Assessment
+from metrics.haru import plant_model, tuning
+from metrics.observation import Parameters
+from state.healing import Change, HealingPolicy
+from state.journal.records import ALPHA, RETURN, DurableState
+
+QUIET_S = 60.0  # for which the model must expect the usual values to hold the margins
+
+
+def usual_values(state: DurableState, parameters: Parameters) -> dict[str, float]:
+    """The usual value of each parameter that still has the value which healing gave it."""
+    current = parameters.as_dict()
+    return {name: tuned.usual for name, tuned in state.tuned.items() if current[name] == tuned.healed}
+
+
+def typical(environment: plant_model.Environment) -> plant_model.Environment:
+    """The environment without the model's bias, whose cause is unknown, and without single unusual nodes."""
+    spread = min(environment.frequency_spread, environment.typical_spread)
+    return replace(environment, frequency_spread=spread, bias=plant_model.Bias())
+
+
+class ReturnWatch:
+    """Follows whether the cause of a healing is gone; volatile. α has its own way back, in `supply.py`.
+
+    With a model, the cause is gone once the usual values would hold the margins. Without one only a trial can tell, so
+    it waits for longer, and takes a single fixed step. Each further return waits as long as healing does after it has
+    given up, so that a cause that comes and goes does not break the limits every time.
+    """
+
+    def __init__(self, policy: HealingPolicy) -> None:
+        self._policy = policy
+        self._quiet_since_s: float | None = None
+        self._returns = 0  # in a row, each soon after the one before
+        self._returned_at_s = -math.inf
+
+    def interrupt(self) -> None:
+        """Start the wait again, because the parameters are needed or the evidence is doubted."""
+        self._quiet_since_s = None
+
+    def note_return(self, now_s: float) -> None:
+        """Note that a return has begun."""
+        self._returns = self._recent_returns(now_s) + 1
+        self._returned_at_s = now_s
+
+    def next_change(self, state: DurableState, assessment: Assessment, parameters: Parameters) -> Change | None:
+        """Count a tick in which no KPI needs a trial; returns the way back once it is due."""
+        usual = {name: value for name, value in usual_values(state, parameters).items() if name != ALPHA}
+        environment = assessment.environment
+        target = replace(parameters, **usual)
+        if not usual or (environment is not None and tuning.outlook(typical(environment), target).shortfall > 0.0):
+            self.interrupt()
+            return None
+        now_s = assessment.plant_time_s
+        if self._quiet_since_s is None:
+            self._quiet_since_s = now_s
+        backoffs = self._recent_returns(now_s) + (environment is None)
+        if now_s - self._quiet_since_s < (self._policy.backoff_s(backoffs) if backoffs else QUIET_S):
+            return None
+        if environment is not None:
+            return Change(RETURN, target, "the cause is gone: the model expects the usual values to hold the limits")
+        current, step = parameters.as_dict(), self._policy.step
+        stepped = {name: min(max(value, current[name] / step), current[name] * step) for name, value in usual.items()}
+        return Change(RETURN, replace(parameters, **stepped), "the limits have held: a step towards the usual values")
+
+    def _recent_returns(self, now_s: float) -> int:
+        return self._returns if now_s - self._returned_at_s < 2.0 * self._policy.backoff_max_s else 0
