@@ -6,6 +6,9 @@ vector g; a node with |g| above a critical value is a gravity well. g0 grows wit
 that a change of the environment does not turn healthy nodes into wells. The spread is a median absolute deviation: a
 standard deviation grows with the bad nodes, and once they are over 22 % none of them is 1.9 deviations off any more.
 
+Stronger couplings pull a detuned node closer to its peers, and would hide it. So q is scaled to the usual couplings, as
+far as the peers are closer together than usual, too. If they are not, the couplings only make up for a drift.
+
 Bad service is detected before the averages have adapted. The amount by which a node serves worse than its peers, above
 an allowance and its own usual difference, is summed over the ticks (a CUSUM); two thirds of the sum replace k if they
 are larger. Service is measured by commits, so bad phase sensors do not affect it. While the environment drifts, only
@@ -40,13 +43,19 @@ EVIDENCE_TICKS = 20  # the time constant of the averages, which start at 0 and a
 PRIOR_SPREAD = 0.12  # spread of q in a healthy system, towards which a small sample is shrunk
 PRIOR_NODES = 20.0  # weight of that prior in nodes: the raw MAD of 5 nodes is useless
 REFERENCE_SPREAD = 0.18  # spread of q up to which the unit g0 stays at its base
+SPREAD_CLUSTERS_MIN = 5  # from which the clusters have a spread of their own
 SHORTFALL_SHARE = 2.0 / 3.0  # of S, counted as k: keeps healthy nodes as far below the critical |g| as without S
 FAILING_MIN = 0.3  # S or k from which a node is left out of the common spread
 SETTLED_SPREAD_MAX = 0.16  # spread of q above which the environment may be drifting: healthy in 99 ticks of 100
+USUAL_CONTRACTION = 0.5  # λ_opt at the couplings for which g0 is calibrated, 1/s; q falls in proportion as it rises
+STRENGTH_MAX = 3.2  # times that, at the upper bounds of both couplings; a larger λ_opt is invalid
 TAU_TICKS = 20.0  # time constant of the averages
 USUAL_TICKS = 40.0  # time constant of a node's usual shortfall
 ARRIVALS_MIN = 0.5  # per tick; with fewer the ratio of commits to arrivals is meaningless
 SHORTFALL_ALLOWED = 0.3  # of a tick's work: healthy nodes fall that far behind their peers in 1 tick of 50
+# The share of an attempt that counts as served if it can be retried. Retries come from a node's phase, which is off by
+# a radian for some ticks once in some 100 node-hours, by chance alone. A lasting offset shows in q and h.
+RETRY_CREDIT = 1.0 / 3.0
 SHORTFALL_MAX = 3.0  # cap of the CUSUM, so that it falls soon after a node has recovered
 _TINY = float(np.finfo(np.float64).tiny)  # keeps 0/0 at 0 where a node has no peers
 
@@ -65,7 +74,7 @@ class FieldReading(Findings):
         samples: int32[N], ticks of usable evidence so far; isolation does not reset it, a long gap does.
         trusted: bool[N], new evidence in this tick, and enough ticks of it in total.
         cluster_gravity: float64[M], |g_c| of each cluster within the system, in the nodes' unit: a drift that spreads
-            all nodes spreads all clusters too, and must not make wells of them.
+            all nodes spreads all clusters too, and must not make wells of them. Nor must one of the clusters alone.
         cluster_order: float64[M], order parameter R_c of the active nodes in this tick; NaN without any.
         mean_field: z, the mean of a·e^{iθ} over the active nodes of the whole system; NaN without any.
         unit: g0 of this tick.
@@ -202,9 +211,10 @@ class GravityField:
         cluster_deficit = np.maximum(_deficit(served, work, *elsewhere), 0.0)
         new = samples < self._evidence_ticks
         failing = (shortfall >= FAILING_MIN) | (deficit >= FAILING_MIN)
-        spread = _spread(q, included if np.count_nonzero(new) == len(new) else included & ~new, failing)
+        measured, counted = _spread(q, included if np.count_nonzero(new) == len(new) else included & ~new, failing)
+        spread = math.sqrt((counted * measured**2 + PRIOR_NODES * PRIOR_SPREAD**2) / (counted + PRIOR_NODES))
         unit = self._g0 * max(1.0, spread / REFERENCE_SPREAD)
-        components = np.array([np.maximum(h, 0.0), q, deficit]) / unit
+        components = np.array([np.maximum(h, 0.0), q * _coupling_factor(observation, measured), deficit]) / unit
         gravity = _lengths(components)
         sudden = shortfall * (SHORTFALL_SHARE / unit)
         if spread > SETTLED_SPREAD_MAX:
@@ -219,13 +229,20 @@ class GravityField:
             components=components.T,
             samples=samples.astype(np.int32),
             trusted=(gap > 0) & ~new,
-            cluster_gravity=_lengths(cluster_components) / unit,
+            cluster_gravity=_lengths(cluster_components) / max(unit, self._cluster_unit(present)),
             cluster_order=np.where(present, np.abs(fields), math.nan),
             mean_field=complex(all_re, all_im) / all_count if all_count else complex(math.nan, math.nan),
             unit=unit,
             spread=unit / self._g0,
             silent=new | (tick - seen_tick > SILENT_TICKS),
         )
+
+    def _cluster_unit(self, present: Bools) -> float:
+        """g0 as the spread of the clusters alone would widen it; few clusters cannot tell a drift from a fault."""
+        q = self._clusters[1, present]
+        if len(q) < SPREAD_CLUSTERS_MIN:
+            return self._g0
+        return self._g0 * NORMAL_MAD * median(np.abs(q - median(q))) / REFERENCE_SPREAD
 
     def _follow(self, topology: Topology, tick: int) -> None:
         """Start afresh, or continue with the nodes and clusters of another topology that were there before."""
@@ -272,7 +289,7 @@ class GravityField:
         valid = (gap > 0) & (signals.retries >= 0.0) & (signals.invalid >= 0.0) & (attempts <= COUNT_MAX)
         working = included & valid
         work = np.where(working, np.maximum(attempts, signals.arrivals), 0.0)
-        served = np.where(working, np.minimum(signals.commits, work), 0.0)
+        served = np.where(working, np.minimum(signals.commits + RETRY_CREDIT * signals.retries, work), 0.0)
         _, (others_served, others_work) = self._sums(working, served, work)
         worse = _deficit(served, work, others_served, others_work)
         excess = worse - np.maximum(usual, 0.0) - SHORTFALL_ALLOWED
@@ -326,15 +343,21 @@ def _move(average: Floats, value: Floats, gap: Indices, tau_ticks: float) -> Non
         average += gap_weight(1, tau_ticks) * (value - average)
 
 
-def _spread(q: Floats, included: Bools, failing: Bools) -> float:
-    """r: robust spread of q over the counted nodes, shrunk towards its healthy value.
+def _spread(q: Floats, included: Bools, failing: Bools) -> tuple[float, int]:
+    """The robust spread of q over the counted nodes, and their number.
 
     Nodes that clearly serve worse than their peers are left out, unless they are half of all: many equally bad ones
     would otherwise widen the unit until none of them stood out.
     """
     if 2 * np.count_nonzero(failing) < np.count_nonzero(included):
         included = included & ~failing
-    spread = np.abs(q[included])
-    n = len(spread)
-    m = NORMAL_MAD * median(spread) if n else 0.0
-    return math.sqrt((n * m**2 + PRIOR_NODES * PRIOR_SPREAD**2) / (n + PRIOR_NODES))
+    distances = np.abs(q[included])
+    return NORMAL_MAD * median(distances) if len(distances) else 0.0, len(distances)
+
+
+def _coupling_factor(observation: Observation, spread: float) -> float:
+    """By how much q would be larger at the usual couplings, at least 1; `spread` is that of q."""
+    strength = observation.kpis.get("lambda_opt", math.nan) / USUAL_CONTRACTION
+    if not 1.0 < strength <= STRENGTH_MAX:  # also if it is unknown
+        return 1.0
+    return max(1.0, min(strength, SETTLED_SPREAD_MAX / max(spread, _TINY)))
