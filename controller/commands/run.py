@@ -147,7 +147,7 @@ def _run(options: argparse.Namespace) -> int:
     if options.format == "json":
         json.dump(finished.document, sys.stdout, indent=2, allow_nan=False)
         sys.stdout.write("\n")
-    elif kind != "fleet" or not sys.stdout.isatty():  # for scripts; the summary has said it in a fleet's terms
+    elif not (sys.stdout.isatty() and sys.stderr.isatty()):  # for scripts; a person has just read the summary
         sys.stdout.write(f"{finished.outcome.verdict} exit {int(options.code)} {options.code.name}\n")
     return int(options.code)
 

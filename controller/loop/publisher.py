@@ -37,7 +37,7 @@ class Publisher:
         self.meter.tick(observation, assessment)
         if self.sinks is not None:
             self.sinks.tick(observation, assessment, phase, self.meter.avoidable.points())
-        self.record.history.append(assessment, phase)
+        self.record.history.append(assessment, phase, observation.parameters)
         self.record.anomalies.extend(assessment.anomalies)
         self.console.tick(self.record.history, _isolated(assessment))
 

@@ -1,8 +1,9 @@
 """Draws the picture of a run's KPIs, `kpis.png`.
 
 The title names the bad servers that were isolated, and each has a lane with the time for which it was out of service.
-Below is one row for each KPI over plant time, with its limits and the area outside them. The controller's states are a
-ribbon and shaded bands, and events are vertical lines. Equal histories give equal bytes on one machine.
+Below is one row for each KPI over plant time, with its limits and the area outside them, and for a cluster one for
+each kind of parameter. The controller's states are a ribbon and shaded bands, and events are vertical lines.
+Equal histories give equal bytes on one machine.
 """
 
 import math
@@ -32,12 +33,14 @@ from controller.views.report.chart import (
 from controller.views.report.event_text import vocabulary
 from controller.views.report.run_record import KpiHistory, RunRecord
 from controller.views.report.run_summary import COUNTED, limit_text
+from controller.views.report.terms import PARAMETER_SYMBOLS
 from controller.views.report.timeline import Isolation
 from metrics.kpi import Kpi, KpiStatus, Side, shown
 from metrics.number_text import counted
 from state.machine.event import EventKind, Phase
 
 PLOTTED = ("coherence", "gas", "rsi", "action_cost", "delta_lambda", "delta_entropy", "gravity_wells")
+PARAMETER_ROWS = (("lambda1", "lambda2"), ("alpha",), ("action_cost_limit",))
 LOG_FROM = 8.0  # from so many times the limit on, a linear axis would flatten the rest of the curve
 LABEL_SHARE_MIN = 0.07  # a state shorter than this share of the run is too narrow for its name
 
@@ -55,6 +58,7 @@ _HEALTHY_DASHES = (5.0, 2.0)
 _CRITICAL_DASHES = (1.5, 1.5)
 _HEALTHY_LIMIT = "#bf8700"
 _CRITICAL_LIMIT = "#cf222e"
+_PARAMETER_COLOURS = ("#8250df", "#bf3989")  # of the curves in one row
 _GOOD, _REPAIRED = "#1a7f37", "#bc4c00"
 
 _RIBBON: Mapping[Phase, tuple[str, str]] = {
@@ -98,7 +102,8 @@ def kpis_png(record: RunRecord) -> bytes:
     isolations = _isolations(record)
     lanes = list(dict.fromkeys(isolation.node for isolation in isolations))[:_LANES_MAX]
     first = _TOP + _RIBBON_HEIGHT + len(lanes) * _LANE + _ROW - _ROW_HEIGHT
-    canvas = Canvas(_WIDTH, round(first + _ROW * (len(plotted) - 1) + _ROW_HEIGHT + _BELOW))
+    parameter_rows = PARAMETER_ROWS if any(history.parameters) else ()
+    canvas = Canvas(_WIDTH, round(first + _ROW * (len(plotted) + len(parameter_rows) - 1) + _ROW_HEIGHT + _BELOW))
     _title(canvas, record, isolations)
     if not history.plant_time_s:
         canvas.text((_WIDTH / 2, canvas.height / 2), "nothing was observed", 14, SOFT, anchor="mm")
@@ -110,10 +115,13 @@ def kpis_png(record: RunRecord) -> bytes:
         top = _TOP + _RIBBON_HEIGHT + number * _LANE + 2 * PT
         lane = Box(_LEFT, top, _RIGHT, top + _LANE - 2 * PT)
         _lane(canvas, lane, time, node, [isolation for isolation in isolations if isolation.node == node])
-    for row, name in enumerate(plotted):
+    for row, subject in enumerate((*plotted, *parameter_rows)):
         top = first + row * _ROW
         box = Box(_LEFT, top, _RIGHT, top + _ROW_HEIGHT)
-        _kpi(canvas, box, record, time, name)
+        if isinstance(subject, str):
+            _kpi(canvas, box, record, time, subject)
+        else:
+            parameter_row(canvas, box, record, time, subject)
         time_ticks(canvas, box, time)
     times(canvas, box, time)
     _legend(canvas, record)
@@ -203,6 +211,24 @@ def _kpi(canvas: Canvas, box: Box, record: RunRecord, time: Axis, name: str) -> 
         _marks(canvas, box, record, time)
         frame(canvas, box)
         canvas.text(((box.left + box.right) / 2, (box.top + box.bottom) / 2), "not known", 9, SOFT, anchor="mm")
+
+
+def parameter_row(canvas: Canvas, box: Box, record: RunRecord, time: Axis, names: Sequence[str]) -> None:
+    """Draw the parameters with these names on one scale, each named in its colour with its last value."""
+    history = record.history
+    known = [(at_s, values) for at_s, values in zip(history.plant_time_s, history.parameters, strict=True) if values]
+    highest = max(getattr(values, name) for _, values in known for name in names)
+    scale = Axis(0.0, 1.25 * highest or 1.0, box.bottom, box.top)
+    _bands(canvas, box, history, time, alpha=0.2)
+    _marks(canvas, box, record, time)
+    frame(canvas, box, scale)
+    left = box.left
+    for name, colour in zip(names, _PARAMETER_COLOURS, strict=False):
+        points = [(time.at(at_s), getattr(values, name)) for at_s, values in known]
+        canvas.curve(box, parts(points, scale, stepped=True), colour, 1.4)
+        heading = f"{PARAMETER_SYMBOLS[name]} = {points[-1][1]:.3g}"
+        canvas.text((left, box.top - 4 * PT), heading, 9.5, colour, bold=True)
+        left += text_width(heading, 9.5, bold=True) + 12 * PT
 
 
 def _heading(canvas: Canvas, box: Box, kpi: Kpi) -> None:

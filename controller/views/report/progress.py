@@ -286,10 +286,19 @@ def _fleet_status(status: RunStatus) -> str:
 
 def summary(record: RunRecord, paths: Sequence[Path], *, is_fleet: bool = False) -> RenderableType:
     """The summary at the end of a run: what happened, the verdict, what to do, and the path of the report."""
-    tables = (run_summary.phases, run_summary.kpis, run_summary.isolations, run_summary.blocked, run_summary.healing)
+    tables = (
+        run_summary.phases,
+        run_summary.kpis,
+        run_summary.anomalies,
+        run_summary.isolations,
+        run_summary.blocked,
+        run_summary.healing,
+        run_summary.proposals,
+    )
     parts: list[RenderableType] = [] if is_fleet else [_table(table) for make in tables if (table := make(record)).rows]
     if outcome := record.outcome:
-        verdict = f"{outcome.verdict}  {outcome.code.name}, exit code {int(outcome.code)}"
+        verdict = f"{outcome.code.name}, exit code {int(outcome.code)}"
+        verdict = verdict if outcome.judged else f"{outcome.verdict}  {verdict}"
         verdict, *causes = run_summary.fleet_result(record, outcome) if is_fleet else (verdict, *outcome.causes)
         parts += [Text(""), Text(visible(verdict), "bold green" if outcome.coherent else "bold red")]
         parts += [Text(f"  {printable(cause)}") for cause in causes]

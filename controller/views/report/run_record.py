@@ -15,6 +15,7 @@ from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.timeline import Timeline, timeline
 from metrics.assessment import Anomaly, Assessment
 from metrics.kpi import Kpi
+from metrics.observation import Parameters
 from state.exit_codes import Outcome, PhaseResult
 from state.governor import Refusal
 from state.machine.event import Event, EventKind, Phase
@@ -72,9 +73,11 @@ class KpiHistory:
     phases: list[Phase] = field(default_factory=list)  # the controller's state at each tick
     # values by KPI name, one for each tick; NaN if unknown
     values: dict[str, list[float]] = field(default_factory=dict)
+    parameters: list[Parameters | None] = field(default_factory=list)  # of each tick; None if the plant has none
 
-    def append(self, assessment: Assessment, phase: Phase) -> None:
+    def append(self, assessment: Assessment, phase: Phase, parameters: Parameters | None = None) -> None:
         """Add one tick."""
+        self.parameters.append(parameters)
         ticks = len(self.plant_time_s)
         self.plant_time_s.append(assessment.plant_time_s)
         self.phases.append(phase)
@@ -106,7 +109,7 @@ class KpiHistory:
 
     def trim(self, ticks_max: int) -> None:
         """Keep only the latest `ticks_max` ticks."""
-        del self.plant_time_s[:-ticks_max], self.phases[:-ticks_max]
+        del self.plant_time_s[:-ticks_max], self.phases[:-ticks_max], self.parameters[:-ticks_max]
         for series in self.values.values():
             del series[:-ticks_max]
 

@@ -31,7 +31,7 @@ from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, KpiStatus, Side
 from metrics.number_text import counted, percent, quantity
 from state.exit_codes import CheckStatus, ExitCode, Outcome, PhaseResult
 from state.governor import Refusal
-from state.healing import SUPPLY_KPI, HealingPolicy
+from state.healing import SUPPLY_KPI, TUNABLE_KPIS, HealingPolicy
 from state.journal.records import ALPHA, POLICY
 from state.machine.event import EventKind
 from state.nodes.guards import Guard
@@ -112,6 +112,22 @@ def kpi_summary(kpi: Kpi, values: Sequence[float]) -> dict[str, Any]:
     }
 
 
+def anomalies(record: RunRecord) -> Table:
+    """The first anomaly of each KPI, the earliest first; bad nodes are in the table of isolations instead."""
+    first: dict[str, Anomaly] = {}
+    for anomaly in record.anomalies:
+        if anomaly.node is None:
+            first.setdefault(anomaly.kpi, anomaly)
+    rows = [(record.calendar.text(anomaly.at_s), anomaly.reason) for anomaly in first.values()]
+    return Table("Anomalies", ("at", "what"), rows)
+
+
+def proposals(record: RunRecord) -> Table:
+    """The proposals with their reasons, except the one that proposes nothing."""
+    rows = [(str(item["title"]), str(item["summary"])) for item in record.proposals if item["kind"] != "none"]
+    return Table("Proposals", ("proposal", "why"), rows)
+
+
 def isolations(record: RunRecord) -> Table:
     """The isolations with their reasons, and when each node was back."""
     terms, format_time = vocabulary(record.system), record.calendar.text
@@ -155,31 +171,38 @@ def healing(record: RunRecord) -> Table:
         figures = [
             (PARAMETER_SYMBOLS[name], quantity(trial.before[name]), "", quantity(trial.after[name])) for name in changed
         ]
-        figures += _kpis_of_trial(trial)
+        figures += _kpis_of_trial(trial, record.catalogue)
         first = (str(trial.trial), trial.outcome.replace("_", " "))
         rows += [(*(("", "") if position else first), *cells) for position, cells in enumerate(figures)]
     untuned = "expected without it" if any(row[4] for row in rows) else ""
     return Table("Healing", ("trial", "outcome", "parameter or KPI", "before", untuned, "after"), rows, 4)
 
 
-def _kpis_of_trial(trial: TrialSummary) -> list[tuple[str, str, str, str]]:
-    """Name, mean before, the model's prediction without the trial, and mean after, of the KPIs that needed a trial."""
+def _kpis_of_trial(trial: TrialSummary, catalogue: Mapping[str, Kpi]) -> list[tuple[str, str, str, str]]:
+    """The KPIs that needed a trial: name, value at its start, the model's prediction without it, and mean after it.
+
+    KPIs are averages, so their values at the start of an early trial do not show what was coming. Those that the model
+    expected to leave their limits are listed too.
+    """
     diagnosis = trial.diagnosis or {}
-    names = [*diagnosis.get("breached", ()), *diagnosis.get("heading", ())]
-    names = names or [SUPPLY_KPI if trial.direction == ALPHA else "action_cost"]
-    # KPIs are averages, so the mean before a trial that has prevented a breach does not show what was coming.
     evidence = diagnosis.get("evidence", {})
-    untuned = {name: evidence.get(f"{name}_untuned") if _was_preventive(trial) else None for name in names}
+    untuned = {name: evidence[key] for name in TUNABLE_KPIS if (key := f"{name}_untuned") in evidence}
+    at_risk = [name for name, value in untuned.items() if _is_outside(catalogue.get(name), value)]
+    names = dict.fromkeys([*diagnosis.get("breached", ()), *at_risk, *diagnosis.get("heading", ())])
     return [
         (
             name,
-            quantity(trial.baseline[name]),
-            "" if (expected := untuned[name]) is None else quantity(expected),
+            quantity(evidence.get(name, trial.baseline[name])),
+            quantity(untuned[name]) if name in untuned and _was_preventive(trial) else "",
             quantity(trial.measured[name]) if trial.measured else "not measured",
         )
-        for name in names
+        for name in names or [SUPPLY_KPI if trial.direction == ALPHA else "action_cost"]
         if name in trial.baseline
     ]
+
+
+def _is_outside(kpi: Kpi | None, value: float) -> bool:
+    return kpi is not None and kpi.limit is not None and kpi.limit.status(value) is not KpiStatus.HEALTHY
 
 
 def _was_preventive(trial: TrialSummary) -> bool:
@@ -343,7 +366,7 @@ def markdown(record: RunRecord, report: Mapping[str, Any], proposals_dir: str, *
         _isolations(record),
         () if is_fleet else _unseen(record),
         _refusals(record),
-        _healing(record.timeline().trials),
+        _healing(record),
         # A fleet's other proposals repeat the result.
         _proposals([item for item in report["proposals"] if not is_fleet or item["expected"]], proposals_dir),
         ["## What to do next", "", advice(record, daemon=daemon, escape=inline)],
@@ -414,14 +437,16 @@ def _refusals(record: RunRecord) -> Iterator[str]:
     yield from markdown_table(rows)
 
 
-def _healing(trials: Sequence[TrialSummary]) -> Iterator[str]:
+def _healing(record: RunRecord) -> Iterator[str]:
+    trials = record.timeline().trials
     if not trials:
         return
     rows = [("trial", "change", "KPIs before → after", "why", "objective", "violation", "outcome")]
     for trial in trials:
         outcome = trial.outcome.replace("_", " ") + (f": {trial.rollback_reason}" if trial.rollback_reason else "")
         figures = _before_after(trial, "objective"), _before_after(trial, "violation")
-        needed = ", ".join(f"{name} {before} → {after}" for name, before, _, after in _kpis_of_trial(trial))
+        kpi_rows = _kpis_of_trial(trial, record.catalogue)
+        needed = ", ".join(f"{name} {before} → {after}" for name, before, _, after in kpi_rows)
         rows.append((str(trial.trial), changes(trial.before, trial.after), needed, trial.reason, *figures, outcome))
     yield from ("## Healing", "")
     yield from markdown_table(rows)
