@@ -168,6 +168,17 @@ def test_a_forger_who_makes_all_hashes_fit_is_found_out(kind, change, claim):
     assert claim in findings(forged(height_of(kind), change))
 
 
+@pytest.mark.parametrize("tokens", [-0.001, 0.001])
+def test_a_carry_must_be_what_the_previous_tick_left_over(tokens):
+    """A thousandth of a token too little is a finding, and so is one too much, even in the latest block."""
+    height = max(i for i, block in enumerate(CHAIN) if block["header"]["kind"] == "tick")
+
+    def change(block):
+        block["header"]["carry"] = (float.fromhex(block["header"]["carry"]) + tokens).hex()
+
+    assert any(text.startswith(f"block {height}: carries") for text in findings(forged(height, change))[Claim.EMISSION])
+
+
 @pytest.mark.parametrize("value", ["inf", "nan", "-inf", "0x1p+60", "-0x1p+0"])
 @pytest.mark.parametrize("field", ["coherence_30", "gas_target", "alpha", "carry"])
 def test_impossible_inputs_license_no_emission(field, value):
