@@ -23,7 +23,7 @@ from metrics.gravity.node_comparison import FieldReading
 from metrics.gravity.sensor_check import SensorCrossCheck
 from metrics.haru.autoregression import KpiAhead
 from metrics.haru.environment import EnvironmentIdentifier
-from metrics.kpi import CATALOGUE, Kpi, KpiVerdict, Persistence
+from metrics.kpi import CATALOGUE, Kpi, KpiVerdict, Persistence, settling_kpis
 from metrics.observation import ClusterId, Floats, NodeSignals, Observation, in_both
 from metrics.sensor_limits import DISAGREEMENT_MAX
 
@@ -108,7 +108,10 @@ class _Run:
         """The KPIs, anomalies and forecasts."""
         gap_ticks = 1 if self.last is None else observation.tick - self.last.tick
         values = self._values(observation, cast("FieldReading | None", nodes.findings), gap_ticks)
-        verdicts = {name: self._persistence[name].update(value) for name, value in values.items()}
+        settling = settling_kpis(observation.own_changes)
+        verdicts = {
+            name: self._persistence[name].update(value, is_settling=name in settling) for name, value in values.items()
+        }
         scores = self._detector.update(observation.plant_time_s, np.array(list(values.values())))
         self._identifier.update(observation)
         self.last = replace(
@@ -131,7 +134,7 @@ class _Run:
         gap_ticks: int,
     ) -> Iterator[Anomaly]:
         watch, at_s, reading = self._watch, observation.plant_time_s, cast("FieldReading | None", assessed.findings)
-        yield from watch.of_kpis(verdicts, scores, at_s)
+        yield from watch.of_kpis(verdicts, scores, at_s, is_settling=bool(observation.own_changes))
         yield from watch.of_sensors(assessed.disagreement, at_s)
         if reading is not None and assessed.topology is not None and assessed.active is not None:
             bad = assessed.active & reading.trusted & (reading.gravity > self._gravity_critical)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
@@ -127,6 +127,28 @@ _KPIS = (
 CATALOGUE: Mapping[str, Kpi] = {kpi.name: kpi for kpi in _KPIS}
 
 
+class OwnChange(StrEnum):
+    """What the controller itself can change in a cluster."""
+
+    PARAMETERS = "parameters"
+    NODES = "nodes"  # an isolation or a readmission
+
+
+# How long a cluster settles: three to four time constants of its slowest averages.
+SETTLING_TICKS: Mapping[OwnChange, int] = {OwnChange.PARAMETERS: 120, OwnChange.NODES: 90}
+# The KPIs that measure change, and so report the controller's own. They break their limits by any large step.
+_SETTLING_KPIS: Mapping[OwnChange, frozenset[str]] = {
+    OwnChange.PARAMETERS: frozenset({"delta_lambda", "rsi"}),
+    OwnChange.NODES: frozenset({"delta_lambda", "rsi", "delta_entropy"}),
+}
+DEMAND_KPIS = frozenset({"transaction_rate", "burned"})  # they follow the clients, whatever the controller changes
+
+
+def settling_kpis(changes: Iterable[OwnChange]) -> frozenset[str]:
+    """The KPIs whose limits do not apply while the cluster settles after these changes."""
+    return frozenset[str]().union(*(_SETTLING_KPIS[change] for change in changes))
+
+
 ERROR_RATIO, SLOW_RATIO = "error_ratio", "slow_ratio"
 _ERRORS = "Share of all requests to the fleet that failed."
 _SLOW = "Share of all requests to the fleet that took longer than is usual in it, plus what is tolerated."
@@ -193,12 +215,14 @@ class KpiVerdict:
         value: NaN where unknown.
         status: status of this value alone.
         persistent: status by the majority of the last values.
+        is_settling: the value shows a change by the controller itself, so it does not count against the limits.
     """
 
     name: str
     value: float
     status: KpiStatus
     persistent: KpiStatus
+    is_settling: bool = False
 
 
 class Persistence:
@@ -225,8 +249,8 @@ class Persistence:
         self._counts = dict.fromkeys(KpiStatus, 0)  # in `_recent`
         self._updates = 0
 
-    def update(self, value: float) -> KpiVerdict:
-        """Add the newest value and return the verdict."""
+    def update(self, value: float, *, is_settling: bool = False) -> KpiVerdict:
+        """Add the newest value and return the verdict; one that `is_settling` counts as within the limits."""
         self._updates += 1
         limit = self._kpi.limit
         if limit is None:
@@ -234,11 +258,12 @@ class Persistence:
             return KpiVerdict(self._kpi.name, value, status, persistent)
         status = limit.status(value)
         if status is not KpiStatus.UNKNOWN:
-            self._recent.append((self._updates, status))
-            self._counts[status] += 1
+            counted = KpiStatus.HEALTHY if is_settling else status
+            self._recent.append((self._updates, counted))
+            self._counts[counted] += 1
             if len(self._recent) > self._window:
                 self._counts[self._recent.popleft()[1]] -= 1
-        return KpiVerdict(self._kpi.name, value, status, self._lasting())
+        return KpiVerdict(self._kpi.name, value, status, self._lasting(), is_settling)
 
     def _lasting(self) -> KpiStatus:
         if len(self._recent) < self._window or self._recent[0][0] <= self._updates - 2 * self._window:

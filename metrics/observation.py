@@ -17,6 +17,7 @@ from numpy.typing import NDArray
 
 from metrics.errors import BadDataError
 from metrics.excuses import Excused
+from metrics.kpi import OwnChange
 
 Floats = NDArray[np.float64]
 Bools = NDArray[np.bool_]
@@ -628,6 +629,7 @@ class Observation:
         safe_mode: the plant's own safe-mode flag; None if it reports none.
         fleet: the nodes of a fleet; None for any other plant. A plant has `signals` or `fleet`, never both.
         doubted: whether the evidence as a whole is suspect, so that no model may learn from it.
+        own_changes: what the controller has changed so recently that the plant is still settling.
     """
 
     tick: int
@@ -640,6 +642,7 @@ class Observation:
     safe_mode: bool | None = None
     fleet: Fleet | None = None
     doubted: bool = False
+    own_changes: frozenset[OwnChange] = frozenset()
 
 
 def fleet_of(observation: Observation) -> tuple[Fleet, Topology]:

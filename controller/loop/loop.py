@@ -17,9 +17,10 @@ from controller.system.clock import Clock
 from controller.views.report.run_record import Recorded
 from metrics.assessment import Assessment, PlantAssessor
 from metrics.former_names import former_method
+from metrics.kpi import SETTLING_TICKS, OwnChange
 from metrics.observation import NodeId, Observation, Parameters, Topology
 from state import invariants
-from state.action import Action, Refusal, Reply
+from state.action import Action, ApplyParameters, Refusal, Reply
 from state.governor import EVIDENCE_MAX_S, Governor, GovernorSettings
 from state.governor_inputs import Assessed, Decision, NodesAssessed, Replied, Stimulus, view_nodes
 from state.healing import HealingPolicy
@@ -63,6 +64,7 @@ class Loop:
     backlog: int = 0  # ticks that were received and not processed yet; several after a delay
     _last_tick: int = -1
     _received_s: float | None = None  # arrival of the latest evidence, by the controller's monotonic clock
+    _settled_at: dict[OwnChange, int] = field(default_factory=dict)  # the tick at which each has passed
     # Entries and refusals of each decision.
     _unpublished: list[tuple[Sequence[Entry], Sequence[Refusal]]] = field(default_factory=list)
 
@@ -140,6 +142,8 @@ class Loop:
             self.backlog = len(observations) - processed
             if observation.tick <= self._last_tick:
                 continue  # no decisions on stale evidence
+            if self._last_tick < 0:  # after a start, actions precede the first tick
+                self._settled_at = {change: observation.tick + SETTLING_TICKS[change] for change in self._settled_at}
             self._last_tick = observation.tick
             yield observation, lag_s
 
@@ -189,11 +193,20 @@ class Loop:
                 or self._void_if_stale(action)
                 or self.effector.carry_out(action, trial=trial is not None and action.key == trial.key)
             )
+            if replied.reply in (Reply.APPLIED, Reply.UNKNOWN):
+                self._note_change(action)
             self._act_on(self.governor.step(replied, self.now_s, self.time.clock_s))
             replies.append(replied)
         if self.governor.state.trial is None:
             self.effector.keep_trial()
         return tuple(replies)
+
+    def _note_change(self, action: Action) -> None:
+        """Let the plant settle after an action; the renewal of an isolation changes nothing."""
+        intent = self.governor.state.intents.get(action.key)
+        if intent is None or intent.kind is not IntentKind.RENEW:
+            change = OwnChange.PARAMETERS if isinstance(action, ApplyParameters) else OwnChange.NODES
+            self._settled_at[change] = self._last_tick + self.backlog + SETTLING_TICKS[change]
 
     def _publish_decisions(self) -> None:
         """Publish the decisions, after the actions, which output must not delay."""
@@ -260,6 +273,8 @@ class Loop:
 
     def _assess(self, observation: Observation, phase: Phase, nodes: Assessment | None = None) -> Assessment:
         """Assess a tick that started in `phase`, and publish it with the decisions about its nodes."""
+        if changes := frozenset(change for change, tick in self._settled_at.items() if observation.tick <= tick):
+            observation = replace(observation, own_changes=changes)
         try:
             assessment = self.assessor.assess(observation, nodes)
             self.publisher.tick(observation, assessment, phase)

@@ -6,6 +6,9 @@ follows within an event is reported only if it is worse: a first limit is broken
 reported whenever it is new. An event ends after `QUIET_TICKS` without any sign of it. Published figures that differ
 from those computed from the nodes are reported by themselves.
 
+While a cluster settles after a change by the controller, unusual values are expected. They are reported afterwards if
+they are then near a limit or outside it. Bad nodes, suspect sensors and persistent breaches do not wait.
+
 Left out: the confirmation of bad nodes, which is up to the governor, and the response to anomalies.
 """
 
@@ -21,7 +24,7 @@ from numpy.typing import NDArray
 from metrics.anomaly.detector import CLEAR_EVIDENCE, EVIDENCE_MAX, DetectorScores, Scores, StreamingDetector, View
 from metrics.averages import Ewma
 from metrics.findings import Findings
-from metrics.kpi import Kpi, KpiStatus, KpiVerdict, Limit
+from metrics.kpi import DEMAND_KPIS, Kpi, KpiStatus, KpiVerdict, Limit
 from metrics.number_text import moment
 from metrics.observation import Floats, NodeId, NodeSignals, Observation, Parameters, Topology
 from metrics.sensor_limits import COUNT_MAX, DISAGREEMENT_MAX, SENSOR_TAU_TICKS
@@ -109,6 +112,7 @@ class AnomalyWatch:
         self._persistent: dict[str, _Severity] = {}  # by KPI, at the tick before
         self._reported_s: dict[str, float] = {}  # by KPI
         self._ignored_scores: dict[str, float] = {}  # of unusual KPIs that did not matter: they may get worse
+        self._usual_before: dict[str, float] = {}  # of KPIs that became unusual while the cluster was settling
         self._waiting: tuple[_Severity, Anomaly] | None = None
         self._waiting_since = 0  # tick
         self._has_nodes = False
@@ -118,11 +122,14 @@ class AnomalyWatch:
         self._sensors_suspect = False
         self._contradicting: set[NodeId] = set()
 
-    def of_kpis(self, verdicts: Mapping[str, KpiVerdict], scores: DetectorScores, at_s: float) -> Iterator[Anomaly]:
+    def of_kpis(
+        self, verdicts: Mapping[str, KpiVerdict], scores: DetectorScores, at_s: float, *, is_settling: bool = False
+    ) -> Iterator[Anomaly]:
         """The event that begins with this tick, or what makes the current one worse; to be called first in each tick.
 
         Of several KPIs that begin together, only the most important is reported. Unless it is critical, it waits
         for `BAD_TICKS` where nodes are known, since a bad node may be the reason and is then reported instead.
+        `is_settling` says that the controller has just changed something.
         """
         self._tick += 1
         too_long = self._tick - self._start_tick > QUIET_TICKS and at_s - self._start_s > EVENT_MAX_S
@@ -131,7 +138,10 @@ class AnomalyWatch:
             self._reported_nodes &= self._bad_since.keys()  # a node that stays bad is not reported again
         if not self._waiting:
             self._waiting_since = self._tick
-        candidates = [*([self._waiting] if self._waiting else []), *self._begun(verdicts, scores, at_s)]
+        candidates = [
+            *([self._waiting] if self._waiting else []),
+            *self._begun(verdicts, scores, at_s, is_settling=is_settling),
+        ]
         self._waiting = None
         severity, worst = max(candidates, key=lambda item: (item[0], item[1].score), default=(_Severity.NONE, None))
         if worst is None or severity <= self._severity:
@@ -224,7 +234,7 @@ class AnomalyWatch:
         self._latest_tick = self._tick
 
     def _begun(
-        self, verdicts: Mapping[str, KpiVerdict], scores: DetectorScores, at_s: float
+        self, verdicts: Mapping[str, KpiVerdict], scores: DetectorScores, at_s: float, *, is_settling: bool
     ) -> Iterator[tuple[_Severity, Anomaly]]:
         """KPIs whose persistent status became worse in this tick, or that became unusual."""
         rows = zip(verdicts.values(), scores.score.tolist(), scores.onset.tolist(), strict=True)
@@ -237,6 +247,11 @@ class AnomalyWatch:
             unusual = onset or score >= self._ignored_scores.get(name, math.inf)
             if persistent > self._persistent.get(name, _Severity.NONE):
                 yield self._persistently_bad(verdict, score, at_s)
+            elif is_settling and name not in DEMAND_KPIS:
+                if unusual:
+                    self._usual_before.setdefault(name, float(scores.usual[index]))
+            elif name in self._usual_before:
+                yield self._still_unusual(verdict, score, self._usual_before.pop(name), at_s)
             elif unusual and not (self._has_nodes and name == WELLS):
                 yield self._unusual(verdict, scores, index, at_s)
             self._persistent[name] = persistent
@@ -251,6 +266,16 @@ class AnomalyWatch:
         if severity is _Severity.WARNING and at_s - self._reported_s.get(name, -HOVERING_S) < HOVERING_S:
             severity = _Severity.NONE
         return severity, Anomaly(name, None, score, status.value, reason, at_s)
+
+    def _still_unusual(self, verdict: KpiVerdict, score: float, usual: float, at_s: float) -> tuple[_Severity, Anomaly]:
+        """A KPI that left its `usual` value while the cluster was settling; it matters only near a limit."""
+        limit = self._catalogue[verdict.name].limit
+        severity, meaning = (_Severity.NONE, "") if limit is None else _meaning(limit, verdict, usual)
+        if severity is _Severity.HARMLESS or verdict.persistent in _SEVERITIES:  # a breach was reported when it began
+            severity = _Severity.NONE
+        reason = f"{verdict.name} = {verdict.value:.4g} has not returned to its usual {usual:.4g}{meaning}"
+        text = "critical" if severity is _Severity.CRITICAL else "warning"
+        return severity, Anomaly(verdict.name, None, score, text, reason, at_s)
 
     def _unusual(
         self, verdict: KpiVerdict, scores: DetectorScores, index: int, at_s: float

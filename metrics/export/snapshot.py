@@ -181,6 +181,7 @@ class ExportSnapshot:
         phase_durations_s: phase to plant time, s.
         kpis: KPI to value, by catalogue name.
         kpi_limits: KPI and level ("healthy", "critical") to bound.
+        kpi_settling: KPI that measures change to whether it shows a change by the controller itself.
         scores: KPI to the detector's score.
         parameters: parameter to current value.
         emission_tokens, burned_tokens: tokens minted and burned since the start; None for a plant without tokens.
@@ -288,6 +289,7 @@ class ExportSnapshot:
     exit_code: int | None = None
     build: Mapping[str, str] = field(default_factory=dict)
     checks: RepeatedChecks = field(default_factory=RepeatedChecks)
+    kpi_settling: Mapping[str, bool] = field(default_factory=dict)
 
     # Metrics that are no field of their own, by their labels.
 

@@ -6,7 +6,8 @@
 groups:
   - name: iace-kpi
     rules:
-      # 1 if the KPI is outside its limit of that level, 0 if not; absent while the KPI is unknown.
+      # 1 if the KPI is outside its limit of that level, 0 if not; absent while the KPI is unknown. It is also 0 while a
+      # KPI that measures change shows one by the controller itself.
       - record: kpi_level:iace_kpi_breach:bool
         expr: |-
           iace_kpi_limit{job="iace",kpi="error_ratio"}
@@ -37,7 +38,8 @@ groups:
           kpi: 'gas'
       - record: kpi_level:iace_kpi_breach:bool
         expr: |-
-          iace_kpi_limit{job="iace",kpi="rsi"}
+          0 * (iace_kpi_limit{job="iace",kpi="rsi"} and ignoring (level) iace_kpi_settling{job="iace"} == 1)
+          or iace_kpi_limit{job="iace",kpi="rsi"}
           > bool ignoring (kpi, level) group_left ()
           iace_rsi_ratio{job="iace"}
         labels:
@@ -51,14 +53,16 @@ groups:
           kpi: 'action_cost'
       - record: kpi_level:iace_kpi_breach:bool
         expr: |-
-          iace_kpi_limit{job="iace",kpi="delta_lambda"}
+          0 * (iace_kpi_limit{job="iace",kpi="delta_lambda"} and ignoring (level) iace_kpi_settling{job="iace"} == 1)
+          or iace_kpi_limit{job="iace",kpi="delta_lambda"}
           < bool ignoring (kpi, level) group_left ()
           iace_delta_lambda{job="iace"}
         labels:
           kpi: 'delta_lambda'
       - record: kpi_level:iace_kpi_breach:bool
         expr: |-
-          iace_kpi_limit{job="iace",kpi="delta_entropy"}
+          0 * (iace_kpi_limit{job="iace",kpi="delta_entropy"} and ignoring (level) iace_kpi_settling{job="iace"} == 1)
+          or iace_kpi_limit{job="iace",kpi="delta_entropy"}
           < bool ignoring (kpi, level) group_left ()
           iace_delta_entropy{job="iace"}
         labels:

@@ -158,10 +158,13 @@ class PlantConnection:
     def _new_monitor(self) -> ClusterMonitor:
         from controller.loop.phases.monitoring import ClusterMonitor  # noqa: PLC0415 - fleets do not load it
 
+        def unmetered() -> Plant:
+            return self._bounded or self._adapter
+
         if not self._is_daemon:
-            return ClusterMonitor(self.record, self.console)
+            return ClusterMonitor(unmetered, self.record, self.console)
         store = partial(self.journal.note, AUDIT_NOTE)
-        return ClusterMonitor(self.record, self.console, self.journal.noted(AUDIT_NOTE), store)
+        return ClusterMonitor(unmetered, self.record, self.console, self.journal.noted(AUDIT_NOTE), store)
 
     @cached_property
     def _adapter(self) -> Plant:

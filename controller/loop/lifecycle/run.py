@@ -25,7 +25,7 @@ from controller.loop.lifecycle.scenario_faults import ScenarioFaults
 from controller.loop.loop import Loop
 from controller.loop.phases.checks import checks_of
 from controller.loop.phases.improvement import final_facts, improvement, still_isolated, unseen_nodes
-from controller.loop.phases.session import Session, Ticking
+from controller.loop.phases.session import Session, Ticking, settled
 from controller.loop.plants.plant import PlantInfo
 from controller.system import crash_report, signals
 from controller.system.data_dir import JOURNAL, PROPOSALS, TELEMETRY, new_run, remove_old_runs, run_directory
@@ -303,6 +303,8 @@ class _Run:
                 break
             yield
         self._undecided += [f"{intent.kind} of {intent.node} never verified" for intent in state.intents.values()]
+        if state.trial is None and not self._is_ledger_damaged:
+            yield from settled(session)
         session.loop.submit(WindowEnded())
         while state.trial is not None:
             yield  # the window ends once it is rolled back

@@ -15,6 +15,7 @@ from controller.loop.loop import ProcessedTick
 from controller.loop.phases.ledger_audit import LEDGER_CHECKS, LedgerAuditor
 from controller.loop.phases.session import Session, Ticking, modules, stream
 from controller.loop.phases.wash_trades import WashTradeDetector
+from controller.loop.plants.plant import Plant
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import RunRecord
 from metrics.errors import PlantError
@@ -42,6 +43,7 @@ class ClusterMonitor:
     """The repeated checks of one run or daemon.
 
     Args:
+        plant: returns the cluster's own adapter: a module that fails says nothing about its measurements.
         record, console: get the results that change.
         stored: the audit of an earlier process, see `LedgerAuditor`.
         store: keeps the audit for the next process; None in a run.
@@ -52,12 +54,14 @@ class ClusterMonitor:
 
     def __init__(
         self,
+        plant: Callable[[], Plant],
         record: RunRecord,
         console: RunConsole,
         stored: str | None = None,
         store: Callable[[str], None] | None = None,
     ) -> None:
         self.auditor = LedgerAuditor(stored)
+        self._plant = plant
         self._record = record
         self._console = console
         self._store = store
@@ -142,6 +146,7 @@ class ClusterMonitor:
 
     def _check(self, session: Session) -> Iterator[None]:
         """One round; yields before each request for blocks."""
+        session = replace(session, plant=self._plant())
         ticks = self._ticks
         self._ticks = ticks[-1:]
         results: list[CheckResult] = []

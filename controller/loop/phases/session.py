@@ -17,7 +17,7 @@ from controller.loop.plants.plant import Plant, PlantInfo
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import RunRecord
 from metrics.errors import ConfigInvalidError, IaceError, PlantError
-from metrics.kpi import KpiStatus
+from metrics.kpi import SETTLING_TICKS, KpiStatus
 from metrics.observation import Capability, NodeId
 from metrics.store.rollups import Store
 from metrics.store.writer import NS_PER_S, StoreWriter
@@ -114,6 +114,21 @@ def caught_up(session: Session) -> Ticking[None]:
         single_ticks = single_ticks + 1 if session.loop.backlog == 0 else 0
         if single_ticks == 2:  # noqa: PLR2004 - as the docstring says
             break
+
+
+def settled(session: Session) -> Ticking[None]:
+    """Wait until each KPI that shows the controller's own change is within its limits, or stays outside them."""
+    loop = session.loop
+    if loop.assessment is None:
+        return
+    settling = [name for name, verdict in loop.assessment.kpis.items() if verdict.is_settling]
+
+    def is_decided() -> bool:
+        verdicts = [] if loop.assessment is None else [loop.assessment.kpis[name] for name in settling]
+        outside = (verdict for verdict in verdicts if verdict.status in (KpiStatus.WARNING, KpiStatus.CRITICAL))
+        return all(verdict.persistent is not KpiStatus.HEALTHY and not verdict.is_settling for verdict in outside)
+
+    yield from until(session, is_decided, max(SETTLING_TICKS.values()) + session.config.schedule.persistence_ticks)
 
 
 FACTOR_MAX = 3.0  # with a larger deviation the announced rate is wrong

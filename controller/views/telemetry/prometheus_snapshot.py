@@ -23,6 +23,7 @@ from controller.views.telemetry.counters import Meter, heaviest
 from controller.views.telemetry.server_states import STATUSES, service_samples, status_codes
 from metrics.assessment import Assessment
 from metrics.export.snapshot import ExportSnapshot, NodeSample
+from metrics.kpi import OwnChange, settling_kpis
 from metrics.observation import Parameters
 from metrics.store.writer import StoreAccounts
 from state.exit_codes import PhaseVerdict
@@ -107,6 +108,7 @@ _COUNTERS = (
 _OF_NODES = (
     *("nodes", "node_samples", "signal_shares", "outage", "release_failing", "sources_missing", "services", "kept_in"),
 )
+_MAY_SETTLE = settling_kpis(OwnChange)
 _RESULTS = {PhaseVerdict.PASSED: 1, PhaseVerdict.FAILED: 0, PhaseVerdict.UNDECIDED: -1}
 
 
@@ -154,6 +156,7 @@ def snapshot(
     if assessment is not None:
         values |= {
             "kpis": {name: verdict.value for name, verdict in assessment.kpis.items()},
+            "kpi_settling": {name: kpi.is_settling for name, kpi in assessment.kpis.items() if name in _MAY_SETTLE},
             "scores": dict(assessment.scores),
             "received_s": assessment.received_s,
         }

@@ -344,6 +344,24 @@ IaceHealingExhausted:
       iace_healing_exhausted: '1x10 0x60'
     at: [1m50s]
 
+IaceDeltaLambdaUnhealthy:
+  - situation: own-trial
+    series:
+      iace_delta_lambda: '0.001x30 0.05x50 0.001x60'
+      'iace_kpi_settling{kpi="delta_lambda"}': '0x30 1x60 0x50'
+      'iace_kpi_limit{kpi="delta_lambda",level="healthy"}': '0.01x300'
+    at: [2m10s, 2m40s, 3m30s]
+  - situation: outlasts-own-trial
+    series:
+      iace_delta_lambda: '0.001x30 0.05x150'
+      'iace_kpi_settling{kpi="delta_lambda"}': '0x30 1x60 0x90'
+      'iace_kpi_limit{kpi="delta_lambda",level="healthy"}': '0.01x300'
+    at: [4m20s]
+    labels: {}
+    text: >-
+      delta_lambda is 0.05 1/s at one:8470 and was above its healthy limit for most of the last minute. The limit is
+      the current one there, iace_kpi_limit{kpi="delta_lambda",level="healthy"}: 0.01 1/s unless configured otherwise.
+
 IaceLedgerDamaged:
   - situation: forked
     series:

@@ -11,6 +11,7 @@ from controller.cluster.plants.embedded import EmbeddedPlant, PlannedFault, Scen
 from controller.config.loader import load
 from controller.loop.lifecycle import plant_connection
 from controller.loop.lifecycle.run import Job, execute
+from controller.loop.phases import improvement
 from controller.system.clock import VirtualClock
 from controller.views.report.progress import RunConsole
 from metrics.errors import PlantUnavailableError
@@ -63,6 +64,30 @@ def test_a_module_that_fails_after_phase_one_ends_a_run_with_its_code(tmp_path, 
     assert not any("PHASE_II failed" in cause for cause in outcome.causes)
 
 
+def test_phase_three_fails_if_the_kpis_do_not_recover_from_its_probe(tmp_path):
+    """The test node is isolated and readmitted, but a surge that began with the probe keeps a KPI outside its limit."""
+    surge = {"kind": "surge", "magnitude": 3.0}
+    outcome = outcome_of(tmp_path, ("PHASE_III", 65, surge))
+    assert outcome.code is ExitCode.PHASE_III_FAILED
+    assert outcome.causes[0].endswith("field.gating: the KPIs did not recover within 150 ticks")
+
+
+def test_a_run_waits_for_a_kpi_that_its_own_change_has_excused(tmp_path, monkeypatch):
+    """A fault that begins just after the readmission in Phase III still decides a short run."""
+    observe = EmbeddedPlant.observe
+
+    def faulty(plant, deadline_s):
+        has_fault = any(fault.kind == "surge" for fault in plant.host.cluster.faults)
+        kpis = {"delta_lambda": 0.02} if has_fault else {}
+        return [replace(tick, kpis={**tick.kpis, **kpis}) for tick in observe(plant, deadline_s)]
+
+    monkeypatch.setattr(EmbeddedPlant, "observe", faulty)
+    monkeypatch.setattr(improvement, "CORRECTION_TICKS_MAX", 5)
+    outcome = outcome_of(tmp_path, ("GOVERNING", 0, {"kind": "surge", "magnitude": 1.0}), ticks=5)
+    assert outcome.code is ExitCode.CRITICAL_DISSONANCE
+    assert "delta_lambda" in outcome.causes[0]
+
+
 @pytest.fixture
 def governed(tmp_path, monkeypatch):
     """A governing daemon, whose cluster outlives its restarts."""
@@ -105,12 +130,18 @@ def test_a_restarted_daemon_remembers_the_damage(governed):
     assert problems(governed) == before
 
 
-def test_damage_does_not_delay_an_isolation(governed):
-    """No block is read while a bad node is being confirmed, and the ledger is audited afterwards."""
+def test_the_audit_waits_for_an_isolation(governed, monkeypatch):
+    """No block is read from the first sign of a bad node until it is out, and the ledger is audited afterwards."""
+    blocks = Mock(wraps=governed.plant.blocks)
+    monkeypatch.setattr(governed.plant, "blocks", blocks)
+    governed.until(lambda: blocks.called)
+    governed.ticks(7)
+    blocks.reset_mock()
     governed.inject({"id": "fork", "kind": "fork"})
     governed.inject()
-    governed.until(lambda: governed.daemon.state()["out"], ticks_max=20)
-    governed.ticks(20)
+    governed.until(governed.plant.isolated, ticks_max=20)
+    assert not blocks.called
+    governed.ticks(10)
     assert "ledger.fork" in problems(governed)[DAMAGED]
 
 
@@ -124,6 +155,7 @@ def test_a_daemon_reports_a_module_while_it_is_offline(governed, monkeypatch, mo
         governed.ticks(20)
         assert problems(governed).keys() == {CHECK_FAILED}
         assert "offline: HTTP 503" in problems(governed)[CHECK_FAILED]
+        assert governed.daemon.metrics().plant_up
         if module in ("ledger", "blocks"):
             assert governed.daemon.metrics().checks.ledger_damaged is None
     governed.ticks(10)
