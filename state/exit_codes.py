@@ -189,6 +189,7 @@ class Facts:
         blocked: bad nodes that a guard still forbade to isolate at the end, each as "node (guard)".
         unhealthy: KPIs persistently outside their limits at the end.
         blocked_subjects: the names of the nodes and clusters in `blocked`.
+        likely_cause: what explains a cluster's bad KPIs at the end; "" if nothing does.
     """
 
     phases: tuple[PhaseResult, ...] = ()
@@ -199,6 +200,7 @@ class Facts:
     blocked: tuple[str, ...] = ()
     unhealthy: tuple[str, ...] = ()
     blocked_subjects: tuple[str, ...] = ()
+    likely_cause: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -252,7 +254,10 @@ def decide(facts: Facts) -> Outcome:
         return Outcome(ExitCode.INCONCLUSIVE, ("the run ended before Phase IV",))
     if not causes:
         return Outcome(ExitCode.COHERENT_LOCK, ("every phase passed, and no KPI stayed outside its limits",))
-    return Outcome(causes[0].code, tuple(cause.text for cause in causes), causes[0].phase, facts.blocked_subjects)
+    texts = [cause.text for cause in causes]
+    if facts.likely_cause and causes[0].code in VERDICTS:
+        texts.append(f"likely cause: {facts.likely_cause}")
+    return Outcome(causes[0].code, tuple(texts), causes[0].phase, facts.blocked_subjects)
 
 
 class _Cause(NamedTuple):

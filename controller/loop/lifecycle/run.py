@@ -31,6 +31,7 @@ from controller.system import crash_report, signals
 from controller.system.data_dir import JOURNAL, PROPOSALS, TELEMETRY, new_run, remove_old_runs, run_directory
 from controller.system.suggestions import joined
 from controller.views.report import report_files
+from controller.views.report.likely_cause import likely_cause
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_summary import ROWS_MAX, would_isolate
 from controller.views.telemetry.counters import TICK
@@ -255,6 +256,10 @@ class _Run:
             if result.verdict is not PhaseVerdict.PASSED:
                 if phase is Phase.PHASE_III:
                     yield from self._check_again(session)
+                loop = session.loop
+                self._final = Facts(
+                    likely_cause=likely_cause(loop.assessment, loop.parameters, loop.governor.policy.gravity_critical)
+                )
                 faults.end()
                 return
         if self._config.plant.kind == "replay":

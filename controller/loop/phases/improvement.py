@@ -20,6 +20,7 @@ from controller.config.settings import Config
 from controller.loop.loop import Loop
 from controller.loop.phases.session import Session, Ticking
 from controller.views.report.event_text import named, vocabulary
+from controller.views.report.likely_cause import likely_cause
 from controller.views.report.run_record import RunRecord
 from metrics.assessment import Assessment
 from metrics.kpi import KpiStatus
@@ -223,6 +224,7 @@ def final_facts(record: RunRecord, governor: Governor, config: Config, loop: Loo
         blocked=describe_blocked(guards, unseen_nodes(loop.assessment)),
         unhealthy=unhealthy,
         blocked_subjects=tuple(guards),
+        likely_cause=likely_cause(loop.assessment, loop.parameters, governor.policy.gravity_critical),
     )
 
 

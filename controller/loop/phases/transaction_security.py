@@ -173,6 +173,7 @@ def _lasting(answer: CommitAnswer) -> dict[str, object]:
 
 
 WINDOW_TICKS = 45  # ΔH compares 30-tick averages over 10 ticks
+SPIKE_FACTOR = 2.0  # times the limit of ΔH, which healthy clusters of 10 nodes exceed by up to two thirds
 SPIKE_TICKS = 3  # with N = 5 a healthy system may have a single one
 STRESS_TRANSACTIONS = 1000
 STRESS_AMOUNT = 20
@@ -280,7 +281,7 @@ def _audits(session: Session) -> Ticking[list[CheckResult]]:
 
 
 def _entropy(session: Session, observed: Sequence[ProcessedTick]) -> CheckResult:
-    """|ΔH| may exceed its limit for a single tick or two only."""
+    """|ΔH| may exceed its limit for a single tick or two only; a slight excess is left to governing."""
     values = _known(observed, "delta_entropy")
     limit = session.record.catalogue["delta_entropy"].limit
     if limit is None or not values:
@@ -288,7 +289,10 @@ def _entropy(session: Session, observed: Sequence[ProcessedTick]) -> CheckResult
     spikes = sum(abs(value) > limit.healthy for value in values)
     worst = max(abs(value) for value in values)
     text = f"|ΔH| at most {worst:.5f}, above {limit.healthy:g} in {spikes} of {len(values)} ticks"
-    return judged("kpi.delta_entropy", spikes >= SPIKE_TICKS, text, worst, limit.healthy, "nat", required=False)
+    has_failed = spikes >= SPIKE_TICKS
+    is_slight = sum(abs(value) > SPIKE_FACTOR * limit.healthy for value in values) < SPIKE_TICKS
+    result = judged("kpi.delta_entropy", has_failed, text, worst, limit.healthy, "nat", required=False)
+    return replace(result, only_reported=True) if has_failed and is_slight else result
 
 
 def _action_cost(session: Session, observed: Sequence[ProcessedTick]) -> CheckResult:

@@ -104,6 +104,7 @@ class LiveStatus:
         now_s: Unix time.
         unix_s: converts a plant time to Unix time; None if it is unknown.
         increase: the increase of a counter, from its name, its current value, and the period in seconds.
+        likely_cause: says what explains a cluster's bad KPIs; "" if nothing does.
     """
 
     metrics: ExportSnapshot
@@ -125,6 +126,7 @@ class LiveStatus:
     now_s: float
     unix_s: Callable[[float], float | None]
     increase: Callable[[str, float, float], float]
+    likely_cause: Callable[[], str]
 
 
 def never(_now: LiveStatus) -> Matches:
@@ -211,7 +213,7 @@ def _kpi_alerts(advice: Mapping[str, Mapping[str, str]]) -> Iterator[Alert]:
                 f"{kpi_title(kpi)} has mostly been {wrong_side(kpi.limit)} its {level} limit.",
                 **advice[kpi.name],
                 check=partial(kpi_limit, kpi.name, levels),
-                sentence="{title} has mostly been {side} its {level} limit of {value}, latest value {now}",
+                sentence="{title} has mostly been {side} its {level} limit of {value}, latest value {now}{cause}",
                 remedies=("isolate", "heal"),
                 implied_by=kpi_alert(kpi.name, "Critical") if level == "healthy" and has_critical else "",
                 kpi=kpi.name,
@@ -284,7 +286,8 @@ def kpi_limit(name: str, levels: Mapping[KpiStatus, str], now: LiveStatus) -> Ma
     level, limit = levels[verdict.persistent], kpi.limit
     bound = limit.critical if level == "critical" and limit.critical is not None else limit.healthy
     texts = {"title": kpi_title(kpi), "now": quantity(verdict.value), "side": wrong_side(limit), "level": level}
-    return when(quantity(bound), subject=name, **texts)
+    cause = now.likely_cause()
+    return when(quantity(bound), subject=name, cause=f". Likely cause: {cause}" if cause else "", **texts)
 
 
 def _not_leading(now: LiveStatus) -> Matches:

@@ -33,7 +33,7 @@ from state.exit_codes import CheckStatus, ExitCode, Outcome, PhaseResult
 from state.governor import Refusal
 from state.healing import SUPPLY_KPI, TUNABLE_KPIS, HealingPolicy
 from state.journal.records import ALPHA, POLICY
-from state.machine.event import EventKind
+from state.machine.event import EventKind, Phase
 from state.nodes.guards import Guard
 
 COUNTED = ("gravity_wells", "unseen_nodes")  # KPIs without a limit that count bad nodes
@@ -301,6 +301,9 @@ def advice(record: RunRecord, *, daemon: bool, escape: Callable[[str], str] = pr
     if code is ExitCode.ISOLATION_BLOCKED and left and all(is_whole):
         groups = escape(named([item.subject for item in left]))
         return f"IACE never isolates a whole group. Look for a cause that the servers of {groups} share."
+    failed = [check.name for result in record.phases if result.phase is Phase.PHASE_II for check in result.failed()]
+    if code is ExitCode.PHASE_II_FAILED and all(name.startswith("kpi.") for name in failed):
+        return str(texts()["next_steps"][code.name]["ledger_intact"])
     if record.still_isolated and record.outcome.coherent:
         nodes = escape(named([node for node, _ in record.still_isolated]))
         return f"Still isolated at the end: {nodes}. Find and repair the fault."

@@ -7,9 +7,11 @@ alert waits for its `for` time. The checks and texts are in `controller/views/al
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
 from controller.views.alerting.alerts import Json, LiveStatus, by_name
 from controller.views.report.event_text import vocabulary
+from controller.views.report.likely_cause import likely_cause
 from controller.views.status.daemon_status import DaemonStatus
 from metrics.export.snapshot import ExportSnapshot
 from metrics.kpi import KpiStatus
@@ -103,6 +105,7 @@ class ProblemDetector:
             now_s=now_s,
             unix_s=status.calendar.unix_s,
             increase=increase,
+            likely_cause=partial(likely_cause, assessment, status.parameters, status.policies.common.gravity_critical),
         )
 
     def _may_be_older(self, problem: Problem, now_s: float, *, first: bool) -> bool:

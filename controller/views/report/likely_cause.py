@@ -1,0 +1,13 @@
+"""Asks for the likely cause of bad KPIs, without loading the model of a cluster for a fleet."""
+
+from metrics.assessment import Assessment
+from metrics.observation import Parameters
+
+
+def likely_cause(assessment: Assessment | None, parameters: Parameters | None, gravity_critical: float) -> str:
+    """What explains the bad KPIs of a QECS cluster; "" if nothing does, and for a fleet, which names its servers."""
+    if assessment is None or "coherence" not in assessment.kpis:
+        return ""
+    from metrics import cluster_diagnosis  # noqa: PLC0415 - as the module's docstring says
+
+    return cluster_diagnosis.likely_cause(assessment, parameters, gravity_critical)

@@ -1,0 +1,116 @@
+"""Names the likely cause of a QECS cluster's bad KPIs, in sentences for its operator.
+
+Bad sensors make all other evidence worthless, and bad nodes distort the identified environment, so each is named alone.
+Otherwise the plant model weighs the parts of the environment and the parameters: a part is named if the KPIs would be
+much better with only that part at its usual value.
+"""
+
+import math
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import lru_cache
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.assessment import Assessment
+from metrics.haru import tuning
+from metrics.haru.plant_model import Bias, Environment
+from metrics.observation import Parameters
+
+DISAGREEMENT_NAMED = 0.015  # between sensors and service; healthy clusters stay below 0.01
+GAIN_MIN = 0.005  # of the tuner's objective, that a named part must explain
+GAIN_SHARE = 1.0 / 3.0  # of what the most important part explains
+ALPHA_DISTANCE = 0.25  # from the default, from which α is named for a changing supply
+NAMES_MAX = 5
+
+
+class _Part(NamedTuple):
+    """A possible cause, and the cluster as it would be without it."""
+
+    sentence: str
+    environment: Environment
+    parameters: Parameters
+
+
+def likely_cause(assessment: Assessment, parameters: Parameters | None, gravity_critical: float) -> str:
+    """What explains the bad KPIs of this tick, the most important first; "" if nothing does."""
+    if assessment.disagreement > DISAGREEMENT_NAMED:
+        return "the phase sensors are wrong: transactions succeed more often than the reported phases allow"
+    if nodes := _bad_nodes(assessment, gravity_critical):
+        return nodes
+    causes = list(_bad_clusters(assessment, gravity_critical))
+    if parameters is not None:
+        causes += () if assessment.environment is None else _by_model(assessment.environment, parameters)
+        causes += _supply(assessment, parameters)
+    return "; ".join(causes)
+
+
+def _bad_nodes(assessment: Assessment, gravity_critical: float) -> str:
+    """The gravity wells in service, except those that are only at the tail of a drift of all nodes."""
+    findings, topology = assessment.findings, assessment.topology
+    if findings is None or topology is None or assessment.active is None:
+        return ""
+    is_bad = assessment.active & findings.trusted & findings.above(gravity_critical)
+    if assessment.drifting is not None:
+        is_bad &= ~assessment.drifting
+    names = [topology.nodes[index] for index in np.argsort(-findings.score, kind="stable") if is_bad[index]]
+    if len(names) > NAMES_MAX:
+        return f"{', '.join(names[:NAMES_MAX])} and {len(names) - NAMES_MAX} more nodes are gravity wells"
+    return f"{', '.join(names)} {'is a gravity well' if len(names) == 1 else 'are gravity wells'}" if names else ""
+
+
+def _bad_clusters(assessment: Assessment, gravity_critical: float) -> Iterator[str]:
+    findings, topology = assessment.findings, assessment.topology
+    if findings is not None and topology is not None:
+        for index in np.flatnonzero(findings.cluster_score > findings.limit(gravity_critical))[:NAMES_MAX]:
+            yield f"{topology.clusters[index]} is out of step with the other clusters"
+
+
+@lru_cache(maxsize=4)  # the environment is estimated only every few ticks
+def _by_model(environment: Environment, parameters: Parameters) -> tuple[str, ...]:
+    environment = replace(environment, bias=Bias())
+    present = tuning.outlook(environment, parameters).objective
+    gains = {
+        part.sentence: present - tuning.outlook(part.environment, part.parameters).objective
+        for part in _parts(environment, parameters)
+    }
+    least = max(GAIN_MIN, GAIN_SHARE * max(gains.values()))
+    return tuple(sentence for sentence in sorted(gains, key=lambda key: -gains[key]) if gains[sentence] >= least)
+
+
+def _parts(environment: Environment, parameters: Parameters) -> Iterator[_Part]:
+    """Each part of the environment and each parameter, with its figure and the usual one."""
+    usual, defaults = Environment(), Parameters()
+
+    def of_environment(sentence: str, *fields: str) -> _Part:
+        return _Part(sentence, replace(environment, **{name: getattr(usual, name) for name in fields}), parameters)
+
+    def of_parameters(sentence: str, *fields: str) -> _Part:
+        return _Part(sentence, environment, replace(parameters, **{name: getattr(defaults, name) for name in fields}))
+
+    for members, field in (("nodes", "frequency_spread"), ("clusters", "cluster_spread")):
+        spread, usual_spread = (math.sqrt(getattr(each, field)) for each in (environment, usual))
+        sentence = f"the natural frequencies of the {members} differ by {spread:.2f} rad/s (usual {usual_spread:.2f})"
+        yield of_environment(sentence, field)
+    yield of_environment(f"the common frequency is {abs(environment.drift):.2f} rad/s off the beacon", "drift")
+    yield of_environment("the phases are noisier than usual", "phase_noise", "sensing_noise")
+    yield of_environment(f"synchronisation costs {environment.price:.1f} times as much as usual", "price")
+    demand = f"the demand is {environment.load:.0f} transactions a second for each node (usual {usual.load:.0f})"
+    yield of_environment(demand, "load")
+    money = f"the nodes in service have {environment.balance / usual.balance:.0%} of their usual money, and serve less"
+    yield of_environment(money, "balance")
+    yield of_environment(f"{environment.invalid:.1%} of the transactions are invalid", "invalid")
+    couplings = f"HARU λ1 is {parameters.lambda1:.3g} and λ2 {parameters.lambda2:.3g}"
+    yield of_parameters(f"{couplings} (defaults {defaults.lambda1:g} and {defaults.lambda2:g})", "lambda1", "lambda2")
+    limit = f"I_lim is {parameters.action_cost_limit:.3g} (default {defaults.action_cost_limit:g})"
+    yield of_parameters(f"{limit}, which withholds coupling", "action_cost_limit")
+
+
+def _supply(assessment: Assessment, parameters: Parameters) -> Iterator[str]:
+    """α, if it is far from its default, and the supply changes in that direction."""
+    values = {name: verdict.value for name, verdict in assessment.kpis.items()}
+    surplus = values.get("emission", math.nan) - values.get("burned", math.nan)
+    distance = parameters.alpha - Parameters().alpha
+    if abs(distance) >= ALPHA_DISTANCE and surplus * distance > 0.0:
+        yield f"the supply {'grows' if surplus > 0.0 else 'shrinks'}, as CAF α is {parameters.alpha:.2f}"
