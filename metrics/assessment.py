@@ -61,6 +61,8 @@ class Assessment:
         replaced: names that refer to another machine than before, so all earlier data on them is invalid.
         drifting: bool[N], nodes that are at most out of phase, while all nodes drift apart; None without such a drift.
         servers: what the balancers say of the nodes of a fleet.
+        weak: nodes of a cluster that serve worse than the others, but too little to be isolated; the worst first.
+        common_sensor_error: by how much the median node's service differs from what its phase allows; NaN if unknown.
     """
 
     tick: int
@@ -83,6 +85,8 @@ class Assessment:
     replaced: frozenset[str] = frozenset()
     drifting: NDArray[np.bool_] | None = None
     servers: Servers = NO_SERVERS
+    weak: tuple[str, ...] = ()
+    common_sensor_error: float = math.nan
 
     def unhealthy(self) -> tuple[str, ...]:
         """Names of the KPIs that are persistently outside a limit."""

@@ -21,14 +21,17 @@ from metrics.gravity import node_comparison as gravity
 from metrics.gravity.common_drift import CommonDrift
 from metrics.gravity.node_comparison import FieldReading
 from metrics.gravity.sensor_check import SensorCrossCheck
+from metrics.gravity.weak_service import WeakServiceWatch
 from metrics.haru.autoregression import KpiAhead
 from metrics.haru.environment import EnvironmentIdentifier
-from metrics.kpi import CATALOGUE, Kpi, KpiVerdict, Persistence, settling_kpis
+from metrics.kpi import CATALOGUE, Kpi, KpiStatus, KpiVerdict, Persistence, settling_kpis
 from metrics.observation import ClusterId, Floats, NodeSignals, Observation, in_both
 from metrics.sensor_limits import DISAGREEMENT_MAX
 
 STABLE_ORDER_MIN = 0.90  # order parameter from which a cluster counts as stable
 STABLE_TAU_TICKS = 15.0
+_SERVICE_KPIS = ("coherence", "gas", "action_cost")
+_OUTSIDE = (KpiStatus.WARNING, KpiStatus.CRITICAL)
 
 
 class Assessor(PlantAssessor):
@@ -79,6 +82,7 @@ class _Run:
         self._persistence = {name: Persistence(kpi, persistence_ticks) for name, kpi in catalogue.items()}
         self._sensors = SensorCrossCheck()
         self._drift = CommonDrift(gravity_critical)
+        self._weak = WeakServiceWatch()
         self._recomputation = Recomputation()
         self._watch = AnomalyWatch(catalogue)
         self._identifier = EnvironmentIdentifier()
@@ -114,10 +118,18 @@ class _Run:
         }
         scores = self._detector.update(observation.plant_time_s, np.array(list(values.values())))
         self._identifier.update(observation)
+        anomalies = list(self._anomalies(observation, nodes, verdicts, scores, gap_ticks))
+        if nodes.findings is not None:
+            # A well is isolated, and a cluster that is unhealthy is healed first.
+            is_unhealthy = any(verdicts[name].status in _OUTSIDE for name in _SERVICE_KPIS if name in verdicts)
+            weak = self._weak.update(observation, (nodes.findings.score > self._gravity_critical) | is_unhealthy)
+            anomalies += [] if weak is None else [weak]
         self.last = replace(
             nodes,
             kpis=MappingProxyType(verdicts),
-            anomalies=tuple(self._anomalies(observation, nodes, verdicts, scores, gap_ticks)),
+            anomalies=tuple(anomalies),
+            weak=self._weak.weak,
+            common_sensor_error=self._sensors.common_error(),
             scores=MappingProxyType(dict(zip(values, scores.score.tolist(), strict=True))),
             environment=self._identifier.environment(),
             costs=self._identifier.costs(),

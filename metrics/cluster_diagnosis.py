@@ -19,6 +19,7 @@ from metrics.haru.plant_model import Bias, Environment
 from metrics.observation import Parameters
 
 DISAGREEMENT_NAMED = 0.015  # between sensors and service; healthy clusters stay below 0.01
+COMMON_ERROR_NAMED = 0.05  # of the attempts; a bias of 0.3 rad gives that
 GAIN_MIN = 0.005  # of the tuner's objective, that a named part must explain
 GAIN_SHARE = 1.0 / 3.0  # of what the most important part explains
 ALPHA_DISTANCE = 0.25  # from the default, from which α is named for a changing supply
@@ -39,6 +40,8 @@ def likely_cause(assessment: Assessment, parameters: Parameters | None, gravity_
         return "the phase sensors are wrong: transactions succeed more often than the reported phases allow"
     if nodes := _bad_nodes(assessment, gravity_critical):
         return nodes
+    if assessment.common_sensor_error > COMMON_ERROR_NAMED:
+        return "all phase sensors seem to have the same bias, which keeps healing from identifying the environment"
     causes = list(_bad_clusters(assessment, gravity_critical))
     if parameters is not None:
         causes += () if assessment.environment is None else _by_model(assessment.environment, parameters)

@@ -21,7 +21,7 @@ import math
 
 import numpy as np
 
-from metrics.averages import gap_weight, mean
+from metrics.averages import gap_weight, mean, median
 from metrics.gravity.node_comparison import FieldReading
 from metrics.observation import Floats, NodeSignals, Observation, Topology, in_both
 from metrics.sensor_limits import SENSOR_TAU_TICKS
@@ -60,6 +60,14 @@ class SensorCrossCheck:
             return math.nan
         absolute, relative = np.maximum(self._excess[:2].compress(assessable, axis=1), 0.0)
         return min(mean(absolute), mean(relative))
+
+    def common_error(self) -> float:
+        """The share of attempts by which the median node serves better or worse than its absolute phase allows.
+
+        A bias of all sensors shows only here. It hides no node, but misleads the model of the environment.
+        """
+        known = self._excess[0, self._excess[2] >= KNOWN_AFTER_TICKS]
+        return abs(median(known)) if known.size else math.nan
 
     def contradictions(self) -> Floats:
         """float64[N]: share of attempts by which each node serves better (negative: worse) than its phase allows.

@@ -325,6 +325,7 @@ class _Run:
                 self._connection.sinks.writer.flush(must_succeed=True)
         if loop is not None:
             record.unseen = unseen_nodes(loop.assessment)
+            record.weak = () if loop.assessment is None else loop.assessment.weak
             with _kept(failures):
                 loop.submit(Ended(self._outcome(failures)))
             record.still_isolated = still_isolated(loop.governor.state)

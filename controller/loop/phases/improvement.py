@@ -261,6 +261,7 @@ def frozen(record: RunRecord, governor: Governor, config: Config, loop: Loop | N
         refusals=dict(record.refusals),
         outcome=decide(replace(facts, phases=phases, undecided=undecided)),
         unseen=() if loop is None else unseen_nodes(loop.assessment),
+        weak=() if loop is None or loop.assessment is None else loop.assessment.weak,
         still_isolated=still_isolated(state),
     )
 

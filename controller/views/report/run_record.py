@@ -144,6 +144,7 @@ class RunRecord:
     outcome: Outcome | None = None  # set when the run has ended
     still_isolated: tuple[tuple[str, float], ...] = ()  # nodes that are isolated at the end, with their time limits
     unseen: tuple[str, ...] = ()  # nodes without evidence at the end
+    weak: tuple[str, ...] = ()  # nodes that served worse than the others at the end, but too little to be isolated
     held_by: str = ""  # the other controller that governs the plant, which makes this run a dry run; "" for none
     calendar: PlantCalendar = field(default_factory=PlantCalendar)  # converts plant times to times of day
 

@@ -113,11 +113,12 @@ def kpi_summary(kpi: Kpi, values: Sequence[float]) -> dict[str, Any]:
 
 
 def anomalies(record: RunRecord) -> Table:
-    """The first anomaly of each KPI, the earliest first; bad nodes are in the table of isolations instead."""
-    first: dict[str, Anomaly] = {}
+    """The first anomaly of each KPI and node, the earliest first; isolated nodes have their own table."""
+    isolated = {isolation.node for isolation in record.timeline().isolations}
+    first: dict[tuple[str, str | None], Anomaly] = {}
     for anomaly in record.anomalies:
-        if anomaly.node is None:
-            first.setdefault(anomaly.kpi, anomaly)
+        if anomaly.node not in isolated:
+            first.setdefault((anomaly.kpi, anomaly.node), anomaly)
     rows = [(record.calendar.text(anomaly.at_s), anomaly.reason) for anomaly in first.values()]
     return Table("Anomalies", ("at", "what"), rows)
 
@@ -304,10 +305,18 @@ def advice(record: RunRecord, *, daemon: bool, escape: Callable[[str], str] = pr
     failed = [check.name for result in record.phases if result.phase is Phase.PHASE_II for check in result.failed()]
     if code is ExitCode.PHASE_II_FAILED and all(name.startswith("kpi.") for name in failed):
         return str(texts()["next_steps"][code.name]["ledger_intact"])
-    if record.still_isolated and record.outcome.coherent:
+    remaining = _remaining_faults(record, escape) if record.outcome.coherent else ""
+    return remaining or next_step(code, daemon=daemon, system=record.system)
+
+
+def _remaining_faults(record: RunRecord, escape: Callable[[str], str]) -> str:
+    """The nodes that need repair although the KPIs hold; "" if there are none."""
+    if record.still_isolated:
         nodes = escape(named([node for node, _ in record.still_isolated]))
         return f"Still isolated at the end: {nodes}. Find and repair the fault."
-    return next_step(code, daemon=daemon, system=record.system)
+    if record.weak:
+        return f"Serving worse than the others, but not isolated: {escape(named(record.weak))}. Find the fault."
+    return ""
 
 
 def sparkline(values: Sequence[float], characters: int = SPARKLINE_CHARACTERS) -> str:
