@@ -4,7 +4,7 @@ Two equal shops have clients. One server of each fails in the same way, which it
 governs only the first shop, so that you see the difference side by side. Everything runs on this machine, at free
 loopback ports, and ends with the demo. The configuration file, the files of IACE and a picture of the run remain.
 
-    python benchmarks/demo_fleet.py --picture docs/fleet-run.png    # renews the picture in the README
+    python benchmarks/demo_fleet.py --picture docs/fleet-run.png    # renews the picture in the manual
 """
 
 from __future__ import annotations

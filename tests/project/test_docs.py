@@ -86,10 +86,18 @@ def test_files_that_are_named_exist(page):
 
 
 def test_the_index_names_every_page():
-    """README.md links every file of the folder."""
-    linked = set(LINK.findall(text("README.md")))
+    """The README or the manual's index links every file of the folder."""
+    linked = {*LINK.findall(text("README.md")), *(f"docs/{link}" for link in LINK.findall(text("docs/README.md")))}
     pages = [path for path in (*DOCS.iterdir(), *(DOCS / "qecs").iterdir()) if path.name != "qecs"]
     assert {path.relative_to(ROOT).as_posix() for path in pages} <= linked
+
+
+def test_the_readme_is_short_and_puts_qecs_first():
+    """It has at most 900 words, and at least as many on QECS as on balancers."""
+    sections = re.split(r"^## ", text("README.md"), flags=re.MULTILINE)
+    qecs, servers = (next(part for part in sections if part.startswith(title)) for title in ("QECS", "Servers"))
+    assert len(text("README.md").split()) <= 900
+    assert len(qecs.split()) >= len(servers.split())
 
 
 def test_the_exit_codes_are_those_of_the_code():
@@ -106,6 +114,14 @@ def test_the_precedence_is_that_of_the_code():
 def test_the_diagram_is_that_of_the_table():
     """The state diagram in docs/states.mmd is what `iace diagram` prints."""
     assert text("docs/states.mmd") == mermaid()
+
+
+def test_the_picture_of_the_states_is_that_of_the_table(monkeypatch):
+    """It shows every state but IDLE; if it is outdated, run `python benchmarks/picture_states.py`."""
+    monkeypatch.syspath_prepend(ROOT / "benchmarks")
+    picture = importlib.import_module("picture_states")
+    assert text("docs/states.svg") == picture.draw()
+    assert {*picture.CONNECTED, *picture.APART} == set(Phase) - {Phase.IDLE}
 
 
 def test_the_states_keep_their_numbers():
@@ -169,13 +185,25 @@ def test_the_commands_of_the_features_exist():
 
 @pytest.mark.proof
 @pytest.mark.process
-def test_the_readme_works_without_a_cluster(tmp_path):
-    """Its scenarios end in the documented exit code, list anomalies, and write proposals."""
-    command, code = re.search(r"`(iace run [^`]+)` fails phase II with (\d+)", text("README.md")).groups()
-    assert _bash(command, tmp_path).returncode == int(code)
-    command = re.search(r"`(iace run [^`]+)` lists them under `anomalies`", text("README.md"))[1]
-    assert json.loads(_bash(command, tmp_path).stdout)["anomalies"]
-    assert list((tmp_path / "reports" / "proposals").glob("*.json"))
+@pytest.mark.parametrize(
+    ("feature", "code", "shown_text"),
+    [
+        ("Audit the ledger", 20, r"ledger\.fork"),
+        ("gravity well", 0, r"\nIsolations.*Still isolated"),
+        ("HARU λ", 0, r"\nHealing.*kept +HARU λ1.* gas "),
+        ("CAF α", 0, r"\nHealing.*kept +CAF α"),
+        ("I_eff", 0, r"\nHealing.*kept +I_eff limit"),
+        ("anomalies", 0, r"\nAnomalies.*transaction_rate"),
+        ("improvements", 0, r"\nProposals.*Repair node-"),
+    ],
+)
+def test_the_readme_shows_each_feature(tmp_path, feature, code, shown_text):
+    """The command in each row of its table shows that feature on the screen, and the verdict once."""
+    (command,) = re.findall(rf"^\|[^|]*{feature}[^|]*\| `(iace run [^`]+)`", text("README.md"), re.MULTILINE)
+    result = _bash(command, tmp_path)
+    assert result.returncode == code
+    assert re.search(shown_text, result.stderr, re.DOTALL)
+    assert result.stderr.count(ExitCode(code).name) == 1
 
 
 @pytest.mark.process
@@ -189,10 +217,9 @@ def test_the_readme_leads_to_a_governed_fleet(need_programs, tmp_path):
         until(lambda: len(stack.query(answered)) == 6)
         (tmp_path / "haproxy" / "state").write_text(stack.ask_haproxy("show servers state"), encoding="utf-8")
         counters_alone = _iace_lines("--dry-run --haproxy")[-2]
-        trial, governing = _iace_lines("&& iace backtest")[0], _iace_lines("tee iace.toml", "docs/fleet.md")
-        block = "\n".join([counters_alone.replace("iace run", "iace run --ticks 60"), trial, *governing]).replace(
-            "--ticks 60", "--ticks 20"
-        )
+        governing = _iace_lines("tee iace.toml", "docs/fleet.md")
+        block = "\n".join([counters_alone.replace("iace run", "iace run --ticks 60"), *governing])
+        block = block.replace("--ticks 60", "--ticks 20")
         block = block.replace("http://127.0.0.1:9090", stack.prometheus_url)
         *lines, last = block.replace("/run/haproxy/admin.sock", stack.socket).splitlines()
         assert last.startswith("iace govern ")  # never ends; `iace run` has the same phases

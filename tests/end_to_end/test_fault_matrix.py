@@ -1,0 +1,88 @@
+"""A seeded sample of the matrix of faults goes through the real controller; `bench_cluster.py` runs all of it."""
+
+from dataclasses import replace
+
+import pytest
+from repository import ROOT
+
+with pytest.MonkeyPatch.context() as patch:
+    patch.syspath_prepend(ROOT / "benchmarks")
+    from cluster_faults import COMMANDS, KINDS, NO_FAULT, SIZES, STRENGTHS, Case, Time, matrix
+    from cluster_runs import run_case
+    from cluster_verdicts import Result, measure, mistakes
+
+from qecs.faults import CHANNELS, FaultKind
+from qecs.parameters import BOUNDS
+
+# Each kind once, weak and strong in turn.
+SAMPLE = [case for row, case in enumerate(matrix(1000, 1)) if row % 4 in (0, 3)]
+DEFAULTS = {"lambda1": 0.3, "lambda2": 0.35, "alpha": 1.0, "action_cost_limit": 0.05}
+WELL = Result(0, [], {}, [], ["node-0003"], [], [], [], 0.0, [], [], [], 0, 0, DEFAULTS)
+
+
+def test_the_matrix_has_every_fault_of_the_cluster():
+    """Each kind of fault, each channel of a drift and each parameter is in it, in every combination."""
+    cases = list(matrix(0, 30))
+    faults = [case.fault for case in cases if case.kind != NO_FAULT]
+    assert {fault["kind"] for fault in faults} == set(FaultKind)
+    assert {name for fault in faults for name in fault.get("channels", ())} == CHANNELS.keys() - {"demand"}  # a surge
+    assert {name for fault in faults for name in fault.get("parameters", ())} == BOUNDS.keys()
+    cells = {replace(case, seed=0) for case in cases if case.kind != NO_FAULT}
+    assert len(cells) == len(KINDS) * len(STRENGTHS) * len(Time) * len(SIZES) * len(COMMANDS)
+
+
+@pytest.mark.parametrize(
+    ("kind", "changes"),
+    [
+        (NO_FAULT, {"raised": ["IaceAnomaly"]}),
+        ("fork", {}),
+        ("detuned", {"failing": ["node-0003"]}),
+        ("detuned", {"others_serving": ["node-0004"]}),
+        ("low α", {"supply_change": -0.02}),
+        ("surge", {"outside": ["action_cost"]}),
+        ("surge", {"exit_code": 20, "causes": ["demand"], "problems": {"A": ["demand"]}}),
+        ("surge", {"exit_code": 50, "causes": ["action_cost"], "problems": {"A": ["demand"]}}),
+        ("surge", {"exit_code": 50, "causes": ["demand"]}),
+    ],
+)
+def test_the_judge_notices_a_wrong_ending(kind, changes):
+    """A false alarm, a pass with a fault, a wrong isolation or code, and a missing sentence or alert each count."""
+    case = Case(kind, "weak", Time.GOVERNING, 10, "govern", 0)
+    assert len(list(mistakes(case, replace(WELL, **changes)))) == 1
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("case", SAMPLE, ids=str)
+def test_a_fault_is_healed_or_named(case):
+    """The run ends with a cluster that is well, or with the exit code, alert and sentence that name its fault."""
+    assert list(mistakes(case, measure(case, run_case(case)))) == []
+
+
+@pytest.mark.proof
+def test_healing_works_in_the_safe_mode_of_the_cluster():
+    """Couplings so weak that the cluster reports its own safe mode are healed."""
+    case = Case("weak couplings", "strong", Time.GOVERNING, 50, "run", 35)
+    run = run_case(case)
+    assert run.history.snapshots[int(run.report["healing"][0]["started_at_s"]) - 1].safe_mode
+    assert run.report["exit_code"] == 0
+
+
+@pytest.mark.proof
+def test_parameters_return_after_a_healing():
+    """Once the drift has ended, all parameters have their usual values again."""
+    run = run_case(Case("silent", "weak", Time.AFTER_HEALING, 50, "govern", 112))
+    assert [trial["outcome"] for trial in run.report["healing"]].count("kept") >= 2
+    assert run.cluster.parameters.to_dict() == DEFAULTS
+
+
+@pytest.mark.proof
+def test_alpha_is_healed_completely():
+    """Without preventive healing too, the supply ends level, although ΔH never stays outside its limit."""
+    case = Case("low α", "strong", Time.GOVERNING, 200, "run", 39)
+    assert abs(measure(case, run_case(case)).supply_change) < 0.003
+
+
+@pytest.mark.proof
+def test_chance_does_not_get_a_healthy_node_isolated():
+    """In this cluster a healthy node is over a radian off for some ticks."""
+    assert run_case(Case(NO_FAULT, "weak", Time.GOVERNING, 200, "run", 106)).report["isolations"] == []
