@@ -1,10 +1,11 @@
 """The dashboards on real servers: every query of a panel returns data that can be drawn."""
 
 import re
+from dataclasses import replace
 
 import dashboard_stage
 import pytest
-from dashboards import BOARDS, annotations, legend_of, overrides, query_of
+from dashboards import BOARDS, annotations, colour_of, legend_of, overrides, query_of
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("dashboards")]
 BY_UID = {board["uid"]: board for board in BOARDS}
@@ -61,7 +62,7 @@ def test_a_figure_of_the_whole_range_is_what_was_counted(stage, board):
     (start_s, end_s), servers = stage.when(board), stage.servers_of(board)
     for panel in board["panels"]:
         target = panel["targets"][0]
-        increase = re.fullmatch(r"sum\(increase\((\w+\{[^}]*\})\[\$__range\]\)\)", query_of(target))
+        increase = re.fullmatch(r"sum\(increase\((\w+\{[^}]*\})\[\$__range\]\)\)( and on .*)?", query_of(target))
         if panel["type"] != "stat" or increase is None:
             continue
         counted = promql(f"sum({increase[1]})")
@@ -105,3 +106,28 @@ def test_a_colour_that_says_good_or_bad_is_never_given_by_chance(stage, board):
             if not identity.search(legend_of(target)):
                 for name, _, _ in stage.servers_of(board).series(target, stage.when(board)):
                     assert "fixedColor" in overrides(panel, name).get("color", {}), f"{panel['title']}: {name}"
+
+
+def green_tiles(stage, board, end_s, **values):
+    """The titles of the tiles that are green at the end of an hour."""
+    servers = stage.servers_of(board)
+    servers = replace(servers, values=servers.values | values)
+    tiles = [panel for panel in board["panels"] if panel["type"] == "stat"]
+    return {tile["title"] for tile in tiles if colour_of(tile, servers.tile(tile, (end_s - 3600, end_s))) == "green"}
+
+
+@EVERY_BOARD
+def test_no_tile_is_green_after_the_controller_has_ended(stage, board):
+    """Some were green while it ran, and half a minute later none is."""
+    end_s = stage.when(board)[1]
+    has_tiles = any(panel["type"] == "stat" for panel in board["panels"])
+    assert bool(green_tiles(stage, board, end_s)) == has_tiles
+    assert green_tiles(stage, board, end_s + 30) == set()
+
+
+@pytest.mark.parametrize("uid", ["iace-overview", "iace-fleet", "iace-ledger"])
+@pytest.mark.parametrize("instance", dashboard_stage.BLIND)
+def test_no_tile_about_a_dead_system_is_green(stage, uid, instance):
+    """Its controller still exports the last values; only the tile about the controller itself stays green."""
+    assert green_tiles(stage, BY_UID[uid], dashboard_stage.BLIND_S, instance=instance) <= {"Safe mode"}
+    assert green_tiles(stage, BY_UID["iace-overview"], dashboard_stage.BLIND_S, instance=instance) == {"Safe mode"}

@@ -93,6 +93,12 @@ FLEET_SETTINGS = {
     "isolation": {"backoff_base_s": 30},
     "schedule": {"ticks": FLEET_TICKS},
 }
+# Controllers whose system does not answer, or no longer ticks.
+BLIND = {
+    "down:8470": {"iace_plant_up": 0, "iace_observation_age_seconds": 60},
+    "stalled:8470": {"iace_observation_age_seconds": 60},
+}
+BLIND_S = BASE.timestamp() - 7200  # before all other data
 PIPELINE = ("healthy", "cluster-fault", "ledger-fork", "healthy")
 
 
@@ -222,6 +228,19 @@ def shown(labels, zero_s):
     return lines, zero_s + Filmed.film[-1][0]
 
 
+def first_governing_scrape():
+    """The latest run's metrics before any of its faults."""
+    return next(text for _, text in Filmed.film if 'iace_state{state="GOVERNING"} 1' in text)
+
+
+def blind(last_scrapes, at_s):
+    """The lines for Prometheus of controllers whose system is dead; they export the values of their last scrape."""
+    for instance, changes in BLIND.items():
+        samples = dict(line.rsplit(" ", 1) for text in last_scrapes for line in text.splitlines() if line[0] != "#")
+        exposition = "\n".join(f"{series} {value}" for series, value in (samples | changes).items())
+        yield from labelled(exposition, f'job="iace",instance="{instance}"', at_s)
+
+
 def pushed(directory):
     """The lines for Prometheus from a Pushgateway during repeated pipeline runs, and the latest time."""
     directory.mkdir()
@@ -271,10 +290,12 @@ def staged(directory):
         influx.create(DATABASE)
         live_lines, live_end_s = story(directory / "story", influx.url)
         influx.deliver(directory / "story" / "data", DATABASE)
+        calm_scrapes = [first_governing_scrape()]
         fleet_lines, fleet_start_s = fleet_story(directory / "fleet", live_end_s)
+        calm_scrapes.insert(0, first_governing_scrape())
         run_lines, runs_end_s = pushed(directory / "pipeline")
         prometheus = Backfilled(directory / "prometheus")
-        prometheus.backfill(itertools.chain(live_lines, fleet_lines, run_lines))
+        prometheus.backfill(itertools.chain(blind(calm_scrapes, BLIND_S), live_lines, fleet_lines, run_lines))
         with prometheus:
             alert_lines = list(history(prometheus, BASE.timestamp(), live_end_s))
         prometheus.backfill(alert_lines)

@@ -79,6 +79,17 @@ def thresholds(properties):
     return tuple((-math.inf if step["value"] is None else float(step["value"]), step["color"]) for step in steps)
 
 
+def colour_of(tile, value):
+    """The colour of a tile with this value; without a value or its mapping, Grafana takes the lowest threshold."""
+    defaults = tile["fieldConfig"]["defaults"]
+    for mapping in defaults.get("mappings", ()):
+        if mapping["type"] == "special" and value is None:
+            return mapping["options"]["result"]["color"]
+        if mapping["type"] == "value" and value is not None and f"{value:g}" in mapping["options"]:
+            return mapping["options"][f"{value:g}"]["color"]
+    return [colour for least, colour in thresholds(defaults) if least <= (-math.inf if value is None else value)][-1]
+
+
 def overrides(panel, name):
     """The properties that a panel sets for the series or column `name` alone."""
     properties = {}
@@ -106,9 +117,17 @@ class Servers:
 
     def results(self, target, time_range):
         """All values of one query, whatever its form."""
-        if is_table(target):
+        if is_table(target) or target.get("instant"):
             return self.rows(target, time_range)
         return [value for _, _, values in self.series(target, time_range) for value in values if value is not None]
+
+    def tile(self, panel, time_range):
+        """The value that a tile shows: the last one that its query returns; None if there is none."""
+        (target,) = panel["targets"]
+        values = self.results(target, time_range)
+        if target.get("instant"):
+            values = [row["Value"] for row in values]
+        return values[-1] if values else None
 
     def series(self, target, time_range):
         """The series of one query, each as its name in the legend, Unix times, and values with None for a gap."""
