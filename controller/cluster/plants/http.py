@@ -19,7 +19,7 @@ from urllib.parse import quote
 from controller.cluster.plants import wire
 from controller.cluster.plants.client import Client, PermissionRefusedError
 from controller.loop.leadership.plant_lease import Claim, LeaseKeeper, PlantHeldError
-from controller.loop.plants.plant import CommitAnswer, LedgerState, Plant, PlantInfo
+from controller.loop.plants.plant import SILENT_TICKS, CommitAnswer, LedgerState, Plant, PlantInfo
 from controller.system.endpoint import Headers, Token
 from controller.system.http_client import ANSWER_MAX_BYTES
 from metrics.errors import BadDataError, NotPermittedError, PlantRefusedError, PlantUnavailableError, UnsupportedError
@@ -37,6 +37,7 @@ from metrics.observation import (
 
 _ANSWER_BYTES_A_NODE = 256  # ten signals of up to twenty digits, and the name
 _TICK_S_MAX = 86_400.0
+STALLED_S = 10.0  # without a new tick, after which a server that still answers is not connected again
 TRIALS = "trials"  # listed by servers that end a trial of parameters with the controller's lease
 
 
@@ -68,6 +69,8 @@ class HttpPlant(Plant):
         self._info: PlantInfo | None = None
         self._has_trials = False
         self._feed: NodeFeed | FigureFeed = FigureFeed(self._client, monotonic_s)
+        self._position: float | None = None  # the server's latest tick or timestamp that was observed
+        self._advanced_s = 0.0  # when that was
 
     @property
     def info(self) -> PlantInfo:
@@ -84,7 +87,7 @@ class HttpPlant(Plant):
         """Connect to the server and read its capabilities; also needed after its restart.
 
         Raises:
-            PlantUnavailableError: it does not answer, or not as a QECS server does.
+            PlantUnavailableError: it does not answer, not as a QECS server does, or it has stopped ticking.
             NotPermittedError: it requires a token, or another one.
         """
         ends_s = time.monotonic() + deadline_s
@@ -99,7 +102,11 @@ class HttpPlant(Plant):
 
     def observe(self, deadline_s: float) -> Sequence[Observation]:
         """The ticks since the last call, oldest first; the first call starts with the latest tick."""
-        return self._feed.observe(time.monotonic() + deadline_s)
+        observations = self._feed.observe(time.monotonic() + deadline_s)
+        if observations and self._feed.position != self._position:
+            self._position = self._feed.position
+            self._advanced_s = self._monotonic_s()
+        return observations
 
     def isolated(self) -> frozenset[NodeId]:
         """The isolated nodes, even if the latest tick did not show it."""
@@ -179,7 +186,11 @@ class HttpPlant(Plant):
         else:
             capabilities.discard(Capability.ISOLATE)
             feed = FigureFeed(self._client, self._monotonic_s)
-        feed.connect(ends_s)
+        interval_s = listed.finite("interval_s", 0.0, _TICK_S_MAX)
+        is_same_tick = feed.connect(ends_s) == self._position
+        # A new connection starts with the latest tick, which would make an old one look current.
+        if is_same_tick and self._monotonic_s() - self._advanced_s > max(STALLED_S, SILENT_TICKS * interval_s):
+            raise PlantUnavailableError(f"{self._client.url} answers, but has stopped ticking: read its log")
         self._feed, self._has_trials = feed, TRIALS in offered
         return PlantInfo(
             name=self._client.name,
@@ -187,7 +198,7 @@ class HttpPlant(Plant):
             capabilities=frozenset(capabilities),
             seed=listed.whole("seed", 0, 2**64 - 1) if listed.values.get("seed") is not None else None,
             real_time=True,
-            interval_s=listed.finite("interval_s", 0.0, _TICK_S_MAX),
+            interval_s=interval_s,
         )
 
     def _switch(self, verb: str, node: NodeId, body: Mapping[str, object], *, isolated: bool) -> None:
@@ -303,11 +314,17 @@ class NodeFeed:
         self._count = Count()
         self._skipped = 0  # by how much our continuous tick numbers are ahead of the server's
 
-    def connect(self, ends_s: float) -> None:
-        """Read the nodes, and start observing at the latest tick."""
+    @property
+    def position(self) -> float:
+        """The server's number of the latest tick that was observed."""
+        return self._count.last
+
+    def connect(self, ends_s: float) -> float:
+        """Read the nodes, and start observing at the latest tick; returns its number."""
         answer = self._client.ask("GET", "/nodes", ends_s, offers=Capability.NODES)
         self.topology = _topology(answer)
         self._count.last = answer.whole("tick", 1, TICK_MAX) - 1
+        return self._count.last + 1
 
     def observe(self, ends_s: float) -> Sequence[Observation]:
         """The ticks since the last call, oldest first."""
@@ -418,16 +435,22 @@ class FigureFeed:
         self._tick = -1
         self._plant_time_s = 0.0
 
-    def connect(self, ends_s: float) -> None:
-        """Check that the server has both routes, and answers as v1.5 does."""
+    @property
+    def position(self) -> float:
+        """The latest timestamp that was observed."""
+        return self._clock.last
+
+    def connect(self, ends_s: float) -> float:
+        """Check that the server has both routes, and answers as v1.5 does; returns its timestamp."""
         curvature, status = (self._client.find(route, ends_s) for route in (CURVATURE, STATUS))
         if curvature is None or status is None:
             raise PlantUnavailableError(
                 f"{self._client.url}: expected a QECS server, but it has neither /capabilities nor the "
                 "field and status routes of v1.5; correct the URL"
             )
-        _timestamp_s(curvature)
+        timestamp_s = _timestamp_s(curvature)
         _kpis(curvature, status)
+        return timestamp_s
 
     def observe(self, ends_s: float) -> Sequence[Observation]:
         """The new observation since the last call, if any."""

@@ -1,16 +1,20 @@
 """The rounds of a ledger's audit: what they read, what they find, and what they remember."""
 
 import copy
+from contextlib import closing
 from dataclasses import replace
 
 import numpy as np
 import pytest
+from served import served_qecs
 
 from controller.cluster.plants.embedded import EmbeddedPlant
+from controller.cluster.plants.http import HttpPlant
 from controller.loop.phases.ledger_audit import OVERLAP_TICKS, RECHECK_BLOCKS, LedgerAuditor
 from controller.loop.phases.wash_trades import WashTradeDetector
 from controller.system.clock import VirtualClock
 from metrics.errors import PlantUnavailableError
+from qecs.faults import Fault
 
 
 class AuditedLedger:
@@ -148,6 +152,19 @@ def test_another_chain_in_a_running_cluster_is_damage():
     ledger = AuditedLedger()
     ledger.start(120, seed=2)
     assert "ledger.chain" in ledger.rounds()
+
+
+def test_a_ledger_is_audited_over_http():
+    """Each kind of damage is found in the next round."""
+    auditor = LedgerAuditor()
+    with served_qecs() as server, closing(HttpPlant(server.url, deadline_s=60.0)) as plant:
+        plant.connect(60.0)
+        for kind, check in (("fork", "ledger.fork"), ("inflation", "ledger.supply"), ("tampering", "ledger.roots")):
+            assert check not in auditor.damage
+            server.host.inject(Fault(kind, kind), None)
+            server.host.tick()
+            list(auditor.audit_round(plant))
+            assert check in auditor.damage
 
 
 def wash_trades(*faults, change=lambda signals: signals):

@@ -13,8 +13,9 @@ from unittest.mock import Mock
 
 import numpy as np
 import pytest
+from served import served_qecs
 
-from controller.cluster.plants.http import HttpPlant
+from controller.cluster.plants.http import STALLED_S, HttpPlant
 from controller.system import endpoint
 from metrics.errors import (
     ConfigInvalidError,
@@ -723,3 +724,19 @@ def test_the_deadline_is_total_over_tls(tmp_path, monkeypatch, make_plant):
         with pytest.raises(PlantUnavailableError, match="not complete"):
             make_plant(url).connect(SHORT_S)
         assert time.monotonic() - began_s < PATIENCE_S
+
+
+def test_a_server_that_has_stopped_ticking_is_not_connected_again(make_plant):
+    """Its last tick would look current after each new connection; the next tick makes it available."""
+    clock = Mock(return_value=0.0)
+    with served_qecs() as server:
+        plant = make_plant(server.url, monotonic_s=clock)
+        for _ in range(2):
+            plant.connect(PATIENCE_S)
+            assert len(plant.observe(PATIENCE_S)) == 1
+            clock.return_value += 0.6 * STALLED_S
+        with pytest.raises(PlantUnavailableError, match="has stopped ticking"):
+            plant.connect(PATIENCE_S)
+        server.host.tick()
+        plant.connect(PATIENCE_S)
+        plant.close()
