@@ -62,13 +62,14 @@ def test_a_node_that_was_the_cause_stays_isolated():
 
 @pytest.mark.parametrize("fault_s", [20, FOREVER])
 def test_a_restarted_node_returns_early_once(fault_s):
-    """It may be healthy; if it is not, its second isolation lasts for the whole back-off."""
+    """It may be healthy; if it is not, its second isolation lasts for the whole back-off, despite a restart."""
     faults = [errors_on("s3", ends_s=BEGINS_S + fault_s)]
-    stage = FleetStage(10, faults=faults, started=[("s3", BEGINS_S + 20)])
+    stage = FleetStage(10, faults=faults, started=[("s3", BEGINS_S + 20), ("s3", BEGINS_S + 60)])
     returned = stage.until(E.RESTORATION_INTENDED)
     assert returned.data["reason"].startswith("its health check failed and passes again, was out for 1")
     stage.tick(60)
     assert stage.isolated() == (["s3"] if fault_s < FOREVER else ["s3", "s3"])
+    assert ("s3" in stage.seen.servers.restarted) == (fault_s == FOREVER)
     assert len(stage.of(E.RESTORATION_INTENDED)) == 1
 
 

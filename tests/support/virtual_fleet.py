@@ -59,7 +59,7 @@ class VirtualFleet(Plant):
         shared: a `SharedWork` for each fault that moves between servers.
         watched_only: servers of which too little is known to isolate one.
         not_drainable: those of them that the balancer cannot drain.
-        started: servers that were started in some second; the others have always run.
+        started: servers with a second in which they start, also several times; the others have always run.
         idle: groups that get no requests.
         unused: further servers that the balancer does not use.
     """
@@ -92,7 +92,9 @@ class VirtualFleet(Plant):
         self._not_drainable = frozenset(not_drainable)
         self._unused = dict.fromkeys(unused, BalancerNote("a backup server", "Nothing"))
         self._idle = np.isin(groups, list(idle))[group_of]
-        self._started_s = np.array([dict(started).get(node, -np.inf) for node in nodes])
+        starts = started.items() if isinstance(started, dict) else started
+        self._starts = sorted((at_s, nodes.index(node)) for node, at_s in starts if node in nodes)
+        self._started_s = np.full(len(nodes), -np.inf)
         self._out, self._in_since_s = {}, np.zeros(len(nodes))  # with the second of each isolation
         self._bad = {name: [] for name in ("errors", "slow")}
         self._of = []
@@ -159,6 +161,9 @@ class VirtualFleet(Plant):
             )
         )
         evidence_s = np.minimum(after_s + 60.0, self._now_s - self._in_since_s)
+        for at_s, index in self._starts:
+            if at_s <= after_s:
+                self._started_s[index] = at_s
         started_s = dict(zip(nodes, self._started_s, strict=True))
         load = None if self._load is None else np.array(self._load(after_s), dtype=float)
         servers = Servers(
@@ -168,9 +173,9 @@ class VirtualFleet(Plant):
             watched_only=self._watched_only,
             not_drainable=self._not_drainable,
             unused=self._unused,
-            restarted=frozenset(node for node, out_s in self._out.items() if out_s < started_s[node] <= after_s),
+            restarted=frozenset(node for node, out_s in self._out.items() if out_s < started_s[node]),
         )
-        up_s = np.where(self._started_s <= after_s, after_s - self._started_s, np.inf)
+        up_s = after_s - self._started_s
         fleet = Fleet(servers, Counts(counts, (), evidence_s, load=load, up_s=up_s))
         received_s = self._clock.monotonic_s()
         return [Observation(round(self._now_s), self._now_s, received_s, {}, self._topology, fleet=fleet)]

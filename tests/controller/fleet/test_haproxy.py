@@ -6,6 +6,7 @@ import socketserver
 import threading
 import time
 from contextlib import contextmanager, nullcontext, suppress
+from pathlib import Path
 
 import pytest
 from balancer_stages import write_config
@@ -331,6 +332,25 @@ def test_balancer_catches_up_after_an_outage(balancer, second, caplog):
     assert both.marks(DEADLINE_S) == {"s1": MARK}
     both.restore("s1", MARK, DEADLINE_S)
     assert flags(both, "s1") == {"admitted", "serving"}
+
+
+@pytest.mark.parametrize("is_restored", [True, False])
+def test_catching_up_leaves_a_manual_drain_alone(balancer, second, is_restored):
+    """An operator drains the server at a balancer that has missed IACE's changes; it stays drained, and theirs."""
+    both = HAProxy([balancer.socket, second.socket], "shop")
+    both.isolate("s1", MARK, DEADLINE_S)
+    both.restore("s1", MARK, DEADLINE_S)  # which leaves the empty mark that tells a later drain from IACE's
+    hidden = Path(second.socket).rename(f"{second.socket}.hidden")
+    both.isolate("s1", MARK, DEADLINE_S)
+    if is_restored:
+        both.restore("s1", MARK, DEADLINE_S)
+    hidden.rename(second.socket)
+    second.ask("set server shop/s1 state drain")
+    ours = NO_NODES if is_restored else frozenset({"s1"})
+    until(lambda: "held" in flags(both, "s1", ours))  # it has little time to answer until it has done so
+    both.keep(ours, DEADLINE_S)
+    assert admin_state(second, "s1") == 8
+    assert "held" in flags(both, "s1", ours)
 
 
 def test_manual_change_at_one_balancer_counts_at_both(balancer, second):

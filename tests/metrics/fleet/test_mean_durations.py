@@ -34,6 +34,19 @@ def delay_s(values):
     return (found[:, 0].argmax() + 1 - FROM) * STEP_S
 
 
+def test_only_a_server_that_was_drained_as_slower_gets_a_trial():
+    """One that was drained for another reason starts without a past, so a few slow intervals are no verdict on it."""
+    test = MeanDurations(8)
+    group = np.zeros(8, np.intp)
+    for row in slower(means(), 3.0):
+        test.add(STEP_S, row, group)
+    test.pause(np.arange(8) < 2)
+    assert np.flatnonzero(test.on_trial).tolist() == [0]
+    for row in slower(means(seed=2), 3.0, slice(None), [0, 1])[:3]:
+        test.add(STEP_S, row, group)
+    assert np.flatnonzero(test.result().excess > 1.0).tolist() == [0]
+
+
 def test_unit_does_not_matter():
     """A service of 9 ms and one of 9 s get the same verdicts."""
     values = slower(means(), 2.0)
