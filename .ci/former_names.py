@@ -5,7 +5,7 @@
 Run it after code has moved. A name that was changed as well needs its old and new path once, such as
 `state.governor.Obey=state.governor.Decide`. The new path must be the same thing, never its nearest relative. An
 internal name that was removed gets an empty one (`state.governor.Obey=`); a public one moves to `metrics/former/`.
-The names of the releases are in `../shared/released`.
+The names of the releases are in `tests/data/released`.
 """
 
 from __future__ import annotations
@@ -19,19 +19,23 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 TABLE = ROOT / "metrics" / "former_names.json"
-RELEASES = ROOT.parent / "shared" / "released"
+RELEASES = ROOT / "tests" / "data" / "released"
 PACKAGES = ("controller", "metrics", "qecs", "state")
 
 
 def main() -> int:
-    """Update the table; returns 1 if a name cannot be found."""
+    """Update the table; returns 1 if a name cannot be found, or the names of the releases are missing."""
+    released = _released_names()
+    if not released:
+        print(f"expected the names of earlier releases in {RELEASES}/*/names.json; the table is unchanged")
+        return 1
     renamed = dict(argument.split("=") for argument in sys.argv[1:])
     defined, available = _current_names()
     table: dict[str, str] = json.loads(TABLE.read_text(encoding="utf-8")) | renamed
     table |= {old: renamed[new] for old, new in table.items() if new in renamed}
     written: dict[str, str] = {}
     missing = []
-    for module, names in sorted(_released_names().items()):
+    for module, names in sorted(released.items()):
         homes = {}
         for name in sorted(names - available.get(module, set())):
             if f"{module}.{name}" in available:  # a module has this name today

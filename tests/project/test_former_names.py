@@ -8,12 +8,11 @@ from pkgutil import resolve_name
 from types import ModuleType
 
 import pytest
-from repository import SHARED
+from repository import RELEASED
 
 from metrics import former_names
 from metrics.former_names import former_method
 
-RELEASED = SHARED / "released"
 RELEASES = sorted(path.parent.name for path in RELEASED.glob("*/names.json"))
 for package in ("controller.loop", "controller.loop.plants", "state.nodes"):
     importlib.import_module(package)  # which registers the former names of its modules
@@ -39,7 +38,6 @@ def test_what_has_moved_is_found_by_its_old_path():
         assert f"{old} has moved: import {new}" in [str(item.message) for item in warnings_raised]
 
 
-@pytest.mark.skipif(not RELEASES, reason="the names of earlier releases are not beside this checkout")
 @pytest.mark.parametrize("release", RELEASES)
 def test_every_public_name_of_a_release_can_be_imported(release):
     """Programs written for an earlier release can import every module, class and function from its old path."""

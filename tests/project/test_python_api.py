@@ -8,7 +8,7 @@ from pkgutil import resolve_name
 import numpy as np
 import pytest
 from python_api import FILE, describe, differences, public_api
-from repository import ROOT, SHARED
+from repository import RELEASED, ROOT
 
 from metrics.anomaly.detector import STATE_VERSION, StateMismatchError, StreamingDetector
 from metrics.haru.autoregression import HarmonicAutoregression
@@ -42,10 +42,9 @@ def test_every_released_signature_is_accepted(release):
     assert [path for path in RELEASES[release] if member(path).__name__ != path.rpartition(".")[2]] == []
 
 
-@pytest.mark.skipif(not (SHARED / "released").is_dir(), reason="samples of releases are not beside this checkout")
 def test_every_release_is_described():
     """A new release needs its entry in tests/data/python-api.json."""
-    assert {path.parent.name for path in (SHARED / "released").glob("*/names.json")} <= RELEASES.keys()
+    assert {path.parent.name for path in RELEASED.glob("*/names.json")} <= RELEASES.keys()
 
 
 @pytest.mark.parametrize(

@@ -1,10 +1,9 @@
-"""Data stored by earlier releases can be opened completely, and their interfaces still exist.
+"""Data stored by earlier releases can be opened completely, and their interfaces still exist."""
 
-The samples are in ../shared/released beside this checkout; without them these tests are skipped.
-"""
-
+import gzip
 import hashlib
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -18,7 +17,7 @@ import numpy as np
 import pytest
 from haproxy_server import HAProxyServer
 from nginx_stage import NginxServer
-from repository import ROOT, SHARED
+from repository import RELEASED, ROOT, SHARED
 from waiting import until
 
 from controller.cli import main
@@ -38,9 +37,7 @@ from state.journal.journal import SCHEMA_VERSION, Journal, recover
 from state.journal.records import NodeStatus
 from state.machine.event import Event, EventKind
 
-RELEASED = SHARED / "released"
 RELEASES = ("6d8effc", "b90c078", "344d1468", "f4ce911f", "75d583df")
-FIRST = RELEASED / RELEASES[0]
 NGINX, HAPROXY = "75d583df/nginx", "75d583df/haproxy"  # that release has a folder for each balancer
 DAEMONS = {
     "6d8effc": "6d8effc/govern-data",
@@ -49,10 +46,6 @@ DAEMONS = {
     HAPROXY: f"{HAPROXY}/haproxy-data",
 }
 DRAINED, LOWERED = "web/127.0.0.1:38757", "pair/127.0.0.1:39787"  # at that nginx
-
-pytestmark = pytest.mark.skipif(
-    not (FIRST / "data.tar.gz").is_file(), reason="samples of earlier releases are not beside this checkout"
-)
 
 
 @pytest.fixture
@@ -72,6 +65,23 @@ def state_of(stored, release):
 def test_every_sample_is_tested():
     """A new sample needs its cases here."""
     assert {path.parent.name for path in RELEASED.glob("*/data.tar.gz")} == set(RELEASES)
+
+
+def test_every_new_sample_is_in_the_repository():
+    """Samples arrive beside the checkout, if at all; copy their files to tests/data/released."""
+    for path in (SHARED / "released").glob("*/*"):
+        if path.name in ("data.tar.gz", "names.json", "surface.json"):
+            copy = RELEASED / path.parent.name / path.name
+            assert copy.is_file(), f"copy {path} to {copy}"
+            assert copy.read_bytes() == path.read_bytes()
+
+
+def test_the_samples_have_no_paths_of_a_workplace(stored):
+    """They are published with the source."""
+    for path in (*stored.rglob("*"), *RELEASED.glob("*/*.json")):
+        if path.is_file():
+            content = gzip.decompress(path.read_bytes()) if path.suffix == ".gz" else path.read_bytes()
+            assert re.search(rb"/(?:home|root|tmp|work)/", content) is None, path
 
 
 @pytest.mark.parametrize(
@@ -283,7 +293,13 @@ def test_nothing_that_was_offered_is_gone(tmp_path):
     for release in RELEASES:  # together, since each comparison starts a daemon and asks every command for its help
         surface = merged(surface, json.loads((RELEASED / release / "surface.json").read_text(encoding="utf-8")))
     (tmp_path / "surface.json").write_text(json.dumps(surface))
-    command = [sys.executable, RELEASED / "surface.py", Path(sys.executable).parent, "--against", "surface.json"]
+    command = [
+        sys.executable,
+        ROOT / "tests/support/surface.py",
+        Path(sys.executable).parent,
+        "--against",
+        "surface.json",
+    ]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=800)
     assert (result.stdout, result.returncode) == ("everything is still there\n", 0), result.stderr
 

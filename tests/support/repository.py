@@ -7,4 +7,5 @@ ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 DATA = ROOT / "tests" / "data"
 SERIES = runpy.run_path(str(ROOT / "deploy" / "package_version.py"))["SERIES"]  # such as "2.1"
-SHARED = ROOT.parent / "shared"  # what earlier releases stored, cases and data; not everybody has it
+RELEASED = DATA / "released"  # samples of earlier releases
+SHARED = ROOT.parent / "shared"  # other people's data, and new samples of releases; not everybody has it

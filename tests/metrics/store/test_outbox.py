@@ -15,7 +15,7 @@ from contextlib import ExitStack, closing
 from unittest.mock import Mock
 
 import pytest
-from repository import ROOT, SHARED
+from repository import RELEASED, ROOT
 from waiting import PATIENCE_S, sent, until
 
 from metrics.errors import StoreFailedError
@@ -25,7 +25,6 @@ from metrics.store.spool import Outbox, Pace, Refused, refused_lines, resend
 from metrics.store.writer import StoreAccounts
 
 QUICK = Pace(batch_points=50, linger_s=0.01, memory_points_max=1000, backoff_min_s=0.001, backoff_max_s=0.004)
-RELEASED = SHARED / "released" / "b90c078" / "data.tar.gz"
 
 
 class Server:
@@ -330,10 +329,9 @@ def test_the_queue_of_earlier_releases_is_taken_over_and_sent_first(open_outbox,
     assert list(tmp_path.glob("spool/*.segment")) == []
 
 
-@pytest.mark.skipif(not RELEASED.exists(), reason="the data of earlier releases is not beside this checkout")
 def test_the_queue_of_a_release_opens_whole(server, tmp_path):
     """Its points are sent."""
-    with tarfile.open(RELEASED) as archive:
+    with tarfile.open(RELEASED / "b90c078" / "data.tar.gz") as archive:
         archive.extractall(tmp_path, filter="data")
     with closing(Outbox(tmp_path / "fleet-data" / "influxdb", server.send, QUICK)) as outbox:
         sent(outbox)
