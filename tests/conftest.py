@@ -18,6 +18,7 @@ import child_process
 import hypothesis
 import pytest
 import real_servers
+from checkout_guard import CheckoutGuard, scratch_directory  # noqa: F401 - a fixture that pytest finds here
 from fake_qecs_v15 import FakeQecsV15
 from hypothesis.internal.conjecture import providers
 from proofs import (  # noqa: F401 - hooks that pytest finds here
@@ -387,6 +388,12 @@ def victoria_metrics(need_programs, tmp_path_factory):
     need_programs("victoria-metrics")
     with real_servers.VictoriaMetrics(tmp_path_factory.mktemp("victoria")) as server:
         yield server
+
+
+def pytest_configure(config):
+    """Watch the checkout, once for all workers."""
+    if not hasattr(config, "workerinput"):
+        config.pluginmanager.register(CheckoutGuard(config.rootpath))
 
 
 def pytest_sessionfinish():

@@ -6,11 +6,11 @@ import threading
 import time
 from contextlib import closing, contextmanager
 from dataclasses import replace
-from pathlib import Path
 
 import jsonschema
 import pytest
 from child_process import BYZANTINE, Governing
+from repository import DOCS
 
 from controller.cluster.plants.embedded import EmbeddedLeaseKeeper, EmbeddedPlant
 from controller.config import loader as configuration
@@ -99,7 +99,7 @@ def test_it_passes_the_phases_and_governs(governed, tmp_path):
     governed.ticks(60)
     governed.daemon.write_report(tmp_path / "reports")
     document = json.loads((tmp_path / "reports" / "report.json").read_text())
-    jsonschema.validate(document, json.loads(Path("docs/report.schema.json").read_text()))
+    jsonschema.validate(document, json.loads((DOCS / "report.schema.json").read_text()))
     assert document["exit_name"] == "COHERENT_LOCK", document["causes"]
 
 
