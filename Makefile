@@ -10,11 +10,10 @@ PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check -c const
 NEEDED := it takes Python 3.11 or newer with venv (Debian: apt install python3 python3-venv), or name one with PYTHON=
 # Each worker reads all test files; what pytest makes of them is kept, also where Python is told to keep nothing.
 PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest --dist loadgroup
-STEP := @printf '\n== %s\n'
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help run stack demo-fleet has-haproxy test proof compiled lint wheel deb versions check bench explore simulate crashes failovers soak clean
+.PHONY: help run stack demo-fleet has-haproxy test proof compiled lint wheel deb deb-test versions check bench explore simulate crashes failovers soak clean
 
 help:  ## list the targets
 	@sed -n '/^[a-z-]*:.*## /{s/:.*## */            /;s/^\(.\{12\}\) */  make \1/;p;}' $(firstword $(MAKEFILE_LIST))
@@ -35,32 +34,27 @@ proof: compiled  ## what takes longer: real servers end to end, crashes, simulat
 	@$(PYTEST) -n 4 --no-loadscope-reorder -m proof  # tests/support/proofs.py says who runs beside whom
 
 lint: $(VENV)/installed-test  ## style, types, layers
-	$(STEP) 'lint (budget: 2 minutes)'
 	@$(BIN)/ruff check
 	@$(BIN)/ruff format --check
 	@$(BIN)/mypy
 	@$(BIN)/lint-imports
 
 wheel: $(VENV)/installed-test  ## build the wheel, and run it in a bare environment outside of this tree
-	$(STEP) 'wheel (budget: 3 minutes)'
 	@rm -f dist/iace-*.whl
 	@$(BIN)/python .ci/wheel.py
 
 deb: $(VENV)/installed-test  ## build the Debian package for machines with HAProxy into dist/
-	$(STEP) 'Debian package (budget: 2 minutes)'
 	@rm -f dist/iace_*.deb  # each commit has another version, and apt must find only one
 	@$(BIN)/python deploy/debian/build.py
 
+deb-test:  ## install, upgrade and remove that package in a copy of this machine; needs root
+	@/usr/bin/python3 .ci/deb.py
+
 versions: $(VENV)/installed  ## some tests with Python 3.11 to 3.14, and with the oldest dependencies
-	$(STEP) 'versions (budget: 5 minutes)'
 	@$(BIN)/python .ci/versions.py
 
-check: lint wheel deb versions  ## everything that CI runs
-	@/usr/bin/python3 .ci/deb.py
-	$(STEP) 'tests (budget: 12 minutes)'
-	@$(MAKE) --no-print-directory test
-	$(STEP) 'proofs (budget: 35 minutes)'
-	@$(MAKE) --no-print-directory proof
+check:  ## everything that CI runs, with the time of each stage
+	@$(PYTHON) .ci/stages.py
 
 bench: $(VENV)/installed  ## what it costs, as ratios
 	@failed=0; for bench in benchmarks/bench_*.py; do \
