@@ -72,13 +72,29 @@ def has_metric(recording, expected):
     return np.isclose(ratios, ratios[0, 0]).all(axis=(0, 1)).any()
 
 
+@pytest.fixture(scope="module")
+def isolated():
+    """Returns the servers that a backtest of a recording isolates; equal recordings share one backtest."""
+    results = {}
+
+    def backtest(recording):
+        arrays = (recording.times_s - TIMES_S[0], recording.values)
+        names = (recording.metrics, recording.services, recording.only_service, recording.by_status, recording.totals)
+        key = (repr(names), *(array.round(2).tobytes() for array in arrays))
+        if key not in results:
+            outcomes, _, _ = recorded_fleet.judge(recording, {"default": Config()}, reference_g=1.5)
+            results[key] = list(would_be_isolated(outcomes[0]))
+        return results[key]
+
+    return backtest
+
+
 @pytest.mark.parametrize("name", TEMPLATES)
-def test_saved_file_is_read_correctly(read, name):
+def test_saved_file_is_read_correctly(read, isolated, name):
     """The servers, times and values are right without any option, and only the bad server is isolated."""
     recording = read(filled(TEMPLATES[name]))
     assert recording.nodes == NODES
     np.testing.assert_allclose(recording.times_s[: len(TIMES_S)], TIMES_S, rtol=0, atol=0.01)
     assert has_metric(recording, VALUES)
     assert "$w" not in TEMPLATES[name] or has_metric(recording, OTHER_VALUES)
-    outcomes, _, _ = recorded_fleet.judge(recording, {"default": Config()}, reference_g=1.5)
-    assert list(would_be_isolated(outcomes[0])) == ["web-4"]
+    assert isolated(recording) == ["web-4"]
