@@ -4,7 +4,7 @@
 
 - Tests that depend on timing come first, in the groups `punctual-1` and `punctual-2`, each of which runs sequentially:
   fleets of web servers, whose evidence is late or missing if more of them run in parallel, and the whole stack.
-- Tests that only compute run in parallel to them, with a low priority.
+- Proofs that only compute run in parallel to them, with the lowest priority.
 - Tests that take a second or two come last, so that all workers are busy to the end.
 """
 
@@ -18,11 +18,13 @@ import control_plane
 import pytest
 from repository import ROOT
 
-COMPUTING = ("controller/simulation/",)
-PROOFS = (*COMPUTING, "end_to_end/")
-LONG = (*COMPUTING, "state/journal/", "end_to_end/")
+SIMULATION = "controller/simulation/"
+PROOFS = (SIMULATION, "end_to_end/")
+LONG = (SIMULATION, "state/journal/", "end_to_end/")
+PURE = ("metrics/", "state/")  # these tests have no clock, except those of IMPURE
+IMPURE = ("metrics/export/", "metrics/store/", "state/journal/", "state/test_journal", "state/test_crash_journal")
 PUNCTUAL = "punctual-"
-NICENESS = 5
+NICENESS = 19
 # Tests that take 0.5 s of processor time or more, by `pytest --durations=0`: one of them in each line.
 SLOW = frozenset((ROOT / "tests" / "data" / "slow-tests.txt").read_text(encoding="utf-8").splitlines())
 
@@ -30,13 +32,13 @@ SLOW = frozenset((ROOT / "tests" / "data" / "slow-tests.txt").read_text(encoding
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Mark as proofs the tests that need other servers, and those that are slow.
 
-    All tests are sorted, and tests that share servers stay together.
+    All tests are sorted, and tests that share a fixture stay together.
     """
     for item in items:
         is_slow = f"{_place(item)}::{getattr(item, 'originalname', item.name)}" in SLOW
         if is_slow or "need_programs" in item.fixturenames or _place(item).startswith(PROOFS):
             item.add_marker(pytest.mark.proof)
-        if item.get_closest_marker("proof") and not item.get_closest_marker("xdist_group") and _shares_servers(item):
+        if not item.get_closest_marker("xdist_group") and _shares_fixture(item):
             item.add_marker(pytest.mark.xdist_group(_place(item)))
     items.sort(key=_turn)
 
@@ -44,7 +46,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     """Run tests that only compute in a thread of low priority, since only root could raise that of a process again."""
-    if not _place(pyfuncitem).startswith(COMPUTING):
+    # Without other workers there is no test to make room for, and a busy machine would starve this one.
+    if "PYTEST_XDIST_WORKER" not in os.environ or not _only_computes(pyfuncitem):
         return None
     arguments = {name: pyfuncitem.funcargs[name] for name in pyfuncitem._fixtureinfo.argnames}
     finished: Future[None] = Future()
@@ -81,8 +84,15 @@ def _place(item: pytest.Item) -> str:
     return item.nodeid.partition("::")[0].removeprefix("tests/")
 
 
-def _shares_servers(item: pytest.Item) -> bool:
-    """Whether it uses a module-scoped fixture of servers; one worker then runs all tests that do."""
+def _only_computes(item: pytest.Item) -> bool:
+    """Whether it is a proof that waits for nothing, and so may wait for the processor."""
+    place = _place(item)
+    is_pure = place.startswith(PURE) and not place.startswith(IMPURE) and "need_programs" not in item.fixturenames
+    return place.startswith(SIMULATION) or (is_pure and item.get_closest_marker("proof") is not None)
+
+
+def _shares_fixture(item: pytest.Item) -> bool:
+    """Whether it uses a module-scoped fixture; one worker then runs all tests that do, and makes it once."""
     fixtures = item._fixtureinfo.name2fixturedefs.values()
     return any(definitions[-1].scope == "module" for definitions in fixtures)
 
