@@ -108,7 +108,7 @@ KINDS: Mapping[str, Kind] = {
     "tampering": Kind(Part.LEDGER, (1, 1), (1, 1), lambda _: {"kind": "tampering"}, "root|hash"),
     "fork": Kind(Part.LEDGER, (1, 1), (2, 5), _count("fork"), "fork|tips"),
     "inflation": Kind(Part.LEDGER, (1, 10), (1e4, 1e6), _count("inflation"), "supply"),
-    "wash trades": Kind(Part.TRADES, (2.0, 5.0), (10.0, 20.0), _magnitude("entropy-spike"), "entropy"),
+    "wash trades": Kind(Part.TRADES, (2.0, 5.0), (10.0, 20.0), _magnitude("entropy-spike"), "wash trades|entropy"),
 }
 
 # The drift before a fault "after healing". IACE heals it by stronger couplings, and then it ends.

@@ -4,7 +4,6 @@ import argparse
 import doctest
 import importlib
 import importlib.util
-import json
 import os
 import re
 import shlex

@@ -1,0 +1,92 @@
+"""Parameters go back to their usual values once the cause of a healing is gone."""
+
+from dataclasses import replace
+
+import pytest
+from governor_stage import governing
+
+from metrics.haru.plant_model import Environment
+from metrics.observation import Parameters
+from state.healing import HealingPolicy
+from state.healing.usual_values import usual_values
+from state.journal.journal import restored
+from state.journal.records import RETURN
+from state.machine.event import EventKind as E
+
+CALM = Environment()
+DRIFTED = replace(CALM, frequency_spread=0.15**2, typical_spread=0.15**2, cluster_spread=0.06**2)
+USUAL = Parameters()
+
+
+def heal(stage, environment=DRIFTED):
+    """Let GAS fall below its limit until a trial has healed it."""
+    healthy = stage.kpis["gas"]
+    stage.environment, stage.unhealthy, stage.kpis["gas"] = environment, ("gas",), 0.93
+    stage.until(E.TRIAL_APPLIED)
+    stage.unhealthy, stage.kpis["gas"] = (), healthy
+    stage.until(E.TRIAL_KEPT)
+    assert stage.plant.parameters != USUAL
+
+
+@pytest.fixture
+def stage():
+    stage = governing(nodes=50, clusters=7, healing=HealingPolicy(preventive=False))
+    stage.tick(60)
+    return stage
+
+
+def test_the_usual_values_return_only_when_the_cause_is_gone(stage):
+    """Nothing changes while the drift lasts; a minute after its end one trial restores the couplings."""
+    heal(stage)
+    stage.tick(300)
+    assert stage.state.trials == 1
+    stage.environment = CALM
+    assert stage.until(E.TRIAL_STARTED) == 61
+    stage.until(E.TRIAL_KEPT)
+    assert (stage.plant.parameters, stage.state.tuned) == (USUAL, {})
+
+
+def test_the_usual_values_survive_a_snapshot(stage):
+    """A controller that starts from the journal knows them."""
+    heal(stage)
+    state = restored(stage.state.as_plain(), daemon=False)
+    assert usual_values(state, stage.plant.parameters) == {"lambda1": USUAL.lambda1, "lambda2": USUAL.lambda2}
+
+
+def test_a_value_that_a_person_has_set_stays(stage):
+    """Only the parameter that still has IACE's value goes back."""
+    heal(stage)
+    assert stage.state.tuned.keys() == {"lambda1", "lambda2"}
+    stage.plant.parameters = replace(stage.plant.parameters, lambda2=0.9)
+    stage.environment = CALM
+    stage.until(E.TRIAL_KEPT)
+    assert stage.plant.parameters == replace(USUAL, lambda2=0.9)
+
+
+def test_a_return_that_breaks_a_limit_is_rolled_back(stage):
+    """It is no failure to heal, and the next attempt waits ten minutes."""
+    heal(stage)
+    healed, healthy = stage.plant.parameters, stage.kpis["gas"]
+    stage.environment = CALM
+    stage.until(E.TRIAL_APPLIED)
+    stage.kpis["gas"] = 0.94
+    stage.until(E.TRIAL_ROLLED_BACK)
+    stage.kpis["gas"] = healthy
+    assert (stage.plant.parameters, stage.state.failed_trials) == (healed, 0)
+    assert stage.until(E.TRIAL_STARTED, 700) >= 600
+
+
+def test_without_a_model_a_single_step_is_tried_after_ten_minutes(stage):
+    """Only a trial can tell whether the cause is gone."""
+    heal(stage, environment=None)
+    assert stage.until(E.TRIAL_STARTED, 700) >= 600
+    started = stage.of(E.TRIAL_STARTED)[-1].data
+    assert (started["direction"], started["to"]) == (RETURN, pytest.approx(USUAL.as_dict()))
+
+
+@pytest.mark.parametrize(("gas", "trials"), [(0.89, 1), (0.93, 0)])
+def test_the_safe_mode_of_the_cluster_holds_only_if_its_kpis_do_not_explain_it(stage, gas, trials):
+    """A safe mode that somebody has switched on forbids a trial, and one that GAS has caused does not."""
+    stage.plant_safe_mode, stage.environment, stage.unhealthy, stage.kpis["gas"] = True, DRIFTED, ("gas",), gas
+    stage.tick(20)
+    assert stage.state.trials == trials
