@@ -21,7 +21,7 @@ from served import ServedHttp
 from controller.views.telemetry.final_metrics import FinalMetrics
 from metrics.errors import StoreFailedError
 from metrics.export.exporter import Exporter, gateway_name
-from metrics.export.snapshot import Durations, ExportSnapshot, NodeSample, ProblemSample, ServiceSample
+from metrics.export.snapshot import Durations, ExportSnapshot, NodeSample, ProblemSample, RepeatedChecks, ServiceSample
 from metrics.kpi import CATALOGUE
 from metrics.store.writer import StoreAccounts
 
@@ -45,6 +45,8 @@ def full_snapshot(**changes):
             kpis={**dict.fromkeys(CATALOGUE, 0.5), "supply": 24_634_139.0},
             kpi_limits={("coherence", "healthy"): 0.9, ("coherence", "critical"): 0.85},
             scores={"coherence": 1.5},
+            kpi_settling={"rsi": True},
+            checks=RepeatedChecks(("ledger.chain",), {"ledger.fork": "another chain"}, 120, 49),
             parameters={"lambda1": 0.3},
             emission_tokens=12.0,
             burned_tokens=34.0,
