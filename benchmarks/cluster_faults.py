@@ -90,7 +90,7 @@ KINDS: Mapping[str, Kind] = {
     "slow": Kind(Part.NODES, (0.4, 0.6), (0.05, 0.3), _magnitude("slow")),
     "silent": Kind(Part.NODES, (0.001, 0.002), (0.1, 0.2), _fraction("silent")),
     "flapping": Kind(Part.NODES, (0.001, 0.002), (0.1, 0.2), _fraction("flapping")),
-    "cluster": Kind(Part.CLUSTER, (0.1, 0.2), (0.25, 0.6), _magnitude("cluster")),
+    "cluster": Kind(Part.CLUSTER, (0.1, 0.2), (0.25, 0.6), _magnitude("cluster"), "frequencies of the clusters"),
     "sensor noise": Kind(Part.SENSORS, (0.1, 0.3), (0.5, 1.2), _magnitude("sensor-noise"), _SENSORS),
     "sensor errors": Kind(Part.SENSORS, (0.1, 0.3), (0.5, 1.2), _magnitude("sensor-static"), _SENSORS),
     "sensor bias": Kind(Part.SENSORS, (0.1, 0.4), (0.8, 2.0), _magnitude("sensor-bias"), _SENSORS),

@@ -28,6 +28,7 @@ SUPPLY_CHANGE_MAX = 0.01  # within these ticks: half of what the limit of ΔH al
 TUNED = ("coherence", "gas", "action_cost")
 # Codes 10 to 30 say that a phase's checks have failed, which any fault before their end may cause.
 CHECK_CODES = {"PHASE_I": {10, 20, 30}, "PHASE_II": {20, 30}, "PHASE_III": {30}, "GOVERNING": set[int]()}
+NAMED_BY_NODES = (Part.NODES, Part.CLUSTER)
 CODES: Mapping[Part, set[int]] = {
     Part.NODES: {50, 51},
     Part.CLUSTER: {50, 51},
@@ -178,7 +179,9 @@ def _mistakes_in_naming(case: Case, result: Result) -> Iterator[str]:
     kind = KINDS[case.kind]
     if result.exit_code not in CODES[kind.part] | CHECK_CODES[case.phase]:
         yield f"ended with {result.exit_code}"
-    names = re.compile(kind.named_by or "|".join(result.targets), re.IGNORECASE)
+    names = re.compile(
+        "|".join(filter(None, [kind.named_by, *(result.targets if kind.part in NAMED_BY_NODES else ())])), re.IGNORECASE
+    )
     if not any(names.search(cause) for cause in result.causes):
         yield "no sentence names the fault"
     if case.command == "govern" and not any(names.search(text) for texts in result.problems.values() for text in texts):

@@ -43,7 +43,6 @@ EVIDENCE_TICKS = 20  # the time constant of the averages, which start at 0 and a
 PRIOR_SPREAD = 0.12  # spread of q in a healthy system, towards which a small sample is shrunk
 PRIOR_NODES = 20.0  # weight of that prior in nodes: the raw MAD of 5 nodes is useless
 REFERENCE_SPREAD = 0.18  # spread of q up to which the unit g0 stays at its base
-SPREAD_CLUSTERS_MIN = 5  # from which the clusters have a spread of their own
 SHORTFALL_SHARE = 2.0 / 3.0  # of S, counted as k: keeps healthy nodes as far below the critical |g| as without S
 FAILING_MIN = 0.3  # S or k from which a node is left out of the common spread
 SETTLED_SPREAD_MAX = 0.16  # spread of q above which the environment may be drifting: healthy in 99 ticks of 100
@@ -53,8 +52,8 @@ TAU_TICKS = 20.0  # time constant of the averages
 USUAL_TICKS = 40.0  # time constant of a node's usual shortfall
 ARRIVALS_MIN = 0.5  # per tick; with fewer the ratio of commits to arrivals is meaningless
 SHORTFALL_ALLOWED = 0.3  # of a tick's work: healthy nodes fall that far behind their peers in 1 tick of 50
-# The share of an attempt that counts as served if it can be retried. Retries come from a node's phase, which is off by
-# a radian for some ticks once in some 100 node-hours, by chance alone. A lasting offset shows in q and h.
+# The share of a retry that counts as served if the node's phase explains it. By chance alone, a healthy phase is now and
+# then off by a radian for some ticks. A lasting offset shows in q and h.
 RETRY_CREDIT = 1.0 / 3.0
 SHORTFALL_MAX = 3.0  # cap of the CUSUM, so that it falls soon after a node has recovered
 _TINY = float(np.finfo(np.float64).tiny)  # keeps 0/0 at 0 where a node has no peers
@@ -74,7 +73,7 @@ class FieldReading(Findings):
         samples: int32[N], ticks of usable evidence so far; isolation does not reset it, a long gap does.
         trusted: bool[N], new evidence in this tick, and enough ticks of it in total.
         cluster_gravity: float64[M], |g_c| of each cluster within the system, in the nodes' unit: a drift that spreads
-            all nodes spreads all clusters too, and must not make wells of them. Nor must one of the clusters alone.
+            all nodes spreads all clusters too, and must not make wells of them.
         cluster_order: float64[M], order parameter R_c of the active nodes in this tick; NaN without any.
         mean_field: z, the mean of a·e^{iθ} over the active nodes of the whole system; NaN without any.
         unit: g0 of this tick.
@@ -229,20 +228,13 @@ class GravityField:
             components=components.T,
             samples=samples.astype(np.int32),
             trusted=(gap > 0) & ~new,
-            cluster_gravity=_lengths(cluster_components) / max(unit, self._cluster_unit(present)),
+            cluster_gravity=_lengths(cluster_components) / unit,
             cluster_order=np.where(present, np.abs(fields), math.nan),
             mean_field=complex(all_re, all_im) / all_count if all_count else complex(math.nan, math.nan),
             unit=unit,
             spread=unit / self._g0,
             silent=new | (tick - seen_tick > SILENT_TICKS),
         )
-
-    def _cluster_unit(self, present: Bools) -> float:
-        """g0 as the spread of the clusters alone would widen it; few clusters cannot tell a drift from a fault."""
-        q = self._clusters[1, present]
-        if len(q) < SPREAD_CLUSTERS_MIN:
-            return self._g0
-        return self._g0 * NORMAL_MAD * median(np.abs(q - median(q))) / REFERENCE_SPREAD
 
     def _follow(self, topology: Topology, tick: int) -> None:
         """Start afresh, or continue with the nodes and clusters of another topology that were there before."""
@@ -286,10 +278,13 @@ class GravityField:
         shortfall, usual = rows.shortfall, rows.usual
         with np.errstate(over="ignore", invalid="ignore"):  # what is not finite is left out in the next lines
             attempts = signals.commits + signals.retries + signals.invalid
+            aligned = 0.5 + 0.5 * np.cos(signals.phase)
+            by_phase = np.minimum(signals.retries, (1.0 - aligned * aligned * aligned) * attempts)
+            credited = signals.commits + RETRY_CREDIT * by_phase
         valid = (gap > 0) & (signals.retries >= 0.0) & (signals.invalid >= 0.0) & (attempts <= COUNT_MAX)
         working = included & valid
         work = np.where(working, np.maximum(attempts, signals.arrivals), 0.0)
-        served = np.where(working, np.minimum(signals.commits + RETRY_CREDIT * signals.retries, work), 0.0)
+        served = np.where(working, np.minimum(credited, work), 0.0)
         _, (others_served, others_work) = self._sums(working, served, work)
         worse = _deficit(served, work, others_served, others_work)
         excess = worse - np.maximum(usual, 0.0) - SHORTFALL_ALLOWED
