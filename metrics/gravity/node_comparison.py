@@ -52,8 +52,8 @@ TAU_TICKS = 20.0  # time constant of the averages
 USUAL_TICKS = 40.0  # time constant of a node's usual shortfall
 ARRIVALS_MIN = 0.5  # per tick; with fewer the ratio of commits to arrivals is meaningless
 SHORTFALL_ALLOWED = 0.3  # of a tick's work: healthy nodes fall that far behind their peers in 1 tick of 50
-# The share of a retry that counts as served if the node's phase explains it. By chance alone, a healthy phase is now and
-# then off by a radian for some ticks. A lasting offset shows in q and h.
+# The share of a retry that counts as served if the node's phase explains it. By chance alone, a healthy phase is now
+# and then off by a radian for some ticks. A lasting offset shows in q and h.
 RETRY_CREDIT = 1.0 / 3.0
 SHORTFALL_MAX = 3.0  # cap of the CUSUM, so that it falls soon after a node has recovered
 _TINY = float(np.finfo(np.float64).tiny)  # keeps 0/0 at 0 where a node has no peers

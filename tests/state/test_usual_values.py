@@ -31,6 +31,7 @@ def heal(stage, environment=DRIFTED):
 @pytest.fixture
 def stage():
     stage = governing(nodes=50, clusters=7, healing=HealingPolicy(preventive=False))
+    stage.kpis["coherence"] = 0.91  # which the model of the drift does not contradict
     stage.tick(60)
     return stage
 

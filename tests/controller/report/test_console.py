@@ -93,7 +93,7 @@ def test_a_pipe_gets_one_line_for_each_milestone(eventful_run):
     assert "[331 s] n07 is isolated (verified)" in lines
     assert "[470 s] trial 1 is kept: objective 0.05, violation 0.005" in lines
     assert not any("was carried out" in line for line in lines)
-    assert "200_COHERENT_LOCK  COHERENT_LOCK, exit code 0" in output
+    assert "\nCOHERENT_LOCK, exit code 0" in output
     assert "report in reports: report.json" in output
 
 
