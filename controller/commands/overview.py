@@ -21,10 +21,10 @@ MAIN_COMMANDS = {
 # Every other command is in one of these.
 GROUPS = {
     "look closer": ("nodes", "clusters", "anomalies", "watch", "history", "report", "journal", "diagram"),
-    "steer": ("isolate", "exempt", "approve", "pause", "resume", "safe-mode", "release"),
+    "steer": ("isolate", "exempt", "approve", "pause", "resume", "safe-mode", "release", "reload"),
     "pipelines": ("canary", "deploy-started", "deploy-ended"),
     "QECS clusters": ("qecs", "proposals", "simulate"),
-    "administration": ("config", "reload", "notify", "alert-rules", "token", "step-down", "influxdb", "haproxy", "mcp"),
+    "administration": ("config", "notify", "alert-rules", "token", "step-down", "influxdb", "haproxy", "mcp"),
     "help": ("help", "man", "completion"),
 }
 
