@@ -2,7 +2,7 @@
 
 A run is right if it ends with 0 and the cluster is well, or with the exit code and the sentence that name its fault; a
 daemon also needs an alert with such a sentence. A run without a fault must raise nothing. Whether the cluster is well
-is read from the cluster, never from IACE.
+is read from the cluster, never from IACE. Some clusters of ten nodes break a limit without any fault; IACE may say so.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import numpy as np
 from cluster_faults import KINDS, NO_FAULT, Case, Part
 from cluster_runs import History, Run
 
+from metrics.assessment import PERSISTENCE_TICKS
 from metrics.kpi import CATALOGUE, KpiStatus
 
 END_TICKS = 60  # over which the cluster's final state is taken
@@ -55,6 +56,8 @@ class Result:
     Attributes:
         exit_code, causes, problems, raised: what IACE said, see `Run`.
         targets: the names of the nodes that the fault hit, and of their clusters if it hit these as a whole.
+        has_fault: whether a fault has begun; a run can end before that.
+        broken: the KPIs that were persistently outside their limits at some time.
         outside: the tuned KPIs that were mostly outside their limits at the end.
         failing: nodes in service that failed at the end.
         warned: the nodes that an anomaly has named since the fault.
@@ -71,6 +74,8 @@ class Result:
     problems: Mapping[str, list[str]]
     raised: list[str]
     targets: list[str]
+    has_fault: bool
+    broken: list[str]
     outside: list[str]
     failing: list[str]
     warned: list[str]
@@ -102,6 +107,8 @@ def measure(case: Case, run: Run) -> Result:
         problems=run.problems,
         raised=sorted(run.raised),
         targets=hit,
+        has_fault=bool(history.faults),
+        broken=[name for name, kpi in CATALOGUE.items() if kpi.limit and _was_broken(is_outside(history, name))],
         outside=[name for name in TUNED if 2 * is_outside(history, name)[-END_TICKS:].sum() > END_TICKS],
         failing=names[(at_end > FAILING) & history.signal("active")[-END_TICKS:].all(axis=0)].tolist(),
         warned=sorted({item["node"] for item in run.report["anomalies"] if item["node"] and item["last_s"] > began}),
@@ -120,6 +127,10 @@ def is_outside(history: History, name: str) -> np.ndarray:
     limit = CATALOGUE[name].limit
     assert limit is not None  # noqa: S101 - for the type
     return np.array([limit.status(value) in (KpiStatus.WARNING, KpiStatus.CRITICAL) for value in history.kpi(name)])
+
+
+def _was_broken(outside: np.ndarray) -> bool:
+    return bool(2 * np.convolve(outside, np.ones(PERSISTENCE_TICKS)).max() > PERSISTENCE_TICKS)
 
 
 def unhealthy_ticks(history: History, began: int) -> int:
@@ -148,15 +159,15 @@ def ending(case: Case, result: Result) -> Ending:
     """How a run has ended."""
     if any(mistakes(case, result)):
         return Ending.WRONG
-    return Ending.NAMED if result.exit_code else Ending.WELL
+    return Ending.NAMED if result.exit_code or (result.raised and not result.has_fault) else Ending.WELL
 
 
 def mistakes(case: Case, result: Result) -> Iterator[str]:
     """What is wrong with a run; nothing if it is right."""
     if result.others_serving:
         yield f"isolated {', '.join(result.others_serving)}, which served as well as the others"
-    if case.kind == NO_FAULT:
-        if result.exit_code or result.raised or result.others_failing:
+    if not result.has_fault:
+        if result.others_failing or ((result.exit_code or result.raised) and not result.broken):
             yield f"raised something without a fault: {result.exit_code}, {result.raised}, {result.others_failing}"
     elif result.exit_code:
         yield from _mistakes_in_naming(case, result)

@@ -146,6 +146,7 @@ class _Run:
         gap_ticks: int,
     ) -> Iterator[Anomaly]:
         watch, at_s, reading = self._watch, observation.plant_time_s, cast("FieldReading | None", assessed.findings)
+        watch.cluster_nodes = 0 if assessed.topology is None else len(assessed.topology.nodes)
         yield from watch.of_kpis(verdicts, scores, at_s, is_settling=bool(observation.own_changes))
         yield from watch.of_sensors(assessed.disagreement, at_s)
         if reading is not None and assessed.topology is not None and assessed.active is not None:

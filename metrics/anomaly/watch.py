@@ -41,6 +41,8 @@ QUIET_TICKS = 30  # as long as a KPI needs to be persistently within its limits 
 EVENT_MAX_S = 900.0  # after which whatever begins is reported again, so that a KPI that stays bad hides nothing
 HOVERING_S = 3600.0  # in which a KPI that hovers about its limit is reported once
 HARMLESS_SCORE_MIN = 12.0  # a KPI within its limits must be as unusual as that: twice what begins an incident
+# With fewer nodes, one node's chance excursion carries a KPI to its limit, so a warning needs that score too.
+SMALL_CLUSTER_NODES = 20
 NEAR = 0.75  # share of the way from the usual value to the limit, from which the limit is near
 SMALL = 0.25  # share of that way below which a change is never reported, such as one failed request in a quiet fleet
 
@@ -101,9 +103,14 @@ class Mismatch:
 
 
 class AnomalyWatch:
-    """Keeps track of the current event, so that it is reported once."""
+    """Keeps track of the current event, so that it is reported once.
+
+    Attributes:
+        cluster_nodes: the size of a QECS cluster, which its assessor sets; 0 for other plants.
+    """
 
     def __init__(self, catalogue: Mapping[str, Kpi]) -> None:
+        self.cluster_nodes = 0
         self._catalogue = catalogue
         self._tick = 0
         self._severity = _Severity.NONE  # of the current event; `NONE` without one
@@ -285,7 +292,8 @@ class AnomalyWatch:
         severity, meaning = _Severity.HARMLESS, ""
         if limit is not None:
             severity, meaning = _meaning(limit, verdict, float(scores.usual[index]))
-        if severity is _Severity.HARMLESS and score < HARMLESS_SCORE_MIN:
+        is_small = 0 < self.cluster_nodes < SMALL_CLUSTER_NODES
+        if severity <= (_Severity.WARNING if is_small else _Severity.HARMLESS) and score < HARMLESS_SCORE_MIN:
             severity = _Severity.NONE
         if severity is _Severity.NONE:
             self._ignored_scores[name] = score

@@ -17,7 +17,7 @@ from qecs.parameters import BOUNDS
 # Each kind once, weak and strong in turn.
 SAMPLE = [case for row, case in enumerate(matrix(1000, 1)) if row % 4 in (0, 3)]
 DEFAULTS = {"lambda1": 0.3, "lambda2": 0.35, "alpha": 1.0, "action_cost_limit": 0.05}
-WELL = Result(0, [], {}, [], ["node-0003"], [], [], [], 0.0, [], [], [], 0, 0, DEFAULTS)
+WELL = Result(0, [], {}, [], ["node-0003"], True, [], [], [], [], 0.0, [], [], [], 0, 0, DEFAULTS)
 
 
 def test_the_matrix_has_every_fault_of_the_cluster():
@@ -34,7 +34,7 @@ def test_the_matrix_has_every_fault_of_the_cluster():
 @pytest.mark.parametrize(
     ("kind", "changes"),
     [
-        (NO_FAULT, {"raised": ["IaceAnomaly"]}),
+        (NO_FAULT, {"has_fault": False, "raised": ["IaceAnomaly"]}),
         ("fork", {}),
         ("detuned", {"failing": ["node-0003"]}),
         ("detuned", {"others_serving": ["node-0004"]}),
@@ -83,6 +83,8 @@ def test_alpha_is_healed_completely():
 
 
 @pytest.mark.proof
-def test_chance_does_not_get_a_healthy_node_isolated():
-    """In this cluster a healthy node is over a radian off for some ticks."""
-    assert run_case(Case(NO_FAULT, "weak", Time.GOVERNING, 200, "run", 106)).report["isolations"] == []
+@pytest.mark.parametrize(("nodes", "seed"), [(200, 106), (10, 501)])
+def test_chance_raises_nothing(nodes, seed):
+    """In these clusters a healthy node is far out of phase for some ticks."""
+    run = run_case(Case(NO_FAULT, "weak", Time.GOVERNING, nodes, "govern", seed))
+    assert (run.report["isolations"], run.raised) == ([], set())
