@@ -21,12 +21,12 @@ from metrics.gravity import node_comparison as gravity
 from metrics.gravity.common_drift import CommonDrift
 from metrics.gravity.node_comparison import FieldReading
 from metrics.gravity.sensor_check import SensorCrossCheck
-from metrics.gravity.weak_service import WeakServiceWatch
 from metrics.haru.autoregression import KpiAhead
 from metrics.haru.environment import EnvironmentIdentifier
 from metrics.kpi import CATALOGUE, Kpi, KpiStatus, KpiVerdict, Persistence, settling_kpis
 from metrics.observation import ClusterId, Floats, NodeSignals, Observation, in_both
 from metrics.sensor_limits import DISAGREEMENT_MAX
+from metrics.weak_service import WeakServiceWatch
 
 STABLE_ORDER_MIN = 0.90  # order parameter from which a cluster counts as stable
 STABLE_TAU_TICKS = 15.0

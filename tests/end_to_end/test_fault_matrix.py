@@ -17,7 +17,9 @@ from qecs.parameters import BOUNDS
 # Each kind once, weak and strong in turn.
 SAMPLE = [case for row, case in enumerate(matrix(1000, 1)) if row % 4 in (0, 3)]
 DEFAULTS = {"lambda1": 0.3, "lambda2": 0.35, "alpha": 1.0, "action_cost_limit": 0.05}
-WELL = Result(0, [], {}, [], ["node-0003"], True, [], [], [], [], 0.0, [], [], [], 0, 0, DEFAULTS)
+NOTHING = {name: [] for name in ("causes", "raised", "broken", "outside", "failing", "warned", "delays")}
+NOTHING |= {"others_failing": [], "others_serving": [], "problems": {}, "trials": 0, "unhealthy_ticks": 0}
+WELL = Result(exit_code=0, targets=["node-0003"], has_fault=True, supply_change=0.0, parameters=DEFAULTS, **NOTHING)
 
 
 def test_the_matrix_has_every_fault_of_the_cluster():
