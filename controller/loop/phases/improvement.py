@@ -237,7 +237,7 @@ def frozen(record: RunRecord, governor: Governor, config: Config, loop: Loop | N
     phase counts for the verdict.
     """
     latest, state = {result.phase: result for result in record.phases}, governor.state
-    open_phases = [phase for phase in latest if latest[phase].verdict is not PhaseVerdict.PASSED]
+    open_phases = [phase for phase in latest if latest[phase].verdict is PhaseVerdict.UNDECIDED]
     if state.phase in BEFORE_GOVERNING:
         open_phases.append(state.phase)
     now_s = record.history.plant_time_s[-1] if record.history.plant_time_s else 0.0
