@@ -181,7 +181,7 @@ class Recorder:
             for server in run.daemon.nodes()[:1]:
                 self._screen(f"iace explain {server['node']}", explanation_screen(run.daemon.explain(server["node"])))
         text = "".join(f"{line}\n" for line in self.lines)
-        text = re.sub(r"IACE \d+\.\d+ governs", "IACE governs", text)
+        text = re.sub(r"IACE \d+\.\d+ (?=[a-z]+ \d)", "IACE ", text)
         return _DATE.sub("", text).replace(str(run.directory), "DATA")
 
     def _write(self, facts, sentence=""):
