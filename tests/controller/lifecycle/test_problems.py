@@ -26,6 +26,7 @@ from state.exit_codes import ExitCode
 from state.journal.records import IsolationRequest, NodeRecord, NodeStatus
 from state.machine.event import Phase
 from state.nodes.guards import Guard
+from state.nodes.isolation import IsolationPolicy, ServicePolicies
 from state.status import ServiceState, ServiceStatus
 
 NOON = 1_769_860_800.0  # 2026-01-31 12:00:00Z
@@ -110,10 +111,13 @@ def status_after(tick, *verdicts, alert="", catalogue=CATALOGUE, phase="GOVERNIN
     """The daemon's status after a tick; `alert` is one about a fault that servers share."""
     kpis = {verdict.name: verdict for verdict in verdicts}
     assessment = SimpleNamespace(tick=tick, kpis=kpis, topology=None, findings=Reading(alert=alert))
+    assessment.disagreement = assessment.common_sensor_error = 0.0
     faults = {"IaceOutage": {"outage": SHARED}, "IaceReleaseFailing": {"release": SHARED}}.get(alert, {})
     services = {"": ServiceStatus(service="", state=ServiceState.HEALTHY, **faults)}
     return SimpleNamespace(
         assessment=assessment,
+        parameters=None,
+        policies=ServicePolicies(IsolationPolicy()),
         connected=True,
         held_by="",
         decided=replace(status_of(durable_state(**fields)), services=services),

@@ -57,7 +57,7 @@ def test_missing_data_leaves_no_verdict():
     plant = MembershipStage(6, 1, lambda _tick, everybody: everybody, mute={f"node-000{i}" for i in range(4)})
     plant.run(30)
     record = new_record(load(None), "test", dry_run=False, history=history(0.95, *[NAN] * 7))
-    loop = SimpleNamespace(assessment=plant.assessments[-1], unhealthy=lambda: ())
+    loop = SimpleNamespace(assessment=plant.assessments[-1], parameters=None, unhealthy=lambda: ())
     facts = final_facts(record, plant.governor, load(None), loop)
     outcome = decide(replace(facts, phases=(PhaseResult(Phase.PHASE_IV, (CheckResult("a", CheckStatus.PASSED, ""),)),)))
     assert outcome.code is ExitCode.INCONCLUSIVE

@@ -171,15 +171,15 @@ def begins(probe):
 def test_faults_of_phase_iii_are_not_reported_as_anomalies(published):
     """After Phase III's own fault no anomalies are reported until governing starts; before it, all are."""
     publisher, recorded, counted_anomalies = published
-    publisher.tick(None, assessment(), Phase.PHASE_I)
+    publisher.tick(SimpleNamespace(parameters=None), assessment(), Phase.PHASE_I)
     publisher.event(begins("scenario/byzantine-1"))  # it tests the controller
-    publisher.tick(None, assessment(), Phase.ISOLATING)
+    publisher.tick(SimpleNamespace(parameters=None), assessment(), Phase.ISOLATING)
     assert recorded == counted_anomalies == [FOUND] * 2
     publisher.event(begins(PROBE))
     for phase in (Phase.PHASE_III, Phase.ISOLATING, Phase.PHASE_III):
-        publisher.tick(None, assessment(), phase)
+        publisher.tick(SimpleNamespace(parameters=None), assessment(), phase)
     assert recorded == counted_anomalies == [FOUND] * 2
-    publisher.tick(None, assessment(), Phase.GOVERNING)
+    publisher.tick(SimpleNamespace(parameters=None), assessment(), Phase.GOVERNING)
     assert recorded == counted_anomalies == [FOUND] * 3
 
 
