@@ -22,8 +22,9 @@ from controller.backtest.canary_data import (
     of_log,
 )
 from controller.backtest.canary_latest import judge_file
-from controller.backtest.logs.document import UNREAD_MAX
+from controller.backtest.logs.document import UNREAD_MAX, read_as, reading_text
 from controller.backtest.logs.recording import recordings_of
+from controller.backtest.logs.unknown_tries import UNKNOWN_ENDS, UnknownTries
 from controller.commands import parser as cli
 from controller.commands.logs import can_be_read_again, open_logs, selected_requests
 from controller.commands.plant_options import balancer_overrides
@@ -104,7 +105,10 @@ def _of_logs(
     logs: LogFiles, selection: Selection, options: argparse.Namespace, hints: Hints
 ) -> tuple[Verdict, list[list[str]]]:
     """The result for access logs, with the new and the old servers. Many unread lines forbid a good one."""
-    recordings = recordings_of(selected_requests(logs, options, hints), logs.names, logs.source, options.within)
+    unknown = UnknownTries()
+    recordings = recordings_of(
+        unknown.counted(selected_requests(logs, options, hints)), logs.names, logs.source, options.within
+    )
     if not recordings:
         remedy = f"`iace backtest --from {logs.source}` shows what to add"
         return Verdict(Result.UNCLEAR, (f"the log does not say which server answered: {remedy}",)), [[], []]
@@ -115,6 +119,14 @@ def _of_logs(
         problem = f"no request has {value} in a column {label}: select servers by name, as in --new 'canary-*'"
         in_pipe = f"a pipe is read only once: if {label} is a column, use --as service={label} --new service={value}"
         verdict = replace(verdict, causes=(problem if can_be_read_again(logs, options) else in_pipe,))
+    advice = dict.fromkeys(text for log_format in counts.formats for text in log_format.advice)
+    verdict = replace(
+        verdict, notes=(f"log read as: {reading_text(read_as(counts, logs.names))}", *advice, *verdict.notes)
+    )
+    for service, name in (logs.names.servers[server] for server in unknown.doubtful_servers(logs.names)):
+        is_new = not {name, f"{logs.names.services[service]}/{name}"}.isdisjoint(versions.names(new=True))
+        if verdict.result is Result.GOOD and is_new:
+            verdict = replace(verdict, result=Result.UNCLEAR, causes=(f"{name} may be bad: {UNKNOWN_ENDS}",))
     if counts.unread:
         unread = f"{counts.unread:,} of {counts.total:,} lines could not be read"
         verdict = replace(verdict, notes=(*verdict.notes, unread))

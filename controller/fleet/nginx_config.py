@@ -30,6 +30,7 @@ _TOKEN_IN_TEXT = re.compile(rf"#[^\n]*+|{_QUOTED}|[{{}};]|(?:\\.|\$\{{\w++\}}|[^
 _LUA_TOKEN = re.compile(rf"(?:--)?\[(=*+)\[.*?(?:\]\1\]|\Z)|--[^\n]*+|{_QUOTED}|\\.|[{{}}]", re.DOTALL)
 _ESCAPE = re.compile(r"""\\(["'\\trn])""")
 _ESCAPED = {"t": "\t", "r": "\r", "n": "\n"}
+_HOST_END = re.compile(r"/|\$\{?(?:\w*(?:uri|path|args)\w*|\d)")  # any other variable may be part of the name
 _PATTERN = re.compile(r"[*?\[]")
 
 
@@ -148,7 +149,8 @@ def passed_to(directive: Directive) -> str | None:
     module, _, verb = directive.name.partition("_")
     if module not in PROXY_MODULES or verb != "pass" or not directive.arguments:
         return None
-    return re.split(r"[/$]", directive.arguments[0].rpartition("://")[2])[0]
+    name = _HOST_END.split(directive.arguments[0].rpartition("://")[2])[0]
+    return "" if "$" in name else name
 
 
 def included_files(pattern: str) -> list[str]:

@@ -19,6 +19,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, fields, replace
 from datetime import UTC, date, datetime, timedelta, timezone, tzinfo
 from functools import cache, lru_cache, partial
+from ipaddress import ip_network
 from itertools import chain
 from pathlib import Path
 from typing import Any
@@ -31,6 +32,11 @@ from metrics.errors import BadDataError
 
 WORDS = tomllib.loads(Path(__file__).with_name("words.toml").read_text(encoding="utf-8"))
 FORMATS = tomllib.loads(Path(__file__).with_name("formats.toml").read_text(encoding="utf-8"))
+
+
+def _check_networks(text: str) -> None:
+    for network in text.split(","):
+        ip_network(network.strip(), strict=False)
 
 
 def _hint(form: str, check: Callable[[str], object] = str, expected: str = "") -> Any:  # noqa: ANN401 - as `field`
@@ -60,6 +66,7 @@ class Hints:
     format: str | None = _hint("NAME or TEMPLATE")  # of an access log
     nginx: str | None = _hint("FILE")  # the nginx.conf with the formats of an access log
     texts: frozenset[str] = frozenset()  # columns that hold names, which the first rows do not show
+    proxies: str | None = _hint("NETWORK,...", _check_networks, "network; write it like 10.0.0.0/8")  # trusted in logs
 
 
 NO_HINTS = Hints()

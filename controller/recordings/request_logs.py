@@ -7,11 +7,11 @@ from pathlib import Path
 from zoneinfo import ZoneInfo
 
 from controller.fleet.logs.files import LogFiles
-from controller.fleet.logs.formats import LogOptions
+from controller.fleet.logs.formats import LogOptions, networks_in
 from controller.fleet.logs.requests import Requests
 from controller.recordings.notation import NO_HINTS, Hints, ReadAgainError, Times
 from controller.recordings.samples import Intake
-from controller.system.documents import DocumentError
+from controller.system.documents import DocumentError, read_file
 from controller.system.pipes import STANDARD_INPUT
 from metrics.errors import BadDataError
 
@@ -59,6 +59,7 @@ class _NotatedLogs(LogFiles):
             columns=columns,
             header=hints.header or "",
             other_time=self._times.time,
+            proxies=networks_in(hints.proxies.split(",") if hints.proxies else ()),
         )
         super().__init__(paths, _with_nginx(options, paths, hints), hints.encoding)
         if self.has_requests and hints.dates is None:
@@ -89,10 +90,15 @@ def _with_nginx(options: LogOptions, paths: Sequence[Path], hints: Hints) -> Log
     return options
 
 
+def _read_included(path: Path, main: Path) -> bytes:
+    """The content of a file of nginx. An included pipe has none, as reading it would wait for a writer."""
+    return read_file(path) if path == main.absolute() or path.is_file() else b""
+
+
 def _configured(options: LogOptions, path: Path) -> LogOptions:
     from controller.fleet.nginx_config import read_configuration  # noqa: PLC0415 - most logs are read without it
 
-    configuration = read_configuration(path, skip_missing=True)
+    configuration = read_configuration(path, read=lambda own: _read_included(own, path), skip_missing=True)
     upstreams: dict[str, set[str]] = {}
     for directive, _ in configuration.walk():
         for server in directive.children("server") if directive.name == "upstream" and directive.arguments else ():

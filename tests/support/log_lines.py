@@ -119,6 +119,12 @@ def combined(r, at_s=None):
 
 def nginx(r):
     """The format that IACE recommends."""
+    upstream = f'"{r.service}" "{r.server}" "{r.status}" "{r.seconds}" "512" "512"'
+    return f'{r.client} [{r.end_s:.3f}] {r.status} {r.seconds} {upstream} "OK" "-" "-" "{r.line}"'
+
+
+def nginx_earlier(r):
+    """The format that earlier releases recommended."""
     request = f"{r.method} {r.path.partition('?')[0]}"
     upstream = f'"{r.service}" "{r.server}" "{r.status}" "{r.seconds}"'
     return f'{r.client} [{r.end_s:.3f}] "{request}" {r.status} {r.seconds} {upstream}'
@@ -230,6 +236,42 @@ def elb(r):
     return f"{iso(r.start_s)} {r.service} {_aws(r)}"
 
 
+def heroku(r):
+    return (
+        f'{stamp("%FT%T.%f000+00:00", r.end_s)} heroku[router]: at=info method={r.method} path="{r.path}" '
+        f'host=example.com request_id={r.id} fwd="{r.client}" dyno={r.server} connect=0ms service={r.ms}ms '
+        f"status={r.status} bytes=512 protocol=https"
+    )
+
+
+def kong(r):
+    ip, _, port = r.server.rpartition(":")
+    request = {"querystring": {"status": SECRET}, "headers": {"user-agent": r.agent, "proxy": USER}}
+    return compact(
+        {"request": request | {"method": r.method, "uri": r.path}, "response": {"status": r.status}}
+        | {"tries": [{"ip": ip, "port": port}], "service": {"name": r.service}, "client_ip": r.client}
+        | {"latencies": {"request": r.ms + 1, "proxy": r.ms}, "started_at": round(r.start_s * 1000)}
+    )
+
+
+def azure(r):
+    properties = (
+        {"instanceId": "appgw_1", "clientIP": r.client, "httpMethod": r.method, "requestUri": r.path}
+        | {"userAgent": r.agent, "httpStatus": r.status, "timeTaken": r.ms / 1000, "serverRouted": r.server}
+        | {"serverStatus": str(r.status), "serverResponseLatency": r.seconds, "host": "example.com"}
+    )
+    return compact({"timeStamp": iso(r.end_s), "backendPoolName": r.service, "properties": properties})
+
+
+def cloudflare(r):
+    return compact(
+        {"ClientIP": r.client, "ClientRequestHost": r.service, "ClientRequestMethod": r.method}
+        | {"ClientRequestURI": r.path, "ClientRequestUserAgent": r.agent, "EdgeEndTimestamp": iso(r.end_s)}
+        | {"EdgeResponseStatus": r.status, "OriginIP": r.server, "OriginResponseDurationMs": r.ms}
+        | {"OriginResponseStatus": r.status}
+    )
+
+
 def table(r):
     return f'{iso(r.end_s)},{r.service},{r.server},{r.method},"{r.path}",{r.status},{r.ms},{r.client},"{USER}, ""M"""'
 
@@ -247,6 +289,7 @@ WRITERS = {
     for write in (
         *(haproxy, haproxy_captures, haproxy_clf, nginx, nginx_pairs, nginx_words, nginx_ltsv, nginx_json),
         *(ingress_nginx, apisix, envoy, istio, istio_json, traefik, traefik_json, caddy, alb, elb, table, records),
+        *(nginx_earlier, kong, azure, cloudflare),
     )
 }
 HEADERS = {"table": "timestamp,service,server,method,path,status,duration_ms,client_ip,user\n"}
@@ -260,6 +303,16 @@ WRAPPERS = {
     "Docker": lambda line, at_s: compact({"log": f"{line}\n", "stream": "stdout", "time": iso(at_s)}),
     "Docker, cut": lambda line, at_s: "\n".join(
         compact({"log": part, "stream": "stdout", "time": iso(at_s)}) for part in (line[:50], f"{line[50:]}\n")
+    ),
+    "Filebeat": lambda line, at_s: compact(
+        {
+            "@timestamp": iso(at_s),
+            "log": {"offset": 0},
+            "message": line,
+            "host": {"name": "edge"},
+            "ecs": {},
+            "http": {},
+        }
     ),
     "CRI": lambda line, at_s: f"{iso(at_s)} stdout F {line}",
     "CRI, cut": lambda line, at_s: f"{iso(at_s)} stdout P {line[:50]}\n{iso(at_s)} stdout F {line[50:]}",

@@ -14,8 +14,9 @@ from controller.backtest.logs.incidents import Incident, Scope, find_incidents
 from controller.backtest.logs.reading import PAUSE_MAX_S, LogPast
 from controller.backtest.logs.replay import in_service_until_s, replay
 from controller.backtest.logs.sums import By, Sum, quantile_ms
+from controller.backtest.logs.unknown_tries import UNKNOWN_ENDS
 from controller.backtest.settings import ReplaySettings
-from controller.fleet.logs.requests import LineCounts
+from controller.fleet.logs.requests import Format, LineCounts, Names
 from metrics.errors import BadDataError
 from metrics.findings import SHOWN_CRITICAL
 from metrics.fleet.requests.faults import ALL_ROUTES, Fault, FaultKind
@@ -26,6 +27,7 @@ Json = dict[str, Any]
 
 REQUESTS_MIN = 30  # of a server and of its peers, below which nothing shows that it is healthy
 UNREAD_MAX = 0.02  # share of the lines from which there is no all-clear
+READ_AS = ("server", "service", "time", "duration")
 NOT_APPLIED = (
     "A log cannot show how the other servers would have reacted to an isolation.",
     "The limit on isolations in all services together is not applied.",
@@ -58,7 +60,10 @@ def document_of(
     notes = list(lines.notes)
     if past.late:
         notes.append(f"{past.late:,} requests were too far out of the order of time to be compared")
+    if lines.unknown:
+        notes.append(f"the log does not tell how {lines.unknown:,} requests ended, so they count for no server")
     services = [past.names.services[past.names.servers[server].service] for server in used]
+    formats = sorted(lines.formats, key=lambda own: -lines.formats[own])
     recording = {
         "source": source,
         "rows": lines.read,
@@ -85,7 +90,11 @@ def document_of(
         "judged_servers": judged,
         "findings": findings,
         "servers": list(_server_rows(past)),
-        "formats": [*dict.fromkeys(own.title for own in sorted(lines.formats, key=lambda own: -lines.formats[own]))],
+        "formats": [*dict.fromkeys(own.title for own in formats)],
+        "read_as": read_as(lines, past.names),
+        "advice": [
+            *dict.fromkeys([*_advice_on_services(services, formats), *(text for own in formats for text in own.advice)])
+        ],
         "lines": {name: getattr(lines, name) for name in ("read", "duplicates", "ignored", "unread")},
         "unread_lines": [sample._asdict() for sample in lines.unread_samples],
         "remedies": [{"text": own.remedy, "lines": list(own.lines_to_add)} for own in lines.formats if own.remedy],
@@ -102,6 +111,26 @@ def document_of(
     }
 
 
+def read_as(lines: LineCounts, names: Names) -> dict[str, str | None]:
+    """The field from which the server, the service, the time and the duration of most lines were read, or None."""
+    reading = max(lines.formats, key=lines.formats.__getitem__).reading if lines.formats else {}
+    has_services = any(names.services[server.service] for server in names.servers)
+    return {name: reading.get(name) if has_services or name != "service" else None for name in READ_AS}
+
+
+def reading_text(sources: Mapping[str, str | None]) -> str:
+    """The result of `read_as` in words."""
+    return ", ".join(f"{name} from {source}" if source else f"no {name}" for name, source in sources.items())
+
+
+def _advice_on_services(services: Sequence[str], formats: Sequence[Format]) -> Iterator[str]:
+    """Say so if servers, each of which has an entry in `services`, were compared although the log names no service."""
+    if (count := services.count("")) > 1:
+        flag = "--as nginx=FILE with their upstreams" if formats[0].name.startswith("nginx") else "--as service=COLUMN"
+        remedy = f". If they form several, add {flag}" if formats[0].name in {"nginx", "nginx-stream", "table"} else ""
+        yield f"The log names no service for {count:,} servers, so they are compared as one service{remedy}"
+
+
 def _no_verdict(past: LogPast, recording: Json, judged: int, *, has_fault: bool) -> str | None:
     """Why the log does not show whether a server is bad; a proven fault stands although some lines are missing."""
     unread, late = 1.0 - recording["used_share"], past.late / max(past.requests, 1)
@@ -109,6 +138,8 @@ def _no_verdict(past: LogPast, recording: Json, judged: int, *, has_fault: bool)
         return None
     if unread > UNREAD_MAX:
         return f"{percent(unread)} of the lines could not be read, and they may show a fault"
+    if past.doubtful:
+        return f"{past.nodes()[past.doubtful[0]]} may be bad: {UNKNOWN_ENDS}"
     if not recording["nodes"]:
         return "the log does not say which server answered" if past.requests else "no request is left to judge"
     if late > UNREAD_MAX:
@@ -127,6 +158,7 @@ def _unjudged(past: LogPast) -> dict[str, str]:
     for server in used:
         if server not in faulty and past.compared[server] < REQUESTS_MIN:
             reasons[server] = ALONE if sizes[service_of[server]] == 1 else TOO_FEW
+    reasons |= {server: UNKNOWN_ENDS for server in past.doubtful if server not in faulty}
     return {nodes[server]: reason for server, reason in sorted(reasons.items())}
 
 

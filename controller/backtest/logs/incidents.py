@@ -76,6 +76,7 @@ class Incident:
 class _Series(NamedTuple):
     """One symptom of the keys of a table in one service."""
 
+    table: By
     keys: Indices
     amounts: Floats  # float64[T, K]: bad requests, or the sum of the logarithms of durations
     counts: Floats  # float64[T, K]: the requests that these are of
@@ -88,7 +89,7 @@ def find_incidents(past: LogPast, *, may_lack_servers: bool = False) -> list[Inc
     services = {
         By.SERVER: np.append(-1, service_of),
         By.ROUTE: np.array([service for service, _ in past.sums.routes], np.intp),
-        By.CLIENT: np.repeat(np.arange(len(past.names.services)), CLIENT_GROUPS),
+        **dict.fromkeys((By.CLIENT, By.NETWORK), np.repeat(np.arange(len(past.names.services)), CLIENT_GROUPS)),
     }
     starts_s = timeline.starts_s()
     incidents: list[Incident] = []
@@ -125,6 +126,8 @@ class _Service:
                 yield from self._constant_client(symptom)
             return
         for route, steps in self._periods_of_keys(routes, symptom, is_covered.copy()):
+            if self._is_unknown_route(routes, route):  # it has only bad requests, however few
+                continue
             is_covered[steps] = True
             yield from self._incident(symptom, steps, routes, route)
         clients = self._series(By.CLIENT, symptom)
@@ -152,6 +155,9 @@ class _Service:
             for steps in self._periods(amounts[:, key], counts[:, key], expected[:, key], symptom, KEY_MORE):
                 yield key, steps
 
+    def _is_unknown_route(self, routes: _Series, index: int) -> bool:
+        return 0 <= self._past.sums.routes[int(routes.keys[index])][1] == self._past.names.unknown_route
+
     def _is_faulty(self, steps: slice) -> Bools:
         """The servers of the service that have a proven fault in these steps."""
         since_s, until_s = self._times(steps)
@@ -167,9 +173,9 @@ class _Service:
         keys, sums = self._tables[by]
         counts = sums[Sum.REQUESTS] - (sums[Sum.UNTIMED] if symptom is Sum.LOG_MS else 0.0)
         if by is By.ROUTE:
-            return _Series(keys, sums[symptom], counts, _usual(sums[symptom], counts, symptom))
+            return _Series(by, keys, sums[symptom], counts, _usual(sums[symptom], counts, symptom))
         usual = _usual(sums[symptom].sum(axis=1, keepdims=True), counts.sum(axis=1, keepdims=True), symptom)
-        return _Series(keys, sums[symptom], counts, np.repeat(usual, len(keys)))
+        return _Series(by, keys, sums[symptom], counts, np.repeat(usual, len(keys)))
 
     def _periods(
         self, amounts: Floats, counts: Floats, expected: Floats, symptom: Sum, more: float | None = None
@@ -197,14 +203,16 @@ class _Service:
             by_server -= self._tables[By.SERVER][1][Sum.RETRIED, steps].sum(axis=0)
         if is_faulty.any() and by_server[is_faulty].sum() >= CONFINED * total:
             return
+        networks = self._series(By.NETWORK, symptom)
         for scope, series, excess in (
             (Scope.CLIENT, clients, _excess(clients, steps)),
+            (Scope.CLIENT, networks, _excess(networks, steps)),
             (Scope.SERVER, servers, by_server),
             (Scope.ROUTE, routes, _excess(routes, steps)),
         ):
             is_route = scope is Scope.ROUTE and route is not None
             key = route if is_route else _confined_to(excess, series.counts[steps].sum(axis=0), total)
-            if key is not None:
+            if key is not None and not (scope is Scope.ROUTE and self._is_unknown_route(routes, key)):
                 yield self._described(scope, symptom, steps, series, key)
                 return
         yield self._described(Scope.EVERYTHING, symptom, steps, routes, None)
@@ -231,7 +239,7 @@ class _Service:
             for sample in self._past.sums.samples
             if (sample.symptom, sample.service) == (symptom, self._service)
             and since_s <= sample.at_s <= until_s
-            and (index is None or sample.keys[By[scope.name]] == key)
+            and (index is None or sample.keys[series.table] == key)
         ]
         lines = [line for at in spread(np.arange(len(texts)), PROOF_LINES) if (line := texts[at]())]
         figures = round(requests), round(amount), value, usual

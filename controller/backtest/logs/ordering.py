@@ -10,8 +10,9 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.fleet.logs.requests import Outcome, Requests as LoggedRequests
-from metrics.fleet.requests.table import NO_ANSWER, Bools, Columns
+from controller.fleet.logs.requests import NO_SERVER, Outcome, Requests as LoggedRequests, Timing
+from controller.fleet.logs.routes import ROUTES_MAX
+from metrics.fleet.requests.table import Bools, Columns
 from metrics.observation import Floats
 
 BATCH = 50_000  # rows that are judged at a time; more would not fit into the processor's cache
@@ -30,7 +31,8 @@ class Tries(Columns):
     server: NDArray[np.int32]
     route: NDArray[np.int32]
     status: NDArray[np.int16]  # as the model expects it
-    took_ms: NDArray[np.float32]
+    took_ms: NDArray[np.float32]  # NaN unless it is evidence
+    logged_ms: NDArray[np.float32]  # also where it may span several tries
     client: NDArray[np.int64]
     is_retried: Bools
     line: NDArray[np.int64]
@@ -69,15 +71,16 @@ def in_order(blocks: Iterable[LoggedRequests]) -> Iterator[Batch]:
     """The rows of these blocks. A batch ends at a whole second, and begins with any rows that came too late."""
     waiting: list[_Block] = []
     until_s, is_rewound, rows = -math.inf, False, 0
+    service_of_route = np.zeros(ROUTES_MAX + 1, np.int32)
     for number, logged in enumerate(blocks):
-        if not len(logged):
+        if not len(tries := _tries(logged, number, service_of_route)):
             continue
         if 2 * np.count_nonzero(logged.end_s < until_s) > len(logged):
             if waiting:
                 yield _batch(waiting, is_rewound=is_rewound)
             waiting, until_s, is_rewound, rows = [], -math.inf, True, 0
-        waiting.append(_Block(number, _tries(logged, number), logged.masked_line))
-        rows += len(logged)
+        waiting.append(_Block(number, tries, logged.masked_line))
+        rows += len(tries)
         if rows >= BATCH + HELD:
             times_s = np.sort(np.concatenate([block.tries.at_s[:: rows // SAMPLES + 1] for block in waiting]))
             until_s = math.floor(times_s[len(times_s) * (rows - HELD) // rows]) + 1.0
@@ -88,18 +91,32 @@ def in_order(blocks: Iterable[LoggedRequests]) -> Iterator[Batch]:
         yield _batch(waiting, is_rewound=is_rewound, is_last=True)
 
 
-def _tries(logged: LoggedRequests, block: int) -> Tries:
-    status = np.where(logged.status == 0, np.int16(200), logged.status)  # the log has no statuses
-    status[logged.outcome == np.uint8(Outcome.FAILED)] = NO_ANSWER
+def _tries(logged: LoggedRequests, block: int, service_of_route: NDArray[np.int32]) -> Tries:
+    """The tries that are evidence. `service_of_route` is kept up to date."""
+    is_known, status, exact_ms = logged.evidence()
     with np.errstate(over="ignore"):
-        took_ms = logged.duration_ms.astype(np.float32)
-    # A file or a cache hit is far quicker than a server, so a change in their share would look like slowness.
-    took_ms[logged.outcome == np.uint8(Outcome.LOCAL)] = np.nan
+        took_ms = exact_ms.astype(np.float32)
+        logged_ms = np.where(logged.timing == Timing.SHARED.value, logged.duration_ms.astype(np.float32), took_ms)
     line = logged.line + ((block % (1 << 20)) << _LINE_BITS)
     client = logged.client.view(np.int64)
-    return Tries(
-        logged.end_s, logged.service, logged.server, logged.route, status, took_ms, client, logged.is_retried, line
+    service = _services(logged, service_of_route)
+    tries = Tries(
+        logged.end_s, service, logged.server, logged.route, status, took_ms, logged_ms, client, logged.is_retried, line
     )
+    return tries if is_known.all() else tries[is_known]
+
+
+def _services(logged: LoggedRequests, service_of_route: NDArray[np.int32]) -> NDArray[np.int32]:
+    """The service of each try. One that was refused before it had any, as by a rate limit, gets that of its route."""
+    has_server = logged.server != NO_SERVER
+    service_of_route[logged.route[has_server]] = logged.service[has_server]
+    rows = np.flatnonzero((logged.outcome == Outcome.REFUSED.value) & (logged.service == 0))
+    if not rows.size:
+        return logged.service
+    service = logged.service.copy()
+    by_route = service_of_route[logged.route[rows]]
+    service[rows] = np.where(by_route > 0, by_route, np.bincount(logged.service[has_server], minlength=1).argmax())
+    return service
 
 
 def _split(blocks: list[_Block], until_s: float) -> tuple[list[_Block], list[_Block]]:

@@ -12,11 +12,12 @@ import numpy as np
 from controller.backtest.logs.ordering import BATCH, Batch, Tries, in_order
 from controller.backtest.logs.sums import BUCKETS, LogSums, ServerSums, buckets_of, quantile_ms, spread
 from controller.backtest.logs.timeline import Timeline
+from controller.backtest.logs.unknown_tries import UnknownTries
 from controller.fleet.logs.requests import NO_SERVER, Names, Requests as LoggedRequests
 from metrics.fleet.requests.batch import BAD_MIN
 from metrics.fleet.requests.faults import ALL_ROUTES, BAD_ANSWERS, Fault, FaultKind
 from metrics.fleet.requests.model import RequestModel
-from metrics.fleet.requests.table import Answer, Bools, Indices, Integers, Requests, answers_of
+from metrics.fleet.requests.table import NO_ROUTE, Answer, Bools, Indices, Integers, Requests, answers_of
 from metrics.observation import Floats
 
 PROOF_LINES = 3
@@ -39,6 +40,7 @@ class LogPast:
         compared: by server, the number of its requests that had requests of peers beside them.
         requests, first_s, last_s: the number of all requests, and the time of the first and the last one.
         late: the number of requests that were too far out of order to be judged.
+        doubtful: the servers with many tries of which the log does not tell the end.
         for_rules: all, failed and slow tries by server; None unless that was asked for.
     """
 
@@ -53,6 +55,7 @@ class LogPast:
     first_s: float = math.inf
     last_s: float = -math.inf
     late: int = 0
+    doubtful: list[int] = field(default_factory=list)
     for_rules: Timeline | None = None
 
     def service_of(self) -> Indices:
@@ -77,9 +80,10 @@ class LogPast:
 def read_log(blocks: Iterable[LoggedRequests], names: Names, *, for_rules: bool = False) -> LogPast:
     """Judge the requests of a log; raises what its `blocks` raise."""
     reader = _Reader(LogPast(names, for_rules=Timeline(1, 3, RULE_STEPS_MAX) if for_rules else None))
-    for batch in in_order(blocks):
+    unknown = UnknownTries()
+    for batch in in_order(unknown.counted(blocks)):
         reader.add(batch)
-    return reader.finish()
+    return replace(reader.finish(), doubtful=unknown.doubtful_servers(names))
 
 
 class _Reader:
@@ -101,8 +105,7 @@ class _Reader:
             self._model, self._judged_s = RequestModel(), -math.inf
         if not (has_server := tries.server != NO_SERVER).all():
             tries = tries[np.flatnonzero(has_server)]
-        if len(self._service_of) < len(past.names.servers):
-            self._service_of = past.service_of()
+        self._service_of = past.service_of()
         past.servers.add(tries, len(self._service_of))
         late = int(tries.at_s.searchsorted(self._judged_s))
         past.late += late
@@ -158,7 +161,7 @@ class _Reader:
         by_end = sorted((fault for fault in faults if fault.kind is FaultKind.SLOW), key=lambda fault: fault.until_s)
         slow = {(fault.server, fault.since_s, fault.route): fault for fault in by_end}  # several tests prove the same
         if slow and len(self._durations) < PROOFS_MAX:
-            is_timed = (answers_of(tries.status) < Answer.GIVEN_UP) & (tries.took_ms >= 0.0)
+            is_timed = (answers_of(tries.status) < Answer.GIVEN_UP) & (tries.logged_ms >= 0.0)
             buckets = np.where(is_timed, buckets_of(tries), BUCKETS)
             for key, fault in slow.items():
                 counts = _durations_during(fault, tries, buckets, self._service_of)
@@ -169,7 +172,8 @@ class _Reader:
         ended, was_slow = list[Fault](), np.empty(len(tries), np.bool_)
         for rows in _parts(tries.at_s):
             part = tries[rows]
-            columns = part.at_s, part.server, part.route, part.status, part.took_ms, part.client
+            route = np.where(part.route == past.names.unknown_route, np.int32(NO_ROUTE), part.route)
+            columns = part.at_s, part.server, route, part.status, part.took_ms, part.client
             ended += model.add(Requests(*columns, part.resolution_ms()), service_of)  # type: ignore[arg-type]  # float32
             was_slow[rows] = model.was_slow
         self._judged_s = float(tries.at_s[-1])
@@ -202,7 +206,7 @@ def _parts(at_s: Floats) -> list[slice]:
 def _rows_during(fault: Fault, tries: Tries, service_of: Indices) -> Indices:
     """The tries of a server and its peers in the time of a fault, and on its route."""
     rows = slice(tries.at_s.searchsorted(fault.since_s), tries.at_s.searchsorted(fault.until_s, side="right"))
-    is_covered = tries.service[rows] == service_of[fault.server]
+    is_covered = service_of[tries.server[rows]] == service_of[fault.server]
     if fault.route != ALL_ROUTES:
         is_covered &= tries.route[rows] == fault.route
     covered: Indices = rows.start + np.flatnonzero(is_covered)

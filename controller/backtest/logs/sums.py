@@ -27,8 +27,9 @@ class By(IntEnum):
     """The tables of the timeline."""
 
     SERVER = 0  # all tries; the key is the server plus 1, and 0 has the requests without one
-    ROUTE = 1  # what clients got, also in the next table; the key is an index into `LogSums.routes`
+    ROUTE = 1  # what clients got, also in the next tables; the key is an index into `LogSums.routes`
     CLIENT = 2  # the key is the service times `CLIENT_GROUPS`, plus the group
+    NETWORK = 3  # the same for groups of the clients' networks
 
 
 class Sum(IntEnum):
@@ -68,7 +69,7 @@ class ServerSums:
         np.minimum.at(self.first_s, server, tries.at_s)
         np.maximum.at(self.last_s, server, tries.at_s)
         cells = server * BUCKETS + buckets_of(tries)
-        is_good = (answer <= np.uint8(Answer.NOT_MODIFIED)) & (tries.took_ms >= 0.0)
+        is_good = (answer <= np.uint8(Answer.NOT_MODIFIED)) & (tries.logged_ms >= 0.0)
         np.add.at(self.durations.reshape(-1), cells[is_good], np.uint32(1))
 
     def resize(self, servers: int) -> None:
@@ -82,7 +83,7 @@ class ServerSums:
 
 def buckets_of(tries: Tries) -> Integers:
     """The column of `ServerSums.durations` for the duration of each try."""
-    bucket = BUCKETS_PER_NAT * np.log(np.fmax(tries.took_ms, np.float32(SHORTEST_MS)) / np.float32(SHORTEST_MS))
+    bucket = BUCKETS_PER_NAT * np.log(np.fmax(tries.logged_ms, np.float32(SHORTEST_MS)) / np.float32(SHORTEST_MS))
     buckets: Integers = np.minimum(bucket + np.float32(0.5), BUCKETS - 1).astype(np.intp)
     return buckets
 
@@ -114,8 +115,9 @@ class LogSums:
     def add(self, batch: Batch) -> None:
         """Add a batch."""
         tries, is_first = batch.tries, not self.routes
-        group = tries.service * np.int32(CLIENT_GROUPS) + (tries.client & (CLIENT_GROUPS - 1)).astype(np.int32)
-        keys = [tries.server + np.int32(1), self._route_keys.of(tries.service, tries.route), group]
+        halves = tries.client.view("<i4").reshape(-1, 2)  # the hashes of the address and of its network
+        groups = [tries.service * np.int32(CLIENT_GROUPS) + (half & (CLIENT_GROUPS - 1)) for half in halves.T]
+        keys = [tries.server + np.int32(1), self._route_keys.of(tries.service, tries.route), *groups]
         answer = answers_of(tries.status)
         is_timed = (answer <= np.uint8(Answer.REDIRECT)) & (tries.took_ms >= 0.0) & (tries.took_ms < np.inf)
         log_ms = np.log(np.where(is_timed, tries.took_ms + tries.resolution_ms(), np.float32(1.0))).astype(np.float64)

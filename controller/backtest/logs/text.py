@@ -8,7 +8,7 @@ from textwrap import fill
 from typing import Any
 
 from controller.backtest.backtest import NO_DATA, comparison_lines, isolations_in, span_text
-from controller.backtest.logs.document import UNREAD_MAX
+from controller.backtest.logs.document import UNREAD_MAX, reading_text
 from controller.backtest.logs.incidents import Scope
 from controller.fleet.logs.masking import HIDDEN
 from controller.system.terminal import terminal_width
@@ -111,6 +111,8 @@ def _lines(document: Json) -> Iterator[str]:
     formats = f" ({named(log['formats'])})" if log["formats"] else ""
     requests = "1 request" if log["requests"] == 1 else f"{log['requests']:,} requests"
     yield f"{recording['source']}{formats}: {requests}, {counted(recording['nodes'], 'server')}{span}"
+    if log["formats"]:
+        yield f"Read as: {reading_text(log['read_as'])}."
     yield ""
     yield from answer_lines(document)
     for remedy in log["remedies"]:
@@ -228,6 +230,7 @@ def _notes(document: Json) -> Iterator[str]:
     if log["answer"] == "nothing" and recording["last_s"] - recording["first_s"] < SMALL_FAULT_S:
         yield f"This log is too short to show small differences, which must last {duration(SMALL_FAULT_S)}."
     yield from map(_sentence, recording["notes"][:NOTES_SHOWN])
+    yield from map(_sentence, log["advice"])
 
 
 def _sentence(text: str) -> str:

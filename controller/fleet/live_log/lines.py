@@ -13,6 +13,7 @@ from typing import NamedTuple
 import numpy as np
 
 from controller.fleet.live_log.follower import TOO_MANY, Follower, LogProblem, NewLines
+from controller.fleet.logs.formats import networks_in
 from controller.fleet.logs.parser import LogOptions, LogParser
 from controller.fleet.logs.requests import LineCounts, Requests
 from controller.fleet.logs.servers import SERVERS_MAX
@@ -30,7 +31,10 @@ LATEST_S = 2.5  # in which missing lines make a gap
 STREAMS_MAX = 1024
 LINES_MAX = 60_000  # in one reading; short lines in no known format cost far more than their bytes
 
-_LATE = "Log without `buffer=`, or with `flush=1s`, and synchronise the clocks of IACE and the balancer"
+_LATE = (
+    "Let nginx log without `buffer=`, or with `flush=1s`, and start Envoy with `--file-flush-interval-msec 1000`. "
+    "Synchronise the clocks of IACE and the balancer"
+)
 _UNREAD = "Set fleet.log.format; `iace doctor` shows such lines"
 _QUIET = "Nothing, if there are no requests. Otherwise check that the balancer still writes this log"
 
@@ -73,6 +77,8 @@ class _Lines(NamedTuple):
 class LiveLog:
     """One source of lines, with its format; "" to recognise it. `BadDataError` for an invalid format.
 
+    `destination` and `proxies` are as in `LogOptions`.
+
     Attributes:
         name: of the source.
         problem: why it lacks lines, or has lately.
@@ -80,13 +86,15 @@ class LiveLog:
         obstacle: as in `NewLines`.
     """
 
-    def __init__(self, follower: Follower, log_format: str = "", destination: str = "") -> None:
+    def __init__(
+        self, follower: Follower, log_format: str = "", destination: str = "", proxies: Sequence[str] = ()
+    ) -> None:
         self.name = follower.name
         self.problem: LogProblem | None = None
         self.is_whole = True
         self.obstacle = ""
         self._follower = follower
-        self._options = LogOptions(format=log_format, destination=destination)
+        self._options = LogOptions(format=log_format, destination=destination, proxies=networks_in(proxies))
         self._parser = LogParser(self._options)
         self._offsets_s: dict[str, float | None] = {}  # that the times of each stream lack, once that is known
         self._latest: deque[_Lines] = deque()

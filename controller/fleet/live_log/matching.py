@@ -56,7 +56,7 @@ class ServerMatcher:
         """All pairs of a row and a server that it is about: the row, and the server's index."""
         numbers, inverse = np.unique(requests.server, return_inverse=True)
         new = [number for number in numbers.tolist() if number != NO_SERVER and number not in self._members]
-        named = {self.names.services[self.names.servers[number].service] for number in new}
+        named = {self._service_name(self.names.servers[number].service) for number in new}
         if named := named.intersection(self._services) - self._named_services - {""}:
             self._named_services |= named
             self._members.clear()
@@ -69,16 +69,20 @@ class ServerMatcher:
 
     def a_server_of(self, service: int) -> int | None:
         """The index of a server of the log's service with this number; None if that is no single known service."""
-        name = self.names.services[service]
+        name = self._service_name(service)
         if name and name in self._services:
             return self._services.index(name)
         members = self._service_members.get(service, set())
         return min(members) if len({self._services[index] for index in members}) == 1 else None
 
+    def _service_name(self, service: int) -> str:
+        """The name of a service of the log; "" if it is a host, which clients choose."""
+        return "" if service in self.names.hosts else self.names.services[service]
+
     def _members_of(self, number: int) -> Sequence[int]:
         if number not in self._members:
             service, name = self.names.servers[number]
-            self._members[number] = self._search(self.names.services[service], name)
+            self._members[number] = self._search(self._service_name(service), name)
             self._service_members[service].update(self._members[number])
         return self._members[number]
 

@@ -37,7 +37,12 @@ def open_logs(fleet: FleetSettings, *, earlier_bytes: int = 0, earlier_lines: in
             raise ConfigInvalidError("fleet.log.format", [problem])
     return LiveLogs(
         [
-            LiveLog(_follower(log.source, fleet, earlier_bytes, earlier_lines), log.format, _destination(log.source))
+            LiveLog(
+                _follower(log.source, fleet, earlier_bytes, earlier_lines),
+                log.format,
+                _destination(log.source),
+                fleet.log.trusted_proxies,
+            )
             for log in logs
         ]
     )

@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import Enum
+from ipaddress import ip_network
 
 from pydantic import Field
 
@@ -77,6 +78,12 @@ class AccessLogSettings(Section):
     container: str = Field(
         default="", description="With `pods:`, the container that writes the log. Not set: the pod's default one."
     )
+    trusted_proxies: tuple[str, ...] = Field(
+        default=(),
+        strict=False,
+        description="The addresses or networks, such as `10.0.0.0/8`, of the proxies in front of the balancer. "
+        "`X-Forwarded-For` names the client only in their requests.",
+    )
 
     def problems(self) -> Iterator[tuple[str, str]]:
         """Yield the name of each invalid setting, with the remedy."""
@@ -85,5 +92,10 @@ class AccessLogSettings(Section):
                 parse_source(text)
             except ValueError as error:
                 yield "sources", str(error)
+        for text in self.trusted_proxies:
+            try:
+                ip_network(text.strip(), strict=False)
+            except ValueError:
+                yield "trusted_proxies", f"expected an address or a network such as 10.0.0.0/8, got {text!r}"
         if len(set(self.sources)) < len(self.sources):
             yield "sources", "contains a source twice, so its requests would count twice: remove one"

@@ -8,9 +8,9 @@ import numpy as np
 from controller.fleet.balancers.kind import Member
 from controller.fleet.live_log.lines import Block
 from controller.fleet.live_log.matching import ServerMatcher
-from controller.fleet.logs.requests import NO_SERVER, Names, Outcome, Requests as LoggedRequests
+from controller.fleet.logs.requests import NO_SERVER, UNKNOWN_ROUTE, Names, Outcome, Requests as LoggedRequests
 from metrics.fleet.requests.faults import ALL_ROUTES
-from metrics.fleet.requests.table import NO_ANSWER, Answer, Bools, Integers, Requests, answers_of
+from metrics.fleet.requests.table import NO_ANSWER, NO_ROUTE, Answer, Bools, Integers, Requests, answers_of
 from metrics.observation import Count, Floats, ServiceNaming
 
 REFUSED_MS = 1000.0  # a try that fails sooner without an answer found no process
@@ -25,6 +25,7 @@ class Tries:
         requests: a row for each try.
         stream: the number of the file, socket or pod of each.
         is_last: whether its result was the client's.
+        began_s: when each began, as far as the log tells.
         refused: float64[N], requests that reached no server; those of a service are counted at one of its servers.
         unknown: the number of tries at servers that the balancer does not have.
     """
@@ -32,17 +33,18 @@ class Tries:
     requests: Requests
     stream: Integers
     is_last: Bools
+    began_s: Floats
     refused: Floats
     unknown: int
 
     def take(self, rows: Bools) -> "Tries":
         """Some of the tries."""
-        return replace(self, requests=self.requests[rows], stream=self.stream[rows], is_last=self.is_last[rows])
+        columns = {name: getattr(self, name)[rows] for name in ("requests", "stream", "is_last", "began_s")}
+        return replace(self, **columns)
 
     def begun_after(self, since_s: Floats) -> "Tries":
         """The tries that began after these times, one for each server."""
-        requests = self.requests
-        is_new = requests.at_s - np.fmax(requests.took_ms, 0.0) / 1000.0 >= since_s[requests.server]
+        is_new = self.began_s >= since_s[self.requests.server]
         return self if is_new.all() else self.take(is_new)
 
     def counts(self) -> Floats:
@@ -91,6 +93,7 @@ class TryFinder:
         """The tries of these servers; `shift_s` is added to their times."""
         none, refused, unknown = np.zeros(0, np.intp), np.zeros(len(members)), 0
         tables, streams, lasts = [Requests(np.zeros(0), none, none, none, np.zeros(0), none)], [none], [none > 0]
+        beginnings = [np.zeros(0)]
         for log, stream, logged in blocks:
             matcher = self._matcher(log, logged.names)
             matcher.follow(members)
@@ -98,17 +101,21 @@ class TryFinder:
             is_unknown = logged.server != NO_SERVER
             is_unknown[rows] = False
             unknown += int(np.count_nonzero(is_unknown))
-            status = np.where(logged.outcome == Outcome.FAILED, NO_ANSWER, logged.status)
-            status[(logged.outcome == Outcome.ANSWERED) & (status == 0)] = 200  # the log has no statuses
+            is_known, status, took_ms = logged.evidence()
+            servers = servers[is_known[rows]]
+            rows = rows[is_known[rows]]
             routes, clients = self._route_numbers(log, logged.names)[logged.route], logged.client.view(np.int64)
-            table = Requests(logged.end_s + shift_s, logged.server, routes, status, logged.duration_ms, clients)
+            table = Requests(logged.end_s + shift_s, logged.server, routes, status, took_ms, clients)
             tables.append(replace(table[rows], server=servers))
             streams.append(np.full(len(rows), stream, np.intp))
             lasts.append(~logged.is_retried[rows])
+            beginnings.append(table.at_s[rows] - np.fmax(logged.duration_ms[rows], 0.0) / 1000.0)
             refused += _refused(logged, matcher, len(members))
         requests = tables[0].followed_by(*tables[1:])
         requests = replace(requests, resolution_ms=np.where(requests.took_ms % 1.0 > 0.0, FINE_MS, 1.0))
-        return Tries(requests, np.concatenate(streams), np.concatenate(lasts), refused, unknown)
+        return Tries(
+            requests, np.concatenate(streams), np.concatenate(lasts), np.concatenate(beginnings), refused, unknown
+        )
 
     def _matcher(self, log: str, names: Names) -> ServerMatcher:
         if log not in self._matchers or self._matchers[log].names is not names:
@@ -117,7 +124,11 @@ class TryFinder:
 
     def _route_numbers(self, log: str, names: Names) -> Integers:
         numbers = self._log_routes[log]
-        if new := [self._routes.setdefault(str(route), len(self._routes)) for route in names.routes[len(numbers) :]]:
+        new = [
+            NO_ROUTE if route == UNKNOWN_ROUTE else self._routes.setdefault(str(route), len(self._routes))
+            for route in names.routes[len(numbers) :]
+        ]
+        if new:
             numbers = self._log_routes[log] = np.append(numbers, new)
         return numbers
 
@@ -125,8 +136,8 @@ class TryFinder:
 def _refused(logged: LoggedRequests, matcher: ServerMatcher, servers: int) -> Floats:
     """float64[servers], the requests that the balancer refused, or that clients gave up in its queue."""
     refused = np.zeros(servers)
-    is_refused = (logged.server == NO_SERVER) & ~logged.is_retried & (logged.outcome != Outcome.LOCAL)
-    is_refused &= logged.outcome != Outcome.ANSWERED
+    is_refused = (logged.server == NO_SERVER) & ~logged.is_retried
+    is_refused &= np.isin(logged.outcome, (Outcome.REFUSED, Outcome.ABANDONED, Outcome.FAILED))
     for service, count in zip(*np.unique(logged.service[is_refused], return_counts=True), strict=True):
         if (server := matcher.a_server_of(int(service))) is not None:
             refused[server] += count

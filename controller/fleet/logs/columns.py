@@ -6,7 +6,7 @@ import statistics
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import cached_property, lru_cache
-from itertools import islice, pairwise
+from itertools import chain, islice, pairwise, product
 
 from controller.fleet.logs.formats import TABLE, LogOptions
 from controller.fleet.logs.layouts import Field
@@ -35,10 +35,11 @@ _PATTERNS = {
     "method": r"[A-Za-z]+",
     "flags": r"[-A-Za-z][-\w,]*",
     "forwarded": rf"(?:\[?(?:{_IP.pattern})\]?(?::\d+)?|unknown)(?:,.*)?",  # Envoy writes no space after a comma
-    "server": r"(?!Mozilla|true$|false$|/(?!.*\.sock))(?!\w+/\d[\d.]*$)\S+(?: \S+){0,3}",
-    "service": r"\S+(?: \S+){0,3}",
+    "server": r"(?!Mozilla|[\d.]+[nuµm]?s$|\d+\.\d+$|true$|false$|/(?!.*\.sock))(?!\w+/\d[\d.]*$)\S+(?: \S+){0,3}",
+    "service": r"(?![\d.]+[nuµm]?s$)\S+(?: \S+){0,3}",
     "host": r"\S+",
 }
+_BY_LAST_KEY = frozenset({"server", "service", "client", "method", "path", "server_time"})  # of any nested object
 _NO_NAMES = frozenset({"http", "https", "on", "off", "gzip", "p", "unknown", "localhost"})
 
 
@@ -58,10 +59,16 @@ def first_try(value: str) -> str:
     return value.partition(", ")[0].partition(" : ")[0].strip()
 
 
+def is_number(value: str) -> bool:
+    """Whether a value is a number, or the first of a list is."""
+    return first_try(value).replace(".", "", 1).isdecimal()
+
+
 @lru_cache(4096)
 def is_usual_name(name: str) -> bool:
     """Whether a name is known for any field."""
-    return any(re.fullmatch(pattern, plain_name(name)[0]) for own in TABLE["names"].values() for pattern in own)
+    patterns = (*chain.from_iterable(TABLE["names"].values()), _WORDS["writers"])
+    return any(re.fullmatch(pattern, plain_name(name)[0]) for pattern in patterns)
 
 
 def has_nginx_names(names: Collection[str]) -> bool:
@@ -92,6 +99,10 @@ def fits(name: str, values: Sequence[str], times: Times) -> bool:
     return name not in _PATTERNS or _are(present, lambda value: re.fullmatch(_PATTERNS[name], first_try(value)))
 
 
+def _is_clients(name: str) -> bool:
+    return re.fullmatch(_WORDS["client_values"], plain_name(name)[0]) is not None
+
+
 def _are(values: Sequence[str], test: Callable[[str], object]) -> bool:
     misfits = (value for value in values if not test(value))
     return next(islice(misfits, len(values) - math.ceil(FITTING_SHARE_MIN * len(values)), None), None) is None
@@ -103,7 +114,7 @@ class Meanings:
     Attributes:
         columns: the column of each field, by the field's name.
         fields: the field of each column.
-        notes: the units that were guessed.
+        notes: what was guessed.
     """
 
     def __init__(self, samples: Samples, options: LogOptions) -> None:
@@ -119,23 +130,43 @@ class Meanings:
         if column not in self.fields and field.name not in self.columns:
             self.columns[field.name], self.fields[column] = column, field
 
-    def by_names(self) -> None:
-        """Assign the columns with usual names; that of a nested key counts also without its first parts."""
+    @property
+    def has_time(self) -> bool:
+        """Whether a column has the end or the start of each request."""
+        return "time" in self.columns or "start" in self.columns
+
+    def sources(self) -> dict[str, str]:
+        """The column of each field as users know it: its name, else its number."""
+        numbers = {name: re.fullmatch(r"\((\d+)\.\)", column) for name, column in self.columns.items()}
+        return {name: f"field {int(own[1]) + 1}" if own else self.columns[name] for name, own in numbers.items()}
+
+    def by_options(self) -> None:
+        """Assign the columns that the user has named."""
         for name, column in self._options.columns.items():
             for own in self._samples:
                 if own.casefold() == column.casefold():
                     self.assign(own, Field(name))
+
+    def by_names(self) -> None:
+        """Assign the columns with usual names; that of a nested key counts also without its first parts."""
+        self.by_options()
         is_nginx = has_nginx_names(self._samples)
-        for kept in (slice(None), slice(1, None), slice(-2, None)):
-            names = {
-                column: plain_name(short) for column in self._samples if (short := ".".join(column.split(".")[kept]))
-            }
+        tables = [
+            {column: plain_name(short) for column in self._samples if (short := ".".join(column.split(".")[kept]))}
+            for kept in (slice(None), slice(1, None), slice(-2, None), slice(-1, None))
+        ]
+        for name, pattern, names in product(["server"], TABLE["names"]["server"][:1], tables):
+            self._assign_named(name, pattern, names, is_nginx=is_nginx)
+        for names in tables:
             for name, patterns in TABLE["names"].items():
-                for pattern in patterns:
+                for pattern in patterns if name != "host" and (names is not tables[-1] or name in _BY_LAST_KEY) else ():
                     self._assign_named(name, pattern, names, is_nginx=is_nginx)
-        if (
-            not {"time", "start"} & self.columns.keys()
-        ):  # seconds since the beginning of a test, or a spreadsheet's days
+        self._assign_writer(tables[:-1], is_nginx=is_nginx)
+        for pattern, names in (
+            product(TABLE["names"]["host"], tables[:-1]) if not self._is_by_balancer or is_nginx else ()
+        ):
+            self._assign_named("host", pattern, names, is_nginx=is_nginx)
+        if not self.has_time:  # seconds since the beginning of a test, or a spreadsheet's days
             pattern = "|".join(TABLE["names"]["time"])
             for column, values in self._samples.items():
                 if re.fullmatch(pattern, plain_name(column)[0]) and fits("time", values, self._times):
@@ -143,6 +174,22 @@ class Meanings:
                     is_days &= any(re.search(r"[.,]\d{5}", value) for value in values)
                     self.assign(column, Field("time", "days" if is_days else ""))
         self._assign_named("total_time", "time", {own: plain_name(own) for own in self._samples}, is_nginx=is_nginx)
+
+    @cached_property
+    def _is_by_balancer(self) -> bool:
+        """Whether names show that a balancer wrote the records, so that their host is no server."""
+        return any(re.fullmatch(_WORDS["balancer_names"], plain_name(column)[0]) for column in self._samples)
+
+    def _assign_writer(self, tables: Sequence[Mapping[str, tuple[str, str]]], *, is_nginx: bool) -> None:
+        """Take the machine that wrote a record for the server, if nothing else is, and say so."""
+        if "server" in self.columns or self._is_by_balancer:
+            return
+        for names in tables:
+            self._assign_named("server", _WORDS["writers"], names, is_nginx=is_nginx)
+        if column := self.columns.get("server"):
+            self.notes.append(
+                f"{column} is taken to be the server; if it is the balancer or the site, use --as node=COLUMN"
+            )
 
     def _assign_named(self, name: str, pattern: str, names: Mapping[str, tuple[str, str]], *, is_nginx: bool) -> None:
         is_duration = name.endswith("_time")
@@ -160,6 +207,8 @@ class Meanings:
             if name in {"time", "start"} and not any(self._times.time(own) > EARLIEST_S for own in values[:10]):
                 continue
             if name == "server" and re.fullmatch(_WORDS["server_if_address"], words) and not self._is_address(column):
+                continue
+            if name == "server" and words.endswith("port") and all(map(is_number, self._present[column])):
                 continue
             if name in {"server", "host"} and words == "host" and self._has_clients(column):
                 self.assign(column, Field("client"))
@@ -245,16 +294,22 @@ class Meanings:
             elif "client" not in self.columns and 1 < len(hosts) <= len(ports):
                 self.fields[column] = Field("any")
         sizes = {column: len(set(self._present[column])) for column in reversed(self._having(_ADDRESS.fullmatch))}
-        for column in sorted(sizes, key=lambda own: sizes[own] == 1):  # the last one that varies
+        # The last one that varies. Few lines have a value in a column that only some clients fill.
+        most = max((self._filled(column) for column in sizes), default=0)
+        for column in sorted(sizes, key=lambda own: (2 * self._filled(own) < most, sizes[own] == 1)):
             if sizes[column] >= servers_min:
                 self.assign(column, Field("server"))
         for column in reversed(self._having(_SERVER_URL.fullmatch)):
             if len(set(self._present[column])) > 1:  # a single URL is rather that of the site
                 self.assign(column, Field("server"))
 
+    def _filled(self, column: str) -> int:
+        return sum(value not in MISSING for value in self._samples[column])
+
     def _having(self, test: Callable[[str], object]) -> list[str]:
         """The columns without a field whose values pass a test."""
-        return [name for name, own in self._present.items() if own and name not in self.fields and _are(own, test)]
+        free = (name for name in self._samples if name not in self.fields and not _is_clients(name))
+        return [name for name in free if self._present[name] and _are(self._present[name], test)]
 
     @cached_property
     def _present(self) -> Samples:

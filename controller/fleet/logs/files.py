@@ -17,6 +17,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from io import BufferedIOBase, BufferedReader, BytesIO
 from itertools import chain, count, islice
+from operator import itemgetter
 from pathlib import Path
 from typing import IO, cast
 
@@ -37,6 +38,7 @@ REUSED_BYTES = 30 << 20
 AHEAD_BYTES = 1 << 23  # the blocks of all files that overlap in time, together
 FILES_MAX, OPEN_FILES_MAX = 100_000, 500
 ROTATION_S = 2.0  # that the times of a file may share with those of the next one
+LOKI_BYTES_MAX = 1 << 28  # of an answer, which is sorted in memory
 UNREAD_MAX = 200_000  # lines of a file before its first request
 
 _Blocks = Generator[tuple[Requests, int], None, None]
@@ -52,9 +54,15 @@ _DAMAGE = (EOFError, zlib.error, gzip.BadGzipFile, lzma.LZMAError)
 _JSON_DOCUMENT = re.compile(
     rb'\s*(?:(?:\{\s*"\w+"\s*:\s*|\{\s*"took"[^[]{0,1000}"hits"\s*:\s*)?\[\s*(?=\{)|(?=\{\s*\n))'
 )
+_LOKI_ANSWER = re.compile(rb'\s*\{\s*"status"\s*:\s*"success"\s*,\s*"data"\s*:\s*\{\s*"resultType"\s*:\s*"streams"')
+_LOKI_ENTRY = re.compile(rb'\[\s*"(\d{19})"\s*,\s*("(?:[^"\\]++|\\.)*+")')
 _HINT_OF_REQUESTS = re.compile(rb"HTTP/|GET|POST|[sS]tatus|_code")
 _LINE_BREAK = re.compile(r"[\r\n]\s*")
 _BETWEEN_RECORDS = re.compile(r"[\s,\[\]]*")
+
+
+class _TooLargeError(Exception):
+    """Unpacking a file takes too much memory."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,7 +190,7 @@ class LogFiles:
             if start.startswith(mark):
                 return _File(path, size_bytes, problem=f"is no text: try `{command} FILE | iace backtest --from -`")
         head, first_s, unread, with_servers = b"", math.inf, scout.counts.unread, _lines_with_servers(scout)
-        with suppress(*_DAMAGE, BadDataError, OSError):  # its beginning alone may look damaged
+        with _within_memory(path), suppress(*_DAMAGE, BadDataError, OSError):  # its beginning alone may look damaged
             for data in _lines(BufferedReader(BytesIO(start)), self._encoding, lambda: SCOUTED_BYTES // 4):
                 if not head or _HINT_OF_REQUESTS.search(data):
                     first_s = scout.feed(data).end_s.min(initial=math.inf)
@@ -268,9 +276,17 @@ def _listed(paths: Sequence[Path]) -> list[tuple[Path, bool]]:
 
 
 @contextmanager
+def _within_memory(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except _TooLargeError:
+        raise BadDataError(f"unpacking {_title(path)} takes more memory than IACE may use: unpack it first") from None
+
+
+@contextmanager
 def _opened(path: Path, head_bytes: int = pipes.HEAD_BYTES) -> Iterator[BufferedReader]:
     try:
-        with pipes.opened(path, head_bytes) as file:
+        with _within_memory(path), pipes.opened(path, head_bytes) as file:
             yield file
     except PermissionError as error:
         remedy = "run IACE as a member of its group (often `adm`), or copy it"
@@ -289,6 +305,8 @@ def _lines(stored: BufferedReader, encoding: str | None, size: Callable[[], int]
     if encoding != "utf-8":
         pieces = (text.encode(errors="replace") for text in codecs.iterdecode(pieces, encoding, "replace"))
     head = next((piece for piece in pieces if piece.strip(b"\0")), b"")
+    if _LOKI_ANSWER.match(head):
+        return _loki_lines(chain([head], pieces))
     if document := _JSON_DOCUMENT.match(head):
         return _records(chain([head[document.end() :]], pieces))
     if b"\r" in head and b"\n" not in head:
@@ -311,6 +329,8 @@ def _unpacked(stored: BufferedReader, size: Callable[[], int]) -> Iterator[bytes
         except _DAMAGE:
             yield bytes(piece)  # what stands before the damage
             raise
+        except MemoryError:  # xz declares the size of its dictionary
+            raise _TooLargeError from None
         total_bytes += len(piece)
         if total_bytes > max(UNPACKED_FREE_BYTES, UNPACKED_TIMES_MAX * stored.tell()):
             raise OSError(
@@ -319,6 +339,18 @@ def _unpacked(stored: BufferedReader, size: Callable[[], int]) -> Iterator[bytes
         if not piece:
             return
         yield bytes(piece)
+
+
+def _loki_lines(pieces: Iterator[bytes]) -> Iterator[bytes]:
+    """The lines in an answer of Loki's query_range, the oldest first. Loki groups them by stream, the newest first."""
+    text = bytearray()
+    for piece in pieces:
+        text += piece
+        if len(text) > LOKI_BYTES_MAX:
+            raise OSError(f"it is an answer of Loki with over {LOKI_BYTES_MAX >> 20} MiB; use `logcli query -o raw`")
+    entries = iter(sorted(_LOKI_ENTRY.findall(text), key=itemgetter(0)))
+    while some := list(islice(entries, SCOUTED_BYTES // 256)):
+        yield b"".join(b'{"line":%b}\n' % line for _, line in some)
 
 
 def _records(pieces: Iterator[bytes]) -> Iterator[bytes]:

@@ -3,9 +3,10 @@
 import os
 import re
 import tomllib
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from datetime import tzinfo
+from ipaddress import IPv4Network, IPv6Network, ip_network
 from pathlib import Path
 from typing import Any
 
@@ -14,10 +15,14 @@ from controller.fleet.logs.requests import Format
 
 TABLE: Mapping[str, Any] = tomllib.loads(Path(__file__).with_name("formats.toml").read_text(encoding="utf-8"))
 NGINX_LOG_FORMAT: str = TABLE["formats"]["nginx"]["lines_to_add"][0].split("'")[1]  # the one that we recommend
+NGINX_STREAM_LOG_FORMAT: str = TABLE["advice"]["nginx_stream_format"]
 USUAL_DESTINATION: str = TABLE["formats"]["nginx"]["lines_to_add"][1].split()[1]
 TEMPLATE_MAX = 4000  # characters
 
 _SEPARATOR, _SPECIAL = re.compile(r"[ ;{}#']"), re.compile(r'["$\\]')  # in nginx.conf; quotes do not cover the latter
+_DURATIONS = ("try_time", "server_time", "total_time")
+# The fields that may answer each question of a reader, the best first.
+_READING = {"server": ("server",), "service": ("service", "host"), "time": ("time", "start"), "duration": _DURATIONS}
 _BARE_REQUEST = re.compile(r"(?<![^ ])\$request(?= |$)")  # outside quotes, it is three words
 
 
@@ -30,18 +35,26 @@ class Dialect:
     lines: Sequence[str] = ()  # templates of text
     sign: Sequence[str] = ()  # keys that each of its records in JSON has
     keys: Mapping[str, Sequence[str]] = field(default_factory=dict)  # the possible keys of each field
-    outcomes: Mapping[str, str] = field(default_factory=dict)  # patterns of `$flags`: abandoned, failed, unserved
-    abandoned_status: int = 499
+    optional_keys: Mapping[str, Sequence[str]] = field(
+        default_factory=dict
+    )  # these count if the first records have them
+    rare_keys: Mapping[str, str] = field(default_factory=dict)  # the key of each field that few records have
+    labels: Mapping[str, str] = field(default_factory=dict)  # the program's own name of the fields in `lines`
+    outcomes: str | Sequence[Mapping[str, Any]] = ()  # the rows of its table, or the name of one under [outcomes]
     no_servers: str = ""  # a pattern of what stands in place of a server
     other_events: str = ""  # a pattern of `$event` in lines that repeat a request
     has_lists: bool = False  # as nginx: a server for each try, and the name of the service if no server was left
+    appends_client: bool = False  # the last forwarded address is the one that the balancer saw
+    has_client_keys: bool = False  # clients can give a record keys that look like the balancer's
+    retry_advice: str = ""  # if a duration may span several tries: how to get a log that tells
     remedy: str = ""
     lines_to_add: Sequence[str] = ()
 
     def format(self, fields: Sequence[Field], destination: str = "") -> Format:
         """What users are told about lines with these fields; `destination` is as in `LogOptions`."""
         names = {own.name for own in fields}
-        names_servers, has_durations = "server" in names, not names.isdisjoint({"server_time", "total_time"})
+        names_servers = "server" in names
+        has_durations = not names.isdisjoint(_DURATIONS)
         if names_servers and has_durations:
             return Format(self.name, self.title, names_servers, has_durations)
         remedy = self.remedy or "Add the address of the server that answered, and its time, to the format of the log"
@@ -83,6 +96,7 @@ class LogOptions:
         other_time: converts a stamp in a notation that logs do not have; NaN if it is none.
         destination: where a remedy tells the balancer to write a better log; "" for the usual place.
         dialects: the formats that are known.
+        proxies: the networks of the proxies whose X-Forwarded-For counts.
     """
 
     format: str = ""
@@ -94,6 +108,12 @@ class LogOptions:
     other_time: Callable[[str], float] | None = None
     destination: str = ""
     dialects: Mapping[str, Dialect] = field(default_factory=lambda: DIALECTS)
+    proxies: Sequence[IPv4Network | IPv6Network] = ()
+
+
+def networks_in(texts: Iterable[str]) -> tuple[IPv4Network | IPv6Network, ...]:
+    """The networks that addresses or ranges such as 10.0.0.0/8 stand for; `ValueError` for any other text."""
+    return tuple(ip_network(text.strip(), strict=False) for text in texts)
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,25 +125,63 @@ class Recognised:
     notes: tuple[str, ...] = ()
     with_thousands: frozenset[Field] = frozenset()  # in these fields, a comma separates thousands
     is_guessed: bool = False  # from the values of some lines of text
+    sources: Mapping[str, str] = field(default_factory=dict)  # what the log or its writer calls each field
+
+    @property
+    def hides_retries(self) -> bool:
+        """Whether a duration may span several tries, without a sign of that in its line."""
+        names = {own.name for own in self.layout.fields}
+        return bool(self.dialect.retry_advice) and names.isdisjoint({"attempts", "try_time", "retries_elsewhere"})
+
+    @property
+    def has_only_final_path(self) -> bool:
+        """Whether an internal redirect replaces the path that the client asked for."""
+        names = {own.name for own in self.layout.fields}
+        return "final_path" in names and names.isdisjoint({"request", "path"})
+
+    def format(self, destination: str = "") -> Format:
+        """What users are told about these lines; `destination` is as in `LogOptions`."""
+        names = {own.name for own in self.layout.fields}
+        sources = self.sources or self.dialect.labels
+        best = {question: next(filter(names.__contains__, own), "") for question, own in _READING.items()}
+        advice = {
+            self.dialect.retry_advice: self.hides_retries,
+            TABLE["advice"]["final_path"]: self.has_only_final_path,
+        }
+        return replace(
+            self.dialect.format(self.layout.fields, destination),
+            reading={question: sources.get(name, f"${name}") for question, name in best.items() if name},
+            has_grpc_status=not names.isdisjoint({"grpc_status", "grpc_trailer"}),
+            advice=tuple(text for text, applies in advice.items() if applies and "server" in names),
+        )
+
+
+def variables_in(text: str) -> dict[str, str]:
+    """The best variable for each field, by the field's name, in nginx' `log_format` or in a template."""
+    variables = [match[1] or match[3] for match in VARIABLE.finditer(text)]
+    if {"time", "start"} & set(variables):
+        return {Field.parse(variable).name: f"${variable}" for variable in variables}
+    best: dict[str, str] = {}
+    for variable, meaning in TABLE["nginx_variables"].items():
+        if variable in variables:
+            best.setdefault(Field.parse(meaning.partition(":")[0]).name, f"${variable}")
+    return best
 
 
 def template_of(text: str) -> str:
     """The template for nginx' `log_format`, whose variables become fields; a template stays as it is."""
     meanings: Mapping[str, str] = TABLE["nginx_variables"]
-    variables = [match[1] or match[3] for match in VARIABLE.finditer(text)]
-    if {"time", "start"} & set(variables):
+    text = text.rstrip()  # a line break at its end only adds blank lines
+    if any((match[1] or match[3]) in {"time", "start"} for match in VARIABLE.finditer(text)):
         return text
     if _BARE_REQUEST.search(text):
         return template_of(_BARE_REQUEST.sub("$request_method $request_uri $server_protocol", text))
-    used: dict[str, str] = {}  # the best variable for each field
-    for variable, meaning in meanings.items():
-        if variable in variables:
-            used.setdefault(meaning.partition(":")[0], variable)
+    used = variables_in(text)
 
     def replacement(match: re.Match[str]) -> str:
         variable = match[1] or match[3]
         name, colon, length = meanings.get(variable, "any").partition(":")
-        if name != "_" and used.get(name) != variable:
+        if name != "_" and used.get(Field.parse(name).name) != f"${variable}":
             name = "list" if variable.startswith("upstream_") or variable.endswith("forwarded_for") else "any"
         return f"${{{name}{colon}{length}}}"
 

@@ -1,21 +1,28 @@
 """Cuts lines into their fields: text by a template with $fields, and JSON by its keys."""
 
+import json
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
-from controller.fleet.logs.spans import COLON, COMMA, QUOTE, SPACE, WORD, Flags, Indices, Spans, key_code
+from controller.fleet.logs.spans import COLON, COMMA, QUOTE, SPACE, WORD, Flags, Indices, Spans, Text, key_code
 
 VARIABLE = re.compile(r"\$(?:\{(\w+)(?::(\d+))?\}|(\w+))")
-LISTS = frozenset({"server", "server_status", "server_time", "list", "forwarded"})  # nginx has a value for each try
-FREE_TEXTS = frozenset({"any", "user"})  # these may contain the first character of what follows them
-FALSE_ENDS_MAX = 4
+# nginx has a value for each try in these.
+LISTS = frozenset({"server", "server_status", "server_time", "received_bytes", "list", "forwarded"})
+# These may contain the first character of what follows them.
+FREE_TEXTS = frozenset({"any", "user", "cookie", "captures", "request_id"})
+# A client may write anything into these.
+CLIENT_TEXTS = frozenset(
+    {"any", "list", "user", "cookie", "agent", "forwarded", "request_id", "host", "request", "path", "final_path"}
+)
 ROUNDS_MAX = 64  # values of a list, or characters that only seem to end a field
 STEPS_AHEAD = 5  # whose searches one window may serve
 
+_RECORD = re.compile(r'\{\s*"')
 _PADDED = (b" |", b" ;")
 _UNIT = re.compile(r"(.+)_([num]?s|days)")
 
@@ -78,12 +85,14 @@ class TextLayout:
         steps: the fields. A last one without a literal takes the rest of the line.
         prefix: what syslog or a container runtime writes before the line.
         is_table: fields may stand in quotes.
+        quotes: how many a line has, where a client's may be among them and the last field takes the rest of the line.
     """
 
     start: bytes
     steps: tuple[Step, ...]
     prefix: tuple[Step, ...] = ()
     is_table: bool = False
+    quotes: int | None = None
 
     @classmethod
     def parse(cls, template: str, *, is_table: bool = False) -> "TextLayout":
@@ -94,7 +103,7 @@ class TextLayout:
             step = Step(Field.parse(braced or name), literal.encode(), int(length or 0))
             if steps and not steps[-1].literal:  # nothing separates them, as in $uri$is_args$args
                 previous = steps.pop()
-                is_later = previous.field.name == "any" or step.field.name == "path"  # as in $host$request_uri
+                is_later = previous.field.name == "any" or step.field.name.endswith("path")  # as in $host$uri
                 step = Step(step.field if is_later else previous.field, step.literal)
             steps.append(step)
         return cls(start.encode(), tuple(steps), is_table=is_table)
@@ -105,20 +114,7 @@ class TextLayout:
         return [step.field for step in self.steps]
 
     def cut(self, lines: Spans) -> Cut:
-        """The fields of all lines."""
-        fits, pieces = self._cut(lines, 0)
-        for false_ends in range(1, FALSE_ENDS_MAX + 1) if Field("agent") in self.fields and pieces else ():
-            if not (rows := np.flatnonzero(~fits)).size:
-                break
-            fits[rows], others = self._cut(lines.take(rows), false_ends)
-            for index, other in enumerate(others):
-                spans = Spans(lines.text, pieces[index].spans.starts.copy(), pieces[index].spans.ends.copy())
-                spans.starts[rows], spans.ends[rows] = other.spans.starts, other.spans.ends
-                pieces[index] = other._replace(spans=spans)
-        return Cut(fits, pieces)
-
-    def _cut(self, lines: Spans, false_ends: int) -> Cut:
-        """`$agent` may have quotes that are not escaped; this many of them look like its end."""
+        """The fields of all lines. Each field ends at the first place that may be its end."""
         text, position, fits = lines.text, lines.starts, np.ones(len(lines), np.bool_)
         for step in self.prefix:
             position = self._advance(step, lines, self._end(step, lines, position), fits)
@@ -127,7 +123,7 @@ class TextLayout:
             position = np.minimum(position + len(self.start), lines.ends)
         pieces: list[Piece] = []
         for index, step in enumerate(self.steps):
-            if not np.count_nonzero(fits) and all(piece.field.name != "agent" for piece in pieces):
+            if not np.count_nonzero(fits):
                 return Cut(fits, [])
             if self.is_table or not step.literal or step.length_min:
                 fits &= position <= lines.ends
@@ -136,17 +132,17 @@ class TextLayout:
             else:
                 searches = sum(own.literal[:1] == step.literal[:1] for own in self.steps[index : index + STEPS_AHEAD])
                 end = self._end(step, lines, position, searches)
-                for _ in range(false_ends if step.field.name == "agent" else 0):
-                    end = self._end(step, lines, np.minimum(end + 1, lines.ends))
                 spans = Spans(text, position, end)
             pieces.append(Piece(step.field, spans, "" if pieces else self.start.decode(), step.literal.decode()))
             position = self._advance(step, lines, end, fits)
+        if self.quotes is not None:
+            fits &= text.count(lines.starts, lines.ends, b'"') == self.quotes
         return Cut(fits & (position == lines.ends), pieces)
 
     def _advance(self, step: Step, lines: Spans, ends: Indices, fits: Flags) -> Indices:
         """The position after the step's literal. Where that is missing, it is beyond the line, or `fits` is cleared."""
         position = ends + len(step.literal)
-        is_compared = step.is_free and not self.is_table and step.field.name != "agent"  # by the search
+        is_compared = step.is_free and not self.is_table  # by the search
         if len(step.literal) > 1 and not is_compared:
             fits &= lines.text.has(ends, step.literal, known=0 if self.is_table else 1)
         return np.minimum(position, lines.ends + 1) if len(step.literal) > WORD else position
@@ -155,7 +151,7 @@ class TextLayout:
     def _end(step: Step, lines: Spans, starts: Indices, searches: int = 1) -> Indices:
         """Where the step's literal begins. So many `searches` for its first byte follow each other, with this one."""
         text, name = lines.text, step.field.name
-        if not step.literal and name == "any":
+        if not step.literal and name in {"any", "request_id"}:
             return lines.ends
         wanted = step.literal[:1] or b" "  # a last field is one word, so that a line with more fields does not fit
         if step.length_min:
@@ -183,7 +179,7 @@ class TextLayout:
             skipped = 1 + 2 * (is_list & text.has(ends[rows], b" : "))
             ends[rows] = text.search(ends[rows] + skipped, lines.ends[rows], wanted)
             rows = rows[goes_on(ends[rows])]
-        if not is_list and name != "agent":  # the search for the end of an agent may go on from there
+        if not is_list:
             ends[rows] = lines.ends[rows]
         return ends
 
@@ -207,10 +203,17 @@ def _cell(step: Step, lines: Spans, starts: Indices) -> tuple[Spans, Indices]:
 
 
 class Key(NamedTuple):
-    """A key of JSON at any depth; `occurrence` counts from 0 where several objects of a record have it."""
+    """A key of JSON at any depth.
+
+    Attributes:
+        name: without those of the objects around it.
+        occurrence: counts from 0 where several objects of a record have it.
+        within: for a key that few records have, the key of its object; "" at the top. None for any other key.
+    """
 
     name: str
     occurrence: int = 0
+    within: str | None = None
 
     @property
     def literal(self) -> bytes:
@@ -234,11 +237,73 @@ class JsonLayout:
         fits = lines.text.at(lines.ends - 1) == ord("}")
         if not fits.any():
             return Cut(fits, [])
-        values = _values([key for _, key in self.keys], lines)
-        pieces = [Piece(field, values[key], f', "{key.name}": "', '"') for field, key in self.keys]
-        pieces[0] = pieces[0]._replace(before="{" + pieces[0].before.removeprefix(", "))
-        pieces[-1] = pieces[-1]._replace(after='", …}')
-        return Cut(fits, pieces)
+        values = _values([key for _, key in self.keys if key.within is None], lines)
+        for _, key in self.keys:
+            if key.within is not None and key.literal in lines.text.data:
+                starts = _key_starts(Key(key.within), lines) if key.within else lines.starts
+                values[key] = _value_after(key, lines.text.search(starts, lines.ends, key.literal), lines)
+        return Cut(fits, _as_record([(field, key.name, values[key]) for field, key in self.keys if key in values]))
+
+
+@dataclass(frozen=True, slots=True)
+class RecordLayout:
+    """Lines that end with an object of JSON in which clients name keys, so that only a whole path finds a value.
+
+    Python parses each record, which is several times as slow as `JsonLayout`. A path has dots between its keys. One
+    such as `tries[].ip:port` gives these keys of each entry of a list, in the form of nginx' lists.
+    """
+
+    paths: tuple[tuple[Field, str], ...]
+
+    @property
+    def fields(self) -> list[Field]:
+        """In the order in which they are shown."""
+        return [field for field, _ in self.paths]
+
+    def cut(self, lines: Spans) -> Cut:
+        """The fields of all lines, in a text of their own."""
+        records = [record_in(line) if line.endswith("}") else {} for line in lines.strings()]
+        values = [_value_at(record, path).encode(errors="replace") for record in records for _, path in self.paths]
+        text = Text(b"\n".join(value.replace(b"\n", b" ") for value in values), b"\n")
+        cells = text.lines()
+        named = [
+            (field, path, cells.take(np.arange(index, len(values), len(self.paths))))
+            for index, (field, path) in enumerate(self.paths)
+        ]
+        return Cut(np.array(list(map(bool, records)), np.bool_), _as_record(named))
+
+
+def record_in(line: str) -> dict[str, Any]:
+    """The object of JSON at the end of a line, with numbers as they are written; empty if there is none."""
+    start = match.start() if (match := _RECORD.search(line)) else 0
+    try:
+        record: dict[str, Any] = json.loads(
+            line[line.index("{", start) :], parse_float=str, parse_int=str, strict=False
+        )
+    except (ValueError, RecursionError):
+        return {}
+    return record
+
+
+def _value_at(record: object, path: str) -> str:
+    """The text at a path of a `RecordLayout`; "" if there is none."""
+    if not isinstance(record, dict):
+        return ""
+    if isinstance(value := record.get(path), str):
+        return value
+    name, is_list, keys = path.partition("[].")
+    if is_list and isinstance(entries := record.get(name), list):
+        return ", ".join(":".join(_value_at(entry, key) for key in keys.split(":")) for entry in entries)
+    name, _, rest = path.partition(".")
+    return _value_at(record.get(name), rest) if rest else ""
+
+
+def _as_record(values: list[tuple[Field, str, Spans]]) -> list[Piece]:
+    """Fields with the names of their keys, as pieces that are shown like a record."""
+    pieces = [Piece(field, spans, f', "{name}": "', '"') for field, name, spans in values]
+    pieces[0] = pieces[0]._replace(before="{" + pieces[0].before.removeprefix(", "))
+    pieces[-1] = pieces[-1]._replace(after='", …}')
+    return pieces
 
 
 def _values(keys: list[Key], lines: Spans) -> dict[Key, Spans]:
@@ -315,7 +380,7 @@ def _value_after(key: Key, key_starts: Indices, lines: Spans) -> Spans:
     return Spans(text, starts, ends)
 
 
-Layout = TextLayout | JsonLayout
+Layout = TextLayout | JsonLayout | RecordLayout
 
 
 def by_name(pieces: Iterable[Piece]) -> dict[str, Piece]:

@@ -19,12 +19,24 @@ HIDDEN = "*"
 NAME_MAX, LINE_MAX = 120, 400  # characters
 
 _NAMES = frozenset({"service", "alternative", "server"})
+_NUMBERS = (
+    "retries",
+    "retries_elsewhere",
+    "attempts",
+    "sent_bytes",
+    "request_bytes",
+    "received_bytes",
+    "announced_bytes",
+    "_",
+)
 _SHOWN = {  # if their values look like that
     **dict.fromkeys(("time", "start", "status", "flags", "event"), re.compile(r".*")),
     **dict.fromkeys(
-        ("server_status", "server_time", "total_time"), re.compile(r"(?:[-+, :]|\d+(?:\.\d+)?+(?!\.)|[nuµm]?s)*+")
+        ("server_status", "server_time", "try_time", "total_time"),
+        re.compile(r"(?:[-+, :]|\d+(?:\.\d+)?+(?!\.)|[nuµm]?s)*+"),
     ),
-    **dict.fromkeys(("retries", "retries_elsewhere", "_"), re.compile(r"[-+\d/]{1,24}|\d+\.\d+")),
+    **dict.fromkeys(_NUMBERS, re.compile(r"[-+\d/]{1,24}|\d+\.\d+")),
+    **dict.fromkeys(("grpc_status", "grpc_trailer"), re.compile(r"\d{1,2}|[A-Za-z_]{2,20}")),
 }
 _HARMLESS = re.compile(TABLE["words"]["harmless"])
 _STAMP = (
@@ -33,7 +45,7 @@ _STAMP = (
     r"|(?:Jan|Feb|Ma[ry]|Apr|Ju[nl]|Aug|Sep|Oct|Nov|Dec) +\d\d? \d\d:\d\d:\d\d"
 )
 _TOKEN = re.compile(rf"(?P<stamp>{_STAMP})|(?P<query>\?[^\s\"]*)|(?P<word>(?:[\w%+@~$!]|[.:-]++(?=\w))++)")
-_URL = re.compile(r"://(?!unix:)(?:[^/@]*@)?([^/?]*).*")  # only its host and port are a name
+_URL = re.compile(r"://(?!unix:|connect_originate/)(?:[^/@]*@)?([^/?]*).*")  # only its host and port are a name
 _UNIX_TIME = re.compile(r"(\d{10})(?:\d{3})*(?:\.\d+)?")  # in seconds, or in a smaller unit
 _SMALL_NUMBER = re.compile(r"[:+-]?\d{1,3}(?:\.\d{1,6})?")
 _PROSE = re.compile(r"(?:[A-Za-z]{1,12}[,.:;!]? +|\d{1,6} +)*+(?:[A-Za-z]{1,12}|\d{1,6})?[.!]? *")
@@ -78,6 +90,8 @@ class MaskedLines:
     """Keeps the text of lines that were cut, and in little memory where their fields are."""
 
     def __init__(self, lines: Spans, pieces: Sequence[Piece]) -> None:
+        if pieces[0].spans.text is not lines.text:  # the fields were copied out of records
+            lines = Spans(pieces[0].spans.text, pieces[0].spans.starts, pieces[-1].spans.ends)
         self._data, self._starts = lines.text.data, lines.starts
         self._fields = [(piece.field.name, piece.before, piece.after) for piece in pieces]
         # The low bits of a position are enough to find it within its line.
@@ -101,8 +115,8 @@ class MaskedLines:
 
 
 def _shown(name: str, value: str, route: Route) -> str:
-    if name in {"request", "path", "method"}:
-        return {"request": str(route), "path": route.path, "method": route.method}[name] or "-"
+    if name in {"request", "path", "final_path", "method"}:
+        return {"request": str(route), "method": route.method}.get(name, route.path) or "-"
     if name in _NAMES:
         return _URL.sub(r"://\1", value)
     return value if value in {"", "-"} or (name in _SHOWN and _SHOWN[name].fullmatch(value)) else HIDDEN

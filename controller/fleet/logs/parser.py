@@ -2,22 +2,23 @@
 
 import re
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import compress
 
 import numpy as np
 
-from controller.fleet.logs import recognition
+from controller.fleet.logs import odd_lines, recognition
 from controller.fleet.logs.formats import TABLE, LogOptions, Recognised, format_problem
 from controller.fleet.logs.layouts import Field, JsonLayout
 from controller.fleet.logs.masking import MaskedLines, masked_text, printable
-from controller.fleet.logs.requests import COLUMNS, LineCounts, Names, Requests, UnreadLine
+from controller.fleet.logs.requests import COLUMNS, LineCounts, Names, Outcome, Requests, UnreadLine
 from controller.fleet.logs.routes import Routes
-from controller.fleet.logs.rows import Columns, LineReader, Numbering
+from controller.fleet.logs.rows import LineReader, Numbering
 from controller.fleet.logs.servers import SERVERS_MAX, SERVICES_MAX, Places
 from controller.fleet.logs.spans import Indices, Spans, Text, keys_from
 from controller.fleet.logs.streams import Stream
+from controller.fleet.logs.tries import Columns
 from metrics.errors import BadDataError
 
 __all__ = ["LogOptions", "LogParser"]
@@ -28,6 +29,7 @@ SAMPLE_BYTES_MAX = 20_000  # of such a line
 ATTEMPTS_MAX = 12  # to recognise a format, in one block
 UNREAD_PER_ATTEMPT = 500
 GUESS_LINES_MIN = 3  # of an unknown format beside a known one; a single line is rather a damaged one
+CHANGED_LINES = 50  # unread ones in a row, which show that a format with servers has been replaced
 KEY_BYTES = 4096  # of the beginning of a log
 NOTE_MAX = 600  # characters
 HEADER_WITHIN = 10  # lines
@@ -35,6 +37,8 @@ UNREAD_SAMPLES_MAX, NOTES_MAX, SHAPES_MAX = 5, 20, 2000
 
 _IGNORED = re.compile("|".join(f"(?:{pattern})" for pattern in TABLE["lines"]["ignored"]))
 _HAS_ADDRESS = re.compile(r"(?<!//)\b(?:\d+\.){3}\d+:\d|\]:\d|unix:/|://[\w.-]+:\d++(?!/)")
+_MAY_BE_REQUEST = re.compile(r"HTTP/|\b(?:GET|POST)\b|^(?=.*(?:\d:\d\d:\d\d|\d{10})).*(?<![\w.])[1-5]\d\d(?![\w.])")
+_SETTING = re.compile(r'\s|[]{}[-]|"?[\w.-]+"?(?::(?: |$)| ?=)|NGINX Ingress')
 _HAS_TIME = re.compile(r"\d:\d\d|\d{10}|\{")
 
 
@@ -45,6 +49,10 @@ class _Source:
     table: LineReader | None = None
     header: str = ""
     first_lines: list[str] = field(default_factory=list)  # among which a header may be
+    has_servers: bool = False  # in some line that was read
+    unread_in_a_row: int = 0  # at its end
+    message_end: int = -1  # the number of the line after the latest message of a program
+    first_request: int | None = None  # the number of its line
 
 
 class LogParser:
@@ -102,8 +110,14 @@ class LogParser:
         self._improve_readers(block)
         for reader in filter(None, (source.table, *self._readers)):
             block.read_with(reader)
-        if block.left.size:
-            self._read_others(block, source, name)
+        for reader in self._readers:
+            block.read_with(reader, is_odd=True)
+        texts = self._read_others(block, source) if block.left.size else {}
+        if source.first_request is None and block.last_read >= 0:
+            source.first_request = source.lines + block.first_read
+        self._count_left(texts, block, source, name)
+        source.has_servers |= block.has_servers
+        source.unread_in_a_row = block.unread_at_end(source.unread_in_a_row)
         if block.has_too_many:
             self.note(f"lines with more than {SERVERS_MAX:,} servers or {SERVICES_MAX:,} services are not read")
         # A layout without a request is a last resort, which would also take the lines that a better one can read.
@@ -111,6 +125,15 @@ class LogParser:
         self._readers = sorted(self._readers, key=lambda own: -own.lines_read)[:READERS_MAX]
         source.lines += len(block.lines)
         return block.requests(self.names)
+
+    def _may_guess(self, block: "_Block", source: _Source) -> bool:
+        """A known format is never guessed anew, or a client could have its own text read as the server."""
+        if self._options.format:
+            return False
+        return (
+            not (source.has_servers or block.has_servers)
+            or block.unread_at_end(source.unread_in_a_row) >= CHANGED_LINES
+        )
 
     def _reader(self, recognised: Recognised) -> LineReader:
         for note in recognised.notes:
@@ -160,12 +183,13 @@ class LogParser:
         self._failed_guesses += 1
         return None
 
-    def _read_others(self, block: "_Block", source: _Source, name: str) -> None:
-        """Recognise the formats of the lines that no reader has taken, and count those that remain."""
+    def _read_others(self, block: "_Block", source: _Source) -> dict[int, str]:
+        """Recognise the formats of the lines that no reader has taken; returns those that remain, by their indices."""
         if source.table is None and not self._readers and not self._unknown_shapes:  # saves decoding all lines
-            line = block.lines.raw(block.left[0])[:SAMPLE_BYTES_MAX].decode(errors="replace")
+            sample = recognition.sample_of(block.lines.take(block.left), SAMPLE_LINES)
+            line = recognition.typical_first([own[:SAMPLE_BYTES_MAX] for own in sample])[0]
             if not _IGNORED.search(line):
-                self._try_to_recognise(line, block)
+                self._try_to_recognise(line, block, source)
         texts = dict(zip(block.left.tolist(), block.lines.take(block.left).strings(), strict=True))
         examined: set[str] = set()
         for index in list(texts) if source.table is None else ():
@@ -177,15 +201,23 @@ class LogParser:
             if shape in examined or self._unknown_shapes.get(shape, 0) > 2 * GUESS_LINES_MIN or _IGNORED.search(line):
                 continue
             examined.add(shape)
-            if self._try_to_recognise(line, block):
+            if self._try_to_recognise(line, block, source):
                 texts = {own: texts[own] for own in block.left.tolist()}
             else:
                 self._failed_attempts += 1
                 if len(self._unknown_shapes) >= SHAPES_MAX:
                     self._unknown_shapes.clear()
                 self._unknown_shapes[shape] = self._unknown_shapes.get(shape, 0) + 1
+        return texts
+
+    def _count_left(self, texts: Mapping[int, str], block: "_Block", source: _Source, name: str) -> None:
+        """Count these lines of a block, by their indices, as ignored or unread."""
         for index, line in texts.items():
-            if line == source.header or _IGNORED.search(line[:SAMPLE_BYTES_MAX]):
+            if line == source.header or _is_message(line[:SAMPLE_BYTES_MAX], source.lines + index, source):
+                self.counts.ignored += 1
+                continue
+            if any(odd_lines.is_cut_off(reader.layout, block.lines.raw(index)) for reader in self._readers):
+                self.note("lines that were cut off after a long text of their client are left out")
                 self.counts.ignored += 1
                 continue
             self.counts.unread += 1
@@ -199,11 +231,12 @@ class LogParser:
         """An attempt takes milliseconds, so a stream of ever new unknown lines gets only one now and then."""
         return 4 * ATTEMPTS_MAX + GUESS_LINES_MIN * self._sources_seen + self.counts.unread / UNREAD_PER_ATTEMPT
 
-    def _try_to_recognise(self, line: str, block: "_Block") -> bool:
+    def _try_to_recognise(self, line: str, block: "_Block", source: _Source) -> bool:
         """Whether a new reader for this line has read any."""
         others = recognition.sample_of(block.lines.take(block.left), SAMPLE_LINES)
         lines = [line, *(own for own in others if own != line and len(own) < SAMPLE_BYTES_MAX), *self._recent_unread]
-        recognised = recognition.recognise(lines, self._options, GUESS_LINES_MIN if self.counts.read else 1)
+        alike_min = (GUESS_LINES_MIN if self.counts.read else 1) if self._may_guess(block, source) else 0
+        recognised = recognition.recognise(lines, self._options, alike_min)
         if recognised is None or any(own.layout == recognised.layout for own in self._readers):
             return False
         is_poorer = (
@@ -213,9 +246,20 @@ class LogParser:
             return False
         left = len(block.left)
         block.read_with(reader := self._reader(recognised))
+        block.read_with(reader, is_odd=True)
         if len(block.left) < left:
             self._readers.append(reader)
         return len(block.left) < left
+
+
+def _is_message(line: str, number: int, source: _Source) -> bool:
+    """Whether a line is a program's message: a known one, the settings that follow it, or any text at its start."""
+    is_at_start = source.first_request is not None and number < source.first_request
+    goes_on = number == source.message_end and _SETTING.match(line)
+    if _IGNORED.search(line) or ((is_at_start or goes_on) and not _MAY_BE_REQUEST.search(line)):
+        source.message_end = number + 1
+        return True
+    return False
 
 
 def _has_route(reader: LineReader) -> bool:
@@ -229,16 +273,23 @@ class _Block:
         self.lines = lines
         self.left = np.flatnonzero(lines.lengths)
         self.has_too_many = False
+        self.has_servers = False
+        self.first_read = len(lines)
+        self.last_read = -1
         self._counts = counts
         self._columns: list[Columns] = []
         self._pieces: list[tuple[Indices, MaskedLines]] = []  # of the lines that each reader was given
 
-    def read_with(self, reader: LineReader) -> None:
+    def unread_at_end(self, before: int) -> int:
+        """The lines after the last one that was read; with those `before` the block if it has no such line."""
+        return int(np.count_nonzero(self.left > self.last_read)) + (before if self.last_read < 0 else 0)
+
+    def read_with(self, reader: LineReader, *, is_odd: bool = False) -> None:
         if not self.left.size:
             return
         given, counts = self.left, self._counts
         lines = self.lines if len(given) == len(self.lines) else self.lines.take(given)
-        rows = reader.read(lines)
+        rows = reader.read_odd(lines) if is_odd else reader.read(lines)
         self.left = given[rows.is_unread]
         if not rows.columns:
             return
@@ -246,6 +297,11 @@ class _Block:
         reader.lines_read += read
         counts.formats[reader.format] = counts.formats.get(reader.format, 0) + read
         counts.read += read
+        counts.unknown += int(np.count_nonzero(rows.columns["outcome"] == Outcome.UNKNOWN.value))
+        self.has_servers |= reader.format.names_servers
+        taken = given[~rows.is_unread]
+        self.first_read = min(self.first_read, int(taken[0]))
+        self.last_read = max(self.last_read, int(taken[-1]))
         counts.ignored += rows.ignored
         counts.duplicates += rows.duplicates
         counts.unread += rows.too_many

@@ -1,21 +1,38 @@
 """Recognises how some lines are to be read: by the table of formats, else by their own names and values."""
 
 import csv
-import json
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
-from itertools import pairwise
-from typing import Any
+from itertools import pairwise, product
+from typing import Any, NamedTuple
 
 import numpy as np
 
-from controller.fleet.logs import columns
+from controller.fleet.logs import columns, odd_lines
 from controller.fleet.logs.columns import Meanings
-from controller.fleet.logs.formats import TABLE, TEMPLATE_MAX, Dialect, LogOptions, Recognised, template_of
-from controller.fleet.logs.layouts import Field, JsonLayout, Key, Step, TextLayout
+from controller.fleet.logs.formats import (
+    TABLE,
+    TEMPLATE_MAX,
+    Dialect,
+    LogOptions,
+    Recognised,
+    template_of,
+    variables_in,
+)
+from controller.fleet.logs.layouts import (
+    CLIENT_TEXTS,
+    Field,
+    JsonLayout,
+    Key,
+    Layout,
+    RecordLayout,
+    Step,
+    TextLayout,
+    record_in,
+)
 from controller.fleet.logs.spans import Spans, Text
 from controller.fleet.logs.values import Times, without_thousands
 
@@ -34,7 +51,8 @@ _WORD = re.compile(
 )
 _CELL = re.compile(r"""( *(?:([A-Za-z_][\w.-]*)(?:=|:(?!//|\d+$)|:(?=\d{1,3}$)) ?)?["\[]?)(.*?)(["\]]? *)""")
 _COMMA = re.compile(r',(?=(?:[^"]*+"[^"]*+")*+[^"]*+$)(?! )')  # outside quotes and nginx' lists
-_RECORD = re.compile(r'\{\s*"')
+_CLIENT_KEYS = re.compile(TABLE["words"]["client_keys"], re.IGNORECASE)
+_W3C_HEADER = "#Fields:"
 
 _STATUS = re.compile(r"(?<![\w.])[1-5]\d\d(?![\w.])")
 
@@ -43,26 +61,30 @@ _Word = tuple[str, str, str, str]  # the text before a value, the key in that te
 _layout_of = lru_cache(256)(TextLayout.parse)
 
 
+class _Template(NamedTuple):
+    dialect: Dialect
+    text: str
+    sources: Mapping[str, str]  # as in `Recognised`
+
+
 def recognise(lines: Sequence[str], options: LogOptions, alike_min: int) -> Recognised | None:
     """How to read the first of these lines; the others show what varies.
 
     An unknown format of text is guessed if at least `alike_min` lines have it; 0 forbids that.
     """
     starts = _prefixes(lines[0])
-    for _, prefix in starts:
-        if recognised := _by_template(lines, prefix, options, _own_templates(options)):
-            return recognised
+    prefixes = [prefix for _, prefix in starts]
+    if recognised := _by_templates(lines, prefixes, options, _own_templates(options)):
+        return recognised
     if lines[0].endswith("}") and record_in(lines[0]):
         return _by_keys(lines, options)
-    known = [(dialect, line) for dialect in _allowed(options) for line in dialect.lines]
-    for _, prefix in starts:
-        if recognised := _by_template(lines, prefix, options, known):
-            return recognised
+    known = [_Template(dialect, line, {}) for dialect in _allowed(options) for line in dialect.lines]
+    if recognised := _by_templates(lines, prefixes, options, known):
+        return recognised
     # Behind any other words. Not for a format without a server, since one of the words may be that.
-    known = [(dialect, line) for dialect, line in known if "$server" in line]
-    for words in range(1, min(PREFIX_WORDS_MAX, lines[0].count(" ")) + 1):
-        if recognised := _by_template(lines, (Step(Field("_"), b" "),) * words, options, known):
-            return recognised
+    prefixes = [(Step(Field("_"), b" "),) * words for words in range(1, min(PREFIX_WORDS_MAX, lines[0].count(" ")) + 1)]
+    if recognised := _by_templates(lines, prefixes, options, [own for own in known if "$server" in own.text]):
+        return recognised
     for length, prefix in starts if alike_min and _STATUS.search(lines[0]) else ():
         bare = [line[own[0] :] for line in lines for own in _prefixes(line) if len(own[1]) == len(prefix)]
         if length < len(lines[0]) and (recognised := _by_words(bare, prefix, options, alike_min)):
@@ -70,13 +92,25 @@ def recognise(lines: Sequence[str], options: LogOptions, alike_min: int) -> Reco
     return None
 
 
+def typical_first(lines: Sequence[str]) -> list[str]:
+    """These lines, the most usual structure first. A client can change that of its own lines only."""
+
+    def structure(line: str) -> tuple[int, ...]:
+        bare = re.sub(r'"[^"]*"', "", line)
+        return () if line.endswith("}") else (line.count('"'), *map(bare.count, " [|\t"))
+
+    structures = list(map(structure, lines))
+    counts = Counter(structures)
+    return [line for _, line in sorted(zip(structures, lines, strict=True), key=lambda pair: -counts[pair[0]])]
+
+
 def _allowed(options: LogOptions) -> list[Dialect]:
     return [options.dialects[options.format]] if options.format in options.dialects else list(options.dialects.values())
 
 
-def _own_templates(options: LogOptions) -> list[tuple[Dialect, str]]:
-    texts = [options.format] if "$" in options.format else []
-    return [(options.dialects["nginx"], template_of(text)) for text in (*texts, *options.nginx_formats)]
+def _own_templates(options: LogOptions) -> list[_Template]:
+    texts = [*([options.format] if "$" in options.format else []), *options.nginx_formats]
+    return [_Template(options.dialects["nginx"], template_of(text), variables_in(text)) for text in texts]
 
 
 def _prefixes(line: str) -> list[tuple[int, tuple[Step, ...]]]:
@@ -103,31 +137,38 @@ def spans_of(lines: Sequence[str]) -> Spans:
     return Text("\n".join(lines).encode(errors="replace"), b"\n").lines()
 
 
-def _by_template(
-    lines: Sequence[str], prefix: tuple[Step, ...], options: LogOptions, templates: Sequence[tuple[Dialect, str]]
+def _by_templates(
+    lines: Sequence[str], prefixes: Sequence[tuple[Step, ...]], options: LogOptions, templates: Sequence[_Template]
 ) -> Recognised | None:
-    times, first = Times(options.timezone), spans_of(lines[:1])
-    for dialect, template in templates:
-        if not _has_literals(lines[0], _layout_of(template)):  # far quicker than cutting one line
-            continue
-        layout = replace(_layout_of(template), prefix=prefix)
+    """The first template that fits the first line as it stands, else the first that fits it as an odd line."""
+    times = Times(options.timezone)
+    first = spans_of(lines[:1])
+    # This is far quicker than cutting one line.
+    templates = [template for template in templates if _has_literals(lines[0], _layout_of(template.text))]
+    # An odd line may hide behind any words, but trying them all would take long.
+    ways = [*product([TextLayout.cut], prefixes), *product([odd_lines.cut], prefixes if () in prefixes else ())]
+    for (cut_lines, prefix), template in product(ways, templates):
+        layout = replace(_layout_of(template.text), prefix=prefix)
         names = {field.name for field in layout.fields}
-        if (
-            names.isdisjoint({"status", "server"})
-            or names.isdisjoint({"time", "start"})
-            or not (own_cut := layout.cut(first)).fits[0]
-        ):
+        if names.isdisjoint({"status", "server"}) or names.isdisjoint({"time", "start"}):
+            continue
+        if "agent" in names and layout.steps[-1] == Step(Field("any"), b""):
+            layout = replace(layout, quotes=lines[0].count('"'))
+        if not (own_cut := cut_lines(layout, first)).fits[0]:
             continue
         if not any(
             own.field.name in {"time", "start"} and times.time(own.spans.strings()[0]) > 0 for own in own_cut.pieces
         ):
             continue
-        cut = layout.cut(spans_of(lines))
-        checked = (piece for piece in cut.pieces if piece.field.name not in {"_", "any", "list", "request"})
+        cut = cut_lines(layout, spans_of(lines))
+        # What clients write says nothing about the format. Without a server, though, such a field may be that.
+        unchecked = {"_", *CLIENT_TEXTS} - (set() if "server" in names else {"forwarded"})
+        checked = (piece for piece in cut.pieces if piece.field.name not in unchecked)
         samples = [(piece.field.name, piece.spans.take(cut.fits).strings()) for piece in checked]
         if all(columns.fits(name, values, times) for name, values in samples):
             has_status = not names.isdisjoint({"status", "server_status"})
-            return Recognised(dialect, layout, () if has_status else ("the log has no $status, so it shows no errors",))
+            notes = () if has_status else ("the log has no $status, so it shows no errors",)
+            return Recognised(template.dialect, layout, notes, sources=template.sources)
     return None
 
 
@@ -143,29 +184,46 @@ def _has_literals(line: str, layout: TextLayout) -> bool:
 def _by_keys(lines: Sequence[str], options: LogOptions) -> Recognised | None:
     samples: dict[str, list[str]] = defaultdict(list)
     keys: dict[str, Key] = {}
+    has_client_keys = False
     for line in lines:
         seen: Counter[str] = Counter()
         for path, name, value in _leaves(record_in(line)):
-            if value is not None and (path in samples or len(samples) < COLUMNS_MAX):
+            is_clients = _CLIENT_KEYS.fullmatch(path) and name.lower() != "x-forwarded-for"
+            has_client_keys |= value is None and bool(_CLIENT_KEYS.fullmatch(f"{path}."))
+            if value is not None and not is_clients and (path in samples or len(samples) < COLUMNS_MAX):
                 samples[path].append(value)
                 keys.setdefault(path, Key(name, seen[name]))
             seen[name] += 1
     meanings = Meanings(dict(samples), options)
-    dialect = next((own for own in _allowed(options) if own.sign and samples.keys() >= set(own.sign)), None)
-    for name, paths in dialect.keys.items() if dialect else ():
-        path = next((own for own in paths if own in samples), paths[0])
-        if path in samples or name not in {"start", "time"}:
-            keys.setdefault(path, Key(path.rpartition(".")[2]))
-            meanings.assign(path, Field.parse(name))
-    if dialect is None or "server" not in dialect.keys or not {"time", "start"} & meanings.columns.keys():
+    dialect = _signed_dialect(samples, meanings, options)
+    if dialect is None or "server" not in {*dialect.keys, *dialect.optional_keys} or not meanings.has_time:
         meanings.by_names()
     if dialect is None:
         meanings.complete_by_values()
-    if not (meanings.is_of_requests() if dialect is None else {"time", "start"} & meanings.columns.keys()):
+    if not (meanings.is_of_requests() if dialect is None else meanings.has_time):
         return None
+    layout: Layout = RecordLayout(tuple((field, path) for path, field in meanings.fields.items()))
+    if not (dialect.has_client_keys if dialect else has_client_keys):
+        named = [(field, keys.get(path, Key(path.rpartition(".")[2]))) for path, field in meanings.fields.items()]
+        for name, path in dialect.rare_keys.items() if dialect else ():
+            within, _, key = path.rpartition(".")
+            named += [] if name in meanings.columns else [(Field(name), Key(key, within=within))]
+        layout = JsonLayout(tuple(named))
     dialect = dialect or _dialect_of_table(samples, meanings, options)
-    layout = JsonLayout(tuple((field, keys[path]) for path, field in meanings.fields.items()))
-    return Recognised(dialect, layout, tuple(meanings.notes))
+    return Recognised(dialect, layout, tuple(meanings.notes), sources=meanings.sources())
+
+
+def _signed_dialect(samples: columns.Samples, meanings: Meanings, options: LogOptions) -> Dialect | None:
+    """The format that these keys or columns are the sign of, if any; its fields are assigned."""
+    dialect = next((own for own in _allowed(options) if own.sign and samples.keys() >= set(own.sign)), None)
+    if dialect is None:
+        return None
+    meanings.by_options()
+    for name, paths in {**dialect.keys, **dialect.optional_keys}.items():
+        path = next((own for own in paths if own in samples), paths[0])
+        if path in samples or (name in dialect.keys and name not in {"start", "time"}):
+            meanings.assign(path, Field.parse(name))
+    return dialect
 
 
 def _dialect_of_table(samples: columns.Samples, meanings: Meanings, options: LogOptions) -> Dialect:
@@ -173,18 +231,6 @@ def _dialect_of_table(samples: columns.Samples, meanings: Meanings, options: Log
     if columns.has_nginx_names(samples):
         return options.dialects["nginx"]
     return replace(options.dialects["table"], has_lists=meanings.has_addresses())
-
-
-def record_in(line: str) -> dict[str, Any]:
-    """The object of JSON at the end of a line, with numbers as they are written; empty if there is none."""
-    start = match.start() if (match := _RECORD.search(line)) else 0
-    try:
-        record: dict[str, Any] = json.loads(
-            line[line.index("{", start) :], parse_float=str, parse_int=str, strict=False
-        )
-    except (ValueError, RecursionError):
-        return {}
-    return record
 
 
 def _leaves(record: dict[str, Any], parent: str = "", depth: int = 1) -> Iterator[tuple[str, str, str | None]]:
@@ -219,6 +265,8 @@ def _by_words(lines: Sequence[str], prefix: tuple[Step, ...], options: LogOption
     meanings = Meanings(samples, replace(options, other_time=None))
     if separator == "\t" and "host" in samples and columns.fits("forwarded", samples["host"], Times(None)):
         meanings.assign("host", Field("client"))  # as LTSV calls it
+    for name in _referrer_and_agent(list(samples), first):
+        meanings.fields[name] = Field("any")
     meanings.by_names()
     meanings.by_values()
     if "status" not in meanings.columns or not meanings.is_of_requests():
@@ -237,7 +285,24 @@ def _by_words(lines: Sequence[str], prefix: tuple[Step, ...], options: LogOption
         for step in steps
     )
     note = f"the format is taken to be '{template}'; if that is wrong, name the nginx.conf with --as nginx=FILE"
-    return Recognised(options.dialects["nginx"], layout, (note, *meanings.notes), is_guessed=True)
+    return Recognised(
+        options.dialects["nginx"], layout, (note, *meanings.notes), is_guessed=True, sources=meanings.sources()
+    )
+
+
+def _referrer_and_agent(names: Sequence[str], words: Sequence[_Word]) -> Sequence[str]:
+    """The two columns that clients write, if a line goes on like the combined format after its request."""
+    for index in range(len(words) - 4):
+        request, status, size, *texts = words[index : index + 5]
+        are_quoted = all(before.endswith('"') and not key for before, key, _, _ in (request, *texts))
+        if (
+            are_quoted
+            and status[2].isdecimal()
+            and size[2].isdecimal()
+            and not any(columns.is_number(own[2]) for own in texts)
+        ):
+            return names[index + 3 : index + 5] if " " in request[2] and words[index - 1][3].startswith("]") else ()
+    return ()
 
 
 def _without_false_keys(rows: list[list[_Word]]) -> list[list[_Word]]:
@@ -283,6 +348,10 @@ def _words(line: str, separator: str) -> list[_Word]:
 def table_with(header: str, rows: Sequence[str], options: LogOptions) -> Recognised | None:
     """How to read the rows below this line, if it is the header of a table of requests."""
     separator = "," if options.header else max(",;\t|", key=header.count)
+    if header.startswith(_W3C_HEADER):
+        rows = [row for row in rows if not row.startswith("#")]
+        separator = "\t" if rows and "\t" in rows[0] else " "
+        header = separator.join(header.removeprefix(_W3C_HEADER).split())
     if not 2 <= header.count(separator) < COLUMNS_MAX or "{" in header:  # noqa: PLR2004 - time, server and status
         return None
     try:
@@ -307,6 +376,7 @@ def table_with(header: str, rows: Sequence[str], options: LogOptions) -> Recogni
     grouped = [name for name, values in samples.items() if columns.has_thousands(name, values)]
     samples |= {name: list(map(without_thousands, samples[name])) for name in grouped}
     meanings = Meanings(samples, options)
+    dialect = _signed_dialect(samples, meanings, options)
     meanings.by_names()
     meanings.complete_by_values()
     if not meanings.is_of_requests():
@@ -317,7 +387,8 @@ def table_with(header: str, rows: Sequence[str], options: LogOptions) -> Recogni
     steps[-1] = replace(steps[-1], literal=b"")
     with_thousands = frozenset(own for name, own in meanings.fields.items() if name in grouped and own.unit != "s")
     layout = TextLayout(b"", tuple(steps), is_table=True)
-    return Recognised(_dialect_of_table(samples, meanings, options), layout, tuple(meanings.notes), with_thousands)
+    dialect = dialect or _dialect_of_table(samples, meanings, options)
+    return Recognised(dialect, layout, tuple(meanings.notes), with_thousands, sources=meanings.sources())
 
 
 def sample_of(lines: Spans, size: int) -> list[str]:

@@ -6,13 +6,14 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.fleet.logs.requests import Route
+from controller.fleet.logs.requests import UNKNOWN_ROUTE, Route
 from controller.fleet.logs.spans import SPACE, ZERO, Cache, Indices, Spans, combined, hashes_of, packed
 
 ROUTES_MAX = 2000
 CHILDREN_MAX = 100  # different words after the same beginning of a path; further ones are taken for identifiers
 DEPTH_MAX = 6  # segments
 PATH_BYTES = 64  # that are looked at: one bit for each in a word
+MIXED_CASE_MIN, WORD_MIN, WORDS_SHARE = 16, 3, 0.7  # characters of a segment and of a word; share of the letters
 ANY = "*"
 OTHER = Route("", "(other)")
 METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE", "PROPFIND"})
@@ -21,11 +22,14 @@ Bits = NDArray[Any]  # for each path a number with a bit for each byte
 
 _WORD = re.compile(r"[A-Za-z_.][\w.-]{0,39}", re.ASCII)
 _TOKEN = re.compile(r"(?:\D*\d){3}|(?=.*\d)[a-fA-F\d-]{6,}$|(?:.*?[a-z\d][A-Z]){5}|.*[A-Za-z\d]{25}|(?=.*\d)\w{13}")
+_PART = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])|\d+")
+_SYLLABLES = re.compile(r"[^aeiouy]{0,3}(?:[aeiouy]{1,3}[^aeiouy]{0,4})++|(?:https?|html|xml|pdf|csv|sms|grpc)")
 _BEFORE_NAME = re.compile(
     r"u|~|(?:user|member|profile|account|customer|author|session|token|key|invite)s?(?:name)?|people|"
     r".*(?:reset|verify|confirm|unsubscribe|activate).*",
     re.IGNORECASE,
 )
+_NO_SEPARATORS = str.maketrans("", "", "._-")
 _ACTION = re.compile(r"me|new|list|search|settings|profile|register|(?:log|sign)[-_]?(?:in|out|up)", re.IGNORECASE)
 _FILE = re.compile(r".+(\.(?:js|css|png|jpe?g|gif|svg|ico|webp|woff2?|pdf|mp4|zip))")
 
@@ -56,8 +60,11 @@ class Routes:
 
     def _index(self, method: str, path: str) -> int:
         route = Route(method if method in METHODS else "", self._pattern(path))
-        if route not in self._indices and len(self._names) >= ROUTES_MAX - 1:
-            route = OTHER
+        is_full = len(self._names) - (UNKNOWN_ROUTE in self._indices) >= ROUTES_MAX - 1
+        return self.number_of(OTHER if is_full and route not in self._indices else route)
+
+    def number_of(self, route: Route) -> int:
+        """The index of a route."""
         if route not in self._indices:
             self._indices[route] = len(self._names)
             self._names.append(route)
@@ -78,7 +85,7 @@ class Routes:
 
     def _word(self, parent: str, segment: str) -> str:
         """The segment if it names a kind of request, else a wildcard."""
-        if _WORD.fullmatch(segment) and not _TOKEN.match(segment):
+        if _WORD.fullmatch(segment) and not _is_token(segment):
             if parent not in self._children and len(self._names) < ROUTES_MAX:
                 self._children[parent] = set()
             children = self._children.get(parent, set())
@@ -86,6 +93,17 @@ class Routes:
                 children.add(segment)
                 return segment
         return ANY + (file[1] if (file := _FILE.fullmatch(segment)) else "")
+
+
+def _is_token(segment: str) -> bool:
+    """Whether a segment looks random. A long one in both cases does, unless most of its letters form words."""
+    if _TOKEN.match(segment):
+        return True
+    if len(segment) < MIXED_CASE_MIN or segment.islower():
+        return False
+    words = [part for part in _PART.findall(segment) if len(part) >= WORD_MIN and _SYLLABLES.fullmatch(part.lower())]
+    in_words = sum(len(word) for word in words if segment.isupper() or not word.isupper() or len(word) == WORD_MIN)
+    return in_words < WORDS_SHARE * len(segment.translate(_NO_SEPARATORS))
 
 
 def _without_origin(targets: Spans) -> Spans:

@@ -21,6 +21,7 @@ PLACE = np.dtype([("service", np.int32), ("server", np.int32), ("kind", np.int64
 FIELDS = ("server", "service", "host", "own_service")
 
 _IGNORED = re.compile(TABLE["lines"]["ignored_services"])
+_HOST = re.compile(r"[\w.@-]+(:\d+)?")
 _GROUP = re.compile(r"(?!localhost$)[A-Za-z_][\w.-]*")
 
 
@@ -38,6 +39,7 @@ class Places:
     """Finds the service and the server of each row, and appends new ones to `names`.
 
     Where a log names no service, servers that answer for the same host form one, which is named after that host.
+    Clients choose the host, so a server that shares none with another one may still join a service later.
     """
 
     def __init__(self, names: Names, services: Mapping[str, str]) -> None:
@@ -46,6 +48,10 @@ class Places:
         self._servers: dict[Server, int] = {}
         self._service_of_server = dict(services)
         self._service_of_host: dict[str, str] = {}
+        self._has_named_service = np.zeros(SERVERS_MAX + 1, np.bool_)  # by number; the last is for NO_SERVER
+        self._named_servers: set[str] = set()  # those that a line has given a service
+        self._members: dict[str, set[str]] = {}  # the servers of each service that is named after a host
+        self._is_outdated = False  # a server has got another service than the caches have
         self._caches: dict[tuple[str, ...], Cache] = {}
         self._service("")
 
@@ -60,7 +66,15 @@ class Places:
         key = (dialect.name, *fields)
         if key not in self._caches:
             self._caches[key] = Cache(PLACE)
-        return self._caches[key].values(hashes, places)
+        found = self._caches[key].values(hashes, places)
+        if self._is_outdated:
+            self._caches.clear()
+            self._is_outdated = False
+        return found
+
+    def have_named_service(self, servers: NDArray[np.int32]) -> Flags:
+        """Whether some line has named the service of each of these servers."""
+        return self._has_named_service[servers]
 
     def _places(
         self, dialect: Dialect, rows: Sequence[tuple[str, ...]], may_be_group: Sequence[bool]
@@ -71,12 +85,14 @@ class Places:
             if kind == Kind.INBOUND:
                 service = own_service if own_service.startswith("outbound_") else ""  # noqa: PLW2901
             name, group = _plain(server, "server_names"), _plain(service, "service_names")
-            if is_suspect and _GROUP.fullmatch(name):
+            if _GROUP.fullmatch(name) and (is_suspect or (dialect.has_lists and name == group)):
                 name, group = "", group or name
             elif dialect.no_servers and re.fullmatch(dialect.no_servers, name):
                 name = ""
             if name and group and len(self._service_of_server) < SERVERS_MAX:
-                self._service_of_server.setdefault(name, group)
+                self._named_servers.add(name)
+                if name not in self._service_of_server:
+                    self._move(name, group)
             named.append((name, group, _plain(host, "service_names"), Kind.IGNORED if _IGNORED.match(group) else kind))
         self._group([(name, host) for name, group, host, _ in named if name and host and not group])
         return [
@@ -84,23 +100,49 @@ class Places:
             for name, group, host, kind in named
         ]
 
+    def _move(self, name: str, service: str) -> None:
+        """Give a server a service. If it has had lines under another one, it keeps its number."""
+        earlier = self._service_of_server.get(name, "")
+        self._service_of_server[name] = service
+        old = Server(self._services.get(earlier, -1), name)
+        if earlier == service or old not in self._servers or len(self._services) >= SERVICES_MAX:
+            return
+        if (new := Server(self._service(service), name)) not in self._servers:
+            self._servers[new] = self._servers.pop(old)
+            self._names.servers[self._servers[new]] = new
+            self._is_outdated = True
+
     def _group(self, pairs: Sequence[tuple[str, str]]) -> None:
         """Give a service to each new server, and to all that are linked with it by hosts."""
         links: dict[tuple[bool, str], list[tuple[bool, str]]] = {}
         for server, host in pairs:
             links.setdefault((False, host), []).append((True, server))
             links.setdefault((True, server), []).append((False, host))
-        known = {True: self._service_of_server, False: self._service_of_host}
+        sizes = {host: len(set(own)) for (is_server, host), own in links.items() if not is_server}
         while links:
             linked = [next(iter(links))]
             for member in linked:
                 linked += links.pop(member, ())  # it grows until all are reached
-            services = (known[is_server].get(name) for is_server, name in sorted(linked, reverse=True))
-            hosts = (name for is_server, name in linked if not is_server and re.match(r"[\w.@-]+(:\d+)?$", name))
-            service = next(filter(None, services), None) or next(hosts, "")
-            for is_server, name in linked:
-                if len(known[is_server]) < SERVERS_MAX:
-                    known[is_server].setdefault(name, service)
+            servers = [name for is_server, name in dict.fromkeys(linked) if is_server]
+            hosts = [name for is_server, name in dict.fromkeys(linked) if not is_server]
+            self._join(servers, sorted(hosts, key=lambda host: -sizes[host]))
+
+    def _join(self, servers: Sequence[str], hosts: Sequence[str]) -> None:
+        """Put linked servers and hosts into their largest known service, or name one after the first host."""
+        known = [*map(self._service_of_server.get, servers), *map(self._service_of_host.get, hosts)]
+        sizes = {name: len(self._members[name]) if name in self._members else SERVERS_MAX for name in known if name}
+        service = max(sizes, key=sizes.__getitem__, default="") or next(filter(_HOST.fullmatch, hosts), "")
+        is_by_host = bool(service) and (not sizes or service in self._members)
+        alone = {name: self._members[name].pop() for name, size in sizes.items() if size == 1 and name != service}
+        for server in [*alone.values(), *(name for name in servers if not self._service_of_server.get(name))]:
+            if len(self._service_of_server) < SERVERS_MAX:
+                self._move(server, service)
+                if is_by_host:
+                    self._members.setdefault(service, set()).add(server)
+        for host in hosts:
+            is_free = not self._service_of_host.get(host) or self._service_of_host[host] in alone
+            if is_free and len(self._service_of_host) < SERVERS_MAX:
+                self._service_of_host[host] = service
 
     def _place(self, name: str, service_name: str, kind: Kind) -> tuple[int, int, int]:
         if kind == Kind.IGNORED:
@@ -113,6 +155,10 @@ class Places:
                 return 0, NO_SERVER, Kind.TOO_MANY
             self._servers[server] = len(self._servers)
             self._names.servers.append(server)
+        if name in self._named_servers:
+            self._has_named_service[self._servers[server]] = True
+        if service_name in self._members:
+            self._names.hosts.add(server.service)
         return server.service, self._servers.get(server, NO_SERVER), kind
 
     def _service(self, name: str) -> int:

@@ -94,6 +94,14 @@ class Text:
         places = np.strings.find(self._string, literal, starts, ends)
         return np.minimum(places.view(np.uintp), ends.view(np.uintp)).view(np.intp)  # -1 becomes the largest number
 
+    def search_last(self, starts: Indices, ends: Indices, literal: bytes) -> Indices:
+        """The last place of a literal between each start and its end; -1 if there is none."""
+        return np.asarray(np.strings.rfind(self._string, literal, starts, ends))
+
+    def count(self, starts: Indices, ends: Indices, literal: bytes) -> Indices:
+        """How often a literal stands between each start and its end."""
+        return np.asarray(np.strings.count(self._string, literal, starts, ends))
+
     def find(self, starts: Indices, ends: Indices, wanted: bytes, searches: int = 1) -> Indices:
         """The first of any of the `wanted` bytes from each start; its end if there is none before that.
 

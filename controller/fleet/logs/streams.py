@@ -13,7 +13,7 @@ LINE_BYTES_MAX = 1 << 20
 TOO_LONG = b"a line is longer than the limit\n"  # stands for it, and is counted as unread
 
 _ENVELOPES: list[str] = TABLE["lines"]["envelopes"]
-_CRI = re.compile(rb"(\S+ (std(?:out|err))) ([PF])(?: |$)")
+_CRI = re.compile(rb'[^"]{0,250}?(\d{4}-\d\d-\d\dT\S+ (std(?:out|err))) ([PF])(?: |$)')
 _COLOUR = re.compile(rb"\x1b\[[\d;]{0,20}m")
 _DOCKER = b'{"log":'
 
@@ -45,7 +45,7 @@ class Stream:
         self._cut = data[end:] if end else self._cut + data
         if len(self._cut) > LINE_BYTES_MAX:
             parts, self._cut, self._is_skipping = [*parts, TOO_LONG], b"", True
-        if _CRI.search(head, 0, 300) and (self._partial or b" P " in head or b" P " in data):
+        if _CRI.match(head) and (self._partial or b" P " in head or b" P " in data):
             return [self._joined(b"".join(parts))]
         if head.startswith(b"{") and _envelope_of(_parsed(head)):
             return [self._unwrapped(b"".join(parts))]
@@ -72,7 +72,7 @@ class Stream:
         """With the partial lines of a container runtime joined."""
         lines = []
         for line in text.split(b"\n")[:-1]:
-            if (match := _CRI.search(line, 0, 300)) is None:
+            if (match := _CRI.match(line)) is None:
                 lines.append(line + b"\n")
                 continue
             start = b"" if match[2] in self._partial else line[: match.end(1)] + b" F "
@@ -108,14 +108,17 @@ def _parsed(text: bytes) -> Any:  # noqa: ANN401 - any JSON
 
 def _envelope_of(record: Any) -> str:  # noqa: ANN401 - any JSON
     """The key whose value is a line of a log; "" if the record is no envelope."""
-    key = _envelope_key(tuple(record)) if isinstance(record, dict) else ""
-    return key if key and isinstance(record[key], str) else ""
+    keys = _envelope_keys(tuple(record)) if isinstance(record, dict) else ()
+    return next((key for key in keys if isinstance(record[key], str)), "")
 
 
 @lru_cache(256)
-def _envelope_key(keys: tuple[str, ...]) -> str:
-    """A record with a status is a request itself, whatever its message."""
+def _envelope_keys(keys: tuple[str, ...]) -> tuple[str, ...]:
+    """The keys that may have a line. A record with a status is a request itself, unless a shipper has added that."""
     names = [columns.plain_name(key)[0] for key in keys]
-    if any(re.fullmatch(TABLE["names"]["status"][0], name) or name in {"res", "response", "http"} for name in names):
-        return ""
-    return next((key for key in _ENVELOPES if key in keys), "")
+    is_request = any(
+        re.fullmatch(TABLE["names"]["status"][0], name) or name in {"res", "response", "http"} for name in names
+    )
+    if is_request and not ("log" in keys and set(keys) & set(TABLE["lines"]["shippers"])):
+        return ()
+    return tuple(key for key in _ENVELOPES if key in keys)

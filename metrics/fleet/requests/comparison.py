@@ -16,6 +16,8 @@ from numpy.typing import NDArray
 from metrics.fleet.model import independence
 from metrics.fleet.requests.ranks import NEIGHBOURS, Bytes, Durations, Packed, Ranks, Singles, rank
 from metrics.fleet.requests.table import (
+    NETWORK_BITS,
+    NO_ROUTE,
     UNKNOWN_CLIENT,
     Bools,
     Columns,
@@ -155,7 +157,7 @@ class Comparison:
         table, own, others = self.table, self.position[rows], self.position[peers]
         clients, counts = np.unique(table.client[others], return_counts=True)
         proxies = clients[counts >= PROXY_SHARE * len(others)]
-        return np.isin(table.route[own], table.route[others]), np.isin(table.client[own], proxies)
+        return np.isin(table.route[own], np.append(table.route[others], NO_ROUTE)), np.isin(table.client[own], proxies)
 
     def own_before(self, row: int) -> Indices:
         """A server's latest requests, up to this one."""
@@ -170,16 +172,20 @@ class Comparison:
         return np.asarray((peers_bad + 0.5) / (position - start - (rows - first_own) + 1.0))
 
     def are_of_one_client(self, bad: Indices) -> Bools:
-        """Which of these rows, in ascending order, have the same client as one of the last before them.
+        """Which of these rows, in ascending order, have the same client or network as one of the last before them.
 
-        A client that sends much of the peers' traffic as well stands for many, and is no excuse.
+        A client or network that sends much of the peers' traffic as well stands for many, and is no excuse.
         """
-        client = self.table.client[self.position[bad]]
+        return self._are_repeated(bad, self.table.client) | self._are_repeated(bad, self._networks)
+
+    def _are_repeated(self, bad: Indices, senders: Integers) -> Bools:
+        """`are_of_one_client` for one kind of `senders`, which has a number for each position."""
+        client = senders[self.position[bad]]
         previous = np.full(len(bad), -1)
         for back in range(CLIENTS_MIN - 1, 0, -1):
             np.copyto(previous[back:], bad[:-back], where=client[back:] == client[:-back])
         (repeats,) = np.nonzero((previous >= 0) & (client != UNKNOWN_CLIENT))
-        repeats = repeats[~self._is_proxy(bad[repeats])]
+        repeats = repeats[~self._is_proxy(bad[repeats], senders)]
         is_repeated = np.zeros(len(bad), np.bool_)
         is_repeated[repeats] = previous[repeats] >= self._oldest_own(bad[repeats])
         return is_repeated
@@ -199,15 +205,18 @@ class Comparison:
         near, far = (np.sum((share[LAG:] - other)[is_pair] ** 2) for other in (share[LAG - 1 : -1], share[:-LAG]))
         return float(independence(near + prior, far + prior))
 
-    def _is_proxy(self, rows: Indices) -> Bools:
-        """Whether the client of each of these rows has sent much of what the peers just got."""
+    def _is_proxy(self, rows: Indices, senders: Integers) -> Bools:
+        """Whether the sender of each of these rows has sent much of what the peers just got.
+
+        A single try does not show that, as it may be an earlier one of the same request.
+        """
         table, position = self.table, self.position[rows]
         earlier = position - np.arange(1, PROXY_WINDOW + 1)[:, None]
         is_peer = table.server.take(earlier, mode="clip") != self.server[rows]
         is_peer &= earlier >= self._window_start[position]
-        is_same = is_peer & (table.client.take(earlier, mode="clip") == table.client[position])
+        is_same = is_peer & (senders.take(earlier, mode="clip") == senders[position])
         peers, same = (own.sum(axis=0, dtype=np.uint8) for own in (is_peer, is_same))
-        return np.asarray((same > 0) & (same >= PROXY_SHARE * peers))
+        return np.asarray((same > 1) & (same >= PROXY_SHARE * peers))
 
     def _first_of_last(self, ends: Indices, count: int, rows: Indices) -> Indices:
         """The first of at most so many rows before `ends` that belong to the servers of `rows`."""
@@ -231,6 +240,10 @@ class Comparison:
         merged = np.concatenate([self._window_start_keys(slice(None)) << 1, (self._keys << 1) + 1])
         merged.sort(kind="stable")
         return np.flatnonzero(merged.astype(np.uint8) & 1 == 0) - np.arange(len(self.table))
+
+    @cached_property
+    def _networks(self) -> Integers:
+        return self.table.client & NETWORK_BITS
 
     @cached_property
     def _keys(self) -> NDArray[np.int64]:

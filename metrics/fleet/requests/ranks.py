@@ -7,7 +7,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.fleet.requests.faults import TIMES
-from metrics.fleet.requests.table import Answer, Indices, Integers, stable_order
+from metrics.fleet.requests.table import NO_ROUTE, Answer, Indices, Integers, stable_order
 
 NEIGHBOURS = 32  # latest requests of the same route that a request is compared with
 SLACK = 0.3  # part of the service's typical duration; users notice no smaller difference, even on a quick route
@@ -52,7 +52,7 @@ class Durations(NamedTuple):
 def rank(server: Integers, route: Integers, answer: Bytes, durations: Durations, window_start: Indices) -> Packed:
     """Rank requests that are sorted by service and time; none looks back further than its `window_start`."""
     is_timed = (durations.took_ms >= 0.0) & (answer < np.uint8(Answer.GIVEN_UP))
-    order = stable_order(route)
+    order = stable_order(route - NO_ROUTE)
     level, own, noticed = (levels.take(order) for levels in _levels(durations, is_timed, window_start))
     limits = np.array([np.minimum(own - round(LEVELS_PER_NAT * math.log(times)), noticed) for times in TIMES])
     columns = np.zeros((8, len(order)), np.uint8)
@@ -94,6 +94,7 @@ def _neighbours(route: Integers, position: Indices, window_start: Indices) -> By
     has_few[NEIGHBOURS:] = keys[:-NEIGHBOURS] < oldest[NEIGHBOURS:]
     rows, neighbours = np.flatnonzero(has_few), np.full(len(keys), NEIGHBOURS, np.uint8)
     neighbours[rows] = rows - keys.searchsorted(oldest[rows])
+    neighbours[: route.searchsorted(NO_ROUTE, side="right")] = 0
     return neighbours
 
 

@@ -17,7 +17,10 @@ Bools = NDArray[np.bool_]
 
 NO_ANSWER = 0  # the status of a try that failed without one
 CLIENT_GAVE_UP = 499  # as nginx logs it
+UPGRADED = 101  # also stands for any other long-lived request that did not fail
 UNKNOWN_CLIENT = 0
+NETWORK_BITS = -1 << 32  # of a client's number, which are equal within its network; 0 if that is unknown
+NO_ROUTE = -1  # the source does not say what the client asked for
 
 
 class Answer(IntEnum):
@@ -32,14 +35,19 @@ class Answer(IntEnum):
     REJECTED = 6  # any other 4xx
     GIVEN_UP = 7
     ERROR = 8
-    UPGRADED = 9  # a WebSocket lasts for as long as its client likes
+    UPGRADED = 9  # a WebSocket or a stream lasts for as long as its client likes
 
 
 def _answers() -> NDArray[np.uint8]:
     answers = np.full(601, Answer.ERROR, np.uint8)
     answers[100:300], answers[300:400], answers[400:500] = Answer.GOOD, Answer.REDIRECT, Answer.REJECTED
     answers[[404, 410]], answers[[401, 403]] = Answer.NOT_FOUND, Answer.DENIED
-    answers[[101, 304, 429, CLIENT_GAVE_UP]] = Answer.UPGRADED, Answer.NOT_MODIFIED, Answer.LIMITED, Answer.GIVEN_UP
+    answers[[UPGRADED, 304, 429, CLIENT_GAVE_UP]] = (
+        Answer.UPGRADED,
+        Answer.NOT_MODIFIED,
+        Answer.LIMITED,
+        Answer.GIVEN_UP,
+    )
     return answers
 
 
@@ -79,10 +87,11 @@ class Requests(Columns):
     Attributes:
         at_s: when the request ended, or the interval in which it was counted.
         server: the server's number, from 0.
-        route: the route's number, from 0.
+        route: the route's number, from 0, or `NO_ROUTE`.
         status: the HTTP status, `NO_ANSWER` or `CLIENT_GAVE_UP`.
         took_ms: the duration, or the middle of its bucket; NaN if it is unknown.
         client: equal numbers for requests of the same client; `UNKNOWN_CLIENT` if the source does not say.
+            See `NETWORK_BITS`.
         resolution_ms: the unit to which durations are rounded, or the width of each row's bucket.
         count: how many requests each row stands for; None for one.
     """

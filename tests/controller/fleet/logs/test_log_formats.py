@@ -20,7 +20,7 @@ REQUESTS = list(traffic(300, per_second=7))
 ROUTES = {"/": "/", "/ite": "/items/*", "/sea": "/search", "/api": "/api/v1/orders/*/pay", "/sta": "/static/app.js"}
 EXPECTED = [(r.service, r.server, f"{r.method} {ROUTES[r.path[:4]]}", r.status, r.ms) for r in REQUESTS]
 ONE = Request(ZERO_S + 10, "shop", "10.0.0.1:80")
-ANSWERED, FAILED, ABANDONED, REFUSED, LOCAL = Outcome
+ANSWERED, FAILED, ABANDONED, REFUSED, LOCAL, BROKEN, UNKNOWN = Outcome
 
 
 def parsed(text, **options):
@@ -219,7 +219,7 @@ def test_a_new_format_is_a_few_lines_of_data():
     entry = """
         title = "Gate"
         lines = ['<$start|$service|$server> $method:$path => $status/$flags in ${server_time_us}us']
-        outcomes = { failed = 'reset' }
+        outcomes = [{ flags = 'reset', is = "failed" }]
     """
     text = "<1796284800123|shop|web1> GET:/cart/17 => 502/reset in 2000us\n"
     assert parsed(text)[1].unread == 1
