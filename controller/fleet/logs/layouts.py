@@ -85,7 +85,7 @@ class TextLayout:
         steps: the fields. A last one without a literal takes the rest of the line.
         prefix: what syslog or a container runtime writes before the line.
         is_table: fields may stand in quotes.
-        quotes: how many a line has, where a client's may be among them and the last field takes the rest of the line.
+        quotes: how many a line has, where a client's may be among them and the last field could take up others.
     """
 
     start: bytes

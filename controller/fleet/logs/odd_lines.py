@@ -16,9 +16,10 @@ from controller.fleet.logs.spans import Spans
 LINE_BYTES_MAX = 1 << 17  # balancers accept no more headers
 CUT_OFF_BYTES_MIN = 1000  # HAProxy cuts a datagram at 1,024
 
+_TIME = rb"[\w/ -]{6,20}:[\d:., +Z-]{2,24}?|\d[\d.]{8,22}"  # the name of a user has no colon
 _FORMS = {
-    "time": rb"[\w/:., +-]{8,40}?",
-    "start": rb"[\w/:., +-]{8,40}?",
+    "time": _TIME,
+    "start": _TIME,
     "status": rb"-?\d{0,3}",
     "retries": rb"[-+\d/]++",
     "captures": rb"\d++/\d++ (?:\{[^}]*+\} )*+",

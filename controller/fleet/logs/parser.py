@@ -49,7 +49,7 @@ class _Source:
     table: LineReader | None = None
     header: str = ""
     first_lines: list[str] = field(default_factory=list)  # among which a header may be
-    has_servers: bool = False  # in some line that was read
+    lines_with_servers: int = 0  # that a format with servers has read
     unread_in_a_row: int = 0  # at its end
     message_end: int = -1  # the number of the line after the latest message of a program
     first_request: int | None = None  # the number of its line
@@ -116,7 +116,7 @@ class LogParser:
         if source.first_request is None and block.last_read >= 0:
             source.first_request = source.lines + block.first_read
         self._count_left(texts, block, source, name)
-        source.has_servers |= block.has_servers
+        source.lines_with_servers += block.lines_with_servers
         source.unread_in_a_row = block.unread_at_end(source.unread_in_a_row)
         if block.has_too_many:
             self.note(f"lines with more than {SERVERS_MAX:,} servers or {SERVICES_MAX:,} services are not read")
@@ -127,12 +127,13 @@ class LogParser:
         return block.requests(self.names)
 
     def _may_guess(self, block: "_Block", source: _Source) -> bool:
-        """A known format is never guessed anew, or a client could have its own text read as the server."""
-        if self._options.format:
-            return False
-        return (
-            not (source.has_servers or block.has_servers)
-            or block.unread_at_end(source.unread_in_a_row) >= CHANGED_LINES
+        """A known format is never guessed anew, or a client could have its own text read as the server.
+
+        One that the user has not named is known once it has read most lines, and for as long as it reads any.
+        """
+        is_known = source.lines_with_servers + block.lines_with_servers >= len(block.left)
+        return not self._options.format and (
+            not is_known or block.unread_at_end(source.unread_in_a_row) >= CHANGED_LINES
         )
 
     def _reader(self, recognised: Recognised) -> LineReader:
@@ -273,7 +274,7 @@ class _Block:
         self.lines = lines
         self.left = np.flatnonzero(lines.lengths)
         self.has_too_many = False
-        self.has_servers = False
+        self.lines_with_servers = 0
         self.first_read = len(lines)
         self.last_read = -1
         self._counts = counts
@@ -298,7 +299,7 @@ class _Block:
         counts.formats[reader.format] = counts.formats.get(reader.format, 0) + read
         counts.read += read
         counts.unknown += int(np.count_nonzero(rows.columns["outcome"] == Outcome.UNKNOWN.value))
-        self.has_servers |= reader.format.names_servers
+        self.lines_with_servers += read * reader.format.names_servers
         taken = given[~rows.is_unread]
         self.first_read = min(self.first_read, int(taken[0]))
         self.last_read = max(self.last_read, int(taken[-1]))

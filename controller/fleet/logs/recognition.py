@@ -95,9 +95,9 @@ def recognise(lines: Sequence[str], options: LogOptions, alike_min: int) -> Reco
 def typical_first(lines: Sequence[str]) -> list[str]:
     """These lines, the most usual structure first. A client can change that of its own lines only."""
 
-    def structure(line: str) -> tuple[int, ...]:
-        bare = re.sub(r'"[^"]*"', "", line)
-        return () if line.endswith("}") else (line.count('"'), *map(bare.count, " [|\t"))
+    def structure(line: str) -> tuple[object, ...]:
+        words = () if line.endswith("}") else _words(line[:TEMPLATE_MAX], _separator(line))
+        return (line.count('"'), *((before, after) for before, _, _, after in words)) if words else ()
 
     structures = list(map(structure, lines))
     counts = Counter(structures)
@@ -154,6 +154,8 @@ def _by_templates(
             continue
         if "agent" in names and layout.steps[-1] == Step(Field("any"), b""):
             layout = replace(layout, quotes=lines[0].count('"'))
+        elif "agent" in names and layout.steps[-1].field.unit:
+            layout = replace(layout, quotes=template.text.count('"'))
         if not (own_cut := cut_lines(layout, first)).fits[0]:
             continue
         if not any(

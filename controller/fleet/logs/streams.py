@@ -13,7 +13,7 @@ LINE_BYTES_MAX = 1 << 20
 TOO_LONG = b"a line is longer than the limit\n"  # stands for it, and is counted as unread
 
 _ENVELOPES: list[str] = TABLE["lines"]["envelopes"]
-_CRI = re.compile(rb'[^"]{0,250}?(\d{4}-\d\d-\d\dT\S+ (std(?:out|err))) ([PF])(?: |$)')
+_CRI = re.compile(rb"(?:\[pod/\S+\] |[\w.@-]+ +\| |\S+\.log:)?(\d{4}-\d\d-\d\dT\S+ (std(?:out|err))) ([PF])(?: |$)")
 _COLOUR = re.compile(rb"\x1b\[[\d;]{0,20}m")
 _DOCKER = b'{"log":'
 

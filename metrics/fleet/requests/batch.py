@@ -104,7 +104,7 @@ class Batch:
             share = np.maximum(share, (ranks.alike.take(rows) - 1.0) / np.maximum(peers - 1.0, 1.0))
             counts = is_of_many & ((peers > 0) | (ranks.neighbours.take(rows) < OWN_ROUTE_REQUESTS))
             for places, latest in comparison.takeovers(rows):
-                is_served, is_of_proxy = comparison.are_like(rows[places], latest[~is_bad[latest]])
+                is_served, is_of_proxy = comparison.are_like(rows[places], latest[~is_bad[latest]], bad)
                 share[places] = (np.count_nonzero(is_bad[latest]) + 0.5) / (len(latest) + 1.0)
                 counts[places] = is_served & (is_of_many[places] | is_of_proxy)
         return _BadRequests(edges, good_weight, steps, weight * counts, share)

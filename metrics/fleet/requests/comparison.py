@@ -152,12 +152,20 @@ class Comparison:
             ends = self._keys.searchsorted((servers[is_peer].astype(np.int64) << 32) + position[places[0]])
             yield places, spans(np.maximum(ends - OWN_WINDOW, self._starts[is_peer]), ends)
 
-    def are_like(self, rows: Indices, peers: Indices) -> tuple[Bools, Bools]:
-        """Which of these rows have a route of the rows `peers`, and which have a client that sent many of them."""
+    def are_like(self, rows: Indices, peers: Indices, bad: Indices) -> tuple[Bools, Bools]:
+        """Which of these rows have a route of the rows `peers`, and which have a client that sent many of them.
+
+        So do changing clients of a network that sent many. The rows are among the ascending rows `bad`.
+        """
         table, own, others = self.table, self.position[rows], self.position[peers]
-        clients, counts = np.unique(table.client[others], return_counts=True)
-        proxies = clients[counts >= PROXY_SHARE * len(others)]
-        return np.isin(table.route[own], np.append(table.route[others], NO_ROUTE)), np.isin(table.client[own], proxies)
+
+        def are_frequent(senders: Integers) -> Bools:
+            numbers, counts = np.unique(senders[others], return_counts=True)
+            return np.isin(senders[own], numbers[counts >= PROXY_SHARE * len(others)])
+
+        is_changing = ~self._are_repeated(bad, table.client)[bad.searchsorted(rows)]
+        is_of_proxy = are_frequent(table.client) | (are_frequent(self._networks) & is_changing)
+        return np.isin(table.route[own], np.append(table.route[others], NO_ROUTE)), is_of_proxy
 
     def own_before(self, row: int) -> Indices:
         """A server's latest requests, up to this one."""

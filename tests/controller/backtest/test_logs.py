@@ -101,13 +101,14 @@ def test_the_message_for_an_unknown_file_has_no_personal_data(iace, line):
 
 
 def test_the_first_screen_answers(iace):
-    """The answer comes first, then the servers beside their peers, then three lines of the log."""
+    """It says how the log was read. The answer follows, then the servers beside their peers, then three lines of the log."""
     _, text = iace(with_fault(until_s=np.inf, ms=400))
     lines = text.splitlines()
-    assert lines[2].startswith(f"It is a server, {BAD}: median response time 400 ms, peers ")
-    assert lines[3].startswith("  Since 2026-12-03 08:01:4")
+    assert lines[1] == "Read as: server from %s, service from %b, time from %tr, duration from %Tr."
+    assert lines[3].startswith(f"It is a server, {BAD}: median response time 400 ms, peers ")
+    assert lines[4].startswith("  Since 2026-12-03 08:01:4")
     assert re.search(r"requests did not fail, but took over [\d.]+ times the peers' median", " ".join(text.split()))
-    table = lines.index("", 2) + 1
+    table = lines.index("", 3) + 1
     assert lines[table - 2].startswith("  IACE would have drained it after ")
     assert " ".join(lines[table].split()) == "server requests errors peers 4xx peers median peers p99 peers"
     assert lines[table + 1].startswith(f"{BAD} !")

@@ -345,13 +345,22 @@ def test_a_server_is_not_slow_because_its_peers_became_quicker():
 
 
 @pytest.mark.parametrize("with_counters", [False, True])
-@pytest.mark.parametrize(("clients", "drained"), [(1, []), (200, ["web1"])])
+@pytest.mark.parametrize(
+    ("clients", "drained"),
+    [
+        ("203.0.113.1", []),
+        ("198.51.100.1", []),
+        ("203.0.113.{}", []),
+        ("198.18.{}.1", ["web1"]),
+        ("198.51.100.{}", ["web1"]),
+    ],
+)
 def test_one_clients_errors_are_not_the_servers(clients, drained, with_counters):
-    """The same errors of many clients are. Counters alone cannot tell these apart."""
+    """Nor are those of one network, unless all clients are in it. Counters alone cannot tell these apart."""
 
     class FewClients(LoggingServers):
         def log(self, server, status, took_s):
-            client = f"203.0.113.{self._draw.randrange(clients)}" if status == 500 else None
+            client = clients.format(self._draw.randrange(200)) if status == 500 else None
             super().log(server, status, took_s, client)
 
     governed = govern(shop("30 % errors"), with_counters=with_counters, simulate=FewClients).run()
