@@ -97,8 +97,8 @@ TYPES: Mapping[str, Callable[[str], object]] = {
 
 _READING = """how to read the file of --from, where it leaves that open; may be repeated: node=LABEL,
 columns=nodes|metrics, header=NAME,NAME,..., dates=day-first|month-first, timezone=ZONE, decimal=comma|point,
-encoding=CODEPAGE, service=LABEL (names a server's service); for access logs format=NAME|TEMPLATE, and nginx=FILE (the
-nginx.conf with their formats)"""
+encoding=CODEPAGE, service=LABEL (names a server's service); for access logs format=NAME|TEMPLATE, nginx=FILE (the
+nginx.conf with their formats), and proxies=NETWORK,... (whose X-Forwarded-For counts)"""
 # New objects before Python looks for garbage. Its usual 700 take up to a sixth of the time of a run or a backtest.
 GARBAGE_OBJECTS = 200_000
 _API = "address of the running `iace govern` (default: IACE_API, or [api] of the configuration in this directory)"

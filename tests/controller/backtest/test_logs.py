@@ -104,7 +104,7 @@ def test_the_first_screen_answers(iace):
     """It says how the log was read. The answer follows, then the servers beside their peers, then three lines of the log."""
     _, text = iace(with_fault(until_s=np.inf, ms=400))
     lines = text.splitlines()
-    assert lines[1] == "Read as: server from %s, service from %b, time from %tr, duration from %Tr."
+    assert lines[1].startswith("Read as: server from upstream_addr, service from host, time from time, duration from ")
     assert lines[3].startswith(f"It is a server, {BAD}: median response time 400 ms, peers ")
     assert lines[4].startswith("  Since 2026-12-03 08:01:4")
     assert re.search(r"requests did not fail, but took over [\d.]+ times the peers' median", " ".join(text.split()))
@@ -229,7 +229,7 @@ def test_a_route_that_always_fails_is_named(iace):
 def test_a_healthy_log_gets_an_all_clear(iace):
     """Healthy servers pass a pipeline, and a failing one stops it."""
     code, text = iace(healthy(), "--fail-on-isolation")
-    assert (code, text.splitlines()[2][:19]) == (0, "Nothing stands out.")
+    assert (code, text.splitlines()[3][:19]) == (0, "Nothing stands out.")
     assert iace(with_fault(), "--fail-on-isolation")[0] == 1
 
 
@@ -514,3 +514,101 @@ def test_own_answers_of_the_balancer_are_no_standard_for_durations(iace, status,
     if ms:
         requests = with_fault(lambda _: True, requests=requests, from_s=END_S, until_s=np.inf, ms=ms)
     assert iace(requests, "--format", "json", writer="nginx")[1]["log"]["answer"] == answer
+
+
+def blamed(document):
+    return [(own["scope"], own["server"] or own["route"]) for own in document["log"]["findings"]]
+
+
+def with_error_pages(requests):
+    """A log with $uri, in which nginx' page for errors has replaced the path and the upstream."""
+    pages = (r._replace(path="/50x.html", service="-") if r.status == 500 else r for r in requests)
+    return log_text("nginx_earlier", pages)
+
+
+def test_an_error_page_hides_no_bad_server(iace):
+    """Its errors count although their route is unknown, also while its peers have a few."""
+    requests = with_fault(lambda r: r.number % 200 == 0 or (r.server == BAD and r.number % 2), from_s=ZERO_S)
+    assert blamed(iace(with_error_pages(requests), "--format", "json")[1]) == [("server", BAD)]
+    assert iace(with_error_pages(requests), "--new", BAD, command="canary")[0] == 1
+
+
+def test_an_error_page_is_no_route(iace):
+    """Errors of all servers are not blamed on it."""
+    log = with_error_pages(with_fault(lambda r: r.number % 3 == 0))
+    assert blamed(iace(log, "--format", "json")[1]) == [("everything", None)]
+
+
+def test_broken_answers_are_errors(iace):
+    """They have the status 200."""
+    lines = (log_lines.haproxy(r) for r in healthy())
+    log = "".join(
+        f"{own.replace('----', 'SD--') if BAD in own and n % 3 == 0 else own}\n" for n, own in enumerate(lines)
+    )
+    assert blamed(iace(log, "--format", "json")[1]) == [("server", BAD)]
+    assert iace(log, "--new", BAD, command="canary")[0] == 1
+
+
+def test_unknown_ends_are_no_sign_of_health(iace):
+    """Traefik does not log which side has broken off a transfer."""
+    log = "".join(
+        re.sub(r'(?<="OriginDuration":)\d+', "0", line) if BAD in line and number % 3 == 0 else line
+        for number, line in enumerate(log_text("traefik_json", healthy()).splitlines(keepends=True))
+    )
+    code, document = iace(log, "--format", "json")
+    assert (code, document["log"]["answer"], blamed(document)) == (61, "unknown", [])
+    assert iace(log, "--new", BAD, command="canary")[0] not in {0, 1}
+
+
+def test_envoys_retries_blame_no_healthy_server(iace):
+    """Half of the failing server's requests appear at one of its peers, with the time of both tries."""
+    retried = with_fault(lambda r: r.server == BAD and r.number % 2, until_s=np.inf, server="10.0.0.4:8080", ms=520)
+    document = iace(retried, "--format", "json", writer="envoy")[1]
+    assert blamed(document) == []
+    assert "upstream_try_ms" in document["log"]["advice"][0]
+    assert blamed(iace(with_fault(ms=520), "--format", "json", writer="envoy")[1]) == [("server", BAD)]
+
+
+def with_polls(requests):
+    """The requests for one route wait up to 25 s, and at one server nearly always that long."""
+    dice = np.random.default_rng(3)
+    return [
+        r._replace(ms=int(dice.uniform(24_000 if r.server == BAD else 0, 25_000))) if r.path == "/cart" else r
+        for r in requests
+    ]
+
+
+@pytest.mark.parametrize(
+    ("requests", "expected"),
+    [
+        (with_polls(healthy()), []),
+        (with_polls(with_fault()), [("server", BAD)]),
+        (with_fault(from_s=ZERO_S, until_s=np.inf, ms=8000), [("server", BAD)]),
+        (with_fault(lambda r: r.path == "/cart", until_s=np.inf, ms=8000), [("route", "GET /cart")]),
+    ],
+    ids=["polls", "polls and errors", "slow server", "slowed route"],
+)
+def test_long_polls_are_no_slowness(iace, requests, expected):
+    """But one server that takes as long is slow, and so is a route that used to be quick."""
+    assert blamed(iace(requests, "--format", "json", writer="nginx")[1]) == expected
+
+
+def test_a_crawlers_network_is_one_client(iace):
+    """A hash sends all of its addresses to one server."""
+    crawled = [r._replace(server=BAD, status=404, client=f"203.0.113.{r.number % 39}") for r in healthy()[1800:3600:5]]
+    requests = sorted([*healthy(), *crawled])
+    assert blamed(iace(requests, "--format", "json")[1]) == [("client", None)]
+
+
+def test_a_rate_limit_for_one_client_is_no_outage(iace):
+    """nginx refuses its requests before it has chosen an upstream."""
+    limited = [r._replace(service="-", server="-", status=503, client="203.0.113.9") for r in healthy()[1800:3000]]
+    requests = sorted([*healthy(), *limited])
+    assert blamed(iace(requests, "--format", "json", writer="nginx")[1]) == [("client", None)]
+
+
+def test_an_answer_of_loki_is_read(iace):
+    """It has the newest lines first."""
+    values = [[f"{r.end_s * 1e9:.0f}", log_lines.ingress_nginx(r)] for r in with_fault()[::-1]]
+    answer = {"status": "success", "data": {"resultType": "streams", "result": [{"stream": {}, "values": values}]}}
+    assert blamed(iace(json.dumps(answer), "--format", "json")[1]) == [("server", BAD)]

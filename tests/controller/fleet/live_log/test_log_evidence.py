@@ -445,3 +445,14 @@ def test_refused_and_abandoned_requests_count_for_the_service():
     after = governed.run(FAULT_S + 1.0).latest.findings.counts
     assert (before.failed.sum(), after.service_requests.failed[0, 0]) == (0.0, 2.0)
     assert after.named("errors").of[0].sum() == after.service_requests.requests[0, 0] - 1.0
+
+
+def test_long_polls_are_neither_load_nor_failures():
+    """Whether they end with an answer, or with a client that leaves."""
+    governed = govern(shop(length_s=FAULT_S + 40.0), from_s=1.0).run(FAULT_S + 20.0)
+    for second in range(21, 30):
+        for number in range(1, 7):
+            governed.servers.log(f"web{number}", 499 if second > 25 else 200, 25.0, path="/poll")
+        counts = governed.run(FAULT_S + second).latest.findings.counts
+        assert counts.traffic.open.sum() < 2.0 * SHOP.load * SHOP.workers * SHOP.servers
+        assert counts.service_requests.failed.sum() == 0.0

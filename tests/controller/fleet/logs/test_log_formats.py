@@ -93,6 +93,12 @@ def test_lines_may_arrive_one_by_one(name):
         ("s/a 0/0/0/5/5 500 9 - - ---- 1/1/1/1/0", [("a", 500, ANSWERED, False)]),
         ("s/a 0/0/0/5/+5 200 +9 - - ---- 1/1/1/1/0", [("a", 200, ANSWERED, False)]),
         ("s/a 0/0/0/5/5 200 9 - - CD-- 1/1/1/1/0", [("a", 200, ANSWERED, False)]),
+        ("s/a 0/0/0/5/9 200 9 - - SD-- 1/1/1/1/0", [("a", 502, BROKEN, False)]),
+        ("s/a 0/0/0/5/900 200 9 - - sD-- 1/1/1/1/0", [("a", 502, BROKEN, False)]),
+        ("s/a 0/0/0/5/900 101 9 - - sD-- 1/1/1/1/0", [("a", 101, ANSWERED, False)]),
+        ("s/a 0/0/0/-1/90 -1 0 - - CD-- 1/1/1/1/0", [("a", 499, ABANDONED, False)]),
+        ("s/a 0/0/0/-1/90 -1 0 - - KH-- 1/1/1/1/0", [("a", 0, UNKNOWN, False)]),
+        ("s/a 0/0/0/-1/9 500 9 - - LH-- 1/1/1/1/0", [("a", 500, ANSWERED, False)]),
         ("s/a 0/0/0/-1/900 504 9 - - sH-- 1/1/1/1/0", [("a", 504, FAILED, False)]),
         ("s/a 0/0/0/-1/900 -1 0 - - SH-- 1/1/1/1/0", [("a", 502, FAILED, False)]),
         ("s/a 0/0/0/-1/900 400 0 - - CH-- 1/1/1/1/0", [("a", 499, ABANDONED, False)]),
@@ -122,6 +128,11 @@ A, B = "10.0.0.1:80", "[::1]:80"
         (502, f"{A}, shop 0, 0 1.000, 0.000 502, 502", [(A, 502, FAILED, True), (None, 502, REFUSED, False)]),
         (499, f"{A}, {B} 0, 0 1.000, 0.005 502, -", [(A, 502, FAILED, True), (B, 499, ABANDONED, False)]),
         (502, "shop 0 0.000 502", [(None, 502, REFUSED, False)]),
+        (503, "shop 0 0.000 502", [(None, 503, REFUSED, False)]),
+        (200, "shop 0 0.000 502", [(None, 200, LOCAL, False)]),
+        (503, f"{A} : {B} 0 : 9 1.000 : 0.005 503 : 503", [(A, 503, ANSWERED, False)]),
+        (500, f"{A} : {B} 0 : 9 1.000 : 0.005 500 : 200", [(A, 500, ANSWERED, False)]),
+        (400, f"{A} 0 1.000 -", [(A, 499, ABANDONED, False)]),
         (503, "- - - -", [(None, 503, REFUSED, False)]),
         (200, "unix:/run/app.sock 9 0.005 200", [("unix:/run/app.sock", 200, ANSWERED, False)]),
     ],
@@ -144,6 +155,24 @@ def test_each_try_of_nginx_is_a_row(status, upstream, expected):
         ("envoy", "200 - 0 512 20 20", "503 UF,URX 0 512 20 -", (A, 503, FAILED)),
         ("envoy", "200 - 0 512 20 20", "0 DC 0 0 20 -", (A, 499, ABANDONED)),
         ("envoy", "200 - 0 512 20 20", "503 UO 0 0 20 -", (None, 503, REFUSED)),
+        ("envoy", "200 - 0 512 20 20", "200 UPE 0 512 20 20", (A, 502, BROKEN)),
+        ("envoy", "200 - 0 512 20 20", "200 DC 0 512 20 20", (A, 200, ANSWERED)),
+        ("envoy", "200 - 0 512 20 20", "0 DR 0 0 20 -", (A, 499, ABANDONED)),
+        ("envoy", "200 - 0 512 20 20", "408 SI 0 0 20 -", (A, 499, ABANDONED)),
+        ("istio", f'"{A}"', f'"envoy://connect_originate/{A}"', (A, 200, ANSWERED)),
+        ("istio_json", '"duration"', '"grpc_status":"Unavailable","duration"', (A, 500, ANSWERED)),
+        ("istio_json", '"duration"', '"grpc_status":"Unknown","duration"', (A, 200, ANSWERED)),
+        ("nginx", '"-" "-"', '"13" "-"', (A, 500, ANSWERED)),
+        ("nginx", '"-" "-"', '"-" "5"', (A, 400, ANSWERED)),
+        ("nginx", '"-" "-" "GET /', '"2" "-" "POST /shop.Cart/Get', (A, 500, ANSWERED)),
+        ("nginx", '"512" "512" "OK"', '"100" "512" "OK"', (A, 502, BROKEN)),
+        ("nginx", '"512" "512" "OK"', '"100" "512" ""', (A, 200, ANSWERED)),
+        ("nginx", '"512" "512" "OK"', '"0" "512" "OK"', (A, 200, ANSWERED)),
+        ("traefik", '" 200 ', '" 0 ', (A, 101, ANSWERED)),
+        ("traefik_json", '"OriginDuration":20000000', '"OriginDuration":0', (A, 200, UNKNOWN)),
+        ("caddy", '"user_id"', '"resp_headers":{"Grpc-Status":["14"]},"user_id"', (A, 500, ANSWERED)),
+        ("caddy", '"Cookie"', '"Grpc-Status":["14"],"Cookie"', (A, 200, ANSWERED)),
+        ("cloudflare", 'Status":200', 'Status":522', (A, 522, ANSWERED)),
         ("alb", "0.001 0.020 0.000 200 200", "-1 -1 -1 504 -", (A, 504, FAILED)),
         ("alb", "0.001 0.020 0.000 200 200", "0.001 -1 -1 460 -", (A, 499, ABANDONED)),
         ("elb", f"{A} 0.001 0.020 0.000 200 200", "- -1 -1 -1 503 0", (None, 503, REFUSED)),
@@ -339,6 +368,9 @@ def test_times_are_read_with_their_zones(stamp):
         ("/mail/mallory@example.com", "/mail/*"),
         ("/mail/mallory%40example.com", "/mail/*"),
         ("/t/eyJhbGciOiJIUzIlNiJx", "/t/*"),
+        ("/share/pNtuWelJq_TioUKCWSWWXw", "/share/*"),
+        ("/shop.CartService/GetUserByID", "/shop.CartService/GetUserByID"),
+        ("/api/getShippingOptions", "/api/getShippingOptions"),
         ("/from/198.51.100.7", "/from/*"),
         ("/cart;jsessionid=abc", "/cart"),
         ("https://mallory:word@example.com/cart", "/cart"),
@@ -553,3 +585,77 @@ def test_a_server_may_be_a_url_in_a_guessed_format(server, request_text):
     parser.feed(line.format(0, 0).encode())
     block = parser.feed("".join(line.format(n % 2, n) for n in range(20)).encode())
     assert rows_of(block) == [("", server.format(n % 2), "GET /", 200, 31) for n in range(20)]
+
+
+def test_an_answer_from_the_cache_hides_a_failed_try():
+    """The server has failed, and its client has not."""
+    block, _ = parsed(log_text("nginx", [ONE._replace(status=500)]).replace("] 500 ", "] 200 "))
+    assert tries_of(block) == [(A, 500, ANSWERED, True), (None, 200, LOCAL, False)]
+
+
+def test_each_try_has_its_own_upstream():
+    """After an internal redirect, a line names only the last one."""
+    fallback = f'192.0.2.1 [{ZERO_S}] "GET /" 200 0.003 "sorry" "{A} : {B}" "500 : 200" "0.002 : 0.001"\n'
+    block, _ = parsed(fallback + log_text("nginx_earlier", [ONE]))
+    assert [row[:2] for row in rows_of(block)] == [("shop", A), ("sorry", B), ("shop", A)]
+
+
+@pytest.mark.parametrize(("keys", "took_ms"), [('"attempts":2', np.nan), ('"attempts":2,"upstream_try_ms":5', 5)])
+def test_the_time_of_several_tries_belongs_to_no_server(keys, took_ms):
+    """Envoy's line has only the last server."""
+    block, _ = parsed(log_text("istio_json", [ONE]).replace("{", f"{{{keys},"))
+    assert tries_of(block) == [(None, 503, FAILED, True), (A, 200, ANSWERED, False)]
+    assert block.duration_ms[1] == pytest.approx(took_ms, nan_ok=True)
+
+
+@pytest.mark.parametrize(
+    ("name", "other"),
+    [
+        ("haproxy", "192.0.2.1:4711 [03/Dec/2026:08:00:00.000] db db/pg1 0/0/5007 212 -- 1/1/0/0/0 0/0"),
+        ("elb", f'2026-12-03T08:00:00.0Z db 192.0.2.1:4711 {B} 0.001 0.001 0.001 - - 82 305 "- - - " "-" - -'),
+        ("envoy", f'[2026-12-03T08:00:00.000Z] "- - -" 0 - 82 305 9 - "-" "-" "-" "-" "{B}"'),
+        ("ingress_nginx", log_lines.ingress_nginx(ONE._replace(server=B)).replace(" 89 ", " 0 ")),
+        ("istio_json", "2026-12-03T08:00:00.0Z\tinfo\tEffective config:\nstatusPort: 15020\ntracing:\n  zipkin: {}"),
+    ],
+)
+def test_connections_subrequests_and_messages_are_no_requests(name, other):
+    """They count neither for a server nor as unread."""
+    block, counts = parsed(f"{log_text(name, REQUESTS[:5])}{other}\n{log_text(name, REQUESTS[5:9])}")
+    assert rows_of(block) == EXPECTED[:9]
+    assert (counts.ignored, counts.unread) == (other.count("\n") + 1, 0)
+
+
+@pytest.mark.parametrize("known", ["", formats.NGINX_STREAM_LOG_FORMAT])
+def test_a_stream_of_nginx_is_timed_by_its_first_byte(known):
+    """The length of a session is the client's choice."""
+    block, _ = parsed(f'192.0.2.1 [{ZERO_S}] 200 900.000 "{A}, {B}" "-, 0.004"\n', format=known)
+    assert tries_of(block) == [(A, 502, FAILED, True), (B, 200, ANSWERED, False)]
+    assert block.duration_ms[1] == 4
+
+
+W3C_FIELDS = "#Version: 1.0\n#Fields: date time s-ip cs-method cs-uri-stem s-port c-ip sc-status time-taken\n"
+
+
+@pytest.mark.parametrize(
+    ("text", "server", "source"),
+    [
+        (log_lines.heroku(ONE._replace(server="web.1")), "web.1", "dyno"),
+        (f"{W3C_FIELDS}2026-12-03 08:00:10 10.0.0.1 GET / 443 192.0.2.1 200 20", "10.0.0.1", "s-ip"),
+        (f"time,target_port,target_ip,status,duration_ms\n{ZERO_S},80,10.0.0.1,200,20", "10.0.0.1", "target_ip"),
+        (f'{{"time":{ZERO_S},"host":"lb","a":{{"b":{{"server":"web1"}}}},"status":200,"ms":20}}', "web1", "a.b.server"),
+        (f'{{"time":{ZERO_S},"host":"lb","frontend":"www","path":"/","status":200,"ms":20}}', None, None),
+        (f'{{"time":{ZERO_S},"headers":{{"upstream_addr":"{A}"}},"path":"/","status":200,"ms":20}}', None, None),
+    ],
+    ids=["heroku", "w3c", "port", "nested", "balancer", "header"],
+)
+def test_the_format_says_which_field_has_the_server(text, server, source):
+    """That is never a port, a duration, a header of the client or the balancer's own name."""
+    block, counts = parsed(f"{text}\n")
+    (log_format,) = counts.formats
+    assert (server_of(block, 0), log_format.reading.get("server"), block.duration_ms[0]) == (server, source, 20)
+
+
+def test_an_error_of_herokus_router_has_its_outcome():
+    """Its code stands in a line of another form."""
+    line = log_lines.heroku(ONE._replace(status=503)).replace("at=info", 'at=error code=H12 desc="Request timeout"')
+    assert tries_of(parsed(f"{line}\n")[0]) == [(A, 503, FAILED, False)]
