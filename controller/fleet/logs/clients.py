@@ -5,12 +5,14 @@ from functools import partial
 from ipaddress import IPv4Network, IPv6Address, IPv6Network, ip_address
 
 import numpy as np
+from numpy.typing import NDArray
 
-from controller.fleet.logs.spans import COLON, SPACE, WORD, Converter, Hashes, Spans
+from controller.fleet.logs.spans import COLON, SPACE, WORD, ZERO, Converter, Hashes, Spans
 from metrics.fleet.requests.table import NETWORK_BITS
 
 PROXIES_MAX = 8  # in a row
 IPV6_GROUPS = 3  # of a network, so /48; those of IPv4 are /24
+GROUP_DIGITS = 4
 _DOT = ord(".")
 
 
@@ -68,7 +70,7 @@ def _split_last(lists: Spans) -> tuple[Spans, Spans]:
     return Spans(text, lists.starts, np.maximum(commas, lists.starts)), _without_port(Spans(text, starts, lists.ends))
 
 
-def _bytes_behind(spans: Spans, byte: int) -> np.typing.NDArray[np.uint8]:
+def _bytes_behind(spans: Spans, byte: int) -> NDArray[np.uint8]:
     """How many bytes follow the last place of a byte in the last word of each text; 0 without one."""
     bits = np.packbits((spans.text.windows(spans.ends - WORD, WORD) == byte).ravel())  # the last has the lowest bit
     behind = np.bitwise_count(~bits & (bits - np.uint8(1))) % np.uint8(WORD)
@@ -82,7 +84,8 @@ def _without_port(addresses: Spans) -> Spans:
         return addresses
     shorter = Spans(addresses.text, addresses.starts, addresses.ends - (behind + 1) * (behind > 0))
     # A port of five digits, or one behind IPv4 or a bracket, is certain.
-    rows = np.flatnonzero((behind > 0) & (behind <= 4))  # noqa: PLR2004 - the digits of a group
+    if not (rows := np.flatnonzero((behind > 0) & (behind <= GROUP_DIGITS))).size:
+        return shorter
     doubtful = shorter.take(rows)
     rows = rows[(_bytes_behind(doubtful, _DOT) == 0) & (doubtful.text.at(doubtful.ends - 1) != ord("]"))]
     ends = shorter.ends.copy()
@@ -93,8 +96,11 @@ def _without_port(addresses: Spans) -> Spans:
 def _networks(addresses: Spans) -> Spans:
     """The part of each address that names its network; all of a name."""
     text = addresses.text
-    behind = _bytes_behind(addresses, _DOT)
-    is_ipv4 = (behind > 0) & (text.at(addresses.ends - 1) - np.uint8(ord("0")) < 10)  # noqa: PLR2004 - digits
+    last = addresses.ends - 4
+    behind = np.zeros(len(addresses), np.uint8)  # the digits of the last number of IPv4
+    for digits in (3, 2, 1):
+        np.copyto(behind, digits, where=text.at(last, 3 - digits) == _DOT, casting="unsafe")
+    is_ipv4 = (behind > 0) & (text.at(last, 3) - np.uint8(ZERO) < 10)  # noqa: PLR2004 - digits
     ends = addresses.ends - behind * is_ipv4
     if (rows := np.flatnonzero(~is_ipv4)).size:
         colons = addresses.starts[rows] - 1

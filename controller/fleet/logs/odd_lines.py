@@ -30,7 +30,7 @@ _QUOTE = rb"""(?:"|_')"""  # `Text` takes a quote behind a client's backslash fo
 def cut(layout: Layout, lines: Spans) -> Cut:
     """The fields of all lines."""
     fits = np.zeros(len(lines), np.bool_)
-    if not isinstance(layout, TextLayout) or not (patterns := _patterns(layout)):
+    if not len(lines) or not isinstance(layout, TextLayout) or not (patterns := _patterns(layout)):
         return Cut(fits, [])
     data = lines.text.data
     bounds = np.repeat(lines.starts, 2 * len(layout.steps)).reshape(len(lines), len(layout.steps), 2)

@@ -25,6 +25,7 @@ __all__ = ["LogOptions", "LogParser"]
 
 READERS_MAX = 12  # layouts at a time
 SAMPLE_LINES = 100  # from which a format is recognised
+TYPICAL_LINES = 14  # among which the line to begin with is chosen
 SAMPLE_BYTES_MAX = 20_000  # of such a line
 ATTEMPTS_MAX = 12  # to recognise a format, in one block
 UNREAD_PER_ATTEMPT = 500
@@ -187,7 +188,7 @@ class LogParser:
     def _read_others(self, block: "_Block", source: _Source) -> dict[int, str]:
         """Recognise the formats of the lines that no reader has taken; returns those that remain, by their indices."""
         if source.table is None and not self._readers and not self._unknown_shapes:  # saves decoding all lines
-            sample = recognition.sample_of(block.lines.take(block.left), SAMPLE_LINES)
+            sample = recognition.sample_of(block.lines.take(block.left), TYPICAL_LINES)
             line = recognition.typical_first([own[:SAMPLE_BYTES_MAX] for own in sample])[0]
             if not _IGNORED.search(line):
                 self._try_to_recognise(line, block, source)

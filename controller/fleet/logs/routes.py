@@ -14,6 +14,7 @@ CHILDREN_MAX = 100  # different words after the same beginning of a path; furthe
 DEPTH_MAX = 6  # segments
 PATH_BYTES = 64  # that are looked at: one bit for each in a word
 MIXED_CASE_MIN, WORD_MIN, WORDS_SHARE = 16, 3, 0.7  # characters of a segment and of a word; share of the letters
+PARTS_MAX = 0.28  # for each character; a part begins with each change of case
 ANY = "*"
 OTHER = Route("", "(other)")
 METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE", "PROPFIND"})
@@ -101,7 +102,9 @@ def _is_token(segment: str) -> bool:
         return True
     if len(segment) < MIXED_CASE_MIN or segment.islower():
         return False
-    words = [part for part in _PART.findall(segment) if len(part) >= WORD_MIN and _SYLLABLES.fullmatch(part.lower())]
+    if len(parts := _PART.findall(segment)) > PARTS_MAX * len(segment):
+        return True
+    words = [part for part in parts if len(part) >= WORD_MIN and _SYLLABLES.fullmatch(part.lower())]
     in_words = sum(len(word) for word in words if segment.isupper() or not word.isupper() or len(word) == WORD_MIN)
     return in_words < WORDS_SHARE * len(segment.translate(_NO_SEPARATORS))
 

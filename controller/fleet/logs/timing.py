@@ -63,7 +63,7 @@ class LongLivedRoutes:
         """Which tries are on such a route. `lasted_ms` is NaN for those that show nothing about their route."""
         keys = (service & (SERVICES - 1)).astype(np.intp) * ROUTES + route
         server = server & (SERVERS - 1)
-        for key in np.unique(keys[(lasted_ms >= LONG_MS) & ~self._is_followed.take(keys)]).tolist():
+        for key in set(keys[(lasted_ms >= LONG_MS) & ~self._is_followed.take(keys)].tolist()):
             self._follow(key, float(at_s[0]))
         is_followed = self._is_followed.take(keys)
         if (rows := np.flatnonzero(~self._is_settled.take(keys) & ~is_followed & (lasted_ms >= 0.0))).size:
