@@ -104,6 +104,7 @@ class LiveStatus:
         now_s: Unix time.
         unix_s: converts a plant time to Unix time; None if it is unknown.
         increase: the increase of a counter, from its name, its current value, and the period in seconds.
+        likely_cause: says what explains a cluster's bad KPIs; "" if nothing does.
     """
 
     metrics: ExportSnapshot
@@ -125,6 +126,7 @@ class LiveStatus:
     now_s: float
     unix_s: Callable[[float], float | None]
     increase: Callable[[str, float, float], float]
+    likely_cause: Callable[[], str]
 
 
 def never(_now: LiveStatus) -> Matches:
@@ -211,7 +213,7 @@ def _kpi_alerts(advice: Mapping[str, Mapping[str, str]]) -> Iterator[Alert]:
                 f"{kpi_title(kpi)} has mostly been {wrong_side(kpi.limit)} its {level} limit.",
                 **advice[kpi.name],
                 check=partial(kpi_limit, kpi.name, levels),
-                sentence="{title} has mostly been {side} its {level} limit of {value}, latest value {now}",
+                sentence="{title} has mostly been {side} its {level} limit of {value}, latest value {now}{cause}",
                 remedies=("isolate", "heal"),
                 implied_by=kpi_alert(kpi.name, "Critical") if level == "healthy" and has_critical else "",
                 kpi=kpi.name,
@@ -284,7 +286,8 @@ def kpi_limit(name: str, levels: Mapping[KpiStatus, str], now: LiveStatus) -> Ma
     level, limit = levels[verdict.persistent], kpi.limit
     bound = limit.critical if level == "critical" and limit.critical is not None else limit.healthy
     texts = {"title": kpi_title(kpi), "now": quantity(verdict.value), "side": wrong_side(limit), "level": level}
-    return when(quantity(bound), subject=name, **texts)
+    cause = now.likely_cause()
+    return when(quantity(bound), subject=name, cause=f". Likely cause: {cause}" if cause else "", **texts)
 
 
 def _not_leading(now: LiveStatus) -> Matches:
@@ -471,6 +474,17 @@ def _storm(now: LiveStatus) -> Matches:
         yield {"why": now.safe_mode.reason, "since_s": now.unix_s(now.safe_mode.since_s)}
 
 
+def _damaged_ledger(now: LiveStatus) -> Matches:
+    failures = now.metrics.checks.ledger_failures
+    return when(failures, what="; ".join(f"{text} ({name})" for name, text in failures.items()))
+
+
+def _failed_checks(now: LiveStatus) -> Matches:
+    checks = now.metrics.checks
+    names = checks.failures.keys() - checks.ledger_failures.keys()
+    return [{"subject": name, "what": checks.failures[name]} for name in sorted(names)]
+
+
 # By alert.
 CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
     "IaceLeadershipLost": _not_leading,
@@ -483,6 +497,8 @@ CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
         now.metrics.plant_up is False or not (now.connected or now.held_by), source=now.source
     ),
     "IaceObservationStale": _stale,
+    "IaceLedgerDamaged": _damaged_ledger,
+    "IaceClusterCheckFailed": _failed_checks,
     "IaceSourceMissing": lambda now: [{"subject": own.name, "source": own.text} for own in now.missing_sources],
     "IaceJournalFailed": lambda now: when(now.increase("journal", now.metrics.journal_failures, _STORE_WINDOW_S)),
     "IaceDiskFull": lambda now: _disk(now, 0, 1),

@@ -344,6 +344,49 @@ IaceHealingExhausted:
       iace_healing_exhausted: '1x10 0x60'
     at: [1m50s]
 
+IaceDeltaLambdaUnhealthy:
+  - situation: own-trial
+    series:
+      iace_delta_lambda: '0.001x30 0.05x50 0.001x60'
+      'iace_kpi_settling{kpi="delta_lambda"}': '0x30 1x60 0x50'
+      'iace_kpi_limit{kpi="delta_lambda",level="healthy"}': '0.01x300'
+    at: [2m10s, 2m40s, 3m30s]
+  - situation: outlasts-own-trial
+    series:
+      iace_delta_lambda: '0.001x30 0.05x150'
+      'iace_kpi_settling{kpi="delta_lambda"}': '0x30 1x60 0x90'
+      'iace_kpi_limit{kpi="delta_lambda",level="healthy"}': '0.01x300'
+    at: [4m20s]
+    labels: {}
+    text: >-
+      delta_lambda is 0.05 1/s at one:8470 and was above its healthy limit for most of the last minute. The limit is
+      the current one there, iace_kpi_limit{kpi="delta_lambda",level="healthy"}: 0.01 1/s unless configured otherwise.
+
+IaceLedgerDamaged:
+  - situation: forked
+    series:
+      iace_ledger_damaged: '0x30 1x30'
+    at: [1m10s]
+    labels: {}
+    text: 'The audit of one:8470 has found a fork, a changed block, wrong sums or wash trades.'
+  - situation: not-audited
+    series:
+      iace_ledger_damaged: '0x10 stale _x60'
+    at: [10s, 1m10s]
+
+IaceClusterCheckFailed:
+  - situation: module-offline
+    series:
+      'iace_check_failed{check="plant.modules"}': '0x30 1x30'
+    at: [1m10s]
+    labels: {check: plant.modules}
+    text: 'The cluster of one:8470 has failed the check plant.modules three times in a row.'
+  - situation: ledger
+    series:
+      'iace_check_failed{check="plant.modules"}': '0x60'
+      'iace_check_failed{check="ledger.fork"}': '0x30 1x30'
+    at: [1m10s]
+
 IaceRollbackFailed:
   - situation: failed
     series:

@@ -12,7 +12,8 @@ import pytest
 from hypothesis import given, settings, strategies as st
 
 from controller.cluster.plants.embedded import EmbeddedPlant
-from controller.loop.phases.transaction_security import COLUMNS, PROBES, ChainAudit, Claim, LedgerProbe
+from controller.loop.phases.chain_audit import COLUMNS, ChainAudit, Claim
+from controller.loop.phases.transaction_security import PROBES, LedgerProbe
 from controller.loop.plants.plant import CommitAnswer
 from controller.system.clock import VirtualClock
 from metrics.errors import PlantUnavailableError
@@ -165,6 +166,17 @@ def entry(**values):
 def test_a_forger_who_makes_all_hashes_fit_is_found_out(kind, change, claim):
     """With every hash recomputed, the block still breaks the law, or has values that no ledger writes."""
     assert claim in findings(forged(height_of(kind), change))
+
+
+@pytest.mark.parametrize("tokens", [-0.001, 0.001])
+def test_a_carry_must_be_what_the_previous_tick_left_over(tokens):
+    """A thousandth of a token too little is a finding, and so is one too much, even in the latest block."""
+    height = max(i for i, block in enumerate(CHAIN) if block["header"]["kind"] == "tick")
+
+    def change(block):
+        block["header"]["carry"] = (float.fromhex(block["header"]["carry"]) + tokens).hex()
+
+    assert any(text.startswith(f"block {height}: carries") for text in findings(forged(height, change))[Claim.EMISSION])
 
 
 @pytest.mark.parametrize("value", ["inf", "nan", "-inf", "0x1p+60", "-0x1p+0"])
