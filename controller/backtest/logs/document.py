@@ -83,6 +83,8 @@ def document_of(
     }
     judged = len(used) - sum(reason != NO_DATA for reason in no_verdict.values())
     problem = _no_verdict(past, recording, judged, has_fault=bool(past.faults))
+    if problem is None and past.doubtful and not past.faults:
+        problem = f"{nodes[past.doubtful[0]]} may be bad: {UNKNOWN_ENDS}"
     log = {
         "answer": findings[0]["scope"] if findings else "unknown" if problem else "nothing",
         "no_verdict": problem,
@@ -138,8 +140,6 @@ def _no_verdict(past: LogPast, recording: Json, judged: int, *, has_fault: bool)
         return None
     if unread > UNREAD_MAX:
         return f"{percent(unread)} of the lines could not be read, and they may show a fault"
-    if past.doubtful:
-        return f"{past.nodes()[past.doubtful[0]]} may be bad: {UNKNOWN_ENDS}"
     if not recording["nodes"]:
         return "the log does not say which server answered" if past.requests else "no request is left to judge"
     if late > UNREAD_MAX:

@@ -101,7 +101,7 @@ def test_the_message_for_an_unknown_file_has_no_personal_data(iace, line):
 
 
 def test_the_first_screen_answers(iace):
-    """It says how the log was read. The answer follows, then the servers beside their peers, then three lines of the log."""
+    """It says how the log was read, then the answer, the servers beside their peers, and three of its lines."""
     _, text = iace(with_fault(until_s=np.inf, ms=400))
     lines = text.splitlines()
     assert lines[1].startswith("Read as: server from upstream_addr, service from host, time from time, duration from ")
@@ -601,7 +601,7 @@ def test_a_crawlers_network_is_one_client(iace):
 
 
 def test_a_rate_limit_for_one_client_is_no_outage(iace):
-    """nginx refuses its requests before it has chosen an upstream."""
+    """The balancer refuses its requests before it has chosen an upstream."""
     limited = [r._replace(service="-", server="-", status=503, client="203.0.113.9") for r in healthy()[1800:3000]]
     requests = sorted([*healthy(), *limited])
     assert blamed(iace(requests, "--format", "json", writer="nginx")[1]) == [("client", None)]
