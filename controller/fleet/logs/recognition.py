@@ -39,6 +39,7 @@ from controller.fleet.logs.values import Times, without_thousands
 PREFIXES_MAX, PREFIX_WORDS_MAX = 4, 8
 COLUMNS_MAX = 200  # of a table, keys of a record, or words of an unknown line
 KEY_DEPTH_MAX = 3
+MANY_LINES = 14
 
 _PREFIXES = [(re.compile(prefix["pattern"]), prefix["end"]) for prefix in TABLE["prefixes"]]
 _LIST = r"(?:(?:[-\d.:\[\]a-f]++|unix:[^ ,]++)(?:, | : )(?=[-\d\[]|unix:))*+"
@@ -145,8 +146,9 @@ def _by_templates(
     first = spans_of(lines[:1])
     # This is far quicker than cutting one line.
     templates = [template for template in templates if _has_literals(lines[0], _layout_of(template.text))]
-    # An odd line may hide behind any words, but trying them all would take long.
-    ways = [*product([TextLayout.cut], prefixes), *product([odd_lines.cut], prefixes if () in prefixes else ())]
+    # Trying all built-in templates on an odd line takes long. Among many lines, a typical one shows the format.
+    may_be_odd = () in prefixes and (len(lines) < MANY_LINES or any(own.sources for own in templates))
+    ways = [*product([TextLayout.cut], prefixes), *product([odd_lines.cut], prefixes if may_be_odd else ())]
     for (cut_lines, prefix), template in product(ways, templates):
         layout = replace(_layout_of(template.text), prefix=prefix)
         names = {field.name for field in layout.fields}
