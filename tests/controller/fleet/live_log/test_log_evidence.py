@@ -345,13 +345,22 @@ def test_a_server_is_not_slow_because_its_peers_became_quicker():
 
 
 @pytest.mark.parametrize("with_counters", [False, True])
-@pytest.mark.parametrize(("clients", "drained"), [(1, []), (200, ["web1"])])
+@pytest.mark.parametrize(
+    ("clients", "drained"),
+    [
+        ("203.0.113.1", []),
+        ("198.51.100.1", []),
+        ("203.0.113.{}", []),
+        ("198.18.{}.1", ["web1"]),
+        ("198.51.100.{}", ["web1"]),
+    ],
+)
 def test_one_clients_errors_are_not_the_servers(clients, drained, with_counters):
-    """The same errors of many clients are. Counters alone cannot tell these apart."""
+    """Nor are those of one network, unless all clients are in it. Counters alone cannot tell these apart."""
 
     class FewClients(LoggingServers):
         def log(self, server, status, took_s):
-            client = f"203.0.113.{self._draw.randrange(clients)}" if status == 500 else None
+            client = clients.format(self._draw.randrange(200)) if status == 500 else None
             super().log(server, status, took_s, client)
 
     governed = govern(shop("30 % errors"), with_counters=with_counters, simulate=FewClients).run()
@@ -436,3 +445,14 @@ def test_refused_and_abandoned_requests_count_for_the_service():
     after = governed.run(FAULT_S + 1.0).latest.findings.counts
     assert (before.failed.sum(), after.service_requests.failed[0, 0]) == (0.0, 2.0)
     assert after.named("errors").of[0].sum() == after.service_requests.requests[0, 0] - 1.0
+
+
+def test_long_polls_are_neither_load_nor_failures():
+    """Whether they end with an answer, or with a client that leaves."""
+    governed = govern(shop(length_s=FAULT_S + 40.0), from_s=1.0).run(FAULT_S + 20.0)
+    for second in range(21, 30):
+        for number in range(1, 7):
+            governed.servers.log(f"web{number}", 499 if second > 25 else 200, 25.0, path="/poll")
+        counts = governed.run(FAULT_S + second).latest.findings.counts
+        assert counts.traffic.open.sum() < 2.0 * SHOP.load * SHOP.workers * SHOP.servers
+        assert counts.service_requests.failed.sum() == 0.0
