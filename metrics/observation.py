@@ -427,6 +427,29 @@ class BalancerNote:
     needs_action: bool = True
 
 
+class Prevented(StrEnum):
+    """What an obstacle keeps the controller from doing."""
+
+    DETECTION = "detection"  # of faults in some requests, or in all
+    DRAIN = "drain"
+    READMISSION = "readmission"
+
+
+@dataclass(frozen=True, slots=True)
+class Obstacle:
+    """Something at a balancer that keeps the controller from acting, whether or not a server is bad.
+
+    Attributes:
+        prevents: what is not possible.
+        text: the cause and its remedy, worded to follow a colon, without a full stop.
+        nodes: the servers that it concerns.
+    """
+
+    prevents: Prevented
+    text: str
+    nodes: tuple[NodeId, ...]
+
+
 @dataclass(frozen=True, slots=True)
 class MissingSource:
     """A source of evidence that does not answer, while others do.
@@ -488,6 +511,7 @@ class Servers:
         reweighted: nodes that it had reduced, until an operator changed one of the weights.
         has_backup: nodes that serve alone, and whose requests a healthy backup would get if they were drained.
         attributes: what else is known of each node, such as its zone, by the names in `common_causes.Attribute`.
+        obstacles: what keeps the controller from acting at present.
     """
 
     admitted: Bools
@@ -508,6 +532,7 @@ class Servers:
     has_backup: frozenset[NodeId] = frozenset()
     attributes: Mapping[NodeId, Mapping[str, str]] = field(default_factory=dict)
     chosen_by_times: frozenset[NodeId] = frozenset()
+    obstacles: tuple[Obstacle, ...] = ()
 
     @classmethod
     def all_serving(cls, count: int) -> Servers:
@@ -517,6 +542,11 @@ class Servers:
     def active(self) -> Bools:
         """bool[N], the nodes that take part: admitted, serving and not held."""
         return self.admitted & self.serving & ~self.held
+
+    def return_obstacle(self, node: NodeId) -> Obstacle | None:
+        """What keeps an isolated node from being readmitted; None if nothing does."""
+        blocking = (obstacle for obstacle in self.obstacles if obstacle.prevents is Prevented.READMISSION)
+        return next((obstacle for obstacle in blocking if node in obstacle.nodes), None)
 
     def gets_part(self, node: int) -> bool:
         """Whether the node at this index gets only a part of its share of requests."""

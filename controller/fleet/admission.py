@@ -10,7 +10,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from controller.fleet.balancers.kind import Member
-from metrics.observation import ANSWER_S, BalancerNote, Floats, NodeId, RequestCounts, Topology
+from metrics.number_text import counted
+from metrics.observation import ANSWER_S, BalancerNote, Floats, NodeId, Obstacle, Prevented, RequestCounts, Topology
 
 PATIENCE_S = 15.0  # how long a balancer may need to take a node out: 3 checks at intervals of 5 s
 MEMORY_S = 60.0  # after which a check that fails again is a new failure
@@ -195,6 +196,29 @@ def _note(member: Member) -> BalancerNote | None:
     if member.held:
         return member.note or _HELD
     return member.note if member.serving or not member.admitted else member.note or _DOWN
+
+
+def grouped_obstacles(prevents: Prevented, problems: Mapping[NodeId, str]) -> list[Obstacle]:
+    """An obstacle for each of the problems that these servers have; "" is none."""
+    servers_by_problem = dict[str, list[NodeId]]()
+    for server, problem in problems.items():
+        servers_by_problem.setdefault(problem, []).append(server)
+    return [Obstacle(prevents, problem, tuple(servers)) for problem, servers in servers_by_problem.items() if problem]
+
+
+def with_open_requests(
+    notes: Mapping[NodeId, BalancerNote], counts: Mapping[NodeId, int]
+) -> dict[NodeId, BalancerNote]:
+    """These notes, to which the number of requests that are still open at each drained server is added."""
+    result = dict(notes)
+    for server, count in counts.items():
+        text = f"it still has {counted(count, 'open connection')}, such as WebSockets or streams, which no drain ends"
+        to_do = "To move these clients to other servers, close them at the server or restart it"
+        if note := notes.get(server):
+            result[server] = replace(note, text=f"{note.text}; {text}")
+        else:
+            result[server] = BalancerNote(text, to_do)
+    return result
 
 
 _SHARE_MIN = 0.1  # of the usual requests of a serving node; fewer may be health checks

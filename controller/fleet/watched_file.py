@@ -19,6 +19,7 @@ from controller.system.files import write_atomically
 
 _AT_FDCWD = -100  # these two as in Linux' renameat2(2)
 _RENAME_EXCHANGE = 2
+_SPARE_BYTES = 16_384  # for whole blocks, and for the entry in the folder
 
 
 class FileChangedError(Exception):
@@ -86,9 +87,42 @@ def _exchange(first: Path, second: Path) -> bool:
 
 def check_writable(path: Path) -> None:
     """Raise `BalancerRefusedError` if this process may not replace the file."""
-    if os.geteuid() not in (0, path.stat().st_uid) or not os.access(path.resolve().parent, os.W_OK):
-        reason = f"IACE's user must own {path} and be able to write to its folder"
-        raise BalancerRefusedError("to isolate servers", reason)
+    path.stat()  # a missing file is an `OSError`
+    if problem := write_problem(path):
+        raise BalancerRefusedError("to isolate servers", problem)
+
+
+def write_problem(path: Path) -> str:
+    """Why this process cannot replace the file now, with the remedy; else ""."""
+    try:
+        may_write = os.geteuid() in (0, path.stat().st_uid) and os.access(path.resolve().parent, os.W_OK)
+    except OSError as error:
+        return f"{path} cannot be read ({error.strerror}): restore it"
+    return disk_problem(path) or (
+        "" if may_write else f"IACE's user must own {path} and be able to write to its folder"
+    )
+
+
+def disk_problem(path: Path) -> str:
+    """Why the disk cannot take a new version of a file, with the remedy; else ""."""
+    with suppress(OSError):
+        folder = path.resolve().parent
+        if os.statvfs(folder).f_flag & os.ST_RDONLY:
+            return f"{folder} is read-only for IACE: mount it writable, or under systemd add it to `ReadWritePaths`"
+        if is_disk_full(folder, path.stat().st_size):
+            return f"the disk of {path} is full: free some space there"
+    return ""
+
+
+def is_disk_full(folder: Path, size: int = 0) -> bool:
+    """Whether a new file of so many bytes would not fit; False if the file system does not tell."""
+    with suppress(OSError):
+        disk = os.statvfs(folder)
+        is_root = os.geteuid() == 0  # who may use the reserved part
+        free_bytes = disk.f_frsize * (disk.f_bfree if is_root else disk.f_bavail)
+        free_files = disk.f_ffree if is_root else disk.f_favail
+        return (disk.f_blocks > 0 and free_bytes < size + _SPARE_BYTES) or (disk.f_files > 0 and free_files == 0)
+    return False
 
 
 def below(node: yaml.Node | None, *keys: str | int) -> yaml.Node | None:

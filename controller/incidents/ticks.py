@@ -50,7 +50,8 @@ def _tick(service: ServiceId, observed: Observed, start_s: float) -> Tick:
         without_activity = replace(observation, fleet=whole.with_counts(activity=None))
         fleet, topology = fleet_of(select_service(without_activity, service))
     # These decide nothing, and may name addresses and paths.
-    servers = replace(_of_servers(fleet.servers, topology), notes={}, unused={}, rollbacks={}, attributes={})
+    servers = _of_servers(fleet.servers, topology)
+    servers = replace(servers, notes={}, unused={}, rollbacks={}, attributes={}, obstacles=())
     counts = _of_servers(fleet.counts, topology)
     tick = Tick(at_s, topology, servers, round(ahead_s, 6), is_starting)
     if (activity := whole.counts.activity) is None:

@@ -128,6 +128,8 @@ class ActionVerification:
         renewal_unconfirmed = intent.kind is IntentKind.RENEW and intent.reply is not Reply.APPLIED
         record, is_restoration = draft.state.nodes[intent.node], intent.kind is IntentKind.RESTORE
         is_shown = admitted is is_restoration and (is_restoration or view.is_reduced(intent.node) == record.is_reduced)
+        self._defer_if_blocked(view, intent)
+        is_refused = intent.reply is Reply.REFUSED and key not in self._deferred
         if view.is_drained(intent.node):
             self._abandon(draft, intent, DRAINED_BY_OTHERS)  # a change by others is not a failure of the plant
         elif record.is_reduced and not is_restoration and intent.node in view.servers.reweighted:
@@ -135,9 +137,9 @@ class ActionVerification:
             zones.leave_alone(draft, intent.node, REWEIGHTED)
         elif intent.reply is Reply.REFUSED and isolates and record.is_reduced:  # some balancers show only now that
             self._abandon(draft, intent, self._refused.get(key, "it was refused"))  # they have no weights
-        elif intent.reply is Reply.REFUSED and admitted is not None:
+        elif is_refused and admitted is not None:
             self._fail(draft, intent, self._refused.get(key, "it was refused"))
-        elif intent.reply is Reply.REFUSED:
+        elif is_refused:
             self._abandon(draft, intent, GONE)  # a node that has left can be neither isolated nor restored
         elif is_shown and not renewal_unconfirmed:
             draft.record(_VERIFIED[intent.kind], key=key, node=intent.node, **record.reduction)
@@ -154,10 +156,15 @@ class ActionVerification:
             self._fail(draft, intent, f"it had no effect within {self._verify_s:g} s")
         return True
 
+    def _defer_if_blocked(self, view: NodeView, intent: Intent) -> None:
+        """Let a readmission wait for an obstacle. Whatever the reply was, the balancer has not failed then."""
+        if intent.kind is IntentKind.RESTORE and (obstacle := view.servers.return_obstacle(intent.node)):
+            self._deferred.setdefault(intent.key, obstacle.text)
+
     def _is_awaited(self, view: NodeView, intent: Intent, observed_for_s: float) -> bool:
         """Whether the effect of an action may still come."""
         if intent.key in self._deferred:
-            return intent.node in view.servers.not_drainable
+            return intent.node in view.servers.not_drainable or view.servers.return_obstacle(intent.node) is not None
         return observed_for_s < self._verify_s
 
     def _fail(self, draft: Draft, intent: Intent, reason: str) -> None:

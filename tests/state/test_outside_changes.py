@@ -14,7 +14,7 @@ from membership_stage import MembershipStage
 from controller.cluster.simulation.faults import SimClock
 from controller.fleet.balancers.kind import HeldByOthersError
 from controller.loop.executor import ActionExecutor
-from metrics.observation import NO_SERVERS, Capability, Topology
+from metrics.observation import NO_SERVERS, Obstacle, Prevented, Capability, Topology
 from qecs.faults import FaultKind
 from state.action import Isolate, IsolateNode, Pause, Reply, Restore, RestoreNode, Resume
 from state.journal.records import NodeStatus
@@ -193,6 +193,20 @@ def test_a_deferred_restoration_waits_quietly_for_its_obstacle(stage, follows):
     stage.assessment, stage.plant.obeys = unblocked, True
     if follows:
         stage.plant.out.clear()
+    assert stage.until(E.RESTORATION_VERIFIED) <= 3
+    assert_no_failure(stage)
+
+
+@pytest.mark.parametrize("reply", [Reply.UNKNOWN, Reply.REFUSED])
+def test_a_restoration_with_an_obstacle_is_no_failure_whatever_the_reply(stage, reply):
+    """A full disk may keep it from being sent at all. It is decided again once the obstacle is gone."""
+    unblocked = stage.assessment
+    servers = replace(NO_SERVERS, obstacles=(Obstacle(Prevented.READMISSION, "the disk is full", ("n3",)),))
+    stage.assessment = lambda: replace(unblocked(), servers=servers)
+    stage.plant.out["n3"], stage.plant.replies, stage.plant.obeys = math.inf, [reply], False
+    stage.until(E.RESTORATION_INTENDED)
+    assert stage.tick(100) == []
+    stage.assessment, stage.plant.obeys = unblocked, True
     assert stage.until(E.RESTORATION_VERIFIED) <= 3
     assert_no_failure(stage)
 

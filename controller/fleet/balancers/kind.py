@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from controller.fleet.balancers.tuning import Tuning
     from controller.fleet.signal_kinds import Labels, Placed, Signal
     from controller.loop.leadership.plant_lease import LeaseKeeper
-    from metrics.observation import Activity, BalancerNote, MissingSource, ServiceId
+    from metrics.observation import Activity, BalancerNote, MissingSource, Obstacle, ServiceId
 
 
 _MARK = "iace"
@@ -84,6 +84,7 @@ class Member:
     keeps_clients: bool = False
     goes_by_times: bool = False  # the balancer prefers quick servers, and may leave a healthy one without requests
     weight: float = 1.0  # as configured, if the balancer tells
+    open_requests: int = 0  # of a drained server, such as WebSockets, as far as the balancer tells
 
 
 @dataclass(frozen=True, slots=True)
@@ -301,6 +302,13 @@ class Actuator(Protocol):
         Their names are those below [services.NAME], such as "isolation.fraction_max".
         """
         return {}
+
+    def obstacles(self) -> Sequence[Obstacle]:
+        """What keeps IACE from acting, as of the latest `nodes`, apart from each `Member.drain_problem`.
+
+        The status shows both before any server fails. A readmission waits for as long as it has an obstacle.
+        """
+        return ()
 
     def close(self) -> None:
         """Close open connections; the nodes do not change."""

@@ -15,7 +15,7 @@ from typing import Any
 
 import numpy as np
 
-from controller.fleet.admission import Admission, Admissions, remaining_requests
+from controller.fleet.admission import Admission, Admissions, grouped_obstacles, remaining_requests, with_open_requests
 from controller.fleet.attributes import ServerAttributes
 from controller.fleet.balancers.kind import Actuator, Mark, Member
 from controller.fleet.balancers.weights import Reductions
@@ -36,6 +36,8 @@ from metrics.observation import (
     Fleet,
     NodeId,
     Observation,
+    Obstacle,
+    Prevented,
     ServiceId,
     Topology,
     fleet_of,
@@ -87,6 +89,7 @@ class FleetPlant(Plant):
         self._returning_by_weight: frozenset[NodeId] = frozenset()  # see `Member.returns_by_weight`
         self._left_notes: Mapping[NodeId, BalancerNote] = {}
         self._drain_problems: Mapping[NodeId, str] = {}
+        self._open_requests: Mapping[NodeId, int] = {}  # of the nodes that IACE has drained
         self._moving_clients: frozenset[NodeId] = frozenset()  # whose drain moves the clients of others
         self._deadline_s = deadline_s
         self._isolated: frozenset[NodeId] = frozenset()
@@ -178,6 +181,7 @@ class FleetPlant(Plant):
         standing = None if members is None else self._admissions.look(members, ours, now_s)
         if self._left is not None and members is not None:
             self._left_notes = self._left.look(members, ours)
+            self._present = {**self._present, "obstacles": self._obstacles(members)}
         span = Span(first * interval_s, interval_s, latest + 1 - first)
         if self._last is not None and (self._is_live or first > self._last + 1):
             # Ticks that have passed unread are none, or a busy machine would seem to lose some.
@@ -338,6 +342,7 @@ class FleetPlant(Plant):
         has_backup = frozenset(own.name for own in in_use if own.has_backup and not own.drain_problem)
         self._present = {"reduced": reduced, "reweighted": reweighted, "has_backup": has_backup}
         self._drain_problems = {own.name: own.drain_problem for own in members if own.drain_problem}
+        self._open_requests = {own.name: own.open_requests for own in members if own.open_requests and not own.held}
         self._moving_clients = frozenset(own.name for own in members if own.drain_moves_clients)
         self._returning_by_weight = frozenset(own.name for own in members if own.returns_by_weight and not own.held)
         by_weights = self._weighted().on_probation()
@@ -345,6 +350,14 @@ class FleetPlant(Plant):
         self._probation_shares = by_balancer | by_weights
         partly = reduced | by_weights.keys()
         return [replace(member, partly=True) if member.name in partly else member for member in in_use]
+
+    def _obstacles(self, members: Sequence[Member]) -> tuple[Obstacle, ...]:
+        """What keeps IACE from acting on these servers; a balancer knows nothing of logs that the settings name."""
+        problems = {member.name: member.drain_problem for member in members if member.drain_problem and member.serving}
+        obstacles = [*grouped_obstacles(Prevented.DRAIN, problems), *self._balancer().obstacles()]
+        if self._fleet.log.sources:
+            return tuple(obstacle for obstacle in obstacles if obstacle.prevents is not Prevented.DETECTION)
+        return tuple(obstacles)
 
     def _empty_observation(self, tick: int) -> Observation:
         """The tick of a fleet that has no node at the moment."""
@@ -368,12 +381,13 @@ class FleetPlant(Plant):
         failing = failing_nodes(fleet, WORTH_MOVING) if self._moving_clients else {}
         not_worth_it = self._moving_clients.difference(topology.nodes[index] for index in failing)
         watched_only = {node: MOVES_CLIENTS for node in not_worth_it if not fleet.watched_because(node)}
+        notes = {**remaining, **excess, **fleet.servers.notes, **self._left_notes}
         return replace(
             observation,
             tick=round(at_s / self.info.interval_s) + self._renumbered,
             received_s=self._monotonic_s(),
             fleet=fleet.with_servers(
-                notes={**remaining, **excess, **fleet.servers.notes, **self._left_notes},
+                notes=with_open_requests(notes, self._open_requests if standing else {}),
                 attributes={} if is_past else self._attributes.of(observation, standing.members if standing else ()),
                 watched_only={**watched_only, **self._drain_problems},
                 not_drainable=frozenset(self._drain_problems),

@@ -207,7 +207,30 @@ def test_a_log_that_would_mislead_is_not_read(outer, inner, reason):
     """The reason is named."""
     choice = logs(outer, inner)
     assert (choice.logs, choice.uncovered) == ((), ("shop",))
-    assert reason in choice.gaps[0]
+    assert reason in next(iter(choice.gaps))
+
+
+@pytest.mark.parametrize(
+    ("inner", "other", "is_hidden"),
+    [
+        ("", "error_page 500 502 /50x.html; location = /50x.html { access_log off; }", True),
+        ("error_page 502 = @sorry;", "location @sorry { access_log b.log; }", True),
+        ("error_page 502 /static/50x.html?from=$uri;", "", True),
+        ("error_page 502 /50x.html;", r"location ~* \.HTML$ { access_log off; }", True),
+        ("error_page 502 /pages/50x.html;", "location /pages { location ~ 50x { access_log off; } }", True),
+        ("error_page 404 /static/404.html; proxy_intercept_errors on;", "", True),
+        ("error_page 404 /static/404.html;", "", False),
+        ("error_page 502 /50x.html;", "location = /50x.html { root html; }", False),
+        ("error_page 502 /pages/50x.html;", "location ^~ /pages { } location ~ html { access_log off; }", False),
+        ("error_page 502 /other.html;", "error_page 500 /static/50x.html;", False),
+        ("error_page 502 https://status.example/static;", "", False),
+    ],
+)
+def test_an_error_page_without_the_log_hides_failed_requests(inner, other, is_hidden):
+    """A request is logged by the location in which it ends, and nginx' rules choose that."""
+    choice = logs("access_log a.log full;", inner, other)
+    assert [("error_page" in gap, *upstreams) for gap, upstreams in choice.gaps.items()] == [(True, "shop")] * is_hidden
+    assert ([log.source for log in choice.logs], choice.uncovered) == (["/srv/a.log"], ())
 
 
 def test_no_request_is_read_twice():

@@ -27,6 +27,7 @@ from typing import Any
 
 import yaml
 
+from controller.fleet.admission import grouped_obstacles
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.envoy.admin import Admin, Cluster, Host, ServerKey
 from controller.fleet.balancers.haproxy.runtime_api import ask_each
@@ -40,12 +41,12 @@ from controller.fleet.balancers.kind import (
     WeightNote,
     WeightTable,
 )
-from controller.fleet.watched_file import FileChangedError, WatchedFile, below, check_writable, end_of
+from controller.fleet.watched_file import FileChangedError, WatchedFile, below, check_writable, end_of, write_problem
 from controller.system.doctor_findings import listed
 from controller.system.documents import DocumentError, load_json, load_yaml
 from metrics.errors import PlantError, PlantUnavailableError
 from metrics.fleet.common_causes import Attribute
-from metrics.observation import BalancerNote
+from metrics.observation import BalancerNote, Obstacle, Prevented
 
 PROBATION_S = 900.0  # time limit of a reduced weight, which the controller renews
 WEIGHT_MAX = 10_000  # up to which weights are multiplied; Envoy only limits their sum
@@ -117,6 +118,18 @@ class Envoy(Actuator):
             self._member(name, own, first[own.key[0]], panics.get((own.key[0], own.hosts[0].priority), ""))
             for name, own in servers.items()
         ]
+
+    def obstacles(self) -> Sequence[Obstacle]:
+        """Why the files of isolated servers cannot be changed."""
+        problems = {}
+        for name, server in self._servers.items():
+            if name in self._ours and server.problem and server.file is not None:
+                # Its other problems only forbid a drain.
+                is_changeable = False
+                with suppress(OSError):
+                    is_changeable = server.file.is_current() and not write_problem(self._path(server.cluster))
+                problems[name] = "" if is_changeable else server.problem
+        return grouped_obstacles(Prevented.READMISSION, problems)
 
     def isolate(self, node: str, mark: Mark, deadline_s: float) -> None:
         """Set the server to DRAINING, unless Envoy would enter panic mode."""
@@ -243,6 +256,7 @@ class Envoy(Actuator):
             drain_problem=server.problem or ("" if is_out else panic_problem),
             has_weight=not server.problem and server.cluster.follows_weights,
             attributes=self._locality(server),
+            open_requests=sum(own.active for own in server.hosts) if server.is_out else 0,
         )
 
     def _locality(self, server: _Server) -> Mapping[str, str]:

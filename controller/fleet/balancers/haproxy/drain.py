@@ -39,7 +39,7 @@ from controller.fleet.balancers.haproxy.weights import WEIGHT_MAX, ServerWeights
 from controller.fleet.balancers.kind import Actuator, BalancerRefusedError, HeldByOthersError, Mark, Member, WeightTable
 from controller.system.doctor_findings import listed
 from metrics.errors import ConfigInvalidError, PlantError, PlantUnavailableError
-from metrics.observation import BalancerNote
+from metrics.observation import BalancerNote, Obstacle, Prevented
 
 _SLACK_S = 5.0  # HAProxy reports whole seconds, and answers may be late
 _SAME_S = 2.0  # by which two such times of one event may differ
@@ -47,6 +47,7 @@ _TIMEOUTS = (CheckStatus.NO_CONNECTION, CheckStatus.NO_ANSWER)
 DRAINS_SAVED = 10  # of each server, to recognise them in an old state file
 AGENT_S = 600.0  # a server with an agent-check that is back this soon after a drain is not drained again
 STATISTICS_S = 60.0  # after which the statistics of all servers are read again: backups, and who follows whom
+DRAINING_STATISTICS_S = 5.0  # the same while a drained server has open requests
 HASHED_WEIGHT_MIN = 10  # that can be lowered without multiplying the others
 AWAY_S = 0.3  # for a balancer that did not answer last time, so that the others do not wait
 _BACKUP = BalancerNote(
@@ -89,6 +90,7 @@ class Balancer:
         self.routing = Routing(self.socket)
         self._standbys, self._idle_backends = Standbys(backends), IdleBackends(self.socket, backends)
         self.down_by_design: Mapping[str, BalancerNote] = {}
+        self.missing_level = ""  # why its socket accepts no changes
         self._ejections = Ejections()
         self._flapping: Mapping[str, Server] = {}
 
@@ -160,6 +162,7 @@ class Balancer:
                 has_backup=server.serving and server.backend in with_backup and sizes[server.backend] == 1,
                 # An agent may set the weight.
                 has_weight=server.backend not in self._unweighted and not server.agent and not is_too_light,
+                open_requests=self._open_requests(name) if is_ours else 0,
             )
         return members
 
@@ -353,15 +356,22 @@ class Balancer:
         return False
 
     def _read_details(self, ends_s: float) -> None:
-        """Read the statistics if another server is out, or every minute."""
+        """Read the statistics if another server is out, or every minute; more often while a drain is unfinished."""
         serving = {name: server.serving for name, server in self.servers.items()}
         if serving != self._serving or time.monotonic() > self._statistics_until_s:
             self._statistics = answers.read_statistics(self.socket, ends_s)
+            self.missing_level = self.socket.missing_level(ends_s)
             self._drain_problems = answers.drain_problems(self._statistics)
             backends = answers.read_backends(self.socket, ends_s)
             self._unweighted = {name for name, backend in backends.items() if backend.ignores_weights}
             self.routing.update(self._statistics, backends, ends_s)
-            self._serving, self._statistics_until_s = serving, time.monotonic() + STATISTICS_S
+            is_draining = any(server.drained and self._open_requests(name) for name, server in self.servers.items())
+            self._serving = serving
+            self._statistics_until_s = time.monotonic() + (DRAINING_STATISTICS_S if is_draining else STATISTICS_S)
+
+    def _open_requests(self, node: str) -> int:
+        statistics = self._statistics.get(self._backends.path(node))
+        return 0 if statistics is None else statistics.open_requests
 
 
 class HAProxy(Actuator):
@@ -426,6 +436,11 @@ class HAProxy(Actuator):
                 "a server",
             )
         return list(members.values())
+
+    def obstacles(self) -> Sequence[Obstacle]:
+        """The sockets that accept no changes."""
+        refusing = (balancer for balancer in self._balancers if balancer.missing_level)
+        return [Obstacle(Prevented.DRAIN, balancer.missing_level, tuple(balancer.servers)) for balancer in refusing]
 
     def isolate(self, node: str, mark: Mark, deadline_s: float) -> None:
         """Drain the server at every balancer that has it.
@@ -611,5 +626,6 @@ def _merged(members: Sequence[Member]) -> Member:
         still_runs=False in checks and all(own.still_runs for own in members if own.passes_check is False),
         check_hangs=False in checks and all(own.check_hangs for own in members if own.passes_check is False),
         drain_moves_clients=any(member.drain_moves_clients for member in members),
+        open_requests=sum(member.open_requests for member in members),
         drain_problem=next((member.drain_problem for member in members if member.drain_problem), ""),
     )

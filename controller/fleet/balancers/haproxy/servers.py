@@ -236,6 +236,7 @@ class ServerStatistics:
     chosen: int = 0
     idle_s: float = math.inf  # since its latest request
     down_s: float = 0.0  # for how long it was down in all
+    open_requests: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -275,6 +276,7 @@ def _server_statistics(answer: str) -> dict[str, ServerStatistics]:
             chosen=int(row.get("lbtot") or 0),
             idle_s=math.inf if idle_s < 0 else idle_s,
             down_s=float(row.get("downtime") or 0),
+            open_requests=int(row.get("scur") or 0),
         )
     return statistics
 

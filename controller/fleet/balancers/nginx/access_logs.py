@@ -7,10 +7,11 @@ logs. One of them is read for each place, and as few as possible in all, so that
 import re
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from controller.fleet.balancers.kind import AccessLog
+from controller.fleet.balancers.nginx.error_pages import error_pages
 from controller.fleet.balancers.nginx.upstreams import STREAM
 from controller.fleet.nginx_config import Configuration, Directive, passed_to
 
@@ -19,6 +20,9 @@ _VARIABLE = re.compile(r"\$\{?(\w+)\}?")
 _OF_REQUEST = re.compile(
     r"(http|arg|cookie|ssl|remote|realip|server|geoip)_\w+|request(_uri|_method)?|(document_)?uri|args|host|scheme"
 )
+# The variables with a server's own time.
+_HTTP_DURATIONS = ("upstream_response_time", "upstream_header_time")
+_STREAM_DURATIONS = ("upstream_first_byte_time",)
 _DELAY_MAX_S = 1.0
 _SECONDS = {"ms": 0.001, "": 1.0, "s": 1.0, "m": 60.0, "h": 3600.0}
 
@@ -29,7 +33,8 @@ class LogChoice:
 
     logs: tuple[AccessLog, ...]
     warnings: tuple[str, ...]  # each with its remedy
-    gaps: tuple[str, ...]  # why the requests of a place are in none of the logs
+    # Why the requests of a place are in none of the logs, each with the upstreams that it concerns; "" may be any.
+    gaps: Mapping[str, Collection[str]]
     uncovered: tuple[str, ...]  # the upstreams that are used in such places only
 
 
@@ -47,6 +52,7 @@ def choose_logs(configuration: Configuration, upstreams: Collection[str], prefix
     """The logs for these upstreams; relative paths start in `prefix`, and `default` is the built-in log."""
     reader = _Reader(configuration, prefix, default)
     uses: list[tuple[str, Sequence[_Log]]] = []
+    pages: list[tuple[str, Sequence[_Log]]] = []  # in which failed requests end
     for directive, blocks in configuration.walk():
         name = passed_to(directive)
         if name is None or not blocks:
@@ -54,19 +60,25 @@ def choose_logs(configuration: Configuration, upstreams: Collection[str], prefix
         key = STREAM + name if blocks[0].name == "stream" else name
         if key in upstreams or (not name and blocks[0].name == "http"):  # a variable may name any of them
             uses.append((key, reader.logs_in(blocks)))
+            if not all(log.problem for log in uses[-1][1]):
+                pages += [(key, reader.logs_of_page(*page)) for page in error_pages(directive, blocks)]
     if not uses:  # yet
         uses = [("", reader.logs_in([block])) for block in configuration.directives if block.name == "http"]
-    usable = [[own for own in logs if not own.problem] for _, logs in uses]
+    places = [*uses, *pages]
+    usable = [[own for own in logs if not own.problem] for _, logs in places]
     chosen = _cover(usable)
     warnings = [text for logs in usable for own in logs if own.log in chosen for text in own.warnings]
     warnings += _mixed_formats(configuration, reader, chosen)
     for logs in usable:
         if len(twice := sorted({own.log.source for own in logs if own.log in chosen})) > 1:
             warnings.append(f"some requests are in {' and '.join(twice)}, and count twice: write all to one of them")
-    gaps = [own.problem for (_, logs), good in zip(uses, usable, strict=True) if not good for own in logs]
-    covered = {name for (name, _), good in zip(uses, usable, strict=True) if good}
+    gaps = dict[str, list[str]]()
+    for (name, place_logs), good in zip(places, usable, strict=True):
+        for log in () if good else place_logs:
+            gaps.setdefault(log.problem, []).append(name)
+    covered = {name for (name, _), good in zip(places, usable, strict=True) if good}
     uncovered = sorted({name for name, _ in uses} - covered - {""})
-    return LogChoice(tuple(chosen), tuple(dict.fromkeys(warnings)), tuple(dict.fromkeys(gaps)), tuple(uncovered))
+    return LogChoice(tuple(chosen), tuple(dict.fromkeys(warnings)), gaps, tuple(uncovered))
 
 
 def _cover(places: Sequence[Sequence[_Log]]) -> list[AccessLog]:
@@ -115,6 +127,12 @@ class _Reader:
                 return [self.log(item, blocks[0].name) for item in off or directives]
         return [self._default]
 
+    def logs_of_page(self, error_page: Directive, blocks: Sequence[Directive]) -> list[_Log]:
+        """The logs of the blocks to which an `error_page` leads."""
+        cause = f"the `error_page` at {self._configuration.place(error_page)} moves failed requests out of the log"
+        logs = self.logs_in(blocks)
+        return [replace(log, problem=f"{cause}: {log.problem}") if log.problem else log for log in logs]
+
     def log(self, directive: Directive, section: str) -> _Log:
         """What a directive of the section "http" or "stream" writes."""
         key = directive.file, directive.end
@@ -146,13 +164,14 @@ class _Reader:
         }
         if problem := next((text for text, applies in problems.items() if applies), ""):
             return _Log(place, log, f"{place}: {problem}")
+        durations = _STREAM_DURATIONS if section == "stream" else _HTTP_DURATIONS
         warnings = {
             f"`if={options.get('if')}` hides some requests from IACE": "if" in options,
             f"with `flush={options.get('flush')}`, lines and drains come that much later: use `flush=1s` or less": (
                 _seconds(options.get("flush", "0")) > _DELAY_MAX_S
             ),
-            f"add $upstream_response_time to the format `{name}`, which shows a slow server best": (
-                variables.isdisjoint(("upstream_response_time", "upstream_header_time"))
+            f"add ${durations[0]} to the format `{name}`, which shows a slow server best": (
+                variables.isdisjoint(durations)
             ),
             f"add $upstream_status to the format `{name}`, as a retry hides a failure from $status": (
                 "upstream_status" not in variables and section == "http"

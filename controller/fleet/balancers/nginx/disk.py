@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from controller.fleet.balancers.nginx.upstreams import Upstreams
-from controller.fleet.nginx_config import Directive, included_files, parse_file, read_configuration
+from controller.fleet.nginx_config import Configuration, Directive, included_files, parse_file, read_configuration
 from controller.system.documents import LimitError, read_file
 
 # The directives whose last argument is a file that is read with the configuration.
@@ -30,6 +30,7 @@ class Disk:
     Attributes:
         configuration: its directives.
         upstreams: its upstreams.
+        upstream_files: the largest file with servers of upstreams in each folder.
         digests: of each file, including certificates, by its path. Comments and spaces do not count.
     """
 
@@ -38,6 +39,7 @@ class Disk:
         self._versions: dict[str, tuple[int, ...]] = {}
         self.configuration = read_configuration(main, read=self._read)
         self.upstreams = Upstreams(self.configuration)
+        self.upstream_files = _largest_by_folder(self.configuration)
         digests = {file: digest(text) for file, text in self.configuration.files.items()}
         for directive, _ in self.configuration.walk():
             if directive.arguments and _NAMES_A_FILE.fullmatch(directive.name):
@@ -83,6 +85,16 @@ class Disk:
 def digest(text: str) -> str:
     """What a file means to nginx, as a checksum; `DocumentError` if its syntax is wrong."""
     return hashlib.sha256(ascii([*_words(parse_file(text), text)]).encode()).hexdigest()
+
+
+def _largest_by_folder(configuration: Configuration) -> list[Path]:
+    files = {
+        directive.file
+        for directive, blocks in configuration.walk()
+        if directive.name == "server" and blocks and blocks[-1].name == "upstream"
+    }
+    by_size = map(Path, sorted(files, key=lambda file: (len(configuration.files[file]), file)))
+    return list({path.parent: path for path in by_size}.values())
 
 
 def _words(directives: Sequence[Directive], text: str) -> Iterator[object]:

@@ -39,7 +39,7 @@ def check_access(nginx: Nginx, deadline_s: float) -> str:
     started_s = time.monotonic()
     with remedy(_PAGE, PlantError, OSError):
         reason = state.master.test(started_s + deadline_s)
-    require(not reason, f"`{state.master.command('-t')}` fails: {reason}", "correct that, as each drain needs a reload")
+    require(not reason, f"`{state.master.command('-t')}` fails: {reason}", state.master.test_remedy())
     took_s = time.monotonic() - started_s
     advice = [*_upstream_advice(nginx, state)]
     if took_s > _SLOW_TEST_S:
@@ -70,7 +70,7 @@ def check_reload(nginx: Nginx, deadline_s: float) -> str:
         )
     elif state.workers.old:
         lines.append(
-            f"earlier reloads have left {counted(state.workers.old, 'old worker')} with open connections: "
+            f"earlier reloads have left {counted(len(state.workers.old), 'old worker')} with open connections: "
             "`worker_shutdown_timeout` limits how long they stay"
         )
     return "\n".join(lines)

@@ -24,12 +24,16 @@ from controller.fleet.balancers.kind import (
     WeightTable,
 )
 from controller.fleet.balancers.nginx.addresses import Addresses
+from controller.fleet.balancers.nginx.connections import OldConnections
 from controller.fleet.balancers.nginx.loaded import LoadedConfiguration, State
 from controller.fleet.balancers.nginx.members import drain_problem, members_of, weights_problem
+from controller.fleet.balancers.nginx.obstacles import LogGaps, PeriodicTest
 from controller.fleet.balancers.nginx.reload import Reloads
 from controller.fleet.balancers.nginx.upstreams import Edit, Server, ServerKey, Upstream, governed_upstreams
+from controller.fleet.watched_file import disk_problem
 from controller.system.doctor_findings import listed
 from metrics.errors import PlantError, PlantUnavailableError
+from metrics.observation import Obstacle, Prevented
 
 WEIGHT_MAX = 1000  # up to which weights are multiplied
 PROBATION_RELOADS = 4  # of a return with a lower weight, its two steps, and a drain
@@ -47,6 +51,10 @@ class Nginx(Actuator):
         self._loaded = LoadedConfiguration(config)
         self._reloads = Reloads(self._loaded, reloads_max, old_generations_max)
         self._addresses = Addresses()
+        self._old_connections = OldConnections()
+        self._log_gaps = LogGaps()
+        self._periodic_test = PeriodicTest()
+        self._members: Sequence[Member] = ()  # the latest result of `nodes`
         self._ours: frozenset[str] = frozenset()
         self._state: State | None = None  # at the latest reading
         self._isolating: frozenset[str] = frozenset()  # see `expect`
@@ -69,11 +77,30 @@ class Nginx(Actuator):
             for upstream in self.upstreams(state)
             for member in members_of(upstream, self._governed, self._addresses, ours | self._due, blocked)
         ]
-        # The governor waits for a deferred return for as long as the server has a problem.
-        return [
-            replace(member, drain_problem=state.problem) if member.name in self._due and member.drained else member
-            for member in members
+        self._members = [self._as_drained(member, state) if member.drained else member for member in members]
+        return self._members
+
+    def obstacles(self) -> Sequence[Obstacle]:
+        """What would make a reload fail, and the gaps in the logs."""
+        if (state := self._state) is None:
+            return ()
+        test_problem = self._periodic_test.problem(state)
+        reload_problem = state.master.access_problem() or state.problem or test_problem
+        serving = tuple(member.name for member in self._members if member.serving)
+        isolated = tuple(member.name for member in self._members if member.name in self._ours and not member.held)
+        servers_by_upstream: dict[str, list[str]] = {upstream.name: [] for upstream in self.upstreams(state)}
+        for name, (upstream, _), _ in self._servers(state):
+            servers_by_upstream[upstream].append(name)
+        obstacles = [
+            Obstacle(Prevented.READMISSION, reload_problem, isolated),
+            Obstacle(Prevented.DRAIN, test_problem, serving),
+            *self._log_gaps.obstacles(state, servers_by_upstream),
         ]
+        return [obstacle for obstacle in obstacles if obstacle.text and obstacle.nodes]
+
+    def close(self) -> None:
+        """Wait for a test of the configuration that is running."""
+        self._periodic_test.close()
 
     def expect(self, isolating: Collection[str], restoring: Collection[str]) -> None:
         """Let the first of these calls change all of the servers with one reload."""
@@ -174,6 +201,15 @@ class Nginx(Actuator):
         problems = dict.fromkeys(drain_problem(server, self._addresses) for server in upstream.servers)
         return [*filter(None, problems)], weights_problem(upstream, self._addresses)
 
+    def _as_drained(self, member: Member, state: State) -> Member:
+        """A drained server with the connections that old workers have to it, and with what delays its return."""
+        connections = self._old_connections.by_address(state.workers.old)
+        return replace(
+            member,
+            open_requests=sum(connections.get(address, 0) for address in member.other_addresses),
+            drain_problem=state.problem if member.name in self._due else "",
+        )
+
     def _drain(self, request: str, state: State, node: str, mark: Mark, ends_s: float) -> None:
         """Drain a server, and make the expected changes of others with the same reload."""
         edits, wanted = self._returns(state, self._restoring), {node, *self._isolating}
@@ -242,8 +278,12 @@ class Nginx(Actuator):
             self._state = self._loaded.read()
 
     def _edit_comments(self, request: str, state: State, edits: Mapping[ServerKey, Edit], ends_s: float) -> None:
-        """Change marks or notes, except in files that somebody is editing: an old time limit does no harm."""
-        if state.disk is not None and state.record is not None:
+        """Change marks or notes, except on a full disk or during an edit by others: an old time limit does no harm."""
+        if (
+            state.disk is not None
+            and state.record is not None
+            and not any(map(disk_problem, state.disk.upstream_files))
+        ):
             upstreams = state.disk.upstreams
             possible = {key: edit for key, edit in edits.items() if state.unloaded.isdisjoint(upstreams.files_of(key))}
             self._reloads.apply(request, state, upstreams.edited(possible), ends_s)

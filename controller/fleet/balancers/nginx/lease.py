@@ -36,7 +36,7 @@ class NginxLeaseKeeper(LeaseKeeper):
             with self._folder.locked(_LEASE, ends_s):
                 if not take_over:
                     self._require_free(self._folder.read(_LEASE), claim)
-                self._folder.write(_LEASE, {**asdict(claim), "renewed_s": uptime_s()})
+                self._folder.overwrite(_LEASE, {**asdict(claim), "renewed_s": uptime_s()})
         except PermissionError as error:
             if not self._has_warned:
                 self._has_warned = True

@@ -16,6 +16,7 @@ from controller.fleet.balancers.nginx.disk import Disk
 from controller.fleet.balancers.nginx.master import Master, Workers
 from controller.fleet.balancers.nginx.shared_folder import SharedFolder
 from controller.fleet.balancers.nginx.upstreams import Server, Upstream
+from controller.fleet.watched_file import disk_problem
 from controller.system.doctor_findings import listed
 from controller.system.documents import DocumentError
 from metrics.errors import PlantUnavailableError
@@ -112,7 +113,7 @@ class LoadedConfiguration:
             known = self._record.upstreams
         else:
             raise PlantUnavailableError(f"the servers of nginx are unknown: {mistake}")
-        problem = _problem(master, workers, mistake, unloaded)
+        problem = _problem(master, workers, mistake, unloaded) or self._disk_problem(disk)
         return State(master, workers, disk, record, known, frozenset(unloaded), problem)
 
     @property
@@ -120,6 +121,11 @@ class LoadedConfiguration:
         """The record that was last read or saved; there must have been one."""
         assert self._record is not None  # noqa: S101 - as the docstring says
         return self._record
+
+    def _disk_problem(self, disk: Disk | None) -> str:
+        """Why the files with the upstreams, or the shared folder beside the main file, cannot be written."""
+        files = () if disk is None else (*disk.upstream_files, self._config)
+        return next(filter(None, map(disk_problem, files)), "")
 
     def _record_of(self, master: Master, workers: Workers, disk: Disk) -> Record:
         """The record of workers that have loaded these files."""

@@ -76,7 +76,7 @@ class Workers:
     """The processes of a master."""
 
     current: tuple[Process, ...]  # they accept connections
-    old: int = 0  # of earlier configurations; they run until their last client ends
+    old: tuple[Process, ...] = ()  # of earlier configurations; they run until their last client ends
     has_successor: bool = False  # a new master runs beside it, as during an upgrade of the program
 
     @property
@@ -153,7 +153,7 @@ class Master:
         current = tuple(worker for worker in workers if worker.title == _WORKER)
         # A new worker has the title of its master for a moment, but no children.
         has_successor = any(child.title.startswith(_MASTER) and _children(child.pid) for child in children)
-        return Workers(current, len(workers) - len(current), has_successor)
+        return Workers(current, tuple(worker for worker in workers if worker.title != _WORKER), has_successor)
 
     def bytes_read(self) -> int | None:
         """How much it has read since its start, which grows only with a reload; None if Linux does not tell."""
@@ -206,6 +206,17 @@ class Master:
         lines = ended.stderr.decode(errors="replace").splitlines()
         reason = next((line.partition("[emerg] ")[2] for line in lines if "[emerg] " in line), " ".join(lines))
         return (reason[:_SHOWN] or f"it ends with {ended.returncode}") if ended.returncode else ""
+
+    def test_remedy(self) -> str:
+        """What to do if files that it has loaded fail `test`, which runs with the users and mounts of IACE."""
+        with suppress(OSError):
+            if (self._folder / "ns/mnt").readlink() != (_PROC / "self/ns/mnt").readlink():
+                return (
+                    "IACE runs this test with other mounts than nginx has. If the test passes beside nginx, let IACE "
+                    "write to the folders of all logs and caches (under systemd: `ReadWritePaths`), and in a container "
+                    "give it nginx' user and group"
+                )
+        return "correct that, as each drain needs a reload"
 
     def reload(self) -> None:
         """Tell it to load the configuration; `OSError` if it has ended, or may not be signalled."""

@@ -3,6 +3,7 @@
 A change is recorded before its first file is written, so any process can put back one that was interrupted.
 """
 
+import errno
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -46,7 +47,7 @@ class Reloads:
                 f"IACE has reloaded nginx {self._reloads_max} times within a minute, which is the limit "
                 "(fleet.actuator.reloads_max): the next drain follows within a minute"
             )
-        if state.workers.old >= self._old_generations_max * len(state.workers.current):
+        if len(state.workers.old) >= self._old_generations_max * len(state.workers.current):
             return (
                 "too many old workers of nginx still wait for their clients (fleet.actuator.old_generations_max), and "
                 "each reload would add more: set `worker_shutdown_timeout` in nginx, or raise the limit"
@@ -58,7 +59,7 @@ class Reloads:
         """Exclude other processes of IACE, and yield the state once no reload is under way.
 
         Raises:
-            BalancerRefusedError: a file cannot be written, also within `with`.
+            BalancerRefusedError: a file cannot be written, also within `with`; `DrainsBlockedError` for a full disk.
             PlantUnavailableError: nginx does not run, or does not come to rest by the deadline, in monotonic time.
         """
         state = self._loaded.read()  # before the shared folder is created, which changes the folder around it
@@ -73,6 +74,9 @@ class Reloads:
         except ProcessLookupError as error:
             raise PlantUnavailableError("nginx has just ended: start it") from error
         except OSError as error:
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+                reason = state.problem or f"{error}: free some space on the disk of nginx' configuration"
+                raise DrainsBlockedError(request, reason) from error
             remedy = "IACE must be able to replace the files with the upstreams, and to write beside nginx' main file"
             raise BalancerRefusedError(request, f"{error}; {remedy}") from error
 

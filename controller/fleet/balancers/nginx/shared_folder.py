@@ -38,14 +38,19 @@ class SharedFolder:
 
     def write(self, name: str, document: Mapping[str, object]) -> None:
         """Replace a document while its lock is held; `OSError` if that fails."""
-        content = json.dumps({VERSION_KEY: VERSION, "boot": boot_id(), **document}).encode()
         with self._opened() as folder:
             new = f"{self._file(name)}.new"
             with suppress(FileNotFoundError):
                 os.unlink(new, dir_fd=folder)
             with os.fdopen(self._create(folder, new), "wb") as file:
-                file.write(content)
+                file.write(_encoded(document))
             os.replace(new, self._file(name), src_dir_fd=folder, dst_dir_fd=folder)
+
+    def overwrite(self, name: str, document: Mapping[str, object]) -> None:
+        """Change a small document in place, which a full disk allows. Its readers must hold its lock too."""
+        with self._opened() as folder, os.fdopen(self._create(folder, self._file(name)), "wb") as file:
+            file.write(_encoded(document))
+            file.truncate()
 
     @contextmanager
     def locked(self, name: str, ends_s: float) -> Iterator[None]:
@@ -92,3 +97,7 @@ class SharedFolder:
         """Give a new file to the owner of the configuration, who may run IACE after root has."""
         with suppress(OSError):
             os.fchown(handle, self._main.parent.stat().st_uid, -1)
+
+
+def _encoded(document: Mapping[str, object]) -> bytes:
+    return json.dumps({VERSION_KEY: VERSION, "boot": boot_id(), **document}).encode()

@@ -28,6 +28,7 @@ from urllib.parse import quote, urlsplit
 
 import yaml
 
+from controller.fleet.admission import grouped_obstacles
 from controller.fleet.balancers.kind import (
     Actuator,
     BalancerRefusedError,
@@ -38,13 +39,13 @@ from controller.fleet.balancers.kind import (
     WeightNote,
     WeightTable,
 )
-from controller.fleet.watched_file import FileChangedError, WatchedFile, below, end_of
+from controller.fleet.watched_file import FileChangedError, WatchedFile, below, end_of, write_problem
 from controller.system.clock import left_s
 from controller.system.documents import DocumentError, LimitError, check_yaml, load_json, load_yaml, read_file
 from controller.system.endpoint import parse_endpoint
 from controller.system.http_client import Transport
 from metrics.errors import PlantError, PlantUnavailableError
-from metrics.observation import BalancerNote
+from metrics.observation import BalancerNote, Obstacle, Prevented
 
 DOWN_S = 900.0  # time limit of a server that fails its health check, as long as an isolation by default
 WEIGHT_MAX = 10_000  # up to which weights are multiplied
@@ -92,6 +93,15 @@ class Traefik(Actuator):
         self._ours = ours
         service = self._look(time.monotonic() + deadline_s)
         return [_member(name, server, service, ours=name in ours) for name, server in service.file.servers.items()]
+
+    def obstacles(self) -> Sequence[Obstacle]:
+        """Why the file cannot be changed."""
+        problem = self._edit_problem or write_problem(self._path)
+        servers = list(self._file.servers) if self._file and problem else []
+        return [
+            *grouped_obstacles(Prevented.READMISSION, {name: problem for name in servers if name in self._ours}),
+            *grouped_obstacles(Prevented.DRAIN, {name: problem for name in servers if name not in self._ours}),
+        ]
 
     def isolate(self, node: str, mark: Mark, deadline_s: float) -> None:
         """Take the server out of the list. Its open requests continue; clients with a sticky cookie change servers."""
