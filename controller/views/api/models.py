@@ -24,6 +24,7 @@ NODE, CLUSTER = "node-0007", "cluster-01"
 SERVICE, SERVER = "shop", "shop/web-3"
 NO_EVIDENCE = "out, leaving, starting, no_requests, no_answers, only_server, few_requests, no_data"
 NOT_JUDGED = "Faults that none of its signals shows: text, and to_do with the signal that would; else null."
+OUTDATED = "Why there are no current measurements; null while there are."
 WEIGHT_SHARE = "The share of its usual requests that it gets"
 BAD = "errors: 30 % of requests answered with an error, peers 0.4 %"
 
@@ -145,6 +146,18 @@ class ClusterFields(OpenModel):
     reason: str | None = about("The problem of the cluster as a whole.", None)
 
 
+class AnomalyFields(OpenModel):
+    """An unusual value, or a published figure that differs from its recomputation."""
+
+    kpi: str = about("The figure that shows it.", "coherence")
+    node: str | None = about("The node that shows it; null for the whole system.", NODE)
+    severity: Literal["warning", "critical"] = about("", "warning")
+    score: float | None = about("The detector's score, or the difference that was found; null if it is infinite.", 14.2)
+    reason: str = about("A description with the values.")
+    at: str | None = about("When it was reported.", AT)
+    since: str | None = about("Since when the figure had been unusual; `at` if that is not known.", AT)
+
+
 class ApprovalFields(OpenModel):
     """An isolation that waits for approval."""
 
@@ -209,6 +222,7 @@ class ServiceReportFields(OpenModel):
     unseen: int = about("Servers without measurements at present.", 0)
     unjudged: str | None = about("Why its servers cannot be compared now; else null.")
     since: str | None = about("Start of the report.", AT)
+    only_observes: bool = about("Whether IACE may not act there, by the mode, a dry run or the lack of a balancer.")
     avoidable_requests: float = about("Bad requests that more isolations would have avoided.", 1240.0)
     would_isolate: list[dict[str, Any]] = about("What mode `act` would have isolated: node, from, until, requests.")
     healthy: list[str] = about("Servers in `would_isolate` whose isolation would have avoided hardly any bad requests.")
@@ -228,6 +242,7 @@ class StateFields(OpenModel):
     plant: str = about("", "http://127.0.0.1:8600")
     connected: bool = about("Whether the plant answers.", True)  # noqa: FBT003 - an example
     unreachable: str | None = about("Why the plant cannot be reached; else null.")
+    outdated: str | None = about(OUTDATED, None)
     safe_mode: dict[str, Any] | None = about("Null, or reason, text, cause, since and way_out.")
     pause: dict[str, Any] | None = about("Null, or by, reason and until.")
     nodes: int | str | None = about("", 20)
@@ -237,6 +252,7 @@ class StateFields(OpenModel):
     service_counts: dict[str, int] | None = about("Of a fleet: total, healthy, unseen and unjudged; else null.", None)
     healthy_services: list[str] = about("The names of the healthy services of a fleet, if they are at most 40.")
     not_judged: list[dict[str, Any]] = about("Faults that no signal shows: text, to_do, services and their count.", [])
+    obstacles: list[dict[str, Any]] = about("What keeps IACE from acting: prevents, text, services, servers.", [])
     slower_nodes: list[str] = about("Servers that are slower than their peers, too slightly or briefly to drain.", [])
     approvals: list[ApprovalFields] = about("Isolations that wait for approval.")
     causes: list[CauseFields] = about("What the bad servers share, the best explanation first.")
@@ -256,6 +272,7 @@ class ExplanationFields(OpenModel):
     """The data on a subject."""
 
     subject: str = about("", NODE)
+    outdated: str | None = about(OUTDATED, None)
     node: dict[str, Any] | None = about("As in /api/nodes, with does and to_do.")
     cluster: dict[str, Any] | None = about("A cluster or group.")
     service: dict[str, Any] | None = about("A service, as in /api/services.")
@@ -272,6 +289,7 @@ OUT = "out"  # all nodes out of service: isolating, isolated, and drained by ope
 NodeStanding = Literal[
     "", "out", "healthy", "suspect", "isolating", "isolated", "reduced", "probation", "unseen", "out, not by us"
 ]
+AnomalySeverity = Literal["", "warning", "critical"]
 ProposalStanding = Literal["", "proposed", "approved", "rejected", "expired", "applied", "verified", "rolled_back"]
 
 DURATION_MAX_S = 31_536_000.0
@@ -367,6 +385,16 @@ class NodesQuery(Strict):
     limit: int = Field(default=1000, ge=1, le=NODES_MAX, description="The worst by |g|, at most this many.")
 
 
+class AnomaliesQuery(Strict):
+    """The anomalies to return; each filter that is given must match."""
+
+    kpi: str = Field(default="", max_length=200, description="Only those of this KPI.")
+    node: str = Field(default="", max_length=200, description="Only those of this node.")
+    severity: AnomalySeverity = Field(default="", description="Only those of this severity; empty: all.")
+    last_s: float = Field(default=0.0, ge=0, le=DURATION_MAX_S, description="Only those of the last seconds; 0: all.")
+    limit: int = Field(default=100, ge=1, le=EVENTS_MAX, description="The newest, at most this many.")
+
+
 class ReportQuery(Strict):
     """Which service, and for how long."""
 
@@ -452,7 +480,8 @@ class Current(BaseModel):
     gravity_well_count: float | None
     stable_clusters: float | None
     transaction_rate: float | None
-    system_health: Literal["STABLE", "WARNING", "CRITICAL"]
+    system_health: Literal["STABLE", "WARNING", "CRITICAL", "NO_DATA"]
+    outdated: str | None = about(OUTDATED, None)
     tick: int
     plant_time_s: float
     parameters: dict[str, float | None]
@@ -496,6 +525,7 @@ class StatusAnswer(Answer):
     """The state of telemetry."""
 
     system_status: Literal["STABLE", "WARNING", "CRITICAL", "NO_DATA"]
+    outdated: str | None = about(OUTDATED, None)
     latest_update: str | None
     history_records: int
     subscribers: int
