@@ -14,7 +14,7 @@ from membership_stage import MembershipStage
 from controller.cluster.simulation.faults import SimClock
 from controller.fleet.balancers.kind import HeldByOthersError
 from controller.loop.executor import ActionExecutor
-from metrics.observation import NO_SERVERS, Obstacle, Prevented, Capability, Topology
+from metrics.observation import NO_SERVERS, Capability, Obstacle, Prevented, Topology
 from qecs.faults import FaultKind
 from state.action import Isolate, IsolateNode, Pause, Reply, Restore, RestoreNode, Resume
 from state.journal.records import NodeStatus

@@ -16,6 +16,18 @@ def isolated(by="policy"):
     return [Event(E.ISOLATION_INTENDED, 100.0, {**data, "components": {}, "until_s": 400.0, "by": by})]
 
 
+def in_steps(*shares):
+    (first,) = isolated()
+    steps = [
+        {"key": f"i{number}", "weight_share": share, "is_next_step": number > 0} for number, share in enumerate(shares)
+    ]
+    return [Event(first.kind, first.at_s + number, {**first.data, **step}) for number, step in enumerate(steps)]
+
+
+def abandoned(key):
+    return [Event(E.ACTION_ABANDONED, 110.0, {"key": key, "node": "web1", "reason": "nginx cannot be reloaded"})]
+
+
 def restored(at_s, by):
     data = {"key": "r", "node": "web1", "reason": "a load test", "by": by}
     return [Event(E.RESTORATION_INTENDED, at_s, data), Event(E.RESTORATION_VERIFIED, at_s + 1, data)]
@@ -34,6 +46,10 @@ def found_in_service(at_s):
         pytest.param(isolated() + restored(2000.0, "ann"), 1, [], id="much later"),
         pytest.param(isolated() + restored(200.0, "policy"), 1, [], id="by IACE"),
         pytest.param(isolated("bob") + restored(200.0, "ann"), 0, [], id="isolated by an operator"),
+        pytest.param(in_steps(0.5, 0.1, None), 1, [], id="in three steps"),
+        pytest.param(in_steps(0.5, None) + restored(200.0, "ann"), 1, ["a load test"], id="in steps, by an operator"),
+        pytest.param(in_steps(0.5, None) + abandoned("i1") + restored(200.0, "ann"), 1, ["a load test"], id="one step"),
+        pytest.param(isolated() + abandoned("i"), 0, [], id="never carried out"),
         pytest.param(restored(200.0, "ann"), 0, [], id="isolated before the report begins"),
     ],
 )
@@ -82,6 +98,17 @@ def test_the_report_names_harm_and_claims_no_benefit_then():
     assert "3,100 ms instead of 200 ms" in text
     assert "Users fared worse after 1 of 1 isolation" in text
     assert "spared" not in text
+
+
+@pytest.mark.parametrize("only_observes", [False, True])
+def test_only_a_report_on_an_observed_service_speaks_of_permission(only_observes):
+    """A server that had to wait while IACE could act was not part of a dry run."""
+    waited = {"node": "web1", "from": "2026-01-31T12:00:00+00:00", "requests": 2.0, "reason": "errors"}
+    document = {"service": "shop", "mode": "act", "only_observes": only_observes, "since": None, "isolated": []}
+    document |= {"would_isolate": [waited], "avoidable_requests": 2.0, "healthy": []}
+    console = Console(file=io.StringIO(), width=300)
+    console.print(tables.reports([document], 1))
+    assert ("allowed to act" in console.file.getvalue()) == only_observes
 
 
 def test_a_lower_weight_in_place_of_a_drain_counts_as_kept_in_service():
