@@ -6,6 +6,7 @@ from contextlib import closing
 
 import numpy as np
 
+from controller.commands.doctor.log_advice import format_advice
 from controller.commands.doctor.readings import Doctor
 from controller.fleet.balancers.kind import Member, MissingLogError
 from controller.fleet.live_log.lines import BLINDING_SHARE, LATE_S, Block, LiveLog
@@ -13,7 +14,7 @@ from controller.fleet.live_log.opening import open_logs
 from controller.fleet.live_log.settings import SourceKind
 from controller.fleet.live_log.syslog import IN_USE, QUEUE_LENGTH_MIN, RAISE_QUEUE_LENGTH, unix_queue_length
 from controller.fleet.live_log.tries import TryFinder
-from controller.fleet.logs.requests import NO_SERVER, Requests
+from controller.fleet.logs.requests import NO_SERVER, Format, Requests
 from controller.system.doctor_findings import CheckFailedError, NotApplicableError, listed, remedy, require
 from metrics.errors import ConfigInvalidError
 from metrics.number_text import counted, percent
@@ -21,11 +22,14 @@ from metrics.observation import ServiceNaming
 from metrics.time_text import duration
 
 LISTEN_S, PAUSE_S = 5.0, 0.25
+BUFFERING_FORMATS = ("envoy", "istio")  # their writer holds lines back for 10 s by default
+BUFFERED_S = 5.0  # from which the lines that arrive at once are too far apart
 ENOUGH_LINES = 50  # new ones, after which it stops listening
 EARLIER_BYTES, EARLIER_LINES = 1 << 18, 500
 SAMPLE_MAX = 300  # characters of a line
 
 _OLD = f"lines count only within {LATE_S:g} s. If there are requests now, check the path, `buffer=` and the clocks"
+_FLUSH = "start Envoy with `--file-flush-interval-msec 1000`"
 _SEND = "send some requests through the balancer, and check that it logs them there: see docs/live-logs.md"
 
 
@@ -51,6 +55,7 @@ def check_log(doctor: Doctor) -> str:
     servers, *advice = _check_servers(
         [Block(log.name, 0, part) for log, own in checked for part in own], members, naming
     )
+    advice += dict.fromkeys(text for log, own in with_lines for text in format_advice(_main_format(log), own))
     advice += [f"no line has arrived from {log.name}" for log, own in checked if (log, own) not in with_lines]
     advice += [f"{log.name}: {_OLD}" for log, own in with_lines if _age_s(own) > LATE_S]
     if any(log.name.startswith(f"{SourceKind.UNIX.value}:") for log, _ in checked):
@@ -64,15 +69,42 @@ def check_log(doctor: Doctor) -> str:
 def _listen(logs: Sequence[LiveLog]) -> dict[str, list[Requests]]:
     """The last and the next requests of each log, however old they are."""
     requests = {log.name: [*log.earlier().values()] for log in logs}
-    ends_s, before = time.monotonic() + LISTEN_S, [log.counts.total for log in logs]
-    while time.monotonic() < ends_s:
+    start_time = time.monotonic()
+    before = [log.counts.total for log in logs]
+    waiting = list(logs)
+    while waiting:
         time.sleep(PAUSE_S)
         for log in logs:
-            requests[log.name] += log.earlier().values()
+            has_begun = log.counts.total > 0  # the first lines may be earlier ones
+            arrived = [*log.earlier().values()]
+            if has_begun:
+                _require_unbuffered(log, arrived)
+            requests[log.name] += arrived
+        waited_s = time.monotonic() - start_time
         news = (log.counts.total - total for log, total in zip(logs, before, strict=True))
-        if all(log.problem is not None or new >= ENOUGH_LINES for log, new in zip(logs, news, strict=True)):
-            break
+        waiting = [log for log, new in zip(logs, news, strict=True) if _needs_more_lines(log, new, waited_s)]
     return requests
+
+
+def _needs_more_lines(log: LiveLog, new_lines: int, waited_s: float) -> bool:
+    """Whether to go on listening; for Envoy until its next flush, at least."""
+    limit_s = LISTEN_S if new_lines or not _may_buffer(log) else LATE_S + 1.0
+    return log.problem is None and new_lines < ENOUGH_LINES and waited_s < limit_s
+
+
+def _may_buffer(log: LiveLog) -> bool:
+    return any(log_format.name in BUFFERING_FORMATS for log_format in log.counts.formats)
+
+
+def _require_unbuffered(log: LiveLog, arrived: Sequence[Requests]) -> None:
+    """Check that the lines which have just arrived together are about the same moment."""
+    span_s = max((float(np.ptp(block.end_s)) for block in arrived if len(block)), default=0.0)
+    text = f"{log.name}: the lines of {duration(span_s)} arrive at once, so IACE would see faults late or not at all"
+    require(span_s < BUFFERED_S or not _may_buffer(log), text, _FLUSH)
+
+
+def _main_format(log: LiveLog) -> Format:
+    return max(log.counts.formats, key=log.counts.formats.__getitem__)
 
 
 def _check_lines(log: LiveLog, requests: Sequence[Requests]) -> str:
@@ -87,14 +119,15 @@ def _check_lines(log: LiveLog, requests: Sequence[Requests]) -> str:
         sample = f", such as: {counts.unread_samples[0].text[:SAMPLE_MAX]}" if counts.unread_samples else ""
         text = f"{log.name}: {percent(unread_share)} of its lines are in no known format{sample}"
         raise CheckFailedError(text, "set fleet.log.format to the name of the format, or to nginx' log_format")
-    main = max(counts.formats, key=counts.formats.__getitem__)
+    main = _main_format(log)
     if not main.names_servers or not main.has_durations:
         lacks = "the time that a request took" if main.names_servers else "the server that answered"
         mend = "\n    ".join([f"{main.remedy}:", *main.lines_to_add]) if main.remedy else "add that to the format"
         raise CheckFailedError(f"{log.name}: its lines ({main.title}) lack {lacks}", mend)
     unread = f", {counts.unread} not understood" if counts.unread else ""
     lines, age = counted(counts.read, "line"), duration(_age_s(requests))
-    return f"{log.name}: {lines} of {main.title}{unread}, the latest {age} old"
+    fields = ", ".join(f"{question} from {field}" for question, field in main.reading.items())
+    return f"{log.name}: {lines} of {main.title}{unread}, the latest {age} old" + (f" ({fields})" if fields else "")
 
 
 def _age_s(requests: Sequence[Requests]) -> float:

@@ -44,6 +44,7 @@ class Tuning:
         repeating_posts: the services whose retries also repeat a POST that has reached a server.
         spare_posts: how to prevent that.
         unknown: which settings cannot be seen, and why; "" if all can.
+        with_retries: what else to change when retries are added; "" if nothing.
     """
 
     settings: Mapping[Defence, str]
@@ -51,6 +52,7 @@ class Tuning:
     repeating_posts: Collection[str] = ()
     spare_posts: str = ""
     unknown: str = ""
+    with_retries: str = ""
 
     def having(self, defence: Defence) -> list[str]:
         """The services that have a defence."""
@@ -70,6 +72,8 @@ class Tuning:
         for defence in Defence:
             if names := self.lacking(defence):
                 yield f"For {listed(names)}, {self.settings[defence]} {defence.benefit}. Cost: {defence.cost}"
+        if self.with_retries and self.lacking(Defence.RETRIES):
+            yield self.with_retries
         if self.repeating_posts:
             names = sorted(self.repeating_posts)
             yield f"Retries in {listed(names)} also repeat a POST, which may take effect twice: {self.spare_posts}"

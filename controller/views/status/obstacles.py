@@ -3,9 +3,11 @@
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+import numpy as np
+
 from controller.views.report.event_text import named
 from controller.views.status.daemon_status import DaemonStatus
-from metrics.observation import NodeId, Obstacle, Prevented, ServiceId
+from metrics.observation import NodeId, Obstacle, Prevented, ServiceId, Topology
 from state.nodes.isolation import Mode
 
 OBSTACLES_LISTED = 20
@@ -42,15 +44,23 @@ def _relevant(status: DaemonStatus) -> Iterator[tuple[Obstacle, list[NodeId]]]:
     view = status.view
     if view is None:
         return
-    only_watched = {
-        name for name, service in status.decided.services.items() if service.mode is Mode.OBSERVE or service.has_too_few
-    }
+    only_watched = _only_watched(status, view.topology) if view.servers.obstacles else set()
     for obstacle in view.servers.obstacles:
         servers = [server for server in obstacle.nodes if server in view.topology.index]
         if obstacle.prevents is Prevented.DRAIN:
             servers = [server for server in servers if status.service_of(server) not in only_watched]
         if servers:
             yield obstacle, servers
+
+
+def _only_watched(status: DaemonStatus, topology: Topology) -> set[ServiceId]:
+    """The services that are too small, or configured to be observed. Their present mode may be due to an obstacle."""
+    sizes = np.bincount(topology.service_of, minlength=len(topology.services)).tolist()
+    return {
+        name
+        for name, size in zip(topology.services, sizes, strict=True)
+        if status.policies.of_size(name, size).mode is Mode.OBSERVE or status.policies.has_too_few(name, size)
+    }
 
 
 def _fields(status: DaemonStatus, obstacle: Obstacle, servers: Sequence[NodeId]) -> dict[str, Any]:

@@ -11,14 +11,14 @@ from types import SimpleNamespace
 
 import pytest
 import real_servers
-from nginx_stage import NewerNginxStage, NginxServer, NginxStage
+from nginx_stage import LOG_FORMAT, NewerNginxStage, NginxServer, NginxStage
 from waiting import until
 
 from controller.fleet.balancers.kind import BalancerRefusedError, HeldByOthersError, Mark, MissingLogError
 from controller.fleet.balancers.nginx import reload
 from controller.fleet.balancers.nginx.master import Master
 from controller.fleet.balancers.weights import Reductions
-from controller.fleet.logs.formats import NGINX_LOG_FORMAT
+from controller.fleet.logs.formats import NGINX_LOG_FORMAT, NGINX_STREAM_LOG_FORMAT
 from controller.fleet.release import readmit_due, release_overdue
 from controller.loop.executor import ActionExecutor
 from controller.loop.leadership.plant_lease import Claim
@@ -381,6 +381,47 @@ def test_doctor_never_asks_for_a_second_format_of_the_same_name(nginx, text):
     nginx.edit("  include", f"{lines}\n  include", nginx.config)
     nginx.reload()
     assert [log.format for log in nginx.kind().access_logs()] == [NGINX_LOG_FORMAT]
+
+
+def test_the_lines_that_doctor_prints_keep_the_built_in_log(nginx, monkeypatch):
+    """It would end with the first `access_log` of the block."""
+    monkeypatch.setattr("controller.fleet.balancers.nginx.master._build_options", lambda _: {})
+    (nginx.directory / "logs").mkdir()
+    nginx.edit("access_log access.log timed;", "", nginx.config)
+    with pytest.raises(MissingLogError) as missing:
+        nginx.kind().access_logs()
+    nginx.edit("  include", "\n".join([*missing.value.mend.splitlines()[1:], "  include"]), nginx.config)
+    nginx.reload()
+    assert {path.name for path in (nginx.directory / "logs").iterdir()} == {"access.log"}
+    assert [log.format for log in nginx.kind().access_logs()] == [NGINX_LOG_FORMAT]
+
+
+@pytest.mark.parametrize(("text", "is_advised"), [(LOG_FORMAT, True), (NGINX_LOG_FORMAT, False)])
+def test_doctor_asks_for_the_fields_of_grpc_and_of_broken_answers(nginx, text, is_advised):
+    """The recommended format has them."""
+    nginx.edit("timed '.*'", f"timed '{text}'", nginx.config)
+    nginx.edit("proxy_pass http", "grpc_pass grpc", nginx.config)
+    nginx.reload()
+    advice = nginx.kind().check_access(DEADLINE_S)
+    assert ("status of gRPC" in advice, "breaks off" in advice) == (is_advised, is_advised)
+
+
+def test_the_lines_that_doctor_prints_give_a_log_of_streams(tmp_path):
+    """That section has other variables than `http`."""
+    nginx = NginxServer(tmp_path, SHOP, build=NewerNginxStage.build)
+    module = os.path.join(nginx.program, "../../lib/nginx/modules/ngx_stream_module.so")  # noqa: PTH118 - with normpath
+    server = f"server {{ listen 127.0.0.1:{real_servers.free_port()}; proxy_pass shop; }}"
+    text = f"load_module {os.path.normpath(module)};\n{nginx.config.read_text()}stream {{\n{SHOP}{server}\n}}\n"
+    nginx.config.write_text(text)
+    with nginx:
+        until(nginx.workers)
+        kind = nginx.kind(upstreams=["stream:shop"])
+        with pytest.raises(MissingLogError) as missing:
+            kind.access_logs()
+        nginx.edit("stream {\n", "\n".join(["stream {", *missing.value.mend.splitlines()[1:], ""]), nginx.config)
+        nginx.reload()
+        assert [log.format for log in kind.access_logs()] == [NGINX_STREAM_LOG_FORMAT]
+        assert "$upstream" not in kind.check_access(DEADLINE_S)
 
 
 def test_newer_directives_and_streams(tmp_path):

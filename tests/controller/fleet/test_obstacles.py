@@ -46,7 +46,7 @@ def screen(view):
 @contextmanager
 def daemon_with(obstacles, directory, monkeypatch, names, settings=None):
     """A daemon whose healthy servers have these obstacles."""
-    governing = GoverningFleet(directory, monkeypatch, names, settings)
+    governing = GoverningFleet(directory, monkeypatch, names, settings, watched_only=WEB, not_drainable=WEB)
     observe = governing.fleet.observe
     governing.fleet.observe = lambda deadline_s: [
         replace(observation, fleet=observation.fleet.with_servers(obstacles=obstacles))

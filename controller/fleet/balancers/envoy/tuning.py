@@ -16,6 +16,10 @@ _SETTINGS = {
     Defence.PASSIVE_CHECKS: "`outlier_detection`",
 }
 _SPARE_POSTS = "let `retriable_request_headers` match the `:method` GET, unless that does no harm"
+_WITH_RETRIES = (
+    "After a retry, Envoy's access log has the last server with the time of all tries. If IACE reads that log, write "
+    'it as JSON with "upstream_try_ms": "%COMMON_DURATION(US_TX_END:US_RX_BEG:ms)%"'
+)
 _FOLLOWS_LOAD = {"ROUND_ROBIN": False, "RoundRobin": False, "RANDOM": False, "Random": False}
 _FOLLOWS_LOAD |= {"LEAST_REQUEST": True, "LeastRequest": True}
 # Conditions of `retry_on` after which a server may have acted on the request.
@@ -49,7 +53,7 @@ def tuning_of(clusters: Iterable[Config], route_configs: Iterable[Config]) -> Tu
             by_method = any(header.get("name") == ":method" for header in match.get("headers", ()))
             if retries and not by_method and not retry_policy.get("retriable_request_headers"):
                 repeating_posts.add(name)
-    return Tuning(_SETTINGS, services, repeating_posts, _SPARE_POSTS)
+    return Tuning(_SETTINGS, services, repeating_posts, _SPARE_POSTS, with_retries=_WITH_RETRIES)
 
 
 def _policy(cluster: Config) -> str:

@@ -2,10 +2,12 @@
 
 One thread lists the pods, and one for each pod reads its log. The kubelet puts its time before every line. After a
 broken connection the log is requested from the second of the last line, and the lines up to that one are skipped.
+The kubelet reads only its current file. If that lacks the last line, a rotation during the break may have hidden more.
 """
 
 import threading
 import time
+from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import replace
@@ -26,6 +28,7 @@ PODS_MAX = 200
 _DEFAULT_CONTAINER = "kubectl.kubernetes.io/default-container"
 _ALLOW = "Allow IACE to list these pods and to get pods/log; the Helm chart does with `ingress.namespace`"
 _CHECK = "Check the API server, and the kubelet of that pod"
+_ROTATED = "the log of {} was rotated while the connection to it was broken, so lines of that time may be missing"
 
 
 class _Container(NamedTuple):
@@ -62,7 +65,7 @@ class PodLogs(Follower):
             self._thread = threading.Thread(target=self._follow_pods, name="iace-log-pods", daemon=True)
             self._thread.start()
         lines = self._queue.take()
-        problems = [lines.problem, self._problem, *(reader.problem for reader in self._readers.values())]
+        problems = [lines.problem, self._problem, *(reader.take_problem() for reader in self._readers.values())]
         return replace(lines, problem=next(filter(None, problems), None))
 
     def close(self) -> None:
@@ -111,13 +114,19 @@ class _LogReader:
     """Reads the log of one container into a queue, in a thread of its own."""
 
     def __init__(self, api: KubernetesApi, container: _Container, queue: LineQueue, earlier_lines: int) -> None:
-        self.problem: LogProblem | None = None
+        self._problem: LogProblem | None = None
+        self._losses: deque[LogProblem] = deque(maxlen=1)  # not reported yet
+        self._was_broken = False  # since the latest line, the connection has failed
         self._api, self._container, self._queue, self._earlier_lines = api, container, queue, earlier_lines
         self._last_time = b""  # of the latest line, as the kubelet wrote it
         self._last_count = 0  # lines with that time
         self._stream: Stream | None = None
         self._stop = threading.Event()
         threading.Thread(target=self._run, name="iace-log-pod", daemon=True).start()
+
+    def take_problem(self) -> LogProblem | None:
+        """Why it cannot read now, or else why it has lost lines since the last call."""
+        return self._problem or (self._losses.pop() if self._losses else None)
 
     def stop(self) -> None:
         """End the thread."""
@@ -133,7 +142,8 @@ class _LogReader:
             except (PlantError, ValueError) as error:
                 reason = str(error) if isinstance(error, PlantError) else "its lines lack the kubelet's times"
                 to_do = _ALLOW if isinstance(error, PlantRefusedError) else _CHECK
-                self.problem = LogProblem(f"the log of {self._container.pod} cannot be read: {reason}", to_do)
+                self._problem = LogProblem(f"the log of {self._container.pod} cannot be read: {reason}", to_do)
+                self._was_broken = True
                 self._stop.wait(RETRY_S)
             self._stop.wait(started_s + RETRY_S - time.monotonic())
 
@@ -144,7 +154,7 @@ class _LogReader:
         if resumed is not None:
             query["sinceTime"] = resumed.second.isoformat()
         with closing(self._api.log(self._container.pod, query, DEADLINE_S, SILENCE_S)) as self._stream:
-            self.problem, partial, repeated = None, b"", self._last_count
+            self._problem, partial, repeated = None, b"", self._last_count
             while not self._stop.is_set() and (data := self._stream.read()):
                 text, partial = whole_lines(partial + data)
                 lines = [line.partition(b" ") for line in text.split(b"\n")[:-1]]
@@ -153,6 +163,8 @@ class _LogReader:
                     instant = _instant(lines[first][0])
                     if instant > resumed or (instant == resumed and repeated == 0):
                         resumed = None
+                        if repeated > 0 and self._was_broken:
+                            self._losses.append(LogProblem(_ROTATED.format(self._container.pod), _CHECK))
                     else:
                         first, repeated = first + 1, repeated - (instant == resumed)
                 self._keep(lines[first:])
@@ -164,6 +176,7 @@ class _LogReader:
                 self._last_count = self._last_count + 1 if written == self._last_time else 1
                 self._last_time = written
         if lines:
+            self._was_broken = False
             self._queue.put(self._container.pod, b"\n".join([*(line for _, _, line in lines), b""]))
 
 

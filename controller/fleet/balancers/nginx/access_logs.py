@@ -125,6 +125,8 @@ class _Reader:
             if directives := [item for item in block.children("access_log") if item.arguments]:
                 off = [item for item in directives if item.arguments == ("off",)]
                 return [self.log(item, blocks[0].name) for item in off or directives]
+        if blocks[0].name == "stream":
+            return [_Log("", AccessLog(""), "`stream` has no `access_log`")]
         return [self._default]
 
     def logs_of_page(self, error_page: Directive, blocks: Sequence[Directive]) -> list[_Log]:

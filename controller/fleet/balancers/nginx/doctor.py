@@ -11,7 +11,7 @@ from controller.fleet.balancers.nginx.access_logs import LogChoice, choose_logs
 from controller.fleet.balancers.nginx.drain import Nginx
 from controller.fleet.balancers.nginx.loaded import State
 from controller.fleet.balancers.nginx.upstreams import STREAM
-from controller.fleet.logs.formats import NGINX_LOG_FORMAT
+from controller.fleet.logs.formats import NGINX_LOG_FORMAT, NGINX_STREAM_LOG_FORMAT, variables_in
 from controller.fleet.watched_file import check_writable
 from controller.system.doctor_findings import CheckFailedError, listed, remedy, require
 from metrics.errors import PlantError, PlantUnavailableError
@@ -46,13 +46,7 @@ def check_access(nginx: Nginx, deadline_s: float) -> str:
         advice.append(f"`nginx -t` takes {took_s:.1f} s: set plant.deadline_s to at least {4 * took_s + 1:.0f}")
     logs = logs_of(nginx, state)
     if logs.logs:  # otherwise the check of the log has the lines to add
-        advice += logs.warnings
-        unjudged = f", so IACE cannot judge {listed(logs.uncovered)}" if logs.uncovered else ""
-        if logs.gaps:
-            advice.append(
-                f"some requests are in no log that IACE can use{unjudged} ({listed(logs.gaps, '; ')}): repeat the "
-                f"`access_log` for {logs.logs[0].source} there"
-            )
+        advice += _log_advice(logs, state)
     servers = counted(sum(len(upstream.servers) for upstream in upstreams), "server")
     names = listed(upstream.name for upstream in upstreams)
     return "\n".join([f"nginx has loaded {config}, and IACE may change and reload it: {servers} in {names}", *advice])
@@ -86,27 +80,65 @@ def logs_of(nginx: Nginx, state: State) -> LogChoice:
 
 def missing_log(choice: LogChoice, state: State) -> MissingLogError:
     """Why there is no log, and the lines that add one."""
-    directives = state.disk.configuration.walk() if state.disk else ()
-    files = [item.arguments[0] for item, _ in directives if item.name in ("access_log", "error_log") and item.arguments]
-    usual = next((file for file in files if file.endswith(".log")), state.master.default_log)
-    formats = state.disk.configuration.log_formats("http") if state.disk else {}
-    # nginx refuses a second `log_format` of the same name.
-    names = chain(["iace"], (f"iace{number}" for number in count(2)))
-    name = next(own for own in names if own not in formats or formats[own].text == NGINX_LOG_FORMAT)
-    lines = [f"access_log {(state.master.prefix / usual).with_name('iace.log')} {name};"]
-    where = "this line to the `http` block, and to each `server` or `location` with an `access_log`, if it lacks it"
-    if name not in formats:
-        lines.insert(0, f"log_format {name} '{NGINX_LOG_FORMAT}';")
-        where = (
-            "these lines to the `http` block, before its `include` lines, and the second also to each `server` or "
-            "`location` that has its own `access_log`"
-        )
+    is_stream = bool(choice.uncovered) and all(name.startswith(STREAM) for name in choice.uncovered)
+    where, lines = _lines_to_add(state, "stream" if is_stream else "http")
     return MissingLogError(
         str(state.master.config),
         f"no access log of nginx shows which server has answered ({listed(choice.gaps, '; ') or 'it has no `http`'})",
         f"add {where}. Then run `{state.master.command('-s', 'reload')}`",
         lines,
     )
+
+
+def _lines_to_add(state: State, section: str) -> tuple[str, list[str]]:
+    """Where to add which lines, for a log of the section "http" or "stream"."""
+    directives = [item for item, _ in state.disk.configuration.walk()] if state.disk else []
+    files = [item.arguments[0] for item in directives if item.name in ("access_log", "error_log") and item.arguments]
+    usual = next((file for file in files if file.endswith(".log")), state.master.default_log)
+    formats = state.disk.configuration.log_formats(section) if state.disk else {}
+    text, stem = (NGINX_STREAM_LOG_FORMAT, "iace_stream") if section == "stream" else (NGINX_LOG_FORMAT, "iace")
+    # nginx refuses a second `log_format` of the same name.
+    names = chain([stem], (f"{stem}{number}" for number in count(2)))
+    name = next(own for own in names if own not in formats or formats[own].text == text)
+    lines = [f"access_log {(state.master.prefix / usual).with_name(f'{stem}.log')} {name};"]
+    if name not in formats:
+        lines.insert(0, f"log_format {name} '{text}';")
+    if section == "http" and not any(item.children("access_log") for item in directives if item.name == "http"):
+        # The built-in log ends as soon as the block has any other.
+        lines.insert(0, f"access_log {state.master.prefix / state.master.default_log} combined;")
+    blocks = "`server`" if section == "stream" else "`server` or `location`"
+    if len(lines) == 1:
+        return f"this line to the `{section}` block, and to each {blocks} with an `access_log`, if it lacks it", lines
+    where = f"these lines to the `{section}` block, before its `include` lines, and the last also to each {blocks} "
+    return f"{where}that has its own `access_log`", lines
+
+
+def _log_advice(logs: LogChoice, state: State) -> Iterator[str]:
+    """What the logs that IACE reads cannot show, and which requests they lack."""
+    yield from logs.warnings
+    directives = state.disk.configuration.walk() if state.disk else ()
+    has_grpc = any(item.name == "grpc_pass" for item, _ in directives)
+    for log in logs.logs:
+        fields = variables_in(log.format).keys()
+        if "server_status" not in fields:  # a log of `stream`, or one with a warning about that
+            continue
+        if has_grpc and not {"grpc_status", "grpc_trailer"} <= fields:
+            yield (
+                f"{log.source} lacks the status of gRPC, so IACE takes failed calls for good answers: add "
+                '"$upstream_http_grpc_status" and "$upstream_trailer_grpc_status" to its `log_format`'
+            )
+        if not {"received_bytes", "announced_bytes"} <= fields:
+            yield (
+                f"{log.source} does not show answers that a server breaks off. To see these too, use this text for its "
+                f"`log_format`: '{NGINX_LOG_FORMAT}'"
+            )
+    if logs.gaps:
+        unjudged = f", so IACE cannot judge {listed(logs.uncovered)}" if logs.uncovered else ""
+        to_do = f"repeat the `access_log` for {logs.logs[0].source} there"
+        if any(name.startswith(STREAM) for name in logs.uncovered):
+            where, lines = _lines_to_add(state, "stream")
+            to_do = f"in `http`, {to_do}. Add {where}: {' '.join(lines)}"
+        yield f"some requests are in no log that IACE can use{unjudged} ({listed(logs.gaps, '; ')}): {to_do}"
 
 
 def _check_files(nginx: Nginx, state: State) -> None:

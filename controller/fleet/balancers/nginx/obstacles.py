@@ -43,7 +43,7 @@ class LogGaps:
         all_servers = tuple(server for members in servers.values() for server in members)
         for gap, upstreams in self._choice.gaps.items():
             concerned = tuple(server for name in upstreams for server in servers.get(name, all_servers))
-            text = f"{gap}. Repeat the `access_log` for {min(self._followed)} there, and reload nginx"
+            text = f"{gap}. Add an `access_log` there as `iace doctor` says, and reload nginx"
             yield Obstacle(Prevented.DETECTION, text, tuple(dict.fromkeys(concerned)))
         if new := [source for source in sources if source not in self._followed]:
             text = f"nginx has begun to log requests to {listed(new)}, which IACE does not read yet. Restart IACE"

@@ -1,0 +1,39 @@
+"""Says what the format of a live access log cannot show, and how to change it."""
+
+import re
+from collections.abc import Iterator, Sequence
+
+from controller.fleet.logs.formats import TABLE
+from controller.fleet.logs.requests import Format, Requests
+
+_GRPC_PATH = re.compile(TABLE["words"]["grpc_paths"])
+_ENVOY_GRPC = 'log JSON with "grpc_status": "%GRPC_STATUS_NUMBER%"'
+_NGINX_GRPC = 'add "$upstream_http_grpc_status" and "$upstream_trailer_grpc_status" to its `log_format`'
+_GRPC_REMEDIES = {
+    "nginx": _NGINX_GRPC,
+    "ingress-nginx": _NGINX_GRPC,
+    "envoy": _ENVOY_GRPC,
+    "istio": _ENVOY_GRPC,
+    "traefik": "start Traefik with --accesslog.format=json --accesslog.fields.headers.names.Grpc-Status=keep "
+    "--accesslog.fields.headers.names.Trailer:Grpc-Status=keep",
+    "table": "add the column grpc_status",
+}
+_OTHER_GRPC = "let IACE read a counter such as grpc_server_handled_total from Prometheus: see docs/counters.md"
+
+
+def format_advice(log_format: Format, requests: Sequence[Requests]) -> Iterator[str]:
+    """The advice for a format in which these requests were logged."""
+    yield from log_format.advice
+    if any(map(_has_grpc_calls, requests)) and not _has_grpc_status(log_format):
+        remedy = _GRPC_REMEDIES.get(log_format.name, _OTHER_GRPC)
+        yield f"IACE takes failed calls of gRPC for good answers unless the log has their status. To see them, {remedy}"
+
+
+def _has_grpc_calls(requests: Requests) -> bool:
+    routes = (requests.names.routes[number] for number in set(requests.route.tolist()))
+    return any(route.method == "POST" and _GRPC_PATH.match(route.path) for route in routes)
+
+
+def _has_grpc_status(log_format: Format) -> bool:
+    """Traefik writes that key only if it is told to, and only for such calls, so its format does not show it."""
+    return log_format.has_grpc_status and log_format.name != "traefik"
