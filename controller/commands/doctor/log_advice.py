@@ -20,6 +20,24 @@ _GRPC_REMEDIES = {
 }
 _OTHER_GRPC = "let IACE read a counter such as grpc_server_handled_total from Prometheus: see docs/counters.md"
 
+# As the audit with these programs shows, see docs/balancers/audit.md.
+_NGINX_LIMITS = "broken-off answers, unless they have a Content-Length and the log has the recommended fields"
+_ENVOY_LIMITS = "which server failed before a retry, or filled the cache, or the route before an internal redirect"
+_LIMITS = {
+    "nginx": _NGINX_LIMITS,
+    "haproxy": "which server failed before a retry at another one",
+    "envoy": _ENVOY_LIMITS,
+    "istio": _ENVOY_LIMITS,
+    "traefik": "which server failed before a retry, a failover or an error page, or who caused broken-off answers "
+    "and uploads",
+    "caddy": "which server failed before a retry or a fallback, or who caused broken-off answers and uploads",
+}
+
+
+def format_limits(log_format: Format) -> str:
+    """What no line of this format tells, as a clause; "" if that is not known."""
+    return f"they cannot tell {_LIMITS[log_format.name]}" if log_format.name in _LIMITS else ""
+
 
 def format_advice(log_format: Format, requests: Sequence[Requests]) -> Iterator[str]:
     """The advice for a format in which these requests were logged."""

@@ -6,7 +6,7 @@ from contextlib import closing
 
 import numpy as np
 
-from controller.commands.doctor.log_advice import format_advice
+from controller.commands.doctor.log_advice import format_advice, format_limits
 from controller.commands.doctor.readings import Doctor
 from controller.fleet.balancers.kind import Member, MissingLogError
 from controller.fleet.live_log.lines import BLINDING_SHARE, LATE_S, Block, LiveLog
@@ -127,7 +127,8 @@ def _check_lines(log: LiveLog, requests: Sequence[Requests]) -> str:
     unread = f", {counts.unread} not understood" if counts.unread else ""
     lines, age = counted(counts.read, "line"), duration(_age_s(requests))
     fields = ", ".join(f"{question} from {field}" for question, field in main.reading.items())
-    return f"{log.name}: {lines} of {main.title}{unread}, the latest {age} old" + (f" ({fields})" if fields else "")
+    details = "; ".join(filter(None, (fields, format_limits(main))))
+    return f"{log.name}: {lines} of {main.title}{unread}, the latest {age} old" + (f" ({details})" if details else "")
 
 
 def _age_s(requests: Sequence[Requests]) -> float:
