@@ -271,6 +271,7 @@ def test_the_time_of_a_failed_attempt_is_not_that_of_the_server_that_answers(mon
         }
 
     monkeypatch.setattr(admin.Admin, "hosts", hosts)
+    monkeypatch.setattr(admin.Admin, "buckets", lambda *_: {})
     monkeypatch.setattr(admin.Admin, "totals", lambda *_: Counter({(CLUSTER, "", "retry"): round(now_s[0])}))
     monkeypatch.setattr(admin.Admin, "durations", lambda *_: {healthy: (30 * now_s[0], 4000 * now_s[0])})
     monkeypatch.setattr(envoy_counters, "time", type("Clock", (), {"monotonic": lambda: now_s[0]}))
@@ -306,6 +307,7 @@ def test_long_requests_are_not_taken_for_slowness(monkeypatch, waiting, streams,
         }
 
     monkeypatch.setattr(admin.Admin, "hosts", hosts)
+    monkeypatch.setattr(admin.Admin, "buckets", lambda *_: {})
     monkeypatch.setattr(admin.Admin, "totals", lambda *_: Counter())
     monkeypatch.setattr(envoy_counters, "time", type("Clock", (), {"monotonic": lambda: now_s[0]}))
     monkeypatch.setattr(envoy_counters, "SAMPLE_S", DEADLINE_S)

@@ -15,7 +15,7 @@ from haproxy_server import HAProxyServer, WebServer
 from waiting import until
 
 from controller.fleet.balancers.backends import ALL, GovernedBackends
-from controller.fleet.balancers.haproxy import HAProxyKind, connections
+from controller.fleet.balancers.haproxy import HAProxyKind, connections, sessions
 from controller.fleet.balancers.haproxy.durations import SAMPLES, total_duration_ms
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.haproxy.stats import EVERY_SERVER, HAProxyCounters, parse
@@ -272,6 +272,22 @@ def test_a_websocket_is_answered_once_it_is_open(tmp_path):
         assert connect(_UPGRADE).recv(4096).startswith(b"HTTP/1.1 101")
         counts = counters.read(("d0",), 101.0, ends_s()).counts
     assert (counts[Count.STARTED, 0], counts[Count.ENDED, 0]) == (1, 1)
+
+
+def test_the_sessions_show_which_requests_wait_for_their_answer(tmp_path):
+    """A WebSocket is open as well, but its server has sent something."""
+    with with_connections(tmp_path, "http", "answers", "hangs") as (counters, connect):
+        assert connect(_UPGRADE).recv(4096).startswith(b"HTTP/1.1 101")
+        connect(b"GET /poll HTTP/1.1\r\nHost: shop\r\n\r\n")
+        haproxy = StatsSocket(counters.name)
+
+        def listed():
+            return sessions.open_sessions(haproxy, GovernedBackends("db"), ("d0", "d1"), ends_s())
+
+        until(lambda: [session.age_s > 0 for session in listed().values()] == [True, True])
+        servers = {key: session.server for key, session in listed().items()}
+        sizes = sessions.transferred(haproxy, servers, ends_s())
+    assert {servers[key]: size.by_server > 0 for key, size in sizes.items()} == {"d0": True, "d1": False}
 
 
 def test_answer_without_statistics_is_an_error():

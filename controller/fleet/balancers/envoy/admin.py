@@ -20,6 +20,7 @@ CLUSTERS = ("static_clusters", "dynamic_active_clusters")  # parts of the config
 _SHOWN_BYTES = 80
 _HOST_LINE = re.compile(r"^(.+?)::([\d.]+:\d+|\[[^\]\n]{1,100}\]:\d+)::(\w+)::(.*)$", re.MULTILINE)
 _TOTALS = "upstream_rq_(completed%7C.xx%7Ccancelled%7Cpending_active%7Cretry)$"
+_DURATIONS = "%5Ecluster.*upstream_rq_time$"
 _STAT_LINE = re.compile(r"^envoy_cluster_(\w*?)_?upstream_rq_(\w{1,100}+)\{([^}\n]*)\} (\S+)$", re.MULTILINE)
 _LABEL = re.compile(r'\b(\w++)="([^"]*)"')
 _HASHING = re.compile(r"ring_?hash|maglev", re.IGNORECASE)
@@ -29,6 +30,9 @@ _AVAILABLE = frozenset({"healthy", "degraded_active_hc", "degraded_eds_health", 
 
 ServerKey = tuple[str, str]
 """The name of a cluster, and the "host:port" of a server."""
+
+Buckets = Mapping[float, float]
+"""The number of answers that took at most so many ms; the last bound is infinite."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +123,18 @@ class Admin:
             totals[key] += int(value)
         return totals
 
+    def buckets(self, ends_s: float) -> dict[str, Buckets]:
+        """The histogram of the durations of each cluster's answers."""
+        histograms: dict[str, dict[float, float]] = {}
+        text = self._get(f"/stats/prometheus?usedonly&filter={_DURATIONS}", ends_s)
+        for scope, name, label_text, value in _STAT_LINE.findall(text):
+            labels = dict(_LABEL.findall(label_text))
+            cluster = self._by_stat_name.get(_stat_name(labels, scope))
+            if cluster and name == "time_bucket":
+                with self._expecting():
+                    histograms.setdefault(cluster, {})[float(labels["le"])] = self._number(value)
+        return dict(histograms)
+
     def _statistics(self, query: str, ends_s: float) -> Iterator[tuple[tuple[str, str, str], float]]:
         """The statistics `upstream_rq_NAME` that a query selects, by cluster, pair of zones ("" for all) and NAME.
 
@@ -128,7 +144,7 @@ class Admin:
             if name == "time_bucket":
                 continue
             labels = dict(_LABEL.findall(label_text))
-            parts = "_".join(filter(None, (_flat(labels.get("envoy_cluster_name", "")), scope))).split("_zone_")
+            parts = _stat_name(labels, scope).split("_zone_")
             for end in range(len(parts), 0, -1):  # "zone" may be a part of either name
                 if cluster := self._by_stat_name.get("_zone_".join(parts[:end])):
                     full_name = labels.get("envoy_response_code_class", "") + name
@@ -214,6 +230,11 @@ def _count(number: int) -> int:
 def _flat(name: str) -> str:
     """A name as a part of the name of a metric."""
     return re.sub(r"\W", "_", name, flags=re.ASCII)
+
+
+def _stat_name(labels: Mapping[str, str], scope: str) -> str:
+    """The part of a metric's name between "cluster" and "upstream_rq"."""
+    return "_".join(filter(None, (_flat(labels.get("envoy_cluster_name", "")), scope)))
 
 
 def _host(values: Mapping[str, str]) -> Host:

@@ -11,6 +11,9 @@ the requests that a server has had in flight throughout the last `LONG_S` are no
 fewer of them, and as far as chance explains the difference. In clusters with WebSockets, downloads or gRPC, any
 difference may be chance. Where no other server has had a long request lately, only one is.
 
+Long polls and slow uploads that all servers of a cluster usually have are left out altogether, see `long_requests.py`.
+Envoy measures a WebSocket or a stream until it ends, so the estimate also replaces a zone's durations with one of them.
+
 Few samples hit a short request, so the estimate is noisy. A server whose estimate is within chance of its peers' gets
 their common mean instead. Otherwise some would look slower than the rest whenever all are close to the limit.
 """
@@ -21,13 +24,16 @@ import time
 from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from statistics import median_low
 
 import numpy as np
 
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.envoy.admin import Admin, Host, ServerKey
+from controller.fleet.balancers.envoy.distribution import Distributions
 from controller.fleet.balancers.haproxy.runtime_api import ask_each
 from controller.fleet.balancers.kind import ServerCounters
+from controller.fleet.balancers.long_requests import LongRequests, Waiting
 from controller.system.doctor_findings import listed
 from metrics.errors import PlantError, PlantUnavailableError
 from metrics.fleet.usual_durations import LEARN_S
@@ -40,6 +46,7 @@ IDLE_S = 5.0  # without a reading, after which no more samples are taken
 LONG_S = 2.0
 LONG_READINGS = 10  # in which only further long requests are new, as those of a slow server seem to come and go
 LONG_MEMORY_S = 600.0
+LATE_READINGS = 4  # in which the duration of a request that has ended may still be counted
 LONG_BY_CHANCE = 3.0  # long requests, and standard deviations of their number
 DEVIATIONS = 2.5  # by which an estimate may exceed that of the peers by chance
 RETRY_S = 5.0  # after a retry, in which its answer is expected to appear in the histograms
@@ -63,6 +70,10 @@ class _Server:
         self._counts = np.zeros(len(Count))
         self._durations: tuple[float, float] | None = None
         self._mean_ms = 0.0  # by the latest update of its histogram
+        self._history: deque[tuple[float, int]] = deque()  # time and waiting requests, for longer than `samples`
+        self._streams = deque([False], maxlen=LATE_READINGS)  # `is_streaming` at the latest readings
+        self.long_lived = deque([0], maxlen=LATE_READINGS)  # its long polls and uploads at the latest readings
+        self.long_before = 0  # of its long requests at the latest reading, those that no short ones explain
 
     @property
     def long_requests(self) -> int:
@@ -98,26 +109,63 @@ class _Server:
         self.samples.append((at_s, waiting, host.active - waiting))
         while self.samples[0][0] < at_s - LONG_S:
             self.samples.popleft()
+        self._history.append((at_s, waiting))
+        while self._history[0][0] < at_s - 2.0 * LONG_S - IDLE_S:
+            self._history.popleft()
         if at_s - self._since_s > LONG_S and self.long_requests:
             self._long_s = at_s
 
-    def take(self, durations: tuple[float, float] | None) -> Floats:
-        """float64[len(Count)], the counts since the last call; `durations` are the totals of its histogram, if any."""
+    def take(self) -> Floats:
+        """float64[len(Count)], the counts since the last call, with estimated durations."""
         counts, self._counts = self._counts, np.zeros(len(Count))
+        # At first it is not known when the requests in flight began.
+        counts[Count.WAITING] = self._waiting if self._at_s - self._since_s > ANSWER_S + 1.0 else 0.0
+        self._streams.append(self.is_streaming)
+        return counts
+
+    def short_time_ms(self, length_s: float) -> float:
+        """The estimated durations without long-lived requests, of a time that ended `LONG_S` ago.
+
+        Only then is it known which of the requests in flight were long.
+        """
+        times_s, waiting = np.array(self._history).T
+        is_in_window = (times_s[:, None] - LONG_S <= times_s) & (times_s <= times_s[:, None])  # [its end, sample]
+        throughout = np.where(is_in_window, waiting, np.inf).min(axis=1)
+        long = np.where(is_in_window, throughout[:, None], 0.0).max(axis=0)
+        short = waiting - np.minimum(long, max(self.long_lived))
+        age_s = self._at_s - times_s
+        is_counted = (age_s >= LONG_S) & (age_s < LONG_S + length_s)
+        if not is_counted.any():
+            return 0.0
+        # Of n short requests in flight, all but about the square root of n seem to be there throughout.
+        varying = short[is_counted].mean()
+        return 1000.0 * length_s * float(min(varying + varying**2, waiting[is_counted].mean()))
+
+    def measure(self, counts: Floats, durations: tuple[float, float] | None) -> None:
+        """Replace the estimate in its latest `counts` by its histogram, of which `durations` has the totals."""
         if durations is not None:
             # Histograms are updated once a second, and so cover other requests than the counters.
             answers, took_ms = np.subtract(durations, self._durations or durations).tolist()
-            self._mean_ms = took_ms / answers if answers > 0 else self._mean_ms
-            counts[Count.TOOK_MS] = self._mean_ms * counts[Count.ANSWERED]
-        # At first it is not known when the requests in flight began.
-        counts[Count.WAITING] = self._waiting if self._at_s - self._since_s > ANSWER_S + 1.0 else 0.0
+            mean_ms = took_ms / answers if answers > 0 else self._mean_ms
+            if took_ms >= 1000.0 * LONG_S and (any(self._streams) or any(self.long_lived)):
+                estimated_ms = counts[Count.TOOK_MS] / max(counts[Count.ANSWERED], 1.0)
+                mean_ms = min(mean_ms, max(estimated_ms, self._mean_ms))
+            self._mean_ms = mean_ms
+            counts[Count.TOOK_MS] = mean_ms * counts[Count.ANSWERED]
         self._durations = durations
-        return counts
 
 
 def _unanswered(host: Host) -> int:
     """The requests that wait for their answer, and all that clients have ever given up."""
     return host.sent + host.refused - host.succeeded - host.errors
+
+
+def _waiting(server: _Server, counts: Floats, short: int | None) -> Waiting:
+    """A server's long requests, less the `short` ones that are always in flight; none if that number is unknown."""
+    before = server.long_before
+    server.long_before = now = 0 if short is None else max(server.long_requests - short, 0)
+    # A new long request hides the end of another one, but not that its client has given up.
+    return Waiting(now, max(before - now, min(round(counts[Count.GIVEN_UP]), before)))
 
 
 def _add_totals(
@@ -153,6 +201,8 @@ class _Balancer:
         self.without_http: Sequence[ServerKey] = ()
         self.servers: Mapping[ServerKey, _Server] = {}
         self._governed = governed
+        self._long_requests = LongRequests()
+        self._distributions = Distributions(self.admin)
         self._streaming: set[str] = set()  # clusters that have had long answers
         self._totals: Counter[tuple[str, str, str]] | None = None  # of the latest reading
         self._retried_s: dict[str, float] = {}  # monotonic time of each cluster's latest retry
@@ -177,8 +227,15 @@ class _Balancer:
             self._retried_s |= {cluster: self._read_s for cluster, _, name in risen if name == "retry"}
             retrying = {cluster for cluster, at_s in self._retried_s.items() if self._read_s - at_s < RETRY_S}
             durations = {key: own for key, own in self.admin.durations(hosts, ends_s).items() if key[0] not in retrying}
-            counts = {key: server.take(durations.get(key)) for key, server in self.servers.items()}
+            counts = {key: server.take() for key, server in self.servers.items()}
             _add_totals(counts, self.admin.timed(hosts), risen, totals)
+            with_long = self._remove_long_lived(counts, length_s, ends_s)
+            for key, server in self.servers.items():
+                server.measure(counts[key], durations.get(key))
+            for cluster, keys in with_long.items():
+                part = np.array([counts[key] for key in keys]).T
+                self._long_requests.round_durations(cluster, [key[1] for key in keys], part, self._read_s)
+                counts.update(zip(keys, part.T, strict=True))
             estimated = dict[str, list[ServerKey]]()
             for key in counts.keys() - durations.keys():
                 estimated.setdefault(key[0], []).append(key)
@@ -221,6 +278,31 @@ class _Balancer:
         self.servers, self._sampled_s = servers, now_s
         return hosts
 
+    def _remove_long_lived(
+        self, counts: dict[ServerKey, Floats], length_s: float, ends_s: float
+    ) -> dict[str, list[ServerKey]]:
+        """Take long polls and slow uploads out of the `counts`; returns the servers of each cluster with any."""
+        by_cluster = dict[str, list[ServerKey]]()
+        for key in counts:
+            by_cluster.setdefault(key[0], []).append(key)
+        clusters = self._long_requests.services(self._read_s) & by_cluster.keys()
+        clusters |= {key[0] for key, server in self.servers.items() if server.long_requests}
+        short_ms = self._distributions.short_ms(clusters, self._read_s, ends_s)
+        for cluster in clusters:
+            keys = by_cluster[cluster]
+            servers = [self.servers[key] for key in keys]
+            part = np.array([counts[key] for key in keys]).T
+            rate = median_low(part[Count.ENDED].tolist()) / max(length_s, SAMPLE_S)
+            short = math.floor(rate * short_ms[cluster] / 1000.0) if cluster in short_ms else None
+            waiting = [_waiting(server, column, short) for server, column in zip(servers, part.T, strict=True)]
+            removed = self._long_requests.remove(cluster, [key[1] for key in keys], waiting, part, self._read_s)
+            for key, server, column, requests in zip(keys, servers, part.T, removed, strict=True):
+                server.long_lived.append(requests.open)
+                if any(server.long_lived):
+                    column[Count.TOOK_MS] = server.short_time_ms(length_s)
+                counts[key] = column
+        return {cluster: by_cluster[cluster] for cluster in clusters}
+
     def _correct(self, cluster: str, servers: Sequence[_Server], counts: Sequence[Floats], length_s: float) -> None:
         """Remove long requests and noise from the estimated durations in the `counts` of a cluster's servers."""
         if self.admin.clusters[cluster].is_http2 or any(server.is_streaming for server in servers):
@@ -229,7 +311,7 @@ class _Balancer:
         is_working = errors < answered / 2.0  # the time of timeouts says nothing about the other servers
         if not is_working.any():
             return
-        long = np.array([server.long_requests for server in servers])
+        long = np.array([max(server.long_requests - server.long_lived[-1], 0) for server in servers])
         most = math.inf if cluster in self._streaming else LONG_BY_CHANCE * (1.0 + math.sqrt(np.median(long)))
         have_had_long = np.array([server.has_had_long for server in servers])
         if most == LONG_BY_CHANCE and np.count_nonzero(have_had_long) <= 1:

@@ -17,7 +17,6 @@ HAProxy counts the bytes of a connection when it ends. So the open ones are list
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
@@ -25,7 +24,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import numpy as np
 
 from controller.fleet.balancers.backends import GovernedBackends
-from controller.fleet.balancers.haproxy.runtime_api import in_batches
+from controller.fleet.balancers.haproxy import sessions
 from metrics.errors import PlantError
 from metrics.observation import ANSWER_S, Count, Floats
 
@@ -37,15 +36,8 @@ NORMAL_SHARE = 0.6  # of a backend's connections, from which on it is normal tha
 GREETED_MIN = 100  # connections of a server, from which on it is known whether it sends something first
 NOT_GREETED_SHARE = 0.001  # of them, up to which it does
 SHORT_MS = 5000.0
-OPEN_MAX = 1000  # open connections that are listed, which takes HAProxy 12 ms
-EXAMINED_MAX = 100  # of them at each reading
+AGE_MAX_S = 60.0  # older connections are not examined
 IDLE_READINGS = 5  # without a new connection, after which all open ones have been looked at
-
-# The open connections of `show sess` that are less than a minute old; older ones have an age such as "1m5s".
-_OPEN = re.compile(r"^(0x\w+): .*?src=(\S+) .*?be=(\S+) srv=(\S+) .*?age=(\d+)s ", re.MULTILINE)
-_BYTES = re.compile(
-    r"^(0x\w+): .*?^  req=0x\w+ \([^)]*total=(\d+)\).*?^  res=0x\w+ \([^)]*total=(\d+)\)", re.MULTILINE | re.DOTALL
-)
 
 
 class Unanswered(NamedTuple):
@@ -62,7 +54,7 @@ class ConnectionCounts:
         self._socket = socket
         self._backends = backends
         self._idle = IDLE_READINGS  # readings since the latest new connection
-        self._examined = frozenset[tuple[str, str]]()  # open connections, by HAProxy's id and the client's address
+        self._examined = frozenset[sessions.SessionKey]()  # open connections
         self._waiting = Counter[str]()  # by server, the open connections that were found without an answer
         self._in_a_row = Counter[str]()  # by server, the latest connections that ended without an answer
         self._started = Counter[str]()  # by server, all connections
@@ -75,30 +67,19 @@ class ConnectionCounts:
         `open_count` is the number of all open connections, and `ends_s` the monotonic time by which it must answer.
         """
         unanswered = Unanswered(Counter(), Counter())
-        if open_count > OPEN_MAX or self._idle >= IDLE_READINGS:
+        if open_count > sessions.OPEN_MAX or self._idle >= IDLE_READINGS:
             return unanswered
         try:
-            open_sessions = _OPEN.findall(self._socket.ask("show sess", ends_s))
-            old_enough = [fields for *fields, age_s in open_sessions if float(age_s) >= ANSWER_S]
-            servers = {
-                (session, client): self._backends.node(backend, server)
-                for session, client, backend, server in old_enough
-                if backend in self._backends and self._backends.node(backend, server) in among
-            }
-            new = [key for key in servers if key not in self._examined][:EXAMINED_MAX]
-            transferred = dict[str, tuple[str, str]]()
-            for sessions in in_batches([session for session, _ in new]):
-                # The last command makes HAProxy end the answer with an empty line.
-                commands = [*(f"show sess {session}" for session in sessions), "show cli level"]
-                answer = self._socket.ask("; ".join(commands), ends_s)
-                transferred |= {session: (sent, received) for session, sent, received in _BYTES.findall(answer)}
+            listed = sessions.open_sessions(self._socket, self._backends, among, ends_s)
+            servers = {key: session.server for key, session in listed.items() if ANSWER_S <= session.age_s < AGE_MAX_S}
+            new = [key for key in servers if key not in self._examined][: sessions.EXAMINED_MAX]
+            transferred = sessions.transferred(self._socket, new, ends_s)
         except PlantError:
             return unanswered
         self._examined = frozenset(key for key in servers if key in self._examined or key in new)
-        for key in new:
-            sent, received = transferred.get(key[0], ("", ""))
-            if received == "0":
-                (unanswered.greetings if sent == "0" else unanswered.requests)[servers[key]] += 1
+        for key, sizes in transferred.items():
+            if not sizes.by_server:
+                (unanswered.requests if sizes.by_client else unanswered.greetings)[servers[key]] += 1
         return unanswered
 
     def corrected(

@@ -3,7 +3,8 @@
 A single command, `show info;show stat`, returns all counters, and takes HAProxy 5 ms for 1,000 servers. If several
 balancers share the work, they are read in turn and their counts are added up.
 
-In a backend with `mode tcp` HAProxy sees connections but no requests, see `connections.py`.
+In a backend with `mode tcp` HAProxy sees connections but no requests, see `connections.py`. Long polls and
+slow uploads are left out, see `long_waits.py`.
 
 If a backend selects servers by the content of requests, one of them may get all requests for a page that fails. So such
 a server is no worse than its peers, and is not isolated.
@@ -26,6 +27,7 @@ from numpy.typing import NDArray
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.haproxy.connections import ConnectionCounts
 from controller.fleet.balancers.haproxy.durations import SAMPLES, total_duration_ms
+from controller.fleet.balancers.haproxy.long_waits import LongWaits
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.kind import ServerCounters
 from controller.system.doctor_findings import listed
@@ -176,6 +178,7 @@ class _Balancer:
         self._is_late = False  # it did not answer the latest request
         self._since_s = 0.0  # monotonic time of the first reading of this process
         self._connections = ConnectionCounts(socket, backends)
+        self._long_waits = LongWaits(socket, backends)
 
     def read(self, servers: Sequence[str], ends_s: float) -> Floats:
         """float64[len(Count), N], the activity of the servers since the last reading; NaN without one."""
@@ -200,16 +203,21 @@ class _Balancer:
         in_tcp_mode = np.array([server in reading.in_tcp_mode for server in servers], np.bool_)
         counts = _between(before, now, reading.groups_max, in_tcp_mode, has_waited=has_waited)
         own = np.flatnonzero(in_tcp_mode & np.isfinite(counts[0])).tolist()
+        open_count = float(np.nansum(now[_COLUMNS.index("scur")]))
         if own:
             names = [servers[number] for number in own]
             old, new = (dict(zip(_COLUMNS, values[:, own], strict=True)) for values in (before, now))
-            open_count = float(np.nansum(now[_COLUMNS.index("scur")]))
             unanswered = self._connections.find_unanswered(names, open_count, ends_s)
             counts[:, own] = self._connections.corrected(counts[:, own], names, old, new, unanswered)
         known = np.flatnonzero(np.isfinite(counts[0])).tolist()
         for backend, number in {reading.backend_of[servers[number]]: number for number in known}.items():
             if backend in previous.totals and backend in reading.totals:
                 counts[_OF_SERVICE, number] = _of_backend(previous.totals[backend], reading.totals[backend])
+        in_http_mode = np.flatnonzero(~in_tcp_mode & np.isfinite(counts[0])).tolist()
+        if backend_of := {servers[number]: reading.backend_of[servers[number]] for number in in_http_mode}:
+            requests = counts[:, in_http_mode]
+            self._long_waits.remove(requests, backend_of, open_count, reading.at_s, ends_s)
+            counts[:, in_http_mode] = requests
         return counts
 
 
