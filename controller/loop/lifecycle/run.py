@@ -25,12 +25,13 @@ from controller.loop.lifecycle.scenario_faults import ScenarioFaults
 from controller.loop.loop import Loop
 from controller.loop.phases.checks import checks_of
 from controller.loop.phases.improvement import final_facts, improvement, still_isolated, unseen_nodes
-from controller.loop.phases.session import Session, Ticking
+from controller.loop.phases.session import Session, Ticking, settled
 from controller.loop.plants.plant import PlantInfo
 from controller.system import crash_report, signals
 from controller.system.data_dir import JOURNAL, PROPOSALS, TELEMETRY, new_run, remove_old_runs, run_directory
 from controller.system.suggestions import joined
 from controller.views.report import report_files
+from controller.views.report.likely_cause import likely_cause
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_summary import ROWS_MAX, would_isolate
 from controller.views.telemetry.counters import TICK
@@ -255,6 +256,10 @@ class _Run:
             if result.verdict is not PhaseVerdict.PASSED:
                 if phase is Phase.PHASE_III:
                     yield from self._check_again(session)
+                loop = session.loop
+                self._final = Facts(
+                    likely_cause=likely_cause(loop.assessment, loop.parameters, loop.governor.policy.gravity_critical)
+                )
                 faults.end()
                 return
         if self._config.plant.kind == "replay":
@@ -303,6 +308,8 @@ class _Run:
                 break
             yield
         self._undecided += [f"{intent.kind} of {intent.node} never verified" for intent in state.intents.values()]
+        if state.trial is None and not self._is_ledger_damaged:
+            yield from settled(session)
         session.loop.submit(WindowEnded())
         while state.trial is not None:
             yield  # the window ends once it is rolled back
@@ -318,6 +325,7 @@ class _Run:
                 self._connection.sinks.writer.flush(must_succeed=True)
         if loop is not None:
             record.unseen = unseen_nodes(loop.assessment)
+            record.weak = () if loop.assessment is None else loop.assessment.weak
             with _kept(failures):
                 loop.submit(Ended(self._outcome(failures)))
             record.still_isolated = still_isolated(loop.governor.state)

@@ -31,9 +31,9 @@ from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, KpiStatus, Side
 from metrics.number_text import counted, percent, quantity
 from state.exit_codes import CheckStatus, ExitCode, Outcome, PhaseResult
 from state.governor import Refusal
-from state.healing import SUPPLY_KPI, HealingPolicy
+from state.healing import SUPPLY_KPI, TUNABLE_KPIS, HealingPolicy
 from state.journal.records import ALPHA, POLICY
-from state.machine.event import EventKind
+from state.machine.event import EventKind, Phase
 from state.nodes.guards import Guard
 
 COUNTED = ("gravity_wells", "unseen_nodes")  # KPIs without a limit that count bad nodes
@@ -112,6 +112,23 @@ def kpi_summary(kpi: Kpi, values: Sequence[float]) -> dict[str, Any]:
     }
 
 
+def anomalies(record: RunRecord) -> Table:
+    """The first anomaly of each KPI and node, the earliest first; isolated nodes have their own table."""
+    isolated = {isolation.node for isolation in record.timeline().isolations}
+    first: dict[tuple[str, str | None], Anomaly] = {}
+    for anomaly in record.anomalies:
+        if anomaly.node not in isolated:
+            first.setdefault((anomaly.kpi, anomaly.node), anomaly)
+    rows = [(record.calendar.text(anomaly.at_s), anomaly.reason) for anomaly in first.values()]
+    return Table("Anomalies", ("at", "what"), rows)
+
+
+def proposals(record: RunRecord) -> Table:
+    """The proposals with their reasons, except the one that proposes nothing."""
+    rows = [(str(item["title"]), str(item["summary"])) for item in record.proposals if item["kind"] != "none"]
+    return Table("Proposals", ("proposal", "why"), rows)
+
+
 def isolations(record: RunRecord) -> Table:
     """The isolations with their reasons, and when each node was back."""
     terms, format_time = vocabulary(record.system), record.calendar.text
@@ -155,31 +172,38 @@ def healing(record: RunRecord) -> Table:
         figures = [
             (PARAMETER_SYMBOLS[name], quantity(trial.before[name]), "", quantity(trial.after[name])) for name in changed
         ]
-        figures += _kpis_of_trial(trial)
+        figures += _kpis_of_trial(trial, record.catalogue)
         first = (str(trial.trial), trial.outcome.replace("_", " "))
         rows += [(*(("", "") if position else first), *cells) for position, cells in enumerate(figures)]
     untuned = "expected without it" if any(row[4] for row in rows) else ""
     return Table("Healing", ("trial", "outcome", "parameter or KPI", "before", untuned, "after"), rows, 4)
 
 
-def _kpis_of_trial(trial: TrialSummary) -> list[tuple[str, str, str, str]]:
-    """Name, mean before, the model's prediction without the trial, and mean after, of the KPIs that needed a trial."""
+def _kpis_of_trial(trial: TrialSummary, catalogue: Mapping[str, Kpi]) -> list[tuple[str, str, str, str]]:
+    """The KPIs that needed a trial: name, value at its start, the model's prediction without it, and mean after it.
+
+    KPIs are averages, so their values at the start of an early trial do not show what was coming. Those that the model
+    expected to leave their limits are listed too.
+    """
     diagnosis = trial.diagnosis or {}
-    names = [*diagnosis.get("breached", ()), *diagnosis.get("heading", ())]
-    names = names or [SUPPLY_KPI if trial.direction == ALPHA else "action_cost"]
-    # KPIs are averages, so the mean before a trial that has prevented a breach does not show what was coming.
     evidence = diagnosis.get("evidence", {})
-    untuned = {name: evidence.get(f"{name}_untuned") if _was_preventive(trial) else None for name in names}
+    untuned = {name: evidence[key] for name in TUNABLE_KPIS if (key := f"{name}_untuned") in evidence}
+    at_risk = [name for name, value in untuned.items() if _is_outside(catalogue.get(name), value)]
+    names = dict.fromkeys([*diagnosis.get("breached", ()), *at_risk, *diagnosis.get("heading", ())])
     return [
         (
             name,
-            quantity(trial.baseline[name]),
-            "" if (expected := untuned[name]) is None else quantity(expected),
+            quantity(evidence.get(name, trial.baseline[name])),
+            quantity(untuned[name]) if name in untuned and _was_preventive(trial) else "",
             quantity(trial.measured[name]) if trial.measured else "not measured",
         )
-        for name in names
+        for name in names or [SUPPLY_KPI if trial.direction == ALPHA else "action_cost"]
         if name in trial.baseline
     ]
+
+
+def _is_outside(kpi: Kpi | None, value: float) -> bool:
+    return kpi is not None and kpi.limit is not None and kpi.limit.status(value) is not KpiStatus.HEALTHY
 
 
 def _was_preventive(trial: TrialSummary) -> bool:
@@ -278,10 +302,21 @@ def advice(record: RunRecord, *, daemon: bool, escape: Callable[[str], str] = pr
     if code is ExitCode.ISOLATION_BLOCKED and left and all(is_whole):
         groups = escape(named([item.subject for item in left]))
         return f"IACE never isolates a whole group. Look for a cause that the servers of {groups} share."
-    if record.still_isolated and record.outcome.coherent:
+    failed = [check.name for result in record.phases if result.phase is Phase.PHASE_II for check in result.failed()]
+    if code is ExitCode.PHASE_II_FAILED and all(name.startswith("kpi.") for name in failed):
+        return str(texts()["next_steps"][code.name]["ledger_intact"])
+    remaining = _remaining_faults(record, escape) if record.outcome.coherent else ""
+    return remaining or next_step(code, daemon=daemon, system=record.system)
+
+
+def _remaining_faults(record: RunRecord, escape: Callable[[str], str]) -> str:
+    """The nodes that need repair although the KPIs hold; "" if there are none."""
+    if record.still_isolated:
         nodes = escape(named([node for node, _ in record.still_isolated]))
         return f"Still isolated at the end: {nodes}. Find and repair the fault."
-    return next_step(code, daemon=daemon, system=record.system)
+    if record.weak:
+        return f"Serving worse than the others, but not isolated: {escape(named(record.weak))}. Find the fault."
+    return ""
 
 
 def sparkline(values: Sequence[float], characters: int = SPARKLINE_CHARACTERS) -> str:
@@ -343,7 +378,7 @@ def markdown(record: RunRecord, report: Mapping[str, Any], proposals_dir: str, *
         _isolations(record),
         () if is_fleet else _unseen(record),
         _refusals(record),
-        _healing(record.timeline().trials),
+        _healing(record),
         # A fleet's other proposals repeat the result.
         _proposals([item for item in report["proposals"] if not is_fleet or item["expected"]], proposals_dir),
         ["## What to do next", "", advice(record, daemon=daemon, escape=inline)],
@@ -414,14 +449,16 @@ def _refusals(record: RunRecord) -> Iterator[str]:
     yield from markdown_table(rows)
 
 
-def _healing(trials: Sequence[TrialSummary]) -> Iterator[str]:
+def _healing(record: RunRecord) -> Iterator[str]:
+    trials = record.timeline().trials
     if not trials:
         return
     rows = [("trial", "change", "KPIs before → after", "why", "objective", "violation", "outcome")]
     for trial in trials:
         outcome = trial.outcome.replace("_", " ") + (f": {trial.rollback_reason}" if trial.rollback_reason else "")
         figures = _before_after(trial, "objective"), _before_after(trial, "violation")
-        needed = ", ".join(f"{name} {before} → {after}" for name, before, _, after in _kpis_of_trial(trial))
+        kpi_rows = _kpis_of_trial(trial, record.catalogue)
+        needed = ", ".join(f"{name} {before} → {after}" for name, before, _, after in kpi_rows)
         rows.append((str(trial.trial), changes(trial.before, trial.after), needed, trial.reason, *figures, outcome))
     yield from ("## Healing", "")
     yield from markdown_table(rows)
