@@ -23,6 +23,8 @@ from controller.fleet.balancers.haproxy import sessions
 from controller.fleet.balancers.haproxy.long_waits import LongWaits
 from metrics.observation import Count
 
+pytestmark = pytest.mark.proof
+
 SERVERS = tuple(f"10.0.0.{number}:80" for number in range(4))
 BOUNDS_MS = (5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 30_000, 60_000, math.inf)
 FIRST_S, FAULT_S, LAST_S = 30, 100, 150
@@ -205,7 +207,6 @@ def test_other_waits_at_all_servers_stay_in_the_counts(monkeypatch, count, reque
     assert counts[FAULT_S:, Count.WAITING].sum() == waiting
 
 
-@pytest.mark.proof
 def test_the_histogram_of_a_real_envoy_is_read(tmp_path):
     """It has each answer once."""
     with EnvoyStage(tmp_path, health_checks=[]) as stage, closing(admin.Admin(stage.envoy.url)) as envoy:

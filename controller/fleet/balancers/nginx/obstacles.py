@@ -17,6 +17,7 @@ from metrics.observation import NodeId, Obstacle, Prevented
 TEST_EVERY_S = 300.0
 RETEST_S = 10.0  # after a test that has failed
 _TEST_TIMEOUT_S = 60.0
+_CLOSE_TIMEOUT_S = 2.0  # a test that waits for DNS must not delay the end of IACE
 
 
 class LogGaps:
@@ -72,9 +73,9 @@ class PeriodicTest:
         return self._problem if self._digests == state.disk.digests else ""
 
     def close(self) -> None:
-        """Wait for a test that is running."""
+        """Wait briefly for a test that is running."""
         if self._thread is not None:
-            self._thread.join()
+            self._thread.join(_CLOSE_TIMEOUT_S)
 
     def _test(self, state: State, disk: Disk) -> None:
         reason = ""
