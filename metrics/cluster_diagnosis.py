@@ -6,7 +6,7 @@ much better with only that part at its usual value.
 """
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import lru_cache
 from typing import NamedTuple
@@ -50,24 +50,30 @@ def likely_cause(assessment: Assessment, parameters: Parameters | None, gravity_
 
 
 def _bad_nodes(assessment: Assessment, gravity_critical: float) -> str:
-    """The gravity wells in service, except those that are only at the tail of a drift of all nodes."""
+    """The gravity wells in service, except those in a bad cluster, or at the tail of a drift of all nodes."""
     findings, topology = assessment.findings, assessment.topology
     if findings is None or topology is None or assessment.active is None:
         return ""
     is_bad = assessment.active & findings.trusted & findings.above(gravity_critical)
+    is_bad &= ~(findings.cluster_score > findings.limit(gravity_critical))[topology.cluster_of]
     if assessment.drifting is not None:
         is_bad &= ~assessment.drifting
     names = [topology.nodes[index] for index in np.argsort(-findings.score, kind="stable") if is_bad[index]]
-    if len(names) > NAMES_MAX:
-        return f"{', '.join(names[:NAMES_MAX])} and {len(names) - NAMES_MAX} more nodes are gravity wells"
-    return f"{', '.join(names)} {'is a gravity well' if len(names) == 1 else 'are gravity wells'}" if names else ""
+    return f"{_subject(names)} {'a gravity well' if len(names) == 1 else 'gravity wells'}" if names else ""
 
 
 def _bad_clusters(assessment: Assessment, gravity_critical: float) -> Iterator[str]:
     findings, topology = assessment.findings, assessment.topology
     if findings is not None and topology is not None:
-        for index in np.flatnonzero(findings.cluster_score > findings.limit(gravity_critical))[:NAMES_MAX]:
-            yield f"{topology.clusters[index]} is out of step with the other clusters"
+        is_bad = findings.cluster_score > findings.limit(gravity_critical)
+        if names := [topology.clusters[index] for index in np.flatnonzero(is_bad)]:
+            yield f"{_subject(names)} out of step with the other clusters"
+
+
+def _subject(names: Sequence[str]) -> str:
+    """The first few names, with their verb."""
+    more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
+    return f"{', '.join(names[:NAMES_MAX])}{more} {'is' if len(names) == 1 else 'are'}"
 
 
 @lru_cache(maxsize=4)  # the environment is estimated only every few ticks

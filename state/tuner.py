@@ -331,6 +331,7 @@ SWITCHED = frozenset({NodeStatus.ISOLATED, NodeStatus.PROBATION})
 DISTURBING_SHARE = 0.01  # of the nodes, if they left or returned; fewer move the mean KPIs by less than the noise
 DRIFT_S = 60.0  # how long a drift of the environment is remembered, because the spread of the nodes fluctuates
 MODEL_CONTRADICTED = "model_contradicted"  # the guard where the model does not explain the present
+CONTRACTION_WEAK = 0.35  # λ_opt, 1/s, below which weak coupling explains a cluster out of step; usual are 0.48
 TAIL = 1.35  # times the critical gravity; a drift does not explain higher values
 PLANT_SAFE_MIN = {"gas": 0.90, "rsi": 0.65}  # below either, a QECS cluster reports its own safe mode
 OUTSIDE = (KpiStatus.WARNING, KpiStatus.CRITICAL)
@@ -349,7 +350,9 @@ class TrialGate:
     own safe mode forbids one only if bad KPIs do not explain it.
 
     In an environment that has drifted, nodes at the tail of the frequencies look like wells. A trial may correct that,
-    so such a well, slightly above the critical gravity, neither forbids nor ends one.
+    so such a well, slightly above the critical gravity, neither forbids nor ends one. Nor do clusters if several are
+    out of step together, or if the coupling is weak. Otherwise one has a fault of its own, which stronger
+    couplings would only hide.
 
     Args:
         policy: the numbers.
@@ -361,7 +364,7 @@ class TrialGate:
         self._gravity_critical = gravity_critical
         self._broken: deque[frozenset[str]] = deque(maxlen=policy.trigger_ticks)
         self._close: deque[frozenset[str]] = deque(maxlen=policy.trigger_ticks)
-        self._drifted_at_s = self._doubted_at_s = -math.inf
+        self._drifted_at_s = self._clusters_drifted_at_s = self._doubted_at_s = -math.inf
         self._suspect_since_s: float | None = None
         self._now_s = 0.0
 
@@ -380,6 +383,12 @@ class TrialGate:
         self._close.append(broken | {name for name, verdict in tuned.items() if _near(name, verdict.value)})
         if assessment.findings is not None and assessment.findings.spread >= DRIFT_SPREAD:
             self._drifted_at_s = now_s  # the spread of all nodes exceeds that of healthy ones, not a single node
+        if assessment.findings is not None:
+            is_apart = assessment.findings.cluster_score > assessment.findings.limit(self._gravity_critical)
+            contraction = assessment.kpis.get("lambda_opt")
+            is_loose = contraction is not None and contraction.value < CONTRACTION_WEAK
+            if 1 < np.count_nonzero(is_apart) < len(is_apart) or (is_loose and is_apart.any()):
+                self._clusters_drifted_at_s = now_s
         if self._drifted or _worst(assessment) <= SUSPECT_SHARE * self._gravity_critical:
             self._suspect_since_s = None
         elif self._suspect_since_s is None:
@@ -396,13 +405,21 @@ class TrialGate:
 
     def wells_matter(self, state: DurableState, assessment: Assessment) -> bool:
         """Whether a confirmed well is not explained by a drift; a missing node never is, nor one that skips work."""
-        if not self._drifted or assessment.findings is None or assessment.topology is None:
+        findings, topology = assessment.findings, assessment.topology
+        if findings is None or topology is None:
             return bool(state.wells)
-        findings, index = assessment.findings, assessment.topology.index
+        wells, index = state.wells, topology.index
+        if self._now_s - self._clusters_drifted_at_s <= DRIFT_S:  # nor can the nodes of these clusters be isolated
+            members = {
+                well for well in wells & index.keys() if topology.clusters[topology.cluster_of[index[well]]] in wells
+            }
+            wells = wells - members - set(topology.clusters)
+        if not self._drifted:
+            return bool(wells)
         at_tail = findings.score <= findings.limit(TAIL * self._gravity_critical)
         if assessment.drifting is not None:
             at_tail &= assessment.drifting
-        return any(well not in index or not at_tail[index[well]] for well in state.wells)
+        return any(well not in index or not at_tail[index[well]] for well in wells)
 
     def calm(self, state: DurableState, assessment: Assessment) -> bool:
         """Whether all KPIs are healthy without a recent trial, so that a trial may aim at saving cost."""
@@ -434,7 +451,7 @@ class TrialGate:
             if forbids:
                 return Refusal("heal", guard, need.subject, observed, limit, now_s)
         contradiction = contradicted(assessment, parameters)
-        if contradiction is None:
+        if contradiction is None or _is_out_of_lock(need):
             return None
         observed, limit = contradiction.error, contradiction.tolerated
         return Refusal("heal", MODEL_CONTRADICTED, need.proposal or contradiction.kpi, observed, limit, now_s)
@@ -450,6 +467,14 @@ class TrialGate:
     @property
     def _drifted(self) -> bool:
         return self._now_s - self._drifted_at_s <= DRIFT_S
+
+
+def _is_out_of_lock(need: Need) -> bool:
+    """Whether the phases are out of order, and the cost, which needs no phase sensor, confirms it.
+
+    The model assumes that the phases are locked. Out of lock its figures are far off, but it still shows the direction.
+    """
+    return need.modelled and "action_cost" in need.breached and len(need.breached) > 1
 
 
 def _is_held_by_plant(assessment: Assessment) -> bool:
