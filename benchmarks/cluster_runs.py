@@ -10,6 +10,7 @@ from __future__ import annotations
 import io
 import json
 import tempfile
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
@@ -23,7 +24,7 @@ from cluster_faults import EARLIER_DRIFT, Case, Time
 from controller.config import loader
 from controller.config.settings import Config
 from controller.loop.leadership.journal_access import DirectoryLease
-from controller.loop.lifecycle.daemon import Daemon, GovernJob
+from controller.loop.lifecycle.daemon import METRICS_EVERY_S, Daemon, GovernJob
 from controller.loop.lifecycle.plant_connection import Job
 from controller.loop.lifecycle.run import execute
 from controller.system.data_dir import DAEMON, JOURNAL
@@ -169,6 +170,8 @@ def _govern(job: GovernJob, stage: _Stage) -> Iterator[dict[str, list[str]]]:
                 daemon.check_lease()
                 daemon.flush()
                 yield _problems(daemon)
+        time.sleep(METRICS_EVERY_S)  # so that the next tick renews the problems, however fast the ticks were
+        daemon.tick()
         yield _problems(daemon)
         daemon.write_report(job.report_dir)
         daemon.stop(ExitCode.TERMINATED, "the case is over")

@@ -62,6 +62,7 @@ class Assessment:
         drifting: bool[N], nodes that are at most out of phase, while all nodes drift apart; None without such a drift.
         servers: what the balancers say of the nodes of a fleet.
         weak: nodes of a cluster that serve worse than the others, but too little to be isolated; the worst first.
+        shedding: the node of a cluster that rejects more work than all others together, if there is one.
         common_sensor_error: by how much the median node's service differs from what its phase allows; NaN if unknown.
     """
 
@@ -86,6 +87,7 @@ class Assessment:
     drifting: NDArray[np.bool_] | None = None
     servers: Servers = NO_SERVERS
     weak: tuple[str, ...] = ()
+    shedding: str | None = None
     common_sensor_error: float = math.nan
 
     def unhealthy(self) -> tuple[str, ...]:

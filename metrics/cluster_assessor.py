@@ -129,6 +129,7 @@ class _Run:
             kpis=MappingProxyType(verdicts),
             anomalies=tuple(anomalies),
             weak=self._weak.weak,
+            shedding=self._weak.shedding,
             common_sensor_error=self._sensors.common_error(),
             scores=MappingProxyType(dict(zip(values, scores.score.tolist(), strict=True))),
             environment=self._identifier.environment(),

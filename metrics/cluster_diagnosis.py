@@ -43,6 +43,8 @@ def likely_cause(assessment: Assessment, parameters: Parameters | None, gravity_
     if assessment.common_sensor_error > COMMON_ERROR_NAMED:
         return "all phase sensors seem to have the same bias, which keeps healing from identifying the environment"
     causes = list(_bad_clusters(assessment, gravity_critical))
+    if assessment.shedding and assessment.costs is not None and assessment.costs.shed >= GAIN_MIN:
+        causes.append(f"{assessment.shedding} rejects more work than all other nodes together")
     if parameters is not None:
         causes += () if assessment.environment is None else _by_model(assessment.environment, parameters)
         causes += _supply(assessment, parameters)

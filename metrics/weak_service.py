@@ -23,11 +23,14 @@ class WeakServiceWatch:
 
     Attributes:
         weak: the nodes that are weak now, the worst first; each stays so until its shortfall has halved.
+        shedding: the node that has lately rejected more work than all others together, if there is one.
     """
 
     def __init__(self) -> None:
         self.weak: tuple[NodeId, ...] = ()
+        self.shedding: NodeId | None = None
         self._topology: Topology | None = None
+        self._shed: Floats = np.zeros(0)
         self._shortfall: Floats = np.zeros(0)
         self._is_weak: Bools = np.zeros(0, dtype=np.bool_)
 
@@ -37,10 +40,11 @@ class WeakServiceWatch:
         `is_explained` is bool[N]: the nodes whose bad service has a known cause in this tick, which then start afresh.
         """
         topology, signals = observation.topology, observation.signals
-        if topology is None or signals is None:
+        if topology is None or signals is None or not topology.nodes:
             return None
         if self._topology is None or not topology.same_as(self._topology):
             self._shortfall = np.zeros(len(topology.nodes))
+            self._shed = np.zeros(len(topology.nodes))
             self._is_weak = np.zeros(len(topology.nodes), dtype=np.bool_)
         self._topology = topology
         with np.errstate(all="ignore"):  # what is not finite is no evidence
@@ -52,6 +56,11 @@ class WeakServiceWatch:
                 undone[counted] - median(undone[counted]) - self._shortfall[counted]
             ) / TAU_TICKS
         self._shortfall[is_explained | ~signals.active] = 0.0
+        self._shed += (np.where(counted & (signals.shed <= COUNT_MAX), signals.shed, 0.0) - self._shed) / TAU_TICKS
+        most = int(self._shed.argmax())
+        self.shedding = (
+            topology.nodes[most] if signals.active[most] and 2 * self._shed[most] > self._shed.sum() else None
+        )
         was_weak = self._is_weak
         self._is_weak = self._shortfall > np.where(was_weak, SHORTFALL_MAX / 2.0, SHORTFALL_MAX)
         (indices,) = self._is_weak.nonzero()

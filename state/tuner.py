@@ -174,7 +174,7 @@ def next_change(
 
     The fixed-step rule strengthens the couplings while coherence or alignment is too low, and takes the next direction
     after one without success. Smaller steps recover later, larger ones come near the region in which the objective
-    rises steeply; extremum seeking recovers fewer clusters (docs/qecs/measurements.md "Healing").
+    rises steeply; extremum seeking recovers fewer clusters.
     """
     environment = assessment.environment
     if _is_fault_of_nodes(assessment, need):

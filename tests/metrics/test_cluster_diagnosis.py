@@ -51,6 +51,12 @@ def test_the_fault_is_named_first(fault, named):
     assert likely_cause(assessment, parameters, GRAVITY_CRITICAL).startswith(named)
 
 
+def test_a_node_that_rejects_work_is_named_although_it_is_no_well():
+    """A slow node raises the cost by what it sheds, long before its gravity is critical."""
+    *_, (assessment, parameters) = assessments([{"kind": "slow", "nodes": [NODE], "magnitude": 0.45}], 60)
+    assert f"{NODE} rejects more work" in likely_cause(assessment, parameters, gravity_critical=100.0)
+
+
 def test_strong_couplings_do_not_hide_a_detuned_node():
     """It becomes a well as it does at the usual couplings, and no other node does."""
     strong = {"kind": "misconfigured", "parameters": {"lambda1": 0.6, "lambda2": 0.7}}

@@ -112,6 +112,7 @@ def status_after(tick, *verdicts, alert="", catalogue=CATALOGUE, phase="GOVERNIN
     kpis = {verdict.name: verdict for verdict in verdicts}
     assessment = SimpleNamespace(tick=tick, kpis=kpis, topology=None, findings=Reading(alert=alert))
     assessment.disagreement = assessment.common_sensor_error = 0.0
+    assessment.shedding = None
     faults = {"IaceOutage": {"outage": SHARED}, "IaceReleaseFailing": {"release": SHARED}}.get(alert, {})
     services = {"": ServiceStatus(service="", state=ServiceState.HEALTHY, **faults)}
     return SimpleNamespace(
