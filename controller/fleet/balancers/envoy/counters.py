@@ -29,11 +29,11 @@ from statistics import median_low
 import numpy as np
 
 from controller.fleet.balancers.backends import GovernedBackends
+from controller.fleet.balancers.counting.long_requests import LongRequests, Waiting
 from controller.fleet.balancers.envoy.admin import Admin, Host, ServerKey
 from controller.fleet.balancers.envoy.distribution import Distributions
 from controller.fleet.balancers.haproxy.runtime_api import ask_each
 from controller.fleet.balancers.kind import ServerCounters
-from controller.fleet.balancers.long_requests import LongRequests, Waiting
 from controller.system.doctor_findings import listed
 from metrics.errors import PlantError, PlantUnavailableError
 from metrics.fleet.usual_durations import LEARN_S

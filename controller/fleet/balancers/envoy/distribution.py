@@ -4,8 +4,8 @@ import math
 from collections import deque
 from collections.abc import Collection, Mapping
 
+from controller.fleet.balancers.counting.long_requests import SHARE_MAX
 from controller.fleet.balancers.envoy.admin import Admin, Buckets
-from controller.fleet.balancers.long_requests import SHARE_MAX
 
 READ_EVERY_S = 5.0  # Envoy's default `stats_flush_interval`
 READINGS = 12  # over which the answers are counted

@@ -13,8 +13,8 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from controller.fleet.balancers.backends import GovernedBackends
+from controller.fleet.balancers.counting.long_requests import LongRequests, Waiting
 from controller.fleet.balancers.haproxy import sessions
-from controller.fleet.balancers.long_requests import LongRequests, Waiting
 from metrics.errors import PlantError
 from metrics.observation import ANSWER_S, Count, Floats
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from statistics import fmean, median_low
 from typing import NamedTuple
 
-from controller.fleet.balancers.coarse_durations import CoarseDurations
+from controller.fleet.balancers.counting.coarse_durations import CoarseDurations
 from metrics.observation import Count, Floats
 
 USUAL_MINUTES = 10
