@@ -451,7 +451,7 @@ class TrialGate:
             if forbids:
                 return Refusal("heal", guard, need.subject, observed, limit, now_s)
         contradiction = contradicted(assessment, parameters)
-        if contradiction is None or _is_out_of_lock(need):
+        if contradiction is None:
             return None
         observed, limit = contradiction.error, contradiction.tolerated
         return Refusal("heal", MODEL_CONTRADICTED, need.proposal or contradiction.kpi, observed, limit, now_s)
@@ -467,14 +467,6 @@ class TrialGate:
     @property
     def _drifted(self) -> bool:
         return self._now_s - self._drifted_at_s <= DRIFT_S
-
-
-def _is_out_of_lock(need: Need) -> bool:
-    """Whether the phases are out of order, and the cost, which needs no phase sensor, confirms it.
-
-    The model assumes that the phases are locked. Out of lock its figures are far off, but it still shows the direction.
-    """
-    return need.modelled and "action_cost" in need.breached and len(need.breached) > 1
 
 
 def _is_held_by_plant(assessment: Assessment) -> bool:

@@ -70,14 +70,6 @@ def test_healing_works_in_the_safe_mode_of_the_cluster():
 
 
 @pytest.mark.proof
-def test_clusters_that_drift_apart_are_healed():
-    """Half of the clusters lose their lock and look like wells, which must not keep the couplings from rising."""
-    run = run_case(Case("frequencies of clusters", "strong", Time.PHASE_III, 200, "govern", 20129))
-    assert run.cluster.parameters.lambda2 > DEFAULTS["lambda2"]
-    assert run.history.kpi("coherence")[-1] > 0.85
-
-
-@pytest.mark.proof
 def test_parameters_return_after_a_healing():
     """Once the drift has ended, all parameters have their usual values again."""
     run = run_case(Case("silent", "weak", Time.AFTER_HEALING, 50, "govern", 112))

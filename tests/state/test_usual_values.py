@@ -91,3 +91,14 @@ def test_the_safe_mode_of_the_cluster_holds_only_if_its_kpis_do_not_explain_it(s
     stage.plant_safe_mode, stage.environment, stage.unhealthy, stage.kpis["gas"] = True, DRIFTED, ("gas",), gas
     stage.tick(20)
     assert stage.state.trials == trials
+
+
+@pytest.mark.parametrize(("apart", "contraction", "trials"), [(1, 0.48, 0), (2, 0.48, 1), (1, 0.25, 1)])
+def test_only_a_single_cluster_at_the_usual_coupling_forbids_a_trial(stage, apart, contraction, trials):
+    """Several clusters out of step, or one at weak couplings, are a drift that healing may correct."""
+    stage.cluster_gravity[:apart], stage.kpis["lambda_opt"] = 3.0, contraction
+    stage.tick(10)
+    assert len(stage.state.wells) == apart
+    stage.environment, stage.unhealthy, stage.kpis["gas"] = DRIFTED, ("gas",), 0.93
+    stage.tick(20)
+    assert stage.state.trials == trials
