@@ -326,8 +326,12 @@ def no_data_is_lost(stack, first_s, last_s):
     series = [*stack.rows("SELECT status FROM iace_node GROUP BY node").values()]
     series += stack.rows("SELECT lambda1 FROM iace_parameter").values()
     assert len(series) == NODES + 1
+    # This cluster runs faster than real time, so its ticks are dated by the wall clock.
+    sent_ns = [at_ns for at_ns, _ in series[0]]
+    assert len(set(sent_ns)) == len(kept_ns)
+    assert max(sent_ns) <= time.time_ns()
     for sent in series:
-        assert [at_ns - sent[0][0] for at_ns, _ in sent] == [at_ns - kept_ns[0] for at_ns in kept_ns]
+        assert [at_ns for at_ns, _ in sent] == sent_ns
 
     with closing(Journal(directory / JOURNAL, read_only=True)) as journal:
         journaled = [(entry.seq, entry.event.kind.value) for entry in journal.entries()]
