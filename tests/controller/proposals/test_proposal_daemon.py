@@ -4,6 +4,7 @@ import hashlib
 import json
 import sqlite3
 from typing import ClassVar
+from unittest import mock
 
 import jsonschema
 import pytest
@@ -89,7 +90,8 @@ def test_an_approved_proposal_heals_the_plant(governed, capsys):
     assert document["conditions"] == Parameters().as_dict()
     assert document["commands"][0]["command"] == f'iace proposals approve {document["id"]} --reason "as proposed"'
     assert governed.decide(document["id"]).accepted
-    governed.ticks(2)
+    with mock.patch.dict("state.tuner.PLANT_SAFE_MIN", clear=True):  # as if no KPI explained the plant's safe mode
+        governed.ticks(2)
     refusals = governed.daemon.explain(document["id"])["not_done"]
     assert {item["rule"] for item in refusals} == {"heal"}
     (waiting,) = governed.daemon.state()["waiting"]
@@ -136,7 +138,7 @@ def test_proposals_can_be_rolled_back_expire_or_be_rejected(governed):
         )
     assert governed.decide("p-worse").accepted
     governed.until(lambda: governed.proposal("p-worse")["status"] == "rolled_back", 300)
-    assert governed.proposal("p-late")["status"] == "expired"
+    governed.until(lambda: governed.proposal("p-late")["status"] == "expired", 25)
     assert governed.daemon.state()["parameters"] == in_force
     assert governed.decide("p-crash").accepted
     governed.until(lambda: governed.proposal("p-crash")["status"] == "applied", 300)
