@@ -259,8 +259,12 @@ class TrialGovernance(Trials):
             return
         self._returns.interrupt()
         refusal = self._gate.forbid(draft.state, tick, forbidden_by, need)
-        if refusal is None and (change := self._change(draft, tick, need)) is not None:
+        change = self._change(draft, tick, need) if refusal is None else None
+        if refusal is not None and refusal.guard == tuner.MODEL_CONTRADICTED and tick.parameters is not None:
+            change = tuner.restore_coupling(tick.parameters, need)
+        if change is not None:
             self._idle_ticks = 0
+            refusal = None
             self._try(draft, tick, change, need)
         elif refusal is None or refusal.guard == tuner.MODEL_CONTRADICTED:
             self._idle(draft, tick)

@@ -222,6 +222,20 @@ def propose(
     return None
 
 
+def restore_coupling(parameters: Parameters, need: Need) -> Change | None:
+    """The default couplings and I_lim, if the present ones are too weak for any environment; else None.
+
+    Such values let the phases lose their lock, and then the model misses the present. This change needs no model.
+    """
+    gains = plant_model.limited_gains(Environment(), parameters)
+    if not need.breached or gains.k1 + gains.k2 >= CONTRACTION_WEAK:
+        return None
+    defaults = Parameters().as_dict()
+    raised = {name: max(getattr(parameters, name), defaults[name]) for name in (*COUPLINGS, "action_cost_limit")}
+    reason = f"{', '.join(need.breached)} outside limits; the coupling is far too weak, so the defaults are tried"
+    return Change("both_up", replace(parameters, **raised), reason)
+
+
 def explained(assessment: Assessment, parameters: Parameters) -> bool:
     """Whether the identified environment alone explains a broken limit."""
     environment = assessment.environment

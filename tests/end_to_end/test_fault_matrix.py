@@ -70,6 +70,12 @@ def test_healing_works_in_the_safe_mode_of_the_cluster():
 
 
 @pytest.mark.proof
+def test_a_limit_that_withholds_all_coupling_is_healed():
+    """The phases lose their lock, so the model cannot choose the values."""
+    assert run_case(Case("tight I_lim", "strong", Time.GOVERNING, 10, "govern", 30147)).report["exit_code"] == 0
+
+
+@pytest.mark.proof
 def test_parameters_return_after_a_healing():
     """Once the drift has ended, all parameters have their usual values again."""
     run = run_case(Case("silent", "weak", Time.AFTER_HEALING, 50, "govern", 112))
