@@ -76,7 +76,10 @@ class SupplyBalance:
             return None
         # Without preventive healing the supply is only kept where it is, wherever that may be.
         target = self._balancing_alpha(self._supply, tuning.SUPPLY_PULL if self._policy.preventive else 0.0)
-        if usual_alpha is not None and abs(target - usual_alpha) <= USUAL_ALPHA_DISTANCE:
+        is_restoring = (
+            self._policy.preventive and abs(self._supply / self._genesis - 1.0) > self._policy.supply_tolerance
+        )
+        if usual_alpha is not None and not is_restoring and abs(target - usual_alpha) <= USUAL_ALPHA_DISTANCE:
             if abs(usual_alpha - parameters.alpha) <= self._policy.alpha_step:
                 reason = "the cause is gone: the usual α keeps the supply level"
                 return Change(ALPHA, replace(parameters, alpha=usual_alpha), reason)
