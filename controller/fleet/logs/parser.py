@@ -189,7 +189,7 @@ class LogParser:
         """Recognise the formats of the lines that no reader has taken; returns those that remain, by their indices."""
         if source.table is None and not self._readers and not self._unknown_shapes:  # saves decoding all lines
             sample = recognition.sample_of(block.lines.take(block.left), TYPICAL_LINES)
-            line = recognition.typical_first([own[:SAMPLE_BYTES_MAX] for own in sample])[0]
+            line = recognition.line_to_begin_with([own[:SAMPLE_BYTES_MAX] for own in sample], self._options)
             if not _IGNORED.search(line):
                 self._try_to_recognise(line, block, source)
         texts = dict(zip(block.left.tolist(), block.lines.take(block.left).strings(), strict=True))

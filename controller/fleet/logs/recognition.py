@@ -93,6 +93,17 @@ def recognise(lines: Sequence[str], options: LogOptions, alike_min: int) -> Reco
     return None
 
 
+def line_to_begin_with(lines: Sequence[str], options: LogOptions) -> str:
+    """The most typical line, unless one with fewer quotes has a known format with servers: clients only add quotes."""
+    typical = typical_first(lines)[0]
+    plainest = min(lines, key=lambda line: line.count('"'))
+    if plainest.count('"') < typical.count('"') and not typical.endswith("}"):
+        recognised = recognise([plainest], options, 0)
+        if recognised is not None and Field("server") in recognised.layout.fields:
+            return plainest
+    return typical
+
+
 def typical_first(lines: Sequence[str]) -> list[str]:
     """These lines, the most usual structure first. A client can change that of its own lines only."""
 
