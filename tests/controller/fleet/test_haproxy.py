@@ -353,6 +353,25 @@ def test_catching_up_leaves_a_manual_drain_alone(balancer, second, is_restored):
     assert "held" in flags(both, "s1", ours)
 
 
+@pytest.mark.parametrize("is_manual", [True, False])
+def test_a_missed_return_ends_only_our_own_drain_after_a_restart(balancer, web, tmp_path, is_manual):
+    """A restart deletes the marks. A drain from the state file is IACE's, and a new one is an operator's."""
+    backends = {"shop": {"s1": web[0].address, "s2": web[1].address}}
+    with HAProxyServer(tmp_path / "b", backends, keep_state=not is_manual) as second:
+        both = HAProxy([balancer.socket, second.socket], "shop")
+        both.isolate("s1", MARK, DEADLINE_S)
+        hidden = Path(second.socket).rename(f"{second.socket}.hidden")
+        both.restore("s1", MARK, DEADLINE_S)
+        hidden.rename(second.socket)
+        time.sleep(0 if is_manual else 4)  # HAProxy reports the age of a drain in whole seconds
+        second.reload()
+        if is_manual:
+            second.ask("set server shop/s1 state drain")
+        until(lambda: "held" in flags(both, "s1"))  # it has little time to answer until it has done so
+        both.keep(NO_NODES, DEADLINE_S)
+        assert admin_state(second, "s1") == (8 if is_manual else 0)
+
+
 def test_manual_change_at_one_balancer_counts_at_both(balancer, second):
     """A server enabled at one balancer is readmitted at both; one in maintenance stays drained at the other."""
     both = HAProxy([balancer.socket, second.socket], "shop")

@@ -256,7 +256,7 @@ class Balancer:
                 self.missed.setdefault(node, isolated[node])
         for node, mark in sorted(self.missed.items()):
             server = self.servers.get(node)
-            if server is not None and not server.is_held:
+            if server is not None and not server.is_held and not self._is_unmarked_manual_drain(server, ends_s):
                 if mark is not None:
                     self.write_mark(node, mark, ends_s)
                 elif server.drained:
@@ -267,6 +267,12 @@ class Balancer:
                 if mark is None:
                     self.write_mark(node, None, ends_s)
             del self.missed[node]
+
+    def _is_unmarked_manual_drain(self, server: Server, ends_s: float) -> bool:
+        """Whether a drain without a mark was made since HAProxy's start; only a state file keeps IACE's without one."""
+        if not (self._keeps_marks and server.drained and server.mark is None) or self.missed[server.name] is not None:
+            return False
+        return server.changed_s > time.monotonic() - self.socket.uptime_s(ends_s) - _SAME_S
 
     def unfinished(self) -> AbstractSet[str]:
         """The servers that `complete` may have to change."""
