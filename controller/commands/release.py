@@ -48,8 +48,8 @@ def release(options: argparse.Namespace) -> int:
     balancers, deadline_s, is_shared = _named_balancers(options), _DEADLINE_S, False
     data_dir = options.data_dir
     if not balancers:
-        balancers, deadline_s, is_shared = _configured_balancer(options.config)
         data_dir = data_dir or DATA_DIR
+        balancers, deadline_s, is_shared = _configured_balancer(options.config, data_dir)
     now_s, code, isolated, released = time.time(), ExitCode.COHERENT_LOCK, 0, False
     nodes: Mapping[str, NodeRecord] = {}
     try:
@@ -193,11 +193,16 @@ def _named_balancers(options: argparse.Namespace) -> list[BalancerKind]:
     return balancers
 
 
-def _configured_balancer(file: Path | None) -> tuple[list[BalancerKind], float, bool]:
-    """The balancer in the configuration, the time that a request to it may take, and whether the journal is shared."""
+def _configured_balancer(file: Path | None, data_dir: Path) -> tuple[list[BalancerKind], float, bool]:
+    """The balancer in the configuration, the time that a request to it may take, and whether the journal may be shared.
+
+    If the configuration names none, it is the balancer that the daemon of `data_dir` has governed.
+    """
     config = configuration.load(file)
     balancer = config.fleet.actuator.balancer
     if config.plant.kind != "fleet" or balancer is None:
+        with suppress(OSError, ValueError, LookupError):
+            return [_balancer_in(read_document(data_dir / DAEMON / FILE, FILE_VERSION))], _DEADLINE_S, True
         flags = ", ".join(f"{flag.flag} {flag.metavar}" for flag in BALANCER_FLAGS.values())
         problem = f"name the load balancer whose servers you want to readmit, there or with a flag: {flags}"
         raise ConfigInvalidError("configuration", [f"fleet.actuator.kind: {problem}"])

@@ -216,8 +216,9 @@ def test_lowered_weights_are_restored_from_the_saved_notes(release, raised, stor
 
 
 @pytest.mark.proof
-def test_the_marks_in_the_files_of_nginx_are_released(stored, tmp_path_factory):
-    """`iace release --all` leaves the file as it was, with a person's own drain."""
+@pytest.mark.parametrize("is_configured", [True, False])
+def test_the_marks_in_the_files_of_nginx_are_released(is_configured, stored, tmp_path_factory):
+    """`iace release --all` leaves the file as it was, with a person's own drain; the data directory is enough."""
     sample, data_dir = stored / NGINX, stored / DAEMONS[NGINX]
     nginx = NginxServer(tmp_path_factory.mktemp("n"), (sample / "upstreams.conf").read_text())
     nginx.edit("http://shop", "http://web", nginx.config)
@@ -225,8 +226,9 @@ def test_the_marks_in_the_files_of_nginx_are_released(stored, tmp_path_factory):
     locks = nginx.config.parent.glob(".iace-nginx/*.json")
     for file in (sample / "iace.toml", data_dir / "govern" / "balancer.json", *locks):
         file.write_text(file.read_text().replace("/srv/shop", str(nginx.config.parent)))
+    configuration = ["--config", str(sample / "iace.toml")] if is_configured else []
     with nginx:
-        assert main(["release", "--all", "--config", str(sample / "iace.toml"), "--data-dir", str(data_dir)]) == 0
+        assert main(["release", "--all", *configuration, "--data-dir", str(data_dir)]) == 0
     assert nginx.upstreams.read_bytes() == (sample / "upstreams.conf.before").read_bytes()
 
 
