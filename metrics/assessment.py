@@ -63,6 +63,7 @@ class Assessment:
         servers: what the balancers say of the nodes of a fleet.
         weak: nodes of a cluster that serve worse than the others, but too little to be isolated; the worst first.
         shedding: the node of a cluster that rejects more work than all others together, if there is one.
+        is_out_of_lock: the phases of most nodes slip, so that the phase of a single one says nothing about it.
         common_sensor_error: by how much the median node's service differs from what its phase allows; NaN if unknown.
     """
 
@@ -89,6 +90,7 @@ class Assessment:
     weak: tuple[str, ...] = ()
     shedding: str | None = None
     common_sensor_error: float = math.nan
+    is_out_of_lock: bool = False
 
     def unhealthy(self) -> tuple[str, ...]:
         """Names of the KPIs that are persistently outside a limit."""

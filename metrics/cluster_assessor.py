@@ -94,6 +94,7 @@ class _Run:
         """The gravity field, and whether its sensors are reliable."""
         reading = self._field.update(observation)
         disagreement = self._sensors.update(observation, reading)
+        drifting = self._drift.update(observation, reading)
         return Assessment(
             tick=observation.tick,
             plant_time_s=observation.plant_time_s,
@@ -105,7 +106,8 @@ class _Run:
             disagreement=disagreement,
             sensors_doubted=disagreement > DISAGREEMENT_MAX,
             plant_safe_mode=observation.safe_mode,
-            drifting=self._drift.update(observation, reading),
+            drifting=drifting,
+            is_out_of_lock=self._drift.is_out_of_lock,
         )
 
     def assess_rest(self, observation: Observation, nodes: Assessment) -> Assessment:

@@ -156,7 +156,7 @@ def _worst(assessment: Assessment) -> float:
 
 
 # In the order in which they are tried; exponents of the step for λ1 and λ2.
-_DIRECTIONS: Mapping[str, tuple[int, int]] = {
+FIXED_STEPS: Mapping[str, tuple[int, int]] = {
     "both_up": (1, 1),
     "global_up": (0, 1),
     "local_up": (1, 0),
@@ -207,12 +207,12 @@ def propose(
     tunable = sorted(TUNABLE_KPIS.keys() & set(unhealthy))
     if not tunable:
         return None
-    names = list(_DIRECTIONS)
+    names = list(FIXED_STEPS)
     first = 0 if last_direction not in names else names.index(last_direction) + (0 if last_kept else 1)
     for offset in range(len(names)):
         direction = names[(first + offset) % len(names)]
         values = {}
-        for name, exponent in zip(COUPLINGS, _DIRECTIONS[direction], strict=True):
+        for name, exponent in zip(COUPLINGS, FIXED_STEPS[direction], strict=True):
             low, high = PARAMETER_BOUNDS[name]
             stepped = getattr(parameters, name) * policy.step**exponent
             values[name] = round(min(high, max(low, stepped)), DIGITS)
@@ -223,17 +223,23 @@ def propose(
 
 
 def restore_coupling(parameters: Parameters, need: Need) -> Change | None:
-    """The default couplings and I_lim, if the present ones are too weak for any environment; else None.
+    """Stronger couplings for phases that have lost their lock; None if the KPIs do not point to that.
 
-    Such values let the phases lose their lock, and then the model misses the present. This change needs no model.
+    The model assumes locked phases, and then misses the present, so this change uses none. Couplings that are too weak
+    for any environment get their defaults. If each cluster is in step, but not with the others, λ2 is doubled.
     """
+    breached = ", ".join(need.breached)
     gains = plant_model.limited_gains(Environment(), parameters)
-    if not need.breached or gains.k1 + gains.k2 >= CONTRACTION_WEAK:
-        return None
-    defaults = Parameters().as_dict()
-    raised = {name: max(getattr(parameters, name), defaults[name]) for name in (*COUPLINGS, "action_cost_limit")}
-    reason = f"{', '.join(need.breached)} outside limits; the coupling is far too weak, so the defaults are tried"
-    return Change("both_up", replace(parameters, **raised), reason)
+    if breached and gains.k1 + gains.k2 < CONTRACTION_WEAK:
+        defaults = Parameters().as_dict()
+        raised = {name: max(getattr(parameters, name), defaults[name]) for name in (*COUPLINGS, "action_cost_limit")}
+        reason = f"{breached} outside limits; the coupling is far too weak, so the defaults are tried"
+        return Change("both_up", replace(parameters, **raised), reason)
+    doubled = min(2.0 * parameters.lambda2, PARAMETER_BOUNDS["lambda2"][1])
+    if "coherence" in need.breached and "gas" not in need.breached and doubled > parameters.lambda2:
+        reason = f"{breached} outside limits; the clusters are out of step with each other, so λ2 is raised"
+        return Change("global_up", replace(parameters, lambda2=doubled), reason)
+    return None
 
 
 def explained(assessment: Assessment, parameters: Parameters) -> bool:

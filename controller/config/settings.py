@@ -317,8 +317,9 @@ class HealingSettings(Section):
     auto_apply: bool | None = None
     """Whether Phase IV applies its corrections itself. Not set: yes on `embedded`, no elsewhere."""
     preventive: bool | None = None
-    """Whether trials are also made while all KPIs are within their limits, to keep margins, save cost or keep the
-    supply level. Not set: yes on `embedded`, no elsewhere."""
+    """Whether trials are also made while all KPIs are within their limits, to keep margins, save cost or bring
+    the supply back to its start. A supply that runs away is corrected in any case. Not set: yes on `embedded`,
+    no elsewhere."""
     step: float = _number(1.5, "1", gt=1, le=4)
     """Factor of a fixed step, used for a plant that reports no phases, so that it cannot be modelled."""
     trigger_ticks: int = _number(10, "ticks", ge=1)

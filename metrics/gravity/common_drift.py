@@ -4,7 +4,8 @@ When natural frequencies spread, or the coupling weakens, all phases move apart,
 gravity wells. The unit of the gravity field follows that only over 20 ticks, and only in part. The mean distance of the
 nodes from their peers shows it within a few ticks. While this dispersion is larger than in a healthy cluster, or has
 been above its usual value for a while, a node is *drifting* if it attempts its work and that work is valid: being out
-of phase is then all that is wrong with it.
+of phase is then all that is wrong with it. The same holds while the cluster is *out of lock*: the median node has to
+retry much of its work, so the phases slip, and it is chance which node is the worst.
 
 Left out: what is done about it, which the governor decides. O(N) per tick. Source: docs/qecs/model.md section 3.
 """
@@ -13,7 +14,7 @@ import math
 
 import numpy as np
 
-from metrics.averages import mean
+from metrics.averages import mean, median
 from metrics.gravity.node_comparison import FieldReading
 from metrics.observation import Bools, Floats, NodeSignals, Observation, Topology
 
@@ -23,6 +24,8 @@ DISPERSION_MAX = 0.24  # healthy clusters of 50 nodes have .20, and .22 in one t
 SAMPLE_BASE, SAMPLE_NOISE = 0.185, 0.3  # the mean of n < 30 nodes is noisy: its limit is base + noise / √n
 RISE_MIN, RISE_NOISE = 0.05, 0.5  # a rise above the usual value counts from the larger of this share and noise / √n
 UNSERVED_MAX = 0.3  # share of its work that a node may leave invalid or unattempted in a tick
+RETRIES_MAX = 0.3  # share of the median node's valid attempts; a healthy cluster has 0.06
+RETRIES_TAU_TICKS = 60.0  # phases that slip come back into step for some ticks in every turn
 
 
 class CommonDrift:
@@ -36,23 +39,37 @@ class CommonDrift:
         self._gravity_critical = gravity_critical
         self._dispersion: Floats = np.zeros(len(TAU_TICKS))
         self._ticks = 0
+        self._retries = 0.0
+
+    @property
+    def is_out_of_lock(self) -> bool:
+        """Whether the phases of most nodes have lately been far from the beacon."""
+        return self._retries > RETRIES_MAX
 
     def update(self, observation: Observation, reading: FieldReading | None) -> Bools | None:
         """bool[N], the drifting nodes of an observation whose field is `reading`; None if there is no drift."""
         topology, signals = observation.topology, observation.signals
         if topology is None or signals is None or reading is None:
             return None
+        self._count_retries(signals)
         counted = signals.active & reading.trusted & (reading.gravity <= self._gravity_critical)
         count = int(np.count_nonzero(counted))
         if not count:
-            return None
+            return _attempts_its_work(signals) if self.is_out_of_lock else None
         self._ticks += 1
         latest = mean(_distances(topology, signals.phase, counted))
         self._dispersion += (latest - self._dispersion) / np.minimum(TAU_TICKS, self._ticks)
         present, recent, usual = self._dispersion.tolist()
         is_wide = present > max(DISPERSION_MAX, SAMPLE_BASE + SAMPLE_NOISE / math.sqrt(count)) or reading.spread > 1.0
         is_rising = recent > usual * (1.0 + max(RISE_MIN, RISE_NOISE / math.sqrt(count)))
-        return _attempts_its_work(signals) if is_wide or is_rising else None
+        return _attempts_its_work(signals) if is_wide or is_rising or self.is_out_of_lock else None
+
+    def _count_retries(self, signals: NodeSignals) -> None:
+        with np.errstate(all="ignore"):  # what is not a share is no evidence
+            shares = signals.retries / (signals.commits + signals.retries)
+        shares = shares[signals.active & (shares >= 0.0) & (shares <= 1.0)]
+        if len(shares):
+            self._retries += (median(shares) - self._retries) / RETRIES_TAU_TICKS
 
 
 def _distances(topology: Topology, phase: Floats, counted: Bools) -> Floats:

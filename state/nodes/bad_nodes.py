@@ -5,7 +5,7 @@ node is confirmed again. Only the result, a node confirmed as bad or recovered, 
 decides what is done about it.
 
 While all nodes of a QECS cluster drift apart, one that is only out of phase must look bad for much longer: stronger
-coupling gets the first try.
+coupling gets the first try. While they are out of lock, it is not confirmed at all.
 
 Source: docs/qecs/model.md sections 3 and 5.
 """
@@ -62,6 +62,7 @@ class BadNodeDetector:
         self._findings: Findings | None = None
         self._bad_since_s: dict[str, float] = {}  # plant time, by node
         self._drift_ticks = 0
+        self._is_out_of_lock = False
         self._may_be_queued: Bools | np.bool_ = np.False_
         self._usual = UsualGravity(policy, 0)
 
@@ -74,6 +75,7 @@ class BadNodeDetector:
         doubted: bool = False,
         extra_ticks: int = 0,
         drifting: Bools | None = None,
+        is_out_of_lock: bool = False,
     ) -> None:
         """Count the tick's evidence.
 
@@ -84,7 +86,9 @@ class BadNodeDetector:
             doubted: whether something else makes the whole tick suspect.
             extra_ticks: extra ticks before a node is confirmed that began to look bad in a suspect tick.
             drifting: bool[N], nodes that are at most out of phase in a drift of all; None without a drift.
+            is_out_of_lock: whether the phases of most nodes slip.
         """
+        self._is_out_of_lock = is_out_of_lock
         self.storm, self.assessed_nodes, self._may_be_queued = None, np.zeros(0, dtype=np.bool_), np.False_
         self._findings = None if view is None else view.findings
         if view is None:
@@ -177,7 +181,7 @@ class BadNodeDetector:
 
     def awaiting_healing(self) -> NDArray[np.bool_]:
         """bool[N], drifting nodes that are not confirmed yet, since a trial of the couplings may bring them back."""
-        return np.asarray(self.drifting & (self.nodes.bad < DRIFTING_CONFIRM_TICKS))
+        return np.asarray(self.drifting & (self._is_out_of_lock | (self.nodes.bad < DRIFTING_CONFIRM_TICKS)))
 
     def clean_below(self, index: int) -> float:
         """The score that users see, below which the node at this index counts as clean."""

@@ -456,7 +456,8 @@ class Guard(StrEnum):
     DRIFT = Row(
         "common_drift",
         note="A QECS node is only out of phase while [all nodes drift apart](qecs/model.md#3-the-gravity-field), and "
-        "has looked bad for fewer than 90 ticks: [healing](qecs/healing.md) gets the first try.",
+        "has looked bad for fewer than 90 ticks, or most nodes are out of phase: "
+        "[healing](qecs/healing.md) comes first.",
     )
 
 

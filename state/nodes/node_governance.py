@@ -80,6 +80,7 @@ class NodeGovernance:
             doubted=assessment.sensors_doubted,
             extra_ticks=self.doubts.extra_ticks(self.evidence.tick_s),
             drifting=assessment.drifting,
+            is_out_of_lock=assessment.is_out_of_lock,
         )
         if self._view is not None and (self._view.has_balancer or self._policy.judges_benefit):
             self._count_work(self._view)

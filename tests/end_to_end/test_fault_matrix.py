@@ -76,6 +76,20 @@ def test_a_limit_that_withholds_all_coupling_is_healed():
 
 
 @pytest.mark.proof
+def test_clusters_that_lose_their_lock_are_healed():
+    """The first trial raises λ2 without the model, which can then choose the values again."""
+    report = run_case(Case("frequencies of clusters", "strong", Time.PHASE_I, 50, "govern", 30025)).report
+    assert (report["healing"][0]["to"]["lambda2"], report["exit_code"]) == (0.7, 0)
+
+
+@pytest.mark.proof
+def test_no_node_is_isolated_for_its_phase_while_all_phases_slip():
+    """Coupling is too expensive to hold the lock, and every node is the worst in turn."""
+    report = run_case(Case("price", "strong", Time.AFTER_HEALING, 10, "govern", 30135)).report
+    assert (report["isolations"], report["exit_code"]) == ([], 50)
+
+
+@pytest.mark.proof
 def test_parameters_return_after_a_healing():
     """Once the drift has ended, all parameters have their usual values again."""
     run = run_case(Case("silent", "weak", Time.AFTER_HEALING, 50, "govern", 112))

@@ -28,6 +28,7 @@ from state.machine.event import Event, EventKind, Phase
 from state.machine.state_machine import PhaseMachine
 from state.nodes.guards import Guard
 from state.nodes.isolation import IsolationPolicy
+from state.tuner import FIXED_STEPS
 
 if TYPE_CHECKING:
     from controller.cluster.simulation.full_world import FullWorld
@@ -448,6 +449,8 @@ class ModelChecks:
         if event.kind is not EventKind.TRIAL_STARTED or view is None or environment is None:
             return
         data: Any = event.data
+        if data["direction"] in FIXED_STEPS:  # no model has chosen its values
+            return
         predicted = float(predict(replace(environment, bias=Bias()), Parameters.parse(data["from"])).coherence)
         if abs(predicted - view.coherence) > ERROR_MAX:
             raise ViolatedError("trials_use_a_current_model", f"coherence {view.coherence:.3f}, not {predicted:.3f}")
