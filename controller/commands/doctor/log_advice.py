@@ -29,7 +29,8 @@ _LIMITS = {
     "envoy": _ENVOY_LIMITS,
     "istio": _ENVOY_LIMITS,
     "traefik": "which server failed before a retry, a failover or an error page, or who caused broken-off answers "
-    "and uploads",
+    "and uploads; an upload that its client has left is no error if Traefik logs JSON with "
+    "--accesslog.fields.headers.names.Content-Length=keep",
     "caddy": "which server failed before a retry or a fallback, or who caused broken-off answers and uploads",
 }
 

@@ -18,7 +18,7 @@ from metrics.number_text import moment
 HIDDEN = "*"
 NAME_MAX, LINE_MAX = 120, 400  # characters
 
-_NAMES = frozenset({"service", "alternative", "server"})
+_NAMES = frozenset({"service", "alternative", "server", "router"})
 _NUMBERS = (
     "retries",
     "retries_elsewhere",
@@ -27,6 +27,8 @@ _NUMBERS = (
     "request_bytes",
     "received_bytes",
     "announced_bytes",
+    "upload_bytes",
+    "uploaded_bytes",
     "_",
 )
 _SHOWN = {  # if their values look like that

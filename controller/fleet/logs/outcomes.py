@@ -45,6 +45,7 @@ class Mark(IntFlag):
     NO_SERVER_TIME = auto()
     ZERO_SERVER_TIME = auto()
     SHORT_BODY = auto()  # the server sent a part of the bytes that it had announced
+    SHORT_UPLOAD = auto()  # the balancer passed on a part of the bytes that the client had announced
 
 
 class Try(NamedTuple):

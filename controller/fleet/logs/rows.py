@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 
 from controller.fleet.logs import odd_lines, servers
 from controller.fleet.logs.clients import Clients
+from controller.fleet.logs.error_pages import UNKNOWN_SERVICE, ErrorPages, was_elsewhere
 from controller.fleet.logs.formats import TABLE, LogOptions, Recognised
 from controller.fleet.logs.layouts import Cut, Field, Piece, by_name
 from controller.fleet.logs.outcomes import (
@@ -58,6 +59,7 @@ class Numbering:
     places: Places
     routes: Routes
     client_keys: Hashes = field(default_factory=lambda: keys_from(b""))
+    error_pages: ErrorPages = field(default_factory=ErrorPages)
     long_lived: LongLivedRoutes = field(default_factory=LongLivedRoutes)
 
     @cached_property
@@ -177,6 +179,7 @@ class LineReader:
         server_ms = self._duration(tries.fields, "server_time", len(tries.is_retried))
         self._set_times(columns, fields, tries, server_ms)
         kinds = self._set_places_and_outcomes(columns, fields, tries, server_ms)
+        self._set_error_pages(columns, fields, tries, server_ms)
         self._set_unknown_routes(columns, fields, tries)
         self._set_timing(columns, fields, tries)
 
@@ -305,6 +308,9 @@ class LineReader:
         if "received_bytes" in fields and "announced_bytes" in fields:
             received = self._bytes(tries.fields["received_bytes"])
             holds[Mark.SHORT_BODY] = (received > 0) & (received < self._bytes(fields["announced_bytes"])[tries.line])
+        if "uploaded_bytes" in fields and "upload_bytes" in fields:
+            uploaded, announced = (self._bytes(fields[name])[tries.line] for name in ("uploaded_bytes", "upload_bytes"))
+            holds[Mark.SHORT_UPLOAD] = (uploaded > 0) & (uploaded < announced)
         marks = np.zeros(len(server_ms), np.uint8)
         for mark, applies in holds.items():
             marks |= applies.view(np.uint8) * np.uint8(mark)
@@ -322,6 +328,21 @@ class LineReader:
             if (unknown := np.flatnonzero(status == GRPC_UNKNOWN)).size:
                 status[unknown] = ERRORS * self._is_grpc_path(tries.spans(fields["path"]).take(rows[unknown]))
             columns["status"][rows] = np.where(status > NO_STATUS, status, OK)
+
+    def _set_error_pages(self, columns: Columns, fields: Fields, tries: _Tries, server_ms: Floats) -> None:
+        """Give an error to its service, without a server, if the line names the server of the error page."""
+        if "router" not in fields:
+            return
+        status = columns["status"]
+        is_good = (columns["outcome"] == Outcome.ANSWERED.value) & (status < REJECTIONS)
+        routers = tries.spans(fields["router"])
+        failed = self._numbering.error_pages.failed_services(routers, columns["service"], status, is_good)
+        rows = np.flatnonzero((failed != UNKNOWN_SERVICE) & (columns["server"] != NO_SERVER))
+        rows = rows[was_elsewhere(self._total_ms(fields, tries, rows), server_ms[rows])]
+        columns["service"][rows] = failed[rows]
+        columns["server"][rows] = NO_SERVER
+        columns["duration_ms"][rows] = np.nan
+        columns["outcome"][rows] = np.where(status[rows] >= ERRORS, Outcome.FAILED, Outcome.LOCAL)
 
     def _set_unknown_routes(self, columns: Columns, fields: Fields, tries: _Tries) -> None:
         """Forget the route where the log has the path of an internal redirect in place of the client's."""

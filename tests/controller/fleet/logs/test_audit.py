@@ -44,13 +44,11 @@ RETRY_WITHOUT_SERVER = Limit(RETRIED, FAILED, "before a retry", server=NOBODY)
 HIDDEN_RETRY = Limit(RETRIED, FAILED, "before a retry", None)
 CACHE_FILLED = Limit(("/cached",), GOOD, "cache", OF_BALANCER, NOBODY)
 ENVOY_FALLBACK = Limit(("/fallback",), GOOD, "internal redirect", path="/sorry", only_server=SORRY)
-LEFT_UPLOAD = Limit(("/upload-left",), CANCELLED, "uploads", FAILED)
+LEFT_UPLOAD = Limit(("/upload-left",), CANCELLED, "uploads", UNKNOWN)
 OF_TRAEFIK = (
     HIDDEN_RETRY,
-    LEFT_UPLOAD,
     Limit(("/fallback",), FAILED, "failover", None),
     Limit(("/error-page",), FAILED, "error page", None),
-    Limit(("/error-page",), GOOD, "error page", FAILED, only_server=SORRY),
 )
 LIMITS = {
     "nginx": (Limit(("/broken-stream",), BROKEN, "Content-Length", GOOD),),
@@ -76,10 +74,18 @@ LIMITS = {
     ),
     "traefik": (
         *OF_TRAEFIK,
+        LEFT_UPLOAD,
+        Limit(("/error-page",), GOOD, "error page", FAILED, NOBODY, only_server=SORRY),
         Limit(("/broken", "/broken-stream"), BROKEN, "broken-off", UNKNOWN),
         Limit(("/stream-left",), GOOD, "broken-off", UNKNOWN),
     ),
-    "traefik_default": (*OF_TRAEFIK, NO_GRPC, Limit(("/broken", "/broken-stream"), BROKEN, "broken-off", GOOD)),
+    "traefik_default": (
+        *OF_TRAEFIK,
+        NO_GRPC,
+        LEFT_UPLOAD._replace(outcome=FAILED),
+        Limit(("/error-page",), GOOD, "error page", FAILED, only_server=SORRY),
+        Limit(("/broken", "/broken-stream"), BROKEN, "broken-off", GOOD),
+    ),
     "caddy": (
         Limit(("/retried-reset", "/fallback"), FAILED, "a retry or a fallback", None),
         Limit(("/broken", "/broken-stream", "/stalled"), BROKEN, "broken-off", UNKNOWN, NOBODY),
@@ -105,6 +111,7 @@ ENVOY_KEYS = {name.lower(): f"%{name}%" for name in ENVOY_OPERATORS.split()} | {
 }
 TRAEFIK_FLAGS = [
     "--accesslog.format=json",
+    "--accesslog.fields.headers.names.Content-Length=keep",
     "--accesslog.fields.headers.names.Grpc-Status=keep",
     "--accesslog.fields.headers.names.Trailer:Grpc-Status=keep",
 ]
@@ -172,10 +179,11 @@ def expected(site, limits):
 
 def without_race(counts, log):
     """Caddy and Traefik log an upload that its client has left as cancelled or as failed, by a race."""
+    other = FAILED if log == "traefik_default" else UNKNOWN
     merged = Counter()
     for (path, server, outcome), count in counts.items():
         is_race = log.startswith(("caddy", "traefik")) and (path, outcome) == ("/upload-left", CANCELLED)
-        merged[path, server, FAILED if is_race else outcome] += count
+        merged[path, server, other if is_race else outcome] += count
     return merged
 
 
