@@ -255,7 +255,7 @@ def decide(facts: Facts) -> Outcome:
     if not causes:
         return Outcome(ExitCode.COHERENT_LOCK, ("every phase passed, and no KPI stayed outside its limits",))
     texts = [cause.text for cause in causes]
-    if facts.likely_cause and causes[0].code in VERDICTS:
+    if facts.likely_cause and causes[0].code in VERDICTS and any(cause.is_of_health for cause in causes):
         texts.append(f"likely cause: {facts.likely_cause}")
     return Outcome(causes[0].code, tuple(texts), causes[0].phase, facts.blocked_subjects)
 
@@ -264,6 +264,7 @@ class _Cause(NamedTuple):
     code: ExitCode
     text: str
     phase: Phase | None = None
+    is_of_health: bool = True  # not only of the ledger or the modules, which the likely cause does not explain
 
 
 def _causes(facts: Facts) -> list[_Cause]:
@@ -273,7 +274,9 @@ def _causes(facts: Facts) -> list[_Cause]:
     for result in facts.phases:
         if result.verdict is PhaseVerdict.FAILED:
             texts = "; ".join(f"{check.name}: {check.message}" for check in result.failed())
-            causes.append(_Cause(ExitCode[f"{result.phase}_FAILED"], f"{result.phase} failed: {texts}", result.phase))
+            code = ExitCode[f"{result.phase}_FAILED"]
+            is_of_health = not all(check.name.startswith(("ledger.", "plant.")) for check in result.failed())
+            causes.append(_Cause(code, f"{result.phase} failed: {texts}", result.phase, is_of_health))
         elif result.verdict is PhaseVerdict.UNDECIDED:
             texts = "; ".join(f"{check.name} {check.status}: {check.message}" for check in result.undecided())
             causes.append(_Cause(ExitCode.INCONCLUSIVE, f"{result.phase} is undecided: {texts}", result.phase))
