@@ -258,6 +258,8 @@ class TrialGovernance(Trials):
                 self._optimise(draft, tick, forbidden_by)
             return
         self._returns.interrupt()
+        if self._end_relief(draft, tick, forbidden_by):
+            return
         refusal = self._gate.forbid(draft.state, tick, forbidden_by, need)
         change = self._change(draft, tick, need) if refusal is None else None
         if refusal is not None and refusal.guard == tuner.MODEL_CONTRADICTED and tick.parameters is not None:
@@ -343,6 +345,18 @@ class TrialGovernance(Trials):
         if "action_cost" in need.kpis:
             return self._supply.relieve(tick.parameters, change, tick.assessment)
         return change
+
+    def _end_relief(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> bool:
+        """Lower an α that IACE has raised for bad KPIs, if it now only inflates; returns whether that is tried."""
+        if tick.parameters is None:
+            return False
+        usual_alpha = usual_values(draft.state, tick.parameters).get(ALPHA)
+        change = self._supply.end_relief(tick.parameters, usual_alpha, tick.assessment)
+        need = tuner.Need(heading=(SUPPLY_KPI,), is_undo=True)
+        if change is None or self._gate.forbid(draft.state, tick, forbidden_by, need) is not None:
+            return False
+        self._try(draft, tick, change, need)
+        return True
 
     def _stabilise_supply(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> bool:
         """Try a step of α that keeps the supply level; returns whether one is needed."""
@@ -475,7 +489,7 @@ class TrialGovernance(Trials):
         ticks, recent = len(self._window), self._window.violations(ABORT_TICKS)
         windows = EXTENSION if ticks >= policy.measure_ticks else 1
         if len(recent) == ABORT_TICKS and min(recent) > trial.baseline["violation"] + ABORT_RISE:
-            reason = f"aborted: limits violated by more than {min(recent):.3f} for {ABORT_TICKS} ticks"
+            reason = f"it was stopped early: limits violated by more than {min(recent):.3f} for {ABORT_TICKS} ticks"
             self._end(draft, trial, tick, reason, RollbackFault.VALUES)
         elif self._settled_ticks >= policy.settle_ticks + BLIND_FACTOR * windows * policy.measure_ticks:
             # Checked before the windows: a window that has just filled stays full while the KPIs are unknown.
@@ -491,6 +505,9 @@ class TrialGovernance(Trials):
         need, parameters = self._gate.need(tick), tick.parameters
         if need is None or parameters is None or trial.proposal is not None:
             return False
+        was_violated = trial.baseline["violation"] > self._policy.min_effect
+        if trial.direction == ALPHA and was_violated and trial.proposed[ALPHA] < trial.previous[ALPHA]:
+            return False  # it ends a relief, and began although the KPIs were bad
         if trial.direction not in OPTIONAL_TRIALS:
             averaged = self._settled_ticks > self._policy.settle_ticks and len(self._window) >= SMOOTHING_TICKS
             if not (averaged and need.modelled and _is_rollback_worse(trial, tick.assessment)):

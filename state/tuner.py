@@ -43,12 +43,14 @@ class Need:
         heading: KPIs close to their limits, or forecast to leave them.
         modelled: the identified environment explains it.
         proposal: the approved proposal that asks for it; an earlier exhaustion of healing does not forbid it.
+        is_undo: it takes back a change of IACE's own; an exhaustion does not forbid that either.
     """
 
     breached: tuple[str, ...] = ()
     heading: tuple[str, ...] = ()
     modelled: bool = False
     proposal: str | None = None
+    is_undo: bool = False
 
     @property
     def kpis(self) -> tuple[str, ...]:
@@ -61,6 +63,12 @@ class Need:
         return self.proposal or ",".join(self.kpis)
 
 
+COST_NAMES = {
+    "effort": "synchronisation",
+    "retries": "retries",
+    "shed": "rejected transactions",
+    "invalid": "invalid transactions",
+}
 MOVED_FACTOR = 1.5  # a part of the environment is reported if it differs from the healthy one by this factor
 MOVED_MIN = 0.01  # and by this amount
 
@@ -91,7 +99,7 @@ def _summary(assessment: Assessment, need: Need) -> str:
     costliest = _costliest(assessment, need)
     parts = [f"{', '.join(need.breached)} outside limits"] if need.breached else []
     parts += [f"{', '.join(need.heading)} about to leave the limits"] if need.heading else []
-    parts += [f"the largest part of the cost is {costliest}"] if costliest else []
+    parts += [f"most of the cost comes from {COST_NAMES[costliest]}"] if costliest else []
     return "; ".join([*parts, *moved(assessment.environment)])
 
 
@@ -455,6 +463,7 @@ class TrialGate:
         undoubted_s = now_s - self._doubted_at_s
         suspect_s = policy.suspect_s if self._suspect_since_s is None else now_s - self._suspect_since_s
         tokens = policy.tokens(state.trial_tokens, now_s - state.trial_tokens_at_s)
+        is_exhausted = now_s < state.exhausted_until_s and not (need.proposal or need.is_undo)
         guards: tuple[tuple[bool, str, float, float], ...] = (
             (parameters is None, Guard.CAPABILITY, 0.0, 1.0),
             (forbidden_by is not None, forbidden_by or "", 0.0, 1.0),
@@ -464,7 +473,7 @@ class TrialGate:
             (suspect_s < policy.suspect_s and not need.modelled, "suspect_node", suspect_s, policy.suspect_s),
             (quiet_s < holdoff_s, "holdoff", quiet_s, holdoff_s),
             (undoubted_s < policy.holdoff_s, "holdoff", undoubted_s, policy.holdoff_s),
-            (now_s < state.exhausted_until_s and not need.proposal, "exhausted", now_s, state.exhausted_until_s),
+            (is_exhausted, "exhausted", now_s, state.exhausted_until_s),
             (tokens < 1.0, Guard.RATE, tokens, 1.0),
         )
         for forbids, guard, observed, limit in guards:

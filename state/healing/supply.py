@@ -22,6 +22,7 @@ SUPPLY_TICKS = 30.0
 REWARD_MIN = 0.005  # excess of C over its target below which α mints next to nothing
 ALPHA_STEP_MIN = 0.05
 RELIEF_PULL = 15.0  # of the balances of nodes that shed: back within some five minutes, where the supply may take 35
+RELIEF_SURPLUS = 0.01  # above the first balances, at which the relief ends
 ENTROPY_TICKS = 10  # over which ΔH is taken
 # Changes of the supply in a tick, as shares of it. ΔH includes them, so they are shares of its limit.
 RUNAWAY_GROWTH = 0.5 * DELTA_ENTROPY_MAX / ENTROPY_TICKS
@@ -123,10 +124,7 @@ class SupplyBalance:
         Nodes with falling balances serve less and shed more: if more is burned than minted, or if much of the supply is
         frozen with an isolated node. Without a change of couplings the step is a separate change.
         """
-        supply, environment = self._supply, assessment.environment
-        if environment is not None:
-            supply = environment.balance / plant_model.GENESIS_BALANCE * self._genesis
-        target = self._balancing_alpha(supply, RELIEF_PULL)
+        target = self._balancing_alpha(self._active_supply(assessment), RELIEF_PULL)
         reason = f"α {target:.2f} would give active nodes what they lack to serve"
         step = self._step(parameters, target, reason) if sheds_most(assessment) else None
         if step is None or step.parameters.alpha < parameters.alpha:
@@ -135,6 +133,25 @@ class SupplyBalance:
             return step
         raised = replace(change.parameters, alpha=step.parameters.alpha)
         return replace(change, parameters=raised, reason=f"{change.reason}; {step.reason}")
+
+    def end_relief(self, parameters: Parameters, usual_alpha: float | None, assessment: Assessment) -> Change | None:
+        """A step down from an α that IACE has raised, once the nodes have their money and the supply still grows.
+
+        More money does not help against an overload, so the KPIs may still be outside their limits.
+        """
+        is_relieved = self._active_supply(assessment) > (1.0 + RELIEF_SURPLUS) * self._genesis
+        if usual_alpha is None or not (is_relieved and self._is_minting and self._growth.value > LEVEL_GROWTH):
+            return None
+        target = max(self._balancing_alpha(self._supply, 0.0), usual_alpha)
+        reason = f"the nodes have enough money, and the supply still grows; α {target:.2f} would stop that"
+        return self._step(parameters, target, reason) if target < parameters.alpha else None
+
+    def _active_supply(self, assessment: Assessment) -> float:
+        """The supply if all nodes had the mean balance of those in service."""
+        environment = assessment.environment
+        return (
+            self._supply if environment is None else environment.balance / plant_model.GENESIS_BALANCE * self._genesis
+        )
 
     def _balancing_alpha(self, supply: float, pull: float) -> float:
         """The α that replaces the burn, and pulls `supply` back to its start; NaN while the burn is unknown."""

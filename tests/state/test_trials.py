@@ -98,7 +98,7 @@ def test_a_trial_that_does_not_help_is_rolled_back():
     ("cost", "ticks", "reason"),
     [
         (0.08, 10 + 40 + 40, "no improvement beyond the noise"),
-        (0.2, 10 + 5, "aborted: limits violated by more than 0.150 for 5 ticks"),
+        (0.2, 10 + 5, "it was stopped early: limits violated by more than 0.150 for 5 ticks"),
     ],
 )
 def test_a_trial_ends_when_it_is_decided(cost, ticks, reason):
