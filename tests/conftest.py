@@ -19,11 +19,13 @@ import hypothesis
 import pytest
 import real_servers
 from checkout_guard import CheckoutGuard, scratch_directory  # noqa: F401 - a fixture that pytest finds here
+from disturbed_runs import REPEATED_AT_LOAD, pytest_runtest_protocol  # noqa: F401 - a hook that pytest finds here
 from fake_qecs_v15 import FakeQecsV15
 from hypothesis.internal.conjecture import providers
 from proofs import (  # noqa: F401 - hooks that pytest finds here
     pytest_collection_modifyitems,
     pytest_pyfunc_call,
+    pytest_runtest_setup,
     pytest_runtest_teardown,
 )
 from served import served_qecs
@@ -402,7 +404,7 @@ def pytest_sessionfinish():
 
 
 def pytest_terminal_summary(terminalreporter):
-    """Print how many hours were simulated, and when each planted bug was found."""
+    """Print how many hours were simulated, when each planted bug was found, and which tests were repeated."""
     hours = {"simulated_light_hours": 0.0, "simulated_full_hours": 0.0}
     for report in terminalreporter.getreports("passed"):
         for name, value in report.user_properties:
@@ -410,6 +412,8 @@ def pytest_terminal_summary(terminalreporter):
                 hours[name] += value
             elif name == "planted":
                 terminalreporter.write_line(f"planted bug found: {value}")
+            elif name == REPEATED_AT_LOAD:
+                terminalreporter.write_line(f"passed only when repeated, at a load of {value:.1f}: {report.nodeid}")
     for name, value in hours.items():
         if value:
             terminalreporter.write_line(f"{name.replace('_', ' ')}: {value:,.0f}")

@@ -1,5 +1,7 @@
 """Fixtures of the end-to-end tests: equal fleets behind one HAProxy with one Prometheus, and a PostgreSQL."""
 
+from contextlib import contextmanager
+
 import pytest
 from fleet_stack import FleetStack
 from governed_fleet import GovernedFleet
@@ -24,12 +26,24 @@ def postgresql(need_programs):
 
 
 @pytest.fixture(scope="module")
-def running(request, new_stack, tmp_path_factory):
-    """The tests that the module runs `together`, each with its own fleet."""
-    directory, together = tmp_path_factory.mktemp("fleets"), request.module.together
-    names = {test: f"fleet{number}" for number, test in enumerate(together.selected(request.session), start=1)}
-    rates = {names[test]: rate for test, rate in getattr(request.module, "RATES", {}).items() if test in names}
-    with new_stack(directory, dict.fromkeys(names.values(), ""), rates=rates) as stack:
-        fleets = {test: GovernedFleet(stack, name, directory / name) for test, name in names.items()}
-        with together.begin(fleets) as running:
-            yield running
+def start_tests(request, new_stack, tmp_path_factory):
+    """Call it with names of tests that the module runs `together`; within `with` each runs with its own fleet."""
+
+    @contextmanager
+    def start(tests):
+        directory = tmp_path_factory.mktemp("fleets")
+        names = {test: f"fleet{number}" for number, test in enumerate(tests, start=1)}
+        rates = {names[test]: rate for test, rate in getattr(request.module, "RATES", {}).items() if test in names}
+        with new_stack(directory, dict.fromkeys(names.values(), ""), rates=rates) as stack:
+            fleets = {test: GovernedFleet(stack, name, directory / name) for test, name in names.items()}
+            with request.module.together.begin(fleets) as running:
+                yield running
+
+    return start
+
+
+@pytest.fixture(scope="module")
+def running(request, start_tests):
+    """All selected tests that the module runs `together`."""
+    with start_tests(request.module.together.selected(request.session)) as running:
+        yield running

@@ -26,7 +26,7 @@ from controller.system.data_dir import DAEMON, JOURNAL, TELEMETRY
 from metrics.store.sqlite import SqliteStore
 from state.journal.journal import Journal
 
-pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual-2")]
+pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 
 SERVICES = yaml.safe_load((ROOT / "docker-compose.yml").read_text(encoding="utf-8"))["services"]
 TICK_S = 0.1

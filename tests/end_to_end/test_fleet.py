@@ -9,7 +9,7 @@ from governed_fleet import SideBySide
 
 from state.machine.event import EventKind as E
 
-pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual-2")]
+pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 BAD = "s3"
 RATES = {"test_a_server_with_some_errors_is_isolated_until_it_has_recovered": 50.0}  # or 5 % of them would be none
 together = SideBySide()

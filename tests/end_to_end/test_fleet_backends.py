@@ -6,7 +6,7 @@ from fleet_servers import HEALTHY, ONLY_ERRORS, SLOW
 from governed_fleet import READY_S, SETTINGS
 from waiting import until
 
-pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual-2")]
+pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 CONFIG = """\
 [plant]
 kind = "fleet"

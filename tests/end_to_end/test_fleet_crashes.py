@@ -9,7 +9,7 @@ from governed_fleet import SideBySide
 
 from state.machine.event import EventKind as E
 
-pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual-2")]
+pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 BAD = "s3"
 together = SideBySide()
 

@@ -13,7 +13,7 @@ from nginx_fleet import NginxFleet
 from repository import ROOT
 from waiting import until
 
-pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual-2")]
+pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 
 
 def test_a_slow_server_is_drained_and_returns_after_a_crash(tmp_path):

@@ -11,7 +11,7 @@ from governed_fleet import GovernedFleet
 
 from state.machine.event import EventKind as E
 
-pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual-1")]
+pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 BAD, OTHER = "s3", "s5"
 
 

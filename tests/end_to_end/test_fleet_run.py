@@ -6,7 +6,7 @@ from governed_fleet import SideBySide
 
 from state.exit_codes import ExitCode
 
-pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual-1")]
+pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 BAD = "s3"
 NOT_SLOW_S = 1.0  # with so many processes, healthy servers may be slower than usual at the end of a run
 RATES = {"test_a_bad_server_kept_by_a_budget_ends_in_51": 30.0}  # with fewer requests it may look healthy at the end

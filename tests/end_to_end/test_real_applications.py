@@ -17,7 +17,7 @@ from haproxy_server import HAProxyServer
 from real_servers import need
 from waiting import until
 
-pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual-2")]
+pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 
 SERVERS = ("web1", "web2", "web3", "web4")
 RATE = 14.0  # requests a second of each shop

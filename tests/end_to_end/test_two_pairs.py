@@ -17,7 +17,7 @@ from controller.loop.leadership.election import Database
 from controller.loop.leadership.shared_journal import SharedJournal
 from state.machine.event import EventKind
 
-pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual-2")]
+pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 SERVICES = {"shop": {"shop-cart", "shop-web"}, "others": {"api", "blog"}}
 OUT_S = 600  # a bad server stays out until the end
 

@@ -206,7 +206,7 @@ def test_the_readme_shows_each_feature(tmp_path, feature, code, shown_text):
 
 
 @pytest.mark.process
-@pytest.mark.xdist_group("punctual-1")
+@pytest.mark.xdist_group("punctual")
 def test_the_readme_leads_to_a_governed_fleet(need_programs, tmp_path):
     """With servers behind a real HAProxy its commands propose a complete configuration, and change no server."""
     need_programs("haproxy", "prometheus")

@@ -10,7 +10,7 @@ import re
 import time
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -18,6 +18,7 @@ from typing import Any, Self
 
 import pytest
 from child_process import Governing
+from disturbed_runs import IS_REPEATED
 from fleet_governor import iace_govern, iace_run
 from fleet_servers import HEALTHY, Fault
 from fleet_stack import (
@@ -380,14 +381,20 @@ class SideBySide:
 
     def __init__(self) -> None:
         self._tests: dict[str, Test] = {}
+        self._running: Mapping[str, Future[None]] = {}
 
     def test(self, test: Test) -> Callable[..., None]:
-        """Start this test together with the others."""
+        """Start this test together with the others; if it is repeated, it runs alone."""
         name = test.__name__
         self._tests[name] = test
 
-        def waits(running: Mapping[str, Future[None]]) -> None:
-            running[name].result()
+        def waits(request: pytest.FixtureRequest) -> None:
+            if request.node.stash.get(IS_REPEATED, default=False):
+                wait(self._running.values())
+                with request.getfixturevalue("start_tests")([name]) as running:
+                    running[name].result()
+            else:
+                request.getfixturevalue("running")[name].result()
 
         waits.__name__, waits.__doc__ = name, test.__doc__
         return waits
@@ -406,4 +413,5 @@ class SideBySide:
                 self._tests[name](argument)
 
         with ThreadPoolExecutor(max(1, len(arguments))) as threads:
-            yield {name: threads.submit(run, name) for name in arguments}
+            self._running = {name: threads.submit(run, name) for name in arguments}
+            yield self._running

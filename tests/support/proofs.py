@@ -2,9 +2,9 @@
 
 `make proof` has four workers for two processors, since most proofs wait for real servers:
 
-- Tests that depend on timing come first, in the groups `punctual-1` and `punctual-2`, each of which runs sequentially:
-  fleets of web servers, whose evidence is late or missing if more of them run in parallel, and the whole stack.
-- Proofs that only compute run in parallel to them, with the lowest priority.
+- Tests that depend on timing come first, in the group `punctual`, which runs sequentially: fleets of web servers, whose
+  evidence is late or missing if more of them run in parallel, and the whole stack.
+- All other proofs run in parallel to them with a lower priority, and those that only compute with the lowest.
 - Tests that take a second or two come last, so that all workers are busy to the end.
 """
 
@@ -23,8 +23,8 @@ PROOFS = (SIMULATION, "end_to_end/")
 LONG = (SIMULATION, "state/journal/", "end_to_end/")
 PURE = ("metrics/", "state/")  # these tests have no clock, except those of IMPURE
 IMPURE = ("metrics/export/", "metrics/store/", "state/journal/", "state/test_journal", "state/test_crash_journal")
-PUNCTUAL = "punctual-"
-NICENESS = 19
+PUNCTUAL = "punctual"
+PROOF_NICENESS, NICENESS = 5, 19
 # Tests that take 0.5 s of processor time or more, by `pytest --durations=0`: one of them in each line.
 SLOW = frozenset((ROOT / "tests" / "data" / "slow-tests.txt").read_text(encoding="utf-8").splitlines())
 
@@ -41,6 +41,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if not item.get_closest_marker("xdist_group") and _shares_fixture(item):
             item.add_marker(pytest.mark.xdist_group(_place(item)))
     items.sort(key=_turn)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Lower a worker's priority for good at its first proof that is not punctual; the punctual ones came before."""
+    if "PYTEST_XDIST_WORKER" in os.environ and item.get_closest_marker("proof") and not is_punctual(item):
+        os.nice(max(PROOF_NICENESS - os.nice(0), 0))
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -73,6 +80,11 @@ def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> 
         control_plane.stop_shared_plane()
 
 
+def is_punctual(item: pytest.Item) -> bool:
+    """Whether it needs real servers to answer in time."""
+    return _group(item) == PUNCTUAL
+
+
 def _group(item: pytest.Item) -> str | None:
     """The group of tests that one worker runs."""
     marker = item.get_closest_marker("xdist_group")
@@ -99,9 +111,8 @@ def _shares_fixture(item: pytest.Item) -> bool:
 
 def _turn(item: pytest.Item) -> int:
     """Return the sort key for the order of tests."""
-    group = _group(item)
-    if group is not None and group.startswith(PUNCTUAL):
+    if is_punctual(item):
         return 0
     position = _place(item)
-    after = len(LONG) + (1 if group else 2)
+    after = len(LONG) + (1 if _group(item) else 2)
     return next((turn for turn, folder in enumerate(LONG, start=1) if position.startswith(folder)), after)

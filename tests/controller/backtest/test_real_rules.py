@@ -19,7 +19,7 @@ from waiting import until
 
 from controller.cli import main
 
-pytestmark = [pytest.mark.process, pytest.mark.proof, pytest.mark.xdist_group("punctual-2")]
+pytestmark = [pytest.mark.process, pytest.mark.proof, pytest.mark.xdist_group("punctual")]
 
 SERVERS = [f"web{number}" for number in range(6)]
 START_S = 1_772_524_800
