@@ -13,7 +13,7 @@ PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest --dist loadgroup
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help run stack demo-fleet has-haproxy test proof compiled lint wheel deb deb-test versions check bench explore simulate crashes failovers soak clean
+.PHONY: help run stack demo-fleet has-haproxy test proof compiled lint wheel deb deb-test versions check night bench explore simulate crashes failovers soak clean
 
 help:  ## list the targets
 	@sed -n '/^[a-z-]*:.*## /{s/:.*## */            /;s/^\(.\{12\}\) */  make \1/;p;}' $(firstword $(MAKEFILE_LIST))
@@ -50,11 +50,14 @@ deb: $(VENV)/installed-test  ## build the Debian package for machines with HAPro
 deb-test:  ## install, upgrade and remove that package in a copy of this machine; needs root
 	@/usr/bin/python3 .ci/deb.py
 
-versions: $(VENV)/installed  ## some tests with Python 3.11 to 3.14, and with the oldest dependencies
-	@$(BIN)/python .ci/versions.py
+versions: $(VENV)/installed  ## some tests with Python 3.14, and with the oldest dependencies; ARGS: --all
+	@$(BIN)/python .ci/versions.py $(ARGS)
 
 check:  ## everything that CI runs, with the time of each stage
 	@$(PYTHON) .ci/stages.py
+
+night: explore crashes simulate  ## long repetitions of what CI samples, and every version of Python
+	@$(BIN)/python .ci/versions.py --all
 
 bench: $(VENV)/installed  ## what it costs, as ratios
 	@failed=0; for bench in benchmarks/bench_*.py; do \
@@ -72,7 +75,7 @@ soak: $(VENV)/installed-test  ## an hour of what operations do to a daemon, in v
 explore: compiled  ## 5,000 random histories of the governor, instead of 60
 	@HISTORIES=5000 $(PYTEST) --timeout 0 tests/state/test_random_histories.py
 
-simulate: $(VENV)/installed  ## 10,000 simulated hours and 100 with the full plant, instead of 800 and 6; ARGS: --seed N
+simulate: $(VENV)/installed  ## 10,000 simulated hours and 100 with the full plant, instead of 200 and 2; ARGS: --seed N
 	@$(BIN)/iace simulate --hours 10000 $(ARGS)
 	@$(BIN)/iace simulate --full --hours 100 $(ARGS)
 

@@ -2,7 +2,7 @@
 
 The whole suite runs with one Python version and the pinned dependencies. The others get a run of the reference cluster
 and the tests of those parts that depend most on Python and on other packages. micromamba installs the versions of
-Python that this machine lacks.
+Python that this machine lacks. CI tests the oldest and the newest version; `--all` adds those between them.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ from pathlib import Path
 ROOT = Path(__file__).parents[1]
 CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "iace-ci"
 PINNED, OLDEST = "pinned", "oldest"
-ENVIRONMENTS = (("3.11", OLDEST), ("3.12", PINNED), ("3.13", PINNED), ("3.14", PINNED))
+ENVIRONMENTS = (("3.11", OLDEST), ("3.14", PINNED))
+FURTHER_ENVIRONMENTS = (("3.12", PINNED), ("3.13", PINNED))
 TOOLS = ("pytest", "pytest-timeout", "pytest-xdist", "hypothesis", "jsonschema", "schemathesis")
 TESTS = (
     "tests/controller/alerting/test_delivery.py::test_a_mail_goes_by_smtp",
@@ -39,10 +40,11 @@ TESTS = (
 )
 
 
-def main() -> int:
+def main(arguments: Sequence[str]) -> int:
     """Test two environments at a time; returns 1 if anything fails."""
+    environments = (*ENVIRONMENTS, *(FURTHER_ENVIRONMENTS if "--all" in arguments else ()))
     with ThreadPoolExecutor(2) as pool:
-        return int(not all(pool.map(lambda environment: _passes(*environment), ENVIRONMENTS)))
+        return int(not all(pool.map(lambda environment: _passes(*environment), environments)))
 
 
 def _passes(version: str, dependencies: str) -> bool:
@@ -67,7 +69,7 @@ def _test(directory: Path, interpreter: Path, dependencies: str) -> str:
         pins = directory / "oldest.txt"
         pins.write_text("\n".join(_lower_bounds()))
     python = programs / "python"
-    pip = (python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check")
+    pip = (python, "-m", "pip", "install", "--quiet", "--no-compile", "--disable-pip-version-check")
     _run(directory, (interpreter, "-m", "venv", programs.parent))
     _run(directory, (*pip, "hatchling", "editables"))
     _run(directory, (*pip, "--no-build-isolation", "-c", pins, "-e", f"{ROOT}[postgresql]", *TOOLS))
@@ -102,4 +104,4 @@ def _run(directory: Path, command: Sequence[str | Path]) -> str:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(sys.argv[1:]))

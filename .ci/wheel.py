@@ -34,8 +34,8 @@ def main() -> int:
         venv.create(environment, with_pip=True)
         python, iace = environment / "bin" / "python", environment / "bin" / "iace"
         constraints = ROOT / "constraints.txt"
-        install = ("-m", "pip", "install", "--quiet", "--disable-pip-version-check", "-c", constraints, wheel)
-        _run(outside, python, *install)
+        install = ("-m", "pip", "install", "--quiet", "--no-compile", "--disable-pip-version-check")
+        _run(outside, python, *install, "-c", constraints, wheel)
         for line in _run(outside, python, "-c", ORIGINS).stdout.splitlines():
             where, *owners = line.split("\t")
             if owners != ["iace"] or not Path(where).is_relative_to(environment):
