@@ -13,7 +13,7 @@ PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest --dist loadgroup
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help run stack demo-fleet has-haproxy test proof compiled lint wheel deb deb-test versions check night bench explore simulate crashes failovers soak clean
+.PHONY: help run stack demo-fleet has-haproxy test proof slow-tests compiled lint wheel deb deb-test versions check night bench explore simulate crashes failovers soak clean
 
 help:  ## list the targets
 	@sed -n '/^[a-z-]*:.*## /{s/:.*## */            /;s/^\(.\{12\}\) */  make \1/;p;}' $(firstword $(MAKEFILE_LIST))
@@ -32,6 +32,9 @@ test: compiled  ## what a change may break, in about ten minutes
 
 proof: compiled  ## what takes longer: real servers end to end, crashes, simulated lives, planted bugs
 	@$(PYTEST) -n 4 --no-loadscope-reorder -m proof  # tests/support/proofs.py says who runs beside whom
+
+slow-tests: compiled  ## move the slowest tests from make test to make proof
+	@$(PYTEST) -n 2 -m 'not proof' -p slow_tests
 
 lint: $(VENV)/installed-test  ## style, types, layers
 	@$(BIN)/ruff check
@@ -63,7 +66,7 @@ bench: $(VENV)/installed  ## what it costs, as ratios
 	@failed=0; for bench in benchmarks/bench_*.py; do \
 	  printf '\n== %s\n' $$bench; $(BIN)/python $$bench || failed=1; done; exit $$failed
 
-crashes: compiled  ## 208 times kill -9 of a daemon that acts, instead of the 52 of make proof
+crashes: compiled  ## 208 times kill -9 of a daemon that acts, instead of the 26 of make proof
 	@CRASH_LIVES=16 $(PYTEST) -n 2 tests/end_to_end/test_crash_govern.py
 
 failovers: $(VENV)/installed-test  ## 300 faults against two controllers that share a journal; ARGS: --rounds N --seed N

@@ -25,8 +25,8 @@ PURE = ("metrics/", "state/")  # these tests have no clock, except those of IMPU
 IMPURE = ("metrics/export/", "metrics/store/", "state/journal/", "state/test_journal", "state/test_crash_journal")
 PUNCTUAL = "punctual"
 PROOF_NICENESS, NICENESS = 5, 19
-# Tests that take 0.5 s of processor time or more, by `pytest --durations=0`: one of them in each line.
-SLOW = frozenset((ROOT / "tests" / "data" / "slow-tests.txt").read_text(encoding="utf-8").splitlines())
+SLOW_FILE = ROOT / "tests" / "data" / "slow-tests.txt"  # written by `make slow-tests`
+SLOW = frozenset(SLOW_FILE.read_text(encoding="utf-8").splitlines())
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -35,7 +35,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     All tests are sorted, and tests that share a fixture stay together.
     """
     for item in items:
-        is_slow = f"{_place(item)}::{getattr(item, 'originalname', item.name)}" in SLOW
+        is_slow = function_name(item) in SLOW
         if is_slow or "need_programs" in item.fixturenames or _place(item).startswith(PROOFS):
             item.add_marker(pytest.mark.proof)
         if not item.get_closest_marker("xdist_group") and _shares_fixture(item):
@@ -78,6 +78,11 @@ def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> 
     """End the control plane of Kubernetes after the last test that needs it, since it uses much processor time."""
     if _group(item) == control_plane.GROUP and (nextitem is None or _group(nextitem) != control_plane.GROUP):
         control_plane.stop_shared_plane()
+
+
+def function_name(item: pytest.Item) -> str:
+    """The name of its file and function, without the case."""
+    return f"{_place(item)}::{getattr(item, 'originalname', item.name)}"
 
 
 def is_punctual(item: pytest.Item) -> bool:
