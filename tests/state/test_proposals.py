@@ -149,7 +149,7 @@ def test_a_failed_rollback_leaves_the_proposal_applied():
     stage = on_trial()
     stage.kpis["action_cost"] = 0.12
     stage.until(E.ROLLBACK_INTENDED)
-    assert (status(stage), decided_by(stage)[1][:8]) == ("applied", "aborted:")
+    assert (status(stage), decided_by(stage)[1].partition(":")[0]) == ("applied", "it was stopped early")
     stage.plant.parameters = Parameters(lambda1=0.45, lambda2=0.525)
     stage.plant.obeys = False
     stage.until(E.ROLLBACK_FAILED)
