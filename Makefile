@@ -27,14 +27,14 @@ stack:  ## start docker-compose.yml: a cluster, IACE, Prometheus, Alertmanager, 
 demo-fleet: has-haproxy $(VENV)/installed  ## in three minutes: a web server behind HAProxy fails, and IACE drains it
 	@$(BIN)/python benchmarks/demo_fleet.py
 
-test: compiled  ## what a change may break, in about ten minutes
-	@$(PYTEST) -n 3 -m 'not proof'
+test: compiled  ## what a change may break, in two to three minutes
+	@$(PYTEST) -n 2 -m 'quick or not proof'
 
 proof: compiled  ## what takes longer: real servers end to end, crashes, simulated lives, planted bugs
-	@$(PYTEST) -n 4 --no-loadscope-reorder -m proof  # tests/support/proofs.py says who runs beside whom
+	@$(PYTEST) -n 4 --no-loadscope-reorder -m 'proof and not quick'  # tests/support/proofs.py says who runs beside whom
 
 slow-tests: compiled  ## move the slowest tests from make test to make proof
-	@$(PYTEST) -n 2 -m 'not proof' -p slow_tests
+	@$(PYTEST) -n 2 -m 'quick or not proof' -p slow_tests
 
 lint: $(VENV)/installed-test  ## style, types, layers
 	@$(BIN)/ruff check

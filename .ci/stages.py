@@ -13,7 +13,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 # By the target of make that runs the stage.
-BUDGETS_MIN = {"compiled": 2, "lint": 2, "wheel": 3, "deb": 2, "deb-test": 2, "versions": 5, "test": 12, "proof": 35}
+BUDGETS_MIN = {"compiled": 2, "lint": 2, "wheel": 3, "deb": 2, "deb-test": 2, "versions": 3, "test": 3, "proof": 60}
 
 
 def main(stages: Sequence[str]) -> int:

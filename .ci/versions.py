@@ -74,7 +74,7 @@ def _test(directory: Path, interpreter: Path, dependencies: str) -> str:
     _run(directory, (*pip, "hatchling", "editables"))
     _run(directory, (*pip, "--no-build-isolation", "-c", pins, "-e", f"{ROOT}[postgresql]", *TOOLS))
     _run(directory, (programs / "iace", "run", "--nodes", "10"))
-    pytest = (python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "not proof")
+    pytest = (python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "slow or not proof")
     return _run(ROOT, (*pytest, *TESTS)).splitlines()[-1]
 
 

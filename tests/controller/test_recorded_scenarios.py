@@ -5,6 +5,7 @@ from scenario_records import DIRECTORY, record
 from scenarios import SCENARIOS
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_a_scenario_equals_its_record(name):
     """The daemon decides and answers as it did when the scenario was recorded."""

@@ -79,6 +79,7 @@ def test_a_shared_disturbance_that_is_over_is_no_sign_of_load(shared, load, faul
     assert [event.data["node"] for event in governed.run(197.0).drains()] == ["web1"]
 
 
+@pytest.mark.quick
 def test_in_doubt_the_weight_is_lowered_in_steps():
     """Busy servers with spare workers get the requests of a bad one in steps, which count as one isolation."""
     service = Service(workers=32, rate=20.0, load=0.1, work="steady", fault="30 % errors", **SHORT)

@@ -86,6 +86,7 @@ def test_a_slow_peer_does_not_give_a_failing_server_its_weight_back(other, reduc
     assert ("still_bad" in stage.of(E.RESTORATION_INTENDED)[-1].data) is (not reduced)
 
 
+@pytest.mark.quick
 def test_the_only_server_left_gets_its_weight_back():
     """If the other one goes down, the reduction ends."""
     stage = reduced_pair()

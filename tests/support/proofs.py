@@ -35,9 +35,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     All tests are sorted, and tests that share a fixture stay together.
     """
     for item in items:
-        is_slow = function_name(item) in SLOW
-        if is_slow or "need_programs" in item.fixturenames or _place(item).startswith(PROOFS):
+        if "need_programs" in item.fixturenames or _place(item).startswith(PROOFS):
             item.add_marker(pytest.mark.proof)
+        elif function_name(item) in SLOW:
+            item.add_marker(pytest.mark.proof)
+            item.add_marker(pytest.mark.slow)
         if not item.get_closest_marker("xdist_group") and _shares_fixture(item):
             item.add_marker(pytest.mark.xdist_group(_place(item)))
     items.sort(key=_turn)
