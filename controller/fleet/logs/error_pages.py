@@ -35,7 +35,7 @@ class ErrorPages:
         failed = np.full(len(service), UNKNOWN_SERVICE, np.int32)
         is_error = status >= REJECTIONS
         for row in _first_rows(hashes, service, is_error):
-            services = self._services.get(hashes.item(row))
+            services = self._services.get(hashes.item(row), [])
             if services and service[row] not in services:
                 failed[is_error & (hashes == hashes[row]) & (service == service[row])] = services[0]
         return failed
