@@ -66,7 +66,7 @@ bench: $(VENV)/installed  ## what it costs, as ratios
 	@failed=0; for bench in benchmarks/bench_*.py; do \
 	  printf '\n== %s\n' $$bench; $(BIN)/python $$bench || failed=1; done; exit $$failed
 
-crashes: compiled  ## 208 times kill -9 of a daemon that acts, instead of the 26 of make proof
+crashes: compiled  ## 208 times kill -9 of a daemon that acts, instead of the 13 of make proof
 	@CRASH_LIVES=16 $(PYTEST) -n 2 tests/end_to_end/test_crash_govern.py
 
 failovers: $(VENV)/installed-test  ## 300 faults against two controllers that share a journal; ARGS: --rounds N --seed N
@@ -78,7 +78,7 @@ soak: $(VENV)/installed-test  ## an hour of what operations do to a daemon, in v
 explore: compiled  ## 5,000 random histories of the governor, instead of 60
 	@HISTORIES=5000 $(PYTEST) --timeout 0 tests/state/test_random_histories.py
 
-simulate: $(VENV)/installed  ## 10,000 simulated hours and 100 with the full plant, instead of 200 and 2; ARGS: --seed N
+simulate: $(VENV)/installed  ## 10,000 simulated hours and 100 with the full plant, instead of 100 and 2; ARGS: --seed N
 	@$(BIN)/iace simulate --hours 10000 $(ARGS)
 	@$(BIN)/iace simulate --full --hours 100 $(ARGS)
 

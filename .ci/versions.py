@@ -39,6 +39,7 @@ TESTS = (
     "tests/state/test_journal.py",
 )
 NEEDS_MORE_TOOLS = "tests/controller/api/test_api.py::test_the_openapi_document_is_valid_and_complete"
+SELECTED = "slow or not proof" if "--all" in sys.argv else "not proof"  # the slow ones only at night
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -75,7 +76,7 @@ def _test(directory: Path, interpreter: Path, dependencies: str) -> str:
     _run(directory, (*pip, "hatchling", "editables"))
     _run(directory, (*pip, "--no-build-isolation", "-c", pins, "-e", f"{ROOT}[postgresql]", *TOOLS))
     _run(directory, (programs / "iace", "run", "--nodes", "10"))
-    pytest = (python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "slow or not proof")
+    pytest = (python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", SELECTED)
     return _run(ROOT, (*pytest, "--deselect", NEEDS_MORE_TOOLS, *TESTS)).splitlines()[-1]
 
 

@@ -376,7 +376,7 @@ class TrialGovernance(Trials):
 
     def _return(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> bool:
         """Try the usual couplings and I_lim once the cause of a healing is gone; returns whether that is due."""
-        if tick.parameters is None:
+        if tick.parameters is None or self._gate.nodes_await_return(tick.assessment):
             return False
         change = self._returns.next_change(draft.state, tick.assessment, tick.parameters)
         if change is not None and self._gate.forbid(draft.state, tick, forbidden_by, tuner.Need()) is None:

@@ -449,6 +449,13 @@ class TrialGate:
             at_tail &= assessment.drifting
         return any(well not in index or not at_tail[index[well]] for well in wells)
 
+    def nodes_await_return(self, assessment: Assessment) -> bool:
+        """Whether several isolated nodes look healthy again; a trial that can wait would hold back their capacity."""
+        findings, active = assessment.findings, assessment.active
+        if findings is None or active is None:
+            return False
+        return int(np.count_nonzero(~active & findings.trusted & ~findings.above(self._gravity_critical))) > 1
+
     def calm(self, state: DurableState, assessment: Assessment) -> bool:
         """Whether all KPIs are healthy without a recent trial, so that a trial may aim at saving cost."""
         since_s = self._now_s - state.trial_tokens_at_s

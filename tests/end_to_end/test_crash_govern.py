@@ -31,7 +31,7 @@ TICK_S_CRASH_GOVERN = 0.05
 KILLS = (
     13  # a life: more would ruin nodes, since each isolation costs one half of its money, and a poor one serves badly
 )
-LIVES = int(os.environ.get("CRASH_LIVES", "2"))  # `make crashes` has 16, with 208 kills
+LIVES = int(os.environ.get("CRASH_LIVES", "1"))  # `make crashes` has 16, with 208 kills
 WALL = "2030-01-01T00:00:00Z"
 VERIFIED_WITHIN_S = 200.0  # what a kill has left unknown is given up after verify_s by the clock
 

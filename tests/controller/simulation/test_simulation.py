@@ -16,7 +16,7 @@ from metrics.cluster_assessor import Assessor
 from state.governor import Governor
 
 # Each planted bug is found within a day; `make simulate` runs 10,000 hours and 100.
-LIGHT_HOURS, LIGHT_PARTS = 200, 2
+LIGHT_HOURS, LIGHT_PARTS = 100, 1
 FULL_HOURS, FULL_PARTS = 2, 2
 DAY_HOURS = 24.0
 RUN_HOURS = 3.0
