@@ -24,7 +24,7 @@ run: $(VENV)/installed  ## govern the embedded cluster through all phases, with 
 stack:  ## start docker-compose.yml: a cluster, IACE, Prometheus, Alertmanager, InfluxDB, Grafana
 	@$(PYTHON) deploy/compose/start.py
 
-demo-fleet: has-haproxy $(VENV)/installed  ## in three minutes: a web server behind HAProxy fails, and IACE drains it
+demo-fleet: has-haproxy $(VENV)/installed  ## in two minutes: a web server behind HAProxy fails, and IACE restarts it
 	@$(BIN)/python benchmarks/demo_fleet.py
 
 test: compiled  ## what a change may break, in two to three minutes

@@ -1,8 +1,8 @@
 """Demonstrates in two minutes how IACE governs servers behind HAProxy: `make demo-fleet`.
 
 Two equal shops have clients. One server of each fails in the same way, which its health check does not detect. IACE
-governs only the first shop, so that you see the difference side by side. Everything runs on this machine, at free
-loopback ports, and ends with the demo. The configuration file, the files of IACE and a picture of the run remain.
+governs only the first shop: it drains the server, restarts it, and lets it return. Everything runs on this machine, at
+free loopback ports, and ends with the demo. The configuration, the files of IACE and a picture of the run remain.
 
     python benchmarks/demo_fleet.py --picture docs/fleet-run.png    # renews the picture in the manual
 """
@@ -10,11 +10,13 @@ loopback ports, and ends with the demo. The configuration file, the files of IAC
 from __future__ import annotations
 
 import argparse
+import json
 import math
 import signal
 import sys
 import tempfile
 import time
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -22,6 +24,9 @@ import numpy as np
 
 from controller.views.report import chart
 from controller.views.report.chart import DASHED, DPI, INK, LABEL_PT, PT, SOFT, Axis, Box, Canvas, text_width
+from controller.views.report.event_text import sentence
+from state.journal.journal import Journal
+from state.machine.event import EventKind
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "support"))
 import child_process
@@ -29,16 +34,16 @@ from child_process import ChildProcess
 from counted_servers import LOOK_EVERY_S, Move, ServerWatch
 from fleet_governor import iace_govern
 from fleet_load import Outcomes
-from fleet_servers import HEALTHY, Fault
+from fleet_servers import Fault
 from fleet_stack import FleetStack, missing_packages
 
 GOVERNED, ALONE = "shop", "shop-alone"
 SERVERS, RATE = 8, 40.0
 FAULTY, FAULT = "s3", Fault(delay_s=0.4, error_share=0.3)
 READY_S = 90.0  # time for IACE until it governs
-FAULT_FROM_S, FAULT_UNTIL_S, ENDS_S = 15.0, 50.0, 100.0  # after that
-BACKOFF = "[isolation]\nbackoff_base_s = 40  # time until a drained server may return; a minute by default"
-WATCHED_S = 10.0  # after the server's return
+FAULT_FROM_S, ENDS_S = 15.0, 120.0  # after that
+PROBATION = "[isolation]\nprobation_ticks = 20  # healthy seconds until the verdict on a repair; 60 by default"
+RESTART = Path(__file__).with_name("demo_restart.py")
 REPORT_EVERY_S = 5.0
 
 POOR_S = 0.15
@@ -58,9 +63,14 @@ class Demo:
 
     Attributes:
         out_s, back_s: first drain and last return of the failing server, seconds from the start.
+        restarted_s, helped_s: when its restart ended, and when IACE found that this had helped; likewise.
     """
 
-    def __init__(self, stack: FleetStack, governor: ChildProcess) -> None:
+    def __init__(self, stack: FleetStack, governor: ChildProcess, journal: Path) -> None:
+        self._journal = journal
+        self._next_event = 1
+        self.restarted_s: float | None = None
+        self.helped_s: float | None = None
         self._stack = stack
         self._governor = governor
         self._watch = ServerWatch(stack, [GOVERNED])
@@ -70,42 +80,39 @@ class Demo:
         self.back_s: float | None = None
 
     def run(self) -> None:
-        """Run from healthy shops through the failure to the server's return."""
+        """Run from healthy shops through the failure to the verdict on the repair."""
         self._report_until(FAULT_FROM_S)
         self._stack.suffer(FAULT, server=FAULTY)
         errors, late_ms = f"{100 * FAULT.error_share:.0f} %", f"{1000 * FAULT.delay_s:.0f} ms"
         self._say(f"Server {FAULTY} fails in both shops: {errors} of its answers are errors, and the others come")
         self._say(f"{late_ms} later. Its health check is still green.")
-        self._report_until(FAULT_UNTIL_S)
-        self._stack.suffer(HEALTHY)
-        self._say(f"Server {FAULTY} has recovered in both shops.")
         self._report_until(ENDS_S)
 
     def sum_up(self) -> None:
-        """Print the effect on the clients of both shops, from the start of the failure to its end."""
+        """Print the effect on the clients of both shops since the start of the failure."""
         print()
         if self.out_s is None:
             print(f"IACE has not drained {FAULTY}.")
         else:
             print(f"IACE drained {FAULTY} {self.out_s - FAULT_FROM_S:.0f} s after its failure started.")
         if self.back_s is not None:
-            print(f"It was back {self.back_s - FAULT_UNTIL_S:.0f} s after its recovery.")
-        for name, fleet in (("With", GOVERNED), ("Without", ALONE)):
-            failed, within = _client_view(self._outcomes(fleet, FAULT_FROM_S, FAULT_UNTIL_S))
             print(
-                f"{name} IACE {failed} of all requests failed during the failure, and 95 % had ended within {within}."
+                f"It was restarted, and back after {self.back_s - FAULT_FROM_S:.0f} s. In the other shop it still fails."
             )
+        for name, fleet in (("With", GOVERNED), ("Without", ALONE)):
+            failed, within = _client_view(self._outcomes(fleet, FAULT_FROM_S, ENDS_S))
+            print(f"{name} IACE {failed} of all requests failed since the failure, and 95 % had ended within {within}.")
 
     def picture(self) -> bytes | None:
-        """The run as PNG; None if the failing server was not drained and readmitted."""
-        if self.out_s is None or self.back_s is None:
+        """The run as PNG; None if the failing server was not drained, restarted and readmitted."""
+        if self.out_s is None or self.back_s is None or self.restarted_s is None:
             return None
         return fleet_png(
             FleetRun(
                 begin_s=self._start_s,
                 seconds=time.time() - self._start_s,
                 faulty=FAULTY,
-                fault=(FAULT_FROM_S, FAULT_UNTIL_S),
+                fault=(FAULT_FROM_S, self.restarted_s),
                 drained=(self.out_s, self.back_s),
                 governed=self._stack.outcomes(GOVERNED),
                 alone=self._stack.outcomes(ALONE),
@@ -113,25 +120,39 @@ class Demo:
         )
 
     def _report_until(self, end_s: float) -> None:
-        """Report drained servers and the clients' view, until `end_s` or until the server has been back for a while."""
+        """Report drained servers and the clients' view, until `end_s` or until the repair has helped."""
         while (now_s := time.time() - self._start_s) < end_s:
-            if self.back_s is not None and now_s > max(self.back_s, FAULT_UNTIL_S) + WATCHED_S:
+            if self.helped_s is not None:
                 return
             self._governor.check()
             for move in self._watch.look():
                 self._report_move(move)
+            self._report_repair(now_s)
             if now_s >= self._reported_s + REPORT_EVERY_S:
                 views = [_client_view(self._outcomes(fleet, self._reported_s, now_s)) for fleet in (GOVERNED, ALONE)]
                 self._say("".join(f"{failed:>7}{within:>10}      " for failed, within in views).rstrip())
                 self._reported_s = now_s
             time.sleep(LOOK_EVERY_S)
 
+    def _report_repair(self, now_s: float) -> None:
+        with closing(Journal(self._journal, read_only=True)) as journal:
+            events = [entry.event for entry in journal.entries(self._next_event)]
+        self._next_event += len(events)
+        for event in events:
+            if event.kind is EventKind.REPAIR_PROGRAM_INTENDED:
+                self._say(f"The fault has not spread, and {event.data['node']} has no open requests: IACE restarts it.")
+            elif event.kind is EventKind.REPAIR_PROGRAM_ENDED:
+                self.restarted_s = now_s
+            elif event.kind is EventKind.REPAIR_JUDGED:
+                self.helped_s = now_s if event.data["helped"] else None
+                self._say(f"IACE's verdict: {sentence(event)}.")
+
     def _report_move(self, move: Move) -> None:
         at_s = move.at_s - self._start_s
         if move.out:
             self._say(f"IACE drains {move.server}: HAProxy sends it no new requests.")
         else:
-            self._say(f"IACE readmits {move.server}.")
+            self._say(f"IACE readmits {move.server} on trial, with a part of its requests.")
         if move.server == FAULTY and move.out:
             self.out_s, self.back_s = self.out_s or at_s, None
         elif move.server == FAULTY:
@@ -150,7 +171,7 @@ def _client_view(outcomes: Outcomes) -> tuple[str, str]:
 
 
 def show(directory: Path, output: Path, picture: Path) -> bool:
-    """Run the demo; returns whether IACE has drained the failing server and readmitted it.
+    """Run the demo; returns whether IACE has repaired the failing server.
 
     Args:
         directory: for the files of the shops.
@@ -161,21 +182,22 @@ def show(directory: Path, output: Path, picture: Path) -> bool:
     print("Starting two shops, HAProxy and IACE, which observes them first ...", flush=True)
     shops = {GOVERNED: "", ALONE: ""}
     with FleetStack(directory, shops, servers=SERVERS, rate=RATE, seconds=life_s, watched=False) as stack:
-        config = stack.write_config(GOVERNED, output / "iace.toml", BACKOFF)
+        restart = json.dumps([sys.executable, str(RESTART), str(stack.control_port), GOVERNED])
+        config = stack.write_config(GOVERNED, output / "iace.toml", f"[repair]\ncommand = {restart}\n{PROBATION}")
         governor = iace_govern(config, life_s)
         stack.start(governor, READY_S)
         print(f"Each has {SERVERS} servers and {RATE:.0f} requests a second. IACE governs the first one, configured by")
         print(f"    {config}\n")
         print("          with IACE              without IACE")
         print("   time    failed  95 % in        failed  95 % in")
-        demo = Demo(stack, governor)
+        demo = Demo(stack, governor, output / "iace" / "data" / "govern" / "journal.db")
         demo.run()
         demo.sum_up()
         if png := demo.picture():
             picture.write_bytes(png)
             print(f"A picture of this run: {picture}")
     print(f"IACE's journal is in {output / 'iace'}")
-    return demo.back_s is not None
+    return demo.helped_s is not None
 
 
 def main() -> int:
@@ -236,7 +258,7 @@ def fleet_png(run: FleetRun) -> bytes:
     canvas = Canvas(_WIDTH, round(curve_box.bottom + 0.45 * DPI))
     time = Axis(0.0, run.seconds, _LEFT, _RIGHT)
 
-    title = f"IACE drains server {run.faulty}, whose health check stays green"
+    title = f"IACE drains and restarts server {run.faulty}, whose health check stays green"
     canvas.text((_LEFT, 0.26 * DPI), title, 13, INK, bold=True, anchor="lm")
     _legend(canvas, 0.53 * DPI)
     for row, server in enumerate(servers):
@@ -248,7 +270,7 @@ def fleet_png(run: FleetRun) -> bytes:
     for at_s, label, anchor in (
         (run.fault[0], f"{run.faulty} starts to fail", "rs"),
         (run.drained[0], f"drained after {run.drained[0] - run.fault[0]:.0f} s", "ls"),
-        (run.fault[1], "the fault ends", "rs"),
+        (run.fault[1], "restarted", "rs"),
         (run.drained[1], "back in service", "ls"),
     ):
         for box in (servers_box, curve_box):

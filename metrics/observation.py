@@ -513,6 +513,10 @@ class Servers:
         has_backup: nodes that serve alone, and whose requests a healthy backup would get if they were drained.
         attributes: what else is known of each node, such as its zone, by the names in `common_causes.Attribute`.
         obstacles: what keeps the controller from acting at present.
+        addresses: "host:port" of each node, if its balancers agree on one.
+        open_requests: of the nodes that this controller has drained, if they have any; None if the balancer cannot tell.
+        failing_check: nodes that this controller has drained, and whose latest health check has failed.
+        repaired: nodes that this controller is repairing, or has on trial after that.
     """
 
     admitted: Bools
@@ -534,6 +538,10 @@ class Servers:
     attributes: Mapping[NodeId, Mapping[str, str]] = field(default_factory=dict)
     chosen_by_times: frozenset[NodeId] = frozenset()
     obstacles: tuple[Obstacle, ...] = ()
+    addresses: Mapping[NodeId, str] = field(default_factory=dict)
+    open_requests: Mapping[NodeId, int] | None = None
+    failing_check: frozenset[NodeId] = frozenset()
+    repaired: frozenset[NodeId] = frozenset()
 
     @classmethod
     def all_serving(cls, count: int) -> Servers:

@@ -59,7 +59,7 @@ class EndDeployment(Command):
 
 @dataclass(frozen=True, slots=True)
 class Approve(Command):
-    """Carry out the isolation of `node` that waits for approval, or leave the zone of this name."""
+    """Carry out the isolation or repair of `node` that waits for approval, or leave the zone of this name."""
 
     node: NodeId
 
@@ -82,6 +82,14 @@ class Restore(Command):
     """Restore `node` without waiting for its back-off; it is on probation then."""
 
     node: NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class Repair(Command):
+    """Drain `node` if it is in service, and run this step of its repair, from 1 on; None for the next one."""
+
+    node: NodeId
+    step: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,6 +131,7 @@ NAMES: Mapping[type, str] = {
     ClearSafeMode: "safe-mode clear",
     Isolate: "isolate",
     Restore: "restore",
+    Repair: "repair",
     Exempt: "exempt",
     EndExemption: "exempt end",
     Propose: "propose",
@@ -146,7 +155,7 @@ class Refusal:
     """A decision not to act. Refusals are equal if rule, guard and subject are, regardless of the values.
 
     Attributes:
-        rule: the action that was not taken: "isolate", "reduce", "renew", "restore", "heal" or "transition".
+        rule: the action that was not taken: "isolate", "reduce", "renew", "restore", "repair", "heal" or "transition".
         guard: the guard that forbade it, see `nodes/guards.py`.
         subject: the node, cluster or parameter.
         observed: the value that the guard checked; for "reduce", the share of its requests that the node would keep.
@@ -214,3 +223,24 @@ class ApplyParameters:
 
 
 Action = IsolateNode | RestoreNode | ApplyParameters
+
+
+@dataclass(frozen=True, slots=True)
+class RunProgram:
+    """Run an operator's program for the repair of `node`, once. It is no action on the plant, and ends later.
+
+    Attributes:
+        key: identifies its result.
+        command: as configured.
+        node, service, address: of the server; its address is "" if it is unknown.
+        timeout_s: its time limit.
+        start_timeout_s: for how long the server may be down afterwards; 0 for a program that does not stop it.
+    """
+
+    key: str
+    command: tuple[str, ...]
+    node: NodeId
+    service: ServiceId
+    address: str
+    timeout_s: float
+    start_timeout_s: float

@@ -18,13 +18,15 @@ from state.action import RELOAD, ExemptionKind, Refusal
 from state.governor_inputs import Decision, Draft, known
 from state.healing import HealingPolicy, Trials
 from state.journal.records import STATE_VERSION, DurableState
+from state.journal.repair_records import RepairStage
 from state.journal.replay import RETRIED, SELF_ENDING
-from state.machine.event import EventKind, Phase
-from state.machine.state_machine import PhaseMachine
+from state.machine.event import BEFORE_GOVERNING, EventKind, Phase
+from state.machine.state_machine import EXCURSIONS, PhaseMachine
 from state.nodes.guards import SAFETY_GUARDS, AllowedActions, Conditions, Guard, stopping_guards
 from state.nodes.intents import restore
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
 from state.nodes.node_governance import NodeGovernance
+from state.nodes.repair_stages import program_ended
 from state.nodes.statuses import with_service_name
 from state.operator_commands import OperatorCommands, ProposalGovernance
 from state.status import Status
@@ -122,6 +124,7 @@ class Governor:
         draft = Draft(self.state, now_s, clock_s=clock_s)
         self._now_s, self._clock_s = now_s, clock_s
         self._react(draft, stimulus)
+        self._show_repairs(draft)
         return draft.finish()
 
     def skip(self, ticks: int) -> None:
@@ -139,6 +142,15 @@ class Governor:
         status = self._nodes.status(draft, allowed, self._settings.errors_max, shown)
         status = with_service_name(status, self._settings.service_name)
         return replace(status, stopped_by=self._forbidding_guards(self._assessment))
+
+    def repair_warm_ups_s(self) -> dict[str, float]:
+        """The nodes that are being repaired or are on trial after that, each with the length of its warm-up."""
+        return {
+            name: record.warm_up_s
+            for node, record in self.state.repairs.items()
+            if record.stage in (RepairStage.RUNNING, RepairStage.STARTING, RepairStage.ON_TRIAL)
+            for name in (node, *record.also)
+        }
 
     def snapshot(self) -> bytes:
         """The durable state as canonical bytes."""
@@ -166,6 +178,11 @@ class Governor:
                 is_on_node = key in self.state.intents or any(own.key == key for own in self.state.precautions.values())
                 governance = self._nodes if is_on_node else self._trials
                 governance.replied(draft, key, reply, reason, received_s)
+            case inputs.ProgramEnded():
+                program_ended(draft, stimulus)
+            case inputs.ServerListens(node, is_listening):
+                not_listening = self._nodes.evidence.not_listening
+                (not_listening.discard if is_listening else not_listening.add)(node)
             case inputs.Commanded():
                 self._commanded(draft, stimulus)
             case inputs.Started(epoch, capabilities, facts):
@@ -196,6 +213,14 @@ class Governor:
                 self._trials.roll_back(draft, "an invariant was breached during the trial")
             case _:
                 _record_fact(draft, stimulus)
+
+    def _show_repairs(self, draft: Draft) -> None:
+        """Be in HEALING while a node is out of service for a repair, unless something else is going on."""
+        state = self.state
+        if state.phase is Phase.GOVERNING and state.pause is None and state.repairs and state.under_repair():
+            draft.record(EventKind.REPAIRS_BEGAN)
+        elif state.is_repairing and (state.pause is not None or not state.under_repair()):
+            draft.record(EventKind.REPAIRS_ENDED)
 
     def _nodes_assessed(self, draft: Draft, assessed: inputs.NodesAssessed | inputs.Assessed) -> None:
         """Isolate and restore nodes: the urgent part of a tick, which needs no KPI."""
@@ -246,6 +271,8 @@ class Governor:
         state, doubts = self.state, self._nodes.doubts
         storm = self._nodes.storm if doubts.storm_confirmed else None
         doubted = doubts.sensors_confirmed and assessment.sensors_doubted
+        if state.is_repairing and (storm or doubted):
+            draft.record(EventKind.REPAIRS_ENDED)
         if state.phase is Phase.HEALING and (storm or doubted):
             self._trials.roll_back(draft, "the evidence is suspect")
         elif storm and self._isolates_in(self.state.phase):
@@ -284,7 +311,7 @@ class Governor:
 
     def _isolates_in(self, phase: Phase) -> bool:
         """Whether bad nodes are isolated: in the daemon's phases, and in Phase III during a probe of a node."""
-        if phase in (Phase.GOVERNING, Phase.ISOLATING):
+        if phase in (Phase.GOVERNING, Phase.ISOLATING) or (phase is Phase.HEALING and self.state.is_repairing):
             return True
         return phase is Phase.PHASE_III and any(probe.get("node") for probe in self.state.probes.values())
 
@@ -292,13 +319,15 @@ class Governor:
         return self._allowed_under(self._forbidding_guards(assessment), assessment)
 
     def _allowed_under(self, guards: tuple[Guard, ...], assessment: Assessment) -> AllowedActions:
-        static = self.state.phase in STATIC
+        static = self.state.phase in STATIC and not self.state.is_repairing
+        machine = self.state.machine
         return AllowedActions(
             static or self._isolates_in(self.state.phase),
             next(iter(guards), None),
             static=static,
             suspected_by=self._suspected_by(assessment),
             renewals_forbidden_by=next((guard for guard in guards if guard in ALWAYS_FORBID), None),
+            may_repair=(machine.came_from if machine.phase in EXCURSIONS else machine.phase) not in BEFORE_GOVERNING,
         )
 
     def _allowed_to_operators(self, assessment: Assessment) -> AllowedActions:
@@ -365,6 +394,8 @@ class Governor:
             restore(draft, node, f"probe {probe.probe} is over")
 
     def _window_ended(self, draft: Draft) -> None:
+        if self.state.is_repairing:
+            draft.record(EventKind.REPAIRS_ENDED)
         if self.state.phase is Phase.HEALING:
             self._trials.roll_back(draft, "the governing window is over")
         elif self.state.phase is Phase.GOVERNING:

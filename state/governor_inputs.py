@@ -15,7 +15,7 @@ from metrics.assessment import Assessment
 from metrics.errors import BadDataError, InvariantBreachError
 from metrics.findings import Findings
 from metrics.observation import NO_SERVERS, BalancerNote, Capability, NodeId, Parameters, Servers, ServiceId, Topology
-from state.action import RESTART, Action, Command, Refusal, Reply
+from state.action import RESTART, Action, Command, Refusal, Reply, RunProgram
 from state.exit_codes import Outcome, PhaseResult
 from state.journal.records import Actor, DurableState, IneffectiveIsolation, Intent, NodeRecord, ServiceRecord, operator
 from state.journal.replay import apply
@@ -146,6 +146,37 @@ class Replied(Stimulus):
     reply: Reply
     reason: str
     received_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class ProgramEnded(Stimulus):
+    """A program of a repair has ended.
+
+    Attributes:
+        key: that of its `RunProgram`.
+        exit_code, took_s: None if they are unknown.
+        problem: how it has failed; "" if it has not.
+        output, output_file: the end of its output, and the file with all of it.
+        has_run: False if it could not be started.
+        is_withheld: True if it was not started because another controller may be acting.
+    """
+
+    key: str
+    exit_code: int | None = None
+    took_s: float | None = None
+    problem: str = ""
+    output: str = ""
+    output_file: str = ""
+    has_run: bool = True
+    is_withheld: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ServerListens(Stimulus):
+    """Whether a repaired server accepts connections."""
+
+    node: NodeId
+    is_listening: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -483,13 +514,14 @@ class Decision:
     """What has been decided but not yet done; `answer` is set for commands only.
 
     A decision holds events (already applied to the durable state), actions (to be carried out once the events are in
-    the journal) and refusals (which actions were not taken, and why).
+    the journal) and refusals (which actions were not taken, and why). Its programs are started like actions.
     """
 
     events: tuple[Event, ...] = ()
     actions: tuple[Action, ...] = ()
     refusals: tuple[Refusal, ...] = ()
     answer: Answer | None = None
+    programs: tuple[RunProgram, ...] = ()
 
 
 def known(**values: object) -> dict[str, object]:
@@ -504,7 +536,7 @@ class Draft:
     Attributes:
         state: the durable state, including the events recorded so far.
         now_s: plant time.
-        events, actions, refusals, answer: of the decision.
+        events, actions, refusals, answer, programs: of the decision.
         clock_s: Unix time, by which the time limits of operators' commands end; None in virtual time.
         noted: further refusals that hold now; they are only shown in the status, and not counted.
     """
@@ -517,6 +549,7 @@ class Draft:
     answer: Answer | None = None
     clock_s: float | None = None
     noted: list[Refusal] = field(default_factory=list)
+    programs: list[RunProgram] = field(default_factory=list)
 
     def on_clock(self, **in_s: float) -> dict[str, float]:
         """Convert seconds from now into Unix times: the key "until_clock_s" for `until`, and so on."""
@@ -550,4 +583,6 @@ class Draft:
 
     def finish(self) -> Decision:
         """Return the finished decision."""
-        return Decision(tuple(self.events), tuple(self.actions), tuple(self.refusals), self.answer)
+        return Decision(
+            tuple(self.events), tuple(self.actions), tuple(self.refusals), self.answer, tuple(self.programs)
+        )

@@ -70,9 +70,9 @@ def parameters_within_bounds(state: DurableState) -> str | None:
 
 
 def trial_has_its_phase(state: DurableState) -> str | None:
-    """12: a trial is open exactly while the controller is healing, or was when it stopped or entered SAFE_MODE."""
-    if state.phase is Phase.HEALING and state.trial is None:
-        return "HEALING without a trial"
+    """12: a trial is only open in HEALING, or after that led to an end or SAFE_MODE; HEALING needs one or a repair."""
+    if state.is_repairing and not state.under_repair():
+        return "HEALING without a trial or a repair"
     allowed_phases = (Phase.HEALING, Phase.SAFE_MODE, Phase.COHERENT_LOCK, Phase.CRITICAL_DISSONANCE)
     return (
         f"a trial is open in {state.phase}" if state.trial is not None and state.phase not in allowed_phases else None

@@ -12,6 +12,7 @@ probe are undone. From then on only time limits are renewed, until an operator r
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 from metrics.observation import Parameters, ServiceId
@@ -23,6 +24,7 @@ from state.governor_inputs import Answer, Assessed, Commanded, Draft, SettingsBr
 from state.healing import Change, Trials
 from state.journal import records
 from state.journal.records import POLICY, DurableState, NodeStatus, ProposalRecord, ProposalStatus
+from state.journal.repair_records import UNDER_WAY, RepairStage
 from state.journal.replay import SELF_ENDING
 from state.machine.event import EventKind, Phase
 from state.machine.state_machine import PAUSABLE
@@ -183,6 +185,7 @@ class OperatorCommands:
             cmd.ClearSafeMode: self._clear_safe_mode,
             cmd.Isolate: self._isolate,
             cmd.Restore: self._restore,
+            cmd.Repair: self._repair,
             cmd.Exempt: self._exempt,
             cmd.EndExemption: self._end_exemption,
             cmd.Propose: lambda *_: _accepted("a report is being written; new proposals will be listed in a moment"),
@@ -250,6 +253,8 @@ class OperatorCommands:
 
     def _acknowledge_pause(self, draft: Draft) -> None:
         state = draft.state
+        if state.pause is not None and state.is_repairing:
+            draft.record(EventKind.REPAIRS_ENDED)
         can_acknowledge = state.pause is not None and not state.pause.acknowledged and state.phase in PAUSABLE
         if can_acknowledge and not state.trial and not state.probes and all(i.reply for i in state.intents.values()):
             draft.record(EventKind.PAUSED)
@@ -351,6 +356,9 @@ class OperatorCommands:
 
     def _approve(self, draft: Draft, command: cmd.Approve, commanded: Commanded, allowed: AllowedActions) -> Answer:
         node, record = command.node, draft.state.nodes.get(command.node)
+        repair = draft.state.repairs.get(node)
+        if node not in draft.state.requests and repair is not None and repair.stage is RepairStage.REQUESTED:
+            return self._repair(draft, cmd.Repair(node), commanded, allowed)
         if node not in draft.state.requests:
             _check(record is None or record.status not in records.OUT, f"{node} is isolated already")
             raise _RefusedError(f"no isolation of {node} waits for approval; iace approve lists those that do")
@@ -367,6 +375,29 @@ class OperatorCommands:
             )
             return _accepted(f"{node} will get {100 * share:.0f} % of its requests {then}")
         return _accepted(f"{node} will be isolated; to see when it returns: {iace_command('explain', node)}")
+
+    def _repair(self, draft: Draft, command: cmd.Repair, commanded: Commanded, allowed: AllowedActions) -> Answer:
+        node = command.node
+        self._check_node(node)
+        _check(not self._nodes.drained_by_others(node), _drained_by_others_text(node), Guard.MAINTENANCE)
+        candidate = self._nodes.repair_candidate(draft, node, allowed)
+        if candidate is None:
+            raise _RefusedError(f"IACE has no program to repair {node}: set command in [repair], see docs/repair.md")
+        record = draft.state.repair_of(node)
+        _check(record is None or record.stage not in UNDER_WAY, f"the repair of {node} is under way", Guard.IN_FLIGHT)
+        steps = len(candidate.repair.steps)
+        step = command.step if command.step is not None else candidate.step if candidate.step <= steps else 1
+        _check(1 <= step <= steps, f"expected a step from 1 to {steps}, got {step}")
+        is_approval = isinstance(commanded.command, cmd.Approve)
+        candidate = replace(candidate, step=step)
+        refusal = self._nodes.start_repair(candidate, commanded.actor, commanded.reason, is_approval=is_approval)
+        _check_guards(refusal, draft.state)
+        record = draft.state.repairs[node]
+        stays_out = draft.state.nodes[node].by != POLICY and not record.has_own_drain
+        first = "drained and " if record.has_own_drain else ""
+        then = "stays isolated" if stays_out else "returns on trial"
+        program = candidate.repair.steps[step - 1][0]
+        return _accepted(f"{node} will be {first}repaired by {program}; it then {then}")
 
     def _restore(self, draft: Draft, command: cmd.Restore, commanded: Commanded, allowed: AllowedActions) -> Answer:
         node, state = command.node, draft.state

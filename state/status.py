@@ -13,6 +13,7 @@ from metrics.findings import Finding, Verdict
 from metrics.observation import NodeId, ServiceId, ServiceNaming
 from state.action import Refusal
 from state.journal.records import POLICY, Actor, Exemption, IsolationRequest, PauseRecord, ZoneShift
+from state.journal.repair_records import UNDER_WAY, RepairRecord
 from state.nodes.isolation import Mode
 
 
@@ -60,6 +61,8 @@ class ServerStatus:
         was_reduced: whether it is on probation after a lower weight.
         zone: the zone with which it was reduced; None if its fault is its own.
         moved_errors: the server that was drained and the one that its errors moved to, if it is one of them.
+        repair: its latest repair, while that concerns its present fault; else None.
+        repair_refusal: what forbids its repair now; None if nothing does, or if none is due.
     """
 
     server: NodeId
@@ -82,6 +85,14 @@ class ServerStatus:
     was_reduced: bool = False
     zone: str | None = None
     moved_errors: tuple[NodeId, NodeId] | None = None
+    repair: RepairRecord | None = None
+    repair_refusal: Refusal | None = None
+
+    @property
+    def needs_person(self) -> bool:
+        """Whether no step of its repair has helped, and its fault lasts."""
+        is_bad = self.state in (*HELD_OUT, ServerState.BAD, ServerState.PROBATION)
+        return is_bad and self.repair is not None and self.repair.is_exhausted and self.repair.stage not in UNDER_WAY
 
     @property
     def looks_bad(self) -> bool:

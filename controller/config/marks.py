@@ -19,6 +19,7 @@ COMMON = (
     "plant.kind",
     "plant.url",
     "isolation.fraction_max",
+    "repair.command",
     "notify.url",
     "api.host",
     "influxdb.url",

@@ -13,6 +13,7 @@ from metrics.store.rollups import Retention
 from state.governor import GovernorSettings
 from state.healing import HealingPolicy
 from state.nodes.isolation import IsolationPolicy, Mode
+from state.nodes.repair_policy import RepairPolicy
 
 
 def governor_settings(
@@ -20,14 +21,19 @@ def governor_settings(
     *,
     dry_run: bool,
     daemon: bool,
+    repairs: bool = False,
     at_balancer: Callable[[], Mapping[ServiceId, Mapping[str, str]]] = dict,
 ) -> GovernorSettings:
-    """Build the governor's settings; `at_balancer` returns the services' current settings at the balancer, as texts."""
+    """Build the governor's settings; `at_balancer` returns the services' current settings at the balancer, as texts.
+
+    `repairs` is False for callers that cannot run programs, such as backtests.
+    """
     is_fleet = config.plant.kind == "fleet"
     common = IsolationPolicy(
         gravity_critical=config.gravity.critical,
         judges_benefit=is_fleet,
         load_max=config.fleet.load.limit if config.fleet.load.gauge is not None else None,
+        repair=_repair_policy(config, "") if repairs else None,
         **config.isolation.model_dump(),
     )
 
@@ -35,7 +41,8 @@ def governor_settings(
     def policy(service: ServiceId, nodes: int, texts: tuple[tuple[str, str], ...]) -> IsolationPolicy:
         own = config.model_copy(update={"services": annotated(config.services, service, dict(texts))})
         settings = own.isolation_of(service, nodes)
-        return replace(common, **settings.model_dump(), mode=Mode(own.mode_of(service)))
+        repair = _repair_policy(config, service) if repairs else None  # no text at a balancer can name a program
+        return replace(common, **settings.model_dump(), mode=Mode(own.mode_of(service)), repair=repair)
 
     def own_isolation(service: ServiceId, nodes: int) -> IsolationPolicy:
         return policy(service, nodes, tuple(at_balancer().get(service, {}).items()))
@@ -51,6 +58,15 @@ def governor_settings(
         errors_max=critical_errors(config.catalogue()),
         service_name=config.only_service,
     )
+
+
+def _repair_policy(config: Config, service: ServiceId) -> RepairPolicy | None:
+    """How the nodes of a service are repaired; None without a program."""
+    settings = config.repair_of(service)
+    if not settings.command:
+        return None
+    limits = settings.model_dump(exclude={"command", "further_commands", "evidence_command"})
+    return RepairPolicy((settings.command, *settings.further_commands), settings.evidence_command, **limits)
 
 
 def assessor(config: Config) -> PlantAssessor:

@@ -4,6 +4,7 @@ import operator
 import re
 from collections.abc import Iterator
 
+from controller.config.repair_settings import PLACEHOLDERS
 from controller.config.settings import Config, IsolationSettings, merged
 from controller.fleet.settings import fleet_problems
 from controller.system.clock import utc_ns
@@ -16,6 +17,8 @@ _HEADER = re.compile(r"[A-Za-z0-9-]+")
 _SECRET_HEADERS = frozenset({"authorization", "proxy-authorization", "cookie"})
 
 _PASSWORD = re.compile(r"\bpassword\s*=|^\w+://[^/@]*:[^/@]*@")
+
+_PLACEHOLDER = re.compile(r"\{\{(\w+)\}\}")
 
 _ORIGIN = re.compile(r"https?://[^\s/?#@]+")
 
@@ -34,7 +37,7 @@ Problems = Iterator[tuple[str, str]]  # the path of a setting, and what is wrong
 
 def rule_problems(config: Config) -> Problems:
     """All violated rules of a configuration whose individual fields are valid."""
-    for rule in (_plant, _journal, _order, _addresses, _notify, _kpis, _fleet, _services):
+    for rule in (_plant, _journal, _order, _addresses, _notify, _repairs, _kpis, _fleet, _services):
         yield from rule(config)
 
 
@@ -148,6 +151,19 @@ def _notify(config: Config) -> Problems:
             parse_webhook(url)
     except ConfigInvalidError as error:
         yield "notify.url", "; ".join(error.problems)
+
+
+def _repairs(config: Config) -> Problems:
+    tables = {"repair": config.repair} | {f"services.{name}.repair": config.repair_of(name) for name in config.services}
+    for path, settings in tables.items():
+        programs = (settings.command, settings.evidence_command, *settings.further_commands)
+        if any(program and (not program[0] or "{{" in program[0]) for program in programs):
+            yield path, "each command must begin with a program, whose name has no placeholder"
+        for name in {name for program in programs for word in program for name in _PLACEHOLDER.findall(word)}:
+            if name not in PLACEHOLDERS:
+                yield path, f"{{{{{name}}}}} is no placeholder: expected one of {', '.join(PLACEHOLDERS)}"
+    if not config.repair.command and config.repair.further_commands:
+        yield "repair.command", "is needed as the first step, before repair.further_commands"
 
 
 def _kpis(config: Config) -> Problems:

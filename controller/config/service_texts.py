@@ -31,6 +31,8 @@ def service_settings(texts: Mapping[str, str], location: str) -> ServiceSettings
         raise ConfigInvalidError(location, problems) from error
     if "fleet" in document:  # queries are made for all services, when the controller starts
         raise ConfigInvalidError(location, ["fleet: set this in the configuration file, below [services.NAME.fleet]"])
+    if "repair" in document:  # whoever may write there could otherwise run any program as IACE's user
+        raise ConfigInvalidError(location, ["repair: set this in the configuration file, below [services.NAME.repair]"])
     return settings
 
 

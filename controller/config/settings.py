@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
 
 from pydantic import BaseModel, Field, SecretStr, create_model, model_validator
 
+from controller.config.repair_settings import RepairSettings
 from controller.config.sizes import EVIDENCE_NODES_MIN, for_size
 from controller.fleet.settings import FleetSettings
 from controller.fleet.signal_settings import SignalKind, SignalSettings
@@ -130,11 +131,14 @@ _COMMON_OF_SIGNALS = frozenset(key for kind in SignalKind for key in kind.keys) 
 
 if TYPE_CHECKING:
     ServiceIsolation = Section
+    ServiceRepair = Section
     ServiceSignal = Section
     _Limits = Section
 else:
     ServiceIsolation = _optional(IsolationSettings, "ServiceIsolation", _COMMON)
     ServiceIsolation.__doc__ = "Budgets and times of these services, as in [isolation]."
+    ServiceRepair = _optional(RepairSettings, "ServiceRepair", frozenset())
+    ServiceRepair.__doc__ = "Repairs of these services, as in [repair]; `command = []` turns them off."
     ServiceSignal = _optional(SignalSettings, "ServiceSignal", _COMMON_OF_SIGNALS)
     ServiceSignal.__doc__ = "Limits of a signal for these services, as in [fleet.signals.NAME]."
     _Limits = _optional(FleetSettings, "ServiceFleet", frozenset(FleetSettings.model_fields) - _OF_SERVICES)
@@ -169,6 +173,8 @@ class ServiceSettings(Section):
     """What IACE does about a bad server: `observe` reports it, `approve` waits for `iace approve`, `act` isolates it.
     Not set: `act`. `[services."*"]` sets it for every service, new ones included."""
     isolation: ServiceIsolation = ServiceIsolation()
+    """A separate table."""
+    repair: ServiceRepair = ServiceRepair()
     """A separate table."""
     fleet: ServiceFleet = ServiceFleet()
     """A separate table."""
@@ -523,6 +529,7 @@ class Config(Section):
     kpi: dict[str, KpiSettings] = Field(default_factory=dict)
     gravity: GravitySettings = GravitySettings()
     isolation: IsolationSettings = IsolationSettings()
+    repair: RepairSettings = RepairSettings()
     services: dict[str, ServiceSettings] = Field(default_factory=dict)
     healing: HealingSettings = HealingSettings()
     journal: JournalSettings = JournalSettings()
@@ -556,6 +563,13 @@ class Config(Section):
         configured = self.isolation.model_fields_set.union(*(table.model_fields_set for table in own))
         fitted = {} if nodes is None else for_size(nodes, settings.quorum)
         return settings.model_copy(update={key: value for key, value in fitted.items() if key not in configured})
+
+    def repair_of(self, service: str) -> RepairSettings:
+        """The settings by which the nodes of a service are repaired."""
+        settings = merged(RepairSettings, self.repair, [table.repair for table in self.tables_of(service)])
+        if "warm_up_s" in settings.model_fields_set:
+            return settings
+        return settings.model_copy(update={"warm_up_s": max(settings.warm_up_s, self.fleet_of(service).warm_up_s or 0)})
 
     def fleet_of(self, service: str) -> FleetSettings:
         """The settings by which the nodes of a service are compared."""

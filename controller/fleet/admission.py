@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 import numpy as np
@@ -134,8 +134,14 @@ class Admissions:
         self._addresses: dict[str, str] = {}  # also of servers that have left
         self._ours: frozenset[str] = frozenset()
 
-    def look(self, members: Sequence[Member], ours: frozenset[str], now_s: float) -> Admission:
-        """Return which nodes are in service at `now_s` (time of day); `ours` are the nodes that IACE has isolated."""
+    def look(
+        self, members: Sequence[Member], ours: frozenset[str], now_s: float, repaired: Collection[str] = ()
+    ) -> Admission:
+        """Return which nodes are in service at `now_s` (time of day).
+
+        `ours` are the nodes that IACE has isolated. The return of `repaired` ones counts as a start, even if no health
+        check has noticed one.
+        """
         if (names := [member.name for member in members]) != self._names:
             self._names, self._servers = names, {name: self._servers.get(name) or _History() for name in names}
             self._in_order = [self._servers[name] for name in names]
@@ -157,7 +163,9 @@ class Admissions:
             if name in replaced or server.served not in (None, member.serving):
                 server.since_s = now_s
             server.served = member.serving
-            server.is_readmitted |= name in self._ours and not is_isolated and not server.has_restarted
+            server.is_readmitted |= (
+                name in self._ours and not is_isolated and not (server.has_restarted or name in repaired)
+            )
             is_paused = member.is_ejected and member.passes_check is not False
             server.is_readmitted |= is_paused
             server.is_readmitted &= name not in replaced and (member.serving or is_isolated or is_paused)

@@ -13,6 +13,7 @@ from controller.loop.executor import ActionExecutor
 from controller.loop.plant_time import PlantTime
 from controller.loop.plants.plant import Plant
 from controller.loop.publisher import Publisher
+from controller.loop.repair_programs import RepairPrograms
 from controller.system.clock import Clock
 from controller.views.report.run_record import Recorded
 from metrics.assessment import Assessment, PlantAssessor
@@ -20,9 +21,9 @@ from metrics.former_names import former_method
 from metrics.kpi import SETTLING_TICKS, OwnChange
 from metrics.observation import NodeId, Observation, Parameters, Topology
 from state import invariants
-from state.action import Action, ApplyParameters, Refusal, Reply
+from state.action import Action, ApplyParameters, Refusal, Reply, RunProgram
 from state.governor import EVIDENCE_MAX_S, Governor, GovernorSettings
-from state.governor_inputs import Assessed, Decision, NodesAssessed, Replied, Stimulus, view_nodes
+from state.governor_inputs import Assessed, Decision, NodesAssessed, ProgramEnded, Replied, Stimulus, view_nodes
 from state.healing import HealingPolicy
 from state.journal.journal import Entry, Journal
 from state.journal.records import DurableState, IntentKind
@@ -56,6 +57,7 @@ class Loop:
     # Called with the durable state and the governor's time after each decision, before it is executed.
     decided: Callable[[DurableState, float], None] | None = None
     recorder: IncidentRecorder | None = None  # keeps the counts behind decisions; None for a QECS cluster
+    programs: RepairPrograms | None = None  # runs the programs of repairs; None if nothing may be changed
     # assessment, parameters, topology: of the latest tick
     assessment: Assessment | None = None
     parameters: Parameters | None = None
@@ -114,6 +116,8 @@ class Loop:
             StoreFailedError: a decision could not be made durable; nothing was done.
             InvariantBreachError: a bug; nothing was done.
         """
+        for report in () if self.programs is None else self.programs.reports():
+            self.submit(report)
         for observation, lag_s in self._new_ticks():
             yield self._process_tick(observation, lag_s)
 
@@ -129,6 +133,7 @@ class Loop:
     def _new_ticks(self) -> Iterator[tuple[Observation, float]]:
         """The plant's new ticks, oldest first, each with its delay."""
         self.plant.remember(frozenset(self.governor.state.out_of_service()))
+        self.plant.note_repairs(self.governor.repair_warm_ups_s())
         on_probation = self._nodes_with_partial_load()
         self.plant.share_work(on_probation, self.deadline_s / 2)
         if shares := earned_shares(self.governor.state, on_probation):
@@ -197,9 +202,21 @@ class Loop:
                 self._note_change(action)
             self._act_on(self.governor.step(replied, self.now_s, self.time.clock_s))
             replies.append(replied)
+        for program in decision.programs:
+            self._start(program)
         if self.governor.state.trial is None:
             self.effector.keep_trial()
         return tuple(replies)
+
+    def _start(self, program: RunProgram) -> None:
+        """Start a program of a repair, unless another controller may be acting. Virtual time waits for its end."""
+        doubt = None if self.effector.lease is None else self.effector.lease.in_doubt()
+        if self.programs is not None and not doubt:
+            self.programs.start(program, wait=not self.plant.info.real_time and self.time.clock_s is None)
+            return
+        problem = f"it was not started: {doubt or 'this controller runs no programs'}"
+        withheld = ProgramEnded(program.key, problem=problem, has_run=False, is_withheld=True)
+        self._act_on(self.governor.step(withheld, self.now_s, self.time.clock_s))
 
     def _note_change(self, action: Action) -> None:
         """Let the plant settle after an action; the renewal of an isolation changes nothing."""

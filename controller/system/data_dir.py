@@ -18,6 +18,7 @@ TELEMETRY = "telemetry.db"
 SERVERS = "servers.db"  # what balancers counted of each server, for all runs and the daemon
 PROPOSALS = "proposals"
 INCIDENTS = "incidents"  # the counts before decisions about servers, beside their journal
+REPAIRS = "repairs"  # the output of repair programs, beside their journal
 OPEN = "open"
 DAEMON = "govern"
 SHARED_JOURNAL = "shared-journal.json"  # names the database with the daemon's journal, if there is one

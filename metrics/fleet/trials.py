@@ -8,6 +8,9 @@ Counters have no single durations, so their sum is compared with what is tolerat
 reading suffices if it is far slower than some hundred readings of the peers. Slow requests in a histogram must also
 show in the windows, since only these know routes and cold caches.
 
+A repaired server may be slow while it warms up. Each slow reading then begins its trial anew, so it keeps its low
+weight until it is quick, or until the end of its warm-up lets the trial fail.
+
 Trials are volatile. After a restart of the controller, the windows alone judge a server on probation.
 
 Source: docs/isolation.md.
@@ -40,6 +43,7 @@ RECORD_READINGS = 250  # of the peers; a healthy server's reading is slower than
 RECORD_SHARE_MIN = 0.25  # of a peer's answers, below which a reading is too inaccurate to be compared with theirs
 PATIENCE_MIN_S = 15.0  # after which a server without bad requests gets more, however few it has had
 FULL_PATIENCE = 3.0  # times that time, after which it gets all of them
+REPAIRED_PATIENCE_S = 20.0  # the same for a repaired server, whose fault has probably ended
 LONGEST_WINDOWS = 2.0  # after which a trial ends without a result
 FAILED_EXCESS = 1.5
 _KINDS = (ERROR_RATIO, SLOW_RATIO)
@@ -149,6 +153,7 @@ class _Trial:
         faults: the kinds of signals by which it was bad, as the names of their KPIs.
         drained_s, began_s: its first and its last tick out of service.
         tests: by the name of their signal.
+        was_slow: whether it was slow in the warm-up after a repair.
     """
 
     faults: set[str]
@@ -158,13 +163,17 @@ class _Trial:
     tests: dict[str, _RequestTest | _DurationTest] = field(default_factory=dict)
     result: Trial = Trial(TrialResult.OPEN, 0.0)  # noqa: RUF009 - it is immutable
     failure: _Failure | None = None
+    was_slow: bool = False
 
     def follow(self, tick: _Tick, index: int, *, is_drained: bool) -> None:
         """Count a tick, and judge the server if it has returned."""
         servers, node = tick.fleet.servers, tick.topology.nodes[index]
         up_s = math.inf if tick.fleet.counts.up_s is None else tick.fleet.counts.up_s[index]
         # In its first tick, a readmission looks like a start.
-        if node in servers.restarted or (not self.is_drained and up_s < tick.at_s - self.drained_s):
+        is_repaired = node in servers.repaired
+        is_warming_up = is_repaired and up_s < tick.limit(tick.fleet.counts.warm_up_s, index)
+        has_started = node in servers.restarted or (not self.is_drained and up_s < tick.at_s - self.drained_s)
+        if has_started and not is_repaired:
             self.faults.discard(SLOW_RATIO)  # a new process may warm up
         self.is_drained, self.failure = is_drained, None
         if is_drained:
@@ -172,6 +181,7 @@ class _Trial:
         if self.result.result is TrialResult.PASSED:
             return
         judged = []
+        is_slow = False
         for column, counts in enumerate(tick.fleet.counts.requests):
             if counts.kpi == SLOW_RATIO and SLOW_RATIO not in self.faults:
                 continue
@@ -180,6 +190,9 @@ class _Trial:
                 test.wait(tick, counts, index)
             elif (verdict := test.add(tick, counts, index, self.began_s)) is not None:
                 judged.append(verdict.trial)
+                if is_warming_up and counts.kpi == SLOW_RATIO:
+                    is_slow |= verdict.trial.result in (TrialResult.DOUBTFUL, TrialResult.RARELY_BAD)
+                    continue
                 # A health check that has begun to fail comes first.
                 may_fail = counts.kpi in self.faults and servers.serving[index] and node not in servers.notes
                 may_fail &= not counts.bounds_s or tick.nodes.by_signal[index, column] > 1.0
@@ -187,9 +200,23 @@ class _Trial:
                     self.failure = _Failure(column, verdict.fault)
         self.result = min(judged, default=Trial(TrialResult.OPEN, 0.0))
         in_doubt = any(own.in_doubt is not None and own.in_doubt[index] for own in tick.fleet.counts.requests)
+        has_waited = is_repaired and tick.at_s - self.began_s >= REPAIRED_PATIENCE_S
+        if has_waited and self.result.result is TrialResult.MOSTLY_GOOD:
+            self.result = self.result._replace(result=TrialResult.PASSED)
+        if is_slow:
+            self._begin_anew(tick)
+        in_doubt |= self.was_slow and self.result.result < TrialResult.MOSTLY_GOOD
         if self.failure is not None or tick.nodes.excess[index] > 1.0 or in_doubt:
             result = TrialResult.DOUBTFUL if self.failure is None else TrialResult.FAILED
             self.result = self.result._replace(result=result)
+
+    def _begin_anew(self, tick: _Tick) -> None:
+        """Forget the durations so far, as they are those of a warm-up."""
+        self.began_s = tick.at_s
+        self.was_slow = True
+        for counts in tick.fleet.counts.requests:
+            if counts.kpi == SLOW_RATIO and counts.name in self.tests:
+                self.tests[counts.name].forget_requests()
 
 
 class _Verdict(NamedTuple):
@@ -229,6 +256,10 @@ class _RequestTest:
     def wait(self, tick: _Tick, counts: RequestCounts, index: int) -> None:
         """Take in a tick of the drain."""
         self._idle, self._peers_before = self._latest(tick, counts, index)
+
+    def forget_requests(self) -> None:
+        """Count the server's requests anew."""
+        self._totals.clear()
 
     @staticmethod
     def _latest(tick: _Tick, counts: RequestCounts, index: int) -> tuple[Floats, Floats]:
@@ -320,6 +351,11 @@ class _DurationTest:
 
             self._of_peers += tick.of_peers(counts.name, rows, index)
             self._record.add(*activity.counts[:, tick.peers_of(index)][[Count.ANSWERED, Count.TOOK_MS]])
+
+    def forget_requests(self) -> None:
+        """Count the server's requests anew."""
+        self._answered = 0.0
+        self._surplus_ms.clear()
 
     def add(self, tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
         """Take in a tick of the trial; None while the usual durations are unknown."""

@@ -12,6 +12,7 @@ from enum import StrEnum
 from typing import Any, NewType, Self
 
 from state.action import ExemptionKind, Reply
+from state.journal.repair_records import OUT_OF_SERVICE, RepairRecord
 from state.machine.event import EventKind, Phase
 from state.machine.state_machine import PhaseMachine
 
@@ -449,7 +450,7 @@ class TunedParameter:
     healed: float  # the value that healing has left it at
 
 
-STATE_VERSION = 6  # of the fields and the effect of events; snapshots of other versions cannot be compared
+STATE_VERSION = 7  # of the fields and the effect of events; snapshots of other versions cannot be compared
 
 
 @dataclass(slots=True)
@@ -492,6 +493,7 @@ class DurableState:
         zones: the zones that requests are moved away from, by the names of their groups.
         precautions: the nodes that have a lower weight for some seconds without being isolated, by name.
         tuned: the parameters that healing has moved away from their usual values, by name.
+        repairs: the repairs of each node that has had one lately, by name.
     """
 
     machine: PhaseMachine
@@ -530,11 +532,17 @@ class DurableState:
     zones: dict[str, ZoneShift] = field(default_factory=dict)
     precautions: dict[str, Precaution] = field(default_factory=dict)
     tuned: dict[str, TunedParameter] = field(default_factory=dict)
+    repairs: dict[str, RepairRecord] = field(default_factory=dict)
 
     @property
     def phase(self) -> Phase:
         """The present phase."""
         return self.machine.phase
+
+    @property
+    def is_repairing(self) -> bool:
+        """Whether the phase is HEALING because of a repair, in which nodes are governed as usual."""
+        return self.phase is Phase.HEALING and self.trial is None
 
     def become(self, other: Self) -> None:
         """Copy all fields of `other` into this object, since other objects refer to it."""
@@ -548,7 +556,7 @@ class DurableState:
     def as_plain(self) -> dict[str, Any]:
         """The state as JSON values; `restored` is the way back."""
         values = {item.name: plain(getattr(self, item.name)) for item in fields(self)[1:]}
-        for name in ("left_in", "services", "requests", "zones", "precautions", "tuned"):
+        for name in ("left_in", "services", "requests", "zones", "precautions", "tuned", "repairs"):
             if not values[name]:  # added since version 4, and omitted so that older journals give the same bytes
                 del values[name]
         commands = [{"key": key, **command} for key, command in self.commands.items()]
@@ -580,6 +588,20 @@ class DurableState:
         """The records of the nodes whose isolation is verified, and that have no action in flight."""
         busy = self.in_flight()
         return {name: own for name, own in self.nodes.items() if own.status is NodeStatus.ISOLATED and name not in busy}
+
+    def repair_of(self, node: str) -> RepairRecord | None:
+        """The latest repair of a node, also under its name in another service."""
+        records = (record for name, record in self.repairs.items() if name == node or node in record.also)
+        return max(records, key=lambda record: record.since_s, default=None)
+
+    def under_repair(self) -> set[str]:
+        """Nodes that are out of service for a repair."""
+        repairs = ((node, record) for node, record in self.repairs.items() if record.stage in OUT_OF_SERVICE)
+        return {name for node, record in repairs for name in (node, *record.also)}
+
+    def held_for_repair(self) -> set[str]:
+        """The nodes under repair that do not even return if their peers lack capacity."""
+        return {name for node, record in self.repairs.items() if record.holds_server for name in (node, *record.also)}
 
     def reduced(self) -> set[str]:
         """Nodes that are isolated by a lower weight; the budgets of drains do not count them."""

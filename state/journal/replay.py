@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from metrics.errors import BadDataError
 from state.action import ExemptionKind, Reply
-from state.journal import records
+from state.journal import records, repair_records
 from state.journal.records import POLICY, DurableState, IntentKind, NodeRecord, NodeStatus, ProposalStatus, Trial
 from state.machine.event import Event, EventKind as E, Phase
 from state.machine.state_machine import TRIGGERS, Facts
@@ -50,6 +50,7 @@ def apply(state: DurableState, event: Event) -> None:
             coherent=event.data.get("exit_code") == 0,
             held=state.safe_mode is not None,
             in_flight=bool(state.intents),
+            repairing=state.trial is None,
             overruled=state.safe_mode_cause in DOUBTS
             and (event.data.get("by", POLICY) != POLICY or "outage" in event.data),
         )
@@ -252,6 +253,12 @@ def _forgiven(state: DurableState, event: Event) -> None:
 @_on(E.NODE_FLAPPING)
 def _flapping(state: DurableState, event: Event) -> None:
     state.nodes[event.data["node"]].flapping = True
+
+
+@_on(*repair_records.EFFECTS)
+def _repair_changed(state: DurableState, event: Event) -> None:
+    repair_records.EFFECTS[event.kind](state.repairs, event)
+    state.actions += event.kind is E.REPAIR_PROGRAM_INTENDED
 
 
 @_on(E.TRIAL_STARTED)

@@ -27,6 +27,7 @@ class Guard(StrEnum):
     HELD = "held"
     IN_FLIGHT = "in_flight"
     OVERRULED = "overruled"
+    REPAIRING = "repairing"  # HEALING has no parameter trial
     CAME_FROM = "came_from_there"  # the destination is the interrupted phase
     COHERENT = "coherent_outcome"
     DISSONANT = "dissonant_outcome"
@@ -74,6 +75,10 @@ TABLE: tuple[Row, ...] = (
     # Phase III proves gravity gating with the real policy, so it isolates and re-admits like the daemon does.
     *(Row(phase, event, Guard.ALWAYS, P.ISOLATING) for phase in _ISOLATING_FROM for event in _ON_NODES),
     *(Row(P.ISOLATING, E.ACTIONS_SETTLED, Guard.CAME_FROM, phase) for phase in (P.PHASE_III, P.GOVERNING)),
+    # A repair concerns a single node, so the others are governed as usual meanwhile.
+    Row(P.GOVERNING, E.REPAIRS_BEGAN, Guard.ALWAYS, P.HEALING),
+    Row(P.HEALING, E.REPAIRS_ENDED, Guard.REPAIRING, P.GOVERNING),
+    *(Row(P.HEALING, event, Guard.REPAIRING, P.ISOLATING) for event in _ON_NODES),
     Row(P.GOVERNING, E.TRIAL_STARTED, Guard.ALWAYS, P.HEALING),
     Row(P.PHASE_IV, E.TRIAL_STARTED, Guard.ALWAYS, P.HEALING),
     *(Row(P.HEALING, end, Guard.CAME_FROM, phase) for end in _TRIAL_ENDS for phase in (P.GOVERNING, P.PHASE_IV)),
@@ -124,6 +129,7 @@ class Facts:
         coherent: the run's outcome is COHERENT_LOCK.
         held: there is a reason for SAFE_MODE.
         in_flight: an action on a node is not verified yet.
+        repairing: no parameter trial is open.
         overruled: a person orders it, and only doubts about the evidence hold SAFE_MODE.
     """
 
@@ -131,6 +137,7 @@ class Facts:
     held: bool = False
     in_flight: bool = False
     overruled: bool = False
+    repairing: bool = False
 
 
 _NO_FACTS = Facts()
@@ -196,6 +203,7 @@ _HOLDS: Mapping[Guard, Callable[[PhaseMachine], bool]] = {
     Guard.HELD: lambda machine: machine.facts.held,
     Guard.IN_FLIGHT: lambda machine: machine.facts.in_flight,
     Guard.OVERRULED: lambda machine: machine.facts.overruled,
+    Guard.REPAIRING: lambda machine: machine.facts.repairing,
     Guard.COHERENT: lambda machine: machine.facts.coherent,
     Guard.DISSONANT: lambda machine: not machine.facts.coherent,
 }

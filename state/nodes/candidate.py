@@ -22,6 +22,7 @@ class Origin(StrEnum):
     BACKUP = "backup"  # it serves alone, is bad, and has a backup
     LOWER_WEIGHT = "lower weight"  # a limit forbade its drain earlier, and it is still bad
     NEXT_STEP = "next step"  # its weight is being lowered in steps
+    REPAIR = "repair"  # it is drained for its repair alone
 
 
 class Change(StrEnum):
@@ -197,6 +198,7 @@ class ReturnCandidate:
         clean_s, clean_min_s: for how long it has been healthy, and must have been.
         recovery: what the requests of a reduced server show; None for a drained one.
         turn: its place in the queue; None until it is ready to return.
+        is_under_repair: whether it is out of service for a repair.
     """
 
     server: NodeId
@@ -210,3 +212,4 @@ class ReturnCandidate:
     clean_min_s: float = 0.0
     recovery: Recovery | None = None
     turn: Turn | None = None
+    is_under_repair: bool = False

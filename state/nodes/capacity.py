@@ -299,7 +299,8 @@ class CapacityWatch:
         """Count a tick, and return the isolations and probations that must end now."""
         if not self._applies:
             return []
-        view, in_flight = part.view, draft.state.in_flight()
+        view = part.view
+        in_flight = draft.state.in_flight() | draft.state.held_for_repair()
         records = {
             node: record
             for node, record in part.nodes(draft.state).items()

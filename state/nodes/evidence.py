@@ -72,6 +72,7 @@ class Evidence:
         changes: since when the same nodes serve.
         workload: how much work the nodes of a fleet have.
         renewals_due: isolated nodes whose remaining time is unknown.
+        not_listening: repaired nodes that accept no connections yet.
         unhealthy_kpis: how many KPIs were persistently outside their limits in the latest tick whose KPIs are known.
         tick_s: length of a tick in plant time.
     """
@@ -82,6 +83,7 @@ class Evidence:
     renewals_due: set[NodeId] = field(default_factory=set)
     unhealthy_kpis: int = 0
     tick_s: float = 1.0
+    not_listening: set[NodeId] = field(default_factory=set)
 
     def in_bad_cluster(self, view: NodeView) -> Bools:
         """bool[N], the nodes of clusters that are confirmed to be bad as a whole."""

@@ -1,4 +1,4 @@
-"""Lists the guards: every reason not to isolate or readmit a server, in the order in which they are checked.
+"""Lists the guards: every reason not to isolate, repair or readmit a server, in the order in which they are checked.
 
     candidate -> Guard, row by row -> an action, or the first refusal -> ServerStatus -> terminal, API, metrics
 
@@ -17,12 +17,14 @@ import numpy as np
 from metrics.assessment import Assessment
 from state.action import ExemptionKind, Refusal
 from state.journal.records import POLICY, DurableState, NodeStatus
+from state.journal.repair_records import UNDER_WAY, WITH_PROGRAM
 from state.machine.event import Phase
 from state.nodes import capacity_steps, isolation, reduction
 from state.nodes.bad_nodes import PULLED_MAX
 from state.nodes.benefit import bad_signals
 from state.nodes.candidate import Candidate, Origin, ReturnCandidate
 from state.nodes.isolation import ROUNDING, BudgetState, IsolationPolicy, Mode, Removal
+from state.nodes.repair_candidate import RepairCandidate
 
 MINUTE_S = 60.0
 MINUTE_MIN = 10  # isolations in all services together that are always allowed within a minute
@@ -89,9 +91,10 @@ class Row:
         isolation: checks a drain or a lower weight.
         budget: checks how many servers are left after a drain.
         readmission: checks a return.
-        all_actions: checks the controller as a whole; it forbids isolations, returns and parameter trials.
+        repair: checks a repair, at its start and again before each of its programs.
+        all_actions: checks the controller as a whole; it forbids isolations, returns, repairs and parameter trials.
         kind: what follows from its refusal.
-        exempt, because: the origins of isolations that it does not apply to, and why.
+        exempt, because: the origins of isolations and repairs that it does not apply to, and why.
         note: a further sentence for the documentation.
     """
 
@@ -100,6 +103,7 @@ class Row:
     _: KW_ONLY
     budget: Callable[[Removal], Objection] | None = None
     readmission: Callable[[ReturnCandidate], Objection] | None = None
+    repair: Callable[[RepairCandidate], Objection] | None = None
     all_actions: Callable[[Conditions], bool] | None = None
     kind: Kind = Kind.TEMPORARY
     exempt: Collection[Origin] = ()
@@ -266,7 +270,86 @@ def _exceeds_rate(removal: Removal) -> Objection:
     return removal.tokens < 1 - ROUNDING and Figures(removal.tokens, 1.0)
 
 
+# Checks of a repair.
+
+
+def _has_unsafe_name(candidate: RepairCandidate) -> Objection:
+    """The server's name or address could be taken for an option, or has a space or a character special to a shell."""
+    return not candidate.has_plain_names
+
+
+def _has_no_step_left(candidate: RepairCandidate) -> Objection:
+    """No step has helped against the server's present fault."""
+    steps = len(candidate.repair.steps)
+    return candidate.step > steps and Figures(steps, steps)
+
+
+def _is_left_to_operator(candidate: RepairCandidate) -> Objection:
+    """An operator has drained the server or exempted it, or it stays isolated until an operator readmits it."""
+    state = candidate.state
+    for name in (candidate.server, *candidate.other_names):
+        exemption = state.exemptions.get(name)
+        is_exempt = exemption is not None and exemption.holds(candidate.draft.now_s, candidate.draft.clock_s)
+        is_kept_out = name in state.out_of_service() and (state.nodes[name].by != POLICY or state.nodes[name].flapping)
+        if is_exempt or is_kept_out or candidate.view.is_drained(name):
+            return True
+    return False
+
+
+def _serves_elsewhere(candidate: RepairCandidate) -> Objection:
+    """The same address still gets requests in another service."""
+    return bool(np.count_nonzero(candidate.view.among(candidate.other_names) & candidate.view.active))
+
+
+def _is_in_deployment(candidate: RepairCandidate) -> Objection:
+    """A deployment of the service is announced, or one of its servers was started within the last minute."""
+    service = candidate.part.record(candidate.state)
+    return (service is not None and service.deployment is not None) or candidate.is_in_rollout()
+
+
+def _has_shared_cause(candidate: RepairCandidate) -> Objection:
+    """The fault [seems to be shared](repair.md#guards) with other servers."""
+    return candidate.has_shared_cause()
+
+
+def _follows_other_repair(candidate: RepairCandidate) -> Objection:
+    """Another repair in the service has no verdict yet."""
+    repairs = candidate.repairs_in_service().items()
+    return any(
+        record.stage in (UNDER_WAY if candidate.part.has(node) else WITH_PROGRAM)
+        for node, record in repairs
+        if node != candidate.server
+    )
+
+
+def _exceeds_server_repairs(candidate: RepairCandidate) -> Objection:
+    """The server was repaired 3 times within the last hour."""
+    count = candidate.runs_in_last_hour(candidate.state.repairs.get(candidate.server))
+    return count >= candidate.repair.server_per_hour and Figures(count, candidate.repair.server_per_hour)
+
+
+def _exceeds_service_repairs(candidate: RepairCandidate) -> Objection:
+    """The service has had 10 repairs within the last hour."""
+    count = sum(map(candidate.runs_in_last_hour, candidate.repairs_in_service().values()))
+    return count >= candidate.repair.service_per_hour and Figures(count, candidate.repair.service_per_hour)
+
+
+def _is_repair_only_observed(candidate: RepairCandidate) -> Objection:
+    """The mode of the service or of its repairs is `observe`."""
+    return candidate.mode is Mode.OBSERVE
+
+
+def _repair_needs_approval(candidate: RepairCandidate) -> Objection:
+    """The mode of the service or of its repairs is `approve`."""
+    return candidate.mode is Mode.APPROVE
+
+
 # Checks of a return.
+
+
+def _is_under_repair(candidate: ReturnCandidate) -> Objection:
+    """The server is being [repaired](repair.md)."""
+    return candidate.is_under_repair
 
 
 def _is_flapping(candidate: ReturnCandidate) -> Objection:
@@ -347,7 +430,7 @@ def _is_stale(conditions: Conditions) -> bool:
 
 def _has_open_trial(conditions: Conditions) -> bool:
     """A parameter trial is open."""
-    return conditions.state.phase is Phase.HEALING and not conditions.is_dry_run
+    return conditions.state.phase is Phase.HEALING and not conditions.is_governing and not conditions.is_dry_run
 
 
 def _is_closing(conditions: Conditions) -> bool:
@@ -366,6 +449,8 @@ def _is_dry_run(conditions: Conditions) -> bool:
 
 
 _BY_A_PERSON = (Origin.OPERATOR, Origin.APPROVAL)
+_ORDERED = (Origin.OPERATOR,)
+_DECIDED = "a person has decided"
 
 
 class Guard(StrEnum):
@@ -384,7 +469,7 @@ class Guard(StrEnum):
     IN_FLIGHT = Row("action_in_flight", _is_in_flight)
     VETO = Row("operator_veto", _is_vetoed)
     MAINTENANCE = Row("maintenance", _is_in_maintenance)
-    DEPLOYMENT = Row("deployment", _is_being_deployed, exempt=_BY_A_PERSON, because="a person has decided")
+    DEPLOYMENT = Row("deployment", _is_being_deployed, exempt=_BY_A_PERSON, because=_DECIDED)
     NO_HELP = Row(
         "no_help",
         _did_not_help,
@@ -392,7 +477,7 @@ class Guard(StrEnum):
         exempt=(*_BY_A_PERSON, Origin.ZONE, Origin.BACKUP),
         because="a person has decided, or the requests go to another group",
     )
-    CLUSTER_WELL = Row("cluster_well", _is_in_bad_cluster, exempt=(Origin.OPERATOR,), because="a person has decided")
+    CLUSTER_WELL = Row("cluster_well", _is_in_bad_cluster, exempt=_ORDERED, because=_DECIDED)
 
     # The rest of its service.
     BUDGET_CLUSTER = Row("budget_cluster", budget=_exceeds_group_budget, kind=Kind.LIMIT)
@@ -407,6 +492,7 @@ class Guard(StrEnum):
     LOOK_AGAIN = Row("look_again", _follows_peer)
 
     # The health of a server that is to return.
+    UNDER_REPAIR = Row("under_repair", readmission=_is_under_repair)
     FLAPPING = Row("flapping", readmission=_is_flapping)
     NOT_CLEAN = Row("not_clean", readmission=_is_not_clean)
     EVIDENCE_TICKS = Row(
@@ -427,15 +513,13 @@ class Guard(StrEnum):
     TRIAL_OPEN = Row("trial_open", all_actions=_has_open_trial)
     CLOSING = Row("window_closing", all_actions=_is_closing)
     CAPABILITY = Row("capability", all_actions=_cannot_isolate, kind=Kind.WATCHING)
-    OBSERVE_ONLY = Row(
-        "observe_only", _is_only_observed, kind=Kind.WATCHING, exempt=_BY_A_PERSON, because="a person has decided"
-    )
+    OBSERVE_ONLY = Row("observe_only", _is_only_observed, kind=Kind.WATCHING, exempt=_BY_A_PERSON, because=_DECIDED)
     DRY_RUN = Row("dry_run", all_actions=_is_dry_run, kind=Kind.WATCHING)
     APPROVAL = Row(
         "needs_approval",
         _needs_approval,
-        exempt=(*_BY_A_PERSON, Origin.ZONE, Origin.NEXT_STEP),
-        because="one approval covers a whole zone, and all steps of an isolation",
+        exempt=(*_BY_A_PERSON, Origin.ZONE, Origin.NEXT_STEP, Origin.REPAIR),
+        because="one approval covers a whole zone, all steps of an isolation, and the drain for a repair",
     )
 
     # Whether the action may start right now.
@@ -446,11 +530,25 @@ class Guard(StrEnum):
         "capacity",
         _lacks_capacity,
         kind=Kind.SAFETY,
-        exempt=(Origin.OPERATOR, Origin.ZONE),
-        because="a person has decided; or the requests leave the group that this guard measures, a quarter at a time",
+        exempt=(Origin.OPERATOR, Origin.ZONE, Origin.REPAIR),
+        because="a person has decided; the requests leave the group that this guard measures, a quarter at a time; or "
+        "the drain is short, and [worth it](repair.md#busy-services)",
     )
     RETURN_RATE = Row("return_rate", readmission=_exceeds_return_rate)
     WORSE = Row("worse_since_return", readmission=_is_worse_since_return)
+
+    # A repair. The guards of the controller, above, forbid it too.
+    UNSAFE_NAME = Row("unsafe_name", repair=_has_unsafe_name)
+    REPAIR_NO_HELP = Row("repair_no_help", repair=_has_no_step_left)
+    LEFT_TO_OPERATOR = Row("left_to_operator", repair=_is_left_to_operator, exempt=_ORDERED, because=_DECIDED)
+    SERVES_ELSEWHERE = Row("serves_elsewhere", repair=_serves_elsewhere)
+    REPAIR_DEPLOYMENT = Row("repair_in_deployment", repair=_is_in_deployment, exempt=_ORDERED, because=_DECIDED)
+    SHARED_CAUSE = Row("shared_cause", repair=_has_shared_cause, exempt=_ORDERED, because=_DECIDED)
+    OTHER_REPAIR = Row("other_repair", repair=_follows_other_repair)
+    SERVER_REPAIRS = Row("server_repairs", repair=_exceeds_server_repairs, exempt=_ORDERED, because=_DECIDED)
+    SERVICE_REPAIRS = Row("service_repairs", repair=_exceeds_service_repairs, exempt=_ORDERED, because=_DECIDED)
+    REPAIR_OBSERVED = Row("repair_observed", repair=_is_repair_only_observed, exempt=_BY_A_PERSON, because=_DECIDED)
+    REPAIR_APPROVAL = Row("repair_approval", repair=_repair_needs_approval, exempt=_BY_A_PERSON, because=_DECIDED)
 
     # The detector applies this one, and proposes no candidate meanwhile.
     DRIFT = Row(
@@ -472,6 +570,7 @@ WATCHING_GUARDS = frozenset(guard for guard in Guard if guard.row.kind is Kind.W
 
 _TABLE = tuple((guard, guard.row) for guard in Guard)  # an enum is slow to iterate
 _OF_RETURNS = tuple((guard, row) for guard, row in _TABLE if row.readmission or row.all_actions)
+_OF_REPAIRS = tuple((guard, row) for guard, row in _TABLE if row.repair or row.all_actions)
 _OF_BUDGETS = tuple((guard, row.budget) for guard, row in _TABLE if row.budget)
 _OF_ALL_ACTIONS = tuple((guard, row.all_actions) for guard, row in _TABLE if row.all_actions)
 
@@ -521,6 +620,17 @@ def forbid_return(candidate: ReturnCandidate) -> Refusal | None:
     return None
 
 
+def forbid_repair(candidate: RepairCandidate) -> Refusal | None:
+    """The first refusal of a repair; None if it may start, or go on."""
+    for guard, row in _OF_REPAIRS:
+        if candidate.origin in row.exempt:
+            continue
+        if objection := guard == candidate.stopped_by or (row.repair is not None and row.repair(candidate)):
+            figures = objection if isinstance(objection, Figures) else Figures(0.0, 0.0)
+            return _refusal("repair", guard, candidate.server, figures, candidate.draft.now_s)
+    return None
+
+
 def forbid_isolation(policy: IsolationPolicy, budget: BudgetState, node: int) -> Refusal | None:
     """The first budget that forbids draining the node at this index; None if there is room for it."""
     removal = budget.removal(policy, int(budget.topology.cluster_of[node]), count=1)
@@ -557,6 +667,7 @@ class AllowedActions:
         suspected_by: the guard that distrusts all evidence of this tick, or None.
         renewals_forbidden_by: the guard that forbids every action, even renewals, or None.
         overruled: guards that forbid the action to the policy, but not to the operator who requests it.
+        may_repair: False before governing begins, when only a test isolates nodes.
     """
 
     armed: bool
@@ -565,3 +676,4 @@ class AllowedActions:
     suspected_by: Guard | None = None
     renewals_forbidden_by: Guard | None = None
     overruled: tuple[Guard, ...] = ()
+    may_repair: bool = True

@@ -95,7 +95,7 @@ def _figures_to_judge(candidate: Candidate, benefit: BenefitWatch) -> dict[str, 
         first = candidate.state.nodes[candidate.server]
         shares = known(share_before=first.share_before, share_without=first.share_without)
         return {**known(harm=first.harm, signals=first.signals), **shares, "is_next_step": True}
-    if candidate.order.actor != POLICY:
+    if candidate.order.actor != POLICY or candidate.origin is Origin.REPAIR:
         return {}
     figures = benefit.figures(candidate.situation.draft, candidate.situation.part, candidate.index)
     return {**known(harm=isolation.harm(candidate.view.findings, candidate.index)), **figures}

@@ -32,6 +32,7 @@ from metrics.kpi import ERROR_RATIO
 from metrics.observation import Floats, ServiceId, Topology
 from state.governor_inputs import ServicePart
 from state.journal.records import DurableState
+from state.nodes.repair_policy import RepairPolicy
 
 ROUNDING = 1e-9  # tolerance, so that a third of six nodes is two
 SLOW_HARM = 0.1  # harm of a slow request, relative to a failed one
@@ -84,6 +85,7 @@ class IsolationPolicy:
         mode, zone_mode, backup_mode: what is done about a bad node, a bad zone, and a bad node that has a backup.
         checks_capacity: whether the rules of `capacity.py` apply, which need `judges_benefit` too.
         takes_precautions: whether a node gets a lower weight for some seconds at the first sign of a fault.
+        repair: how a bad node is repaired; None for no repairs.
     """
 
     gravity_critical: float = 1.5
@@ -118,6 +120,7 @@ class IsolationPolicy:
     backup_mode: str = Mode.APPROVE
     checks_capacity: bool = True
     takes_precautions: bool = True
+    repair: RepairPolicy | None = None
 
     def rate(self, nodes: int) -> tuple[float, float]:
         """Tokens a second, and the size of the bucket, for a plant of `nodes`."""

@@ -25,7 +25,8 @@ from state.nodes.evidence import Evidence
 from state.nodes.guards import AllowedActions, Guard
 from state.nodes.isolation import Mode, ServicePolicies, lasting_ticks
 from state.nodes.readmission import end_outage
-from state.nodes.service_governance import ServiceGovernance, worst_first
+from state.nodes.repair_candidate import RepairCandidate
+from state.nodes.service_governance import ServiceGovernance, allowed_in_service, worst_first
 from state.nodes.statuses import StatusKeeper, observed_status
 from state.nodes.verification import ActionVerification
 from state.status import Status
@@ -174,6 +175,9 @@ class NodeGovernance:
                 service.isolate(draft, part, allowed)
         self._refuse_unjudged(draft, view, allowed.suspected_by or Guard.STORM)
         for part, service in self._services_to_govern(draft, view):
+            if allowed.may_repair:
+                stopped_by = allowed_in_service(part.record(draft.state), allowed).forbidden_by
+                service.repairs.advance(draft, part, stopped_by)
             service.readmit(draft, part, allowed)
 
     def _services_to_govern(self, draft: Draft, view: NodeView) -> list[tuple[ServicePart, ServiceGovernance]]:
@@ -186,7 +190,9 @@ class NodeGovernance:
         services |= {int(view.topology.service_of[index[node]]) for node in view.findings.counts.early_signs}
         simulated = {name for name, service in self._services.items() if service.has_dry_run_isolations}
         shifting = {shift.service for shift in state.zones.values()}
-        services |= {number for number, name in enumerate(view.topology.services) if name in simulated | shifting}
+        repairing = {record.service for record in state.repairs.values() if record.is_open}
+        names = simulated | shifting | repairing
+        services |= {number for number, name in enumerate(view.topology.services) if name in names}
         return [self._governance(part) for part in parts(view, nodes, services)]
 
     def _governance(self, part: ServicePart) -> tuple[ServicePart, ServiceGovernance]:
@@ -288,6 +294,23 @@ class NodeGovernance:
             return Refusal("isolate", Guard.EVIDENCE_NODES, node, 0.0, self._policy.evidence_nodes_min, draft.now_s)
         part, service = self._service_of_node(self._view, node)
         return service.isolate_for_operator(draft, part, index, allowed, order)
+
+    def repair_candidate(self, draft: Draft, node: str, allowed: AllowedActions) -> RepairCandidate | None:
+        """The next step of the repair of a node in the latest tick; None if its service has no repairs."""
+        if self._view is None:
+            return None
+        part, service = self._service_of_node(self._view, node)
+        stopped_by = allowed_in_service(part.record(draft.state), allowed).forbidden_by
+        # Doubts about the evidence stop no drain that an operator orders, but they do stop a repair.
+        stopped_by = stopped_by or next(iter(allowed.overruled), None) or (None if allowed.may_repair else Guard.STATE)
+        return service.repairs.candidate(draft, part, node, stopped_by)
+
+    def start_repair(
+        self, candidate: RepairCandidate, actor: Actor, reason: str, *, is_approval: bool
+    ) -> Refusal | None:
+        """Start a repair that an operator has ordered or approved; returns the refusal if a guard forbids it."""
+        _, service = self._governance(candidate.part)
+        return service.repairs.start_for_operator(candidate, actor, reason, is_approval=is_approval)
 
     def leave_zone(self, draft: Draft, zone: str, approver: Actor) -> bool:
         """Start the shift of a zone that an operator has approved; returns False if it is not possible any more."""

@@ -24,6 +24,7 @@ from metrics.observation import NodeId
 from state.action import IsolateNode, Refusal
 from state.governor_inputs import Draft, NodeView, ServicePart, known, parts
 from state.journal.records import POLICY, Actor, DurableState, IntentKind, NodeRecord, NodeStatus
+from state.journal.repair_records import RepairStage
 from state.machine.event import EventKind, Phase
 from state.nodes import guards, isolation, reduction
 from state.nodes.benefit import NOT_EFFECTIVE, BenefitWatch
@@ -35,6 +36,7 @@ from state.nodes.isolation import PROBATION_TICKS, RENEW_BEFORE_S, IsolationPoli
 
 PROBATIONS_MAX = 2.0  # longest time on partial load, as a multiple of the shortest probation
 EARNED_SHARES = {TrialResult.RARELY_BAD: 0.5, TrialResult.MOSTLY_GOOD: 0.5, TrialResult.PASSED: 1.0}
+REPAIRED = "its repair has ended"
 NO_OTHER = "no other node is in service"
 
 
@@ -154,6 +156,11 @@ class Readmission:
     def _return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
         """Why an isolated node may return; None if it stays isolated, which is recorded and renewed if necessary."""
         record, index = draft.state.nodes[node], view.topology.index[node]
+        if reason := self._return_after_repair(draft, node, view, allowed):
+            return reason
+        if node in draft.state.under_repair():
+            self._stay_for_repair(draft, node, allowed)
+            return None
         if record.by != POLICY and not record.flapping:
             return self._manual_return_reason(draft, node, view, allowed)
         reason_in_vain = self._benefit.was_ineffective(draft, node, record)
@@ -169,7 +176,9 @@ class Readmission:
         is_new = record.offences <= 1 and view.has_restarted(index)
         candidate = replace(
             self._return_of(draft, node, allowed),
-            isolated_min_s=0.0 if is_new else self._benefit.min_isolation_s(record, isolated_s),
+            isolated_min_s=0.0
+            if is_new or _is_repaired(draft, node)
+            else self._benefit.min_isolation_s(record, isolated_s),
             is_clean=is_blind or (trusted and clean_s >= clean_min_s),
             clean_s=clean_s,
             clean_min_s=clean_min_s,
@@ -183,6 +192,25 @@ class Readmission:
         if refusal.guard != allowed.forbidden_by or allowed.static:
             self._renew_if_due(draft, node, allowed, trusted=trusted)
         return None
+
+    def _return_after_repair(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
+        """Why a server may return for the trial of its repair; None if it may not. A QECS node must be clean first."""
+        repair = draft.state.repair_of(node)
+        if repair is None or not _is_repaired(draft, node):
+            return None
+        is_on_trial = repair.stage is RepairStage.ON_TRIAL
+        if view.findings.sees_isolated and draft.state.nodes[node].by == POLICY:
+            return None
+        if guards.forbid_return(self._return_of(draft, node, allowed)) is not None:
+            return None
+        return REPAIRED if is_on_trial else "it was only drained for a repair"
+
+    def _stay_for_repair(self, draft: Draft, node: str, allowed: AllowedActions) -> None:
+        """Keep a node isolated until its repair is over, however long its isolation was to last."""
+        refusal = guards.forbid_return(replace(self._return_of(draft, node, allowed), is_under_repair=True))
+        if refusal is not None:
+            draft.note(refusal)
+        self._renew_if_due(draft, node, allowed, trusted=True)
 
     def _reduced_return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
         """The same for a reduced node. Without evidence it is not renewed, and returns at its time limit."""
@@ -313,6 +341,15 @@ def earned_shares(state: DurableState, with_partial_load: Iterable[NodeId]) -> d
     """The share of its usual load of each of these nodes that gets more than it did at first."""
     records = {node: state.nodes[node] for node in with_partial_load if node in state.nodes}
     return {node: own.earned_share for node, own in records.items() if own.earned_share and _is_on_trial(own)}
+
+
+def _is_repaired(draft: Draft, node: str) -> bool:
+    """Whether a repair has ended the node's isolation; that of an operator only if it was for the repair."""
+    repair = draft.state.repair_of(node)
+    record = draft.state.nodes[node]
+    if repair is None or not repair.ends_isolation(record.isolated_s):
+        return False
+    return record.by == POLICY or (repair.has_own_drain and node not in repair.also)
 
 
 def _is_on_trial(record: NodeRecord) -> bool:

@@ -29,6 +29,7 @@ from state.nodes.isolation import BudgetState, IsolationPolicy, Mode
 from state.nodes.precautions import Precautions
 from state.nodes.readmission import Readmission
 from state.nodes.reduction import ReductionWatch
+from state.nodes.repairs import ServiceRepairs
 
 FAR_WORSE = 6.0  # times the harm; nodes that are about equally bad never take turns
 TRIAL_S = 60.0  # for which a readmitted node keeps its place among the isolated ones, in case it fails again
@@ -56,11 +57,12 @@ class ServiceGovernance:
         self._capacity = CapacityWatch(policy, evidence)
         self._precautions = Precautions()
         self.readmission = Readmission(policy, evidence, self._benefit)
+        self.repairs = ServiceRepairs(policy, evidence, self._drain_for_repair)
 
     def change_policy(self, policy: IsolationPolicy) -> None:
         """Apply another policy, since the size of the service has changed."""
         self.policy = self._benefit.policy = self._reductions.policy = self.readmission.policy = policy
-        self._capacity.policy = policy
+        self._capacity.policy = self.repairs.policy = policy
 
     @property
     def has_dry_run_isolations(self) -> bool:
@@ -109,6 +111,11 @@ class ServiceGovernance:
         if refusal is None:
             self._start(candidate)
         return refusal
+
+    def _drain_for_repair(self, draft: Draft, part: ServicePart, index: int, order: IsolationOrder) -> Refusal | None:
+        """Drain a node for its repair alone; returns the refusal if a guard forbids that."""
+        origin = Origin.REPAIR if order.actor == POLICY else Origin.OPERATOR
+        return self._propose(Candidate(self._situation(draft, part), index, origin, order=order))
 
     def foresee(self, draft: Draft, part: ServicePart, index: int, allowed: AllowedActions) -> Refusal | None:
         """What would forbid the isolation of a node that was no candidate in this tick; it changes nothing.
@@ -251,7 +258,7 @@ class ServiceGovernance:
             (record.harm, node)
             for node, record in drain.state.settled_isolations().items()
             if part.has(node) and record.by == POLICY and not record.is_reduced and not view.is_drained(node)
-            if _is_far_worse(own_harm, than=record.harm)
+            if _is_far_worse(own_harm, than=record.harm) and node not in drain.state.under_repair()
         )
         for _, node in better:
             budget = situation.budget.exchanged(returning=[view.topology.index[node]])
@@ -303,6 +310,8 @@ class ServiceGovernance:
         for node, record in part.nodes(draft.state).items():
             has_settled = record.status is NodeStatus.ISOLATED and self._reductions.has_settled(draft, view, node)
             if record.to_backup and record.by == POLICY and has_settled and np.count_nonzero(is_bad & view.active):
+                if node in draft.state.held_for_repair():
+                    continue
                 intents.restore(draft, node, BACKUP_BAD)
                 zones.leave_alone(draft, node, BACKUP_BAD)
         for index in np.flatnonzero(is_bad & view.among(view.servers.has_backup)).tolist():

@@ -14,6 +14,7 @@ from metrics.observation import NodeId, ServiceId, ServiceNaming
 from state.action import Refusal
 from state.governor_inputs import Draft, NodeView
 from state.journal.records import OUT, POLICY, DurableState, NodeRecord, NodeStatus
+from state.journal.repair_records import UNDER_WAY, RepairRecord
 from state.nodes.evidence import Evidence
 from state.nodes.guards import AllowedActions, Guard
 from state.nodes.isolation import Mode, ServicePolicies
@@ -61,15 +62,19 @@ class StatusKeeper:
         self._detector = None if evidence is None else evidence.detector
         self._of_isolations: dict[str, Refusal] = {}  # by server or group
         self._of_returns: dict[NodeId, Refusal] = {}
+        self._of_repairs: dict[NodeId, Refusal] = {}
         self._is_outdated = False
         self._problems: dict[ServiceId, ServiceStatus] = {}  # the latest status of services with a problem
 
     def keep(self, draft: Draft) -> None:
         """Keep the first refusal of each server and group in a tick's decision."""
         self._of_isolations, self._of_returns, self._is_outdated = {}, {}, False
+        self._of_repairs = {}
         for refusal in (*draft.refusals, *draft.noted):
             if refusal.rule == "restore":
                 self._of_returns.setdefault(refusal.subject, refusal)
+            elif refusal.rule == "repair":
+                self._of_repairs.setdefault(refusal.subject, refusal)
             elif refusal.rule in ("isolate", "reduce"):
                 self._of_isolations.setdefault(refusal.subject, refusal)
 
@@ -106,6 +111,7 @@ class StatusKeeper:
         """The servers of the tick that are neither simply healthy nor simply without data, as thousands may be."""
         state, score, failing = draft.state, view.findings.shown_scores(), view.findings.failing_nodes()
         recorded = [*state.nodes, *state.wells, *state.blocked, *state.exemptions, *state.requests]
+        recorded += [node for node, repair in state.repairs.items() if repair.stage in UNDER_WAY]
         is_notable = view.among([*recorded, *self._of_isolations])
         is_notable |= ~view.active | (score > self._policies.common.gravity_critical)
         is_notable[list(failing)] = True
@@ -139,6 +145,8 @@ class StatusKeeper:
             failing_share=failing_share,
             has_backup=server in view.servers.has_backup,
             moved_errors=_moved_errors(draft.state, server),
+            repair=_open_repair(draft.state, server),
+            repair_refusal=self._of_repairs.get(server),
         )
         return status if record is None else _with_record(status, record)
 
@@ -277,6 +285,12 @@ def _with_record(status: ServerStatus, record: NodeRecord) -> ServerStatus:
         weight_share=record.weight_share,
         zone=record.zone,
     )
+
+
+def _open_repair(state: DurableState, server: NodeId) -> RepairRecord | None:
+    """A copy of the server's repair, as the state changes while others read the status."""
+    repair = state.repair_of(server)
+    return replace(repair) if repair is not None and repair.is_open else None
 
 
 def _moved_errors(state: DurableState, server: NodeId) -> tuple[NodeId, NodeId] | None:

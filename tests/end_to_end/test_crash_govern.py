@@ -2,7 +2,8 @@
 
 The plant is the reference server over HTTP with twenty ticks a second. It runs in this process, so that the test can
 read all actions that it received. Half of the kills come right after an isolation has taken effect, before its answer
-has been journaled: the restarted process then has an action in flight and must check its outcome.
+has been journaled: the restarted process then has an action in flight and must check its outcome. Others come while a
+repair program runs.
 """
 
 import os
@@ -14,7 +15,19 @@ from collections import Counter
 from contextlib import closing
 
 import pytest
-from failover_campaign import NODES, SETTINGS, SIZE, TICK_S, BusyPlant, Campaign, check_effects, check_limits
+from failover_campaign import (
+    NODES,
+    SETTINGS,
+    SIZE,
+    TICK_S,
+    BusyPlant,
+    Campaign,
+    await_repair,
+    check_effects,
+    check_limits,
+    check_repairs,
+    repair_settings,
+)
 from operations_campaign import PROTECTED_S, run as run_campaign
 from repository import DOCS
 from waiting import until
@@ -53,7 +66,7 @@ class Life:
         self.running = self._start_iace(
             *("govern", "--plant", "http", "--url", self._plant.url, "--interval", TICK_S_CRASH_GOVERN),
             *("--no-api", "--data-dir", self.data),
-            env=SETTINGS,
+            env=SETTINGS | repair_settings(self.data),
         )
         self.until(lambda: f"epoch {self.epoch}, " in self.output())
 
@@ -104,6 +117,8 @@ def test_a_killed_daemon_repeats_and_loses_no_action(seed, start_qecs, start_iac
         if number % 2:
             life.until(plant.isolated.is_set)
             time.sleep(rng.uniform(0.0, 0.02))
+        elif number % 6 == 0:
+            await_repair(life.data)
         else:
             time.sleep(rng.uniform(0.0, 2.0))
         acknowledged = [entry.hash for entry in life.entries()]
@@ -126,6 +141,7 @@ def test_a_killed_daemon_repeats_and_loses_no_action(seed, start_qecs, start_iac
     assert kinds[E.ISOLATION_INTENDED] > KILLS / 2
     assert check_limits(entries) > 0
     check_effects(entries, plant)
+    check_repairs(entries, life.data)
 
 
 ROUNDS = 10  # `make failovers` has 300

@@ -58,6 +58,7 @@ class Controller:
         self._environment = {
             **{key: value for key, value in os.environ.items() if not key.startswith("IACE_")},
             **SETTINGS,
+            **repair_settings(directory),
             "IACE_JOURNAL__URL": url,
             "IACE_JOURNAL__NAME": PLANT,
             "IACE_JOURNAL__LEASE_S": str(lease_s),
@@ -128,10 +129,12 @@ class Campaign:
         self.plant, self.database = plant, database
         self.controllers = [Controller(name, plant, database, Path(directory)) for name in ("a", "b")]
         self.times_s = defaultdict(list)
+        self._directory = Path(directory)
         self._rng, self._known = random.Random(seed), []
         self.faults = {
             "killed": self.kill,
             "killed while an isolation was under way": self.kill_acting,
+            "killed while a repair was under way": self.kill_repairing,
             "halted until its lease has expired": self.halt,
             "cut off from the database": self.cut_off,
             "the database restarts": self.restart_database,
@@ -194,6 +197,7 @@ class Campaign:
         entries = self.entries()
         check_limits(entries)
         check_effects(entries, self.plant)
+        check_repairs(entries, self._directory)
         epochs = [entry.epoch for entry in entries]
         assert epochs == sorted(epochs)
         return entries
@@ -212,6 +216,10 @@ class Campaign:
     def kill_acting(self, leader):
         self.plant.isolated.clear()
         self.plant.isolated.wait(10.0)  # where nothing can be isolated at the moment it is a kill like the others
+        return self.kill(leader)
+
+    def kill_repairing(self, leader):
+        await_repair(self._directory)
         return self.kill(leader)
 
     def halt(self, leader):
@@ -255,6 +263,41 @@ NODES, SIZE = 24, 6  # in four clusters
 NUMBERS = {"backoff_base_s": 20.0, "probation_ticks": 20, "flap_offences": 50, "verify_s": 120.0}
 SETTINGS = {f"IACE_ISOLATION__{name.upper()}": str(value) for name, value in NUMBERS.items()}
 INTENTS = {E.ISOLATION_INTENDED, E.RENEWAL_INTENDED, E.RESTORATION_INTENDED, E.TRIAL_STARTED, E.ROLLBACK_INTENDED}
+
+
+REPAIR = "import sys, time; print(sys.argv[2], file=open(sys.argv[1], 'a'), flush=True); time.sleep(0.5)"
+
+
+def repair_settings(directory):
+    """The environment with which a controller repairs nodes, by a program that only notes its calls."""
+    (directory / "repairs").touch()
+    command = json.dumps([sys.executable, "-S", "-c", REPAIR, str(directory / "repairs")])
+    settings = {"COMMAND": command, "TIMEOUT_S": "2", "WARM_UP_S": "5", "SERVICE_PER_HOUR": "1000"}
+    return {f"IACE_REPAIR__{name}": value for name, value in settings.items()}
+
+
+def await_repair(directory, timeout_s=8.0):
+    """Wait until a repair program has just begun; where none is due, the kill that follows is like the others."""
+    before, deadline = (directory / "repairs").read_text(), time.monotonic() + timeout_s
+    while (directory / "repairs").read_text() == before and time.monotonic() < deadline:
+        time.sleep(0.02)
+
+
+def check_repairs(entries, directory):
+    """Check that each repair program was journaled, ran once at most, alone, and only while its node was isolated."""
+    intended, state = Counter(), DurableState(PhaseMachine(daemon=True))
+    for entry in entries:
+        node = entry.event.data.get("node")
+        if entry.event.kind is E.REPAIR_PROGRAM_INTENDED:
+            assert state.nodes[node].status is NodeStatus.ISOLATED
+            assert (state.under_repair(), state.repairs[node].failed_steps) == ({node}, 0)
+            intended[node] += 1
+        elif entry.event.kind is E.RESTORATION_INTENDED:
+            assert node not in state.under_repair()
+        apply(state, entry.event)
+    calls = Counter((directory / "repairs").read_text().split())
+    assert calls
+    assert calls <= intended
 
 
 class BusyPlant:
@@ -344,7 +387,9 @@ def check_limits(entries):
             tokens = policy.tokens(state.tokens, entry.event.at_s - state.tokens_at_s, NODES)
             assert data["tokens"] == tokens - 1 >= 0
         elif entry.event.kind is E.RESTORATION_INTENDED:
-            assert entry.event.at_s - record.isolated_s >= record.backoff_s
+            repair = state.repairs.get(data["node"])
+            is_repaired = repair is not None and repair.ends_isolation(record.isolated_s)
+            assert is_repaired or entry.event.at_s - record.isolated_s >= record.backoff_s
             served += 1
         apply(state, entry.event)
     return served

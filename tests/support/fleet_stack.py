@@ -257,6 +257,11 @@ class FleetStack:
         """Reserve a free port until the end, also while its program is stopped."""
         return self._running.enter_context(reserve_port()).getsockname()[1]
 
+    @property
+    def control_port(self) -> int:
+        """Where the servers take orders, see `fleet_servers.py`."""
+        return self._control
+
     def _order(self, order: Mapping[str, object]) -> dict[str, dict[str, str]]:
         with socket.create_connection(("127.0.0.1", self._control), REPLY_TIMEOUT_S) as connection:
             connection.sendall(json.dumps(order).encode() + b"\n")

@@ -26,6 +26,7 @@ from controller.cluster.proposals.expected_effects import (
     replayed,
 )
 from controller.cluster.proposals.findings import TRIAL, Finding, Situation
+from controller.cluster.proposals.recurring_repairs import recurring_findings
 from controller.system.documents import check_json, read_file
 from controller.system.files import jsonable, write_atomically
 from controller.system.format_version import check_version
@@ -150,7 +151,11 @@ def _canonical(document: Mapping[str, object]) -> bytes:
 
 def _findings(record: RunRecord, events: Timeline, situation: Situation) -> Iterator[Finding]:
     yield from findings.sensor_findings(record)
-    yield from repairs.node_findings(record, events.isolations, situation)
+    yield from recurring_findings(record, situation.repairs, situation.now_s)
+    # A node that a repair has cured each time needs no longer back-off.
+    cured = {node for node, repair in situation.repairs.items() if repair.cures_s and not repair.failed_steps}
+    isolations = [isolation for isolation in events.isolations if isolation.node not in cured]
+    yield from repairs.node_findings(record, isolations, situation)
     budgets = list(repairs.budget_findings(record, events.blocked, situation))
     yield from budgets
     yield from repairs.step_finding(record, events.trials, situation)

@@ -23,6 +23,7 @@ from metrics.kpi import Kpi, KpiStatus, Limit, Side
 from metrics.number_text import counted, quantity
 from metrics.observation import Floats, Parameters
 from metrics.shell_text import iace_command
+from state.journal.repair_records import RepairRecord
 from state.journal.replay import DOUBTS
 from state.machine.event import Phase
 
@@ -83,6 +84,7 @@ class Situation:
     under_way: str = ""  # an action that may still change the KPIs
     doubted: bool = False  # whether SAFE_MODE holds because of doubts about the evidence
     wells: Sequence[str] = ()  # bad nodes in service
+    repairs: Mapping[str, RepairRecord] = field(default_factory=dict)  # by node
     environment: Environment | None = None  # as identified; None if it is unknown
     # the difference between the model and the present, None if there is none or no model
     contradiction: Contradiction | None = None

@@ -219,6 +219,7 @@ class Actuator(Protocol):
     """
 
     has_cheap_weights: bool = False  # whether a weight changes within a second, without a reload or a remote service
+    counts_open_requests: bool = False  # whether it sets `Member.open_requests`
 
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """All nodes, read now, in the balancer's order.

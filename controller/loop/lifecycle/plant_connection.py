@@ -33,8 +33,9 @@ from controller.loop.plants.factory import make_lease_keeper, make_plant
 from controller.loop.plants.plant import Plant, PlantInfo
 from controller.loop.plants.wrappers import BoundedPlant, MeteredPlant, ReadOnlyPlant
 from controller.loop.publisher import Publisher
+from controller.loop.repair_programs import RepairPrograms
 from controller.system.clock import Clock, SystemClock, VirtualClock
-from controller.system.data_dir import settle_run
+from controller.system.data_dir import REPAIRS, settle_run
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import Recorded, RunRecord
 from controller.views.telemetry.counters import Meter
@@ -146,6 +147,7 @@ class PlantConnection:
         self.interrupted = RESTART
         self.next_epoch: Callable[[int], int] = lambda latest_epoch: latest_epoch + 1
         self._directory = directory
+        self._programs = RepairPrograms(directory / REPAIRS)  # they outlast a connection
         self._is_daemon = time is not None
         self._space = space
         self._bounded: BoundedPlant | None = None
@@ -209,6 +211,7 @@ class PlantConnection:
             config,
             dry_run=self.dry_run,
             daemon=self._is_daemon,
+            repairs=True,
             at_balancer=lambda: self.plant.service_settings(),  # noqa: PLW0108 - there may be no adapter yet
         )
 
@@ -306,6 +309,7 @@ class PlantConnection:
             time=self.time if is_daemon else PlantTime(live=info.real_time),
             decided=None if self.readmission is None else self.readmission.update,
             recorder=self.recorder,
+            programs=None if self.dry_run else self._programs,
         )
         # The plant's history initialises averages and persistent verdicts; most plants have none. A daemon can govern
         # before they are complete, and reads no long history for them.

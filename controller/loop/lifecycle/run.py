@@ -304,7 +304,7 @@ class _Run:
         session.loop.submit(WindowClosing())
         state = session.loop.governor.state
         for _ in range(self._config.schedule.settle_max):
-            if not state.intents and state.trial is None:
+            if not state.intents and state.trial is None and not any(repair.key for repair in state.repairs.values()):
                 break
             yield
         self._undecided += [f"{intent.kind} of {intent.node} never verified" for intent in state.intents.values()]

@@ -160,6 +160,7 @@ def current_situation(
         under_way="a trial" if state.trial is not None else "an isolation" if state.intents else "",
         doubted=state.safe_mode_cause in DOUBTS,
         wells=sorted(state.wells),
+        repairs={node: replace(repair) for node, repair in state.repairs.items()},
         rehearsal=SettingsReplay(replayed, config, nodes=record.nodes, tick_s=tick_s(record.history.plant_time_s)),
         **facts,
     )

@@ -83,13 +83,14 @@ class FleetPlant(Plant):
         self._reductions = None if actuator is None else Reductions(actuator)
         # The fields of `Servers` that the balancers report: for any tick, and for the present only.
         self._reported: Mapping[str, Any] = {}
-        self._present: Mapping[str, Any] = {}
+        self._present: dict[str, Any] = {}
         self._probation_shares: dict[NodeId, float] = {}  # of their requests, which the nodes on probation get now
         self._first_share: float = getattr(fleet.actuator, "readmit_share", 0.0)
         self._returning_by_weight: frozenset[NodeId] = frozenset()  # see `Member.returns_by_weight`
         self._left_notes: Mapping[NodeId, BalancerNote] = {}
         self._drain_problems: Mapping[NodeId, str] = {}
         self._open_requests: Mapping[NodeId, int] = {}  # of the nodes that IACE has drained
+        self._warm_ups_s: Mapping[NodeId, float] = {}  # of repaired nodes
         self._moving_clients: frozenset[NodeId] = frozenset()  # whose drain moves the clients of others
         self._deadline_s = deadline_s
         self._isolated: frozenset[NodeId] = frozenset()
@@ -178,7 +179,7 @@ class FleetPlant(Plant):
         if members is not None and not members:  # scaled to zero
             self._last = latest
             return (self._empty_observation(latest),)
-        standing = None if members is None else self._admissions.look(members, ours, now_s)
+        standing = None if members is None else self._admissions.look(members, ours, now_s, self._warm_ups_s)
         if self._left is not None and members is not None:
             self._left_notes = self._left.look(members, ours)
             self._present = {**self._present, "obstacles": self._obstacles(members)}
@@ -195,6 +196,10 @@ class FleetPlant(Plant):
     def remember(self, isolated: frozenset[NodeId]) -> None:
         """Remember which isolations the caller's journal holds, as balancers do not record who drained a node."""
         self._isolated = isolated
+
+    def note_repairs(self, warm_ups_s: Mapping[NodeId, float]) -> None:
+        """Let the evidence of these nodes begin with a warm-up of this length."""
+        self._warm_ups_s = warm_ups_s
 
     def expect(self, isolating: frozenset[NodeId], restoring: frozenset[NodeId]) -> None:
         """Let the balancer make these changes together, as each may cost a reload."""
@@ -343,6 +348,12 @@ class FleetPlant(Plant):
         self._present = {"reduced": reduced, "reweighted": reweighted, "has_backup": has_backup}
         self._drain_problems = {own.name: own.drain_problem for own in members if own.drain_problem}
         self._open_requests = {own.name: own.open_requests for own in members if own.open_requests and not own.held}
+        self._present |= {
+            "addresses": {member.name: member.address for member in in_use if member.address},
+            "open_requests": self._open_requests if self._actuator.counts_open_requests else None,
+            "failing_check": frozenset(m.name for m in in_use if m.drained and m.passes_check is False),
+            "repaired": frozenset(self._warm_ups_s),
+        }
         self._moving_clients = frozenset(own.name for own in members if own.drain_moves_clients)
         self._returning_by_weight = frozenset(own.name for own in members if own.returns_by_weight and not own.held)
         by_weights = self._weighted().on_probation()
@@ -376,6 +387,10 @@ class FleetPlant(Plant):
         (fleet, topology), at_s = fleet_of(observation), observation.plant_time_s
         if fleet.counts.early_signs and not (self._actuator is not None and self._actuator.has_cheap_weights):
             fleet = fleet.with_counts(early_signs={})
+        if self._warm_ups_s and standing:
+            usual_s = np.broadcast_to(fleet.counts.warm_up_s, len(topology.nodes)).tolist()
+            warm_ups_s = map(self._warm_ups_s.get, topology.nodes, usual_s)
+            fleet = fleet.with_counts(warm_up_s=np.fromiter(warm_ups_s, np.float64))
         remaining = remaining_requests(fleet.counts.requests, topology, standing, at_s) if standing else {}
         excess = self._weighted().notes(fleet.counts.requests, topology, at_s) if standing else {}
         failing = failing_nodes(fleet, WORTH_MOVING) if self._moving_clients else {}

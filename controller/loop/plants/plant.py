@@ -136,6 +136,10 @@ class Plant(Protocol):
         """
         del isolated
 
+    def note_repairs(self, warm_ups_s: Mapping[NodeId, float]) -> None:
+        """Learn which nodes are repaired or on trial after that, and for how long each may warm up; before `observe`."""
+        del warm_ups_s
+
     def expect(self, isolating: frozenset[NodeId], restoring: frozenset[NodeId]) -> None:
         """Learn that calls of `isolate` and `restore` for these nodes follow now, for systems that can join them."""
         del isolating, restoring

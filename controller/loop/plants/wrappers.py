@@ -44,6 +44,10 @@ class WrappedPlant(Plant):
         """Remember the nodes that the caller's journal holds isolated."""
         self._plant.remember(isolated)
 
+    def note_repairs(self, warm_ups_s: Mapping[NodeId, float]) -> None:
+        """Learn which nodes are repaired; this changes nothing."""
+        self._plant.note_repairs(warm_ups_s)
+
     def expect(self, isolating: frozenset[NodeId], restoring: frozenset[NodeId]) -> None:
         """Learn which calls follow now; this changes nothing."""
         self._plant.expect(isolating, restoring)

@@ -28,6 +28,7 @@ Json = Mapping[str, Any]
 _ROUNDING = 1.0015  # an answer has a third as 0.333
 _UNCHANGED = 0.75  # ratio of two shares of bad requests from which they show that nothing has improved
 NAMED_MAX = 10  # maximum number of names in a sentence
+_OUTPUT_MAX = 200  # characters of a program's output in a sentence
 _SLOW = {"requests": "{} of requests were slow", "the time": "responses were slow {} of the time"}
 
 
@@ -266,6 +267,31 @@ def _measured_text(data: Json) -> str:
     return ", ".join(f"{name} {quantity(data['measured'][name])}" for name in ("objective", "violation"))
 
 
+def repair_step(step: int, steps: int) -> str:
+    """Name a step of a repair: "a repair" if there is only one, else "repair step 1 of 2"."""
+    return "a repair" if steps == 1 else f"repair step {step} of {steps}"
+
+
+def _repair_verdict(data: Json) -> str:
+    """Whether a repair has helped, and what follows, from the data of REPAIR_JUDGED."""
+    node = data["node"]
+    subject = f"the repair of {node}" if data["steps"] == 1 else f"repair step {data['step']} of {node}"
+    if data["helped"]:
+        return f"{subject} helped" if data["has_fault"] else f"{node} is healthy after its repair"
+    then = "the next step follows" if data["step"] < data["steps"] else f"a person has to look at {node}"
+    return f"{subject} did not help ({data['reason']}), so {then}"
+
+
+def _program_purpose(data: Json) -> str:
+    return f"to repair {data['node']}" if data["purpose"] == "repair" else f"to save evidence of {data['node']}"
+
+
+def _output_note(data: Json) -> str:
+    """The last line of a program's output, to follow its problem."""
+    last_line = str(data.get("output", "")).rpartition("\n")[2]
+    return f" ({printable(last_line)[:_OUTPUT_MAX]})" if last_line else ""
+
+
 def _owner_note(data: Json) -> str:
     """Why requests without a token may be harmless."""
     return "; `iace` on this machine first tries without a token" if "no token" in data["counts"] else ""
@@ -286,7 +312,12 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "kept_share": lambda data: percent(float(data["weight_share"])),
     "measured_text": _measured_text,
     "reduced_node": lambda data: data["kept_share"] and data["node"],  # missing unless only its weight is lower
+    "output_note": _output_note,
     "owner_note": _owner_note,
+    "plain_guard_reason": lambda data: plain_reason(data["guard"]),
+    "program_purpose": _program_purpose,
+    "repair_step": lambda data: repair_step(data["step"], data["steps"]),
+    "repair_verdict": _repair_verdict,
     "refused_requests": lambda data: ", ".join(f"{why} {times(n)}" for why, n in sorted(data["counts"].items())),
     "removed_node": lambda data: {GONE: data["node"]}[data["reason"]],  # missing for other reasons
     "server_names": lambda data: named(data["servers"]),

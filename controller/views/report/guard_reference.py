@@ -39,6 +39,7 @@ def _table_row(row: Row) -> str:
         ("isolation", row.isolation),
         ("drain", row.budget),
         ("return", row.readmission),
+        ("repair", row.repair),
         ("all actions", row.all_actions),
     )
     forbids = ", ".join(action for action, check in checks if check) or "isolation"

@@ -1,0 +1,248 @@
+"""The daemon finds, drains, repairs, verifies and returns a bad server, and no repair starts against a guard."""
+
+from dataclasses import replace
+
+import pytest
+from queueing_servers import Fault
+from repaired_fleet import QUIET, RepairedFleet
+
+from state.action import Approve, Exempt, ExemptionKind, Isolate, Pause, Repair, Resume, StartDeployment
+from state.machine.event import EventKind as E, Phase
+
+SLOW, ERRORS = "five times as slow", "only errors"
+RESTARTED = [("restart", "web2", True)]
+BUSY = replace(QUIET, servers=4, workers=4, load=0.8, rate=8.0)
+
+
+@pytest.fixture
+def repaired(tmp_path, monkeypatch):
+    """Makes a governed fleet; at the end its state must equal that in its journal."""
+    fleets = []
+
+    def make(*arguments, **settings):
+        fleets.append(RepairedFleet(tmp_path, monkeypatch, *arguments, **settings))
+        return fleets[0]
+
+    yield make
+    fleets[0].live_equals_journal()
+    assert not fleets[0].of(E.INVARIANT_BREACHED)
+    fleets[0].die()
+
+
+@pytest.mark.parametrize("fault", [pytest.param(SLOW, marks=pytest.mark.quick), ERRORS, "hangs"])
+def test_a_restart_returns_the_full_capacity_at_once(repaired, fault):
+    """Evidence is saved first, the state is HEALING meanwhile, no back-off applies, and the trial gives the verdict."""
+    fleet = repaired(evidence_command=["dump"])
+    fleet.servers.suffer(fault, "web2")
+    proof = fleet.until_event(E.GRAVITY_WELL_CONFIRMED)
+    fleet.until_event(E.REPAIR_PROGRAM_INTENDED)
+    assert fleet.phase is Phase.HEALING
+    verdict = fleet.until_event(E.REPAIR_JUDGED)
+    assert (fleet.calls, verdict.data["helped"], fleet.phase) == (
+        [("dump", "web2", True), *RESTARTED],
+        True,
+        "GOVERNING",
+    )
+    full = next(event for event in fleet.of(E.PROBATION_ADVANCED) if event.data["earned_share"] == 1.0)
+    programs = fleet.of(E.REPAIR_PROGRAM_ENDED)
+    assert full.at_s - proof.at_s <= 45.0 + sum(event.data["took_s"] for event in programs)
+    assert [event.data["output"] for event in programs] == ["dump is done", "restart is done"]
+
+
+def test_steps_escalate_and_none_is_repeated(repaired):
+    """After the last step the server goes through the usual trials, and is repaired anew once its fault has ended."""
+    fleet = repaired(further_commands=[["reboot"]], settings={"isolation": {"forgive_s": 30, "probation_ticks": 10}})
+    fleet.effects = {}
+    fleet.servers.suffer(ERRORS, "web2")
+    verdicts = [fleet.until_event(E.REPAIR_JUDGED).data for _ in range(2)]
+    assert [(verdict["step"], verdict["helped"]) for verdict in verdicts] == [(1, False), (2, False)]
+    fleet.until_event(E.RESTORATION_VERIFIED)
+    fleet.until_event(E.ISOLATION_VERIFIED)
+    fleet.ticks(20)
+    assert fleet.calls == [*RESTARTED, ("reboot", "web2", True)]
+    assert fleet.submit(Repair("web2", step=3)).accepted is False
+
+
+def test_a_fault_that_has_ended_counts_anew(repaired):
+    """The first step is used again."""
+    fleet = repaired(settings={"isolation": {"forgive_s": 20, "probation_ticks": 10, "backoff_base_s": 5}})
+    fleet.effects = {}
+    fleet.servers.suffer(ERRORS, "web2")
+    fleet.until_event(E.REPAIR_JUDGED)
+    fleet.cure("web2")
+    fleet.until_event(E.REPAIR_FAULT_ENDED)
+    fleet.servers.suffer(ERRORS, "web2")
+    assert fleet.until_event(E.REPAIR_PROGRAM_INTENDED).data["step"] == 1
+
+
+def test_a_cold_server_has_time_to_warm_up(repaired):
+    """It keeps a low weight while it is slow, and is not blamed for that."""
+    fleet = repaired(further_commands=[["reboot"]])
+    fleet.effects = {}
+    fleet.servers.suffer(SLOW, "web2")
+    fleet.until_event(E.RESTORATION_VERIFIED)
+    fleet.ticks(70)
+    assert (fleet.of(E.REPAIR_JUDGED), fleet.of(E.PROBATION_ADVANCED)) == ([], [])
+    fleet.cure("web2")
+    assert (fleet.until_event(E.REPAIR_JUDGED).data["helped"], fleet.calls) == (True, RESTARTED)
+
+
+def test_slowness_after_the_warm_up_is_a_verdict(repaired):
+    """The repair has not helped."""
+    fleet = repaired(warm_up_s=20)
+    fleet.effects = {}
+    fleet.servers.suffer(SLOW, "web2")
+    back = fleet.until_event(E.RESTORATION_VERIFIED)
+    verdict = fleet.until_event(E.REPAIR_JUDGED)
+    assert (verdict.data["helped"], 19 <= verdict.at_s - back.at_s <= 45) == (False, True)
+
+
+def test_the_trial_waits_for_the_start_and_streams_get_a_bounded_time(repaired):
+    """A server that stays down has not been helped, and gets the next step."""
+    fleet = repaired(further_commands=[["reboot"]], start_timeout_s=20, requests_timeout_s=25)
+    fleet.effects = {"restart": fleet.servers.down.add, "reboot": fleet.servers.down.discard}
+    fleet.servers.streams["web2"] = 3
+    fleet.servers.suffer(ERRORS, "web2")
+    drained = fleet.until_event(E.ISOLATION_VERIFIED)
+    assert fleet.until_event(E.REPAIR_PROGRAM_INTENDED).at_s - drained.at_s == 25
+    assert (fleet.until_event(E.REPAIR_JUDGED).data["helped"], fleet.of(E.RESTORATION_INTENDED)) == (False, [])
+    assert fleet.until_event(E.REPAIR_TRIAL_BEGAN).data["step"] == 2
+
+
+def test_two_bad_servers_are_repaired_in_turn(repaired):
+    """The second repair begins after the verdict on the first."""
+    fleet = repaired(replace(QUIET, servers=8), settings={"isolation": {"probation_ticks": 10}})
+    fleet.servers.suffer(ERRORS, "web2", "web5")
+    first = fleet.until_event(E.REPAIR_JUDGED)
+    assert (len(fleet.calls), fleet.repair_guards()) == (1, ["other_repair"])
+    assert {first.data["node"], fleet.until_event(E.REPAIR_JUDGED).data["node"]} == {"web2", "web5"}
+
+
+def test_a_step_that_has_not_helped_one_server_spares_its_bad_peer(repaired):
+    """They probably share the cause."""
+    fleet = repaired(replace(QUIET, servers=8))
+    fleet.effects = {}
+    fleet.servers.suffer(ERRORS, "web2", "web5")
+    fleet.until_event(E.REPAIR_JUDGED)
+    fleet.ticks(30)
+    assert (len(fleet.calls), fleet.repair_guards()[-1]) == (1, "shared_cause")
+
+
+@pytest.mark.parametrize("later", [["web1", "web3"], ["web1", "web3", "web4", "web5", "web6"]])
+@pytest.mark.parametrize("fault", [SLOW, ERRORS])
+def test_a_fault_that_spreads_is_not_repaired(repaired, fault, later):
+    """One server shows it first, and is drained."""
+    fleet = repaired()
+    fleet.servers.suffer(fault, "web2")
+    fleet.until_event(E.ISOLATION_VERIFIED)
+    fleet.servers.suffer(fault, *later)
+    fleet.ticks(50)
+    assert fleet.calls == []
+
+
+@pytest.mark.parametrize(
+    ("command", "guard"),
+    [
+        (Pause(600.0), "paused"),
+        (Pause(600.0, ""), "paused"),
+        (StartDeployment("", 600.0), "repair_in_deployment"),
+        (Exempt("web2", ExemptionKind.VETO, 600.0), "left_to_operator"),
+    ],
+)
+def test_a_command_stops_a_repair_that_has_begun(repaired, command, guard):
+    """The guards are asked again before the program runs."""
+    fleet = repaired()
+    fleet.servers.suffer(ERRORS, "web2")
+    fleet.until_event(E.REPAIR_STARTED)
+    assert fleet.submit(command).accepted
+    assert (fleet.until_event(E.REPAIR_ABANDONED).data["guard"], fleet.calls) == (guard, [])
+    if isinstance(command, Pause):
+        assert fleet.submit(Repair("web2")).guard == "paused"
+        assert fleet.submit(Resume(command.service)).accepted
+        fleet.until_event(E.REPAIR_PROGRAM_ENDED)
+        assert fleet.calls == RESTARTED
+
+
+def test_a_server_that_a_person_has_taken_out_is_left_alone(repaired):
+    """Only that person's own order repairs it, and it stays isolated afterwards."""
+    fleet = repaired(replace(QUIET, servers=8))
+    fleet.servers.suffer(ERRORS, "web2")
+    fleet.until_event(E.REPAIR_STARTED)
+    fleet.servers.held.add("web2")
+    fleet.until_event(E.REPAIR_ABANDONED)
+    assert fleet.submit(Isolate("web4")).accepted
+    fleet.ticks(25)
+    assert (fleet.calls, fleet.submit(Repair("web2")).guard) == ([], "maintenance")
+    assert fleet.submit(Repair("web4")).accepted
+    fleet.until_event(E.REPAIR_ABANDONED)
+    fleet.ticks(5)
+    assert (fleet.calls, fleet.node("web4")["status"]) == ([("restart", "web4", True)], "isolated")
+
+
+def test_a_repair_by_hand_drains_first(repaired):
+    """The server returns afterwards, and its repair does not count as a cure."""
+    fleet = repaired(mode="observe", settings={"isolation": {"probation_ticks": 10}})
+    assert fleet.submit(Repair("web2")).accepted
+    assert [fleet.submit(Repair(server)).accepted for server in ("web2", "web3")] == [False, False]
+    fleet.until_event(E.RESTORATION_VERIFIED, 20)
+    verdict = fleet.until_event(E.REPAIR_JUDGED).data
+    assert (fleet.calls, verdict["helped"], verdict["has_fault"]) == (RESTARTED, True, False)
+
+
+@pytest.mark.parametrize("mode", ["observe", "approve"])
+def test_modes_apply(repaired, mode):
+    """The server is drained, but only an approval starts its repair."""
+    fleet = repaired(mode=mode)
+    fleet.servers.suffer(ERRORS, "web2")
+    fleet.until_event(E.REPAIR_BLOCKED if mode == "observe" else E.REPAIR_REQUESTED)
+    fleet.ticks(15)
+    assert (fleet.calls, fleet.submit(Approve("web2")).accepted) == ([], mode == "approve")
+    fleet.ticks(5)
+    assert fleet.calls == RESTARTED * (mode == "approve")
+
+
+@pytest.mark.parametrize("budget", ["server", "service"])
+def test_budgets_outlast_the_controller(repaired, budget):
+    """They are in the journal."""
+    fleet = repaired(settings={"isolation": {"probation_ticks": 10}}, **{f"{budget}_per_hour": 1})
+    fleet.servers.suffer(ERRORS, "web2")
+    fleet.until_event(E.REPAIR_JUDGED)
+    fleet.restart()
+    fleet.ticks(10)
+    fleet.servers.suffer(ERRORS, "web2" if budget == "server" else "web3")
+    assert (fleet.until_event(E.REPAIR_BLOCKED).data["guard"], fleet.calls) == (f"{budget}_repairs", RESTARTED)
+
+
+@pytest.mark.parametrize("last", [E.REPAIR_STARTED, E.REPAIR_PROGRAM_INTENDED, E.REPAIR_PROGRAM_ENDED])
+def test_a_repair_runs_once_whenever_the_controller_is_killed(repaired, last):
+    """A program whose result is lost keeps its server drained until its time limit."""
+    fleet = repaired(timeout_s=70)
+    fleet.servers.suffer(ERRORS, "web2")
+    killed = fleet.until_event(last)
+    fleet.restart()
+    back = fleet.until_event(E.RESTORATION_INTENDED)
+    assert (fleet.calls, back.at_s - killed.at_s > 70) == (RESTARTED, last is E.REPAIR_PROGRAM_INTENDED)
+
+
+@pytest.mark.parametrize(
+    ("address", "guard"),
+    [("-oProxyCommand=x:80", "unsafe_name"), ("a;reboot:80", "unsafe_name"), ("web3:80", "serves_elsewhere")],
+)
+def test_an_address_may_forbid_a_repair(repaired, address, guard):
+    """Not even an operator's order passes these guards."""
+    fleet = repaired()
+    fleet.servers.addresses["web2"] = address
+    fleet.ticks(2)
+    assert fleet.submit(Repair("web2")).guard == guard
+    fleet.ticks(10)
+    assert (fleet.calls, fleet.of(E.ISOLATION_INTENDED)) == ([], [])
+
+
+@pytest.mark.parametrize("fault", [SLOW, Fault(errors=0.3), "most workers stuck"])
+def test_a_server_that_cannot_be_spared_is_drained_for_its_repair_alone(repaired, fault):
+    """Its peers are too busy for a lasting drain."""
+    fleet = repaired(BUSY)
+    fleet.servers.suffer(fault, "web2")
+    started = fleet.until_event(E.REPAIR_STARTED, 90)
+    back = fleet.until_event(E.RESTORATION_VERIFIED, 90)
+    assert (fleet.calls, started.data["has_own_drain"], back.at_s - started.at_s < 25) == (RESTARTED, True, True)

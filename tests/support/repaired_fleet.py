@@ -1,0 +1,134 @@
+"""Lets the real daemon govern and repair simulated servers with queues, in virtual time."""
+
+from dataclasses import replace
+
+from child_process import Governing
+from governed_queues import BY_COUNTERS, DEADLINE_S
+from queueing_servers import FAULTS, HEALTHY, Fault, Service, SimulatedHAProxy
+
+from controller.config import loader
+from controller.fleet.detection.by_counters import BalancerEvidence
+from controller.fleet.services import Services
+from controller.loop.lifecycle import plant_connection
+from controller.loop.plants.fleet_plant import FleetPlant
+from controller.system.clock import SteadyClock, SystemClock
+from state.governor_inputs import ProgramEnded
+from state.machine.event import EventKind
+
+QUIET = Service(servers=6, workers=8, load=0.05, rate=10.0, work="steady", length_s=500.0)
+PROGRAM_S = 3.0
+EPOCH_S = 1_900_000_000.0
+
+
+class Servers(SimulatedHAProxy):
+    """The servers, of which those in `down` fail their health check, and those in `held` are in maintenance."""
+
+    counts_open_requests = True
+
+    def __init__(self, service):
+        super().__init__(service)
+        self.down, self.held, self.streams, self.addresses = set(), set(), {}, {}
+
+    def suffer(self, fault, *names):
+        """Give servers a fault, or one by its name."""
+        for name in names:
+            self._named[name].fault = fault if isinstance(fault, Fault) else FAULTS[fault]
+            self._work(self._named[name])
+
+    def nodes(self, *_):
+        return [
+            replace(
+                member,
+                address=self.addresses.get(member.name, member.address),
+                passes_check=member.name not in self.down,
+                held=member.name in self.held,
+                open_requests=(server.open + self.streams.get(member.name, 0)) * member.drained,
+            )
+            for member, server in zip(super().nodes(), self.servers, strict=True)
+        ]
+
+
+class RepairedFleet(Governing):
+    """A daemon with the repair program `restart`, which takes three seconds.
+
+    Args:
+        directory, monkeypatch: of the test.
+        service: what is simulated.
+        settings: further sections of the configuration.
+        repair: further settings of [repair].
+
+    Attributes:
+        effects: what each program does to the server that it gets; by default `restart` cures it.
+        calls: the program and the server of each call, with whether the server was drained then.
+    """
+
+    def __init__(self, directory, monkeypatch, service=QUIET, settings=None, **repair):
+        self.servers, self.calls, self._running = Servers(replace(service, fault="", fault_s=(0.0, 0.0))), [], []
+        self.effects = {"restart": self.cure}
+        self.settings = {**BY_COUNTERS, "repair": {"command": ["restart"], **repair}, **(settings or {})}
+        self.servers.advance_to(1.0)
+        monkeypatch.setattr(SystemClock, "monotonic_s", lambda _: self.servers.now_s)
+        monkeypatch.setattr(SteadyClock, "now_s", lambda _: EPOCH_S + self.servers.now_s)
+        monkeypatch.setattr(plant_connection, "make_plant", self._make_plant)
+        monkeypatch.setattr(plant_connection, "make_lease_keeper", lambda *_: None)
+        monkeypatch.setattr(plant_connection, "RepairPrograms", lambda _: _Programs(self))
+        monkeypatch.setattr(plant_connection.cleanup, "ReadmissionProcess", lambda *_, **__: None)
+        super().__init__(directory)
+        self.governing()
+        self.ticks(45)
+
+    def load(self):
+        return loader.load(None, self.settings)
+
+    def _make_plant(self, config, *_, **__):
+        evidence = BalancerEvidence(self.servers, Services(config.fleet), now_s=lambda: self.servers.now_s + 0.5)
+        return FleetPlant(
+            evidence, config.fleet, self.servers, deadline_s=DEADLINE_S, monotonic_s=lambda: self.servers.now_s
+        )
+
+    def cure(self, server):
+        """End the fault of a server."""
+        self.servers.suffer(HEALTHY, server)
+
+    def ticks(self, count):
+        for _ in range(count):
+            self.servers.advance_to(self.servers.now_s + 1.0)
+            super().ticks(1)
+
+    def of(self, kind):
+        """The events of a kind so far."""
+        return [entry.event for entry in self.journal.entries() if entry.event.kind is kind]
+
+    def until_event(self, kind, seconds=300):
+        """Tick until the next event of this kind, and return it."""
+        for _ in range(seconds):
+            first = self.journal.tip.seq + 1
+            self.ticks(1)
+            for entry in self.journal.entries(first):
+                if entry.event.kind is kind:
+                    return entry.event
+        events = [f"{e.event.at_s:.0f} {e.event.kind} {str(e.event.data)[:160]}" for e in self.journal.entries()]
+        raise AssertionError("\n".join([f"no {kind} within {seconds} s", *events[-40:]]))
+
+    def repair_guards(self):
+        """The guards that have refused a repair so far."""
+        return [event.data["guard"] for event in self.of(EventKind.REPAIR_BLOCKED)]
+
+
+class _Programs:
+    """Stands in for the programs of one controller; their results are lost with it."""
+
+    def __init__(self, fleet):
+        self._fleet, self._running = fleet, []
+
+    def start(self, program, **_):
+        servers = self._fleet.servers
+        is_drained = next(server.drained for server in servers.servers if server.name == program.node)
+        self._fleet.calls.append((program.command[0], program.node, is_drained))
+        self._fleet.effects.get(program.command[0], lambda _: None)(program.node)
+        self._running.append((servers.now_s + PROGRAM_S, program))
+
+    def reports(self):
+        while self._running and self._running[0][0] <= self._fleet.servers.now_s:
+            _, program = self._running.pop(0)
+            yield ProgramEnded(program.key, 0, PROGRAM_S, output=f"{program.command[0]} is done")
