@@ -21,6 +21,7 @@ from types import MappingProxyType
 from typing import Any
 
 from controller.fleet.balancers.kind import Actuator, BalancerKind, HeldByOthersError, Mark, Member
+from controller.fleet.balancers.plan import PROBATION
 from controller.fleet.balancers.weights import Reductions
 from controller.loop.leadership.plant_lease import LEASE_S, Claim, Identity, LeaseKeeper, PlantHeldError
 from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError, StoreFailedError
@@ -119,12 +120,12 @@ def release_overdue(
         else:
             yield _released(actuator, member.name, mark, deadline_s)
     expired = {node for node, until_s in partial_until_s.items() if now_s >= until_s + grace_s}
-    if not dry_run:  # those readmitted just now get all of their requests as well
+    if not dry_run:
         actuator.complete(frozenset({*partial_until_s, *on_probation} - expired), deadline_s, renew=False)
         if unfinished := actuator.partly_in(deadline_s).keys() & expired:
             raise PlantUnavailableError(f"{', '.join(sorted(unfinished))} could not be given all of their requests")
     for node in sorted(expired):
-        yield Release(node, Mark("probation", 0, partial_until_s[node]), Outcome.COMPLETED)
+        yield Release(node, Mark(PROBATION, 0, partial_until_s[node]), Outcome.COMPLETED)
 
 
 def _end_reductions(
@@ -135,16 +136,17 @@ def _end_reductions(
     *,
     dry_run: bool,
 ) -> Iterator[Release]:
-    """Restore the weights of reductions whose time limit is before `due_s`, and yield all reduced nodes."""
+    """End the reductions and trials whose time limit is before `due_s`; yield these, and the other reductions."""
     reductions = Reductions(actuator)
     marks = shortened(reductions.marks(deadline_s))
     waiting = {node for node, mark in marks.items() if due_s < (mark.until_s or 0.0)}
     for node, mark in sorted(marks.items()):
         if node not in waiting and not dry_run:
             reductions.end(node, deadline_s)
-        yield Release(node, mark, Outcome.REDUCED if node in waiting else Outcome.COMPLETED)
+        if node not in waiting or mark.key != PROBATION:
+            yield Release(node, mark, Outcome.REDUCED if node in waiting else Outcome.COMPLETED)
     if not dry_run:
-        reductions.keep(waiting, deadline_s)
+        reductions.keep(waiting, deadline_s, renew=False)
 
 
 def _released(actuator: Actuator, node: str, mark: Mark, deadline_s: float) -> Release:

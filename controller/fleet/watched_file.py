@@ -13,7 +13,7 @@ from pathlib import Path
 
 import yaml
 
-from controller.fleet.balancers.kind import BalancerRefusedError
+from controller.fleet.balancers.kind import BalancerRefusedError, ChangedMeanwhileError
 from controller.system.documents import read_file
 from controller.system.files import write_atomically
 
@@ -22,7 +22,7 @@ _RENAME_EXCHANGE = 2
 _SPARE_BYTES = 16_384  # for whole blocks, and for the entry in the folder
 
 
-class FileChangedError(Exception):
+class FileChangedError(ChangedMeanwhileError):
     """The file was changed since it was read; nothing was written."""
 
 

@@ -16,6 +16,8 @@ IDLE = Service(seed=1, servers=6, workers=200, load=0.001, rate=8.0, work="stead
 class ReturningByWeight(LoggingServers):
     """A balancer with a log, which returns a server with its lower weight in one change, as nginx does."""
 
+    joins_changes = True
+
     def nodes(self, *details):
         return [replace(member, returns_by_weight=member.drained) for member in super().nodes(*details)]
 

@@ -6,7 +6,7 @@ import pytest
 from weighted_fleet import FAILING, LEARNED_S, SLOW, WeightedStage
 
 from controller.fleet.balancers.kind import Weight, WeightTable
-from controller.fleet.balancers.weights import planned_weights
+from controller.fleet.balancers.plan import planned_weights
 from state.action import Approve, Exempt, ExemptionKind, Pause, Restore, Resume, StartDeployment
 from state.machine.event import EventKind as E
 from state.nodes import reduction

@@ -29,14 +29,12 @@ class HAProxyStage:
 
     Attributes:
         count: how many HAProxies there are.
-        readmit_share: the part of its weight, which is 100, with which a server returns.
         backends: those that are governed.
         other_backends: backends with the same servers.
     """
 
     keeps_marks = True
     count = 1
-    readmit_share = 1.0
     backends = GovernedBackends(BACKEND)
     other_backends: tuple[str, ...] = ()
 
@@ -71,7 +69,7 @@ class HAProxyStage:
 
     def serves(self, node: str) -> bool:
         urls = [balancer.fronts[BACKEND] for balancer in self.balancers]
-        count = round(len(self.nodes) / self.readmit_share)  # they take turns
+        count = len(self.nodes)  # they take turns
         return gets_requests(self._web[node.rpartition("/")[2]], count, *urls)
 
     @property
@@ -148,7 +146,7 @@ class HAProxyStage:
         return [row.split() for row in balancer.ask(f"show servers state {BACKEND}").splitlines()[2:]]
 
     def _at(self, *sockets: str) -> HAProxy:
-        return HAProxy(sockets, self.backends, self.readmit_share)
+        return HAProxy(sockets, self.backends)
 
     def _set(self, node: str, state: str) -> None:
         for balancer in self.balancers:
@@ -157,10 +155,6 @@ class HAProxyStage:
 
 class TwoHAProxies(HAProxyStage):
     count = 2
-
-
-class GradualReturn(HAProxyStage):
-    readmit_share = 0.1
 
 
 class OneOfSeveralBackends(HAProxyStage):
@@ -173,10 +167,7 @@ class OneOfSeveralBackends(HAProxyStage):
         """The other backend continues to use them."""
 
 
-STAGES = [
-    pytest.param(stage, marks=pytest.mark.proof)
-    for stage in (HAProxyStage, TwoHAProxies, GradualReturn, OneOfSeveralBackends)
-]
+STAGES = [pytest.param(stage, marks=pytest.mark.proof) for stage in (HAProxyStage, TwoHAProxies, OneOfSeveralBackends)]
 
 
 class CutRelay(Served):

@@ -15,24 +15,24 @@ the effect is unknown. `iace doctor` sets IACE_DOCTOR for `nodes`: the program c
 
 import re
 import time
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
-from typing import NamedTuple
 
 from pydantic import Field
 
+from controller.fleet.balancers.driver import ListedServer, ListingDriver, Order
 from controller.fleet.balancers.kind import (
     Actuator,
     BalancerKind,
     BalancerRefusedError,
-    HeldByOthersError,
     Mark,
     Member,
     Weight,
     WeightNote,
-    WeightTable,
+    readmit_share_setting,
 )
+from controller.fleet.balancers.plan import ServerState
 from controller.system.doctor_findings import remedy, require
 from metrics.errors import ConfigInvalidError, PlantError, PlantUnavailableError
 from metrics.shell_text import shell_command
@@ -47,14 +47,7 @@ _REFUSED = 77
 _LINE = "NAME STATE [ADDRESS] [MARK], with a state of " + ", ".join(_STATES)
 _TEXT_MAX = 500
 _ADDRESS = re.compile(r".+:[0-9]+")
-_WEIGHT_MAX = 256  # up to which weights are multiplied
 _SHARED_S = 1.0  # for which changes of several nodes share a listing, as that of thousands takes long
-
-
-class _Node(NamedTuple):
-    member: Member
-    mark: Mark | None
-    weight: Weight | None
 
 
 class CommandKind(BalancerKind):
@@ -65,6 +58,7 @@ class CommandKind(BalancerKind):
     command: tuple[str, ...] = Field(
         default=(), strict=False, description="The program that isolates and restores nodes, and its first arguments."
     )
+    readmit_share: float = readmit_share_setting(", if the program has weights")
 
     def problems(self) -> Iterator[tuple[str, str]]:
         """Yield that there is no program."""
@@ -85,97 +79,69 @@ class CommandKind(BalancerKind):
         return f"`{call}` lists {len(members)} nodes; the permission to isolate them is only checked when it does so"
 
 
-class Command(Actuator):
+class Command(ListingDriver):
     """The nodes of an operator's program; `ConfigInvalidError` without a program."""
 
     def __init__(self, command: Sequence[str], environment: Mapping[str, str] | None = None) -> None:
         if not command:
             raise ConfigInvalidError("fleet.actuator.command", ["expected a program, such as /etc/iace/balancer"])
-        self._command, self._environment = tuple(command), environment
-        self._ours: frozenset[str] = frozenset()
+        self._command = tuple(command)
+        self._environment = environment
         self._unmarked: frozenset[str] = frozenset()  # held nodes that IACE had isolated
-        self._unchanged: dict[str, _Node] = {}  # the nodes in the latest listing that were not changed since
-        self._unchanged_until_s = 0.0
-        self._listing: tuple[str, Mapping[str, _Node]] = "", {}  # the latest output, and the nodes in it
-        self._weights: dict[str, Weight] = {}  # as of the latest listing or change
+        self._shared: Mapping[str, ListedServer] = {}  # the listing for the latest order
+        self._unchanged: set[str] = set()  # its nodes that have had no order since
+        self._shared_until_s = 0.0
+        self._listing: tuple[str, Mapping[str, ListedServer]] = "", {}  # the latest output, and the nodes in it
+        self.held_reason = (
+            f"it was not isolated by IACE, according to {self._called('nodes')}, or its mark was deleted: readmit it "
+            "at the load balancer"
+        )
 
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
-        """The nodes in the program's order."""
+        """The nodes in the program's order, with a note on those that have lost their mark."""
         from metrics.observation import BalancerNote  # it loads numpy
 
-        earlier, self._ours = self._ours | self._unmarked, ours
-        listed = self._listed(time.monotonic() + deadline_s)
-        self._unmarked = frozenset(name for name in earlier | ours if name in listed and listed[name].member.held)
+        isolated = self._ours | self._unmarked | ours
+        members = super().nodes(ours, deadline_s)
+        self._unmarked = frozenset(
+            name for name in isolated & self._servers.keys() if self._servers[name].state.is_held
+        )
         note = BalancerNote(_UNMARKED, _UNMARKED_TO_DO, needs_action=False)
-        members = [node.member for node in listed.values()]
-        if self._unmarked:
-            members = [replace(own, note=note) if own.name in self._unmarked else own for own in members]
-        return [replace(own, held=True) if own.drained and own.name not in ours else own for own in members]
+        return [replace(member, note=note) if member.name in self._unmarked else member for member in members]
 
-    def isolate(self, node: str, mark: Mark, deadline_s: float) -> None:
-        """Let the program isolate the node, even if it is isolated, because the mark is new."""
-        request, ends_s = f"to isolate {node!r}", time.monotonic() + deadline_s
-        member = self._find(node, request, ends_s).member
-        if member.drained and node not in self._ours:
-            raise self._held(request)
-        self._ours |= {node}  # before the command, so that our isolation is recognised even if the answer is lost
-        self._run(request, ends_s, "isolate", node, mark.text)
+    def read(self, deadline: float) -> Mapping[str, ListedServer]:
+        """Call the program with `nodes`."""
+        output = self._run("to list the nodes", deadline, "nodes")
+        if output != self._listing[0]:
+            self._listing = output, self._parsed(output)
+        return self._listing[1]
 
-    def restore(self, node: str, mark: Mark, deadline_s: float) -> None:
-        """Let the program restore the node, unless it is in service without a mark."""
-        del mark
-        request, ends_s = f"to restore {node!r}", time.monotonic() + deadline_s
-        member, stored, _ = self._find(node, request, ends_s)
-        if member.drained or stored is not None:
-            self._run(request, ends_s, "restore", node)
-        self._ours -= {node}
+    def write(self, node: str, mark: Mark | None, deadline: float) -> None:
+        """Call the program with `isolate` or `restore`."""
+        if mark is None:
+            self._run(f"to restore {node!r}", deadline, "restore", node)
+        else:
+            self._run(f"to isolate {node!r}", deadline, "isolate", node, mark.text)
 
-    def marks(self, deadline_s: float) -> Mapping[str, Mark]:
-        """The marks that the program has stored."""
-        listed = self._listed(time.monotonic() + deadline_s)
-        return {name: mark for name, (_, mark, _) in listed.items() if mark is not None}
+    def write_weights(self, weights: Mapping[str, Weight], deadline: float) -> None:
+        """Call the program with `weigh`."""
+        triples = [
+            (name, str(weight.value), weight.note.text if weight.note else "-") for name, weight in weights.items()
+        ]
+        self._run("to set weights", deadline, "weigh", *(word for triple in triples for word in triple))
 
-    def weights(self, nodes: Collection[str], deadline_s: float) -> Sequence[WeightTable]:
-        """The weights of the nodes, if the program lists any."""
-        if nodes:
-            self._listed(time.monotonic() + deadline_s)
-        is_needed = self._weights and (nodes or any(weight.note for weight in self._weights.values()))
-        return [WeightTable(dict(self._weights), _WEIGHT_MAX, self._weigh)] if is_needed else ()
+    def _list_for(self, order: Order) -> Mapping[str, ListedServer]:
+        if order.node not in self._unchanged or time.monotonic() > self._shared_until_s:
+            self._shared = self._list(order.deadline)
+            self._unchanged = set(self._shared)
+            self._shared_until_s = time.monotonic() + _SHARED_S
+        self._unchanged.discard(order.node)
+        return self._shared
 
-    def _weigh(self, weights: Mapping[str, Weight], ends_s: float) -> None:
-        triples = [(name, str(own.value), own.note.text if own.note else "-") for name, own in weights.items()]
-        self._run("to set weights", ends_s, "weigh", *(word for triple in triples for word in triple))
-        self._weights |= weights
-
-    def _find(self, node: str, request: str, ends_s: float) -> _Node:
-        """A node that was not drained by others."""
-        if node not in self._unchanged or time.monotonic() > self._unchanged_until_s:
-            self._unchanged = dict(self._listed(ends_s))
-            self._unchanged_until_s = time.monotonic() + _SHARED_S
-        if node not in self._unchanged:
-            raise BalancerRefusedError(
-                request, f"there is no such node: there are {', '.join(self._unchanged) or 'none'}"
-            )
-        if self._unchanged[node][0].held:
-            raise self._held(request)
-        return self._unchanged.pop(node)
-
-    def _held(self, request: str) -> HeldByOthersError:
-        reason = f"it was not isolated by IACE, according to {self._called('nodes')}"
-        return HeldByOthersError(request, f"{reason}, or its mark was deleted: readmit it at the load balancer")
-
-    def _listed(self, ends_s: float) -> Mapping[str, _Node]:
-        output, (previous, listed) = self._run("to list the nodes", ends_s, "nodes"), self._listing
-        if output != previous:
-            listed = self._parsed(output)
-            self._listing = output, listed
-        self._weights = {name: node.weight for name, node in listed.items() if node.weight}
-        return listed
-
-    def _parsed(self, output: str) -> Mapping[str, _Node]:
+    def _parsed(self, output: str) -> Mapping[str, ListedServer]:
         lines = [line for line in output.splitlines() if line.strip()]
         try:
-            listed = {node[0].name: node for node in map(_parse, lines)}
+            listed = dict(map(_parse, lines))
         except ValueError as error:
             raise PlantUnavailableError(f"{self._called('nodes')}: {error}") from error
         if len(listed) < len(lines):
@@ -186,13 +152,13 @@ class Command(Actuator):
         """A call as an operator would type it."""
         return f"`{shell_command(*self._command, verb)}`"
 
-    def _run(self, request: str, ends_s: float, *arguments: str) -> str:
+    def _run(self, request: str, deadline: float, *arguments: str) -> str:
         """Run the program, and return its output."""
         from controller.system.processes import run_program
 
         name = self._called(arguments[0])
         try:
-            ended = run_program([*self._command, *arguments], ends_s, self._environment)
+            ended = run_program([*self._command, *arguments], deadline, self._environment)
         except TimeoutError as error:
             raise PlantUnavailableError(f"{name} did not end in time; make it faster, or allow it more") from error
         except (OSError, ValueError) as error:
@@ -206,8 +172,8 @@ class Command(Actuator):
 
 
 @lru_cache(maxsize=16_384)  # most lines are the same each time
-def _parse(line: str) -> _Node:
-    """A node, as if an isolation were ours, with its mark."""
+def _parse(line: str) -> tuple[str, ListedServer]:
+    """The name of a node, and what else its line says."""
     name, state, *rest = [*line.split(), ""]
     options = dict(word.split("=", 1) for word in rest if word.startswith(("weight=", "note=")))
     rest = [word for word in rest if word.partition("=")[0] not in options]
@@ -221,16 +187,12 @@ def _parse(line: str) -> _Node:
         or not options.get("weight", "1").isdecimal()
     ):
         raise ValueError(f"expected {_LINE}, got {line[:_TEXT_MAX]!r}")
-    member = Member(
-        name=name,
+    weight = Weight(int(options["weight"]), WeightNote.read(options.get("note", ""))) if "weight" in options else None
+    is_out = state in {"isolated", "held"}
+    return name, ListedServer(
         address=next(iter(addresses), name if _ADDRESS.fullmatch(name) else None),
-        alias=None,
-        admitted=state in {"in", "down"},
-        serving=state == "in",
-        held=state == "held",
-        drained=state == "isolated",
-        has_weight="weight" in options,
-        weight=float(options.get("weight", 1)),
+        state=ServerState(is_out, is_marked=state == "isolated" if is_out else bool(marks)),
+        mark=next(iter(marks), None),
+        is_healthy=state != "down",
+        weight=weight,
     )
-    weight = Weight(int(options.get("weight", 1)), WeightNote.read(options.get("note", "")), serves=member.serving)
-    return _Node(member, next(iter(marks), None), weight if member.has_weight else None)

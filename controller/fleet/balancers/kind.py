@@ -2,7 +2,7 @@
 
 A module or folder beside this one adds a kind: a subclass of `BalancerKind` at its top, which `settings.py` finds. The
 settings are the fields of the class. Each method imports what it needs, since many commands import the declarations.
-The kind's flag is in `balancer_flags.py`, and its page of documentation is docs/balancers/KIND.md.
+Its actuator builds on `driver.py`, its flag is in `balancer_flags.py`, and its page is docs/balancers/KIND.md.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, ClassVar, Protocol, Self
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol, Self
 from urllib.parse import quote, unquote
 
 from pydantic import ConfigDict
 
 from controller.system.doctor_findings import NotApplicableError
-from controller.system.settings_section import Section
+from controller.system.settings_section import Section, number
 from metrics.errors import ConfigInvalidError, PlantRefusedError
 
 if TYPE_CHECKING:
@@ -73,7 +73,7 @@ class Member:
     drain_problem: str = ""  # why IACE must not drain it, although it may be bad; "" if it may
     has_backup: bool = False  # it serves alone, and a healthy backup would get its requests
     has_weight: bool = False  # whether IACE can give it fewer requests, see `Actuator.weights`
-    # Whether it is isolated and can return with a lower weight through `WeightTable.write`, as `restore` sets none.
+    # Whether it is isolated and can return with a lower weight, see `Reductions.restore_on_probation`.
     returns_by_weight: bool = False
     rollback: str = ""  # the command that undoes the recent rollout which has started it; "" without one
     is_disposable: bool = False  # another server replaces it, and it is deleted when its isolation ends
@@ -132,7 +132,7 @@ class Mark:
 
 @dataclass(frozen=True, slots=True)
 class WeightNote:
-    """What is stored beside a weight that IACE has set, see `weights.py`."""
+    """What is stored beside a weight that IACE has set, see `plan.py`."""
 
     original: int
     weight: int
@@ -175,10 +175,11 @@ class WeightTable:
 
     weights: Mapping[str, Weight]
     maximum: int
-    # Sets some of them in this order, each together with its note, by a deadline in monotonic time. A server that
-    # `returns_by_weight` is restored with the same change if its new weight `serves`.
+    # Sets some of them in this order, each together with its note, by a deadline in monotonic time. If the new weight
+    # of an isolated server `serves`, `restore` follows, and the driver may do both with one change.
     write: Callable[[Mapping[str, Weight], float], None]
     may_multiply: bool = True  # False if that would move clients between healthy servers, as with a hash
+    held: Collection[str] = ()  # the servers that an operator has taken out
 
 
 class BalancerRefusedError(PlantRefusedError):
@@ -194,6 +195,10 @@ class HeldByOthersError(BalancerRefusedError):
 
 class DrainsBlockedError(BalancerRefusedError):
     """No server may get fewer requests for now, as `Member.drain_problem` says. This is no failure of the balancer."""
+
+
+class ChangedMeanwhileError(Exception):
+    """Others have changed what was read, so nothing was written: read it again."""
 
 
 class MissingLogError(ConfigInvalidError):
@@ -219,6 +224,7 @@ class Actuator(Protocol):
     """
 
     has_cheap_weights: bool = False  # whether a weight changes within a second, without a reload or a remote service
+    joins_changes: bool = False  # whether it uses `expect`; servers that return together then get their full weight
 
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """All nodes, read now, in the balancer's order.
@@ -238,8 +244,6 @@ class Actuator(Protocol):
 
     def restore(self, node: str, mark: Mark, deadline_s: float) -> None:
         """End our isolation of the node; the caller guarantees that it is ours. A node in service is not changed.
-
-        If the balancer supports it, the node gets only a part of its requests until `complete`.
 
         Raises:
             HeldByOthersError: others have drained it since; it is not restored.
@@ -262,17 +266,17 @@ class Actuator(Protocol):
         del ours, deadline_s
 
     def complete(self, on_probation: frozenset[str], deadline_s: float, *, renew: bool = True) -> None:
-        """Give nodes that were readmitted with a part of their requests all of them again.
+        """Finish restorations, and remove what ended isolations have left behind.
 
         Args:
-            on_probation: the nodes that keep only a part.
+            on_probation: the nodes that keep only a part of their requests.
             deadline_s: total time limit, s.
-            renew: whether to renew the time limits of those nodes, see `partly_in`.
+            renew: whether further calls follow, so that time limits are renewed, see `partly_in`.
         """
         del on_probation, deadline_s, renew
 
     def partly_in(self, deadline_s: float) -> Mapping[str, float]:
-        """The nodes that get a part of their requests, each with the time limit of that, time of day in s."""
+        """The nodes that only `complete` returns fully to service, each with its time limit, time of day in s."""
         del deadline_s
         return {}
 
@@ -373,6 +377,11 @@ class Backend:
     balancer: BalancerKind  # the settings with which IACE can drain them
 
 
+def readmit_share_setting(remark: str = "") -> Any:  # noqa: ANN401 - as `Field`
+    """The setting `readmit_share` of a kind that has weights."""
+    return number(0.1, "1", f"The part of its requests that a readmitted server gets at first{remark}.", gt=0, le=1)
+
+
 class BalancerKind(Section):
     """The settings of one kind of balancer, and what IACE can do with them."""
 
@@ -382,6 +391,7 @@ class BalancerKind(Section):
     service_term: ClassVar[str] = "backend"  # what its users call a service
     has_counters: ClassVar[bool] = False  # whether such a balancer counts requests, so that no Prometheus is needed
     has_log: ClassVar[bool] = False  # the same if IACE finds its access logs, see `access_logs`
+    metric_prefix: ClassVar[str] = ""  # how the names of its metrics begin, if they repeat what its counters show
 
     def problems(self) -> Iterator[tuple[str, str]]:
         """Yield the name of each setting that is missing or contradicts another one, with the remedy."""
@@ -433,12 +443,12 @@ class BalancerKind(Section):
         """Separate settings for each balancer, if several share the work."""
         return (self,)
 
-    @abstractmethod
     def check_access(self, deadline_s: float) -> str:
         """Check for `iace doctor` that the servers can be read and drained, and say what is in order.
 
         Each balancer may take `deadline_s` seconds. Raises `CheckFailedError` if something is missing, or `PlantError`.
         """
+        return f"{self.kind} lists {len(self.read_members(deadline_s))} servers; the right to drain them is not checked"
 
     def check_reload(self, deadline_s: float) -> str:
         """Check that drained servers stay drained when the balancer is reloaded or changed, and say so.

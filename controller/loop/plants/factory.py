@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from controller.config.secrets import plant_headers
 from controller.config.settings import Config
 from controller.fleet.balancers.kind import Actuator
-from controller.fleet.balancers.settings import ActuatorSettings
+from controller.fleet.balancers.settings import KINDS, ActuatorSettings
 from controller.loop.leadership.plant_lease import LeaseKeeper
 from controller.loop.plants.plant import Plant
 from controller.system.clock import SystemClock, VirtualClock
@@ -94,7 +94,7 @@ def make_evidence(config: Config, data_dir: Path | None) -> EvidenceSource:
         client = fleet.metrics_sources[0].make_client(plant.url, plant_headers(plant))
         metrics = PrometheusEvidence(client, fleet, services)
     if metrics is not None and counters is not None:
-        prefixes = ("haproxy_", "envoy_")
+        prefixes = tuple(kind.metric_prefix for kind in KINDS.values() if kind.metric_prefix)
         by_balancer = [name for name, signal in fleet.signals.items() if (signal.of or "").startswith(prefixes)]
         return CombinedEvidence(metrics, counters, by_balancer=by_balancer)
     source = metrics or counters

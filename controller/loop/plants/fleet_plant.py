@@ -198,8 +198,9 @@ class FleetPlant(Plant):
 
     def expect(self, isolating: frozenset[NodeId], restoring: frozenset[NodeId]) -> None:
         """Let the balancer make these changes together, as each may cost a reload."""
-        self._returning_by_weight -= restoring  # which would take a change for each
         if self._actuator is not None:
+            if self._actuator.joins_changes:
+                self._returning_by_weight -= restoring  # which would take a change for each
             self._actuator.expect(isolating, restoring)
 
     def share_work(self, on_probation: frozenset[NodeId], deadline_s: float) -> None:
@@ -296,7 +297,8 @@ class FleetPlant(Plant):
         Raises:
             HeldByOthersError: others have drained it since; it is not restored.
         """
-        self._weighted().end(node, self._deadline_s)
+        if node not in self._weighted().on_probation():  # a repeated call must not end the trial
+            self._weighted().end(node, self._deadline_s)
         if node in self._returning_by_weight and 0.0 < self._first_share < 1.0 and self._fleet.kpis:
             with suppress(PlantError):  # it then returns with all of its requests
                 self._weighted().restore_on_probation(node, self._first_share, self._deadline_s)

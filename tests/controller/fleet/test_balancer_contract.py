@@ -482,21 +482,30 @@ def test_a_lower_weight_keeps_ratios_and_is_restored_by_any_controller(weighted,
 
 
 @pytest.mark.parametrize("weighted", stages_with("weigh_manually"))
-def test_a_server_returns_with_a_part_of_its_requests(weighted, tmp_path):
-    """Either its restoration lowers its weight, or its lower weight restores it. Afterwards nothing is left of that."""
+def test_a_server_returns_with_a_tenth_of_its_requests(weighted, tmp_path):
+    """The trial is the same with weights of 1, 5 and 100. Its end, also by `iace release`, leaves nothing behind."""
     with weighted(tmp_path) as stage:
-        node, actuator, before = stage.nodes[0], stage.actuator(), stage.weights()
-        actuator.isolate(node, MARK, DEADLINE_S)
-        reductions = Reductions(actuator)
-        if any(member.returns_by_weight for member in actuator.nodes(frozenset({node}), DEADLINE_S)):
+        node = stage.nodes[0]
+        for weight, on_trial in ((1, [1, 15, 15]), (5, [1, 15, 15]), (100, [6, 100, 100])):
+            for other in stage.nodes if stage.weights() != [weight] * 3 else ():
+                stage.weigh_manually(other, weight)
+            before = stage.stored()
+            actuator = stage.actuator()
+            actuator.isolate(node, MARK, DEADLINE_S)
+            assert [member.name for member in tick(actuator, node) if member.returns_by_weight] == [node]
+            reductions = Reductions(actuator)
             reductions.restore_on_probation(node, 0.1, DEADLINE_S)
-            until_weights(stage, lambda own: 0.026 < own[0] / sum(own) <= 0.034)
+            until_weights(stage, on_trial.__eq__)
+            assert 0.026 < on_trial[0] / sum(on_trial) <= 0.034
             assert flags(stage, node, {node}) == {"admitted", "serving"}
-        actuator.restore(node, RESTORE, DEADLINE_S)
-        actuator.complete(NO_NODES, DEADLINE_S)
-        assert reductions.shown(DEADLINE_S) == (NO_NODES, NO_NODES)
-        reductions.keep(NO_NODES, DEADLINE_S)
-        until_weights(stage, before.__eq__)
+            assert (reductions.shown(DEADLINE_S), reductions.on_probation()) == ((NO_NODES, NO_NODES), {node: 0.1})
+            if weight == 1:
+                results = release_overdue(stage.actuator(), {}, now_s=UNTIL_S, grace_s=0.0, deadline_s=DEADLINE_S)
+                assert [(result.node, result.outcome) for result in results] == [(node, Outcome.COMPLETED)]
+            else:
+                reductions.keep(NO_NODES, DEADLINE_S)
+            until_weights(stage, ([weight] * 3).__eq__)
+            assert stage.stored() == before
         assert stage.serves(node)
 
 

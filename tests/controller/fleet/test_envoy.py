@@ -20,7 +20,8 @@ from controller.cli import main
 from controller.fleet import watched_file
 from controller.fleet.balancers.envoy import EnvoyKind, admin, counters as envoy_counters
 from controller.fleet.balancers.envoy.drain import EndpointsFile
-from controller.fleet.balancers.kind import BalancerRefusedError, Mark
+from controller.fleet.balancers.kind import BalancerRefusedError, Mark, Weight, WeightNote
+from controller.fleet.balancers.weights import Reductions
 from metrics.observation import Count
 
 DEADLINE_S = 60.0
@@ -57,8 +58,18 @@ FILES = {
 def change(path, address, changed):
     """Change the entry of a server, and return it as the file has it then."""
     file = EndpointsFile(path)
-    file.change(CLUSTER, address, changed(file.entries(CLUSTER)[address]))
+    file.change(CLUSTER, {address: changed(file.entries(CLUSTER)[address])})
     return EndpointsFile(path).entries(CLUSTER)[address]
+
+
+def on_trial(entry):
+    """The entry in service, with the weight of a trial."""
+    return entry.original().with_weight(Weight(6, WeightNote(entry.weight.value, 6, 0.1, MARK)))
+
+
+def without_changes(entry):
+    """The entry without IACE's drain and weight."""
+    return entry.original().with_weight(Weight(entry.weight.original))
 
 
 @pytest.mark.parametrize("name", FILES)
@@ -68,20 +79,20 @@ def test_file_is_the_same_after_an_isolation(tmp_path, name):
     path.write_bytes(FILES[name].encode())
     for step in (lambda own: own.drained(Mark("first", 1)), lambda own: own.drained(MARK)):
         assert all(change(path, address, step).is_isolated for address in SERVERS)
-    for step in (lambda own: own.on_probation(0.1), lambda own: own.original()):
+    for step in (on_trial, without_changes):
         assert not any(change(path, address, step).is_out for address in SERVERS)
     assert path.read_bytes() == FILES[name].encode()
 
 
 @pytest.mark.parametrize("dump", [json.dumps, yaml.safe_dump])
-@pytest.mark.parametrize("step", [lambda own: own.drained(MARK), lambda own: own.on_probation(0.1)])
+@pytest.mark.parametrize("step", [lambda own: own.drained(MARK), on_trial])
 def test_changes_of_others_are_kept(tmp_path, dump, step):
     """If a program rewrites the file with another weight and in another order, IACE removes only its own changes."""
     path = tmp_path / "shop.yaml"
     path.write_text(json.dumps(endpoints(SERVERS[:1], load_balancing_weight=100)))
     fields = change(path, SERVERS[0], step).fields
     path.write_text(dump(endpoints(SERVERS[:1], **{**fields, "load_balancing_weight": 7}), sort_keys=True))
-    change(path, SERVERS[0], lambda own: own.original())
+    change(path, SERVERS[0], without_changes)
     assert yaml.safe_load(path.read_text()) == endpoints(SERVERS[:1], load_balancing_weight=7)
 
 
@@ -134,21 +145,27 @@ def test_isolation_never_causes_panic_mode(tmp_path):
 
 
 @pytest.mark.proof
-def test_readmitted_server_gets_a_part_of_its_weight(tmp_path):
-    """It has a tenth of its weight with a time limit, until its probation ends."""
+def test_trial_of_an_earlier_release_is_continued_and_ended(tmp_path):
+    """Its notes are read, and its end leaves the file as it was, except for a weight that an operator has set."""
     with EnvoyStage(tmp_path) as stage:
-        node, actuator = stage.nodes[0], stage.actuator()
         stage.envoy.save(endpoints(stage.nodes, load_balancing_weight=100))
+        node, reweighted, _ = stage.nodes
+        stage.weigh_manually(reweighted, 7)
         before = stage.stored()
-        actuator.isolate(node, MARK, DEADLINE_S)
-        actuator.restore(node, MARK, DEADLINE_S)
+        notes = {"probation": Mark("probation", 0, time.time() + 900).text, "weight": 100, "part": 10}
+        stage.weigh_manually(node, 10)
+        for server in (node, reweighted):
+            stage.envoy.edit(server, lambda entry: entry.update(metadata={"filter_metadata": {"iace": notes}}))
+        actuator = stage.actuator()
+        reductions = Reductions(actuator)
         actuator.complete(frozenset({node}), DEADLINE_S)
-        assert stage.envoy.value(node, "weight") == "10"
-        assert members(actuator)[node].partly
-        assert stage.actuator().partly_in(DEADLINE_S)[node] > time.time()
-        actuator.complete(NO_NODES, DEADLINE_S)
+        reductions.keep({node}, DEADLINE_S)
+        reductions.shown(DEADLINE_S)
+        assert reductions.on_probation() == {node: 0.1}
+        assert '"part"' not in stage.stored()
+        reductions.keep(NO_NODES, DEADLINE_S)
         assert stage.stored() == before
-        until(lambda: stage.envoy.value(node, "weight") == "100")
+        until(lambda: stage.weights() == [100, 7, 100])
 
 
 @pytest.mark.proof

@@ -138,8 +138,7 @@ def test_weights_are_only_used_where_envoy_follows_them(tmp_path, settings, foll
         assert {member.has_weight for member in members(actuator).values()} == {follows}
         assert ("lowers no weights in shop" in stage.kind().check_access(DEADLINE_S)) is not follows
         actuator.isolate(stage.nodes[1], MARK, DEADLINE_S)
-        actuator.restore(stage.nodes[1], MARK, DEADLINE_S)
-        assert members(actuator)[stage.nodes[1]].partly is follows
+        assert members(actuator)[stage.nodes[1]].returns_by_weight is follows
 
 
 def test_clusters_without_a_file_get_the_remedy_for_their_source(tmp_path):

@@ -105,7 +105,7 @@ def peer(path, answer):
 )
 def test_cause_of_an_outage_is_named(admin, operation, weight, check, text):
     """Each cause has another remedy."""
-    place = {"backend": "shop", "backend_id": "3", "read_s": 0.0}
+    place = {"backend": "shop", "read_s": 0.0}
     server = Server("s1", None, None, admin, operation, weight, weight, 9, agent=False, **place)
     assert text in explain_outage(server, check, "shop/s1", "/admin.sock").text
 

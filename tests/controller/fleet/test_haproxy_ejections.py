@@ -14,7 +14,7 @@ REFUSING = {"operation": 0, "passes_check": False, "check_status": CheckStatus.R
 
 def reading(at_s, changed_s, state, affected=1):
     """Four servers, of which the first ones have been in this state since `changed_s`."""
-    healthy = Server("", None, None, 0, RUNNING, 1, 1, 999, agent=False, backend="shop", backend_id="1", read_s=at_s)
+    healthy = Server("", None, None, 0, RUNNING, 1, 1, 999, agent=False, backend="shop", read_s=at_s)
     changed = replace(healthy, unchanged_s=int(at_s - changed_s), **state)
     return {f"web{n}": replace(changed if n < affected else healthy, name=f"web{n}") for n in range(4)}
 

@@ -13,10 +13,10 @@ from waiting import until
 from controller.cli import main
 from controller.fleet.balancers.haproxy import HAProxyKind
 from controller.fleet.balancers.haproxy.drain import HAProxy
-from controller.fleet.balancers.haproxy.probations import RENEWED_FOR_S
-from controller.fleet.balancers.kind import BalancerRefusedError, Mark
+from controller.fleet.balancers.kind import BalancerRefusedError, HeldByOthersError, Mark
+from controller.fleet.balancers.plan import PROBATION_S
 from controller.fleet.balancers.weights import Reductions
-from metrics.errors import PlantUnavailableError
+from metrics.errors import PlantRefusedError, PlantUnavailableError
 
 pytestmark = pytest.mark.proof
 
@@ -25,6 +25,7 @@ DEADLINE_S = 60.0  # generous, because the machine may be busy
 NO_NODES = frozenset()
 S1 = frozenset({"s1"})
 SERVERS = {"s1": "127.0.0.1:8001 weight 100", "s2": "127.0.0.1:8002 weight 100", "light": "127.0.0.1:8003"}
+TRIAL = 5  # the weight that gives s1 a tenth of its requests
 
 
 @pytest.fixture
@@ -49,76 +50,89 @@ def weight(balancer, name="s1"):
 
 
 def isolate_and_restore(actuator, name="s1"):
-    """Isolate a server and restore it."""
+    """Isolate a server, and restore it as a controller does."""
     actuator.isolate(name, MARK, DEADLINE_S)
+    if any(member.returns_by_weight for member in actuator.nodes(frozenset({name}), DEADLINE_S)):
+        with suppress(PlantRefusedError):
+            Reductions(actuator).restore_on_probation(name, 0.1, DEADLINE_S)
     actuator.restore(name, MARK, DEADLINE_S)
 
 
-def servers_on_partial_weight(actuator):
-    return {member.name for member in actuator.nodes(NO_NODES, DEADLINE_S) if member.partly}
+def tick(actuator, on_probation):
+    """Do what a controller does in each interval, and return the servers on trial."""
+    reductions = Reductions(actuator)
+    actuator.complete(on_probation, DEADLINE_S)
+    actuator.keep(NO_NODES, DEADLINE_S)
+    actuator.nodes(NO_NODES, DEADLINE_S)
+    reductions.keep(on_probation, DEADLINE_S)
+    actuator.nodes(NO_NODES, DEADLINE_S)
+    reductions.shown(DEADLINE_S)
+    return reductions.on_probation().keys()
 
 
-def test_server_on_probation_has_a_tenth_of_its_weight(balancer, shop):
-    """A server on probation serves with a tenth of its weight, and is not held."""
+def test_server_on_probation_has_a_tenth_of_its_requests(balancer, shop):
+    """A server on probation serves with a lower weight, and is not held."""
     isolate_and_restore(shop)
     for _ in range(2):
-        shop.complete(S1, DEADLINE_S)
-        assert (weight(balancer), weight(balancer, "s2")) == (10, 100)
-        assert servers_on_partial_weight(shop) == {"s1"}
+        assert tick(shop, S1) == S1
+        assert weights(balancer) == [TRIAL, 100, 1]
     assert all(member.admitted and not member.held for member in shop.nodes(NO_NODES, DEADLINE_S))
-    shop.complete(NO_NODES, DEADLINE_S)
+    assert not tick(shop, NO_NODES)
     assert weight(balancer) == 100
-    assert servers_on_partial_weight(shop) == set()
 
 
 def test_server_isolated_on_probation_gets_its_full_weight_back(balancer, shop):
-    """A server isolated during probation has its full weight, in case an operator readmits it."""
+    """A server isolated during probation has its full weight, also after a reload, in case an operator readmits it."""
     isolate_and_restore(shop)
-    shop.complete(S1, DEADLINE_S)
     shop.isolate("s1", MARK, DEADLINE_S)
-    shop.complete(NO_NODES, DEADLINE_S)
+    Reductions(shop).end("s1", DEADLINE_S)
     assert weight(balancer) == 100
-    shop.restore("s1", MARK, DEADLINE_S)
-    assert weight(balancer) == 10
+    balancer.reload()
+    assert not tick(shop, S1)
+    isolate_and_restore(shop)
+    assert weight(balancer) == TRIAL
 
 
-def test_server_with_a_weight_of_one_has_no_probation(balancer, shop):
-    """A weight of 1 cannot be reduced, so the server returns with it, and `iace doctor` names the remedy."""
-    isolate_and_restore(shop, "light")
-    assert weight(balancer, "light") == 1
-    settings = HAProxyKind(sockets=(balancer.socket,), backend="shop")
-    advice = "light would get all of their requests immediately after a readmission, because a weight of 1 cannot"
-    assert advice in settings.check_access(DEADLINE_S)
-    assert "immediately" not in settings.model_copy(update={"readmit_share": 1.0}).check_access(DEADLINE_S)
+def test_server_in_maintenance_gets_no_trial(balancer, shop):
+    """An operator has taken it over since the latest reading, so no weight changes."""
+    shop.isolate("s1", MARK, DEADLINE_S)
+    balancer.ask("set server shop/s1 state maint")
+    with pytest.raises(HeldByOthersError):
+        Reductions(shop).restore_on_probation("s1", 0.1, DEADLINE_S)
+    assert weights(balancer) == [100, 100, 1]
 
 
 @pytest.mark.parametrize("algorithm", ["source", "first"])
 def test_backend_that_ignores_weights(tmp_path, algorithm):
-    """HAProxy refuses weights for most static algorithms, and ignores them for others."""
+    """HAProxy refuses weights for most static algorithms, and ignores them for others; `iace doctor` has the remedy."""
     with HAProxyServer(tmp_path / "a", {"shop": SERVERS}) as server:
         config = server.config.read_text().replace("backend shop\n", f"backend shop\n  balance {algorithm}\n")
         server.config.write_text(config)
         server.reload()
         shop = controller(server)
-        isolate_and_restore(shop)
-        shop.complete(S1, DEADLINE_S)
-        assert weight(server) == 100
-        assert servers_on_partial_weight(shop) == set()
-        advice = HAProxyKind(sockets=(server.socket,), backend="shop").check_access(DEADLINE_S)
+        for name in ("s1", "light"):
+            isolate_and_restore(shop, name)
+        assert not tick(shop, frozenset({"s1", "light"}))
+        assert weights(server) == [100, 100, 1]
+        settings = HAProxyKind(sockets=(server.socket,), backend="shop")
+        advice = settings.check_access(DEADLINE_S)
         assert ("ignore changed weights" in advice) == (algorithm == "first")  # `source` may be dynamic
+        assert ("light would get all of their requests immediately" in advice) == (algorithm == "source")
+        assert "immediately" not in settings.model_copy(update={"readmit_share": 1.0}).check_access(DEADLINE_S)
 
 
 @pytest.mark.parametrize("manual", [10, 50, 200])
 def test_manual_weight_is_kept(balancer, shop, manual):
-    """Every controller keeps a weight that an operator set before the isolation or during probation."""
+    """A weight from before the isolation returns after the trial, and every controller keeps one set during it."""
     balancer.ask(f"set server shop/s1 weight {manual}")
     isolate_and_restore(shop)
+    assert weight(balancer) / weight(balancer, "s2") < 0.1 * manual / 100
+    tick(shop, NO_NODES)
     isolate_and_restore(shop, "s2")
     balancer.ask(f"set server shop/s2 weight {manual + 1}")
-    both = frozenset({"s1", "s2"})
-    for actuator, on_probation in itertools.product((shop, controller(balancer)), (both, NO_NODES)):
-        actuator.complete(on_probation, DEADLINE_S)
-        assert (weight(balancer), weight(balancer, "s2")) == (manual, manual + 1)
+    for actuator, on_probation in itertools.product((shop, controller(balancer)), (frozenset({"s2"}), NO_NODES)):
+        tick(actuator, on_probation)
+        assert weights(balancer) == [manual, manual + 1, 1]
 
 
 @pytest.mark.parametrize("ends_probation", [False, True])
@@ -128,19 +142,21 @@ def test_next_controller_completes_an_interrupted_return(balancer, tmp_path, end
         first = controller(balancer)
         first.isolate("s1", MARK, DEADLINE_S)
         if ends_probation:
-            first.restore("s1", MARK, DEADLINE_S)
+            Reductions(first).restore_on_probation("s1", 0.1, DEADLINE_S)
         with CutRelay(tmp_path / f"c{requests}", balancer.socket, left := [requests]) as relay:
             interrupted = HAProxy([relay.path], "shop", 0.1)
             with suppress(PlantUnavailableError):
                 if ends_probation:
                     interrupted.complete(NO_NODES, DEADLINE_S)
+                    Reductions(interrupted).keep(NO_NODES, DEADLINE_S)
                 else:
-                    interrupted.restore("s1", MARK, DEADLINE_S)
+                    Reductions(interrupted).restore_on_probation("s1", 0.1, DEADLINE_S)
         successor = controller(balancer)
-        successor.restore("s1", MARK, DEADLINE_S)
-        successor.complete(S1, DEADLINE_S)
-        assert weight(balancer) in ((10, 100) if ends_probation else (10,)), f"after {requests} answers"
-        successor.complete(NO_NODES, DEADLINE_S)
+        if any(member.returns_by_weight for member in successor.nodes(S1, DEADLINE_S)):
+            Reductions(successor).restore_on_probation("s1", 0.1, DEADLINE_S)
+        tick(successor, S1)
+        assert weight(balancer) in ((TRIAL, 100) if ends_probation else (TRIAL,)), f"after {requests} answers"
+        tick(successor, NO_NODES)
         assert weight(balancer) == 100, f"after {requests} answers"
         if left[0] >= 0:
             break
@@ -150,18 +166,40 @@ def test_next_controller_completes_an_interrupted_return(balancer, tmp_path, end
 @pytest.mark.parametrize("keep_state", [False, True])
 @pytest.mark.parametrize("survives", [False, True])
 def test_reload_during_probation(tmp_path, keep_state, survives):
-    """After a reload during probation, the same or the next controller still restores the full weight."""
-    with HAProxyServer(tmp_path / "a", {"shop": SERVERS}, keep_state=keep_state) as server:
+    """After a reload, the same or the next controller continues the trial, and then restores the default weights."""
+    servers = {name: line.split()[0] for name, line in SERVERS.items()}
+    with HAProxyServer(tmp_path / "a", {"shop": servers}, keep_state=keep_state) as server:
         shop = controller(server)
+        shop.keep_notes_in(tmp_path)
         isolate_and_restore(shop)
-        shop.complete(S1, DEADLINE_S)
         server.reload()
         if not survives:
             shop = controller(server)
-        shop.complete(S1, DEADLINE_S)
-        assert weight(server) == (10 if keep_state or survives else 100)
-        shop.complete(NO_NODES, DEADLINE_S)
-        assert weight(server) == 100
+            shop.keep_notes_in(tmp_path)
+        tick(shop, S1)
+        assert weights(server) == [1, 15, 15]
+        tick(shop, NO_NODES)
+        assert weights(server) == [1, 1, 1]
+        server.config.write_text(server.config.read_text().replace(":8002", ":8002 weight 15"))
+        server.reload()
+        tick(shop, NO_NODES)
+        assert weights(server) == [1, 15, 1], "a configured weight is not IACE's, although IACE had set the same"
+
+
+@pytest.mark.parametrize("is_reloaded", [False, True])
+def test_trial_of_an_earlier_release_is_continued_and_ended(tmp_path, is_reloaded):
+    """Its variable is read; if a reload has kept only its weight, the journal identifies it. Other weights stay."""
+    with HAProxyServer(tmp_path / "a", {"shop": SERVERS}, keep_state=True) as server:
+        for name, value in (("s1", 10), ("s2", 90)):
+            note = f"set var proc.iace_weight.shop.{name} str(10/{time.time() + 900:.0f})"
+            server.ask(f"experimental-mode on; {note}; set server shop/{name} weight {value}")
+        if is_reloaded:
+            server.reload()
+        shop = controller(server)
+        assert tick(shop, frozenset({"s1", "s2"})) == S1
+        assert "value=<>" in server.ask("get var proc.iace_weight.shop.s1")
+        tick(shop, NO_NODES)
+        assert weights(server) == [100, 90, 1]
 
 
 @pytest.fixture
@@ -175,18 +213,31 @@ def test_balancer_adjusts_weights_after_an_outage(balancer, second, monkeypatch)
     """A balancer that did not answer readmits the server and sets its weights later."""
     both = controller(balancer, second)
     both.isolate("s1", MARK, DEADLINE_S)
-    both.complete(NO_NODES, DEADLINE_S)
+    tick(both, NO_NODES)
     with second.paused(monkeypatch):
-        both.restore("s1", MARK, DEADLINE_S)
-        both.complete(S1, DEADLINE_S)
-        assert weight(balancer) == 10
+        Reductions(both).restore_on_probation("s1", 0.1, DEADLINE_S)
+        tick(both, S1)
+        assert weight(balancer) == TRIAL
     # After an outage, a balancer has little time to answer until it has done so.
-    until(lambda: both.keep(NO_NODES, DEADLINE_S) or both.complete(S1, DEADLINE_S) or weight(second) == 10)
-    assert weight(balancer) == 10
+    until(lambda: tick(both, S1) and weight(second) == TRIAL)
+    assert weight(balancer) == TRIAL
     with second.paused(monkeypatch):
-        both.complete(NO_NODES, DEADLINE_S)
+        tick(both, NO_NODES)
         assert weight(balancer) == 100
-    until(lambda: both.complete(NO_NODES, DEADLINE_S) or weight(second) == 100)
+    until(lambda: not tick(both, NO_NODES) and weight(second) == 100)
+
+
+def test_manual_weight_at_one_balancer_ends_the_trial_at_both(balancer, second):
+    """Neither the other balancer's trial nor its next step lowers the operator's weight."""
+    both = controller(balancer, second)
+    isolate_and_restore(both)
+    second.ask("set server shop/s1 weight 50")
+    reductions = Reductions(both)
+    for _ in range(2):
+        both.nodes(NO_NODES, DEADLINE_S)
+        reductions.keep(S1, DEADLINE_S)
+        reductions.put_on_probation("s1", 0.5, DEADLINE_S)
+        assert (weight(balancer), weight(second)) == (100, 50)
 
 
 def test_release_restores_the_full_weight(balancer, tmp_path, monkeypatch, capsys):
@@ -196,17 +247,18 @@ def test_release_restores_the_full_weight(balancer, tmp_path, monkeypatch, capsy
     shop = controller(balancer)
     isolate_and_restore(shop)
     assert main(["release"]) == 0
-    assert weight(balancer) == 10
+    assert weight(balancer) == TRIAL
+    assert "nothing to release" in capsys.readouterr().out
 
-    overdue_s = time.time() - 400 - RENEWED_FOR_S
+    overdue_s = time.time() - 400 - PROBATION_S
     with monkeypatch.context() as earlier:
         earlier.setattr(time, "time", lambda: overdue_s)
         isolate_and_restore(shop, "s2")
     assert main(["release", "--dry-run"]) == 0
-    assert weight(balancer, "s2") == 10
+    assert weight(balancer, "s2") < weight(balancer, "light")
     shop.isolate("light", Mark("run/isolate-2", 1, time.time() - 400), DEADLINE_S)
     assert main(["release"]) == 0
-    assert (weight(balancer), weight(balancer, "s2")) == (10, 100)
+    assert weights(balancer) == [TRIAL, 100, 1]
     output = capsys.readouterr().out
     assert "s2 would get its full share of requests again" in output
     assert "s2 gets its full share of requests again" in output
@@ -223,9 +275,9 @@ def test_running_controller_renews_the_probation(shop, monkeypatch):
     monkeypatch.setattr(time, "time", lambda: now_s)
     isolate_and_restore(shop)
     for _ in range(5):
-        shop.complete(S1, DEADLINE_S)
-        assert shop.partly_in(DEADLINE_S)["s1"] > now_s + RENEWED_FOR_S / 3
-        now_s += RENEWED_FOR_S / 3
+        tick(shop, S1)
+        assert Reductions(shop).marks(DEADLINE_S)["s1"].until_s > now_s + PROBATION_S / 3
+        now_s += PROBATION_S / 3
 
 
 def reducing(directory, *balancers):
@@ -285,13 +337,14 @@ def test_next_controller_cleans_up_an_interrupted_reduction(balancer, tmp_path):
 
 
 def test_reduction_during_the_probation_of_a_peer(balancer, shop):
-    """A peer on probation ends with its configured weight, also if a reduction has multiplied it meanwhile."""
+    """Both keep their shares, and end with their configured weights, also if the others were multiplied meanwhile."""
     isolate_and_restore(shop, "s2")
     Reductions(shop).reduce("s1", 0.01, MARK, DEADLINE_S)
-    shop.complete(frozenset({"s2"}), DEADLINE_S)
-    assert weights(balancer) == [1, 200, 2]
+    assert tick(shop, frozenset({"s1", "s2"})) == {"s2"}
+    reduced, on_trial, light = weights(balancer)
+    assert reduced < on_trial < 0.1 * light
     Reductions(shop).end("s1", DEADLINE_S)
-    shop.complete(NO_NODES, DEADLINE_S)
+    tick(shop, NO_NODES)
     assert weights(balancer) == [100, 100, 1]
 
 

@@ -51,7 +51,7 @@ def test_an_edit_changes_one_server_and_is_undone_byte_for_byte(lines):
     lower = Edit(weight=Weight(20, WeightNote(before.weight, 20, 0.1, MARK)))
     changed = edited(edited(text, lower), DRAIN)
     server = servers(changed)["a:1"]
-    assert (server.is_isolated, server.weight, Mark.read(server.mark)) == (True, 20, MARK)
+    assert (server.state.is_isolated, server.weight, Mark.read(server.mark)) == (True, 20, MARK)
     assert servers(changed)["b:1"] == servers(text)["b:1"]
     assert ("\n" in changed.replace("\r\n", "")) == ("\r\n" not in text)
     assert digest(edited(changed, Edit(sets_state=True, mark=Mark("later", 4)))) == digest(changed) != digest(text)
@@ -63,7 +63,7 @@ def test_an_edit_changes_one_server_and_is_undone_byte_for_byte(lines):
 def test_a_persons_down_stays(line):
     """Without a mark, or with a second `down`, the server is held."""
     text = f"http {{ upstream shop {{ server a:1 {line}\n}} }}"
-    assert servers(text)["a:1"].is_held
+    assert servers(text)["a:1"].state.is_held
     assert edited(text, RETURN) == edited(text, DRAIN) == text
 
 

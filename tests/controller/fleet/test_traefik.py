@@ -77,7 +77,7 @@ def test_drain_by_weight_of_an_earlier_release_is_ended(path):
     for renewal in (None, LATER):
         path.write_text(old)
         server = ServiceFile(path, "shop").servers["web1:8080"]
-        assert (server.is_isolated, server.listed_weight, server.absence) == (True, 0, Absence(MARK))
+        assert (server.state.is_isolated, server.listed_weight, server.absence) == (True, 0, Absence(MARK))
         if renewal:
             ServiceFile(path, "shop").change({"web1:8080": Absence(renewal)})
             assert "http://web1:8080/" not in urls(path)

@@ -11,9 +11,8 @@ from typing import TYPE_CHECKING
 from pydantic import Field
 
 from controller.fleet.balancers.backends import ALL, GovernedBackends, Texts, group_by_backend
-from controller.fleet.balancers.kind import Actuator, Backend, BalancerKind, Member
+from controller.fleet.balancers.kind import Actuator, Backend, BalancerKind, Member, readmit_share_setting
 from controller.system.doctor_findings import listed, remedy, require
-from controller.system.settings_section import number
 from metrics.errors import PlantError
 
 if TYPE_CHECKING:
@@ -29,6 +28,7 @@ class EnvoyKind(BalancerKind):
 
     kind = "envoy"
     has_counters = True
+    metric_prefix = "envoy_"
 
     admin: Texts = Field(
         default=("http://127.0.0.1:9901",),
@@ -47,13 +47,7 @@ class EnvoyKind(BalancerKind):
         strict=False,
         description="The file of endpoints, or the folder with these files, if Envoy knows it by another path.",
     )
-    readmit_share: float = number(
-        0.1,
-        "1",
-        "The part of its `load_balancing_weight` that a readmitted server gets at first.",
-        gt=0,
-        le=1,
-    )
+    readmit_share: float = readmit_share_setting()
     counters: bool = Field(
         default=True, description="Whether Envoy's own counters are evidence of errors, hangs and slowness."
     )
@@ -75,7 +69,7 @@ class EnvoyKind(BalancerKind):
     def make_actuator(self) -> Actuator:
         from controller.fleet.balancers.envoy.drain import Envoy
 
-        return Envoy(self.admin, self.governed, self.readmit_share, self.file)
+        return Envoy(self.admin, self.governed, self.file)
 
     def make_counters(self) -> EnvoyCounters:
         from controller.fleet.balancers.envoy.counters import EnvoyCounters

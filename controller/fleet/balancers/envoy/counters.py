@@ -32,7 +32,7 @@ from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.counting.long_requests import LongRequests, Waiting
 from controller.fleet.balancers.envoy.admin import Admin, Host, ServerKey
 from controller.fleet.balancers.envoy.distribution import Distributions
-from controller.fleet.balancers.haproxy.runtime_api import ask_each
+from controller.fleet.balancers.fan_out import ask_each
 from controller.fleet.balancers.kind import ServerCounters
 from controller.system.doctor_findings import listed
 from metrics.errors import PlantError, PlantUnavailableError

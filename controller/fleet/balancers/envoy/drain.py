@@ -14,11 +14,10 @@ import copy
 import ipaddress
 import json
 import logging
-import math
 import re
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -29,18 +28,18 @@ import yaml
 
 from controller.fleet.admission import grouped_obstacles
 from controller.fleet.balancers.backends import GovernedBackends
+from controller.fleet.balancers.driver import Driver, Order, Target, retry_conflicts
 from controller.fleet.balancers.envoy.admin import Admin, Cluster, Host, ServerKey
-from controller.fleet.balancers.haproxy.runtime_api import ask_each
+from controller.fleet.balancers.fan_out import ask_each
 from controller.fleet.balancers.kind import (
-    Actuator,
     BalancerRefusedError,
-    HeldByOthersError,
     Mark,
     Member,
     Weight,
     WeightNote,
     WeightTable,
 )
+from controller.fleet.balancers.plan import Goal, ServerState, Step
 from controller.fleet.watched_file import FileChangedError, WatchedFile, below, check_writable, end_of, write_problem
 from controller.system.doctor_findings import listed
 from controller.system.documents import DocumentError, load_json, load_yaml
@@ -48,7 +47,6 @@ from metrics.errors import PlantError, PlantUnavailableError
 from metrics.fleet.common_causes import Attribute
 from metrics.observation import BalancerNote, Obstacle, Prevented
 
-PROBATION_S = 900.0  # time limit of a reduced weight, which the controller renews
 WEIGHT_MAX = 10_000  # up to which weights are multiplied; Envoy only limits their sum
 _POLL_S = 0.02
 _BY_FILE = frozenset({"eds_status_draining", "failed_eds_health"})  # older releases report the latter for both
@@ -86,22 +84,26 @@ class _Server:
         return all(host.flags & _BY_FILE for host in self.hosts)
 
     @property
+    def state(self) -> ServerState:
+        """The state of its drain, by its file if there is one."""
+        is_out = self.entry.is_out if self.file else any(host.flags & _BY_FILE for host in self.hosts)
+        return ServerState(is_out, is_marked=self.entry.is_isolated if is_out else self.entry.mark is not None)
+
+    @property
     def is_loaded(self) -> bool:
         """Whether every Envoy has the status that is in the file."""
         return all(bool(host.flags & _BY_FILE) == self.entry.is_out for host in self.hosts)
 
 
-class Envoy(Actuator):
+class Envoy(Driver):
     """The servers of the governed clusters; `ConfigInvalidError` if an address cannot be one."""
 
     has_cheap_weights = True
 
-    def __init__(
-        self, urls: Sequence[str], governed: GovernedBackends, readmit_share: float, file: Path | None
-    ) -> None:
-        self._governed, self._readmit_share, self._configured_file = governed, readmit_share, file
+    def __init__(self, urls: Sequence[str], governed: GovernedBackends, file: Path | None) -> None:
+        self._governed = governed
+        self._configured_file = file
         self._admins = [Admin(url) for url in urls]
-        self._ours: frozenset[str] = frozenset()
         self._files: dict[Path, EndpointsFile] = {}
         self._hosts: Sequence[Mapping[ServerKey, Host]] = ()  # the latest, of each Envoy that has answered
         self._servers: Mapping[str, _Server] = {}
@@ -131,36 +133,28 @@ class Envoy(Actuator):
                 problems[name] = "" if is_changeable else server.problem
         return grouped_obstacles(Prevented.READMISSION, problems)
 
-    def isolate(self, node: str, mark: Mark, deadline_s: float) -> None:
-        """Set the server to DRAINING, unless Envoy would enter panic mode."""
-        request = f"to isolate {node!r}"
+    def find(self, order: Order) -> Target:
+        """Read the server at every Envoy, and in its file."""
+        server = self._server(order.node, order.request, order.deadline)
+        return Target(server.state, _HELD.text, partial(self._write_step, order, server))
 
-        def drained(server: _Server) -> Entry:
-            if server.entry.is_out and not (server.entry.is_isolated and node in self._ours):
-                raise HeldByOthersError(request, _HELD.text)
-            if not server.entry.is_out and (
-                problem := server.problem or self._panic_problem(server) or self._unloaded(server)
-            ):
-                raise BalancerRefusedError(request, problem)
-            self._ours |= {node}
-            return server.entry.drained(mark)
-
-        self._change(node, request, drained, deadline_s, undo=True)
-
-    def restore(self, node: str, mark: Mark, deadline_s: float) -> None:
-        """Return the server to its previous status, with a part of its weight."""
-        del mark
-        request = f"to restore {node!r}"
-
-        def restored(server: _Server) -> Entry:
-            if server.entry.is_isolated:
-                return server.entry.on_probation(self._readmit_share if server.cluster.follows_weights else 1.0)
-            if server.entry.is_out or (server.file is None and server.is_out):
-                raise HeldByOthersError(request, _HELD.text)
-            return server.entry.original() if server.entry.mark else server.entry
-
-        self._change(node, request, restored, deadline_s)
-        self._ours -= {node}
+    def _write_step(self, order: Order, server: _Server, step: Step) -> None:
+        """Set the server to DRAINING, unless Envoy would enter panic mode, or return it to its previous status."""
+        if step is Step.DRAIN and (problem := server.problem or self._panic_problem(server) or self._unloaded(server)):
+            raise BalancerRefusedError(order.request, problem)
+        entry = server.entry.drained(order.mark) if order.goal is Goal.DRAINED else server.entry.original()
+        if step is not Step.NOTHING:
+            _write(server, {server.key[1]: entry}, order.request)
+        try:
+            self._wait_until_loaded(order.node, order.request, order.deadline)
+        except PlantUnavailableError:
+            # A drain that no Envoy has loaded would look as if it were in effect, and take effect at a later reload.
+            latest = self._servers.get(order.node, server)
+            is_ignored = not any(host.flags & _BY_FILE for host in latest.hosts)
+            if step is Step.DRAIN and is_ignored and latest.state.is_isolated:
+                with suppress(FileChangedError):
+                    _write(latest, {server.key[1]: server.entry}, order.request)
+            raise
 
     def keep(self, ours: frozenset[str], deadline_s: float) -> None:
         """End isolations that cause panic mode since other servers have failed."""
@@ -171,7 +165,7 @@ class Envoy(Actuator):
             for name, server in isolated.items():
                 if self._panics(server) and not self._panics(server, returning=keys):
                     _log.warning("%s is readmitted: other servers have failed, so Envoy may enter panic mode", name)
-                    self._change(name, f"to restore {name!r}", lambda own: own.entry.original(), deadline_s)
+                    self.restore(name, Mark("", 0), deadline_s)
                     return  # one may be enough
 
     def marks(self, deadline_s: float) -> Mapping[str, Mark]:
@@ -180,24 +174,14 @@ class Envoy(Actuator):
         return {name: server.entry.mark for name, server in servers.items() if server.entry.mark}
 
     def complete(self, on_probation: frozenset[str], deadline_s: float, *, renew: bool = True) -> None:
-        """Give servers their whole weight again, and remove the marks of those that operators have taken over."""
-
-        def completed(server: _Server) -> Entry:
-            entry, until_s = server.entry, server.entry.probation_until_s
-            if until_s is not None and self._governed.node(*server.key) in on_probation:
-                is_due = renew and until_s < time.time() + PROBATION_S / 2
-                return entry.on_probation(self._readmit_share) if is_due else entry
-            return entry if entry.is_isolated else entry.original()
-
-        with suppress(PlantError):  # repeated at the next call
+        """Remove the notes of servers that operators have taken over."""
+        del on_probation
+        with suppress(PlantError, FileChangedError):  # repeated at the next call
             servers = self._servers if renew and self._servers else self._read(time.monotonic() + deadline_s)
-            for name in [name for name, server in servers.items() if completed(server) != server.entry]:
-                self._change(name, f"to end the probation of {name!r}", completed, deadline_s)
-
-    def partly_in(self, deadline_s: float) -> Mapping[str, float]:
-        """The servers with a part of their weight, each with its time limit."""
-        servers = self._read(time.monotonic() + deadline_s)
-        return {name: until_s for name, own in servers.items() if (until_s := own.entry.probation_until_s) is not None}
+            for name in [name for name, server in servers.items() if server.entry.has_stale_notes]:
+                server = self._server(name, "to remove notes", time.monotonic() + deadline_s)
+                if server.entry.has_stale_notes:
+                    _write(server, {server.key[1]: server.entry.original()}, "to remove notes")
 
     def weights(self, nodes: Collection[str], deadline_s: float) -> Sequence[WeightTable]:
         """The weights of each cluster, as they are in its file."""
@@ -211,19 +195,32 @@ class Envoy(Actuator):
                 name: replace(own.entry.weight, serves=own.hosts[0].is_available and own.hosts[0].priority == first)
                 for name, own in members.items()
             }
-            tables.append(WeightTable(weights, WEIGHT_MAX, partial(self._set_weights, weights)))
+            held = {name for name, server in members.items() if server.state.is_held}
+            tables.append(WeightTable(weights, WEIGHT_MAX, partial(self._set_weights, weights), held=held))
         return tables
 
-    def _set_weights(self, before: Mapping[str, Weight], weights: Mapping[str, Weight], ends_s: float) -> None:
-        def weighted(name: str, server: _Server) -> Entry:
-            if server.entry.weight.value != before[name].value:
-                raise PlantUnavailableError(f"the weight of {name} has just been changed in {server.cluster.path}")
-            if weights[name].note and (problem := server.problem or self._unloaded(server)):
-                raise BalancerRefusedError(f"to set the weight of {name!r}", problem)
-            return server.entry.with_weight(weights[name])
+    def _set_weights(self, before: Mapping[str, Weight], weights: Mapping[str, Weight], deadline: float) -> None:
+        """Set weights with one change of their file, which also ends the drain of a server that returns."""
+        first = next(iter(weights))
+        request = f"to set the weight of {first!r}"
 
-        for name in weights:
-            self._change(name, f"to set the weight of {name!r}", partial(weighted, name), ends_s - time.monotonic())
+        def attempt() -> None:
+            server = self._server(first, request, deadline)
+            entries = {}
+            for name, weight in weights.items():
+                peer = self._servers.get(name)
+                if peer is None or peer.entry.weight.value != before[name].value:
+                    raise PlantUnavailableError(f"the weight of {name} has just been changed in {server.cluster.path}")
+                returns = weight.serves and not before[name].serves and peer.state.is_isolated
+                entries[peer.key[1]] = (peer.entry.original() if returns else peer.entry).with_weight(weight)
+            if any(weight.note for weight in weights.values()) and (
+                problem := server.problem or self._unloaded(server)
+            ):
+                raise BalancerRefusedError(request, problem)
+            _write(server, entries, request)
+
+        retry_conflicts(attempt, request, deadline)
+        self._wait_until_loaded(first, request, deadline)
 
     def close(self) -> None:
         """Close the connections."""
@@ -234,7 +231,8 @@ class Envoy(Actuator):
         host, entry, (cluster, address) = server.hosts[0], server.entry, server.key
         is_out = entry.is_out or any(own.flags & _BY_FILE for own in server.hosts)
         is_backup = host.priority > first_priority and not entry.is_isolated
-        is_held = (entry.is_out if server.file else is_out) and not (entry.is_isolated and name in self._ours)
+        is_held = server.state.is_held_by_others(is_ours=name in self._ours)
+        has_weight = not server.problem and server.cluster.follows_weights
         is_unloaded = is_held and not any(own.flags & _BY_FILE for own in server.hosts)
         notes = {_BACKUP: is_backup, _UNLOADED: is_unloaded, _HELD: is_held and not entry.is_isolated}
         notes[_EJECTED] = "failed_outlier_check" in host.flags and not is_out
@@ -246,7 +244,6 @@ class Envoy(Actuator):
             serving=any(own.is_available for own in server.hosts),
             held=is_held,
             drained=server.is_out,
-            partly=entry.probation_until_s is not None,
             waiting=is_backup,
             note=next((note for note, applies in notes.items() if applies), None),
             service=self._governed.service(cluster),
@@ -254,7 +251,8 @@ class Envoy(Actuator):
             still_runs="active_hc_timeout" in host.flags,
             is_ejected=notes[_EJECTED],
             drain_problem=server.problem or ("" if is_out else panic_problem),
-            has_weight=not server.problem and server.cluster.follows_weights,
+            has_weight=has_weight,
+            returns_by_weight=has_weight and entry.is_isolated and host.priority == first_priority,
             attributes=self._locality(server),
             open_requests=sum(own.active for own in server.hosts) if server.is_out else 0,
         )
@@ -298,26 +296,9 @@ class Envoy(Actuator):
                 return True
         return False
 
-    def _change(
-        self, node: str, request: str, changed: Callable[[_Server], Entry], deadline_s: float, *, undo: bool = False
-    ) -> None:
-        """Change the entry of a server in its file, and wait until Envoy has loaded it.
-
-        With `undo`, a change that no Envoy has loaded in time is taken back. It would otherwise look as if it were in
-        effect, and would take effect at some later reload.
-        """
-        ends_s = time.monotonic() + deadline_s
-        while not _write(before := self._server(node, request, ends_s), changed(before), request):
-            _pause(node, before, ends_s)  # others have changed the file at the same time
-        latest = before
-        try:
-            while not (latest := self._server(node, request, ends_s)).is_loaded:
-                _pause(node, latest, ends_s)
-        except PlantUnavailableError:
-            is_ignored = not any(host.flags & _BY_FILE for host in latest.hosts)
-            if undo and is_ignored and latest.entry.is_isolated and not before.entry.is_out:
-                _write(latest, before.entry, request)
-            raise
+    def _wait_until_loaded(self, node: str, request: str, deadline: float) -> None:
+        while not (server := self._server(node, request, deadline)).is_loaded:
+            _pause(node, server, deadline)
 
     def _server(self, node: str, request: str, ends_s: float) -> _Server:
         server = self._read(ends_s).get(node)
@@ -405,18 +386,17 @@ def _is_watched(cluster: Cluster) -> bool:
     return not watched or Path(watched).resolve() == Path(cluster.path).parent.resolve()
 
 
-def _write(server: _Server, entry: Entry, request: str) -> bool:
-    """Write the entry of a server; returns False if others have changed the file at the same time."""
+def _write(server: _Server, entries: Mapping[str, Entry], request: str) -> None:
+    """Write entries, by their addresses, into the file of a server; `FileChangedError` if others have changed it."""
     try:
-        if entry != server.entry and server.file is not None:
-            server.file.change(server.cluster.assignment, server.key[1], entry)
+        if server.file is not None:
+            server.file.change(server.cluster.assignment, entries)
     except FileChangedError:
         if server.problem:  # such as an unfinished edit
             raise BalancerRefusedError(request, server.problem) from None
-        return False
+        raise
     except (OSError, ValueError) as error:
         raise BalancerRefusedError(request, str(error)) from error
-    return True
 
 
 _OUT = {"2": "UNHEALTHY", "3": "DRAINING", "4": "TIMEOUT"}  # the statuses that take a server out, by their numbers
@@ -473,21 +453,32 @@ class Entry:
         return self.mark is not None and self._status == "DRAINING"
 
     @property
-    def probation_until_s(self) -> float | None:
-        """The time limit of its reduced weight, time of day in s; None with its whole weight."""
-        mark = Mark.read(str(self._notes.get("probation")))
-        return None if mark is None else mark.until_s
+    def has_stale_notes(self) -> bool:
+        """Whether it has the notes of a drain or a trial that an operator has ended."""
+        return bool(self._notes) and not self.is_isolated and self._former_trial is None
 
     @property
     def has_weight_note(self) -> bool:
-        """Whether IACE has set its weight for a reduction, its own or that of a peer."""
-        return bool(_get(self.fields, "metadata", "filter_metadata", _WEIGHT_NOTE))
+        """Whether IACE has set its weight, for its own sake or that of a peer."""
+        return bool(_get(self.fields, "metadata", "filter_metadata", _WEIGHT_NOTE) or self._former_trial)
 
     @property
     def weight(self) -> Weight:
-        """Its weight; on probation, its weight afterwards."""
+        """Its weight with the note."""
+        if trial := self._former_trial:
+            return Weight(trial.weight, trial, is_stored=False)
         note = WeightNote.read(str(_get(self.fields, "metadata", "filter_metadata", _WEIGHT_NOTE, "note")))
-        return Weight(int(_get(self.original().fields, _WEIGHT) or 1), note)
+        return Weight(int(_get(self.fields, _WEIGHT) or 1), note)
+
+    @property
+    def _former_trial(self) -> WeightNote | None:
+        """The note for a trial in the format of earlier releases: `probation`, `weight` and `part` beside the mark."""
+        notes = self._notes
+        mark = Mark.read(str(notes.get("probation")))
+        match notes.get("weight"), notes.get("part"):
+            case int(weight), int(part) if mark and 0 < part < weight and part == _get(self.fields, _WEIGHT):
+                return WeightNote(weight, part, part / weight, mark)
+        return None
 
     @property
     def _status(self) -> str:
@@ -508,7 +499,7 @@ class Entry:
         )
 
     def with_weight(self, weight: Weight) -> Entry:
-        """The same server with another weight and its note; a probation's weight ends."""
+        """The entry with another weight and its note."""
         entry = self if self.is_isolated else self.original()
         notes, key = _get(entry.fields, "metadata", "filter_metadata", _WEIGHT_NOTE), _key(entry.fields, _WEIGHT)
         was_unset = notes.get("unset", False) if notes else key not in entry.fields
@@ -516,14 +507,6 @@ class Entry:
             return entry.marked(_WEIGHT, weight.value, {"note": weight.note.text, "unset": was_unset}, _WEIGHT_NOTE)
         fields = {**_without_notes(entry.fields, _WEIGHT_NOTE), key: weight.value}
         return Entry({name: value for name, value in fields.items() if (name, value) != (key, 1) or not was_unset})
-
-    def on_probation(self, share: float) -> Entry:
-        """The same server in service, with a part of its weight if that can be divided."""
-        original = self.original()
-        weight = int(_get(original.fields, _WEIGHT) or 1)
-        part = math.ceil(weight * share)
-        notes = {"probation": Mark("probation", 0, time.time() + PROBATION_S).text, "weight": weight, "part": part}
-        return original if part == weight or self.has_weight_note else original.marked(_WEIGHT, part, notes)
 
     def original(self) -> Entry:
         """The same server without IACE's changes; values that others have set since then stay."""
@@ -573,27 +556,37 @@ class EndpointsFile(WatchedFile):
         """The servers with this `cluster_name`, by their "host:port"."""
         return self._entries.get(assignment, {})
 
-    def change(self, assignment: str, address: str, entry: Entry) -> None:
-        """Replace the entry of a server; raises `FileChangedError`, or `OSError` or `ValueError` if it cannot."""
-        positions = self._keys.get((assignment, address), [])
-        if len(positions) != 1:
-            raise ValueError(f"{self._path}: expected {address} once, found it {len(positions)} times")
-        expected, (keys,) = copy.deepcopy(self._document), positions
-        parent = expected
-        for key in keys[:-1]:
-            parent = parent[key]
-        parent[keys[-1]] = entry.fields
+    def change(self, assignment: str, entries: Mapping[str, Entry]) -> None:
+        """Replace entries by their addresses; raises `FileChangedError`, or `OSError` or `ValueError` if it cannot."""
+        present = self.entries(assignment)
+        entries = {address: entry for address, entry in entries.items() if entry != present.get(address)}
+        if not entries:
+            return
+        expected = copy.deepcopy(self._document)
+        for address, entry in entries.items():
+            positions = self._keys.get((assignment, address), [])
+            if len(positions) != 1:
+                raise ValueError(f"{self._path}: expected {address} once, found it {len(positions)} times")
+            parent = expected
+            for key in positions[0][:-1]:
+                parent = parent[key]
+            parent[positions[0][-1]] = entry.fields
         # YAML reads JSON as well, but allows no tabs before values.
         text = self._text
         with suppress(yaml.YAMLError, ValueError):
-            node = below(yaml.compose(text if self._is_yaml else text.replace("\t", " "), _LOADER), *keys)
-            edits = _edits(text, node, self._entries[assignment][address].fields, entry.fields) if node else ()
+            root = yaml.compose(text if self._is_yaml else text.replace("\t", " "), _LOADER)
+            edits: list[tuple[int, int, str]] = []
+            for address, entry in entries.items():
+                if node := below(root, *self._keys[assignment, address][0]):
+                    edits += _edits(text, node, present[address].fields, entry.fields)
             for begin, end, replacement in sorted(edits, reverse=True):
                 text = text[:begin] + replacement + text[end:]
             if self._parse(text) == expected:
                 self._replace(text)
                 return
-        raise ValueError(f"{self._path}: {address} cannot be changed alone: write the servers without references")
+        raise ValueError(
+            f"{self._path}: {listed(entries)} cannot be changed alone: write the servers without references"
+        )
 
     def _parse(self, text: str) -> Any:  # noqa: ANN401 - any document
         """The document, in which references are replaced by copies of their values."""

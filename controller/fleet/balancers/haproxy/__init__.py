@@ -10,9 +10,15 @@ from pydantic import Field
 
 from controller.fleet.balancers.backends import ALL, EVERY_BACKEND, GovernedBackends, Texts, group_by_backend
 from controller.fleet.balancers.haproxy.config_file import reload_problem
-from controller.fleet.balancers.kind import Actuator, Backend, BalancerKind, Member, ServerCounters
+from controller.fleet.balancers.kind import (
+    Actuator,
+    Backend,
+    BalancerKind,
+    Member,
+    ServerCounters,
+    readmit_share_setting,
+)
 from controller.system.doctor_findings import listed, remedy, require
-from controller.system.settings_section import number
 from metrics.errors import PlantError
 
 if TYPE_CHECKING:
@@ -27,6 +33,7 @@ class HAProxyKind(BalancerKind):
 
     kind = "haproxy"
     has_counters = True
+    metric_prefix = "haproxy_"
 
     sockets: tuple[str, ...] = Field(
         default=(),
@@ -40,14 +47,7 @@ class HAProxyKind(BalancerKind):
         description='All backends that are governed, each as a separate service: `"all"`, or a list of names and '
         'patterns such as `["shop-*", "api", "!shop-test"]`, where `!` excludes some.',
     )
-    readmit_share: float = number(
-        0.1,
-        "1",
-        "The part of its weight that a readmitted server gets at first. It needs weights, such "
-        "as `default-server weight 100`; with 1 it gets all of it immediately.",
-        gt=0,
-        le=1,
-    )
+    readmit_share: float = readmit_share_setting()
 
     counters: bool = Field(
         default=True,
@@ -102,6 +102,7 @@ class HAProxyKind(BalancerKind):
         from controller.fleet.balancers.haproxy.servers import ignoring_weights
 
         servers: list[Server] = []
+        too_light: list[Server] = []
         unweighted: set[str] = set()
         notes: dict[str, None] = {}
         to_do = (
@@ -113,6 +114,7 @@ class HAProxyKind(BalancerKind):
                 balancer, socket = HAProxy([address], self.governed, self.readmit_share), StatsSocket(address)
                 require(balancer.nodes(frozenset(), deadline_s), f"{address}: no server in {self.governed}", to_do)
                 servers += balancer.servers
+                too_light += balancer.too_light() if self.readmit_share < 1 else []
                 notes |= dict.fromkeys(balancer.notes())
                 ends_s = time.monotonic() + deadline_s
                 unweighted.update(ignoring_weights(socket, ends_s))
@@ -120,7 +122,7 @@ class HAProxyKind(BalancerKind):
                 require(not missing, missing, to_do)
         backends = listed(sorted({server.backend for server in servers}))
         access = f"{', '.join(self.sockets)}: level admin; backends: {backends}"
-        return "\n".join([access, *_advice(servers, unweighted, self.readmit_share), *notes])
+        return "\n".join([access, *_advice(servers, too_light, unweighted), *notes])
 
     def check_reload(self, deadline_s: float) -> str:
         from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
@@ -161,20 +163,13 @@ class HAProxyKind(BalancerKind):
         return group_by_backend(members, lambda name: cls(sockets=tuple(targets), backend=name))
 
 
-def _advice(servers: Sequence[Server], unweighted: Collection[str], readmit_share: float) -> Iterator[str]:
+def _advice(servers: Sequence[Server], too_light: Sequence[Server], unweighted: Collection[str]) -> Iterator[str]:
     """Possible improvements for some servers, with the remedy; `unweighted` backends ignore weights."""
-    from controller.fleet.balancers.haproxy.probations import part_of
-
-    undivided = dict.fromkeys(
-        server.name
-        for server in servers
-        if server.backend not in unweighted and part_of(server.configured, readmit_share) == server.configured
-    )
-    if undivided and readmit_share < 1:
+    if undivided := dict.fromkeys(server.name for server in too_light if server.backend not in unweighted):
         yield (
-            f"{listed(undivided)} would get all of their requests immediately after a readmission, because a weight of "
-            "1 cannot be lowered. To let them start with fewer, set `default-server weight 100` in their backend. "
-            "IACE can take requests away from a bad server either way"
+            f"{listed(undivided)} would get all of their requests immediately after a readmission, because a small "
+            "weight cannot be lowered with a hash or an agent-check. To let them start with fewer, set "
+            "`default-server weight 100` in their backend"
         )
     if ignoring := sorted({server.backend for server in servers}.intersection(unweighted)):
         yield (

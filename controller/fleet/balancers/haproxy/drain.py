@@ -27,16 +27,18 @@ from dataclasses import replace
 from pathlib import Path
 
 from controller.fleet.balancers.backends import EVERY_BACKEND, GovernedBackends
+from controller.fleet.balancers.driver import Order
+from controller.fleet.balancers.fan_out import ask_each
 from controller.fleet.balancers.haproxy import servers as answers
 from controller.fleet.balancers.haproxy.ejections import Ejections
-from controller.fleet.balancers.haproxy.probations import Probations
 from controller.fleet.balancers.haproxy.routing import BY_RULES, Routing
-from controller.fleet.balancers.haproxy.runtime_api import StatsSocket, ask_each
+from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.haproxy.servers import CheckStatus, Server, ServerStatistics
 from controller.fleet.balancers.haproxy.standbys import IdleBackends, Standbys
 from controller.fleet.balancers.haproxy.variables import SavedNotes, ServerVariables
 from controller.fleet.balancers.haproxy.weights import WEIGHT_MAX, ServerWeights
-from controller.fleet.balancers.kind import Actuator, BalancerRefusedError, HeldByOthersError, Mark, Member, WeightTable
+from controller.fleet.balancers.kind import Actuator, BalancerRefusedError, Mark, Member, WeightTable
+from controller.fleet.balancers.plan import Goal, Step, plan
 from controller.system.doctor_findings import listed
 from metrics.errors import ConfigInvalidError, PlantError, PlantUnavailableError
 from metrics.observation import BalancerNote, Obstacle, Prevented
@@ -62,13 +64,13 @@ _log = logging.getLogger(f"iace.{__name__}")
 
 
 class Balancer:
-    """One HAProxy and its governed servers, which return with `readmit_share` of their weight."""
+    """One HAProxy and its governed servers; `readmit_share` as for `HAProxy`."""
 
     def __init__(self, address: str, backends: GovernedBackends, readmit_share: float) -> None:
         self.socket = StatsSocket(address)
         self.saved = SavedNotes()
-        self.probations = Probations(self.socket, backends, readmit_share)
-        self.weights = ServerWeights(self.socket, backends, self.probations, self.saved)
+        self.weights = ServerWeights(self.socket, backends, self.saved)
+        self._former_share: float | None = readmit_share  # None once the trials of an earlier release were looked for
         self.servers: Mapping[str, Server] = {}  # as it had them when it last answered
         self.is_away = False  # it did not answer when it was last asked
         # The latest change of each server that it has missed: the mark of an isolation, or None for a return.
@@ -81,7 +83,7 @@ class Balancer:
         self._unsaved: dict[str, str] = {}  # what identifies each of our drains, until it has ended
         self._backends = backends
         self._marks = ServerVariables(self.socket, "iace", backends)
-        self._keeps_marks = False
+        self._keeps_marks: bool | None = None  # None until one was written
         self._statistics: Mapping[str, ServerStatistics] = {}  # by names such as "shop/web1"
         self._statistics_until_s = 0.0  # monotonic time
         self._serving: Mapping[str, bool] = {}  # whether each server got requests at that reading
@@ -128,18 +130,18 @@ class Balancer:
         """Its servers, as of the latest read."""
         paths = {name: self._backends.path(name) for name in self.servers}
         backups = set(filter(self._is_backup, self.servers))
-        active = [own for name, own in self.servers.items() if name not in backups and not own.is_held]
+        active = [server for name, server in self.servers.items() if name not in backups and not server.state.is_held]
         served, sizes = {own.backend for own in active if own.serving}, Counter(own.backend for own in active)
         backups = {name for name in backups if self.servers[name].backend in served}
         with_backup = {self.servers[name].backend for name in backups if self.servers[name].serving}
         waiting = (backups | answers.unused_entries(self.servers) | self.down_by_design.keys()) - ours
         members = {}
         for name, server in {**self.servers, **self._flapping}.items():
-            is_ours = server.drained and name in ours and not server.drained_by_others
-            is_held = not server.admitted and not is_ours
+            is_held = server.state.is_held_by_others(is_ours=name in ours)
+            is_ours = server.drained and not is_held
             if is_held and name not in self._old_drains:
                 self._once_ours.discard(name)
-            is_too_light = server.backend in self.routing.hashed and server.configured < HASHED_WEIGHT_MIN
+            has_weight = server.backend not in self._unweighted and not self.is_too_light(server)
             by_rules = BY_RULES if paths[name] in self.routing.by_rules else ""
             members[name] = Member(
                 name,
@@ -150,7 +152,6 @@ class Balancer:
                 held=is_held,
                 drained=server.drained,
                 unchanged_s=server.unchanged_s,
-                partly=name in self.probations.lowered and server.weight < server.configured,
                 waiting=name in waiting,
                 note=_BACKUP if name in backups else self._still_served(server) if is_ours else self.note(name),
                 service=self._backends.service(server.backend),
@@ -160,8 +161,8 @@ class Balancer:
                 drain_moves_clients=server.backend in self.routing.remapping,
                 drain_problem=self._drain_problems.get(paths[name], by_rules),
                 has_backup=server.serving and server.backend in with_backup and sizes[server.backend] == 1,
-                # An agent may set the weight.
-                has_weight=server.backend not in self._unweighted and not server.agent and not is_too_light,
+                has_weight=has_weight and not server.agent,  # an agent may set the weight
+                returns_by_weight=is_ours and has_weight and name not in backups and self._keeps_marks is not False,
                 open_requests=self._open_requests(name) if is_ours else 0,
             )
         return members
@@ -176,11 +177,30 @@ class Balancer:
         for name in weights:
             if self._is_backup(name):
                 weights[name] = replace(weights[name], serves=False)
-        tables = {backend: {own.name: weights[own.name] for own in servers} for backend, servers in backends.items()}
         return [
-            WeightTable(table, WEIGHT_MAX, self.weights.write, may_multiply=backend not in self.routing.hashed)
-            for backend, table in tables.items()
+            WeightTable(
+                {server.name: weights[server.name] for server in servers},
+                WEIGHT_MAX,
+                self.weights.write,
+                may_multiply=any(map(self._may_multiply, servers)),
+                held={server.name for server in servers if server.commanded_state.is_held},
+            )
+            for servers in backends.values()
         ]
+
+    def is_too_light(self, server: Server) -> bool:
+        """Whether a lower weight for a server would need multiplied weights, which its backend does not allow."""
+        return server.configured < HASHED_WEIGHT_MIN and not self._may_multiply(server)
+
+    def _may_multiply(self, server: Server) -> bool:
+        return server.backend not in self.routing.hashed and not server.agent
+
+    def step(self, order: Order, *, is_ours: bool = False) -> Step:
+        """The planned step for an order at this HAProxy; `HeldByOthersError` if there is none."""
+        server = self.servers[order.node]
+        note = self.note(order.node)
+        state = server.state if order.goal is Goal.DRAINED else server.commanded_state
+        return order.step(state, f"it is {note.text}. {note.to_do}" if note else "", is_ours=is_ours)
 
     def _is_backup(self, node: str) -> bool:
         statistics = self._statistics.get(self._backends.path(node))
@@ -256,12 +276,11 @@ class Balancer:
                 self.missed.setdefault(node, isolated[node])
         for node, mark in sorted(self.missed.items()):
             server = self.servers.get(node)
-            if server is not None and not server.is_held and not self._is_unmarked_manual_drain(server, ends_s):
+            if server is not None and not server.state.is_held and not self._is_unmarked_manual_drain(server, ends_s):
+                step = plan(server.state, Goal.IN_SERVICE if mark is None else Goal.DRAINED, is_ours=True)
                 if mark is not None:
                     self.write_mark(node, mark, ends_s)
-                elif server.drained:
-                    self.probations.begin(server, ends_s)
-                is_due = server.drained if mark is None else server.admitted
+                is_due = step in (Step.DRAIN, Step.RESTORE)
                 if is_due and self.set_state(node, "ready" if mark is None else "drain", ends_s):
                     continue  # refused, and repeated next time
                 if mark is None:
@@ -275,12 +294,12 @@ class Balancer:
         return server.changed_s > time.monotonic() - self.socket.uptime_s(ends_s) - _SAME_S
 
     def unfinished(self) -> AbstractSet[str]:
-        """The servers that `complete` may have to change."""
+        """The servers that `complete` has to read again: those with an old drain or a changed weight."""
         changed = {name for name, server in self.servers.items() if server.weight != server.configured}
-        return changed | self.probations.lowered | (self._old_drains & self._once_ours)
+        return changed | (self._old_drains & self._once_ours)
 
-    def complete(self, on_probation: Collection[str], ours: frozenset[str], ends_s: float, *, renew: bool) -> None:
-        """Give servers their full weight, and end the drains that IACE had ended before, except those of `ours`."""
+    def complete(self, on_probation: Collection[str], ours: frozenset[str], ends_s: float) -> None:
+        """End the drains that IACE had ended before, except those of `ours`, and find trials of an earlier release."""
         for server in sorted(self._old_drains & self._once_ours - ours):
             if not self.set_state(server, "ready", ends_s):
                 _log.warning(
@@ -288,7 +307,11 @@ class Balancer:
                     "before each reload, as docs/balancers/haproxy.md shows",
                     self._backends.path(server),
                 )
-        self.probations.end(self.servers, on_probation, ends_s, renew=renew)
+        if self._former_share is not None:
+            returned = self.servers.keys() & on_probation
+            for name in returned - self._marks.read(returned, ends_s).keys():  # so HAProxy was reloaded since
+                self.weights.recover_former_trial(self.servers[name], self._former_share, ends_s)
+            self._former_share = None
 
     def _read_servers(self, request: str, ends_s: float, nodes: AbstractSet[str] | None) -> None:
         """Read all governed servers, or only the backend of these if they have a common one."""
@@ -384,7 +407,7 @@ class HAProxy(Actuator):
     """The servers of some backends, at one HAProxy or at several that share the work.
 
     `sockets` need `level admin`, see `StatsSocket` for their forms. `backends` may be the name of a single one.
-    `readmit_share` is the part of its weight with which a server returns. Raises `ConfigInvalidError` for an invalid
+    `readmit_share` serves to recognise the trials of earlier releases. Raises `ConfigInvalidError` for an invalid
     address or backend.
     """
 
@@ -404,6 +427,15 @@ class HAProxy(Actuator):
     def servers(self) -> Sequence[Server]:
         """The servers at each of the balancers, as of the latest read."""
         return [server for balancer in self._balancers for server in balancer.servers.values()]
+
+    def too_light(self) -> list[Server]:
+        """The servers whose weight is too small for a trial, as of the latest `nodes`."""
+        return [
+            server
+            for balancer in self._balancers
+            for server in balancer.servers.values()
+            if balancer.is_too_light(server)
+        ]
 
     def notes(self) -> Iterator[str]:
         """What operators should know of how IACE treats some servers, as of the latest `nodes`."""
@@ -431,7 +463,7 @@ class HAProxy(Actuator):
             members[name] = _merged([table[name] for table in (members, *other_lists) if name in table])
         for balancer in self._balancers:
             for name in members.keys() & balancer.servers.keys() if balancer.is_away else ():
-                if balancer.servers[name].is_held:
+                if balancer.servers[name].state.is_held:
                     note = members[name].note or balancer.note(name)
                     members[name] = replace(members[name], held=True, note=note)
         if self._backends.patterns and not members:
@@ -453,53 +485,47 @@ class HAProxy(Actuator):
 
         Its health checks and open sessions continue, and clients with a cookie for it still reach it.
         """
-        request, ends_s = f"to isolate {node!r}", time.monotonic() + deadline_s
-        servers = self._find(node, request, ends_s)
+        order = Order(node, Goal.DRAINED, mark, time.monotonic() + deadline_s)
+        answering = self._find(order)
         everywhere = {balancer: balancer.servers[node] for balancer in self._balancers if node in balancer.servers}
         if len(addresses := {server.address for server in everywhere.values()} - {None}) > 1:
             raise BalancerRefusedError(
-                request,
+                order.request,
                 f"its balancers use this name for different machines: {', '.join(sorted(map(str, addresses)))}; use "
                 "one name for each machine",
             )
-        for balancer, server in everywhere.items():
-            if server.is_held or (server.drained and not balancer.is_away and node not in self._ours):
-                raise _held(balancer, node, request)
-        admitted = [balancer for balancer, server in servers.items() if server.admitted]
+        # A drain that was last seen at a balancer that is away may be one whose end it has missed.
+        steps = {
+            balancer: balancer.step(order, is_ours=node in self._ours or balancer.is_away) for balancer in everywhere
+        }
+        admitted = [balancer for balancer in answering if steps[balancer] is Step.DRAIN]
         for balancer in admitted:
-            if problem := balancer.socket.missing_level(ends_s) or balancer.drain_problem(node, ends_s):
-                raise BalancerRefusedError(request, problem)
+            if problem := balancer.socket.missing_level(order.deadline) or balancer.drain_problem(node, order.deadline):
+                raise BalancerRefusedError(order.request, problem)
         self._ours |= {node}  # before the command, so that our drain is recognised even if the answer is lost
         self._isolated[node] = mark
         for balancer in self._balancers:
             balancer.missed[node] = mark
-        for balancer in servers:  # also before: without a mark the drain would never end if no controller returned
-            balancer.write_mark(node, mark, ends_s)
-        self._set(node, "drain", admitted, request, ends_s)
-        for balancer in servers:
+        for balancer in answering:  # also before: without a mark the drain would never end if no controller returned
+            balancer.write_mark(node, mark, order.deadline)
+        self._set(order, "drain", admitted)
+        for balancer in answering:
             del balancer.missed[node]
 
     def restore(self, node: str, mark: Mark, deadline_s: float) -> None:
-        """End the drain at every balancer that has one, and give the server a part of its weight."""
-        del mark
-        request, ends_s = f"to restore {node!r}", time.monotonic() + deadline_s
-        servers = self._find(node, request, ends_s)
-        for balancer, server in servers.items():
-            # `state ready` would end maintenance as well.
-            if server.drained_by_others or server.manual & ~(answers.DRAIN | answers.INHERITED):
-                raise _held(balancer, node, request)
-        drained = [balancer for balancer, server in servers.items() if server.manual & answers.DRAIN]
+        """End the drain at every balancer that has one."""
+        order = Order(node, Goal.IN_SERVICE, mark, time.monotonic() + deadline_s)
+        answering = self._find(order)
+        drained = [balancer for balancer in answering if balancer.step(order) is Step.RESTORE]
         for balancer in drained:
-            if problem := balancer.socket.missing_level(ends_s):
-                raise BalancerRefusedError(request, problem)
+            if problem := balancer.socket.missing_level(order.deadline):
+                raise BalancerRefusedError(order.request, problem)
         self._isolated.pop(node, None)
         for balancer in self._balancers:
             balancer.missed[node] = None
-        for balancer in drained:
-            balancer.probations.begin(servers[balancer], ends_s)
-        self._set(node, "ready", drained, request, ends_s)
-        for balancer in servers:
-            balancer.write_mark(node, None, ends_s)
+        self._set(order, "ready", drained)
+        for balancer in answering:
+            balancer.write_mark(node, None, order.deadline)
             del balancer.missed[node]
         self._ours -= {node}
 
@@ -518,7 +544,9 @@ class HAProxy(Actuator):
         for node in self._isolated.keys() - ours:
             del self._isolated[node]
             # An operator has readmitted it at one balancer, which holds for all, or has taken it over.
-            is_held = any(node in balancer.servers and balancer.servers[node].is_held for balancer in self._balancers)
+            is_held = any(
+                node in balancer.servers and balancer.servers[node].state.is_held for balancer in self._balancers
+            )
             for balancer in self._balancers:
                 balancer.missed.pop(node, None)
                 if not is_held:
@@ -531,25 +559,14 @@ class HAProxy(Actuator):
                     balancer.catch_up(self._isolated, ends_s)
 
     def complete(self, on_probation: frozenset[str], deadline_s: float, *, renew: bool = True) -> None:
-        """Restore the configured weight of servers at every balancer that answers, unless it was changed manually.
-
-        This also ends old drains of ours that HAProxy has loaded from its state file.
-        """
+        """End old drains of ours that HAProxy has loaded from its state file."""
+        del renew
         nodes = {node for balancer in self._balancers for node in balancer.unfinished()}
         if nodes or not all(balancer.servers for balancer in self._balancers):
             ends_s = time.monotonic() + deadline_s
             with suppress(PlantError):  # retried at the next call
                 for balancer in self._look("to give servers their full weight", ends_s, nodes):
-                    balancer.complete(on_probation, self._ours, ends_s, renew=renew)
-
-    def partly_in(self, deadline_s: float) -> Mapping[str, float]:
-        """The servers with a part of their weight at any balancer, each with the latest time limit."""
-        ends_s = time.monotonic() + deadline_s
-        latest: dict[str, float] = {}
-        for balancer in self._look(f"to list {self._backends}", ends_s):
-            for name, until_s in balancer.probations.time_limits(balancer.servers.values(), (), ends_s).items():
-                latest[name] = max(until_s, latest.get(name, until_s))
-        return latest
+                    balancer.complete(on_probation, self._ours, ends_s)
 
     def weights(self, nodes: Collection[str], deadline_s: float) -> Sequence[WeightTable]:
         """The weights of each backend at each balancer that answers."""
@@ -577,32 +594,27 @@ class HAProxy(Actuator):
 
         return [*ask_each(self._balancers, look, ends_s, lambda balancer: bool(balancer.servers))]
 
-    def _find(self, node: str, request: str, ends_s: float) -> Mapping[Balancer, Server]:
-        answering = self._look(request, ends_s, {node})
-        by_balancer = {balancer: balancer.servers[node] for balancer in answering if node in balancer.servers}
-        if not by_balancer:
+    def _find(self, order: Order) -> Sequence[Balancer]:
+        """Read the server of an order, and return the balancers that answer and have it."""
+        answering = self._look(order.request, order.deadline, {order.node})
+        if not any(order.node in balancer.servers for balancer in answering):
             existing = listed(dict.fromkeys(name for balancer in answering for name in balancer.servers)) or "none"
-            raise BalancerRefusedError(request, f"no such server in {self._backends}: there are {existing}")
-        return by_balancer
+            raise BalancerRefusedError(order.request, f"no such server in {self._backends}: there are {existing}")
+        return [balancer for balancer in answering if order.node in balancer.servers]
 
-    def _set(self, node: str, state: str, balancers: Sequence[Balancer], request: str, ends_s: float) -> None:
+    def _set(self, order: Order, state: str, balancers: Sequence[Balancer]) -> None:
         for number, balancer in enumerate(balancers):
-            refused = balancer.set_state(node, state, ends_s)
+            refused = balancer.set_state(order.node, state, order.deadline)
             if refused and number:
                 raise PlantUnavailableError(
-                    f"{balancer.socket.address} refused {request}, after other balancers had accepted it: {refused}"
+                    f"{balancer.socket.address} refused {order.request}, after other balancers had accepted it: "
+                    f"{refused}"
                 )
             if refused:  # nothing was done, so there is nothing to repeat
-                self._isolated.pop(node, None)
+                self._isolated.pop(order.node, None)
                 for other in self._balancers:
-                    del other.missed[node]
-                raise BalancerRefusedError(request, f"{balancer.socket.address}: {refused}")
-
-
-def _held(balancer: Balancer, node: str, request: str) -> HeldByOthersError:
-    note = balancer.note(node)
-    assert note is not None  # noqa: S101 - it is out of service
-    return HeldByOthersError(request, f"it is {note.text}. {note.to_do}")
+                    del other.missed[order.node]
+                raise BalancerRefusedError(order.request, f"{balancer.socket.address}: {refused}")
 
 
 def _merged(members: Sequence[Member]) -> Member:
@@ -623,9 +635,9 @@ def _merged(members: Sequence[Member]) -> Member:
         held=any(member.held for member in members),
         drained=all(member.drained for member in members),
         unchanged_s=min(member.unchanged_s for member in members),
-        partly=any(member.partly for member in members),
         has_backup=all(member.has_backup for member in members),
         has_weight=all(member.has_weight for member in members),
+        returns_by_weight=any(member.returns_by_weight for member in members),
         waiting=all(member.waiting for member in members),
         note=next((member.note for member in members if member.note), None),
         passes_check=False if False in checks else None if None in checks else True,

@@ -1,9 +1,8 @@
 """Sends commands to HAProxy's `stats socket`, its runtime API."""
 
 import socket
-import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from typing import Any, TypeVar
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
 
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.system.clock import left_s, resolve
@@ -11,9 +10,6 @@ from metrics.errors import ConfigInvalidError, PlantRefusedError, PlantUnavailab
 
 ANSWER_MAX_BYTES = 16 * 1024 * 1024  # a hundred thousand servers
 _CHUNK_BYTES = 65536
-
-B = TypeVar("B")
-T = TypeVar("T")
 
 
 class StatsSocket:
@@ -136,30 +132,6 @@ class StatsSocket:
             else:
                 return connection
         raise failed
-
-
-def ask_each(
-    balancers: Collection[B], ask: Callable[[B, float], T], ends_s: float, may_be_away: Callable[[B], bool]
-) -> dict[B, T]:
-    """What `ask` gives for each balancer that answers in time.
-
-    `ask` gets a balancer and its deadline, monotonic time. The time until `ends_s` is divided, so that a balancer that
-    hangs leaves enough for the others and for the caller. Raises `PlantUnavailableError` if one is away that may not
-    be, or all are.
-    """
-    answers, away = {}, None
-    for number, balancer in enumerate(balancers):
-        now_s = time.monotonic()
-        share_s = (ends_s - now_s) / (len(balancers) - number + (len(balancers) > 1))
-        try:
-            answers[balancer] = ask(balancer, now_s + share_s)
-        except PlantUnavailableError as error:
-            if not may_be_away(balancer):
-                raise
-            away = error
-    if away is not None and not answers:
-        raise away
-    return answers
 
 
 _BATCH_MAX = 50  # names have at most some hundred letters, and HAProxy reads commands of 16 KiB

@@ -13,6 +13,7 @@ from enum import IntEnum
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.haproxy.stats import expecting_statistics
+from controller.fleet.balancers.plan import ServerState
 from metrics import shell_text
 from metrics.observation import BalancerNote
 
@@ -72,7 +73,6 @@ class Server:
     unchanged_s: int  # time since the last change of its state, whole seconds
     agent: bool  # whether an `agent-check` is on, which may change its state
     backend: str
-    backend_id: str  # HAProxy's number of the backend, as a frontend may have the same name
     read_s: float  # monotonic time at which HAProxy was asked
     passes_check: bool | None = None  # whether its latest health check has passed; None if that is unknown
     mark: str | None = None  # the text of IACE's mark; None if it has had none since HAProxy's start, or was not read
@@ -110,14 +110,15 @@ class Server:
         return self.manual == DRAIN
 
     @property
-    def drained_by_others(self) -> bool:
-        """Drained although IACE has removed its mark, whatever a journal says."""
-        return self.drained and self.mark == ""
+    def state(self) -> ServerState:
+        """The state of its drain. A drain lacks the mark after a reload, but only an operator's has an empty one."""
+        return ServerState(not self.admitted, is_marked=self.drained and self.mark != "")
 
     @property
-    def is_held(self) -> bool:
-        """Whether it is out of service in a way that cannot be IACE's isolation."""
-        return self.drained_by_others or not (self.admitted or self.drained)
+    def commanded_state(self) -> ServerState:
+        """The part of its state that `state ready` changes: neither a weight of 0, nor what it inherits by `track`."""
+        commanded = self.manual & ~INHERITED
+        return ServerState(bool(commanded), is_marked=commanded == DRAIN and self.mark != "")
 
     @property
     def is_off_by_configuration(self) -> bool:
@@ -153,7 +154,6 @@ def read_servers(backends: GovernedBackends, answer: str, read_s: float) -> dict
                 unchanged_s=int(row["srv_time_since_last_change"]),
                 agent=bool(int(row["srv_agent_state"]) & _CHECK_ENABLED),
                 backend=backend,
-                backend_id=row["be_id"],
                 read_s=read_s,
                 passes_check=_PASSES.get(row["srv_check_result"]),
                 check_status=int(row.get("srv_check_status", 0)),
@@ -281,9 +281,9 @@ def _server_statistics(answer: str) -> dict[str, ServerStatistics]:
     return statistics
 
 
-def read_backends(socket: StatsSocket, ends_s: float, number: str = "") -> dict[str, BackendStatistics]:
-    """The statistics of all backends, or of the one with this id; errors as for `StatsSocket.ask`."""
-    table = socket.ask(f"show stat {f'#{number}' if number else '-1'} 2 -1", ends_s).removeprefix("# ")
+def read_backends(socket: StatsSocket, ends_s: float) -> dict[str, BackendStatistics]:
+    """The statistics of all backends; errors as for `StatsSocket.ask`."""
+    table = socket.ask("show stat -1 2 -1", ends_s).removeprefix("# ")
     with expecting_statistics():
         return {
             row["pxname"]: BackendStatistics(row.get("algo") or "", bool(row.get("cookie")), int(row.get("econ") or 0))
@@ -291,9 +291,9 @@ def read_backends(socket: StatsSocket, ends_s: float, number: str = "") -> dict[
         }
 
 
-def ignoring_weights(socket: StatsSocket, ends_s: float, number: str = "") -> Collection[str]:
-    """All backends, or the one with this id, if changed weights have no effect; errors as for `StatsSocket.ask`."""
-    return {name for name, backend in read_backends(socket, ends_s, number).items() if backend.ignores_weights}
+def ignoring_weights(socket: StatsSocket, ends_s: float) -> Collection[str]:
+    """The backends in which changed weights have no effect; errors as for `StatsSocket.ask`."""
+    return {name for name, backend in read_backends(socket, ends_s).items() if backend.ignores_weights}
 
 
 _USED_SHARE_MIN = 2 / 3  # of a backend's servers that stay in service, as with the default limits of a service

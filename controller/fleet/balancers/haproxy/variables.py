@@ -1,6 +1,5 @@
 """Keeps marks and leases at HAProxy, in the variables of its process, and in a file what must outlast these."""
 
-import logging
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -56,10 +55,14 @@ class SavedNotes(dict[str, str]):
 
     def save(self, key: str, text: str) -> None:
         """Set a text, or delete it with an empty one."""
-        if self.get(key, "") != text:
-            self[key] = text
+        self.save_all({key: text})
+
+    def save_all(self, texts: Mapping[str, str]) -> None:
+        """Set or delete several texts, with one write of the file."""
+        if any(self.get(key, "") != text for key, text in texts.items()):
+            self.update(texts)
             if self._file is not None:
-                notes = {name: own for name, own in self.items() if own}
+                notes = {key: text for key, text in self.items() if text}
                 with suppress(OSError):  # the variables are enough until a reload
                     write_atomically(self._file, json_bytes({VERSION_KEY: NOTES_VERSION, **notes}))
 
@@ -72,6 +75,3 @@ def read_variables(socket: StatsSocket, names: Mapping[str, str], ends_s: float)
         answer = socket.ask("; ".join([*(f"get var {name}" for name in some), "show cli level"]), ends_s)
         values |= dict(_VALUE.findall(answer))
     return {key: values[name] for key, name in names.items() if name in values}
-
-
-_log = logging.getLogger(f"iace.{__name__}")

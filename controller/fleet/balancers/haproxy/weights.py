@@ -1,61 +1,104 @@
-"""Reads and sets the weights of servers at one HAProxy, for reductions (see `../weights.py`).
+"""Reads and sets the weights of servers at one HAProxy, for reductions and trials.
 
 A variable beside each server contains a `WeightNote`, which shows that its weight is IACE's; an empty one means that it
 is not. A restart of HAProxy deletes the variables, and its state file may be older than the end of a reduction. So the
 latest note of each server is saved in a file too, also after its end. It counts only while the variable is missing.
+
+Earlier releases noted a trial in another variable, as "WEIGHT/TIME LIMIT". It is read, and emptied at the next write.
 """
 
+import re
+import time
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
 from controller.fleet.balancers.backends import GovernedBackends
-from controller.fleet.balancers.haproxy.probations import Probations
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.haproxy.servers import Server
 from controller.fleet.balancers.haproxy.variables import SavedNotes, ServerVariables
-from controller.fleet.balancers.kind import BalancerRefusedError, Weight, WeightNote
+from controller.fleet.balancers.kind import BalancerRefusedError, Mark, Weight, WeightNote
+from controller.fleet.balancers.plan import PROBATION, PROBATION_S
 
 WEIGHT_MAX = 256
 
 
 class ServerWeights:
-    """The weights of the governed servers of one HAProxy; setting one ends the server's part in `probations`."""
+    """The weights of the governed servers of one HAProxy."""
 
-    def __init__(
-        self, socket: StatsSocket, backends: GovernedBackends, probations: Probations, saved: SavedNotes
-    ) -> None:
-        self._socket, self._backends, self._probations, self._saved = socket, backends, probations, saved
-        self._reductions = ServerVariables(socket, "iace_reduced", backends)
+    def __init__(self, socket: StatsSocket, backends: GovernedBackends, saved: SavedNotes) -> None:
+        self._socket = socket
+        self._path = backends.path
+        self._saved = saved
+        self._notes = ServerVariables(socket, "iace_reduced", backends)
+        self._former_trials = ServerVariables(socket, "iace_weight", backends)
+        self._with_former_trial: set[str] = set()
 
     def may_have_note(self, server: Server) -> bool:
-        """Whether a server may have the note of a reduction."""
-        return server.weight != server.configured or bool(self._saved.get(self._backends.path(server.name)))
+        """Whether a server may have a note."""
+        return server.weight != server.configured or bool(self._saved.get(self._path(server.name)))
 
-    def read(self, servers: Collection[Server], ends_s: float) -> dict[str, Weight]:
-        """The weights of these servers; for one on probation, the weight that it gets afterwards."""
-        texts = self._reductions.read([server.name for server in servers], ends_s)
+    def read(self, servers: Collection[Server], deadline: float) -> dict[str, Weight]:
+        """The weights of these servers."""
+        texts = self._notes.read([server.name for server in servers], deadline)
+        changed = [
+            server.name for server in servers if server.weight != server.configured and not texts.get(server.name)
+        ]
+        trials = self._former_trials.read(changed, deadline)
         weights = {}
+        copies = {}
         for server in servers:
-            name, path = server.name, self._backends.path(server.name)
-            value = server.configured if self._probations.is_lowered(server) else server.weight
-            note = WeightNote.read(texts.get(name, self._saved.get(path, "")))
-            if note is not None and name not in texts and note.weight != value:  # the reload has forgotten it
-                note = replace(note, original=value, weight=value)
-            if note is not None and name in texts:
-                self._saved.save(path, note.text)
-            elif name in texts and (ended := WeightNote.read(self._saved.get(path, ""))) and ended.original != value:
-                self._saved.save(path, "")  # the weight is an operator's, also after the next reload
-            is_stored = note is None or name in texts
-            weights[name] = Weight(value, note, server.serving, is_stored, is_automatic=server.has_dns_record)
+            name = server.name
+            saved = WeightNote.read(self._saved.get(self._path(name), ""))
+            note = WeightNote.read(texts.get(name, ""))
+            is_stored = True
+            if note is not None:
+                copies[self._path(name)] = note.text
+            elif trials.get(name):
+                self._with_former_trial.add(name)
+                note = _former_trial(server, trials[name])
+                is_stored = False
+            elif saved is not None and name not in texts:
+                note = _after_reload(server, saved)
+                is_stored = False
+            elif saved is not None and saved.original != server.weight:
+                copies[self._path(name)] = ""  # the weight is an operator's, also after the next reload
+            weights[name] = Weight(server.weight, note, server.serving, is_stored, is_automatic=server.has_dns_record)
+        self._saved.save_all(copies)
         return weights
 
-    def write(self, weights: Mapping[str, Weight], ends_s: float) -> None:
+    def write(self, weights: Mapping[str, Weight], deadline: float) -> None:
         """Set weights, each with its note in one request; raises `BalancerRefusedError` if HAProxy refuses one."""
+        self._saved.save_all({self._path(name): weight.note.text for name, weight in weights.items() if weight.note})
         for name, weight in weights.items():
-            path, text = self._backends.path(name), weight.note.text if weight.note else ""
-            if text:
-                self._saved.save(path, text)
-            if refused := self._reductions.write(name, text, ends_s, f"set server {path} weight {weight.value}"):
-                self._reductions.write(name, "", ends_s)
+            path = self._path(name)
+            text = weight.note.text if weight.note else ""
+            refused = self._notes.write(name, text, deadline, f"set server {path} weight {weight.value}")
+            if (refused or not text) and (ended := WeightNote.read(self._saved.get(path, ""))):
+                self._saved.save(path, replace(ended, mark=None).text)  # so that no reload starts it again
+            if refused:
+                self._notes.write(name, "", deadline)
                 raise BalancerRefusedError(f"to set the weight of {name!r}", f"{self._socket.address}: {refused}")
-            self._probations.forget(name, ends_s)
+            if name in self._with_former_trial:
+                self._former_trials.write(name, "", deadline)
+                self._with_former_trial.remove(name)
+
+    def recover_former_trial(self, server: Server, share: float, deadline: float) -> None:
+        """Note the trial of a server again, if an earlier release began it and a reload has kept only its weight."""
+        is_lowered = 0 < server.weight == round(share * server.configured) < server.configured
+        if is_lowered and not self._saved.get(self._path(server.name)):
+            self._former_trials.write(server.name, f"{server.weight}/{time.time() + PROBATION_S:.0f}", deadline)
+
+
+def _after_reload(server: Server, saved: WeightNote) -> WeightNote:
+    """The note of a server whose variable is gone. Its weight is IACE's only if a state file has kept it."""
+    is_kept = saved.weight == server.weight and (saved.mark is not None or server.weight != server.configured)
+    return saved if is_kept else replace(saved, original=server.weight, weight=server.weight)
+
+
+def _former_trial(server: Server, text: str) -> WeightNote:
+    """The note for a trial of an earlier release; a note without effect if an operator has changed the weight since."""
+    match = re.fullmatch(rf"{server.weight}/(\d{{1,10}})", text)
+    if match is None or not 0 < server.weight < server.configured:
+        return WeightNote(server.weight, server.weight)
+    mark = Mark(PROBATION, 0, float(match[1]))
+    return WeightNote(server.configured, server.weight, server.weight / server.configured, mark)

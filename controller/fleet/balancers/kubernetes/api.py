@@ -19,6 +19,7 @@ from http import HTTPStatus
 from typing import Any, TypeVar
 from urllib.parse import quote, urlencode
 
+from controller.fleet.balancers.kind import ChangedMeanwhileError
 from controller.fleet.balancers.kubernetes.credentials import (
     Credentials,
     RenewedKubeconfig,
@@ -55,7 +56,7 @@ _MESSAGE_MAX = 300  # characters
 _T = TypeVar("_T")
 
 
-class ConflictError(Exception):
+class ConflictError(ChangedMeanwhileError):
     """The object was changed or created in the meantime: read it again, and repeat the decision."""
 
 

@@ -16,10 +16,12 @@ import time
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import chain
 from typing import Any
 
-from controller.fleet.balancers.kind import Actuator, BalancerRefusedError, HeldByOthersError, Mark, Member
+from controller.fleet.balancers.driver import Driver, Order, Target
+from controller.fleet.balancers.kind import BalancerRefusedError, Mark, Member
 from controller.fleet.balancers.kubernetes import pods as kubernetes
 from controller.fleet.balancers.kubernetes.api import MANAGER, ConflictError, Document, KubernetesApi
 from controller.fleet.balancers.kubernetes.lease import OtherControllers
@@ -33,6 +35,7 @@ from controller.fleet.balancers.kubernetes.pods import (
     Snapshot,
     label_command,
 )
+from controller.fleet.balancers.plan import Goal, ServerState, Step
 from metrics.errors import PlantError, PlantUnavailableError
 from metrics.observation import ServiceId
 from metrics.shell_text import iace_command
@@ -48,12 +51,10 @@ _log = logging.getLogger(f"iace.{__name__}")
 def isolated(
     pod: Pod, mark: str, label: str, services: Sequence[Service], sibling: Pod | None, *, replace: bool
 ) -> Metadata:
-    """The changes that isolate a pod, or renew the mark of an isolated pod.
+    """The changes that isolate a pod.
 
     With `replace` its ReplicaSet starts another pod; pods of other owners are isolated by the label alone.
     """
-    if pod.isolated:
-        return {"annotations": {kubernetes.MARK: mark}}
     annotations: dict[str, str | None] = {kubernetes.MARK: mark, kubernetes.REMOVED_LABELS: None}
     if kubernetes.DELETION_COST not in pod.annotations:  # an operator's own cost stays
         annotations[kubernetes.DELETION_COST] = kubernetes.LOWEST_COST
@@ -96,7 +97,7 @@ def _without_pods(owners: Sequence[Document]) -> list[Document]:
     return [owner for owner in owners if owner["kind"] != "Pod"]
 
 
-class Kubernetes(Actuator):
+class Kubernetes(Driver):
     """The pods that match a selector, or with None those of all Services that opt in, each a separate service.
 
     The value of `label` says whether a pod may serve. With `replace`, a Deployment starts another pod for an isolated
@@ -112,7 +113,6 @@ class Kubernetes(Actuator):
         self._replace = replace
         self._others = OtherControllers(api, label)
         self._rollouts = kubernetes.Rollouts()
-        self._ours: frozenset[str] = frozenset()
         self._fleets: Mapping[ServiceId, Fleet] = {}
         self._may_be_empty = selector is None
         self._unlabelled: list[Pod] = []  # pods that get no requests, as their template lacks the label
@@ -148,55 +148,38 @@ class Kubernetes(Actuator):
         self._orphans &= {key for key, member in members.items() if member.drained}
         return [*members.values()]
 
-    def isolate(self, node: str, mark: Mark, deadline_s: float) -> None:
-        """Remove the pod from its Service; repeating the call with a new mark renews the time limit."""
-        request, ends_s = f"to isolate {node!r}", time.monotonic() + deadline_s
-        while True:  # until the deadline, as any change of the pod's status also causes a conflict
-            pod, services, sibling = self._find(node, ends_s), list[Service](), None
-            if pod is None or not pod.isolated:  # its service may be a former one if it is isolated
-                service = node.rpartition("/")[0]
-                fleet = self._fleets.get(service) or self._governed(ends_s).get(service)
-                if pod is None or fleet is None or not kubernetes.matches(fleet.selector, pod.labels):
-                    governed = self._selector or ", ".join(self._fleets) or "no Service"
-                    text = f"there is no such pod, or it is terminating: IACE governs {governed} in {self._api.place}"
-                    raise BalancerRefusedError(request, text)
-                if problem := self._problems.get(service):
-                    raise BalancerRefusedError(request, problem)
-                services = self._services_to_leave(pod, request, ends_s)
-                if self._replace:
-                    sibling = next(iter(self._siblings(pod, fleet.selector, ends_s)), None)
-            elif node not in self._ours:
-                raise self._held(pod, request)
-            self._ours |= {node}  # before the change, so that our isolation is recognised even if the answer is lost
-            if pod.isolated and pod.mark is not None and pod.mark.text == mark.text:
-                return
-            with suppress(ConflictError):
-                changes = isolated(pod, mark.text, self._label, services, sibling, replace=self._replace)
-                self._change(pod, changes, ends_s)
-                if not pod.isolated:
-                    self._write_event(pod, node, mark.reason, ends_s)
-                return
+    def find(self, order: Order, *, may_wait: bool = True) -> Target:
+        """Read the pod. An isolated one is found whether or not IACE still governs its Service."""
+        pod = self._find(order.node, order.deadline)
+        services: Sequence[Service] = ()
+        if order.goal is Goal.DRAINED and not (pod and pod.isolated):
+            services = self._services_to_leave(order, pod)
+        if pod is None:
+            raise BalancerRefusedError(order.request, "there is no such pod, or it is terminating")
+        is_out = pod.serving_label != SERVES
+        if pod.serving_label is None:  # it serves behind a Service that ignores the label
+            services = services or Snapshot(self._api, self._label, order.deadline).services_of(pod)
+            is_out = not self._ignoring_label(services)
+        state = ServerState(is_out, is_marked=pod.isolated if is_out else kubernetes.MARK in pod.annotations)
+        note = kubernetes.held_note(pod, self._label)
+        return Target(
+            state, f"{note.text}. {note.to_do}", partial(self._write, order, pod, services, may_wait=may_wait)
+        )
 
-    def restore(self, node: str, mark: Mark, deadline_s: float) -> None:
-        """Return the pod to its Service, whether or not IACE still governs that, and remove our mark."""
-        del mark
-        self._restore(node, time.monotonic() + deadline_s)
-
-    def _restore(self, node: str, ends_s: float, *, may_wait: bool = True) -> None:
-        request = f"to restore {node!r}"
-        while True:
-            pod = self._find(node, ends_s)
-            if pod is None:
-                raise BalancerRefusedError(request, "there is no such pod, or it is terminating")
-            if not pod.isolated and self._is_held(pod, ends_s):
-                raise self._held(pod, request)
-            with suppress(ConflictError):
-                if pod.isolated or kubernetes.MARK in pod.annotations:  # an operator who readmits a pod leaves the mark
-                    waits = may_wait and self._would_displace(pod, ends_s)
-                    self._change(pod, restored(pod, self._label, waits=waits), ends_s)
-                    self._waiting |= {node} if waits else set()
-                self._ours -= {node}
-                return
+    def _write(self, order: Order, pod: Pod, services: Sequence[Service], step: Step, *, may_wait: bool) -> None:
+        node, _, mark, deadline = order
+        if step is Step.DRAIN:
+            siblings = self._siblings(pod, self._fleet_of(order).selector, deadline) if self._replace else []
+            sibling = next(iter(siblings), None)
+            self._change(pod, isolated(pod, mark.text, self._label, services, sibling, replace=self._replace), deadline)
+            self._write_event(pod, node, mark.reason, deadline)
+        elif step is Step.RENEW_MARK and pod.annotations[kubernetes.MARK] != mark.text:
+            self._change(pod, {"annotations": {kubernetes.MARK: mark.text}}, deadline)
+        elif step in (Step.RESTORE, Step.REMOVE_MARK):
+            waits = may_wait and self._would_displace(pod, deadline)
+            self._change(pod, restored(pod, self._label, waits=waits), deadline)
+            if waits:
+                self._waiting.add(node)
 
     def complete(self, on_probation: frozenset[str], deadline_s: float, *, renew: bool = True) -> None:
         """Correct labels that prevent pods from serving.
@@ -219,7 +202,7 @@ class Kubernetes(Actuator):
                 self._change(pod, restored(pod, self._label, waits=self._would_displace(pod, ends_s)), ends_s)
         for node in () if renew else self._waiting:
             with suppress(PlantError):
-                self._restore(node, ends_s, may_wait=False)
+                self._carry_out(Order(node, Goal.IN_SERVICE, Mark("", 0), ends_s), partial(self.find, may_wait=False))
         self._unlabelled, self._with_leftovers, self._waiting = [], [], set()
 
     def marks(self, deadline_s: float) -> Mapping[str, Mark]:
@@ -267,7 +250,7 @@ class Kubernetes(Actuator):
         if pod.serving_label is None:  # while a rollout adds the label, older pods serve without it
             is_used = any(peer.serving_label == SERVES and not peer.removed for peer in peers)
             admitted = not is_used or not any(self._label in own.selector for own in snapshot.services_of(pod))
-        held = not admitted and not (pod.isolated and name in self._ours)
+        held = ServerState(not admitted, pod.isolated).is_held_by_others(is_ours=name in self._ours)
         endpoints = snapshot.endpoints(pod.namespace) or {}
         serving = admitted and not snapshot.unrouted(pod) and (pod.ready or pod.name in endpoints)
         is_starting = admitted and not serving and pod.is_starting(snapshot.now_s)
@@ -355,24 +338,35 @@ class Kubernetes(Actuator):
         pods = Snapshot(self._api, self._label, ends_s).read_pods(pod.namespace, labelSelector=selector)
         return [other for other in pods if other.owner == pod.owner and other.name != pod.name]
 
-    def _services_to_leave(self, pod: Pod, request: str, ends_s: float) -> list[Service]:
-        """The Services that select a pod, if it gets no more requests once it is isolated.
+    def _fleet_of(self, order: Order) -> Fleet:
+        """The governed fleet that the node of an order names."""
+        service = order.node.rpartition("/")[0]
+        fleet = self._fleets.get(service) or self._governed(order.deadline).get(service)
+        if fleet is None:
+            raise self._unknown_pod(order)
+        return fleet
 
-        Raises `HeldByOthersError` if an operator has taken it out of service, and `PlantRefusedError` if it would still
-        serve.
-        """
-        replaceable = self._replace and pod.is_replaceable
+    def _unknown_pod(self, order: Order) -> BalancerRefusedError:
+        governed = self._selector or ", ".join(self._fleets) or "no Service"
+        text = f"there is no such pod, or it is terminating: IACE governs {governed} in {self._api.place}"
+        return BalancerRefusedError(order.request, text)
+
+    def _services_to_leave(self, order: Order, pod: Pod | None) -> list[Service]:
+        """The Services that select a pod; `BalancerRefusedError` if it is not governed, or would still get requests."""
+        if pod is None or not kubernetes.matches(self._fleet_of(order).selector, pod.labels):
+            raise self._unknown_pod(order)
+        if problem := self._problems.get(order.node.rpartition("/")[0]):
+            raise BalancerRefusedError(order.request, problem)
         if pod.serving_label not in (SERVES, None):
-            raise self._held(pod, request)
+            return []  # it has left them
+        replaceable = self._replace and pod.is_replaceable
         if pod.serving_label is None and not replaceable:
-            raise BalancerRefusedError(request, self._remedy)
-        services = Snapshot(self._api, self._label, ends_s).services_of(pod)
+            raise BalancerRefusedError(order.request, self._remedy)
+        services = Snapshot(self._api, self._label, order.deadline).services_of(pod)
         ignoring_label = self._ignoring_label(services)
-        if pod.serving_label is None and services and not ignoring_label:
-            raise self._held(pod, request)
         if not services or (len(ignoring_label) == len(services) and not replaceable):
             raise BalancerRefusedError(
-                request,
+                order.request,
                 f"no Service selects it by the label {self._label}, so it would still get requests: add {self._label}: "
                 f'"{SERVES}" to the selector of its Service (there is {", ".join(ignoring_label) or "none"})',
             )
@@ -381,16 +375,6 @@ class Kubernetes(Actuator):
     def _ignoring_label(self, services: Sequence[Service]) -> list[str]:
         """The names of those Services that still send requests to isolated pods."""
         return [service.name for service in services if self._label not in service.selector]
-
-    def _is_held(self, pod: Pod, ends_s: float) -> bool:
-        """Whether an operator, not IACE, has isolated the pod."""
-        if pod.serving_label is None:  # it serves behind a Service that ignores the label
-            return not self._ignoring_label(Snapshot(self._api, self._label, ends_s).services_of(pod))
-        return pod.serving_label != SERVES
-
-    def _held(self, pod: Pod, request: str) -> HeldByOthersError:
-        note = kubernetes.held_note(pod, self._label)
-        return HeldByOthersError(request, f"{note.text}. {note.to_do}")
 
     def _write_event(self, pod: Pod, node: str, reason: str, ends_s: float) -> None:
         """Show an isolation in `kubectl describe pod`, if IACE may create events."""

@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING
 from pydantic import Field
 
 from controller.fleet.balancers.backends import ALL, GovernedBackends, Texts, group_by_backend
-from controller.fleet.balancers.kind import AccessLog, Backend, BalancerKind
-from controller.system.settings_section import number
+from controller.fleet.balancers.kind import AccessLog, Backend, BalancerKind, readmit_share_setting
 from metrics.errors import ConfigInvalidError
 
 if TYPE_CHECKING:
@@ -39,13 +38,7 @@ class NginxKind(BalancerKind):
         description='Without `upstream`: the upstreams that are governed, each as a separate service: `"all"`, or a '
         'list of names and patterns such as `["shop-*", "!shop-test", "stream:db"]`, where `!` excludes some.',
     )
-    readmit_share: float = number(
-        0.1,
-        "1",
-        "The part of its requests that a readmitted server gets at first; with 1 a readmission takes a single reload.",
-        gt=0,
-        le=1,
-    )
+    readmit_share: float = readmit_share_setting("; with 1 a readmission takes a single reload")
     reloads_max: int = Field(
         default=10,
         ge=1,

@@ -12,11 +12,11 @@ from functools import partial
 from pathlib import Path
 
 from controller.fleet.balancers.backends import GovernedBackends
+from controller.fleet.balancers.driver import Order
 from controller.fleet.balancers.kind import (
     Actuator,
     BalancerRefusedError,
     DrainsBlockedError,
-    HeldByOthersError,
     Mark,
     Member,
     Weight,
@@ -30,6 +30,7 @@ from controller.fleet.balancers.nginx.members import drain_problem, members_of, 
 from controller.fleet.balancers.nginx.obstacles import LogGaps, PeriodicTest
 from controller.fleet.balancers.nginx.reload import Reloads
 from controller.fleet.balancers.nginx.upstreams import Edit, Server, ServerKey, Upstream, governed_upstreams
+from controller.fleet.balancers.plan import Goal, Step
 from controller.fleet.watched_file import disk_problem
 from controller.system.doctor_findings import listed
 from metrics.errors import PlantError, PlantUnavailableError
@@ -39,12 +40,15 @@ WEIGHT_MAX = 1000  # up to which weights are multiplied
 PROBATION_RELOADS = 4  # of a return with a lower weight, its two steps, and a drain
 RETRY_S = 10.0  # after a change has failed that IACE repeats by itself
 _RETURN = Edit(sets_state=True)
+_HELD = "it is marked `down` in nginx' configuration, not by this IACE; to readmit it, remove that and reload"
 
 _log = logging.getLogger(f"iace.{__name__}")
 
 
 class Nginx(Actuator):
     """The servers of some upstreams of the nginx with this main file; the limits are those of `Reloads`."""
+
+    joins_changes = True
 
     def __init__(self, config: Path, governed: GovernedBackends, reloads_max: int, old_generations_max: int) -> None:
         self._governed = governed
@@ -108,36 +112,32 @@ class Nginx(Actuator):
 
     def isolate(self, node: str, mark: Mark, deadline_s: float) -> None:
         """Write `down` into the server's line. Its open requests continue in the old workers."""
-        request, ends_s = f"to isolate {node!r}", time.monotonic() + deadline_s
-        self._find(self.read(deadline_s), node, request)
-        with self._reloads.exclusive(request, ends_s) as state:
-            key, server = self._find(state, node, request)
-            if server.is_isolated and node not in self._ours | self._due:
-                raise self._held(request)
-            if server.is_isolated:
-                self._due -= self._isolating & {node}
-                self._edit_comments(request, state, {key: Edit(sets_state=True, mark=mark)}, ends_s)
-            elif problem := drain_problem(server, self._addresses):
-                raise BalancerRefusedError(request, problem)
-            else:
-                self._ours |= {node}
-                self._due.discard(node)
-                self._drain(request, state, node, mark, ends_s)
+        order = Order(node, Goal.DRAINED, mark, time.monotonic() + deadline_s)
+        self._plan(order, self.read(deadline_s))  # a refusal need not wait for the lock
+        with self._reloads.exclusive(order.request, order.deadline) as state:
+            step, key, server = self._plan(order, state)
+            if step is Step.DRAIN and (problem := drain_problem(server, self._addresses)):
+                raise BalancerRefusedError(order.request, problem)
             self._ours |= {node}
+            if step is Step.DRAIN:
+                self._due.discard(node)
+                self._drain(order.request, state, node, mark, order.deadline)
+            else:
+                self._due -= self._isolating & {node}
+                self._edit_comments(order.request, state, {key: Edit(sets_state=True, mark=mark)}, order.deadline)
             self._isolating -= {node}
 
     def restore(self, node: str, mark: Mark, deadline_s: float) -> None:
         """Remove our `down`. If nginx cannot be reloaded now, `keep` does it as soon as it can."""
-        del mark
-        request, ends_s = f"to restore {node!r}", time.monotonic() + deadline_s
-        if self._find(self.read(deadline_s), node, request)[1].is_isolated:
+        order = Order(node, Goal.IN_SERVICE, mark, time.monotonic() + deadline_s)
+        if self._plan(order, self.read(deadline_s))[0] is Step.RESTORE:
             self._due.add(node)
-        with self._reloads.exclusive(request, ends_s) as state:
-            key, server = self._find(state, node, request)
-            if server.is_isolated:
-                self._edit(request, state, self._returns(state, {node, *self._restoring}), ends_s)
-            elif server.mark:
-                self._edit_comments(request, state, {key: _RETURN}, ends_s)
+        with self._reloads.exclusive(order.request, order.deadline) as state:
+            step, key, _ = self._plan(order, state)
+            if step is Step.RESTORE:
+                self._edit(order.request, state, self._returns(state, {node, *self._restoring}), order.deadline)
+            elif step is Step.REMOVE_MARK:
+                self._edit_comments(order.request, state, {key: _RETURN}, order.deadline)
         self._due.discard(node)
         self._ours -= {node}
 
@@ -177,12 +177,10 @@ class Nginx(Actuator):
         tables = []
         for upstream in self.upstreams(state):
             if nodes or any(server.note for server in upstream.servers):
-                weights = {
-                    self._governed.node(upstream.name, own.address): _weight(own)
-                    for own in upstream.servers
-                    if not own.is_backup
-                }
-                tables.append(WeightTable(weights, WEIGHT_MAX, partial(self._set_weights, upstream)))
+                servers = {self._governed.node(upstream.name, server.address): server for server in upstream.servers}
+                weights = {name: _weight(server) for name, server in servers.items() if not server.is_backup}
+                held = {name for name, server in servers.items() if server.state.is_held}
+                tables.append(WeightTable(weights, WEIGHT_MAX, partial(self._set_weights, upstream), held=held))
         return tables
 
     def read(self, deadline_s: float) -> State:
@@ -231,7 +229,7 @@ class Nginx(Actuator):
             if lowers and (problem := weights_problem(upstream, self._addresses)):
                 raise BalancerRefusedError(request, problem)
             edits = {
-                key: Edit(sets_state=weights[name].serves and server.is_isolated, weight=weights[name])
+                key: Edit(sets_state=weights[name].serves and server.state.is_isolated, weight=weights[name])
                 for name, (key, server) in servers.items()
             }
             is_same = all(weights[name].value == server.weight for name, (_, server) in servers.items())
@@ -245,7 +243,7 @@ class Nginx(Actuator):
         ends_s = time.monotonic() + deadline_s
         with suppress(PlantError):
             state = self.read(deadline_s)
-            self._due &= {name for name, _, server in self._servers(state) if server.is_isolated}
+            self._due &= {name for name, _, server in self._servers(state) if server.state.is_isolated}
             if state.record is None or time.monotonic() < self._retry_at_s or state.master.access_problem():
                 return
             if (
@@ -290,7 +288,9 @@ class Nginx(Actuator):
             self._state = self._loaded.read()
 
     def _returns(self, state: State, nodes: Collection[str]) -> dict[ServerKey, Edit]:
-        return {key: _RETURN for name, key, server in self._servers(state) if name in nodes and server.is_isolated}
+        return {
+            key: _RETURN for name, key, server in self._servers(state) if name in nodes and server.state.is_isolated
+        }
 
     def _servers(self, state: State) -> Iterator[tuple[str, ServerKey, Server]]:
         """Each governed server with its name as a node."""
@@ -298,23 +298,17 @@ class Nginx(Actuator):
             for server in upstream.servers:
                 yield self._governed.node(upstream.name, server.address), (upstream.name, server.address), server
 
-    def _find(self, state: State, node: str, request: str) -> tuple[ServerKey, Server]:
-        """A server that no person has taken out."""
+    def _plan(self, order: Order, state: State) -> tuple[Step, ServerKey, Server]:
+        """The planned step for an order, and its server."""
         servers = {name: (key, server) for name, key, server in self._servers(state)}
-        if node in servers and servers[node][1].is_held:
-            raise self._held(request)
-        if node in servers:
-            return servers[node]
+        if order.node in servers:
+            key, server = servers[order.node]
+            return order.step(server.state, _HELD, is_ours=order.node in self._ours | self._due), key, server
         for (upstream, _), server in servers.values():
-            if node in (self._governed.node(upstream, address) for address in self._addresses.of(server)):
+            if order.node in (self._governed.node(upstream, address) for address in self._addresses.of(server)):
                 problem = drain_problem(server, self._addresses) or f"nginx knows it as {server.address}"
-                raise BalancerRefusedError(request, problem)
-        raise BalancerRefusedError(request, f"nginx has no such server: there are {listed(servers) or 'none'}")
-
-    @staticmethod
-    def _held(request: str) -> HeldByOthersError:
-        reason = "it is marked `down` in nginx' configuration, not by this IACE; to readmit it, remove that and reload"
-        return HeldByOthersError(request, reason)
+                raise BalancerRefusedError(order.request, problem)
+        raise BalancerRefusedError(order.request, f"nginx has no such server: there are {listed(servers) or 'none'}")
 
 
 def _weight(server: Server) -> Weight:

@@ -42,7 +42,7 @@ def members_of(
     for server in upstream.servers:
         name, own = governed.node(upstream.name, server.address), addresses.of(server)
         is_waiting = server.is_backup and bool(primaries) and not server.is_down
-        is_left = server.is_isolated and name not in ours
+        is_held = server.state.is_held_by_others(is_ours=name in ours)
         problem = drain_problem(server, addresses) or (LAST_SERVER if up == [server] else blocked)
         member = Member(
             name=name,
@@ -50,15 +50,15 @@ def members_of(
             alias=None,
             admitted=not server.is_down,
             serving=not server.is_down and not is_waiting,
-            held=server.is_held or is_left,
-            drained=server.is_isolated,
+            held=is_held,
+            drained=server.state.is_isolated,
             waiting=is_waiting,
-            note=_HELD if server.is_held else _LEFT if is_left else _BACKUP if is_waiting else None,
+            note=_HELD if server.state.is_held else _LEFT if is_held else _BACKUP if is_waiting else None,
             service=governed.service(upstream.name),
             drain_problem="" if server.is_down else problem,
             has_backup=primaries == [server] and len(up) > 1,
             has_weight=has_weights and not server.is_backup,
-            returns_by_weight=has_weights and server.is_isolated and not (server.is_backup or goes_by_times),
+            returns_by_weight=has_weights and server.state.is_isolated and not (server.is_backup or goes_by_times),
             other_addresses=own,
             keeps_clients=upstream.is_hashed or goes_by_times,
             goes_by_times=goes_by_times,

@@ -16,6 +16,7 @@ from dataclasses import dataclass, replace
 
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.kind import Mark, Weight, WeightNote
+from controller.fleet.balancers.plan import ServerState
 from controller.fleet.nginx_config import Configuration, Directive
 from controller.system.doctor_findings import listed
 
@@ -44,14 +45,9 @@ class Server:
     problem: str = ""  # why its line must not be changed
 
     @property
-    def is_isolated(self) -> bool:
-        """Whether it is as IACE's isolation leaves it."""
-        return self.is_down and bool(self.mark)
-
-    @property
-    def is_held(self) -> bool:
-        """Whether a person has taken it out."""
-        return self.is_down and not self.mark
+    def state(self) -> ServerState:
+        """The state of its drain."""
+        return ServerState(self.is_down, bool(self.mark))
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +127,7 @@ class Upstreams:
     def _server(self, lines: Sequence["_Line"], method: str) -> Server:
         servers = [line.server for line in lines]
         # The line that says most about its requests stands for all.
-        server = min(servers, key=lambda own: (own.is_down, own.is_held, own.is_backup))
+        server = min(servers, key=lambda line: (line.is_down, line.state.is_held, line.is_backup))
         users = {name for line in lines for name in self._users[line.directive.file, line.directive.end]}
         problem = ""
         if len(users) > 1:
@@ -168,14 +164,14 @@ class _Line:
     def edited(self, edit: Edit) -> str:
         """Its text after an edit."""
         server, directive = self.server, self.directive
-        if server.is_held and edit.weight is None:
+        if server.state.is_held and edit.weight is None:
             return self._text[directive.spans[0][0] : self.end]
         starts = (directive.spans[0][0], *(end for _, end in directive.spans))
         # Each word with the space before it, and its value.
         values = (directive.name, *directive.arguments)
         words = [(self._text[start:end], value) for start, end, value in zip(starts, starts[1:], values, strict=False)]
         mark, note, was_one = self._comments["mark"], self._comments["note"], bool(self._comments["was_one"])
-        if edit.sets_state and not server.is_held:
+        if edit.sets_state and not server.state.is_held:
             mark = edit.mark.text if edit.mark else ""
             if bool(mark) != server.is_down:
                 _set_parameter(words, "down", "down" if mark else "")

@@ -5,9 +5,8 @@ from pathlib import Path
 
 from pydantic import Field
 
-from controller.fleet.balancers.kind import Actuator, Backend, BalancerKind
+from controller.fleet.balancers.kind import Actuator, Backend, BalancerKind, readmit_share_setting
 from controller.fleet.balancers.tuning import Tuning
-from controller.system.settings_section import number
 from metrics.errors import ConfigInvalidError
 
 
@@ -23,9 +22,7 @@ class TraefikKind(BalancerKind):
         description="The YAML file with the service, which Traefik's file provider watches.",
     )
     service: str | None = Field(default=None, min_length=1, description="The service's name in that file.")
-    readmit_share: float = number(
-        0.1, "1", "The part of its requests that a readmitted server gets at first.", gt=0, le=1
-    )
+    readmit_share: float = readmit_share_setting()
 
     def problems(self) -> Iterator[tuple[str, str]]:
         if self.file is None or self.file.suffix not in (".yml", ".yaml"):

@@ -29,16 +29,16 @@ from urllib.parse import quote, urlsplit
 import yaml
 
 from controller.fleet.admission import grouped_obstacles
+from controller.fleet.balancers.driver import Driver, Order, Target
 from controller.fleet.balancers.kind import (
-    Actuator,
     BalancerRefusedError,
-    HeldByOthersError,
     Mark,
     Member,
     Weight,
     WeightNote,
     WeightTable,
 )
+from controller.fleet.balancers.plan import Goal, ServerState, Step
 from controller.fleet.watched_file import FileChangedError, WatchedFile, below, end_of, write_problem
 from controller.system.clock import left_s
 from controller.system.documents import DocumentError, LimitError, check_yaml, load_json, load_yaml, read_file
@@ -73,7 +73,7 @@ class _Service:
         return self.strategy == "wrr"
 
 
-class Traefik(Actuator):
+class Traefik(Driver):
     """The servers of one service in a YAML file; `ConfigInvalidError` if the API's address cannot be one."""
 
     def __init__(self, api: str, file: Path, service: str) -> None:
@@ -82,7 +82,6 @@ class Traefik(Actuator):
         self._path = file
         self._service = service
         self._route = f"/api/http/services/{quote(service, safe='')}@file"
-        self._ours: frozenset[str] = frozenset()
         self._file: ServiceFile | None = None
         self._edit_problem = ""  # why the present file cannot be used, while Traefik still has the previous one
         # Whether `complete` is called regularly, so that servers can wait outside the list for their health check.
@@ -103,33 +102,22 @@ class Traefik(Actuator):
             *grouped_obstacles(Prevented.DRAIN, {name: problem for name in servers if name not in self._ours}),
         ]
 
-    def isolate(self, node: str, mark: Mark, deadline_s: float) -> None:
-        """Take the server out of the list. Its open requests continue; clients with a sticky cookie change servers."""
-        request, ends_s = f"to isolate {node!r}", time.monotonic() + deadline_s
-        while True:  # until the deadline, because an operator may change the file at the same time
-            service = self._wait_until_loaded(node, request, ends_s)
-            server = service.file.servers[node]
-            if server.is_held or (server.is_isolated and node not in self._ours):
-                raise self._held(request)
-            self._ours |= {node}
-            if self._change(request, service, {node: Absence(mark)}, ends_s):
-                break
-        self._wait_until_loaded(node, request, ends_s)
+    def find(self, order: Order) -> Target:
+        """Read the server, once Traefik has loaded what the file says about it."""
+        service = self._wait_until_loaded(order.node, order.request, order.deadline)
+        reason = f"it is commented out or has the weight 0 in {self._path}, not by IACE; change that to readmit it"
+        return Target(service.file.servers[order.node].state, reason, partial(self._write, order, service))
 
-    def restore(self, node: str, mark: Mark, deadline_s: float) -> None:
-        """Return the server's lines to the list, as they were; a server that is down first has to pass its check."""
-        request, ends_s = f"to restore {node!r}", time.monotonic() + deadline_s
-        while True:
-            service = self._wait_until_loaded(node, request, ends_s)
-            server = service.file.servers[node]
-            if server.is_held:
-                raise self._held(request)
-            if not server.is_isolated:
-                break
-            if self._change(request, service, {node: self._after_return(node, mark, service, ends_s)}, ends_s):
-                break
-        self._wait_until_loaded(node, request, ends_s)
-        self._ours -= {node}
+    def _write(self, order: Order, service: _Service, step: Step) -> None:
+        """Take the server out of the list, or return its lines as they were.
+
+        A drain lets its open requests continue; clients with a sticky cookie change servers.
+        """
+        node, goal, mark, deadline = order
+        if step is not Step.NOTHING:
+            absence = Absence(mark) if goal is Goal.DRAINED else self._after_return(node, mark, service, deadline)
+            self._change(order.request, service, {node: absence}, deadline)
+            self._wait_until_loaded(node, order.request, deadline)
 
     def marks(self, deadline_s: float) -> Mapping[str, Mark]:
         """The marks of isolations in the file."""
@@ -143,7 +131,7 @@ class Traefik(Actuator):
         """
         self._is_daemon = renew
         ends_s, now_s = time.monotonic() + deadline_s, time.time()
-        with suppress(PlantError):  # repeated at the next call
+        with suppress(PlantError, FileChangedError):  # repeated at the next call
             if not (limits_s := self.partly_in(deadline_s)):
                 return
             service = self._look(ends_s)
@@ -169,21 +157,20 @@ class Traefik(Actuator):
         if file is None or not (nodes or any(_NOTED_WEIGHT.search(server.lines) for server in file.servers.values())):
             return ()
         weights = {name: server.weight for name, server in file.servers.items()}
-        return [WeightTable(weights, WEIGHT_MAX, partial(self._set_weights, file))]
+        held = {name for name, server in file.servers.items() if server.state.is_held}
+        return [WeightTable(weights, WEIGHT_MAX, partial(self._set_weights, file), held=held)]
 
-    def _set_weights(self, file: ServiceFile, weights: Mapping[str, Weight], ends_s: float) -> None:
-        request, service = "to set weights", self._look(ends_s)
-        returning = [name for name, own in weights.items() if own.serves and file.servers[name].is_isolated]
-        if service.file is not file or not self._change(
-            request,
-            service,
-            {name: self._after_return(name, Mark("", 0), service, ends_s) for name in returning},
-            ends_s,
-            weights,
-        ):
-            raise PlantUnavailableError(f"{self._path} has just been changed by others")
-        for name in weights:
-            self._wait_until_loaded(name, request, ends_s)
+    def _set_weights(self, file: ServiceFile, weights: Mapping[str, Weight], deadline: float) -> None:
+        service = self._look(deadline)
+        returning = [name for name, weight in weights.items() if weight.serves and file.servers[name].state.is_isolated]
+        if service.file is file:
+            absences = {name: self._after_return(name, Mark("", 0), service, deadline) for name in returning}
+            with suppress(FileChangedError):
+                self._change("to set weights", service, absences, deadline, weights)
+                for name in weights:
+                    self._wait_until_loaded(name, "to set weights", deadline)
+                return
+        raise PlantUnavailableError(f"{self._path} has just been changed by others")
 
     def _after_return(self, node: str, mark: Mark, service: _Service, ends_s: float) -> Absence | None:
         """None for a server that may return to the list now; else it first has to pass its health check."""
@@ -239,8 +226,8 @@ class Traefik(Actuator):
         absences: Mapping[str, Absence | None],
         ends_s: float,
         weights: Mapping[str, Weight] = _NO_WEIGHTS,
-    ) -> bool:
-        """Change the file; returns False if others have changed it at the same time.
+    ) -> None:
+        """Change the file; `FileChangedError` if others have changed it at the same time.
 
         If this changes the list of servers or their weights, those that are down leave it.
         """
@@ -257,11 +244,8 @@ class Traefik(Actuator):
             absences = {**dict.fromkeys(staying & service.down, _down(mark)), **absences}
         try:
             service.file.change(absences, weights)
-        except FileChangedError:
-            return False
         except (OSError, ValueError) as error:
             raise BalancerRefusedError(request, str(error)) from error
-        return True
 
     def _can_check(self, service: _Service, ends_s: float, returning: Collection[str] = ()) -> bool:
         """Whether IACE can reach the health check: at least one server in service or `returning` has to pass it."""
@@ -286,12 +270,6 @@ class Traefik(Actuator):
             self._edit_problem = str(error)
         return self._file
 
-    def _held(self, request: str) -> HeldByOthersError:
-        return HeldByOthersError(
-            request,
-            f"it is commented out or has the weight 0 in {self._path}, not by IACE; change that to readmit it",
-        )
-
 
 def _down(mark: Mark) -> Absence:
     """The state of a server that is down; `mark` is that of the action for which it leaves the list."""
@@ -306,12 +284,12 @@ def _member(name: str, server: Server, service: _Service, *, ours: bool) -> Memb
         alias=None,
         admitted=min(server.listed_weight or 0, weight) > 0 or (server.absence is not None and server.absence.is_down),
         serving=weight > 0 and name not in service.down,
-        held=server.is_held or (server.is_isolated and not ours),
-        drained=server.is_isolated and weight == 0,
+        held=server.state.is_held_by_others(is_ours=ours),
+        drained=server.state.is_isolated and weight == 0,
         has_weight=service.has_weights,
-        returns_by_weight=service.has_weights and server.is_isolated,
+        returns_by_weight=service.has_weights and server.state.is_isolated,
         goes_by_times=service.strategy == "leasttime",
-        note=_COMMENTED_OUT if server.is_held and server.listed_weight is None else None,
+        note=_COMMENTED_OUT if server.state.is_held and server.listed_weight is None else None,
     )
 
 
@@ -379,14 +357,11 @@ class Server:
     absence: Absence | None = None
 
     @property
-    def is_isolated(self) -> bool:
-        """In the state in which our isolation leaves it."""
-        return self.absence is not None and self.absence.mark is not None and not self.absence.is_down
-
-    @property
-    def is_held(self) -> bool:
-        """Whether an operator has taken it out."""
-        return self.absence.mark is None if self.absence else self.listed_weight == 0
+    def state(self) -> ServerState:
+        """The state of its drain; a server that only waits for its health check is in service."""
+        if self.absence is None or self.absence.is_down:
+            return ServerState(is_out=self.absence is None and self.listed_weight == 0, is_marked=False)
+        return ServerState(is_out=True, is_marked=self.absence.mark is not None)
 
     @property
     def weight(self) -> Weight:
