@@ -86,13 +86,17 @@ class Reductions:
         tables = {node: table for table in self._tables for node in shares_in(table) if node in topology.index}
         tables = {node: tables[node] for node in tables.keys() - self.on_probation().keys()}
         self._since_s = {node: self._since_s.get(node, at_s) for node in tables}
-        counts, notes = next((counts for counts in signals if counts.counts_requests), None), {}
+        counts = next((counts for counts in signals if counts.counts_requests), None)
+        notes = {}
         for node, table in tables.items():
-            weights = {name: own.value for name, own in table.weights.items() if own.serves and name in topology.index}
+            weights = {
+                name: weight.value for name, weight in table.weights.items() if weight.serves and name in topology.index
+            }
             if counts is None or not weights.get(node) or at_s - self._since_s[node] < counts.windows_s[counts.middle]:
                 continue
             requests = {name: float(counts.of[counts.middle, topology.index[name]]) for name in weights}
-            total, part = sum(requests.values()), weights[node] / sum(weights.values())
+            total = sum(requests.values())
+            part = weights[node] / sum(weights.values())
             if requests[node] > EXCESS * part * total + DEVIATIONS * math.sqrt(part * total + 1.0):
                 text = f"it still gets {percent(requests[node] / total)} of all requests, instead of {percent(part)}"
                 notes[node] = BalancerNote(text, _NOT_FOLLOWED)
@@ -191,16 +195,18 @@ class Reductions:
         A controller sets any weight in a slot that it fills or empties, and repeats the usual weights of the others. An
         operator who wants to end a reduction does that too, so for a reduced server it counts only during scaling.
         """
-        is_scaling, weights = not self._scaled_s.keys().isdisjoint(table.weights), dict(table.weights)
-        for node, own in table.weights.items():
-            if own.note is None or own.note.weight == own.value:
+        is_scaling = not self._scaled_s.keys().isdisjoint(table.weights)
+        weights = dict(table.weights)
+        for node, weight in table.weights.items():
+            if weight.note is None or weight.note.weight == weight.value:
                 continue
-            is_repeated, is_slot = own.value == own.note.original, node in self._scaled_s or not own.serves
-            if (own.is_automatic and own.value) or (
-                is_repeated and is_scaling if own.note.mark else is_repeated or is_slot
+            is_repeated = weight.value == weight.note.original
+            is_slot = node in self._scaled_s or not weight.serves
+            if (weight.is_automatic and weight.value) or (
+                is_repeated and is_scaling if weight.note.mark else is_repeated or is_slot
             ):
-                note = replace(own.note, original=own.value, weight=own.value)
-                weights[node] = replace(own, note=note, is_stored=False)
+                note = replace(weight.note, original=weight.value, weight=weight.value)
+                weights[node] = replace(weight, note=note, is_stored=False)
         return replace(table, weights=weights)
 
 

@@ -186,14 +186,18 @@ class Envoy(Driver):
     def weights(self, nodes: Collection[str], deadline_s: float) -> Sequence[WeightTable]:
         """The weights of each cluster, as they are in its file."""
         servers = self._read(time.monotonic() + deadline_s) if nodes else self._servers
-        chosen = {own.key[0] for name, own in servers.items() if name in nodes or own.entry.has_weight_note}
+        chosen = {server.key[0] for name, server in servers.items() if name in nodes or server.entry.has_weight_note}
         tables = []
         for cluster in sorted(chosen):
-            members = {name: own for name, own in servers.items() if own.key[0] == cluster and own.entry.fields}
-            first = min((own.hosts[0].priority for own in members.values()), default=0)
+            members = {
+                name: server for name, server in servers.items() if server.key[0] == cluster and server.entry.fields
+            }
+            first = min((server.hosts[0].priority for server in members.values()), default=0)
             weights = {
-                name: replace(own.entry.weight, serves=own.hosts[0].is_available and own.hosts[0].priority == first)
-                for name, own in members.items()
+                name: replace(
+                    server.entry.weight, serves=server.hosts[0].is_available and server.hosts[0].priority == first
+                )
+                for name, server in members.items()
             }
             held = {name for name, server in members.items() if server.state.is_held}
             tables.append(WeightTable(weights, WEIGHT_MAX, partial(self._set_weights, weights), held=held))

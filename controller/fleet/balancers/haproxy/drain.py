@@ -131,7 +131,8 @@ class Balancer:
         paths = {name: self._backends.path(name) for name in self.servers}
         backups = set(filter(self._is_backup, self.servers))
         active = [server for name, server in self.servers.items() if name not in backups and not server.state.is_held]
-        served, sizes = {own.backend for own in active if own.serving}, Counter(own.backend for own in active)
+        served = {server.backend for server in active if server.serving}
+        sizes = Counter(server.backend for server in active)
         backups = {name for name in backups if self.servers[name].backend in served}
         with_backup = {self.servers[name].backend for name in backups if self.servers[name].serving}
         waiting = (backups | answers.unused_entries(self.servers) | self.down_by_design.keys()) - ours
@@ -565,7 +566,7 @@ class HAProxy(Actuator):
         if nodes or not all(balancer.servers for balancer in self._balancers):
             ends_s = time.monotonic() + deadline_s
             with suppress(PlantError):  # retried at the next call
-                for balancer in self._look("to give servers their full weight", ends_s, nodes):
+                for balancer in self._look("to end old drains", ends_s, nodes):
                     balancer.complete(on_probation, self._ours, ends_s)
 
     def weights(self, nodes: Collection[str], deadline_s: float) -> Sequence[WeightTable]:
