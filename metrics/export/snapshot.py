@@ -206,6 +206,8 @@ class ExportSnapshot:
         trials: parameter and outcome to healing trials since the start.
         trials_ended: outcome to healing trials since the start, whatever number of parameters each changed.
         proposals: status to improvement proposals.
+        repairs: step and outcome to repairs since the start.
+        repair_failed: the bad servers that no repair has helped; None if no repair is configured.
         healing_exhausted: healing has stopped after failed trials and waits before it tries again.
         release_failing: the most recently started servers fail more often than the older ones.
         outage: most servers fail.
@@ -265,6 +267,8 @@ class ExportSnapshot:
     trials_ended: Mapping[str, int] = field(default_factory=dict)
     proposals: Mapping[str, int] = field(default_factory=dict)
     healing_exhausted: bool = False
+    repairs: Mapping[tuple[str, str], int] = field(default_factory=dict)
+    repair_failed: int | None = None
     storm: bool = False
     release_failing: bool = False
     outage: bool = False

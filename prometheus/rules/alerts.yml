@@ -477,6 +477,25 @@ groups:
           to_do: '{{ $labels.to_do }}'
           command: '{{ or $labels.command "iace status" }}'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceGravityWell.md'
+      - alert: IaceRepairFailed
+        expr: |-
+          problem:iace_problem:held{job="iace",alert="IaceRepairFailed"}
+        for: 0s
+        keep_firing_for: 0s
+        labels:
+          severity: 'warning'
+          scope: 'controller'
+          alert: ''
+          command: ''
+          description: ''
+          instance: ''
+          to_do: ''
+        annotations:
+          summary: 'The repair of a bad server did not help, so it needs a person.'
+          description: '{{ $labels.description }}'
+          to_do: '{{ $labels.to_do }}'
+          command: '{{ or $labels.command "iace status" }}'
+          runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceRepairFailed.md'
       - alert: IaceApprovalWaiting
         expr: |-
           problem:iace_problem:held{job="iace",alert="IaceApprovalWaiting"}
@@ -491,7 +510,7 @@ groups:
           instance: ''
           to_do: ''
         annotations:
-          summary: 'The isolation of a bad server waits for approval.'
+          summary: 'The isolation or repair of a bad server waits for approval.'
           description: '{{ $labels.description }}'
           to_do: '{{ $labels.to_do }}'
           command: '{{ or $labels.command "iace status" }}'

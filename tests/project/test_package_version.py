@@ -5,12 +5,11 @@ import re
 import shutil
 import subprocess
 import sys
-import tarfile
 from itertools import pairwise
 
 import pytest
 from packaging.version import Version
-from repository import ROOT, SERIES
+from repository import ROOT, SERIES, unpack
 
 SCRIPT = "deploy/package_version.py"
 NOON_S = 1_798_632_000  # 2026-12-30T12:00:00Z
@@ -77,8 +76,7 @@ def test_a_shallow_clone_and_an_archive_have_the_version_of_their_commit(checkou
     expected = commit(checkout, NOON_S + 60)
     git(tmp_path, "clone", "--depth", "1", checkout.as_uri(), "shallow")
     git(checkout, "archive", "--prefix", "archive/", "--output", tmp_path / "source.tar", "HEAD")
-    with tarfile.open(tmp_path / "source.tar") as archive:
-        archive.extractall(checkout, filter="data")
+    unpack(tmp_path / "source.tar", checkout)
     commit(checkout, NOON_S + 120)
     assert version_of(tmp_path / "shallow") == version_of(checkout / "archive") == expected
 

@@ -7,7 +7,6 @@ import re
 import shutil
 import subprocess
 import sys
-import tarfile
 from contextlib import closing
 from pathlib import Path
 from unittest import mock
@@ -17,7 +16,7 @@ import numpy as np
 import pytest
 from haproxy_server import HAProxyServer
 from nginx_stage import NginxServer
-from repository import RELEASED, ROOT, SHARED
+from repository import RELEASED, ROOT, SHARED, unpack
 from waiting import until
 
 from controller.cli import main
@@ -52,8 +51,7 @@ DRAINED, LOWERED = "web/127.0.0.1:38757", "pair/127.0.0.1:39787"  # at that ngin
 def stored(tmp_path):
     """What each release stored, unpacked to a folder of its name that may be written to."""
     for release in RELEASES:
-        with tarfile.open(RELEASED / release / "data.tar.gz") as packed:
-            packed.extractall(tmp_path / release, filter="data")
+        unpack(RELEASED / release / "data.tar.gz", tmp_path / release)
     return tmp_path
 
 

@@ -9,13 +9,12 @@ import signal
 import sqlite3
 import subprocess
 import sys
-import tarfile
 import threading
 from contextlib import ExitStack, closing
 from unittest.mock import Mock
 
 import pytest
-from repository import RELEASED, ROOT
+from repository import RELEASED, ROOT, unpack
 from waiting import PATIENCE_S, sent, until
 
 from metrics.errors import StoreFailedError
@@ -331,8 +330,7 @@ def test_the_queue_of_earlier_releases_is_taken_over_and_sent_first(open_outbox,
 
 def test_the_queue_of_a_release_opens_whole(server, tmp_path):
     """Its points are sent."""
-    with tarfile.open(RELEASED / "b90c078" / "data.tar.gz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(RELEASED / "b90c078" / "data.tar.gz", tmp_path)
     with closing(Outbox(tmp_path / "fleet-data" / "influxdb", server.send, QUICK)) as outbox:
         sent(outbox)
         assert outbox.accounts().written == len(server.taken) >= 304
