@@ -14,26 +14,40 @@ import re
 import statistics
 from array import array
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Sequence, Set as AbstractSet
-from dataclasses import asdict, replace
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence, Set as AbstractSet
+from dataclasses import replace
 from operator import itemgetter
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
-from controller.backtest.moments import Incidents, LastEvidence, Moment, Outcome, Suspects
+from controller.backtest.documents import (
+    Backtest,
+    Comparison,
+    DatedAnomalies,
+    DecisionFields,
+    Description,
+    NamedOutcome,
+    Outcome,
+    RecordingFields,
+    Results,
+    Why,
+    Withheld,
+)
+from controller.backtest.governor_replay import GovernorReplay, applied
+from controller.backtest.moments import Incidents, LastEvidence, Moment, Suspects
 from controller.backtest.settings import ReplaySettings
 from controller.recordings.samples import Loss
-from controller.views.report.event_text import Json, compared, named, reduced, texts, times, visible, with_time
+from controller.views.report.event_text import compared, named, reduced, texts, times, visible, with_time
+from controller.views.report.isolation_history import IsolationHistory
 from metrics.assessment import Anomaly, Assessment
 from metrics.number_text import UNIX_FROM_S, counted, moment as as_text
 from metrics.observation import PARAMETER_BOUNDS, Capability, NodeId, Observation, Parameters
 from metrics.time_text import duration
-from state.action import Action, ApplyParameters, IsolateNode, Refusal, Reply, RestoreNode
-from state.exit_codes import CheckResult, CheckStatus, PhaseResult
+from state.action import Action, ApplyParameters, IsolateNode, Refusal, RestoreNode
 from state.governor import Governor
-from state.governor_inputs import Assessed, PhaseEnded, Replied, Started, Stimulus
-from state.machine.event import EventKind, Phase
+from state.governor_inputs import Assessed, Decision, Replied, Started
+from state.machine.event import Event, EventKind
 from state.nodes.isolation import ROUNDING, Mode
 
 if TYPE_CHECKING:
@@ -57,11 +71,24 @@ EXPLAINED = (EventKind.GRAVITY_WELL_CONFIRMED.value, EventKind.ISOLATION_INTENDE
 OF_NODES = frozenset({Capability.NODES, Capability.ISOLATE})
 
 
+class OutPeriod(NamedTuple):
+    """A time in which a node would have been drained, or had one lower weight; `until_s` may be infinite."""
+
+    from_s: float
+    until_s: float
+    intent: Mapping[str, Any]  # the data of its ISOLATION_INTENDED
+
+
+def recorded_unix_time_s(at_s: float) -> float | None:
+    """The wall-clock time of a moment of a recording; None if its times start anywhere."""
+    return at_s if at_s >= UNIX_FROM_S else None
+
+
 class ShadowGovernor:
     """Runs the governor of a configuration over a past, and records its decisions and their cost.
 
     The governor starts in GOVERNING. Its actions always succeed, but the past does not react: this shows what a policy
-    would have decided, never how the plant would have reacted.
+    would have decided, never how the plant would have reacted. `unix_time_s` converts the past's times for the guards.
     """
 
     def __init__(
@@ -69,7 +96,9 @@ class ShadowGovernor:
         settings: ReplaySettings,
         capabilities: frozenset[Capability] = OF_NODES,
         new_suspects: Callable[[], Suspects] = Suspects,
+        unix_time_s: Callable[[float], float | None] = recorded_unix_time_s,
     ) -> None:
+        self._unix_time_s = unix_time_s
         self._settings = settings
         # A past does not react, so it cannot show whether an isolation would have helped, and no operator approves any.
         self._governor = Governor(settings.governor.with_isolation(judges_benefit=False, mode=Mode.ACT))
@@ -77,7 +106,7 @@ class ShadowGovernor:
         self.shares: dict[NodeId, float] = {}  # of their requests, for those of them that only have a lower weight
         self.readmitted_s: dict[NodeId, float] = {}  # when a node was readmitted
         self.parameters: Parameters | None = None  # the applied ones
-        self._decisions: list[Outcome] = []  # what it would have done, in order, as JSON values
+        self._decisions: list[DecisionFields] = []  # what it would have done, in order, as JSON values
         self._withheld: Counter[Refusal] = Counter()  # the ticks of each refusal, whose values are those of the first
         self._anomalies: list[Anomaly] = []
         self._bad: AbstractSet[NodeId] = frozenset()  # at the latest tick
@@ -86,14 +115,13 @@ class ShadowGovernor:
         self._incidents, self._last_evidence = Incidents(settings.gravity_critical, new_suspects), LastEvidence()
         # For each tick its time, and the number of bad nodes in service and of others that are out.
         self._times_s, self._bad_in_service, self._healthy_out = array("d"), array("L"), array("L")
-        self._step(Started(1, capabilities, {}), 0.0)
-        passed = (CheckResult("past", CheckStatus.PASSED, "a past has nothing to be checked"),)
-        for phase in (Phase.PHASE_I, Phase.PHASE_II, Phase.PHASE_III):
-            self._step(PhaseEnded(PhaseResult(phase, passed)), 0.0)
+        self._replay = GovernorReplay(self._governor, self._record, self.carry_out)
+        self._replay.step(Started(1, capabilities, {}), 0.0, None)
+        self._replay.pass_checks(0.0, None)
 
     def judge(
         self, assessment: Assessment, parameters: Parameters | None, moment: Moment, bad: AbstractSet[NodeId]
-    ) -> list[Outcome]:
+    ) -> list[DecisionFields]:
         """Decide on the next tick, at which these nodes are `bad`; returns the decisions.
 
         `moment` is the evidence without the effect of isolations, from which incidents follow.
@@ -109,21 +137,23 @@ class ShadowGovernor:
         self._incidents.learn(moment)
         self._last_evidence.learn(moment)
         self._anomalies.extend(assessment.anomalies)
-        return self._step(Assessed(assessment, parameters), moment.at_s)
+        earlier = len(self._decisions)
+        self._replay.step(Assessed(assessment, parameters), moment.at_s, self._unix_time_s(moment.at_s))
+        return self._decisions[earlier:]
 
     def carry_out(self, action: Action, now_s: float) -> Replied:
         """Simulate an action."""
         match action:
             case IsolateNode(node=node, ttl_s=ttl_s, weight_share=share):
                 self.isolated[node] = now_s + ttl_s
-                self.shares = {name: own for name, own in {**self.shares, node: share}.items() if own}
+                self.shares = {name: kept for name, kept in {**self.shares, node: share}.items() if kept}
             case RestoreNode(node=node):
                 self.isolated.pop(node, None)
                 self.shares.pop(node, None)
                 self.readmitted_s[node] = now_s
             case ApplyParameters(parameters=parameters):
                 self.parameters = parameters
-        return Replied(action.key, Reply.APPLIED, "", now_s)
+        return applied(action, now_s)
 
     def outcome(self) -> Outcome:
         """The result as JSON values. Each tick lasts until the next one, except before a long gap."""
@@ -131,14 +161,11 @@ class ShadowGovernor:
         usual = statistics.median(steps.tolist()) if steps.size else 0.0
         lasted_s = np.minimum(np.append(steps, usual), GAP_STEPS_MAX * usual)
         counts = Counter(decision["kind"] for decision in self._decisions)
-        withheld = [{**asdict(refusal), "ticks": ticks} for refusal, ticks in self._withheld.items()]
-        for item in withheld:
-            item["first_s"] = item.pop("at_s")
         unseen = self._last_evidence.unseen()
         passed_s = np.cumsum(lasted_s) - lasted_s  # until each tick, without the gaps
         out_s = {
             node: float(np.diff(np.interp([period[:2] for period in periods], self._times_s, passed_s)).sum())
-            for node, periods in isolations_in(self._decisions).items()
+            for node, periods in periods_out(self._decisions).items()
         }
         unjudged = {str(node["node"]): "no data" if node["last_s"] is None else NO_DATA for node in unseen}
         # Without a balancer, a server that fails and then crashes leaves the fleet like one that was removed.
@@ -151,7 +178,7 @@ class ShadowGovernor:
             "no_verdict": unjudged,
             "incidents": self._incidents.results(),
             "decisions": self._decisions,
-            "withheld": withheld,
+            "withheld": [_withheld_fields(refusal, ticks) for refusal, ticks in self._withheld.items()],
             "anomalies": _with_beginnings(self._anomalies),
             "totals": {
                 "wells": counts[EventKind.GRAVITY_WELL_CONFIRMED.value],
@@ -165,24 +192,27 @@ class ShadowGovernor:
             },
         }
 
-    def _step(self, stimulus: Stimulus, now_s: float) -> list[Outcome]:
-        """Pass a stimulus to the governor; returns its decisions."""
-        decision = self._governor.step(stimulus, now_s)
-        new: list[Outcome] = [
-            {
-                "at_s": event.at_s,
-                "kind": event.kind.value,
-                "subject": str(event.data.get("node") or event.data.get("subject") or ""),
-                "data": dict(event.data),
-            }
-            for event in decision.events
-            if event.kind.value in texts()["decisions"]
-        ]
-        self._decisions += new
+    def _record(self, decision: Decision) -> None:
+        for event in decision.events:
+            if event.kind.value in texts()["decisions"]:
+                subject = str(event.data.get("node") or event.data.get("subject") or "")
+                self._decisions.append(
+                    {"at_s": event.at_s, "kind": event.kind.value, "subject": subject, "data": dict(event.data)}
+                )
         self._withheld.update(decision.refusals)
-        for action in decision.actions:
-            new += self._step(self.carry_out(action, now_s), now_s)
-        return new
+
+
+def _withheld_fields(refusal: Refusal, ticks: int) -> Withheld:
+    return {
+        "rule": refusal.rule,
+        "guard": refusal.guard,
+        "subject": refusal.subject,
+        "observed": refusal.observed,
+        "limit": refusal.limit,
+        "servers": refusal.servers,
+        "ticks": ticks,
+        "first_s": refusal.at_s,
+    }
 
 
 def judge(
@@ -192,16 +222,18 @@ def judge(
     *,
     reference_g: float,
     progress: Callable[[int], None] = lambda _row: None,
+    unix_time_s: Callable[[float], float | None] = recorded_unix_time_s,
 ) -> Outcome:
     """Judge what `config` would have done, given the complete evidence; returns JSON values.
 
     A node counts as bad above |g| of `reference_g` in the sums by which configurations are compared. `progress`
-    receives the number of processed rows.
+    receives the number of processed rows, and `unix_time_s` converts the recording's times for the guards.
     """
     from controller.config.policies import assessor  # noqa: PLC0415 - the replay of a log does without it
     from metrics.gravity.node_comparison import FieldReading  # noqa: PLC0415 - the replay of a fleet does without it
 
-    assess, governor = assessor(config).assess, ShadowGovernor(ReplaySettings.of(config), capabilities_of(recording))
+    assess = assessor(config).assess
+    governor = ShadowGovernor(ReplaySettings.of(config), capabilities_of(recording), unix_time_s=unix_time_s)
     gravity, samples = evidence.gravity, evidence.samples
     for row, moment in enumerate(evidence.moments()):
         now_s, topology = moment.at_s, moment.topology
@@ -243,9 +275,9 @@ def with_unread(outcome: Outcome, recording: Recording, metrics: Collection[str]
         if metric in metrics and node in recording.nodes
     }
     if sum(loss.rows for loss in recording.bad) > GAP_STEPS_MAX:  # a row that cannot be read names no node
-        silent = (node["node"] for node in cast("list[Json]", outcome["unseen"]))
+        silent = (node["node"] for node in outcome["unseen"])
         unread = dict.fromkeys(silent, f"{NO_DATA}, perhaps as its rows could not be read") | unread
-    return {**outcome, "unread": unread, "no_verdict": {**cast("Json", outcome["no_verdict"]), **unread}}
+    return {**outcome, "unread": unread, "no_verdict": {**outcome["no_verdict"], **unread}}
 
 
 def capabilities_of(recording: Recording) -> frozenset[Capability]:
@@ -254,33 +286,36 @@ def capabilities_of(recording: Recording) -> frozenset[Capability]:
     return (OF_NODES if recording.nodes else frozenset()) | ({Capability.PARAMETERS} if has_parameters else set())
 
 
-def isolations_in(
-    decisions: Sequence[Json], end: EventKind = EventKind.RESTORATION_INTENDED
-) -> dict[NodeId, list[tuple[float, float, Json]]]:
-    """The start, the end and the details of each isolation, by node; the last end may be infinite."""
-    isolations: dict[NodeId, list[tuple[float, float, Json]]] = {}
-    for decision in decisions:
-        own, kind = isolations.get(decision["subject"]), decision["kind"]
-        if own and own[-1][1] == math.inf and kind in (end, EventKind.ISOLATION_EXPIRED, EventKind.ISOLATION_INTENDED):
-            own[-1] = own[-1][0], decision["at_s"], own[-1][2]
-        if kind == EventKind.ISOLATION_INTENDED:
-            isolations.setdefault(decision["subject"], []).append((decision["at_s"], math.inf, decision["data"]))
-    return isolations
+def periods_out(
+    decisions: Sequence[DecisionFields], end: EventKind = EventKind.RESTORATION_INTENDED
+) -> dict[NodeId, list[OutPeriod]]:
+    """When each node would have been out: until its return is decided, or with `end` NODE_READMITTED, its probation."""
+    events = (Event(EventKind(item["kind"]), item["at_s"], item["data"]) for item in decisions)
+    periods: dict[NodeId, list[OutPeriod]] = {}
+    for isolation in IsolationHistory.of(events).isolations:
+        back_s = isolation.readmitted_at_s if end is EventKind.NODE_READMITTED else isolation.return_decided_at_s
+        until_s = min((at_s for at_s in (back_s, isolation.ended_at_s) if at_s is not None), default=math.inf)
+        ends_s = [*(step.intended_at_s for step in isolation.steps[1:]), until_s]
+        periods.setdefault(isolation.node, []).extend(
+            OutPeriod(step.intended_at_s, end_s, step.intent)
+            for step, end_s in zip(isolation.steps, ends_s, strict=True)
+        )
+    return periods
 
 
-def cost_node_s(outcome: Json) -> float:
+def cost_node_s(outcome: Outcome) -> float:
     """Node-seconds that bad nodes served plus node-seconds that others were out: less is better."""
     totals = outcome["totals"]
     return float(totals["exposure_node_s"]) + float(totals["collateral_node_s"])
 
 
-def is_worse(outcomes: Sequence[Json]) -> bool:
+def is_worse(outcomes: Sequence[Outcome]) -> bool:
     """Whether the second configuration costs more than the first."""
     # Sums of seconds differ in their last bits.
     return cost_node_s(outcomes[1]) > cost_node_s(outcomes[0]) * (1 + ROUNDING)
 
 
-def no_verdict(document: Json) -> str | None:
+def no_verdict(document: Results) -> str | None:
     """Why a backtest allows no verdict; None if it allows one."""
     recording = document["recording"]
     if recording["used_share"] < SHARE_MIN:
@@ -300,7 +335,7 @@ def no_verdict(document: Json) -> str | None:
     return None
 
 
-def data_problems(document: Json) -> list[str]:
+def data_problems(document: Results) -> list[str]:
     """What is missing in the past, and how it was read where that was open."""
     recording = document["recording"]
     problems = [main_loss(recording)] if recording["bad"] else []
@@ -311,12 +346,12 @@ def data_problems(document: Json) -> list[str]:
     return [*problems, *recording["notes"][:NAMES_SHOWN]]
 
 
-def main_loss(recording: Json) -> str:
+def main_loss(recording: RecordingFields) -> str:
     """The reason for which most rows of a recording could not be used."""
     return Loss(**max(recording["bad"], key=lambda bad: (bad["rows"], bad["cells"]))).text()
 
 
-def compare(outcomes: Sequence[Json]) -> Outcome:
+def compare(outcomes: Sequence[NamedOutcome]) -> Comparison:
     """Compare two outcomes: their totals, costs and which is better."""
     costs = [cost_node_s(outcome) for outcome in outcomes]
     verdict = "worse" if is_worse(outcomes) else "better" if is_worse(outcomes[::-1]) else "as good"
@@ -342,7 +377,7 @@ def names_of_servers(nodes: Sequence[str], services: Sequence[str] = ()) -> str:
     return _first_and_last(nodes)
 
 
-def _with_beginnings(anomalies: Sequence[Anomaly]) -> list[dict[str, object]]:
+def _with_beginnings(anomalies: Sequence[Anomaly]) -> list[DatedAnomalies]:
     """The anomalies in groups, each with the plant time that its reason names, if it names one."""
     if not anomalies:
         return []
@@ -357,13 +392,16 @@ def _first_and_last(nodes: Sequence[str]) -> str:
     return ", ".join(ordered) if len(ordered) <= NAMES_SHOWN else f"{ordered[0]} … {ordered[-1]}"
 
 
-def describe(recording: Recording, evidence: str = "", not_applied: Sequence[str] = NOT_APPLIED) -> Outcome:
+def describe(recording: Recording, evidence: str = "", not_applied: Sequence[str] = NOT_APPLIED) -> Description:
     """Describe the recording, what its nodes are judged by, and the parts of the policy that cannot be applied."""
     return {
         "recording": {
-            **{
-                name: getattr(recording, name) for name in ("source", "rows", "metrics", "notes", "ignored", "counters")
-            },
+            "source": recording.source,
+            "rows": recording.rows,
+            "metrics": recording.metrics,
+            "notes": recording.notes,
+            "ignored": recording.ignored,
+            "counters": recording.counters,
             "totals": recording.totals,
             "ticks": len(recording.times_s),
             "first_s": float(recording.times_s[0]),
@@ -375,7 +413,9 @@ def describe(recording: Recording, evidence: str = "", not_applied: Sequence[str
             "kpis": sorted(recording.kpis),
             "evidence": evidence or ("node metrics" if recording.gravity is None else "recorded gravity"),
             "bad_rows": sum(bad.rows for bad in recording.bad),
-            "bad": [asdict(bad) for bad in recording.bad],
+            "bad": [
+                {"line": bad.line, "reason": bad.reason, "rows": bad.rows, "cells": bad.cells} for bad in recording.bad
+            ],
             "used_share": recording.share,
         },
         "not_applied": list(not_applied),
@@ -390,12 +430,12 @@ SHOWN = 20  # of each list; the document in JSON has all of it
 FormatTime = Callable[[float], str]
 
 
-def text(document: Json, as_time: FormatTime = as_text) -> str:
+def text(document: Backtest, as_time: FormatTime = as_text) -> str:
     """Format a backtest's document, one fact a line; `as_time` formats its times."""
     return "\n".join(map(visible, _lines(document, as_time))) + "\n"
 
 
-def _lines(document: Json, as_time: FormatTime) -> Iterator[str]:
+def _lines(document: Backtest, as_time: FormatTime) -> Iterator[str]:
     recording = document["recording"]
     why = no_verdict(document)
     yield from _read(recording, as_time)
@@ -430,7 +470,7 @@ def _lines(document: Json, as_time: FormatTime) -> Iterator[str]:
         yield from comparison_lines(document["comparison"])
 
 
-def _read(recording: Json, as_time: FormatTime) -> Iterator[str]:
+def _read(recording: RecordingFields, as_time: FormatTime) -> Iterator[str]:
     """The size of the recording and how its servers are compared."""
     span = span_text(recording["first_s"], recording["last_s"], as_time)
     if "names" not in recording:
@@ -446,7 +486,7 @@ def _read(recording: Json, as_time: FormatTime) -> Iterator[str]:
     yield f"  {comparison}; {recording['rows']} rows used, {recording['bad_rows']} not usable"
 
 
-def _other_findings(result: Json, as_time: FormatTime) -> Iterator[str]:
+def _other_findings(result: Outcome, as_time: FormatTime) -> Iterator[str]:
     """The servers that looked bad without an isolation, and anomalies; the JSON document has every decision."""
     isolated = {decision["subject"] for decision in result["decisions"]}
     lines = []
@@ -471,17 +511,17 @@ def _other_findings(result: Json, as_time: FormatTime) -> Iterator[str]:
         yield "  --format json lists every decision"
 
 
-def _withheld(refusal: Json, as_time: FormatTime) -> str:
+def _withheld(refusal: Withheld, as_time: FormatTime) -> str:
     """An action that a guard prevented, and for how long."""
     observed, limit = compared(refusal["rule"], refusal["guard"], refusal["observed"], refusal["limit"], as_time)
     action = f"{refusal['rule']} {refusal['subject']} by {refusal['guard']} ({observed}, limit {limit})"
     return f"  not done, from {as_time(refusal['first_s'])}: {action}"
 
 
-def _isolated(result: Json, recording: Json, as_time: FormatTime, *, conclusive: bool) -> Iterator[str]:
+def _isolated(result: Outcome, recording: RecordingFields, as_time: FormatTime, *, conclusive: bool) -> Iterator[str]:
     """The nodes that would have been isolated: when, how often, for how long, and why."""
     noun = "server" if recording["evidence"] == PEERS else "node"
-    times_out = isolations_in(result["decisions"])
+    times_out = periods_out(result["decisions"])
     if times_out:
         yield f"  {counted(len(times_out), noun)} would have been isolated"
     elif conclusive:
@@ -502,7 +542,7 @@ def _isolated(result: Json, recording: Json, as_time: FormatTime, *, conclusive:
     yield from _some(lines)
 
 
-def _because(why: Sequence[Json], as_time: FormatTime) -> str:
+def _because(why: Sequence[Why], as_time: FormatTime) -> str:
     """The strongest reason as text."""
     if not why:
         return ""
@@ -517,12 +557,13 @@ def _because(why: Sequence[Json], as_time: FormatTime) -> str:
     return text + ("" if first["since_s"] is None else f" since {as_time(first['since_s'])}")
 
 
-def comparison_lines(compared: Json) -> Iterator[str]:
+def comparison_lines(compared: Comparison) -> Iterator[str]:
     """The totals of two configurations side by side."""
     names = [candidate["name"] for candidate in compared["sides"]]
     yield f"{'':24}" + "".join(f"{name[-24:]:>26}" for name in names)
-    for total in compared["sides"][0]["totals"]:
-        values = "".join(f"{candidate['totals'][total]:26g}" for candidate in compared["sides"])
+    totals: list[Mapping[str, object]] = [candidate["totals"] for candidate in compared["sides"]]
+    for total in totals[0]:
+        values = "".join(f"{side[total]:26g}" for side in totals)
         yield f"{total.replace('_', ' '):24}{values}"
     costs = "".join(f"{candidate['cost_node_s']:26g}" for candidate in compared["sides"])
     yield f"{'cost, node-seconds':24}{costs}"
@@ -544,7 +585,7 @@ def _some(lines: Sequence[str]) -> Iterator[str]:
         yield f"  ... and {len(lines) - SHOWN} more"
 
 
-def summary(recording: Json, span: str) -> str:
+def summary(recording: RecordingFields, span: str) -> str:
     """The servers, metrics, times and skipped rows in the description of a recording.
 
     For example: "10 servers (web-1 … web-10), errors, 2026-12-03 14:00:00Z to 16:00:00Z every 15 s".

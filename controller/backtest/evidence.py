@@ -28,7 +28,8 @@ from zipfile import BadZipFile
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.backtest.moments import Moment, Outcome
+from controller.backtest.documents import Why
+from controller.backtest.moments import Moment
 from controller.recordings.samples import GRAVITY, Floats
 from controller.system.files import write_atomically
 from metrics.anomaly.detector import (
@@ -113,7 +114,7 @@ class Evidence(Persistent):
         self.single = SingleMetrics(nodes, metrics)
         self.strength = np.full((rows, nodes), np.nan)
         self.rise = np.full((rows, nodes), np.nan)
-        self._why: dict[str, list[Outcome]] = {}
+        self._why: dict[str, list[Why]] = {}
         self.done = 0
 
     @property
@@ -141,7 +142,7 @@ class Evidence(Persistent):
         for row, (at_s, trusted) in enumerate(zip(self._recording.times_s.tolist(), self.trusted, strict=True)):
             yield Moment(at_s, topology, self.rise[row], trusted, partial(self.why, row))
 
-    def why(self, row: int, node: int) -> list[Outcome]:
+    def why(self, row: int, node: int) -> list[Why]:
         """The reasons of a node that was strange in a row, strongest first."""
         return self._why.get(f"{row}/{node}", [])
 
@@ -197,7 +198,7 @@ class Evidence(Persistent):
 
     def _process_row(self, row: int) -> None:
         recording, metrics = self._recording, self._recording.metrics
-        reasons: dict[str, list[Outcome]] = {}
+        reasons: dict[str, list[Why]] = {}
         if metrics:
             values = recording.values[row].ravel()
             single = self.single.update(self.detector, values)
@@ -216,7 +217,7 @@ class Evidence(Persistent):
         if recording.gravity is not None:
             self.rise[row] = recording.gravity[row]
         for node in np.flatnonzero(self.rise[row] >= EXPLAINED_G).tolist():
-            recorded: list[Outcome] = []
+            recorded: list[Why] = []
             if recording.gravity is not None:
                 recorded = [{"kpi": GRAVITY, "value": float(recording.gravity[row, node])}]
             self._why[f"{row}/{node}"] = recorded + reasons.get(recording.nodes[node], [])
@@ -237,7 +238,7 @@ def _median(recent: Floats, otherwise: Floats) -> Floats:
     return median
 
 
-def _reason_fields(reason: Reason) -> Outcome:
+def _reason_fields(reason: Reason) -> Why:
     return {
         "kpi": reason.kpi,
         "share": reason.share,

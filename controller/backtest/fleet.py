@@ -18,8 +18,9 @@ from typing import Any, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.backtest.backtest import PEERS, ShadowGovernor, isolations_in
-from controller.backtest.moments import Moment, Outcome, RequestedSuspects, Suspects
+from controller.backtest.backtest import PEERS, ShadowGovernor, periods_out
+from controller.backtest.documents import Decided, Description, Outcome, SuspectsAt
+from controller.backtest.moments import Moment, RequestedSuspects, Suspects
 from controller.backtest.settings import ReplaySettings
 from controller.config.policies import assessor
 from controller.config.settings import Config
@@ -160,7 +161,7 @@ class FleetReplay:
         return reading
 
     @property
-    def moments(self) -> list[Outcome]:
+    def moments(self) -> list[SuspectsAt]:
         """The suspects at the requested times, as JSON values; BadDataError if one is after the last tick."""
         return self._requests.results()
 
@@ -169,7 +170,7 @@ class FleetReplay:
         self._latest()
         return [candidate.governor.outcome() for candidate in self._candidates]
 
-    def describe(self, source: str) -> Outcome:
+    def describe(self, source: str) -> Description:
         """Describe the past, and the parts of the policy that cannot be applied to it; errors as for `outcomes`."""
         last = self._latest()
         names = [counts.name for counts in last.fleet.counts.requests] if last.fleet else []
@@ -186,7 +187,11 @@ class FleetReplay:
                 "rows": self._ticks,
                 "used_share": 1.0,
                 "bad_rows": 0,
-                **{name: [] for name in ("kpis", "bad", "notes", "ignored", "counters")},
+                "kpis": [],
+                "bad": [],
+                "notes": [],
+                "ignored": [],
+                "counters": [],
             },
             "not_applied": list(NOT_APPLIED),
         }
@@ -222,9 +227,9 @@ def _over_limits(fleet: Fleet, part: PerNode) -> Iterator[Bools]:
         yield np.array([gauge.value - np.nanmin(gauge.value, initial=0.0) >= part * gauge.worse_by])
 
 
-def would_be_isolated(outcome: Mapping[str, Any]) -> dict[NodeId, str]:
+def would_be_isolated(outcome: Decided) -> dict[NodeId, str]:
     """Every node that would have been isolated, with the reason of the first time."""
-    return {node: own[0][2]["reason"] for node, own in isolations_in(outcome["decisions"]).items()}
+    return {node: periods[0].intent["reason"] for node, periods in periods_out(outcome["decisions"]).items()}
 
 
 def isolation_summary(isolated: int, nodes: int, span_s: float) -> str:

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
+from controller.backtest.documents import IncidentFields, Suspect, SuspectsAt, Unseen, Why
 from metrics.errors import BadDataError
 from metrics.findings import SILENT_TICKS
 from metrics.number_text import moment as as_text
 from metrics.observation import Floats, NodeId, Topology
-
-Outcome = dict[str, object]
 
 SUSPECT_ROWS = 4
 SUSPECTS_MAX = 5
@@ -27,7 +26,7 @@ class Moment(NamedTuple):
     topology: Topology
     gravity: Floats  # float64[N], by which nodes are ranked; NaN without evidence
     trusted: NDArray[np.bool_]
-    why: Callable[[int], list[Outcome]]  # the reasons of a node, strongest first
+    why: Callable[[int], list[Why]]  # the reasons of a node, strongest first
 
 
 class Suspects:
@@ -35,7 +34,7 @@ class Suspects:
 
     def __init__(self, rows: int = SUSPECT_ROWS, least_g: float = -math.inf) -> None:
         self._rows, self._least_g = rows, least_g
-        self._worst: dict[int, dict[str, Any]] = {}
+        self._worst: dict[int, Suspect] = {}
         self._first: Moment | None = None
         self.recovers = False  # whether the worst node only returns to normal: its value moves back towards its mean
 
@@ -52,12 +51,12 @@ class Suspects:
                 self._worst[index] = {"node": node, "g": gravity, "at_s": moment.at_s, "why": moment.why(index)}
         ranked = sorted(self._worst.items(), key=lambda item: (-item[1]["g"], item[0]))
         self._worst = dict(ranked[:SUSPECTS_MAX])
-        reasons: Sequence[Mapping[str, Any]] = self._first.why(ranked[0][0])[:1] if ranked else ()
+        reasons: Sequence[Why] = self._first.why(ranked[0][0])[:1] if ranked else ()
         self.recovers = any("deviation" in why and why["deviation"] * why["distance"] < 0 for why in reasons)
         if not self._rows:
             self._first = None  # which would keep its whole piece in memory
 
-    def results(self) -> list[Outcome]:
+    def results(self) -> list[Suspect]:
         """The suspects as JSON values."""
         return list(self._worst.values())
 
@@ -68,20 +67,20 @@ class Incidents:
     def __init__(self, critical_g: float, new_suspects: Callable[[], Suspects] = Suspects) -> None:
         self._critical_g = critical_g
         self._new_suspects = new_suspects
-        self._periods: list[tuple[dict[str, float], Suspects]] = []
+        self._periods: list[tuple[IncidentFields, Suspects]] = []
         self._is_open = False
 
     def learn(self, moment: Moment) -> None:
         """Take the next moment."""
         was_open, self._is_open = self._is_open, bool((moment.trusted & (moment.gravity > self._critical_g)).any())
         if self._is_open and not was_open:
-            self._periods.append(({"from_s": moment.at_s}, self._new_suspects()))
+            self._periods.append(({"from_s": moment.at_s, "to_s": moment.at_s, "suspects": []}, self._new_suspects()))
         if self._is_open:
             self._periods[-1][0]["to_s"] = moment.at_s
         for _, suspects in self._periods[-SUSPECT_ROWS:]:  # earlier ones are complete
             suspects.learn(moment)
 
-    def results(self) -> list[Outcome]:
+    def results(self) -> list[IncidentFields]:
         """All incidents, as JSON values; a return to normal is not an incident."""
         return [
             {**period, "suspects": suspects.results()} for period, suspects in self._periods if not suspects.recovers
@@ -113,7 +112,7 @@ class RequestedSuspects:
         for suspects in self._found.values():
             suspects.learn(moment)
 
-    def results(self) -> list[Outcome]:
+    def results(self) -> list[SuspectsAt]:
         """The suspects at each time, as JSON values."""
         if self._pending_s:
             raise self._outside(f"after the past that was read, which ends at {self._format_time(self._last_s)}")
@@ -143,7 +142,7 @@ class LastEvidence:
         self._silent_ticks += 1
         self._at_s[moment.trusted], self._silent_ticks[moment.trusted] = moment.at_s, 0
 
-    def unseen(self) -> list[Outcome]:
+    def unseen(self) -> list[Unseen]:
         """The nodes without evidence in the latest ticks, with the time of their last evidence; null without any."""
         return [
             {"node": self._nodes[index], "last_s": None if np.isnan(self._at_s[index]) else float(self._at_s[index])}

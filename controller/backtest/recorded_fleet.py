@@ -10,13 +10,13 @@ import math
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from controller.backtest import backtest
 from controller.backtest.backtest import base_name, names_of_servers
+from controller.backtest.documents import Description, NamedOutcome, SuspectsAt
 from controller.backtest.fleet import BadNodes, FleetReplay
 from controller.backtest.recorded_signals import (
     Meaning,
@@ -356,7 +356,7 @@ def judge(
     worse: str | None = None,
     progress: Callable[[float], None] = lambda _at_s: None,
     traffic: TrafficLog | None = None,
-) -> tuple[list[dict[str, Any]], list[dict[str, object]], list[str]]:
+) -> tuple[list[NamedOutcome], list[SuspectsAt], list[str]]:
     """Replay the recording under each configuration; returns the outcomes, the suspects at the times `at_s`, and notes.
 
     The first two are JSON values. A server counts as bad above |g| of `reference_g`, and of the metric `worse`, higher
@@ -381,7 +381,7 @@ def judge(
         [recording.nodes[server] for servers in fleet.members if len(servers) == size for server in servers]
         for size in (1, 2)
     )
-    outcomes: list[dict[str, Any]] = [
+    outcomes: list[NamedOutcome] = [
         {"name": name, **outcome, "fingerprint": configuration.fingerprint(config)}
         for (name, config), outcome in zip(configs.items(), replay.outcomes(), strict=True)
     ]
@@ -402,7 +402,9 @@ def judge(
         reasons = {backtest.NO_DATA: unseen, f"fewer than {needed} values": few}
         reasons |= {"the only server of its service": alone, "one of two servers, either of which may be bad": pairs}
         outcome["no_verdict"] = {node: reason for reason, nodes in reasons.items() for node in nodes}
-        outcome.update(backtest.with_unread(outcome, recording, _compared_metrics(recording.metrics, worse)))
+        judged = backtest.with_unread(outcome, recording, _compared_metrics(recording.metrics, worse))
+        outcome["no_verdict"] = judged["no_verdict"]
+        outcome["unread"] = judged["unread"]
     if all(map(_VERSION.fullmatch, recording.nodes)):
         notes.append("these are versions, not servers: `iace canary --new` compares them")
     if alone:
@@ -443,9 +445,9 @@ def _not_compared(metrics: Sequence[str], worse: str | None) -> list[str]:
     return [f"{problem} {named(names)}, as the name does not say which side is bad ({choice})"]
 
 
-def describe(recording: Recording, worse: str | None = None) -> dict[str, Any]:
+def describe(recording: Recording, worse: str | None = None) -> Description:
     """Describe the recording, what its servers are compared by, and the parts of the policy that cannot be applied."""
-    description: dict[str, Any] = backtest.describe(recording, backtest.PEERS, NOT_APPLIED)
+    description = backtest.describe(recording, backtest.PEERS, NOT_APPLIED)
     description["recording"]["compared_by"] = [signal.name for signal in signals_in(recording.metrics, worse)]
     return description
 

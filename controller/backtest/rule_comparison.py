@@ -9,11 +9,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from importlib.resources import files
 from itertools import chain
 from operator import attrgetter
-from typing import Any
 
 import numpy as np
 
-from controller.backtest.backtest import isolations_in
+from controller.backtest.backtest import periods_out
+from controller.backtest.documents import DecisionFields
 from controller.backtest.fleet import ACTION_LAG_TICKS
 from controller.backtest.rule_coverage import Parts, own_rules
 from controller.backtest.rule_files import RuleFile, parse_rules
@@ -21,6 +21,15 @@ from controller.backtest.rule_formats.found import FoundRule
 from controller.backtest.rules import Case, OutlierDetection, Period
 from controller.backtest.traffic import WINDOW_S, Traffic
 from controller.views.report.event_text import named
+from controller.views.report.rules_document import (
+    Advice,
+    BadPeriod,
+    EjectedServer,
+    RuleComparison,
+    RuleFigures,
+    RuleResult,
+    ServerName,
+)
 from metrics.observation import Floats
 from state.machine.event import EventKind
 
@@ -28,8 +37,6 @@ SETTINGS = tomllib.loads(files(__package__).joinpath("rules.toml").read_text(enc
 PROBATION_SHARE = 0.1  # of its requests, which a server on probation gets by default
 HEALTHY_SHARE_MAX = 0.05  # of its ejections, up to which a setting is recommended
 GAIN_MIN = 0.02  # share of the bad requests that a recommended setting must spare in addition
-
-Json = dict[str, Any]
 
 
 def usual_rules() -> dict[str, FoundRule]:
@@ -39,12 +46,12 @@ def usual_rules() -> dict[str, FoundRule]:
 
 def compare_rules(
     traffic: Traffic,
-    decisions: Sequence[Mapping[str, Any]],
+    decisions: Sequence[DecisionFields],
     own: RuleFile,
     progress: Callable[[float], None] = lambda _share: None,
     *,
     lag_s: float | None = None,
-) -> Json:
+) -> RuleComparison:
     """Compare IACE's `decisions` with the user's rules, the usual ones and other settings; returns JSON values.
 
     IACE acts `lag_s` after each decision; without it, as late as a live controller that reads each step.
@@ -62,7 +69,8 @@ def compare_rules(
     scorer.results[0]["spared_range"] = [likely, best - PROBATION_SHARE * (best - likely)]
     for row in applicable:
         scorer.replay(row.name, row.product, "yours", row.parts)
-    usual, advice = usual_rules(), list[Json]()
+    usual = usual_rules()
+    advice: list[Advice] = []
     products = list(dict.fromkeys(row.product for row in applicable)) or ["HAProxy", "Envoy", "probe"]
     for number, (name, file_rule) in enumerate(usual.items()):
         progress(number / (len(usual) + len(products)))
@@ -70,13 +78,14 @@ def compare_rules(
     for number, product in enumerate(products, start=len(usual)):
         progress(number / (len(usual) + len(products)))
         advice.append(_advice(scorer, product))
+    failed, slow = scorer.avoidable.round().tolist()
     return {
         "from_s": float(traffic.edges_s[0]),
         "until_s": float(traffic.edges_s[-1]),
         "step_s": traffic.step_s,
         "servers": len(traffic.nodes),
         "requests": round(float(traffic.requests.sum(dtype=np.float64))),
-        "avoidable": dict(zip(("failed", "slow"), scorer.avoidable.round().tolist(), strict=True)),
+        "avoidable": {"failed": failed, "slow": slow},
         "counts_slow": bool(traffic.slow.any() or traffic.slow_s.any()),
         "bad_periods": sorted(chain(*scorer.bad_periods), key=lambda period: -period["failed"] - period["slow"]),
         "rules": scorer.results,
@@ -85,9 +94,9 @@ def compare_rules(
     }
 
 
-def _isolations(traffic: Traffic, decisions: Sequence[Mapping[str, Any]], end: EventKind, lag_s: float) -> list[Period]:
+def _isolations(traffic: Traffic, decisions: Sequence[DecisionFields], end: EventKind, lag_s: float) -> list[Period]:
     """The periods in which IACE has servers out."""
-    isolations = isolations_in(decisions, end)
+    isolations = periods_out(decisions, end)
     return [
         Period(server, from_s + lag_s, until_s + lag_s, data.get("weight_share") or 0.0)
         for server, node in enumerate(traffic.nodes)
@@ -95,12 +104,12 @@ def _isolations(traffic: Traffic, decisions: Sequence[Mapping[str, Any]], end: E
     ]
 
 
-def _advice(scorer: "_Scorer", product: str) -> Json:
+def _advice(scorer: "_Scorer", product: str) -> Advice:
     """The best of some other settings of a product; they are null if none is better than the present ones."""
     other, everywhere = SETTINGS["other"][product], np.arange(len(scorer.traffic.nodes))
     present = [result for result in scorer.results if result["product"] == product]
     baseline = max(present, key=lambda result: (result["origin"] == "yours", _is_careful(result), result["spared"]))
-    advice = {"product": product, "instead_of": baseline["name"], "settings": None, "caution": other["caution"]}
+    advice: Advice = {"product": product, "instead_of": baseline["name"], "settings": None, "caution": other["caution"]}
     least = max(baseline["spared"] + (GAIN_MIN if _is_careful(baseline) else -GAIN_MIN), GAIN_MIN)
     for value in other["values"]:  # the most cautious one first
         settings = other["settings"].replace("VALUE", str(value))
@@ -112,7 +121,7 @@ def _advice(scorer: "_Scorer", product: str) -> Json:
     return advice
 
 
-def _is_careful(result: Json) -> bool:
+def _is_careful(result: RuleFigures) -> bool:
     return bool(result["healthy_ejections"] <= HEALTHY_SHARE_MAX * result["ejections"])
 
 
@@ -123,7 +132,7 @@ class _Scorer:
         self.traffic = traffic
         self.avoidable = traffic.excess.sum(axis=(1, 2), dtype=np.float64)
         self.bad_periods = [list(self._bad_periods(server)) for server in range(len(traffic.nodes))]
-        self.results: list[Json] = []
+        self.results: list[RuleResult] = []
 
     def replay(self, name: str, product: str, origin: str, parts: Parts) -> None:
         """Add the result of rules, each on its servers."""
@@ -146,10 +155,11 @@ class _Scorer:
 
     def add(self, name: str, product: str, origin: str, text: str, cases: Sequence[Sequence[Period]]) -> None:
         """Add a result, and note in each bad period what the rule did about it."""
-        self.results.append({"name": name, "product": product, "origin": origin, "text": text})
-        self.results[-1] |= self.measure(cases, name)
+        self.results.append(
+            {"name": name, "product": product, "origin": origin, "text": text, **self.measure(cases, name)}
+        )
 
-    def measure(self, cases: Sequence[Sequence[Period]], name: str = "") -> Json:
+    def measure(self, cases: Sequence[Sequence[Period]], name: str = "") -> RuleFigures:
         """The figures of the periods in the first case, with the range of all cases."""
         by_server = [self._by_server(periods) for periods in cases]
         spared = [sum((self._spared(*item) for item in own.items()), np.zeros(2)) for own in by_server]
@@ -157,7 +167,10 @@ class _Scorer:
             for server, from_s, until_s, share in filter(attrgetter("weight_share"), case):
                 own -= share * self._spared(server, np.array([[from_s, until_s]]))  # noqa: PLW2901 - in place
         shares = [float(own.sum() / max(self.avoidable.sum(), 1.0)) for own in spared]
-        servers, delays_s, healthy_s, recovered_s = [], [], list[float](), 0.0
+        servers: list[EjectedServer] = []
+        delays_s: list[float] = []
+        healthy_s: list[float] = []
+        recovered_s = 0.0
         for server, times_s in by_server[0].items():
             is_healthy, lengths_s = np.ones(len(times_s), np.bool_), np.diff(self.traffic.without_gaps(times_s)).ravel()
             for bad in self.bad_periods[server]:
@@ -167,15 +180,20 @@ class _Scorer:
                     recovered_s -= out_s
                     bad_from_s = self.traffic.without_gaps(np.array(bad["from_s"]))
                     delays_s.append(float(starts_s[ends_s > starts_s].min() - bad_from_s))
-                    bad["taken_out"] |= {name: {"after_s": delays_s[-1], "out_s": out_s}} if name else {}
+                    if name:
+                        bad["taken_out"][name] = {"after_s": delays_s[-1], "out_s": out_s}
             recovered_s += float(lengths_s[~is_healthy].sum())
             healthy_s += lengths_s[is_healthy].tolist()
-            periods = list(zip(*times_s.round(1).T.tolist(), is_healthy.tolist(), strict=True))
+            periods = list(
+                zip(times_s[:, 0].round(1).tolist(), times_s[:, 1].round(1).tolist(), is_healthy.tolist(), strict=True)
+            )
             servers.append({**self._named(server), "out_s": float(lengths_s.sum()), "periods": periods})
+        spared_failed, spared_slow = spared[0].round().tolist()
         return {
             "found": len(delays_s),
             "delay_s": float(np.median(delays_s)) if delays_s else None,
-            **dict(zip(("spared_failed", "spared_slow"), spared[0].round().tolist(), strict=True)),
+            "spared_failed": spared_failed,
+            "spared_slow": spared_slow,
             "spared": shares[0],
             "spared_range": [min(shares), max(shares)],
             "ejections": sum(map(len, by_server[0].values())),
@@ -210,16 +228,22 @@ class _Scorer:
             shares.append(min(1.0, float((out / np.maximum(sizes, 1)).max())))
         return max(shares)
 
-    def _bad_periods(self, server: int) -> Iterator[Json]:
+    def _bad_periods(self, server: int) -> Iterator[BadPeriod]:
         traffic = self.traffic
-        counts = {
-            "requests": traffic.requests[server],
-            "failed": traffic.excess[0, server],
-            "slow": traffic.excess[1, server],
-        }
         for from_s, until_s in traffic.bad_periods(server):
-            sums = {name: round(float(traffic.between(own, from_s, until_s))) for name, own in counts.items()}
-            yield {**self._named(server), "from_s": from_s, "until_s": until_s, **sums, "taken_out": {}}
+            requests, failed, slow = (
+                round(float(traffic.between(counts, from_s, until_s)))
+                for counts in (traffic.requests[server], *traffic.excess[:, server])
+            )
+            yield {
+                **self._named(server),
+                "from_s": from_s,
+                "until_s": until_s,
+                "requests": requests,
+                "failed": failed,
+                "slow": slow,
+                "taken_out": {},
+            }
 
-    def _named(self, server: int) -> Json:
+    def _named(self, server: int) -> ServerName:
         return {"node": self.traffic.nodes[server], "service": self.traffic.naming.short(self.traffic.services[server])}

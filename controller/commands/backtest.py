@@ -16,7 +16,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, cast
 
 from controller.backtest import backtest
 from controller.backtest.logs.document import document_of
@@ -47,11 +47,13 @@ from metrics.time_text import duration_s, is_time_of_day, unix_time, without_age
 from state.exit_codes import CheckResult, CheckStatus, ExitCode
 
 if TYPE_CHECKING:
+    from controller.backtest.documents import Backtest, BacktestFile, NamedOutcome, Outcome, Results, SuspectsAt
     from controller.backtest.rule_files import RuleFile
     from controller.backtest.traffic import Traffic, TrafficLog
     from controller.config.settings import Config
     from controller.loop.plants.fleet_plant import FleetPlant
     from controller.recordings.recording import Recording
+    from controller.views.report.rules_document import RuleComparison
 
 SCHEMA_VERSION = 1
 CHECKPOINT = "backtest.checkpoint.npz"
@@ -59,8 +61,6 @@ FILES = ("backtest.json", "backtest.txt", "backtest.md", "junit.xml")
 LAST_S = 3600.0  # of a fleet's past, if no other time is requested
 AHEAD_TICKS = 40
 IN_FORCE = "in force"  # the name of the configuration, unless --config names a file
-
-Report = dict[str, Any]
 
 
 def run(options: argparse.Namespace) -> int:
@@ -96,8 +96,8 @@ def run(options: argparse.Namespace) -> int:
             report = _of_recording(options, configs, at_s, hints, calendar, traffic_log)
         outcomes = report["configurations"]
         comparison = backtest.compare(outcomes) if len(outcomes) > 1 else None
-        document = {"schema_version": SCHEMA_VERSION, **report, "comparison": comparison}
-        plain = {name: jsonable(part) for name, part in document.items()}
+        document: Backtest = {"schema_version": SCHEMA_VERSION, **report, "comparison": comparison}
+        plain = cast("BacktestFile", jsonable(document))
         plain["times"] = (calendar or PlantCalendar.of_recording()).times(plain)
         if logs is not None:
             problem, as_text = report["log"]["no_verdict"], log_text(plain)
@@ -142,7 +142,7 @@ def _traffic_of_log(past: LogPast) -> Traffic:
     return traffic_of(past)
 
 
-def _write_report(folder: Path, document: Report, as_text: str, checks: Sequence[CheckResult]) -> None:
+def _write_report(folder: Path, document: Backtest, as_text: str, checks: Sequence[CheckResult]) -> None:
     from controller.views.report.junit import junit_of_checks
     from controller.views.report.report_files import write_files
     from controller.views.report.run_summary import inline, markdown_table
@@ -155,7 +155,7 @@ def _write_report(folder: Path, document: Report, as_text: str, checks: Sequence
     (folder / CHECKPOINT).unlink(missing_ok=True)
 
 
-def _exit_code(options: argparse.Namespace, outcomes: Sequence[Report], checks: Sequence[CheckResult]) -> int:
+def _exit_code(options: argparse.Namespace, outcomes: Sequence[Outcome], checks: Sequence[CheckResult]) -> int:
     """The exit code of a backtest with a verdict."""
     statuses = {check.status for check in checks if options.fail_on_isolation}
     if CheckStatus.FAILED in statuses or (len(outcomes) > 1 and backtest.is_worse(outcomes)):
@@ -228,8 +228,8 @@ def _config_of(text: str) -> Config:
 
 
 def _against_rules(
-    options: argparse.Namespace, report: Report, traffic: Traffic, own_rules: RuleFile
-) -> tuple[Report, str]:
+    options: argparse.Namespace, report: Results, traffic: Traffic, own_rules: RuleFile
+) -> tuple[RuleComparison, str]:
     """Compare the first configuration with other rules, and write the page; returns JSON values and the text."""
     from controller.backtest.rule_comparison import compare_rules  # it loads PromQL's parser
     from controller.views.report.report_files import writing
@@ -250,7 +250,7 @@ def _against_rules(
     return comparison, f"{rules_text(comparison, recording['source'])}{last_line}\n"
 
 
-def _checks(outcome: Mapping[str, Any], problem: str | None) -> list[CheckResult]:
+def _checks(outcome: Outcome, problem: str | None) -> list[CheckResult]:
     """A check for each server that would have been isolated or has no verdict; one for all others, or the `problem`."""
     from controller.backtest.fleet import would_be_isolated
 
@@ -287,7 +287,7 @@ def is_prometheus(source: str) -> bool:
 
 def _of_fleet(
     options: argparse.Namespace, configs: Mapping[str, Config], at_s: Sequence[float], traffic: TrafficLog | None
-) -> Report:
+) -> Results:
     """Backtest the configurations on a fleet's past; returns the parts of a backtest's document.
 
     Configurations with the same fleet settings share one reading of the past. In all results, a server counts as bad if
@@ -307,8 +307,7 @@ def _of_fleet(
     bad = BadNodes(next(iter(configs.values())).gravity.critical)
     to_s = time.time()
     from_s = to_s - (options.last or LAST_S)
-    outcomes: dict[str, dict[str, object]] = {}
-    document: Report = {}
+    outcomes: dict[str, Outcome] = {}
     with progress_bar((to_s - from_s) * len(alike)) as progress:
         for number, names in enumerate(alike.values()):
             config = configs[names[0]]
@@ -327,8 +326,10 @@ def _of_fleet(
                         traffic.add(selected, reading)
                     progress((to_s - from_s) * number + observation.plant_time_s - from_s)
                 outcomes |= dict(zip(names, replay.outcomes(), strict=True))
-                document = document or {**replay.describe(plant.info.name), "at": replay.moments}
-    return {**document, "configurations": [{"name": name, **outcomes[name]} for name in configs]}
+                if not number:
+                    described = replay.describe(plant.info.name)
+                    moments = replay.moments
+    return {**described, "at": moments, "configurations": [{"name": name, **outcomes[name]} for name in configs]}
 
 
 def _read_ahead(plant: FleetPlant, from_s: float, to_s: float) -> Generator[Observation, None, None]:
@@ -369,7 +370,7 @@ def _of_recording(
     hints: Hints,
     calendar: PlantCalendar | None,
     traffic: TrafficLog | None,
-) -> Report:
+) -> Results:
     """Backtest the configurations on a recording; `traffic` gets its requests."""
     from controller.backtest import recorded_fleet
     from controller.recordings.plant import open_source, resolve_source
@@ -393,7 +394,6 @@ def _of_recording(
                 progress=lambda now_s: progress(now_s - first_s),
                 traffic=traffic,
             )
-        report: Report = {"at": moments, "configurations": outcomes}
         described = recorded_fleet.describe(replace(recording, notes=(*recording.notes, *notes)), hints.worse)
     elif traffic:
         raise BadDataError(
@@ -401,11 +401,11 @@ def _of_recording(
             "if they are peers, add --as compare=peers"
         )
     else:
-        report = _of_nodes(options, recording, configs, times_s, calendar)
+        moments, outcomes = _of_nodes(options, recording, configs, times_s, calendar)
         described = backtest.describe(recording)
     for bad in recording.bad if options.format == "json" else ():  # the text has them below its summary
         sys.stderr.write(f"{recording.source}:{bad.line}: {visible(bad.text())}\n")
-    return {**described, **report}
+    return {**described, "at": moments, "configurations": outcomes}
 
 
 def _of_nodes(
@@ -414,8 +414,11 @@ def _of_nodes(
     configs: Mapping[str, Config],
     at_s: Sequence[float],
     calendar: PlantCalendar | None,
-) -> Report:
-    """Backtest the configurations on nodes that have a history each; writes checkpoints to the report's directory."""
+) -> tuple[list[SuspectsAt], list[NamedOutcome]]:
+    """Backtest the configurations on nodes that have a history each; returns the suspects and the outcomes.
+
+    It writes checkpoints to the report's directory.
+    """
     from controller.backtest.evidence import Evidence
 
     evidence, ticks = Evidence(recording), len(recording.times_s)
@@ -429,13 +432,16 @@ def _of_nodes(
     requests = RequestedSuspects(at_s, format_time=moment if calendar is None else calendar.text)
     for evidence_then in evidence.moments():
         requests.learn(evidence_then)
-    outcomes = []
+    outcomes: list[NamedOutcome] = []
+    unix_time_s = backtest.recorded_unix_time_s if calendar is None else calendar.unix_s
     reference_g = next(iter(configs.values())).gravity.critical
     for name, config in configs.items():
         with progress_bar(ticks) as progress:
-            outcome = backtest.judge(recording, evidence, config, reference_g=reference_g, progress=progress)
+            outcome = backtest.judge(
+                recording, evidence, config, reference_g=reference_g, progress=progress, unix_time_s=unix_time_s
+            )
         outcomes.append({"name": name, **outcome})
-    return {"at": requests.results(), "configurations": outcomes}
+    return requests.results(), outcomes
 
 
 def _calendar(options: argparse.Namespace) -> PlantCalendar | None:

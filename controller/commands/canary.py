@@ -5,11 +5,11 @@ import math
 import os
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict, replace
 from pathlib import Path
-from typing import Any
+from typing import cast
 
 from controller.backtest.canary import LOOKS, Kind, Result, Verdict, Versions, is_final, judge
 from controller.backtest.canary_data import (
@@ -22,6 +22,7 @@ from controller.backtest.canary_data import (
     of_log,
 )
 from controller.backtest.canary_latest import judge_file
+from controller.backtest.documents import Canary, CanaryMeasure
 from controller.backtest.logs.document import UNREAD_MAX, read_as, reading_text
 from controller.backtest.logs.recording import recordings_of
 from controller.backtest.logs.unknown_tries import UNKNOWN_ENDS, UnknownTries
@@ -63,8 +64,6 @@ ADVICE = {
     Result.WORSE: "Stop the deployment, and go back to the old version.",
     Result.UNCLEAR: "Do not continue: check that the new version runs, and give it more requests or more time.",
 }
-
-Json = dict[str, Any]
 
 
 def run(options: argparse.Namespace) -> int:
@@ -216,7 +215,7 @@ def _collect_until(source: Source, end_s: float) -> None:
     source.collect()
 
 
-def _document(verdict: Verdict, new: Sequence[str], old: Sequence[str]) -> Json:
+def _document(verdict: Verdict, new: Sequence[str], old: Sequence[str]) -> Canary:
     """The result as JSON values; docs/canary.schema.json describes them."""
     return {
         "schema_version": SCHEMA_VERSION,
@@ -228,7 +227,7 @@ def _document(verdict: Verdict, new: Sequence[str], old: Sequence[str]) -> Json:
         "new": list(new),
         "old": list(old),
         "notes": list(verdict.notes),
-        "comparisons": [jsonable(asdict(item)) for item in verdict.comparisons],
+        "comparisons": [cast("CanaryMeasure", jsonable(asdict(item))) for item in verdict.comparisons],
     }
 
 
@@ -240,35 +239,36 @@ def _checks(verdict: Verdict) -> Iterator[CheckResult]:
     yield CheckResult("result", STATUSES[verdict.result], "; ".join([HEADLINES[verdict.result], *verdict.causes]))
 
 
-def _text(document: Json) -> str:
+def _text(document: Canary) -> str:
     """The result for a terminal or the log of a pipeline."""
     lines = [document["headline"], *(f"  {cause}" for cause in document["causes"])]
-    lines += [f"  {version} version: {_servers(document, version)}" for version in ("new", "old")]
+    lines += [f"  {version} version: {servers}" for version, servers in _servers(document).items()]
     lines += [f"  {note}" for note in document["notes"]]
     lines.append(f"{document['advice']} (exit code {document['exit_code']})")
     return "\n".join(map(visible, lines)) + "\n"
 
 
-def _servers(document: Json, version: str) -> str:
-    """The servers of the "new" or the "old" version; the old ones are only looked for beside new ones."""
-    return named(document[version]) or ("no server" if version == "new" or document["new"] else "not looked for")
+def _servers(document: Canary) -> dict[str, str]:
+    """The servers of the "new" and of the "old" version; the old ones are only looked for beside new ones."""
+    no_old_server = "no server" if document["new"] else "not looked for"
+    return {"new": named(document["new"]) or "no server", "old": named(document["old"]) or no_old_server}
 
 
-def _page(document: Json) -> str:
+def _page(document: Canary) -> str:
     """The result in Markdown, for the summary of a pipeline."""
     lines = [f"## {document['headline']}", "", *(f"- {inline(cause)}" for cause in document["causes"]), ""]
-    rows = [("measure", "old version", "new version", "worse above", "requests", "result")]
+    rows: list[Sequence[str]] = [("measure", "old version", "new version", "worse above", "requests", "result")]
     for item in document["comparisons"]:
-        values = [_value(item, name) for name in ("old", "new", "limit")]
+        values = [_value(value, item["unit"]) for value in (item["old"], item["new"], item["limit"])]
         requests = "" if item["requests_new"] is None else f"{item['requests_new']:,}"
         rows.append((item["measure"], *values, requests, item["result"]))
     lines += [*markdown_table(rows), ""] if document["comparisons"] else []
-    lines += [f"- {version} version: {inline(_servers(document, version))}" for version in ("new", "old")]
+    lines += [f"- {version} version: {inline(servers)}" for version, servers in _servers(document).items()]
     lines += [f"- {inline(note)}" for note in document["notes"]]
     return "\n".join([*lines, "", f"**{document['advice']}**"]) + "\n"
 
 
-def _value(item: Mapping[str, Any], name: str) -> str:
+def _value(value: float | None, unit: str) -> str:
     """A value with its unit; "" if there is none."""
-    kind = next((kind for kind in Kind if kind.unit == item["unit"]), Kind.OTHER)
-    return "" if item[name] is None or not math.isfinite(item[name]) else kind.text(item[name])
+    kind = next((kind for kind in Kind if kind.unit == unit), Kind.OTHER)
+    return "" if value is None or not math.isfinite(value) else kind.text(value)

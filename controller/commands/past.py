@@ -6,15 +6,15 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 from controller.commands import parser as cli
 from controller.loop.leadership.journal_access import open_stored
 from controller.system.data_dir import DAEMON, SERVERS, has_journal, journal_path, run_numbers
 from controller.system.suggestions import did_you_mean, nearest, suggestion
 from controller.system.terminal import wrapped
+from controller.views.past.documents import SavedIncident
 from controller.views.past.episodes import Episode, closest, episodes_of
 from controller.views.past.events import PastEvent, full_name, past_events
 from controller.views.past.explanation import as_text, explanation, saved_text
@@ -45,7 +45,7 @@ def explain_past(options: argparse.Namespace) -> int:
     counted = _counted_servers(options.data_dir, period)
     past = _best(list(_pasts(options, period, counted)), period)
     if not past.episodes:
-        named = {own.server for own in past.events}
+        named = {event.server for event in past.events}
         if counted and past.server not in counted | named:
             sys.stderr.write(
                 printable(f"iace: there was no server {past.server}{suggestion(past.server, counted)}") + "\n"
@@ -54,17 +54,17 @@ def explain_past(options: argparse.Namespace) -> int:
         if past.server not in counted | named:  # a healthy server leaves no trace in the journal
             hint = did_you_mean(nearest(past.server, named))
             sys.stderr.write(printable(f"iace: no event names {past.server}, so check its spelling{hint}") + "\n")
-    document = {**explanation(past.server, period, past.events, past.episodes), "run": past.run}
+    document = explanation(past.server, period, past.events, past.episodes)
     if options.format == "json":
         saved = {} if options.save is None else {"saved": _save(options, past, period)}
-        return cli.output(json.dumps(document | saved, ensure_ascii=False) + "\n")
+        return cli.output(json.dumps({**document, "run": past.run, **saved}, ensure_ascii=False) + "\n")
     if not document["is_at_that_time"] and time.localtime().tm_gmtoff and not period.since_start:
         sys.stderr.write(f"iace: times are in UTC; for this machine's time zone append {time.strftime('%z')}\n")
     cli.output(wrapped(as_text(document)))
     return 0 if options.save is None else cli.output(wrapped(saved_text(_save(options, past, period))))
 
 
-def _save(options: argparse.Namespace, past: ServerPast, period: Period) -> dict[str, Any]:
+def _save(options: argparse.Namespace, past: ServerPast, period: Period) -> SavedIncident:
     """Write the incident to the file of `--save`, and replay that file; returns what it has, and both decisions."""
     from controller.config.loader import load
     from controller.incidents import export
@@ -95,8 +95,8 @@ def _save(options: argparse.Namespace, past: ServerPast, period: Period) -> dict
         "servers": len(incident.ticks[-1].topology.nodes),
         "span_s": incident.ticks[-1].at_s - incident.ticks[0].at_s,
         "was_recorded": recorded is not None,
-        "expected": asdict(expected),
-        "replayed": asdict(replayed),
+        "expected": {"decision": expected.decision, "at_s": expected.at_s},
+        "replayed": {"decision": replayed.decision, "at_s": replayed.at_s},
         "agrees": replayed.agrees_with(expected),
     }
 

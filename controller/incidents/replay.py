@@ -11,6 +11,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from controller.backtest.governor_replay import GovernorReplay
 from controller.config.policies import assessor, governor_settings
 from controller.config.settings import Config
 from controller.fleet.admission import Admission
@@ -22,11 +23,9 @@ from controller.incidents.incident import Incident, Outcome, Tick, outcome_in
 from controller.incidents.settings import config_of
 from metrics.errors import BadDataError
 from metrics.observation import Activity, Capability, Fleet, Observation, Servers, fleet_of
-from state.action import Reply
-from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor import Governor
-from state.governor_inputs import Assessed, PhaseEnded, Replied, Started, Stimulus
-from state.machine.event import BEFORE_GOVERNING, Event
+from state.governor_inputs import Assessed, Started
+from state.machine.event import Event
 
 
 def replay(incident: Incident) -> Outcome:
@@ -38,25 +37,19 @@ def replayed_events(incident: Incident) -> list[Event]:
     """Every event that the governor records for the ticks of an incident."""
     config = config_of(incident.settings)
     governor = Governor(governor_settings(config, dry_run=incident.dry_run, daemon=True))
-    detector, events = assessor(config), list[Event]()
-
-    def step(stimulus: Stimulus, now_s: float) -> None:
-        decision = governor.step(stimulus, now_s)
-        events.extend(decision.events)
-        for action in decision.actions:
-            step(Replied(action.key, Reply.APPLIED, "", now_s), now_s)
-
+    detector = assessor(config)
+    events: list[Event] = []
+    governor_replay = GovernorReplay(governor, lambda decision: events.extend(decision.events))
     for number, (tick, fleet) in enumerate(_fleets(incident.ticks, config)):
         now_s = tick.at_s + tick.ahead_s
         if number == 0:
-            step(Started(1, frozenset({Capability.NODES, Capability.ISOLATE}), {}), now_s)
+            governor_replay.step(Started(1, frozenset({Capability.NODES, Capability.ISOLATE}), {}), now_s, tick.at_s)
             governor.state.nodes.update(copy.deepcopy(dict(incident.records)))
             governor.state.left_in.update(copy.deepcopy(dict(incident.left_in)))
-        while not tick.is_starting and governor.state.phase in BEFORE_GOVERNING:
-            passed = CheckResult("incident", CheckStatus.PASSED, "it had passed when the incident was recorded")
-            step(PhaseEnded(PhaseResult(governor.state.phase, (passed,))), now_s)
+        if not tick.is_starting:
+            governor_replay.pass_checks(now_s, tick.at_s)
         observation = Observation(number, now_s, now_s, {}, tick.topology, fleet=fleet)
-        step(Assessed(detector.assess(observation), None), now_s)
+        governor_replay.step(Assessed(detector.assess(observation), None), now_s, tick.at_s)
     return events
 
 

@@ -126,6 +126,11 @@ class Candidate:
         return self.situation.draft.now_s
 
     @property
+    def unix_time_s(self) -> float | None:
+        """Wall-clock time, or in a replay that of the recording; None only if a recording has no dates."""
+        return self.situation.draft.clock_s
+
+    @property
     def group(self) -> int:
         """The index of its group."""
         return int(self.view.topology.cluster_of[self.index])

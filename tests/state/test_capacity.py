@@ -11,7 +11,7 @@ from queueing_servers import HEALTHY, Fault, QueueingServers, Service, Simulated
 from repository import ROOT
 
 from controller.views.report.event_text import sentence
-from controller.views.report.timeline import timeline
+from controller.views.report.timeline import timeline, undone_isolations
 from state.governor import Governor
 from state.governor_inputs import Restarted
 from state.journal.journal import restored
@@ -88,6 +88,7 @@ def test_in_doubt_the_weight_is_lowered_in_steps():
     assert steps == sorted(steps, reverse=True)
     assert (steps[0] > 0.5, steps[-1]) == (True, 0.0)
     assert governed.governor.state.nodes["web1"].offences == 1
+    assert undone_isolations(governed.events)["of"] == 1
 
 
 def test_the_check_can_be_turned_off():

@@ -260,6 +260,7 @@ class GoverningFleet(Governing):
 
 
 CAPABILITIES = frozenset({Capability.NODES, Capability.ISOLATE})
+WEDNESDAY_NOON_S = 1_767_787_200.0  # 2026-01-07 12:00:00Z
 
 
 class FleetStage:
@@ -278,6 +279,7 @@ class FleetStage:
         plant: the fleet.
         events, refusals: all events and refusals so far.
         seen: the latest assessment.
+        started_unix_s: the wall-clock time of second 0; a test may set it.
     """
 
     def __init__(self, size, *, policy=None, own=None, dry_run=False, services=None, plant=None, passed=None, **fleet):
@@ -288,6 +290,7 @@ class FleetStage:
         )
         self.plant = plant or VirtualFleet(VirtualClock(), services or ["shop"], size, services=bool(services), **fleet)
         self.events, self.refusals, self.seen, self.now_s = [], [], None, 0.0
+        self.started_unix_s = WEDNESDAY_NOON_S
         self._assessor, self.governor = FleetAssessor(), Governor(self._settings)
         self._shadow = DurableState(PhaseMachine(daemon=True))
         self.submit(Started(1, CAPABILITIES, {}))
@@ -300,7 +303,7 @@ class FleetStage:
 
     def submit(self, stimulus):
         """One step, its checks, and the answers to its actions."""
-        decision = self.governor.step(stimulus, self.now_s)
+        decision = self.governor.step(stimulus, self.now_s, self.started_unix_s + self.now_s)
         self.events += decision.events
         self.refusals += decision.refusals
         if decision.events:

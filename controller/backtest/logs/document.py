@@ -4,11 +4,21 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
 
 import numpy as np
 
 from controller.backtest.backtest import NO_DATA, PEERS, names_of_servers, span_text
+from controller.backtest.documents import (
+    LogFields,
+    LogFinding,
+    LogServer,
+    RecordingFields,
+    RequestFigures,
+    Results,
+    Suspect,
+    SuspectsAt,
+    Unseen,
+)
 from controller.backtest.logs.findings import SLOW_HARM, score_of
 from controller.backtest.logs.incidents import Incident, Scope, find_incidents
 from controller.backtest.logs.reading import PAUSE_MAX_S, LogPast
@@ -22,8 +32,6 @@ from metrics.findings import SHOWN_CRITICAL
 from metrics.fleet.requests.faults import ALL_ROUTES, Fault, FaultKind
 from metrics.fleet.requests.table import Answer, Integers
 from metrics.number_text import moment, percent
-
-Json = dict[str, Any]
 
 REQUESTS_MIN = 30  # of a server and of its peers, below which nothing shows that it is healthy
 UNREAD_MAX = 0.02  # share of the lines from which there is no all-clear
@@ -45,7 +53,7 @@ def document_of(
     at_s: Sequence[float],
     *,
     only_text: bool = False,
-) -> Json:
+) -> Results:
     """The parts of a backtest's document; `BadDataError` if a time in `at_s` is outside the log.
 
     With `only_text` it has only the decisions that `log_text` reports for one configuration: on the first finding.
@@ -54,9 +62,10 @@ def document_of(
     findings = [*_server_findings(past), *(_incident_finding(past, own) for own in incidents)]
     findings.sort(key=lambda finding: -_harm(finding))
     nodes, no_verdict, used = past.nodes(), _unjudged(past), past.used_servers()
-    unseen = [{"node": nodes[own], "last_s": float(past.servers.last_s[own])} for own in _silent_at_end(past)]
-    bad_at_end = sorted({own["server"] for own in findings if own["is_proven"] and own["lasts"]})
-    shared = {"unseen": unseen, "no_verdict": no_verdict, "bad_at_end": bad_at_end}
+    unseen: list[Unseen] = [
+        {"node": nodes[server], "last_s": float(past.servers.last_s[server])} for server in _silent_at_end(past)
+    ]
+    bad_at_end = sorted({item["server"] for item in findings if item["server"] and item["is_proven"] and item["lasts"]})
     notes = list(lines.notes)
     if past.late:
         notes.append(f"{past.late:,} requests were too far out of the order of time to be compared")
@@ -64,7 +73,7 @@ def document_of(
         notes.append(f"the log does not tell how {lines.unknown:,} requests ended, so they count for no server")
     services = [past.names.services[past.names.servers[server].service] for server in used]
     formats = sorted(lines.formats, key=lambda own: -lines.formats[own])
-    recording = {
+    recording: RecordingFields = {
         "source": source,
         "rows": lines.read,
         "bad_rows": lines.unread,
@@ -79,13 +88,16 @@ def document_of(
         "metrics": ["errors", "slow"] if any(own.has_durations for own in lines.formats) else ["errors"],
         "evidence": PEERS,
         "notes": notes,
-        **{name: [] for name in ("kpis", "bad", "ignored", "counters")},
+        "kpis": [],
+        "bad": [],
+        "ignored": [],
+        "counters": [],
     }
     judged = len(used) - sum(reason != NO_DATA for reason in no_verdict.values())
     problem = _no_verdict(past, recording, judged, has_fault=bool(past.faults))
     if problem is None and past.doubtful and not past.faults:
         problem = f"{nodes[past.doubtful[0]]} may be bad: {UNKNOWN_ENDS}"
-    log = {
+    log: LogFields = {
         "answer": findings[0]["scope"] if findings else "unknown" if problem else "nothing",
         "no_verdict": problem,
         "requests": past.requests,
@@ -97,8 +109,10 @@ def document_of(
         "advice": [
             *dict.fromkeys([*_advice_on_services(services, formats), *(text for own in formats for text in own.advice)])
         ],
-        "lines": {name: getattr(lines, name) for name in ("read", "duplicates", "ignored", "unread")},
-        "unread_lines": [sample._asdict() for sample in lines.unread_samples],
+        "lines": {"read": lines.read, "duplicates": lines.duplicates, "ignored": lines.ignored, "unread": lines.unread},
+        "unread_lines": [
+            {"source": line.source, "number": line.number, "text": line.text} for line in lines.unread_samples
+        ],
         "remedies": [{"text": own.remedy, "lines": list(own.lines_to_add)} for own in lines.formats if own.remedy],
     }
     replayed = {own["service"] for own in findings[:1]} if only_text else None
@@ -107,7 +121,14 @@ def document_of(
         "not_applied": list(NOT_APPLIED),
         "at": [_suspects(past, own) for own in at_s],
         "configurations": [
-            {"name": name, **replay(past, config, replayed), **shared} for name, config in configs.items()
+            {
+                "name": name,
+                **replay(past, config, replayed),
+                "unseen": unseen,
+                "no_verdict": no_verdict,
+                "bad_at_end": bad_at_end,
+            }
+            for name, config in configs.items()
         ],
         "log": log,
     }
@@ -133,7 +154,7 @@ def _advice_on_services(services: Sequence[str], formats: Sequence[Format]) -> I
         yield f"The log names no service for {count:,} servers, so they are compared as one service{remedy}"
 
 
-def _no_verdict(past: LogPast, recording: Json, judged: int, *, has_fault: bool) -> str | None:
+def _no_verdict(past: LogPast, recording: RecordingFields, judged: int, *, has_fault: bool) -> str | None:
     """Why the log does not show whether a server is bad; a proven fault stands although some lines are missing."""
     unread, late = 1.0 - recording["used_share"], past.late / max(past.requests, 1)
     if has_fault:
@@ -171,7 +192,7 @@ def _silent_at_end(past: LogPast) -> list[int]:
     return sorted({server for server in silent if past.compared[server] >= REQUESTS_MIN} | {*past.silent})
 
 
-def _server_findings(past: LogPast) -> Iterator[Json]:
+def _server_findings(past: LogPast) -> Iterator[LogFinding]:
     nodes, timeline = past.nodes(), past.sums.timeline
     retried, starts_s = timeline.sums(By.SERVER, len(nodes) + 1)[Sum.RETRIED], timeline.starts_s()
     for fault, silence in _after_silences(past.faults):
@@ -214,7 +235,7 @@ def _after_silences(faults: Sequence[Fault]) -> Iterator[tuple[Fault, Fault | No
     yield from ((silence, None) for silence in silences.values())
 
 
-def _incident_finding(past: LogPast, incident: Incident) -> Json:
+def _incident_finding(past: LogPast, incident: Incident) -> LogFinding:
     route = None
     if incident.scope is Scope.ROUTE:
         number = past.sums.routes[incident.key][1]
@@ -253,7 +274,7 @@ def _lasts(past: LogPast, until_s: float, margin_s: float) -> bool:
     return past.last_s - until_s <= max(margin_s, 2.0)
 
 
-def _harm(finding: Json) -> float:
+def _harm(finding: LogFinding) -> float:
     """How much a finding matters to users, in failed requests."""
     is_slight = FaultKind(finding["kind"]).is_slowness or finding["scope"] == Scope.CLIENT
     is_slight |= finding["kind"] == FaultKind.REJECTED and not finding["is_proven"]
@@ -261,7 +282,7 @@ def _harm(finding: Json) -> float:
     return float(bad * (SLOW_HARM if is_slight else 1.0) * (SLOW_HARM if finding["scope"] == Scope.CLIENT else 1.0))
 
 
-def _server_rows(past: LogPast) -> Iterator[Json]:
+def _server_rows(past: LogPast) -> Iterator[LogServer]:
     """Each server beside its peers in the whole log."""
     nodes, service_of, sums = past.nodes(), past.service_of(), past.servers
     faulty = {fault.server for fault in past.faults}
@@ -281,7 +302,7 @@ def _server_rows(past: LogPast) -> Iterator[Json]:
         }
 
 
-def _figures(answers: Integers, durations: Integers) -> Json:
+def _figures(answers: Integers, durations: Integers) -> RequestFigures:
     return {
         "requests": int(answers.sum()),
         "errors": int(answers[Answer.ERROR]),
@@ -291,14 +312,14 @@ def _figures(answers: Integers, durations: Integers) -> Json:
     }
 
 
-def _suspects(past: LogPast, at_s: float) -> Json:
+def _suspects(past: LogPast, at_s: float) -> SuspectsAt:
     if not past.first_s - 1.0 <= at_s <= past.last_s + 1.0:
         raise BadDataError(
             f"{moment(at_s)} is outside the log, which is from {moment(past.first_s)} to {moment(past.last_s)}"
         )
     nodes = past.nodes()
 
-    def suspect(fault: Fault) -> Json:
+    def suspect(fault: Fault) -> Suspect:
         score = SHOWN_CRITICAL * score_of(fault)
         period = f", from {span_text(fault.since_s, fault.until_s, moment)}"
         text = past.text_of(fault) + (

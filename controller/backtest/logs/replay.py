@@ -12,11 +12,11 @@ from collections.abc import Container, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from operator import itemgetter
-from typing import Any
 
 import numpy as np
 
-from controller.backtest.backtest import ShadowGovernor, isolations_in
+from controller.backtest.backtest import ShadowGovernor, periods_out
+from controller.backtest.documents import Decided, Outcome
 from controller.backtest.logs.findings import LogFindings, score_of
 from controller.backtest.logs.reading import LogPast
 from controller.backtest.moments import Moment, Suspects
@@ -33,9 +33,6 @@ GONE_S, GONE_PAUSES = 60.0, 20.0  # a server has left after this time without a 
 SKIP_MAX_S = 300.0  # while the governor remembers a server
 PROBATION_STEP_S = 15.0
 ONE_GROUP = "log"
-TOTALS = ("wells", "isolations", "blocked", "storms", "trials", "anomalies")
-
-Json = dict[str, Any]
 
 
 def in_service_until_s(past: LogPast) -> Floats:
@@ -46,7 +43,7 @@ def in_service_until_s(past: LogPast) -> Floats:
         return np.asarray(sums.last_s + np.fmax(GONE_S, GONE_PAUSES * pause_s))
 
 
-def replay(past: LogPast, settings: ReplaySettings, services: Container[str] | None = None) -> Json:
+def replay(past: LogPast, settings: ReplaySettings, services: Container[str] | None = None) -> Decided:
     """What a configuration would have done in some services or in all, as the JSON values of every backtest."""
     service_of, by_service = past.service_of(), defaultdict(list)
     for fault in _after_warm_up(past, settings):
@@ -56,27 +53,36 @@ def replay(past: LogPast, settings: ReplaySettings, services: Container[str] | N
         if fault.kind is FaultKind.SILENT or fault.bad >= settings.bad_min(past.names.services[service]):
             by_service[service].append(fault)
     outcomes = [_ServiceReplay(past, service, faults, settings).run() for service, faults in by_service.items()]
-    outcome: Json = {
-        "decisions": sorted((own for part in outcomes for own in part["decisions"]), key=itemgetter("at_s")),
-        "withheld": [own for part in outcomes for own in part["withheld"]],
-        "anomalies": [],
-        "totals": {name: sum(part["totals"][name] for part in outcomes) for name in TOTALS},
-    }
+    decisions = sorted((decision for part in outcomes for decision in part["decisions"]), key=itemgetter("at_s"))
     nodes = past.nodes()
     periods = {
-        node: [(from_s, min(to_s, past.last_s)) for from_s, to_s, _ in own if from_s < past.last_s]
-        for node, own in isolations_in(outcome["decisions"]).items()
+        node: [(from_s, min(to_s, past.last_s)) for from_s, to_s, _ in times_out if from_s < past.last_s]
+        for node, times_out in periods_out(decisions).items()
     }
     bad: dict[NodeId, list[tuple[float, float]]] = {}
     for fault in past.faults:
         bad.setdefault(nodes[fault.server], []).append((fault.since_s, fault.until_s))
     either_s = sum(_length_s([*bad.get(node, ()), *periods.get(node, ())]) for node in {*bad, *periods})
-    out_s = {node: _length_s(own) for node, own in periods.items()}
-    outcome["totals"] |= {
-        "exposure_node_s": either_s - sum(out_s.values()),
-        "collateral_node_s": either_s - sum(map(_length_s, bad.values())),
+    out_s = {node: _length_s(times_out) for node, times_out in periods.items()}
+    totals = [part["totals"] for part in outcomes]
+    return {
+        "decisions": decisions,
+        "withheld": [refusal for part in outcomes for refusal in part["withheld"]],
+        "anomalies": [],
+        "totals": {
+            "wells": sum(part["wells"] for part in totals),
+            "isolations": sum(part["isolations"] for part in totals),
+            "blocked": sum(part["blocked"] for part in totals),
+            "storms": sum(part["storms"] for part in totals),
+            "trials": sum(part["trials"] for part in totals),
+            "anomalies": sum(part["anomalies"] for part in totals),
+            "exposure_node_s": either_s - sum(out_s.values()),
+            "collateral_node_s": either_s - sum(map(_length_s, bad.values())),
+        },
+        "out_s": out_s,
+        "fingerprint": settings.fingerprint,
+        "incidents": [],
     }
-    return outcome | {"out_s": out_s, "fingerprint": settings.fingerprint, "incidents": []}
 
 
 def _length_s(periods: Sequence[tuple[float, float]]) -> float:
@@ -113,7 +119,7 @@ class _ServiceReplay(ShadowGovernor):
         self._active: list[Fault] = []
         self._topology = Topology((), (), np.zeros(0, np.int32))
 
-    def run(self) -> Json:
+    def run(self) -> Outcome:
         """Govern from the first fault to the end of the log; returns the outcome."""
         end_s, now_s = math.ceil(self._past.last_s), math.ceil(self._coming[-1].proven_s)
         changed_s, evidence = now_s, list[Fault]()

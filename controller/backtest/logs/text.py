@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import pairwise
 from textwrap import fill
-from typing import Any
 
-from controller.backtest.backtest import NO_DATA, comparison_lines, isolations_in, span_text
+from controller.backtest.backtest import NO_DATA, comparison_lines, periods_out, span_text
+from controller.backtest.documents import Backtest, LogFinding, RequestFigures, Results
 from controller.backtest.logs.document import UNREAD_MAX, reading_text
 from controller.backtest.logs.incidents import Scope
 from controller.fleet.logs.masking import HIDDEN
@@ -16,8 +16,6 @@ from controller.views.report.event_text import compared, named, times, visible
 from metrics.fleet.requests.faults import FaultKind, milliseconds
 from metrics.number_text import counted, moment, percent
 from metrics.time_text import duration
-
-Json = dict[str, Any]
 
 WIDTH = 120
 FINDINGS_SHOWN, SERVERS_SHOWN, NOTES_SHOWN, UNREAD_SHOWN = 3, 12, 5, 3
@@ -32,7 +30,7 @@ class _Verbatim(str):
     __slots__ = ()
 
 
-def log_text(document: Json) -> str:
+def log_text(document: Backtest) -> str:
     """The backtest of a log for a terminal. No character of the log can control it."""
     width, lines = terminal_width(WIDTH), []
     for line in _lines(document):
@@ -44,7 +42,7 @@ def log_text(document: Json) -> str:
     return "\n".join(lines) + "\n"
 
 
-def log_section(document: Json) -> str:
+def log_section(document: Results) -> str:
     """The same answer, table and proof as a part of a page."""
     findings, (lead, *others) = document["log"]["findings"], answer_lines(document)
     rows, lines = server_rows(document, SERVERS_ON_PAGE), findings[0]["lines"] if findings else []
@@ -53,7 +51,7 @@ def log_section(document: Json) -> str:
     return preface_html(lead, [*others, *_notes(document)], rows, lines)
 
 
-def answer_lines(document: Json) -> Iterator[str]:
+def answer_lines(document: Results) -> Iterator[str]:
     """Whether it is a server, a route, a client or everything; since when, and at what cost."""
     log = document["log"]
     if log["findings"]:
@@ -77,23 +75,24 @@ def answer_lines(document: Json) -> Iterator[str]:
         yield "The log has no durations, so it cannot show slowness."
 
 
-def server_rows(document: Json, limit: int) -> list[list[str]]:
+def server_rows(document: Results, limit: int) -> list[list[str]]:
     """A table of the servers beside their peers, with its headings; those of the findings come first."""
     findings = document["log"]["findings"][::-1]
-    rank = {own[name]: -place - 1 for place, own in enumerate(findings) for name in ("service", "server")}
+    rank = {name: -place - 1 for place, item in enumerate(findings) for name in (item["service"], item["server"])}
     servers = sorted(
         document["log"]["servers"],
         key=lambda own: (rank.get(own["service"], 0), own["service"], rank.get(own["server"], 0), own["server"]),
     )
     rows = [["server", "requests", "errors", "peers", "4xx", "peers", "median", "peers", "p99", "peers"]]
     for server in servers[:limit]:
-        sides, name = (server, server["peers"]), server["server"]
-        cells = [
-            percent(own[of] / own["requests"]) if own["requests"] else "-"
-            for of in ("errors", "rejected")
-            for own in sides
+        sides: tuple[RequestFigures, ...] = (server, server["peers"])
+        name = server["server"]
+        shares = [(side["errors"], side["requests"]) for side in sides] + [
+            (side["rejected"], side["requests"]) for side in sides
         ]
-        cells += ["-" if own[of] is None else milliseconds(own[of]) for of in ("median_ms", "p99_ms") for own in sides]
+        durations_ms = [side["median_ms"] for side in sides] + [side["p99_ms"] for side in sides]
+        cells = [percent(bad / requests) if requests else "-" for bad, requests in shares]
+        cells += ["-" if duration_ms is None else milliseconds(duration_ms) for duration_ms in durations_ms]
         name = name if len(name) <= NAME_MAX else f"…{name[1 - NAME_MAX :]}"
         rows.append(
             [
@@ -105,7 +104,7 @@ def server_rows(document: Json, limit: int) -> list[list[str]]:
     return rows
 
 
-def _lines(document: Json) -> Iterator[str]:
+def _lines(document: Backtest) -> Iterator[str]:
     log, recording = document["log"], document["recording"]
     span = f", {span_text(recording['first_s'], recording['last_s'], moment)}" if log["requests"] else ""
     formats = f" ({named(log['formats'])})" if log["formats"] else ""
@@ -132,7 +131,7 @@ def _lines(document: Json) -> Iterator[str]:
         yield from ("", *map(_Verbatim, comparison_lines(document["comparison"])))
 
 
-def _subject(finding: Json, document: Json) -> str:
+def _subject(finding: LogFinding, document: Results) -> str:
     has_several = len(document["recording"]["services"]) > 1 and finding["service"]
     service = f" of {finding['service']}" if has_several else ""
     return {
@@ -144,7 +143,7 @@ def _subject(finding: Json, document: Json) -> str:
     }[Scope(finding["scope"])]
 
 
-def _further_subject(finding: Json, previous: Json, document: Json) -> str:
+def _further_subject(finding: LogFinding, previous: LogFinding, document: Results) -> str:
     if finding["server"] is None or finding["server"] != previous["server"]:
         return f"Also {_subject(finding, document)}"
     return (
@@ -154,14 +153,14 @@ def _further_subject(finding: Json, previous: Json, document: Json) -> str:
     )
 
 
-def _when(finding: Json) -> str:
+def _when(finding: LogFinding) -> str:
     since_s, until_s = finding["since_s"], finding["until_s"]
     if finding["lasts"]:
         return f"Since {moment(since_s)}, for {duration(until_s - since_s)} until the end of the log"
     return f"From {span_text(since_s, until_s, moment)}, for {duration(until_s - since_s)}"
 
 
-def _cost(finding: Json) -> str:
+def _cost(finding: LogFinding) -> str:
     kind, bad = FaultKind(finding["kind"]), finding["bad"]
     if not bad:
         return ""
@@ -173,15 +172,16 @@ def _cost(finding: Json) -> str:
     return f"{bad:,}{of} requests {meaning}{retried}."
 
 
-def _reaction(finding: Json, document: Json) -> str:
+def _reaction(finding: LogFinding, document: Results) -> str:
     """What IACE would have done about a finding."""
     if finding["scope"] != Scope.SERVER:
         has_servers = finding["scope"] != Scope.UNKNOWN and document["recording"]["nodes"]
         return "Draining a server would not help." if has_servers else _ANY_SERVER
     if not finding["is_proven"]:
         return "That is too brief, or not clear enough, for IACE to drain it."
-    outcome, server = document["configurations"][0], finding["server"]
-    starts_s = [from_s for from_s, _, _ in isolations_in(outcome["decisions"]).get(server, ())]
+    outcome = document["configurations"][0]
+    server = finding["server"] or ""
+    starts_s = [from_s for from_s, _, _ in periods_out(outcome["decisions"]).get(server, ())]
     if starts_s := [at_s for at_s in starts_s if finding["since_s"] <= at_s <= finding["until_s"] + 1.0]:
         drained = f"IACE would have drained it after {duration(round(starts_s[0] - finding['since_s']))}"
         if retries := len(starts_s) - 1:
@@ -200,7 +200,7 @@ def _reaction(finding: Json, document: Json) -> str:
 _ANY_SERVER = "This log cannot show whether one server caused it."
 
 
-def _table(document: Json) -> Iterator[str]:
+def _table(document: Results) -> Iterator[str]:
     rows, servers = server_rows(document, SERVERS_SHOWN), document["log"]["servers"]
     first, *widths = (max(map(len, column)) for column in zip(*rows, strict=True))
     for name, *cells in rows:
@@ -212,10 +212,12 @@ def _table(document: Json) -> Iterator[str]:
     yield f"{legend}{marked}{more}"
 
 
-def _notes(document: Json) -> Iterator[str]:
+def _notes(document: Results) -> Iterator[str]:
     log, recording, outcome = document["log"], document["recording"], document["configurations"][0]
-    if unread := log["lines"]["unread"]:
-        yield f"{unread:,} of {sum(log['lines'].values()):,} lines could not be read, such as:"
+    lines = log["lines"]
+    if unread := lines["unread"]:
+        total = lines["read"] + lines["duplicates"] + lines["ignored"] + unread
+        yield f"{unread:,} of {total:,} lines could not be read, such as:"
         for line in log["unread_lines"][:UNREAD_SHOWN]:
             yield _Verbatim(f"  {line['source'] or 'line'}:{line['number']}: {line['text']}")
     by_reason: dict[str, list[str]] = {}
@@ -225,7 +227,8 @@ def _notes(document: Json) -> Iterator[str]:
         if reason != NO_DATA:
             yield f"No verdict on {named(nodes)}: {reason}."
     if silent := outcome["unseen"]:
-        since = f" since {moment(silent[0]['last_s'])}" if len(silent) == 1 else " at the end"
+        last_s = silent[0]["last_s"]
+        since = f" since {moment(last_s)}" if len(silent) == 1 and last_s is not None else " at the end"
         yield f"No requests{since}, so removed, down or hanging: {named([own['node'] for own in silent])}."
     if log["answer"] == "nothing" and recording["last_s"] - recording["first_s"] < SMALL_FAULT_S:
         yield f"This log is too short to show small differences, which must last {duration(SMALL_FAULT_S)}."

@@ -15,9 +15,10 @@ from controller.config.settings import Config
 from controller.system.doctor_findings import listed
 from controller.views.report.blocked import Blocked
 from controller.views.report.event_text import Vocabulary, changes, vocabulary
+from controller.views.report.isolation_history import Step
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import Refused, RunRecord
-from controller.views.report.timeline import Isolation, TrialSummary
+from controller.views.report.timeline import TrialSummary
 from controller.views.telemetry.counters import heaviest
 from metrics.number_text import quantity
 from state.healing import TUNABLE_KPIS
@@ -155,22 +156,23 @@ def _raised(guard: Guard, observed: float, simultaneous: int, nodes: int) -> flo
     return needed if needed <= SHARE_MAX else None
 
 
-def node_findings(record: RunRecord, isolations: Sequence[Isolation], situation: Situation) -> Iterator[Finding]:
+def node_findings(record: RunRecord, isolations: Sequence[Step], situation: Situation) -> Iterator[Finding]:
     """Nodes that repeatedly became wells, and nodes still isolated at the end, unless they are already proposed.
 
     Only isolations by the policy are evidence, since operators have their own reasons. A node whose isolation did not
     help is not the one to repair. Isolations before a longer back-off was proposed and applied for a node do not count,
     so the back-off is not raised again before a node has returned under the new one.
     """
-    by_node: dict[str, list[Isolation]] = {}
+    by_node: dict[str, list[Step]] = {}
     for isolation in isolations:
         is_evidence = isolation.by == POLICY and isolation.probe is None and isolation.helped is not False
         is_recent = isolation.intended_at_s >= situation.since("node", _again(isolation.node))
         if is_evidence and isolation.verified and is_recent:
-            by_node.setdefault(isolation.node, []).append(isolation)
+            earlier = by_node.get(isolation.node, [])  # the last step stands for a whole isolation
+            by_node[isolation.node] = [*(earlier[:-1] if isolation.is_next_step else earlier), isolation]
     already_proposed = {name for kind, name in situation.already_proposed if kind == "node"}
-    returning: list[list[Isolation]] = []
-    still_isolated: dict[str, list[Isolation]] = {}
+    returning: list[list[Step]] = []
+    still_isolated: dict[str, list[Step]] = {}
     for node, isolations_of_node in by_node.items():
         if _again(node) in already_proposed or (len(isolations_of_node) == 1 and node in already_proposed):
             continue
@@ -188,7 +190,7 @@ def _again(node: str) -> str:
     return f"{node} again"
 
 
-def _returning(by_node: Sequence[Sequence[Isolation]], config: Config, in_force_s: float) -> Finding:
+def _returning(by_node: Sequence[Sequence[Step]], config: Config, in_force_s: float) -> Finding:
     """Nodes of which each was isolated more than once; a longer back-off helps against all of them.
 
     `in_force_s` is the time since which the present back-off applies, if it was proposed.
@@ -228,7 +230,7 @@ def _returning(by_node: Sequence[Sequence[Isolation]], config: Config, in_force_
     )
 
 
-def _still_out(cause: str, isolations: Sequence[Isolation], calendar: PlantCalendar) -> Finding:
+def _still_out(cause: str, isolations: Sequence[Step], calendar: PlantCalendar) -> Finding:
     """Nodes that were isolated once, for the same cause, and have not returned."""
     nodes = [isolation.node for isolation in isolations]
     ends_s = [isolation.until_s for isolation in isolations]

@@ -33,7 +33,7 @@ from controller.loop.plants.factory import make_lease_keeper, make_plant
 from controller.loop.plants.plant import Plant, PlantInfo
 from controller.loop.plants.wrappers import BoundedPlant, MeteredPlant, ReadOnlyPlant
 from controller.loop.publisher import Publisher
-from controller.system.clock import Clock, SystemClock, VirtualClock
+from controller.system.clock import Clock, SteadyClock, SystemClock, VirtualClock
 from controller.system.data_dir import settle_run
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import Recorded, RunRecord
@@ -303,7 +303,7 @@ class PlantConnection:
             publisher=self.publisher,
             policy=self.governor.policy,
             deadline_s=info.observe_s(config.plant.deadline_s),
-            time=self.time if is_daemon else PlantTime(live=info.real_time),
+            time=self.time if is_daemon else PlantTime(live=info.real_time, clock=SteadyClock().now_s),
             decided=None if self.readmission is None else self.readmission.update,
             recorder=self.recorder,
         )

@@ -12,7 +12,7 @@ Parameters of the plant cannot be changed, since a recording does not react to t
 import json
 import threading
 import uuid
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from http import HTTPStatus
@@ -25,6 +25,7 @@ from mcp.server.mcpserver.exceptions import ToolError
 from pydantic import Field
 
 from controller.backtest import backtest, recorded_fleet
+from controller.backtest.documents import NamedOutcome
 from controller.backtest.evidence import Evidence
 from controller.cluster.proposals.builder import NotProvenError, bare, prove
 from controller.config import loader as configuration
@@ -348,7 +349,7 @@ class Tools:
         recording = self._recording(current, last_s)
         progress, reference_g = _progress(context, 3 * len(recording.times_s)), current.gravity.critical
         configs = {"before": current, "after": proposed}
-        results: Sequence[Mapping[str, Any]]
+        results: list[NamedOutcome]
         if recorded_fleet.is_fleet(recording, self._bench.hints):
             results, _, _ = recorded_fleet.judge(
                 recording, configs, reference_g=reference_g, worse=self._bench.hints.worse, progress=progress
@@ -358,11 +359,14 @@ class Tools:
             evidence = Evidence(recording)
             evidence.run(progress=progress)
             results = [
-                {"name": name} | backtest.judge(recording, evidence, config, reference_g=reference_g, progress=progress)
+                {
+                    "name": name,
+                    **backtest.judge(recording, evidence, config, reference_g=reference_g, progress=progress),
+                }
                 for name, config in configs.items()
             ]
             document = backtest.describe(recording)
-        if (reason := backtest.no_verdict({**document, "configurations": results})) is not None:
+        if (reason := backtest.no_verdict({**document, "at": [], "configurations": results})) is not None:
             raise ToolError(f"no verdict: {reason}")
         described: dict[str, Any] = dict(document["recording"])
         unusable = (f"line {bad.line}: {bad.text()}" for bad in recording.bad)
@@ -549,9 +553,9 @@ def _value(config: Config, path: str) -> object:
     return configuration.values(config)[section][keys[0]]
 
 
-def _differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> Answer:
+def _differences(before: NamedOutcome, after: NamedOutcome) -> Answer:
     """The verdict, and for each configuration its cost, its totals, and the decisions that only it would have taken."""
-    compared: Any = backtest.compare([before, after])
+    compared = backtest.compare([before, after])
     answer: Answer = {"verdict": compared["verdict"]}
     sides = zip(("before", "after"), compared["sides"], (before, after), (after, before), strict=True)
     for name, costs, result, other in sides:

@@ -1,11 +1,12 @@
-"""Divides the past of one server into episodes: from when it looked bad or was isolated, until that was over."""
+"""Divides the past of a server into episodes: from when it looked bad or was isolated, until that was over."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 
 from controller.views.past.events import PastEvent
 from controller.views.past.period import Period
+from controller.views.report.isolation_history import Isolation, IsolationHistory
 from state.journal.journal import restored
 from state.journal.records import DurableState
 from state.journal.replay import apply
@@ -27,7 +28,7 @@ _REFUSALS = {E.ISOLATION_BLOCKED, E.ACTION_REFUSED, E.ISOLATION_FAILED, E.COMMAN
 # Events that name no server, but concern every server of their service.
 _SHARED = {E.RESTARTED, E.STOPPED, E.RUN_ENDED, E.PLANT_LOST, E.CONFIG_RELOADED, E.SAFE_MODE_LEFT, E.STORM_DETECTED}
 _SHARED |= {*_ENDED_BY, *_ENDED_BY.values()}
-_ROUTINE = {E.ACTION_APPLIED, E.RENEWAL_INTENDED, E.RENEWAL_VERIFIED, E.GRAVITY_WELL_GONE}
+ROUTINE = {E.ACTION_APPLIED, E.RENEWAL_INTENDED, E.RENEWAL_VERIFIED, E.GRAVITY_WELL_GONE}
 
 
 class Decision(StrEnum):
@@ -57,6 +58,7 @@ class Episode:
         dry_run: whether IACE was only reporting.
         safe_mode: why IACE changed nothing at its start; "" if it was not in SAFE_MODE.
         end: the event with which it was over; None if the journal ends before.
+        isolations: those that held in it, oldest first.
     """
 
     events: list[PastEvent]
@@ -64,19 +66,16 @@ class Episode:
     dry_run: bool = False
     safe_mode: str = ""
     end: PastEvent | None = None
-    _isolations: list[PastEvent] = field(default_factory=list)
-
-    def add(self, past: PastEvent) -> None:
-        """Add the next event."""
-        self.events.append(past)
-        if past.event.kind is E.ISOLATION_INTENDED:
-            self._isolations.append(past)
+    isolations: list[Isolation] = field(default_factory=list)
 
     def decisive(self, period: Period) -> PastEvent:
-        """The isolation that began in `period`, or else held then, or else came next; without any, the first event."""
-        begun = [past for past in self._isolations if past.time_for(period) < period.end_s]
+        """The step that began in `period`, or else held then, or else came next; without any, the first event."""
+        keys = {step.key for isolation in self.isolations for step in isolation.steps}
+        intents = (past for past in self.events if past.event.kind is E.ISOLATION_INTENDED)
+        steps = [past for past in intents if past.event.data["key"] in keys]
+        begun = [past for past in steps if past.time_for(period) < period.end_s]
         within = [past for past in begun if past.time_for(period) >= period.start_s]
-        return (within or begun[-1:] or self._isolations or self.events)[0]
+        return (within or begun[-1:] or steps or self.events)[0]
 
     def refusals(self, decisive: PastEvent) -> list[PastEvent]:
         """What refused a change of the server, or forbade one while it waited for the `decisive` event."""
@@ -110,38 +109,63 @@ def with_state(events: Iterable[PastEvent], *, daemon: bool) -> Iterator[tuple[P
 
 def episodes_of(server: str, events: Sequence[PastEvent], *, daemon: bool) -> list[Episode]:
     """The episodes of a server, oldest first; errors as for `with_state`."""
-    episodes: list[Episode] = []
-    conditions: dict[EventKind, PastEvent] = {}  # by the kind of event that ends them
-    service, dry_run = _service_of(server, events), False
+    return episodes_by_server([server], events, daemon=daemon)[server]
+
+
+def episodes_by_server(
+    servers: Collection[str], events: Sequence[PastEvent], *, daemon: bool
+) -> dict[str, list[Episode]]:
+    """The episodes of each of these servers or groups, oldest first; errors as for `with_state`."""
+    services = {past.server: past.event.data["service"] for past in reversed(events) if past.event.data.get("service")}
+    trackers = {server: _Tracker(server, services.get(server, server.rpartition("/")[0])) for server in servers}
+    history = IsolationHistory()
+    dry_run = False
     for past, state in with_state(events, daemon=daemon):
-        kind, data = past.event.kind, past.event.data
-        dry_run = bool(data.get("dry_run", dry_run))
-        is_shared = kind in _SHARED and not past.server and data.get("service", "") in ("", service)
-        is_open = bool(episodes) and episodes[-1].end is None
-        is_affected = server in state.wells or server in state.requests or server in state.out_of_service()
-        if is_affected and not is_open:  # also at a snapshot, before which the events were dropped
-            episodes.append(Episode([], list(conditions.values()), dry_run, state.safe_mode or ""))
-            episodes[-1].add(past)
-        elif is_open and not is_affected:
-            episodes[-1].end = past
-            episodes[-1].add(past)
-        elif (past.server == server and episodes and kind not in _ROUTINE) or (is_shared and is_open):
-            episodes[-1].add(past)
-        if is_shared or past.server == server:
-            conditions.pop(kind, None)
-            if kind in _ENDED_BY:
-                conditions[_ENDED_BY[kind]] = past
-    return episodes
+        history.apply(past.event)
+        dry_run = bool(past.event.data.get("dry_run", dry_run))
+        if past.server in trackers:
+            trackers[past.server].add(past, state, history, dry_run=dry_run)
+        elif not past.server and (past.event.kind in _SHARED or past.event.kind is E.SNAPSHOT):
+            for tracker in trackers.values():
+                tracker.add(past, state, history, dry_run=dry_run)
+    return {server: tracker.episodes for server, tracker in trackers.items()}
 
 
 def closest(episodes: Sequence[Episode], period: Period) -> Episode | None:
     """The first episode that begins in `period`, or else the one that covers it or is nearby."""
-    beginning = (own for own in episodes if period.start_s <= own.events[0].time_for(period) < period.end_s)
+    beginning = (item for item in episodes if period.start_s <= item.events[0].time_for(period) < period.end_s)
     nearby = [episode for episode in episodes if episode.distance_s(period) <= NEARBY_S]
     return next(beginning, None) or min(nearby, key=lambda episode: episode.distance_s(period), default=None)
 
 
-def _service_of(server: str, events: Iterable[PastEvent]) -> str:
-    """The service of a server, as far as its events or its name show it."""
-    named = (past.event.data.get("service") for past in events if past.server == server)
-    return str(next(filter(None, named), server.rpartition("/")[0]))
+@dataclass(slots=True)
+class _Tracker:
+    """Collects the episodes of one server."""
+
+    server: str
+    service: str
+    episodes: list[Episode] = field(default_factory=list)
+    _conditions: dict[EventKind, PastEvent] = field(default_factory=dict)  # by the kind of event that ends them
+
+    def add(self, past: PastEvent, state: DurableState, history: IsolationHistory, *, dry_run: bool) -> None:
+        """Add the next event that may concern the server; `state` and `history` already include it."""
+        server = self.server
+        episodes = self.episodes
+        kind = past.event.kind
+        isolation = history.current(server)
+        is_shared = kind in _SHARED and not past.server and past.event.data.get("service", "") in ("", self.service)
+        is_open = bool(episodes) and episodes[-1].end is None
+        is_affected = server in state.wells or server in state.requests or isolation is not None
+        if is_affected and not is_open:  # also at a snapshot, before which the events were dropped
+            episodes.append(Episode([past], list(self._conditions.values()), dry_run, state.safe_mode or ""))
+        elif is_open and not is_affected:
+            episodes[-1].end = past
+            episodes[-1].events.append(past)
+        elif (past.server == server and episodes and kind not in ROUTINE) or (is_shared and is_open):
+            episodes[-1].events.append(past)
+        if isolation is not None and isolation not in episodes[-1].isolations:
+            episodes[-1].isolations.append(isolation)
+        if is_shared or past.server == server:
+            self._conditions.pop(kind, None)
+            if kind in _ENDED_BY:
+                self._conditions[_ENDED_BY[kind]] = past

@@ -3,8 +3,8 @@
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
 
+from controller.views.past.documents import EventFields
 from controller.views.past.period import Period
 from controller.views.report.plant_calendar import PlantCalendar
 from metrics.errors import BadDataError
@@ -38,7 +38,7 @@ class PastEvent:
         """Its time on the clock that `period` is measured by; 0 if it is unknown."""
         return self.event.at_s if period.since_start else self.unix_s or 0.0
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> EventFields:
         """The event with its number, times and sentence."""
         return {
             "seq": self.entry.seq,

@@ -1,8 +1,8 @@
 """Explains what IACE did with a server at a past time, as a JSON document and as text."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
 
+from controller.views.past.documents import EventFields, Explanation, SavedIncident
 from controller.views.past.episodes import Decision, Episode, closest, decision_in
 from controller.views.past.events import PastEvent
 from controller.views.past.period import Period
@@ -15,17 +15,13 @@ from state.journal.records import POLICY
 OTHERS_SHOWN = 5  # further episodes, the nearest ones
 EVENTS_SHOWN = 30  # in each section of the text
 
-Json = Mapping[str, Any]
 
-
-def explanation(
-    server: str, period: Period, events: Sequence[PastEvent], episodes: Sequence[Episode]
-) -> dict[str, Any]:
+def explanation(server: str, period: Period, events: Sequence[PastEvent], episodes: Sequence[Episode]) -> Explanation:
     """What happened to `server` at that time, by all `events` of a journal and the server's `episodes` in it."""
     episode = closest(episodes, period)
-    others = sorted((own for own in episodes if own is not episode), key=lambda own: own.distance_s(period))
+    others = sorted((other for other in episodes if other is not episode), key=lambda other: other.distance_s(period))
     started = [past for past in events if past.time_for(period) < period.end_s]
-    document: dict[str, Any] = {
+    document: Explanation = {
         "server": server,
         "at": None if period.since_start else iso_time(period.start_s),
         "time": str(period),
@@ -33,16 +29,22 @@ def explanation(
         "decision": Decision.NONE.value,
         "is_at_that_time": episode is not None and episode.distance_s(period) == 0,
         "not_governing": _absence(started, events),
-        **dict.fromkeys(("event", "by", "finding", "ended", "lasted_s")),
+        "event": None,
+        "by": None,
+        "finding": None,
+        "ended": None,
+        "lasted_s": None,
         "dry_run": False,
         "safe_mode": "",
-        **{name: [] for name in ("before", "refused", "followed")},
-        "other_times": [own.decisive(period).to_json() for own in others[:OTHERS_SHOWN]],
+        "before": [],
+        "refused": [],
+        "followed": [],
+        "other_times": [other.decisive(period).to_json() for other in others[:OTHERS_SHOWN]],
     }
-    return document if episode is None else document | _of_episode(episode, period)
+    return document if episode is None else _with_episode(document, episode, period)
 
 
-def _absence(started: Sequence[PastEvent], events: Sequence[PastEvent]) -> Json | None:
+def _absence(started: Sequence[PastEvent], events: Sequence[PastEvent]) -> EventFields | None:
     """The event that shows that the journal knows nothing of a time, after those that had `started` by then."""
     if not started:
         return events[0].to_json() if events else None
@@ -51,13 +53,14 @@ def _absence(started: Sequence[PastEvent], events: Sequence[PastEvent]) -> Json 
     return latest.to_json() if latest is not None and latest.event.kind in ends else None
 
 
-def _of_episode(episode: Episode, period: Period) -> dict[str, Any]:
+def _with_episode(document: Explanation, episode: Episode, period: Period) -> Explanation:
     decisive = episode.decisive(period)
     refusals, end = episode.refusals(decisive), episode.end
     seq, data = decisive.entry.seq, decisive.event.data
     listed = {seq, *(past.entry.seq for past in refusals)}
     rest = [past for past in episode.events if past.entry.seq not in listed]
     return {
+        **document,
         "decision": decision_in(decisive.event).value,  # none for a snapshot, before which the events were dropped
         "event": decisive.to_json(),
         "by": data.get("by", POLICY),
@@ -78,13 +81,13 @@ def _between_s(first: PastEvent, last: PastEvent) -> float:
     return last.event.at_s - first.event.at_s if first_s is None or last_s is None else last_s - first_s
 
 
-def as_text(document: Json) -> str:
+def as_text(document: Explanation) -> str:
     """An `explanation` for a terminal; raises `BadDataError` if its finding is unreadable."""
     lines = list(_headline(document))
     sections = {"Other times": _events(document["other_times"])}
-    if document["event"] is not None:
+    if (event := document["event"]) is not None:
         sections = {
-            "Why": list(_why(document)),
+            "Why": list(_why(document, event)),
             "Before": _events(document["before"]),
             "What refused": _refused(document),
             "What followed": _events(document["followed"]) + ([] if document["ended"] else [_text("not_ended")]),
@@ -96,16 +99,17 @@ def as_text(document: Json) -> str:
     return "\n".join(lines) + "\n"
 
 
-def saved_text(saved: Json) -> str:
+def saved_text(saved: SavedIncident) -> str:
     """What `--save` has written, and whether its replay gives the same decision."""
-    expected, replayed = saved["expected"], saved["replayed"]
+    expected = saved["expected"]
+    replayed = saved["replayed"]
     lines = [_text("saved", file=printable(saved["file"]), span=duration(saved["span_s"]), servers=saved["servers"])]
     if not saved["was_recorded"]:
         lines.append(_text("not_recorded"))
-    decisions = {name: str(saved[name]["decision"]).replace("_", " ") for name in ("expected", "replayed")}
+    decisions = {"expected": expected["decision"].replace("_", " "), "replayed": replayed["decision"].replace("_", " ")}
     if saved["agrees"]:
         lines.append(_text("replay_agrees", **decisions))
-    elif expected["decision"] == replayed["decision"]:
+    elif expected["decision"] == replayed["decision"] and replayed["at_s"] is not None and expected["at_s"] is not None:
         apart_s = replayed["at_s"] - expected["at_s"]
         lines.append(_text("replay_later" if apart_s > 0 else "replay_earlier", apart=duration(abs(apart_s))))
     else:
@@ -117,7 +121,7 @@ def _text(name: str, **values: object) -> str:
     return str(texts()["past"][name].format(**values))
 
 
-def _headline(document: Json) -> Iterator[str]:
+def _headline(document: Explanation) -> Iterator[str]:
     server, event, absence = printable(document["server"]), document["event"], document["not_governing"]
     if not document["is_at_that_time"]:
         if absence is None:
@@ -134,23 +138,23 @@ def _headline(document: Json) -> Iterator[str]:
     yield f"{done}{by}{'' if lasted_s is None else f', for {duration(lasted_s)}'} (event {event['seq']})."
 
 
-def _why(document: Json) -> Iterator[str]:
-    data = document["event"]["data"]
+def _why(document: Explanation, event: EventFields) -> Iterator[str]:
+    data = event["data"]
     if document["decision"] == Decision.NONE:
         return
-    yield printable(str(data.get("reason") or document["event"]["text"]))
+    yield printable(str(data.get("reason") or event["text"]))
     if data.get("approved_by"):
         yield f"approved by {printable(str(data['approved_by']))}"
     finding = None if document["finding"] is None else Finding.from_json(document["finding"])
     if finding is None:
         yield _text("no_finding")
     elif finding.test is not None:
-        rows = _finding_rows(finding, printable(document["server"]), data.get("components") or {})
+        rows = finding_rows(finding, printable(document["server"]), data.get("components") or {})
         width = max(map(len, rows))
         yield from (f"{name:<{width}}  {printable(text)}" for name, text in rows.items())
 
 
-def _finding_rows(finding: Finding, server: str, components: Mapping[str, float]) -> dict[str, str]:
+def finding_rows(finding: Finding, server: str, components: Mapping[str, float]) -> dict[str, str]:
     """The figures of a finding, by their labels."""
     window = "" if finding.window_s is None else f" in {duration(finding.window_s)}"
     unit = "requests" if finding.counted == "requests" else "periods"
@@ -176,7 +180,7 @@ def _measured(measured: Measured | None, unit: str, window: str) -> str:
     return f"{measured.bad:,.0f} of {measured.total:,.0f} {unit} bad{window} ({percent(measured.value)})"
 
 
-def _refused(document: Json) -> list[str]:
+def _refused(document: Explanation) -> list[str]:
     lines = _events(document["refused"])
     if document["dry_run"]:
         lines.append(_text("dry_run"))
@@ -186,7 +190,7 @@ def _refused(document: Json) -> list[str]:
     return lines or [_text("no_guard_named" if is_kept else "no_refusal")]
 
 
-def _events(events: Sequence[Json]) -> list[str]:
+def _events(events: Sequence[EventFields]) -> list[str]:
     """A line for each event; of too many, the first and the last ones."""
     lines = [f"{event['time']}  {event['text']}" for event in events]
     if len(lines) > EVENTS_SHOWN:

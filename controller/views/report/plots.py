@@ -31,10 +31,10 @@ from controller.views.report.chart import (
     times,
 )
 from controller.views.report.event_text import vocabulary
+from controller.views.report.isolation_history import Step
 from controller.views.report.run_record import KpiHistory, RunRecord
 from controller.views.report.run_summary import COUNTED, limit_text
 from controller.views.report.terms import PARAMETER_SYMBOLS
-from controller.views.report.timeline import Isolation
 from metrics.kpi import Kpi, KpiStatus, Side, shown
 from metrics.number_text import counted
 from state.machine.event import EventKind, Phase
@@ -138,13 +138,13 @@ def spans(history: KpiHistory) -> Iterator[tuple[Phase, float, float]]:
             start = tick
 
 
-def _isolations(record: RunRecord) -> Sequence[Isolation]:
+def _isolations(record: RunRecord) -> Sequence[Step]:
     """The isolations of bad nodes, without those of test faults."""
     isolations = record.timeline().isolations
     return [isolation for isolation in isolations if isolation.verified and isolation.probe is None]
 
 
-def _title(canvas: Canvas, record: RunRecord, isolations: Sequence[Isolation]) -> None:
+def _title(canvas: Canvas, record: RunRecord, isolations: Sequence[Step]) -> None:
     outcome, terms = record.outcome, vocabulary(record.system)
     verdict = "running" if outcome is None else f"exit code {int(outcome.code)}"
     verdict = verdict if outcome is None or terms.is_fleet else f"{outcome.code.name}, {verdict}"
@@ -169,7 +169,7 @@ def _ribbon(canvas: Canvas, history: KpiHistory, time: Axis) -> None:
             canvas.text(middle, label, LABEL_PT, INK, anchor="mm")
 
 
-def _lane(canvas: Canvas, box: Box, time: Axis, node: str, isolations: Sequence[Isolation]) -> None:
+def _lane(canvas: Canvas, box: Box, time: Axis, node: str, isolations: Sequence[Step]) -> None:
     """Show when a node was isolated, with the reason where there is room."""
     middle = (box.top + box.bottom) / 2
     canvas.area(box, _OTHER_STATE[1])

@@ -16,6 +16,7 @@ from typing import Any, cast
 
 from controller.system.data_dir import DAEMON, DATA_DIR, PROPOSALS, command_options
 from controller.system.files import json_bytes, jsonable, write_atomically
+from controller.views.report.documents import PhaseFields, ProposalSummary, RunReport
 from controller.views.report.event_text import Vocabulary, expected, vocabulary
 from controller.views.report.junit import junit_xml
 from controller.views.report.run_record import RunRecord
@@ -124,15 +125,16 @@ def kpis_png(record: RunRecord) -> bytes:
 
 def document(
     record: RunRecord, *, journal_tip: tuple[int, str], proposals: Sequence[Mapping[str, object]]
-) -> dict[str, object]:
+) -> RunReport:
     """The report as JSON values, as `iace run --format json` prints it. Raises ValueError if the run has not ended."""
     outcome = record.final_outcome()
     held = {"held_by": record.held_by} if record.held_by else {}
-    timeline_, terms = record.timeline(), vocabulary(record.system)
-    report = {
+    timeline_ = record.timeline()
+    terms = vocabulary(record.system)
+    report: RunReport = {
         "schema_version": SCHEMA_VERSION,
         "run_id": record.run_id,
-        "wall": {},
+        "wall": {"started": record.wall_started, "duration_s": record.wall_s, "times": {}},
         "status_code": outcome.status_code,
         "judged": outcome.judged,
         "exit_code": int(outcome.code),
@@ -157,9 +159,9 @@ def document(
         },
         "journal_tip": {"seq": journal_tip[0], "hash": journal_tip[1]},
     }
-    content = {name: jsonable(value) for name, value in report.items()}
-    times = record.calendar.times(content)
-    return {**content, "wall": {"started": record.wall_started, "duration_s": record.wall_s, "times": times}}
+    content = cast("RunReport", jsonable(report))
+    content["wall"]["times"] = record.calendar.times(content)
+    return content
 
 
 def _check(check: CheckResult) -> dict[str, object]:
@@ -168,7 +170,7 @@ def _check(check: CheckResult) -> dict[str, object]:
     return {"dry_run" if name == "only_reported" else name: getattr(check, name) for name in names}
 
 
-def _phase(result: PhaseResult, terms: Vocabulary) -> dict[str, object]:
+def _phase(result: PhaseResult, terms: Vocabulary) -> PhaseFields:
     return {
         "phase": result.phase,
         "meaning": terms.meaning(result.phase),
@@ -186,10 +188,13 @@ def _trial(trial: TrialSummary) -> dict[str, object]:
     return values
 
 
-def _proposal(proposal: Mapping[str, object]) -> dict[str, object]:
-    expectation = cast("Mapping[str, Any]", proposal["expectation"])
-    changed = bool(proposal["optimisation"])
+def _proposal(proposal: Mapping[str, Any]) -> ProposalSummary:
     return {
-        **{name: proposal[name] for name in ("id", "kind", "title", "summary", "carried_out_by", "commands")},
-        "expected": expected(expectation) if changed else None,
+        "id": proposal["id"],
+        "kind": proposal["kind"],
+        "title": proposal["title"],
+        "summary": proposal["summary"],
+        "carried_out_by": proposal["carried_out_by"],
+        "commands": proposal["commands"],
+        "expected": expected(proposal["expectation"]) if proposal["optimisation"] else None,
     }

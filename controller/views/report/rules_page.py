@@ -1,30 +1,24 @@
 """Formats a comparison of rules, as one screen of text and as a page without scripts or outside resources."""
 
-import math
-import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from html import escape
-from importlib.resources import files
-from string import Template
 from textwrap import fill
-
-import numpy as np
+from typing import Literal
 
 from controller.system.terminal import terminal_width
-from controller.views.report.event_text import Json, printable, times, visible
+from controller.views.report.event_text import times, visible
+from controller.views.report.page import Rows, Span, elements, filled, html_text, lanes_svg, shortened, table
+from controller.views.report.rules_document import Advice, BadPeriod, RuleComparison
 from metrics.number_text import counted, moment, percent
 from metrics.time_text import duration
 
-Rows = list[list[str]]
-
 WIDTH = 120
 _OPTIONAL_COLUMNS = (4, 3, 6, 2)  # of the comparison; a narrow terminal leaves them out in this order
-NAME_MAX, SERVER_MAX = 30, 28  # characters in a table, or beside a timeline
+SERVER_MAX = 28  # characters in a table
 PERIODS_ON_SCREEN, PERIODS_ON_PAGE, PERIODS_DRAWN = 3, 30, 3
 NOTES_ON_SCREEN = 8
 SERVICES_DRAWN, SERVERS_DRAWN = 50, 8
-LABELS_PX, PLOT_PX, LANE_PX = 230, 780, 20
 LIMITS = """History does not show the order of errors within {step}, whether health checks failed, how soon a \
 person reacts to an alert, or how few requests a server on IACE's probation gets: the range has the worst and the best \
 case. Failures that your present rules have already prevented are not in the history, so the shares come on top of \
@@ -32,14 +26,13 @@ them. IACE's delay grows with the scrape interval; with a balancer's own counter
 It also cannot show how the other servers react. IACE isolates up to {iace} of a service at a time{others}. If the \
 rest cannot carry that load, or the errors move with the requests, nothing is spared."""
 _PRODUCTS = {"probe": "readiness probes", "alert": "alerts"}
-TICKS_S = (1, 10, 60, 300, 900, 1800, 3600, 10_800, 21_600, 43_200, 86_400, 172_800, 604_800, 2_419_200)
 
 
-def rules_text(comparison: Json, source: str) -> str:
+def rules_text(comparison: RuleComparison, source: str) -> str:
     """The comparison on one screen; `source` names the past."""
     width = terminal_width(WIDTH)
-    table = _fitted(_comparison_rows(comparison), width, _OPTIONAL_COLUMNS)
-    lines = [_source(comparison, source), *_headline(comparison), "", *table, ""]
+    figures = _fitted(_comparison_rows(comparison), width, _OPTIONAL_COLUMNS)
+    lines = [_source(comparison, source), *_headline(comparison), "", *figures, ""]
     if periods := comparison["bad_periods"][:PERIODS_ON_SCREEN]:
         rows = list(zip(*_period_rows(comparison, periods), strict=True))
         lines += [*_fitted(rows, width, range(len(periods), 1, -1)), ""]
@@ -54,22 +47,23 @@ def rules_text(comparison: Json, source: str) -> str:
     return "\n".join(wrapped).replace("\0", " ") + "\n"  # a number stays on the line of its unit
 
 
-def rules_html(comparison: Json, source: str, preface: str = "") -> str:
+def rules_html(comparison: RuleComparison, source: str, preface: str = "") -> str:
     """The comparison as a page, with timelines and the settings to change; `preface` is from `preface_html`."""
     rules, periods = comparison["rules"], comparison["bad_periods"][:PERIODS_ON_PAGE]
     top, bottom, *rows = _comparison_rows(comparison)
     (_, *headings), *reactions = _period_rows(comparison, periods)
-    return Template(files(__package__).joinpath("rules_page.html").read_text(encoding="utf-8")).substitute(
-        source=_html(_source(comparison, source)),
+    return filled(
+        "rules_page.html",
+        source=html_text(_source(comparison, source)),
         preface=preface,
-        headline=_html(" ".join(_headline(comparison))),
-        comparison=_table([[f"{above} {below}" for above, below in zip(top, bottom, strict=True)], *rows]),
-        notes=_elements("p", comparison["notes"]),
+        headline=html_text(" ".join(_headline(comparison))),
+        comparison=table([[f"{above} {below}" for above, below in zip(top, bottom, strict=True)], *rows]),
+        notes=elements("p", comparison["notes"]),
         advice="\n".join(_advice_html(comparison)),
         timelines="\n".join(_timelines(comparison)) or "<p>No server was bad.</p>",
-        periods=_table([["server", *headings], *reactions]) if periods else "<p>There are none.</p>",
-        limits=_elements("p", _limits(comparison)),
-        rules="".join(_elements("dt", [rule["name"]]) + _elements("dd", rule["text"].split("\n")) for rule in rules),
+        periods=table([["server", *headings], *reactions]) if periods else "<p>There are none.</p>",
+        limits=elements("p", _limits(comparison)),
+        rules="".join(elements("dt", [rule["name"]]) + elements("dd", rule["text"].split("\n")) for rule in rules),
     )
 
 
@@ -77,20 +71,20 @@ def preface_html(lead: str, paragraphs: Sequence[str], rows: Rows, lines: Sequen
     """What a page says before the comparison: a lead, further sentences, a table, and lines of a log."""
     quoted = "\n".join(escape(visible(line)) for line in lines)
     parts = (
-        f'<p class="lead">{_html(lead)}</p>',
-        _elements("p", paragraphs),
-        _table(rows),
+        f'<p class="lead">{html_text(lead)}</p>',
+        elements("p", paragraphs),
+        table(rows),
         quoted and f"<pre>{quoted}</pre>",
     )
     return "\n".join([*parts, "<h2>IACE and other rules</h2>"])
 
 
-def _source(comparison: Json, source: str) -> str:
+def _source(comparison: RuleComparison, source: str) -> str:
     span = f"{moment(comparison['from_s'])} to {moment(comparison['until_s'])}"
     return f"{source}: {counted(comparison['servers'], 'server')}, {comparison['requests']:,} requests, {span}"
 
 
-def _headline(comparison: Json) -> Iterator[str]:
+def _headline(comparison: RuleComparison) -> Iterator[str]:
     periods, avoidable = comparison["bad_periods"], comparison["avoidable"]
     if not periods:
         yield "No server was clearly worse than its peers, so there was nothing for a rule to find."
@@ -111,7 +105,7 @@ def _headline(comparison: Json) -> Iterator[str]:
         yield f"IACE would have spared them {shares}."
 
 
-def _comparison_rows(comparison: Json) -> Rows:
+def _comparison_rows(comparison: RuleComparison) -> Rows:
     """Two rows of headings, and a row for each rule."""
     rows = [
         ["", "bad periods", "median", "failed", "slow", "share spared", "out after", "healthy server"],
@@ -122,7 +116,7 @@ def _comparison_rows(comparison: Json) -> Rows:
         healthy = f"{times(rule['healthy_ejections'])}, {_length(rule['healthy_s'])}"
         rows.append(
             [
-                _short(rule["name"]),
+                shortened(rule["name"]),
                 f"{rule['found']} of {len(comparison['bad_periods'])}",
                 "-" if rule["delay_s"] is None else _length(rule["delay_s"]),
                 f"{rule['spared_failed']:,.0f}",
@@ -135,26 +129,26 @@ def _comparison_rows(comparison: Json) -> Rows:
     return rows
 
 
-def _period_rows(comparison: Json, periods: Sequence[Json]) -> Rows:
+def _period_rows(comparison: RuleComparison, periods: Sequence[BadPeriod]) -> Rows:
     """A row of headings, and a row for each period with what the rules do about it."""
     names = [rule["name"] for rule in comparison["rules"] if rule["found"] or rule["origin"] != "usual"]
-    rows = [["worst periods", "began", "what happened", *map(_short, names)]]
+    rows = [["worst periods", "began", "what happened", *map(shortened, names)]]
     for period in periods:
         reactions = [
             f"after {_length(out['after_s'])}, out {_length(out['out_s'])}" if out else "missed"
             for out in map(period["taken_out"].get, names)
         ]
-        rows.append([_short(period["node"], SERVER_MAX), moment(period["from_s"]), _symptom(period), *reactions])
+        rows.append([shortened(period["node"], SERVER_MAX), moment(period["from_s"]), _symptom(period), *reactions])
     return rows
 
 
-def _symptom(period: Json) -> str:
-    kind = max(("failed", "slow"), key=period.__getitem__)
+def _symptom(period: BadPeriod) -> str:
+    kind: Literal["failed", "slow"] = "failed" if period["failed"] >= period["slow"] else "slow"
     symptom = f"{percent(period[kind] / max(period['requests'], 1))} {kind}" if period[kind] else "worse"
     return f"{symptom} for {_length(period['until_s'] - period['from_s'])}"
 
 
-def _advice_text(item: Json) -> str:
+def _advice_text(item: Advice) -> str:
     if item["settings"] is None:
         return f"None of the other settings that were tried does better than {item['instead_of']}."
     product = _PRODUCTS.get(item["product"], item["product"])
@@ -162,23 +156,23 @@ def _advice_text(item: Json) -> str:
     return f"With other settings, {product} would have spared {percent(item['spared'])}, and isolated {healthy}."
 
 
-def _limits(comparison: Json) -> list[str]:
+def _limits(comparison: RuleComparison) -> list[str]:
     most = max(comparison["rules"], key=lambda rule: rule["out_share_max"])
     iace_share, share = comparison["rules"][0]["out_share_max"], most["out_share_max"]
     best_rule = f", {most['name']} {percent(share)}" if share > iace_share else ""
     return LIMITS.format(step=duration(comparison["step_s"]), iace=percent(iace_share), others=best_rule).split("\n")
 
 
-def _advice_html(comparison: Json) -> Iterator[str]:
+def _advice_html(comparison: RuleComparison) -> Iterator[str]:
     for item in comparison["advice"]:
-        yield _elements("h3", [f"If you stay with {_PRODUCTS.get(item['product'], item['product'])}"])
-        yield _elements("p", [_advice_text(item)])
+        yield elements("h3", [f"If you stay with {_PRODUCTS.get(item['product'], item['product'])}"])
+        yield elements("p", [_advice_text(item)])
         if item["settings"]:
             caution = f"{item['caution']} These settings were chosen on this same history, so expect a little less."
-            yield f'<pre>{escape(item["settings"])}</pre><p class="note">{_html(caution)}</p>'
+            yield f'<pre>{escape(item["settings"])}</pre><p class="note">{html_text(caution)}</p>'
 
 
-def _timelines(comparison: Json) -> Iterator[str]:
+def _timelines(comparison: RuleComparison) -> Iterator[str]:
     """The worst periods from close up, then each service with a bad server, or an ejection by IACE or an own rule."""
     for period in comparison["bad_periods"][:PERIODS_DRAWN]:
         margin_s = max((period["until_s"] - period["from_s"]) / 4, 4 * comparison["step_s"])
@@ -201,53 +195,31 @@ def _timelines(comparison: Json) -> Iterator[str]:
 
 
 def _timeline(
-    title: str, comparison: Json, periods: Sequence[Json], key: str, name: str, from_s: float, until_s: float
+    title: str,
+    comparison: RuleComparison,
+    periods: Sequence[BadPeriod],
+    key: Literal["node", "service"],
+    name: str,
+    from_s: float,
+    until_s: float,
 ) -> str:
     """A picture with a lane for each bad server, and one for each rule with the servers whose `key` is `name`."""
-    lanes: defaultdict[str, defaultdict[str, list[Sequence[float]]]] = defaultdict(lambda: defaultdict(list))
+    lanes: defaultdict[str, defaultdict[str, list[Span]]] = defaultdict(lambda: defaultdict(list))
     for period in periods:
         label = period["node"] if period["node"] in lanes or len(lanes) < SERVERS_DRAWN else "other servers"
         lanes[label]["bad"].append((period["from_s"], period["until_s"]))
     for rule in comparison["rules"]:
-        own = [period for server in rule["servers"] if server[key] == name for period in server["periods"]]
+        ejections = [period for server in rule["servers"] if server[key] == name for period in server["periods"]]
         lanes[f"{rule['name']} "].update(
-            healthy=[item for item in own if item[2]], out=[item for item in own if not item[2]]
+            healthy=[item[:2] for item in ejections if item[2]], out=[item[:2] for item in ejections if not item[2]]
         )
-    scale, height = PLOT_PX / (until_s - from_s), (len(lanes) + 1) * LANE_PX + 4
-    parts = []
-    for number, (label, kinds) in enumerate(lanes.items()):
-        y = number * LANE_PX
-        parts.append(f'<text x="{LABELS_PX - 8}" y="{y + 13}" text-anchor="end">{_html(_short(label))}</text>')
-        parts.append(f'<rect class="lane" x="{LABELS_PX}" y="{y}" width="{PLOT_PX}" height="16"/>')
-        for kind, spans in kinds.items():
-            pixels = np.zeros(PLOT_PX + 2, np.int8)
-            for start_s, end_s, *_ in spans:
-                if end_s > from_s and start_s < until_s:
-                    left = max(int((start_s - from_s) * scale), 0)
-                    pixels[left + 1 : min(max(round((end_s - from_s) * scale), left + 2), PLOT_PX) + 1] = 1
-            bars = np.flatnonzero(np.diff(pixels)).reshape(-1, 2).tolist()
-            path = "".join(f"M{LABELS_PX + left} {y}h{right - left}v16h{left - right}z" for left, right in bars)
-            parts.append(f'<path class="{kind}" d="{path}"/>' * bool(path))
-    tick_s = next((own for own in TICKS_S if own * scale >= PLOT_PX / 9), until_s - from_s)
-    for number in range(math.ceil(from_s / tick_s), math.floor(until_s / tick_s) + 1):
-        x, (day, _, time) = LABELS_PX + (number * tick_s - from_s) * scale, moment(number * tick_s).partition(" ")
-        label = (
-            f"{day} s" if time == "s" else day if time == "00:00:00Z" else time.removesuffix("Z").removesuffix(":00")
-        )
-        parts.append(f'<line x1="{x:.0f}" x2="{x:.0f}" y1="{height - 28}" y2="{height - 20}"/>')
-        parts.append(f'<text x="{x:.0f}" y="{height - 6}" text-anchor="middle">{label}</text>')
-    picture = f'<svg viewBox="0 0 {LABELS_PX + PLOT_PX + 40} {height}" role="img" aria-label="Timeline">'
-    return f'{_elements("h3", [title])}<div class="wide">{picture}{"".join(parts)}</svg></div>'
+    return elements("h3", [title]) + lanes_svg(lanes, from_s, until_s)
 
 
 def _length(seconds: float) -> str:
     """A duration in one unit."""
     unit_s, unit = next((item for item in ((3600, "h"), (60, "min")) if seconds >= 2 * item[0]), (1, "s"))
     return f"{seconds / unit_s:,.0f} {unit}"
-
-
-def _short(name: str, length: int = NAME_MAX) -> str:
-    return name if len(name) <= length else f"{name[: length // 2 - 1]}…{name[-length // 2 :]}"
 
 
 def _fitted(rows: Sequence[Sequence[str]], width: int, optional: Sequence[int]) -> list[str]:
@@ -262,17 +234,3 @@ def _fitted(rows: Sequence[Sequence[str]], width: int, optional: Sequence[int]) 
 def _aligned(rows: Sequence[Sequence[str]]) -> list[str]:
     first, *widths = (max(map(len, column)) for column in zip(*rows, strict=True))
     return ["  ".join([name.ljust(first), *map(str.rjust, cells, widths)]) for name, *cells in rows]
-
-
-def _table(rows: Rows) -> str:
-    lines = [f"<tr>{_elements('td' if number else 'th', row)}</tr>" for number, row in enumerate(rows)]
-    body = re.sub(r"(?<=\d) (?=s\b|min|h\b|%)|(?<=for) (?=\d)", "&nbsp;", "\n".join(lines))  # not within figures
-    return f'<div class="wide"><table>\n{body}\n</table></div>'
-
-
-def _elements(tag: str, texts: Iterable[str]) -> str:
-    return "".join(f"<{tag}>{_html(text)}</{tag}>" for text in texts)
-
-
-def _html(text: str) -> str:
-    return escape(printable(text))

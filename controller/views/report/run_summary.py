@@ -9,8 +9,8 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from itertools import pairwise
-from typing import Any
 
+from controller.views.report.documents import AnomalyGroup, KpiSummary, ProposalSummary, RunReport
 from controller.views.report.event_text import (
     bad_shares,
     changes,
@@ -23,9 +23,10 @@ from controller.views.report.event_text import (
     vocabulary,
     why_refused,
 )
+from controller.views.report.isolation_history import SUPERSEDED, Step
 from controller.views.report.run_record import Refused, RunRecord
 from controller.views.report.terms import PARAMETER_SYMBOLS
-from controller.views.report.timeline import SUPERSEDED, Isolation, TrialSummary
+from controller.views.report.timeline import TrialSummary
 from metrics.assessment import Anomaly
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, KpiStatus, Side
 from metrics.number_text import counted, percent, quantity
@@ -78,8 +79,9 @@ def kpis(record: RunRecord) -> Table:
     rows, is_fleet = [], vocabulary(record.system).is_fleet
     for name, kpi in record.catalogue.items():
         values = record.history.values.get(name, [])
-        summary, as_text = kpi_summary(kpi, values), percent if name in (ERROR_RATIO, SLOW_RATIO) else quantity
-        if summary["first"] is not None and (kpi.limit is not None or name in COUNTED):
+        summary = kpi_summary(kpi, values)
+        as_text = percent if name in (ERROR_RATIO, SLOW_RATIO) else quantity
+        if summary["min"] is not None and summary["max"] is not None and (kpi.limit is not None or name in COUNTED):
             rows.append(
                 (
                     (is_fleet and FLEET_COUNTS.get(name)) or (f"{name} ({kpi.meaning})" if kpi.meaning else name),
@@ -95,7 +97,7 @@ def kpis(record: RunRecord) -> Table:
     return Table(title, (column, "last", "healthy", "status", "range", "times outside", "course"), rows)
 
 
-def kpi_summary(kpi: Kpi, values: Sequence[float]) -> dict[str, Any]:
+def kpi_summary(kpi: Kpi, values: Sequence[float]) -> KpiSummary:
     """First, last, lowest and highest known value, and the status of the last; null if there is none."""
     finite = [value for value in values if math.isfinite(value)]
     last = values[-1] if values else math.nan
@@ -136,7 +138,7 @@ def isolations(record: RunRecord) -> Table:
     return Table("Isolations", header, [_isolation(item, format_time) for item in record.timeline().isolations])
 
 
-def _isolation(item: Isolation, format_time: Callable[[float], str]) -> Sequence[str]:
+def _isolation(item: Step, format_time: Callable[[float], str]) -> Sequence[str]:
     reason = item.reason if item.by == POLICY else f"by {item.by}: {item.reason}"
     reason += "" if item.weight_share is None else f"; it {reduced(item.weight_share)}"
     reason += "" if item.probe is None else "; self-test: IACE made this node fail on purpose"
@@ -357,7 +359,7 @@ PROPOSALS_MAX = 8
 _ACTIVE = re.compile(r"[\\<`*\[\]]|&(?=#?\w+;)|~(?=~)|(?<!\w)_|_(?!\w)|^(?:>|[#+-](?=[#\s]))")
 
 
-def markdown(record: RunRecord, report: Mapping[str, Any], proposals_dir: str, *, journal: str, daemon: bool) -> str:
+def markdown(record: RunRecord, report: RunReport, proposals_dir: str, *, journal: str, daemon: bool) -> str:
     """Format a run's report as Markdown.
 
     Args:
@@ -469,7 +471,7 @@ def _before_after(trial: TrialSummary, name: str) -> str:
     return f"{quantity(trial.baseline[name])} → {value}"
 
 
-def _proposals(proposals: Sequence[Mapping[str, Any]], directory: str) -> Iterator[str]:
+def _proposals(proposals: Sequence[ProposalSummary], directory: str) -> Iterator[str]:
     if not proposals:
         return
     yield from ("## Proposals", "")
@@ -487,7 +489,7 @@ def _proposals(proposals: Sequence[Mapping[str, Any]], directory: str) -> Iterat
     )
 
 
-def _verify(report: Mapping[str, Any]) -> Iterator[str]:
+def _verify(report: RunReport) -> Iterator[str]:
     tip = report["journal_tip"]
     yield from ("## How to verify", "")
     yield (
@@ -550,7 +552,7 @@ def _code(text: str) -> str:
     return f"{fence}{padding}{printable(text)}{padding}{fence}"
 
 
-def grouped(anomalies: Sequence[Anomaly]) -> list[dict[str, object]]:
+def grouped(anomalies: Sequence[Anomaly]) -> list[AnomalyGroup]:
     """One entry for each KPI, node and severity: first and last time, count, and score and reason of the worst."""
     groups: dict[tuple[str, str | None, str], list[Anomaly]] = {}
     for anomaly in anomalies:
@@ -558,7 +560,7 @@ def grouped(anomalies: Sequence[Anomaly]) -> list[dict[str, object]]:
     return [_entry(group) for group in groups.values()]
 
 
-def _entry(group: Sequence[Anomaly]) -> dict[str, object]:
+def _entry(group: Sequence[Anomaly]) -> AnomalyGroup:
     worst = max(group, key=lambda anomaly: anomaly.score if math.isfinite(anomaly.score) else -math.inf)
     return {
         "kpi": worst.kpi,

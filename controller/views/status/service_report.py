@@ -4,10 +4,11 @@ The journal has the isolations with their benefit, and why servers were judged b
 at servers that IACE had to leave in service, as in a dry run or while it waited (`AvoidableRequests`).
 """
 
-from collections.abc import Callable, Iterable
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator
 
-from controller.views.report.timeline import Isolation, kept_in_service, undone_isolations, whole_isolations
+from controller.views.answers.service_report import IsolationFields, ServiceActions, WouldIsolateFields, ZoneShiftFields
+from controller.views.report.isolation_history import Isolation, IsolationHistory
+from controller.views.report.timeline import kept_in_service, undone_isolations
 from controller.views.status.daemon_status import DaemonStatus, Idleness
 from controller.views.telemetry.counters import AVOIDED_END, SERIES_END
 from metrics.store.rollups import Aggregate, Reader
@@ -20,49 +21,35 @@ STEP_S = 60.0
 _PREFIX = "node."
 _NOT_ALLOWED = (Idleness.DRY_RUN, Idleness.NO_BALANCER, Idleness.CAPABILITY, Idleness.OTHER_CONTROLLER)
 
+Samples = list[tuple[float, float]]  # the plant time of a minute, and its requests
+
 
 def service_report(
     status: DaemonStatus, service: str, store: Reader, events: Iterable[Event], from_s: float
-) -> dict[str, Any]:
+) -> ServiceActions:
     """The report on a service since plant time `from_s`, from the telemetry and the events since then."""
-    iso, reasons = status.calendar.iso, dict[str, str]()
-    own_events, zones, found_s = [], [], dict[str, float]()
-    groups = set(status.view.topology.clusters).difference(status.view.topology.nodes) if status.view else ()
-    for event in events:
-        data, node = event.data, str(event.data.get("node") or event.data.get("subject") or "")
-        if event.kind is EventKind.ZONE_SHIFT_STARTED and status.decided.naming.full(data["service"]) == service:
-            zones.append({"zone": data["zone"], "at": iso(event.at_s), "by": data["by"], "reason": data["reason"]})
-        if status.service_of(node) != service or node in groups:
-            continue
-        own_events.append(event)
-        if event.kind is EventKind.GRAVITY_WELL_CONFIRMED:
-            reasons[node] = str(data["reason"])
-            found_s.setdefault(node, event.at_s)
-    isolated = [_isolation_fields(isolation, iso) for isolation in whole_isolations(own_events)]
-    would_isolate, avoided = list[dict[str, Any]](), dict[str, float]()
+    iso = status.calendar.iso
+    server_events, zones = _events_of(status, service, events)
+    history = IsolationHistory.of(server_events)
+    isolations = [isolation for isolation in history.isolations if isolation.had_effect]
     # Only the service as a whole shows a benefit, and none is claimed for a server whose isolation has done harm.
-    helped = {own["node"] for own in isolated if own["helped"]} - {own["node"] for own in isolated if "harm" in own}
-    for series in store.series():
-        node, dot, kind = series.removeprefix(_PREFIX).rpartition(".")
-        if dot + kind not in (SERIES_END, AVOIDED_END) or status.service_of(node) != service:
-            continue
-        samples = _requests(store, series, from_s, status.now_s)
-        requests = round(sum(requests for _, requests in samples), 1)
-        if dot + kind == AVOIDED_END and node in helped:
-            avoided[node] = requests
-        elif dot + kind == SERIES_END and samples:
-            begin_s = found_s[node] if 0.0 < found_s.get(node, 0.0) - samples[0][0] < STEP_S else samples[0][0]
-            times = {"from": iso(begin_s), "until": iso(min(status.now_s, samples[-1][0] + STEP_S))}
-            details = {"requests": requests, "reason": reasons.get(node), "weight_share": status.refused_share(node)}
-            would_isolate.append({"node": node, **times, **details})
-    would_isolate.sort(key=lambda server: -server["requests"])
-    known_bad = status.decided.confirmed.union(isolation["node"] for isolation in isolated)
+    helped = {isolation.node for isolation in isolations if isolation.helped}
+    helped -= {isolation.node for isolation in isolations if isolation.harm is not None}
+    avoided = {
+        node: _total(samples)
+        for node, samples in _samples_by_server(status, service, store, AVOIDED_END, from_s)
+        if node in helped
+    }
+    would_isolate = _would_isolate(
+        status, _samples_by_server(status, service, store, SERIES_END, from_s), server_events
+    )
+    known_bad = status.decided.confirmed.union(isolation.node for isolation in history.isolations)
     return {
         "only_observes": status.decided.services[service].mode is not Mode.ACT or status.idleness in _NOT_ALLOWED,
         "avoided_requests": round(sum(avoided.values()), 1),
         "avoided": [{"node": node, "requests": requests} for node, requests in avoided.items() if requests],
-        "undone": undone_isolations(own_events),
-        "kept_in_service": kept_in_service(own_events, iso),
+        "undone": undone_isolations(server_events),
+        "kept_in_service": kept_in_service(server_events, iso),
         "avoidable_requests": round(sum(server["requests"] for server in would_isolate), 1),
         "would_isolate": would_isolate,
         "healthy": [
@@ -70,26 +57,88 @@ def service_report(
             for server in would_isolate
             if server["requests"] < HEALTHY_MAX and server["node"] not in known_bad
         ],
-        "isolated": isolated,
+        "isolated": [_isolation_fields(isolation, iso) for isolation in isolations],
         "zones": zones,
     }
 
 
-def _isolation_fields(isolation: Isolation, iso: Callable[[float], str | None]) -> dict[str, Any]:
-    fields = {
+def _events_of(
+    status: DaemonStatus, service: str, events: Iterable[Event]
+) -> tuple[list[Event], list[ZoneShiftFields]]:
+    """The events about the servers of a service, and the zones that its requests were moved away from."""
+    server_events: list[Event] = []
+    zones: list[ZoneShiftFields] = []
+    groups = set(status.view.topology.clusters).difference(status.view.topology.nodes) if status.view else ()
+    for event in events:
+        data = event.data
+        node = str(data.get("node") or data.get("subject") or "")
+        if event.kind is EventKind.ZONE_SHIFT_STARTED and status.decided.naming.full(data["service"]) == service:
+            at = status.calendar.iso(event.at_s)
+            zones.append({"zone": data["zone"], "at": at, "by": data["by"], "reason": data["reason"]})
+        # The balancer's answer to an action has only its key, which the history matches.
+        if (not node and "key" in data) or (status.service_of(node) == service and node not in groups):
+            server_events.append(event)
+    return server_events, zones
+
+
+def _would_isolate(
+    status: DaemonStatus, samples_by_server: Iterable[tuple[str, Samples]], events: Iterable[Event]
+) -> list[WouldIsolateFields]:
+    """The bad servers that stayed in service for a time, those with the most avoidable requests first."""
+    reasons: dict[str, str] = {}
+    found_s: dict[str, float] = {}
+    for event in events:
+        if event.kind is EventKind.GRAVITY_WELL_CONFIRMED:
+            reasons[event.data["subject"]] = str(event.data["reason"])
+            found_s.setdefault(event.data["subject"], event.at_s)
+    servers: list[WouldIsolateFields] = []
+    for node, samples in samples_by_server:
+        if not samples:
+            continue
+        begin_s = found_s[node] if 0.0 < found_s.get(node, 0.0) - samples[0][0] < STEP_S else samples[0][0]
+        servers.append(
+            {
+                "node": node,
+                "from": status.calendar.iso(begin_s),
+                "until": status.calendar.iso(min(status.now_s, samples[-1][0] + STEP_S)),
+                "requests": _total(samples),
+                "reason": reasons.get(node),
+                "weight_share": status.refused_share(node),
+            }
+        )
+    return sorted(servers, key=lambda server: -server["requests"])
+
+
+def _isolation_fields(isolation: Isolation, iso: Callable[[float], str | None]) -> IsolationFields:
+    fields: IsolationFields = {
         "node": isolation.node,
-        "at": iso(isolation.intended_at_s),
+        "at": iso(isolation.started_at_s),
         "by": isolation.approved_by or isolation.by,
         "reason": isolation.reason,
         "helped": isolation.helped,
         "weight_share": isolation.weight_share,
     }
-    if isolation.undone_at_s is not None:
-        fields |= {"harm": isolation.harm, "undone_at": iso(isolation.undone_at_s)}
+    if isolation.harm is not None and isolation.undone_at_s is not None:
+        fields["harm"] = isolation.harm
+        fields["undone_at"] = iso(isolation.undone_at_s)
     return fields
 
 
-def _requests(store: Reader, series: str, from_s: float, to_s: float) -> list[tuple[float, float]]:
+def _samples_by_server(
+    status: DaemonStatus, service: str, store: Reader, suffix: str, from_s: float
+) -> Iterator[tuple[str, Samples]]:
+    """The servers of a service that have a series with this suffix, each with its samples."""
+    for series in store.series():
+        node = series.removeprefix(_PREFIX).removesuffix(suffix)
+        if series.endswith(suffix) and status.service_of(node) == service:
+            yield node, _requests(store, series, from_s, status.now_s)
+
+
+def _total(samples: Samples) -> float:
+    return round(sum(requests for _, requests in samples), 1)
+
+
+def _requests(store: Reader, series: str, from_s: float, to_s: float) -> Samples:
     """The avoidable requests of a server in each minute with samples, with the minute's plant time."""
     span = (series, round(from_s * NS_PER_S), round(to_s * NS_PER_S) + 1, round(STEP_S * NS_PER_S))
     means, counts = store.aggregate(*span, Aggregate.MEAN), store.aggregate(*span, Aggregate.COUNT)

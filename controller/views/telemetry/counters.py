@@ -11,12 +11,12 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import cast
 
 import numpy as np
 
 from controller.config.settings import Config
 from controller.system.clock import Clock
+from controller.views.report.isolation_history import Isolation, IsolationHistory
 from metrics.assessment import Assessment
 from metrics.errors import PlantUnavailableError
 from metrics.export.snapshot import Durations
@@ -95,7 +95,7 @@ class Meter:
         self.plant_up: bool | None = None
         self.tick_interval_s: float | None = None
         self.tick_lag_s: float | None = None
-        self._reasons: dict[str, str] = {}
+        self._history = IsolationHistory(keeps_past=False)
         self._tried: tuple[str, ...] = ()
 
     def tick(self, observation: Observation, assessment: Assessment) -> None:
@@ -121,18 +121,14 @@ class Meter:
 
     def event(self, event: Event) -> None:
         """Update the counters for an event."""
-        self.avoidable.end(event)
+        isolation = self._history.apply(event)
+        self.avoidable.update(event, isolation)
         data = event.data
         match event.kind:
-            case EventKind.ISOLATION_INTENDED | EventKind.ISOLATION_VERIFIED if data.get("weight_share"):
-                self.reductions += event.kind is EventKind.ISOLATION_VERIFIED
-            case EventKind.ISOLATION_INTENDED:
-                by_policy = data.get("by", POLICY) == POLICY
-                self._reasons[str(data["key"])] = heaviest(data["components"]) if by_policy else OPERATOR
-            case EventKind.ISOLATION_FAILED:
-                self._reasons.pop(str(data["key"]), None)
+            case EventKind.ISOLATION_VERIFIED if data.get("weight_share"):
+                self.reductions += 1
             case EventKind.ISOLATION_VERIFIED:
-                reason = self._reasons.pop(str(data["key"]), "unknown")
+                reason = _reason_label(isolation)
                 self.isolations[reason] = self.isolations.get(reason, 0) + 1
             case EventKind.RESTORATION_VERIFIED:
                 self.restorations += 1
@@ -186,6 +182,14 @@ def _counted(value: float | None) -> float:
     return float(value) if value is not None and math.isfinite(value) and value > 0 else 0.0
 
 
+def _reason_label(isolation: Isolation | None) -> str:
+    """Why a server was drained; `isolation` is None if an earlier process has decided that."""
+    if isolation is None:
+        return "unknown"
+    step = isolation.steps[-1]
+    return heaviest(step.components) if step.by == POLICY else OPERATOR
+
+
 def heaviest(components: object) -> str:
     """The main reason for a node's g, for display: a component for a QECS cluster, or the name of a fleet's signal.
 
@@ -208,9 +212,6 @@ SERIES_END = ".avoidable"  # of the series in the telemetry store: "node.<id>.av
 AVOIDED_END = ".avoided"  # the same for a server that is isolated
 _ONLY_FORBIDDEN = WATCHING_GUARDS | {Guard.APPROVAL}
 _ENDS = frozenset({EventKind.GRAVITY_WELL_GONE, EventKind.ISOLATION_VERIFIED})
-_RETURNS = frozenset(
-    {EventKind.RESTORATION_VERIFIED, EventKind.ISOLATION_EXPIRED, EventKind.ISOLATION_FAILED, EventKind.NODE_TAKEN_OVER}
-)
 
 
 class AvoidableRequests:
@@ -239,18 +240,21 @@ class AvoidableRequests:
         refused = (refusal for refusal in refusals if refusal.rule in ("isolate", "reduce"))
         self._would_be_out.update(refusal.subject for refusal in refused if refusal.guard in _ONLY_FORBIDDEN)
 
-    def end(self, event: Event) -> None:
-        """Stop counting at a server that has recovered or is out, and count what its isolation avoids."""
-        node = str(event.data.get("node") or event.data.get("subject"))
+    def update(self, event: Event, isolation: Isolation | None) -> None:
+        """Stop counting at a server that has recovered or is out, and count what the event's `isolation` avoids."""
         if event.kind in _ENDS:
-            self._would_be_out.discard(node)
-        if event.kind is EventKind.ISOLATION_INTENDED:
-            rate = 0.0 if self._tick is None else _excess_rate(node, *self._tick, as_judged=True)
-            self._isolated[node] = max(rate, self._isolated.get(node, 0.0))  # a drain may follow a reduction
-            self._weight_shares[node] = cast("float", event.data.get("weight_share") or 0.0)
-        elif event.kind in _RETURNS or (event.kind is EventKind.ISOLATION_JUDGED and not event.data["helped"]):
+            self._would_be_out.discard(str(event.data.get("node") or event.data.get("subject")))
+        if isolation is None:
+            return
+        node = isolation.node
+        step = isolation.steps[-1]
+        if isolation.ending is not None or step.helped is False:
             self._isolated.pop(node, None)
             self._weight_shares.pop(node, None)
+        elif event.kind is EventKind.ISOLATION_INTENDED:
+            rate = 0.0 if self._tick is None else _excess_rate(node, *self._tick, as_judged=True)
+            self._isolated[node] = max(rate, self._isolated.get(node, 0.0))  # a drain may follow a reduction
+            self._weight_shares[node] = step.weight_share or 0.0
 
     def tick(self, observation: Observation, assessment: Assessment) -> None:
         """Count the requests since the last tick."""

@@ -492,6 +492,21 @@ def test_a_server_that_is_still_bad_is_not_called_healthy(governing):
     assert report["healthy"] == []
 
 
+def test_a_server_that_was_isolated_is_not_called_healthy(governing):
+    """It had few avoidable requests while it waited for approval, and no longer looks bad since its drain."""
+    fault = ServerFault(60, 5000, "errors", ["shop/web-1"], share=0.1)
+    fleet = governing("shop", "api", settings={"services": {"shop": {"mode": "approve"}}}, faults=[fault], ticks=20)
+    fleet.until(fleet.daemon.approvals)
+    fleet.ticks(1)
+    fleet.submit(Approve("shop/web-1"))
+    fleet.until(lambda: fleet.node("shop/web-1")["status"] == "isolated")
+    fleet.daemon.flush()
+    report = fleet.daemon.service_report("shop", 3600.0)
+    assert 0 < report["avoidable_requests"] < 5
+    assert (report["healthy"], len(report["isolated"]), report["undone"]["of"]) == ([], 1, 1)
+    assert (report["only_observes"], fleet.daemon.service_report("api", 3600.0)["only_observes"]) == (True, False)
+
+
 def test_a_report_without_measurements_says_so(governing):
     """Missing data must not look like a service without problems."""
     faults = [ServerFault(31, 5000, "silent", [f"shop/web-{number}" for number in range(1, 9)])]
