@@ -1,4 +1,4 @@
-"""`iace report` shows what a running daemon did, or would have done, in each service."""
+"""`iace report` shows what a running daemon did, or would have done, in each service; or writes a page of it."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import argparse
 
 from controller.commands import parser as cli
 from controller.commands.client import client_of, show
+from metrics.errors import PlantUnavailableError
 
 REPORTS_MAX = 20  # services in one report
 
@@ -18,7 +19,11 @@ def add_commands(commands: cli.Commands) -> None:
     cli.add_argument(service, "name SERVICE", f"service to report on ({default})", nargs="?")
     cli.add_argument(service, "--service SERVICE", "the same as an option")
     cli.add_argument(report, "--last DURATION", "default 7d", default="7d")
-    cli.add_options(report, *cli.API_OPTIONS)
+    cli.add_argument(report, "--html FILE", "write a page of what IACE did, from the data directory; needs no daemon")
+    cli.add_argument(
+        report, "--run", "with --html: number of an `iace run` (default the daemon, or else the latest run)"
+    )
+    cli.add_options(report, "--api", "--token-file", "--data-dir", "--format")
 
 
 def _report(options: argparse.Namespace) -> int:
@@ -26,10 +31,29 @@ def _report(options: argparse.Namespace) -> int:
 
     Show for each service which servers IACE isolated, which it would have isolated if it had been allowed to act, how
     many bad requests that would have avoided, and whether a healthy server was among them.
+
+    With --html, write a page with each incident: its evidence, the actions, and what users got before and after.
+
+    Examples:
+      iace report shop
+      iace report --last 24h --html night.html
     """
-    client = client_of(options)
-    problems = {service["service"]: service.get("problem") for service in client.get("api", "services")["services"]}
     chosen = options.name if options.service is None else options.service
+    if options.html is not None:
+        from controller.commands.report_page import write_page
+
+        return write_page(options, chosen)
+    if options.run is not None:
+        return cli.usage_error("report", "--run needs --html FILE")
+    client = client_of(options)
+    try:
+        services = client.get("api", "services")["services"]
+    except PlantUnavailableError:
+        from controller.commands.questions import _print_end
+
+        _print_end(options, client)
+        raise
+    problems = {service["service"]: service.get("problem") for service in services}
     names = list(problems) if chosen is None else [chosen]
     documents = [
         {**client.get("api", "report", service=name, last_s=options.last)["data"], "problem": problems.get(name)}

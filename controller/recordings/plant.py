@@ -107,7 +107,7 @@ def recorded(store: Reader, source: str, *, last_s: float | None = None, signals
         kind, _, rest = name.partition(".")
         node, _, metric = rest.rpartition(".")
         is_signal = kind == "node" and metric in SIGNAL_NAMES
-        if signals or not is_signal:
+        if kind != "service" and (signals or not is_signal):
             of_node = is_signal or (kind == "node" and metric == GRAVITY)
             samples = store.range(name, start_ns, _END_NS)
             at_s = np.array([sample.at_ns / NS_PER_S for sample in samples], np.float64)

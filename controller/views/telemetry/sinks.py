@@ -25,6 +25,7 @@ from controller.system.endpoint import proxy_for_url
 from controller.views.report.event_text import printable, sentence
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import Recorded
+from controller.views.report.service_series import service_points
 from controller.views.telemetry.prometheus_snapshot import worst_nodes
 from controller.views.telemetry.server_states import STATUSES, status_codes
 from metrics.assessment import Assessment
@@ -132,6 +133,7 @@ class Sinks:
         if (node_view := view_nodes(assessment)) is not None:
             points.update(self._node_points(node_view))
         points.update(counters)
+        points.update(service_points(observation, assessment))
         at_s = observation.plant_time_s if self._calendar is None else self._calendar.sample_s(observation.plant_time_s)
         self.telemetry.publish(Frame(observation.tick, at_s, phase.value, points))
         if not self._in_background:

@@ -1,0 +1,97 @@
+"""Finds the times in which a service as a whole had too many failed or slow requests, from its stored counts."""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import numpy as np
+
+from controller.views.past.service_counts import Course
+from metrics.kpi import ERROR_RATIO, FLEET_CATALOGUE, SLOW_RATIO, Limit
+from metrics.number_text import percent, quantity
+from metrics.observation import Bools, Floats
+
+PAUSE_MAX_S = 60.0  # bad steps that are closer belong to one period
+LASTING_S = 30.0  # for which slowness, or a share below the critical limit, must last
+DEVIATIONS = 3.0  # by which a number of failed requests must exceed chance
+FAILED_MIN = 3.0  # further failed requests
+SLOWER_TIMES = 3.0  # multiple of the usual mean duration that is tolerated
+SLOWER_BY_S = 0.1  # tolerated in addition
+REQUESTS_MIN = 5.0  # in a step whose mean duration counts
+
+
+class BadTime(NamedTuple):
+    """A period in Unix time, and what users met in it."""
+
+    from_s: float
+    until_s: float
+    text: str
+    counts_failures: bool = False
+
+
+def bad_times(course: Course) -> Iterator[BadTime]:
+    """The periods with too many failed requests by the default limits, then those with slow ones."""
+    if course.requests is None:
+        yield from _above_limit(course, course.failed, _limit(ERROR_RATIO), "failed")
+        yield from _above_limit(course, course.slowness, _limit(SLOW_RATIO), "were slow")
+    else:
+        yield from failing_times(course)
+        yield from _slow(course, np.nan_to_num(course.requests))
+
+
+def failing_times(course: Course) -> Iterator[BadTime]:
+    """The periods with too many failed requests; none unless the course has numbers of requests."""
+    if course.requests is None:
+        return
+    requests = np.nan_to_num(course.requests)
+    failed = np.nan_to_num(course.failed) * requests
+    tolerated = _limit(ERROR_RATIO).healthy * requests
+    window = np.ones(min(max(1, round(PAUSE_MAX_S / course.step_s)), len(requests)))
+    nearby_failed, nearby_tolerated = (np.convolve(values, window, "same") for values in (failed, tolerated))
+    is_clear = _beyond_chance(failed, tolerated) | _beyond_chance(nearby_failed, nearby_tolerated)
+    for steps in _periods(course, is_clear & (failed > tolerated)):
+        bad = float(failed[steps].sum())
+        total = float(requests[steps].sum())
+        if bad >= FAILED_MIN:
+            text = f"{bad:,.0f} of {total:,.0f} requests failed ({percent(bad / total)})"
+            yield _bad_time(course, steps, text)._replace(counts_failures=True)
+
+
+def _beyond_chance(failed: Floats, tolerated: Floats) -> Bools:
+    return failed >= tolerated + DEVIATIONS * np.sqrt(tolerated) + FAILED_MIN
+
+
+def _slow(course: Course, requests: Floats) -> Iterator[BadTime]:
+    has_mean = np.isfinite(course.slowness) & (requests >= REQUESTS_MIN)
+    if not has_mean.any():
+        return
+    usual_s = float(np.quantile(course.slowness[has_mean], 0.25))
+    is_slow = has_mean & (course.slowness > SLOWER_TIMES * usual_s + SLOWER_BY_S)
+    for steps in _periods(course, is_slow):
+        slow_s = course.slowness[steps][is_slow[steps]]
+        if len(slow_s) * course.step_s >= LASTING_S and 2 * len(slow_s) >= np.count_nonzero(has_mean[steps]):
+            means = f"{quantity(1000.0 * float(slow_s.mean()))} ms instead of the usual {quantity(1000.0 * usual_s)} ms"
+            yield _bad_time(course, steps, f"requests took {means}")
+
+
+def _above_limit(course: Course, shares: Floats, limit: Limit, verb: str) -> Iterator[BadTime]:
+    is_above = shares > limit.healthy
+    for steps in _periods(course, is_above):
+        peak = float(np.nanmax(shares[steps]))
+        if peak >= (limit.critical or 1.0) or np.count_nonzero(is_above[steps]) * course.step_s > 2 * LASTING_S:
+            yield _bad_time(course, steps, f"up to {percent(peak)} of requests {verb}")
+
+
+def _periods(course: Course, is_bad: Bools) -> list[slice]:
+    steps = np.flatnonzero(is_bad)
+    pauses = np.flatnonzero((np.diff(steps) - 1) * course.step_s > PAUSE_MAX_S)
+    return [slice(int(run[0]), int(run[-1]) + 1) for run in np.split(steps, pauses + 1) if run.size]
+
+
+def _bad_time(course: Course, steps: slice, text: str) -> BadTime:
+    return BadTime(course.from_s + steps.start * course.step_s, course.from_s + steps.stop * course.step_s, text)
+
+
+def _limit(kpi: str) -> Limit:
+    limit = FLEET_CATALOGUE[kpi].limit
+    assert limit is not None  # noqa: S101 - both shares have one
+    return limit

@@ -1,0 +1,340 @@
+"""Collects what IACE did in a period: the incidents of servers, the disturbances of services, and other events."""
+
+import math
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import pairwise
+
+from controller.views.past.disturbances import BadTime, bad_times, failing_times
+from controller.views.past.episodes import ROUTINE, Episode, episodes_by_server
+from controller.views.past.events import PastEvent
+from controller.views.past.service_counts import Course, Instant, StoredCounts, service_of_server
+from controller.views.report.isolation_history import Isolation
+from controller.views.report.page import Span
+from controller.views.report.plant_calendar import PlantCalendar
+from state.machine.event import EventKind
+
+E = EventKind
+SAME_INCIDENT_S = 300.0  # a server that looks bad again within this time continues its incident
+LEAD_S = 60.0  # by which events and bad requests may precede an incident
+DETECTION_MAX_S = 600.0  # for which a server may have been bad before it was found
+RECOVERY_LAG_S = 120.0  # by which IACE may notice the end of a disturbance later than the counts show it
+SILENT_S = 120.0  # without any record, after which IACE may not be running
+OVERVIEW_STEP_S = 10.0
+OVERVIEW_STEPS_MAX = 10_000
+
+# An incident lists every event that names its server, except these. So a new kind of action needs no entry here.
+UNLISTED = frozenset(
+    {
+        *ROUTINE,
+        E.ACTIONS_SETTLED,
+        E.COMMANDED,  # the events of its effect follow
+        E.NODE_FORGOTTEN,
+        E.OFFENCE_FORGIVEN,
+        E.PHASE_PASSED,
+        E.PROBATION_ADVANCED,
+        E.PROPOSAL_WRITTEN,
+        E.REQUESTS_REFUSED,
+        E.SNAPSHOT,
+        E.WINDOW_ENDED,
+    }
+)
+_STOPS = (E.STOPPED, E.RUN_ENDED, E.PLANT_LOST)
+
+
+@dataclass(slots=True)
+class Incident:
+    """A time in which one server was bad or isolated, with all its relapses."""
+
+    server: str
+    service: str
+    episodes: list[Episode]
+    events: list[PastEvent] = field(default_factory=list)  # those to list, oldest first
+
+    @property
+    def start(self) -> Instant:
+        """When the server was found bad, or isolated."""
+        return instant_of(self.episodes[0].events[0])
+
+    @property
+    def end(self) -> Instant | None:
+        """When it was over; None if the journal ends before."""
+        end = self.episodes[-1].end
+        return None if end is None else instant_of(end)
+
+    @property
+    def isolations(self) -> list[Isolation]:
+        """The isolations that had an effect, oldest first."""
+        return [isolation for episode in self.episodes for isolation in episode.isolations if isolation.had_effect]
+
+
+@dataclass(slots=True)
+class Disturbance:
+    """A time in which a service or a group was bad as a whole; `service` is None for all services."""
+
+    service: str | None
+    start: Instant
+    end: Instant | None
+    evidence: list[str]
+    events: list[PastEvent] = field(default_factory=list)
+    is_counted: bool = False  # whether the counts show its end, and not the journal
+
+    def overlaps(self, other: "Disturbance") -> bool:
+        """Whether both lasted at some time."""
+        return (other.end is None or self.start <= other.end) and (self.end is None or other.start <= self.end)
+
+
+@dataclass(frozen=True, slots=True)
+class Review:
+    """What the records have about a period.
+
+    Attributes:
+        start, end: the part of the period from the journal's first event on.
+        recorded_until: the latest event or measurement.
+        system: "fleet", or the kind of cluster.
+        is_simulated: whether the plant ran in virtual time, so that events are dated by when they were written.
+        dry_run: whether IACE only reported in some of that time.
+        services: the short names of all that are known.
+        courses: by service.
+        gaps: the Unix times in which IACE did not run, or had no connection.
+        other_events: those that belong to no incident and no disturbance.
+        instants: the events' plant times with their Unix times.
+    """
+
+    start: Instant
+    end: Instant
+    recorded_until: Instant
+    system: str
+    is_simulated: bool
+    dry_run: bool
+    services: Collection[str]
+    incidents: Sequence[Incident]
+    disturbances: Sequence[Disturbance]
+    courses: Mapping[str, Course]
+    gaps: Sequence[Span]
+    other_events: Sequence[PastEvent]
+    instants: Mapping[float, Instant]
+
+    def instant(self, plant_s: float | None) -> Instant:
+        """The time of an event of the history; for None, which has not happened, the end of the records."""
+        return self.recorded_until if plant_s is None else self.instants.get(plant_s, self.start)
+
+
+def instant_of(past: PastEvent) -> Instant:
+    """The time of an event."""
+    return Instant(past.unix_s or 0.0, past.event.at_s)
+
+
+def review_of(
+    events: Sequence[PastEvent],
+    counts: StoredCounts,
+    calendar: PlantCalendar,
+    period: Span,
+    *,
+    daemon: bool,
+    service: str | None = None,
+) -> Review:
+    """Review a period of Unix time that ends now, in one service or in all; `events` is a whole journal, not empty.
+
+    Raises:
+        BadDataError: the events do not fit together.
+    """
+    first_s = min((past.unix_s for past in events if past.unix_s is not None), default=period[0])
+    start = counts.instant(min(max(period[0], first_s), period[1] - 1.0))
+    end = counts.instant(period[1])
+    step_s = max(OVERVIEW_STEP_S, math.ceil((end.unix_s - start.unix_s) / OVERVIEW_STEPS_MAX))
+    courses = counts.courses(start, end, step_s)
+    counted_until = (counts.instant(course.last_s()) for course in courses.values() if course.requests is not None)
+    recorded_until = max(filter(None, (instant_of(events[-1]), counts.latest(), *counted_until)))
+    groups = {past.server for past in events if _is_about_group(past)}
+    episodes = episodes_by_server({past.server for past in events} - {""}, events, daemon=daemon)
+    incidents = list(_incidents({name: episodes[name] for name in episodes.keys() - groups}, events))
+    named = (past.event.data.get("service") or "" for past in events)
+    services = {*filter(None, named), *(incident.service for incident in incidents), *courses}
+    disturbances = [_of_group(group, episode, services) for group in sorted(groups) for episode in episodes[group]]
+    counted = list(_of_counts(courses, incidents, counts, recorded_until))
+    if any(services):  # the worst service's shares name no service, so a bad group at the same time says more
+        counted = [item for item in counted if item.service or not any(map(item.overlaps, disturbances))]
+    disturbances += [*_storms(events), *counted]
+
+    def is_shown(name: str | None, until: Instant | None) -> bool:
+        is_chosen = service is None or not name or name == service
+        return is_chosen and (until or recorded_until).unix_s >= start.unix_s
+
+    incidents = [item for item in incidents if is_shown(item.service, item.end)]
+    disturbances = _merged([item for item in disturbances if is_shown(item.service, item.end)])
+    listed = {past.entry.seq for item in incidents for past in item.events if past.server}
+    listed |= {past.entry.seq for item in disturbances for past in item.events}
+    return Review(
+        start=start,
+        end=end,
+        recorded_until=recorded_until,
+        system=events[-1].calendar.system,
+        is_simulated=calendar.unix_s(events[-1].event.at_s) is None,
+        dry_run=_had_dry_run(events, start),
+        services=services,
+        incidents=sorted(incidents, key=lambda incident: (incident.start, incident.server)),
+        disturbances=disturbances,
+        courses={name: course for name, course in courses.items() if is_shown(name, end)},
+        gaps=[gap for gap in _gaps(events, calendar, recorded_until, end) if gap[1] > start.unix_s],
+        other_events=[
+            past
+            for past in events
+            if past.event.kind not in UNLISTED
+            and past.entry.seq not in listed
+            and is_shown(past.event.data.get("service") or service_of_server(past.server), instant_of(past))
+        ],
+        instants={past.event.at_s: instant_of(past) for past in reversed(events)},
+    )
+
+
+def _is_about_group(past: PastEvent) -> bool:
+    """Whether the subject of an event is a group or a zone, and not a server."""
+    data = past.event.data
+    if past.event.kind is E.GRAVITY_WELL_CONFIRMED:
+        return "finding" not in data and not data.get("components")
+    return past.event.kind is E.ZONE_SHIFT_STARTED or (past.event.kind is E.ISOLATION_REQUESTED and "servers" in data)
+
+
+def _incidents(episodes: Mapping[str, Sequence[Episode]], events: Sequence[PastEvent]) -> Iterator[Incident]:
+    by_server = defaultdict(list)
+    for past in events:
+        by_server[past.server].append(past)
+    for server, episodes_of_server in episodes.items():
+        named = (past.event.data.get("service") for past in by_server[server])
+        service = next(filter(None, named), service_of_server(server))
+        incidents: list[Incident] = []
+        for episode in episodes_of_server:
+            previous = incidents[-1].end if incidents else None
+            if previous is not None and instant_of(episode.events[0]).unix_s - previous.unix_s <= SAME_INCIDENT_S:
+                incidents[-1].episodes.append(episode)
+            else:
+                incidents.append(Incident(server, service, [episode]))
+        for incident in incidents:
+            incident.events = _events_in(incident, by_server[server])
+        yield from incidents
+
+
+def _events_in(incident: Incident, events_of_server: Sequence[PastEvent]) -> list[PastEvent]:
+    """The events to list: the server's, from a precaution to the end of its probation, and pauses or restarts."""
+    from_s = incident.start.unix_s - LEAD_S
+    until_s = math.inf if incident.end is None else incident.end.unix_s + SAME_INCIDENT_S - LEAD_S
+    events = [past for past in events_of_server if from_s <= instant_of(past).unix_s < until_s]
+    for episode in incident.episodes:
+        events += [*episode.conditions, *(past for past in episode.events if not past.server)]
+    by_seq = {past.entry.seq: past for past in events if past.event.kind not in UNLISTED}
+    return [by_seq[seq] for seq in sorted(by_seq)]
+
+
+def _of_group(group: str, episode: Episode, services: Collection[str]) -> Disturbance:
+    """The disturbance of a bad group, which belongs to the service that its name starts with."""
+    service = max((name for name in services if group.startswith(name)), key=len, default=None)
+    first = episode.events[0]
+    reason = first.event.data.get("reason")
+    evidence = f"{group}: {reason}" if reason else first.calendar.sentence(first.event)
+    end = None if episode.end is None else instant_of(episode.end)
+    until_s = math.inf if end is None else end.unix_s + LEAD_S
+    events = [past for past in episode.events if past.event.kind not in UNLISTED and instant_of(past).unix_s < until_s]
+    return Disturbance(service, instant_of(first), end, [evidence], events)
+
+
+def _storms(events: Sequence[PastEvent]) -> list[Disturbance]:
+    """The times in which too many servers looked bad to isolate any."""
+    storms: list[Disturbance] = []
+    for past in events:
+        is_open = bool(storms) and storms[-1].end is None
+        if past.event.kind is E.STORM_DETECTED and not is_open:
+            storms.append(Disturbance(None, instant_of(past), None, [past.calendar.sentence(past.event)], [past]))
+        elif past.event.kind is E.SAFE_MODE_LEFT and is_open:
+            storms[-1].end = instant_of(past)
+            storms[-1].events.append(past)
+    return storms
+
+
+def _of_counts(
+    courses: Mapping[str, Course], incidents: Sequence[Incident], counts: StoredCounts, recorded_until: Instant
+) -> Iterator[Disturbance]:
+    """The bad times of each service, except those that a bad server explains."""
+    for service, course in courses.items():
+        candidates = [incident for incident in incidents if not service or incident.service == service]
+        margin_s = LEAD_S + course.step_s if course.requests is None else 2 * course.step_s
+        for bad_time in bad_times(course):
+            if any(_explains(incident, bad_time.from_s, bad_time.until_s, margin_s) for incident in candidates):
+                continue
+            from_s, until_s, text, _ = _in_detail(bad_time, service, counts)
+            is_over = bad_time.until_s + course.step_s < recorded_until.unix_s
+            end = counts.instant(until_s) if is_over else None
+            yield Disturbance(service, counts.instant(from_s), end, [text], is_counted=True)
+
+
+def _in_detail(bad_time: BadTime, service: str, counts: StoredCounts) -> BadTime:
+    """A time of failed requests in shorter steps than those of the overview, where the counters show them."""
+    if not bad_time.counts_failures:
+        return bad_time
+    course = counts.course(service, counts.instant(bad_time.from_s), counts.instant(bad_time.until_s))
+    detailed = [] if course is None else list(failing_times(course))
+    return detailed[0] if len(detailed) == 1 else bad_time
+
+
+def _explains(incident: Incident, from_s: float, until_s: float, margin_s: float) -> bool:
+    """Whether a bad time began about when the server was found, and was over once it was drained or had recovered."""
+    if from_s < incident.start.unix_s - DETECTION_MAX_S:
+        return False
+    for episode in incident.episodes:
+        if any(isolation.helped is False for isolation in episode.isolations):
+            return False
+        verified = (past for past in episode.events if past.event.kind is E.ISOLATION_VERIFIED)
+        over = next((past for past in verified if "weight_share" not in past.event.data), episode.end)
+        over_s = math.inf if over is None else instant_of(over).unix_s
+        was_found_bad = any(past.event.kind is E.GRAVITY_WELL_CONFIRMED for past in episode.events)
+        if was_found_bad and instant_of(episode.events[0]).unix_s - margin_s <= until_s <= over_s + margin_s:
+            return True
+    return False
+
+
+def _merged(disturbances: Sequence[Disturbance]) -> list[Disturbance]:
+    """One disturbance for those of a service that overlap, oldest first."""
+    merged: list[Disturbance] = []
+    latest: dict[str | None, Disturbance] = {}
+    for item in sorted(disturbances, key=lambda disturbance: disturbance.start):
+        previous = latest.get(item.service)
+        if previous is None or (previous.end is not None and item.start.unix_s > previous.end.unix_s + LEAD_S):
+            merged.append(item)
+            latest[item.service] = item
+            continue
+        last = max(previous, item, key=_latest_end_s)
+        previous.end = last.end
+        previous.is_counted = last.is_counted
+        previous.evidence += item.evidence
+        by_seq = {past.entry.seq: past for past in (*previous.events, *item.events)}
+        previous.events = [by_seq[seq] for seq in sorted(by_seq)]
+    return merged
+
+
+def _latest_end_s(disturbance: Disturbance) -> float:
+    """Orders disturbances by their ends; one in the counts wins over a slightly later one in the journal."""
+    if disturbance.end is None:
+        return math.inf
+    return disturbance.end.unix_s + (RECOVERY_LAG_S if disturbance.is_counted else 0.0)
+
+
+def _had_dry_run(events: Sequence[PastEvent], start: Instant) -> bool:
+    starts = [past for past in events if past.event.kind in (E.RUN_STARTED, E.RESTARTED)]
+    earlier = [past for past in starts if instant_of(past).unix_s < start.unix_s]
+    return any(past.event.data.get("dry_run") for past in starts[max(len(earlier) - 1, 0) :])
+
+
+def _gaps(
+    events: Sequence[PastEvent], calendar: PlantCalendar, recorded_until: Instant, end: Instant
+) -> Iterator[Span]:
+    """The times before each restart, and after the last record, in which IACE did not govern."""
+    for previous, past in pairwise(events):
+        if past.event.kind is E.RESTARTED:
+            from_s = instant_of(previous).unix_s
+            if previous.event.kind not in _STOPS:  # a crash leaves no event, but the plant's time stops
+                from_s = max(from_s, calendar.sample_unix_s(past.event.at_s) or from_s)
+            if instant_of(past).unix_s - from_s >= 1.0:
+                yield from_s, instant_of(past).unix_s
+    if events[-1].event.kind in _STOPS or end.unix_s - recorded_until.unix_s > SILENT_S:
+        yield recorded_until.unix_s, end.unix_s

@@ -1,0 +1,114 @@
+"""Draws the timelines of the page of what IACE did: what users got, above a lane for each server."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+
+import numpy as np
+
+from controller.views.past.review import Disturbance, Incident, Review, instant_of
+from controller.views.past.service_counts import Course
+from controller.views.report.page import LABELS_PX, PLOT_PX, Span, lanes_svg
+from metrics.number_text import percent, quantity
+from metrics.observation import Floats
+
+CHART_PX = 52
+GAP_PX = 8
+SERVERS_DRAWN = 12
+SHARE_TOP_MIN = 0.05  # a chart's scale reaches this share, so that a few errors look small
+
+
+def timeline_svg(
+    review: Review,
+    span: Span,
+    course: Course | None,
+    incidents: Iterable[Incident],
+    disturbances: Sequence[Disturbance],
+) -> str:
+    """The picture of a span of Unix time; "" if there is nothing to draw."""
+    lanes: defaultdict[str, defaultdict[str, list[Span]]] = defaultdict(lambda: defaultdict(list))
+    for incident in incidents:
+        label = incident.server if incident.server in lanes or len(lanes) < SERVERS_DRAWN else "other servers"
+        lanes[label]["bad"] += _bad_spans(review, incident)
+        for isolation in incident.isolations:
+            steps = [step for step in isolation.steps if step.had_effect]
+            ends_s = [*(step.intended_at_s for step in steps[1:]), isolation.ended_at_s]
+            for step, end_s in zip(steps, ends_s, strict=True):
+                start = review.instant(step.verified_at_s or step.intended_at_s)
+                kind = "out" if step.weight_share is None else "lowered"
+                lanes[label][kind].append((start.unix_s, review.instant(end_s).unix_s))
+    for disturbance in disturbances:
+        lanes["whole service "]["whole"].append(
+            (disturbance.start.unix_s, (disturbance.end or review.recorded_until).unix_s)
+        )
+    if gaps := [gap for gap in review.gaps if gap[1] > span[0] and gap[0] < span[1]]:
+        lanes["nothing recorded "]["gap"] = gaps
+    charts = [] if course is None else _charts(course, span)
+    if not charts and not lanes:
+        return ""
+    return lanes_svg(lanes, *span, "".join(charts), len(charts) * (CHART_PX + GAP_PX))
+
+
+def milliseconds(seconds: float) -> str:
+    """The duration of a request."""
+    return f"{1000.0 * seconds:,.0f} ms" if seconds >= 0.01 else f"{quantity(round(1000.0 * seconds, 1))} ms"  # noqa: PLR2004 - two digits
+
+
+def _bad_spans(review: Review, incident: Incident) -> list[Span]:
+    """The times from each finding to the drain that followed, or to the server's recovery."""
+    spans = []
+    for episode in incident.episodes:
+        if not any(past.event.data.get("subject") == incident.server for past in episode.events):
+            continue  # an operator has isolated it
+        verified_s = (step.verified_at_s for isolation in episode.isolations for step in isolation.steps)
+        end = review.recorded_until if episode.end is None else instant_of(episode.end)
+        until = next((review.instant(at_s) for at_s in verified_s if at_s is not None), end)
+        spans.append((instant_of(episode.events[0]).unix_s, until.unix_s))
+    return spans
+
+
+def _charts(course: Course, span: Span) -> list[str]:
+    rows = [("failed requests", "failed", course.failed, True)]
+    if course.requests is None:
+        rows.append(("slow requests", "slow", course.slowness, True))
+    else:
+        rows.append(("mean duration", "slow", course.slowness, False))
+    charts: list[str] = []
+    for label, kind, values, is_share in rows:
+        columns = _by_pixel(course, values, span)
+        if np.isnan(columns).all():
+            continue
+        peak = float(np.nanmax(columns))
+        top = max(peak, SHARE_TOP_MIN) if is_share else max(peak, 0.001)
+        y = len(charts) * (CHART_PX + GAP_PX)
+        charts.append(
+            f'<text x="{LABELS_PX - 8}" y="{y + 22}" text-anchor="end">{label}</text>'
+            f'<text class="scale" x="{LABELS_PX - 8}" y="{y + 39}" text-anchor="end">'
+            f"peak {percent(peak) if is_share else milliseconds(peak)}</text>"
+            f'<rect class="lane" x="{LABELS_PX}" y="{y}" width="{PLOT_PX}" height="{CHART_PX}"/>'
+            f'<path class="{kind}" d="{_area(columns / top, y)}"/>'
+        )
+    return charts
+
+
+def _by_pixel(course: Course, values: Floats, span: Span) -> Floats:
+    """float64[PLOT_PX], the highest value in each column of pixels."""
+    if course.step_s == 1.0:  # a late reading has the requests of the second before it as well
+        values = np.where(np.isnan(values), np.append(values[1:], np.nan), values)
+    scale = PLOT_PX / (span[1] - span[0])
+    columns = np.full(PLOT_PX, np.nan)
+    steps = np.floor((span[0] + (np.arange(PLOT_PX) + 0.5) / scale - course.from_s) / course.step_s).astype(np.intp)
+    is_covered = (steps >= 0) & (steps < len(values))
+    columns[is_covered] = values[steps[is_covered]]
+    pixels = np.floor((course.times_s() + course.step_s / 2 - span[0]) * scale).astype(np.intp)
+    is_inside = (pixels >= 0) & (pixels < PLOT_PX)
+    np.fmax.at(columns, pixels[is_inside], values[is_inside])
+    return columns
+
+
+def _area(heights: Floats, y: int) -> str:
+    """The SVG path of columns from 0 to 1; a zero is a thin line, so that it differs from no data."""
+    pixels = np.where(np.isnan(heights), 0, 1 + np.rint(np.nan_to_num(heights) * (CHART_PX - 1))).astype(np.intp)
+    changes = np.flatnonzero(np.diff(pixels, prepend=-1)).tolist()
+    bottom = y + CHART_PX
+    outline = "".join(f"H{LABELS_PX + x}V{bottom - pixels[x]}" for x in changes)
+    return f"M{LABELS_PX} {bottom}{outline}H{LABELS_PX + PLOT_PX}V{bottom}z"

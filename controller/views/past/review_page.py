@@ -1,0 +1,345 @@
+"""Formats a `Review` as the page of `iace report --html`."""
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from controller.views.past.events import PastEvent
+from controller.views.past.explanation import finding_rows
+from controller.views.past.review import Disturbance, Incident, Review, instant_of
+from controller.views.past.review_charts import milliseconds, timeline_svg
+from controller.views.past.service_counts import Course, Instant, Served, StoredCounts
+from controller.views.report.event_text import by_hand, named, texts, times, vocabulary
+from controller.views.report.page import Rows, elements, filled, html_text, table
+from metrics.findings import Finding
+from metrics.number_text import counted, percent
+from metrics.time_text import date_time, duration
+from state.journal.records import POLICY
+
+DETAILS_MAX = 200  # sections; the table lists all incidents
+SERVICES_DRAWN = 30
+EVENTS_SHOWN = 60  # in one list
+GAPS_SHOWN = 5
+AROUND_S = 60.0  # the time before and after an incident that it is compared with
+EVIDENCE_MIN_S = 3.0
+
+
+class Window(NamedTuple):
+    """A row of the table of what users got."""
+
+    label: str
+    start: Instant
+    end: Instant
+    at_worst: bool = False
+
+
+def review_html(review: Review, counts: StoredCounts, source: str) -> str:
+    """The page; `source` names the records."""
+    items: list[Incident | Disturbance] = sorted([*review.incidents, *review.disturbances], key=lambda item: item.start)
+    sections = [
+        _section(review, counts, item, number)
+        for number, item in enumerate(items, start=1)
+        if number > len(items) - DETAILS_MAX
+    ]
+    return filled(
+        "review_page.html",
+        source=html_text(f"{source}, {date_time(review.start.unix_s)} to {date_time(review.end.unix_s)}"),
+        headline=html_text(headline(review)),
+        caveats=elements("p", _caveats(review, counts)),
+        summary=_summary(review, items),
+        overview="\n".join(_overview(review)),
+        sections="\n".join(sections),
+        other_events=_event_list(review.other_events) or "<p>There are none.</p>",
+    )
+
+
+def headline(review: Review) -> str:
+    """What happened, in a few sentences."""
+    if review.recorded_until.unix_s < review.start.unix_s:
+        return f"IACE has no records of this time. They end at {date_time(review.recorded_until.unix_s)}."
+    noun = vocabulary(review.system).node
+    isolations = [isolation for incident in review.incidents for isolation in incident.isolations]
+    by_policy = [isolation for isolation in isolations if isolation.by == POLICY and isolation.steps[0].probe is None]
+    isolated = {isolation.node for isolation in by_policy}
+    drained = {isolation.node for isolation in by_policy if isolation.weight_share is None}
+    by_operators = {isolation.node for isolation in isolations if isolation.by != POLICY}
+    kept = {incident.server for incident in review.incidents if not incident.isolations}
+    sentences = [f"IACE isolated {counted(len(drained), noun)}." if drained else f"IACE isolated no {noun}."]
+    if lowered := isolated - drained:
+        sentences.append(f"It lowered the weight of {counted(len(lowered), noun)}.")
+    if by_operators:
+        sentences.append(f"Operators isolated {counted(len(by_operators), noun)}.")
+    if kept:
+        sentences.append(f"{counted(len(kept), noun)} looked bad and stayed in service.")
+    if not review.incidents:
+        sentences.append("It found none that was worse than its peers.")
+    if review.disturbances:
+        sentences.append(f"A whole service was disturbed {times(len(review.disturbances))}.")
+    return " ".join(sentences)
+
+
+def _caveats(review: Review, counts: StoredCounts) -> Iterator[str]:
+    """What limits the headline."""
+    if review.is_simulated:
+        yield "This run was simulated. The page shows when its events were written, not the time in the simulation."
+    if review.dry_run:
+        yield "IACE ran with --dry-run in this time, or in a part of it. It changes nothing then."
+    gaps = sorted(review.gaps, key=lambda gap: gap[0] - gap[1])[:GAPS_SHOWN]
+    for from_s, until_s in sorted(gaps) if review.recorded_until.unix_s >= review.start.unix_s else ():
+        if until_s < review.end.unix_s:
+            yield f"IACE did not govern from {date_time(from_s)} for {duration(round(until_s - from_s))}."
+        else:
+            yield f"IACE has recorded nothing since {date_time(from_s)}, so this page does not know what happened then."
+    if len(review.gaps) > GAPS_SHOWN:
+        yield f"The timelines show {counted(len(review.gaps) - GAPS_SHOWN, 'shorter interruption')}."
+    if not review.courses:
+        yield "No counts of requests are stored for this time, so this page cannot show what users got."
+    yield from (f"Some counts could not be read: {problem}" for problem in counts.problems)
+
+
+def _summary(review: Review, items: Sequence[Incident | Disturbance]) -> str:
+    if not items:
+        return ""
+    rows = [f"<tr>{elements('th', ['incident', 'began', 'lasted', 'what happened'])}</tr>"]
+    for number, item in enumerate(items, start=1):
+        name = html_text(f"{number}. {_subject(review, item)}")
+        link = f'<a href="#incident-{number}">{name}</a>' if number > len(items) - DETAILS_MAX else name
+        outcome = _outcome(review, item) if isinstance(item, Incident) else item.evidence[0]
+        cells = elements("td", [date_time(item.start.unix_s), _lasted(review, item), outcome])
+        rows.append(f"<tr><td>{link}</td>{cells}</tr>")
+    note = f'<p class="note">Only the latest {DETAILS_MAX} have a section.</p>' if len(items) > DETAILS_MAX else ""
+    return f'<div class="wide summary"><table>{"".join(rows)}</table></div>{note}'
+
+
+def _subject(review: Review, item: Incident | Disturbance) -> str:
+    if isinstance(item, Incident):
+        return item.server
+    if item.service:
+        return f"{item.service} as a whole"
+    return "Some service" if item.service == "" and any(review.services) else f"All {vocabulary(review.system).node}s"
+
+
+def _lasted(review: Review, item: Incident | Disturbance) -> str:
+    lasted = duration(max(round((item.end or review.recorded_until).unix_s - item.start.unix_s), 0))
+    return lasted if item.end is not None else f"at least {lasted}"
+
+
+def _outcome(review: Review, incident: Incident) -> str:
+    """What was done about a server, and how that ended."""
+    isolations = incident.isolations
+    if not isolations:
+        return "looked bad, and stayed in service" + (" (dry run)" if incident.episodes[0].dry_run else "")
+    last = isolations[-1]
+    if not any(step.verified or step.applied_at_s is not None for item in isolations for step in item.steps):
+        return f"its isolation was decided{by_hand(last.by)}, but is not confirmed"
+    done = "drained" if review.system == "fleet" else "isolated"
+    if last.weight_share is not None:
+        done = f"limited to {percent(last.weight_share)} of its requests"
+    done += by_hand(last.by)
+    if last.steps[0].probe is not None:
+        done += " in a self-test"
+    if len(last.steps) > 1:
+        done += f" in {len(last.steps)} steps"
+    if len(isolations) > 1:
+        done += f" ({len(isolations)} isolations in a row)"
+    return f"{done}; {texts()['endings'][last.ending or 'none']}"
+
+
+def _overview(review: Review) -> Iterator[str]:
+    """A timeline of the whole period for each service, the affected ones first."""
+    affected = {item.service for item in review.incidents} | {item.service or "" for item in review.disturbances}
+    services = sorted({*review.courses, *affected}, key=lambda service: (service not in affected, service))
+    for service in services[:SERVICES_DRAWN]:
+        course = review.courses.get(service)
+        incidents = [item for item in review.incidents if item.service == service]
+        disturbances = [item for item in review.disturbances if item.service in (service, None)]
+        title = service or f"All {vocabulary(review.system).node}s"
+        yield elements("h3", [title + ("" if course is None else _totals(course))])
+        if course is not None and not service and any(review.services):
+            yield '<p class="note">Only the shares of the worst service at each moment are stored.</p>'
+        yield timeline_svg(review, (review.start.unix_s, review.end.unix_s), course, incidents, disturbances)
+    if len(services) > SERVICES_DRAWN:
+        yield elements("p", [f"Not drawn: {named(services[SERVICES_DRAWN:])}. Name one with --service."])
+    if not services:
+        yield "<p>There is nothing to draw.</p>"
+
+
+def _totals(course: Course) -> str:
+    if course.requests is None:
+        return ""
+    requests = float(np.nansum(course.requests))
+    failed = float(np.nansum(course.failed * course.requests))
+    return f": {requests:,.0f} requests, {failed:,.0f} failed" if requests else ": no requests"
+
+
+def _section(review: Review, counts: StoredCounts, item: Incident | Disturbance, number: int) -> str:
+    end = item.end or review.recorded_until
+    if isinstance(item, Incident):
+        lead = f"From {date_time(item.start.unix_s)}, for {_lasted(review, item)}: {_outcome(review, item)}."
+        evidence = _evidence(item)
+        windows = _windows(review, item)
+        actions = _event_list(item.events) + elements("p", _why_kept(item))
+    else:
+        lead = f"From {date_time(item.start.unix_s)}, for {_lasted(review, item)}."
+        evidence = elements("p", dict.fromkeys(item.evidence))
+        windows = [
+            Window("before", item.start.plus(-AROUND_S), item.start),
+            Window("during the disturbance", item.start, end, at_worst=True),
+        ]
+        actions = _event_list(item.events) + elements("p", [_reaction(review, item)])
+    if item.end is not None and (quiet_until := _quiet_until(review, item, item.end)).unix_s > item.end.unix_s + 1.0:
+        windows.append(Window("afterwards", item.end, quiet_until))
+    margin_s = max((end.unix_s - item.start.unix_s) / 8, AROUND_S)
+    first = min(item.start.plus(-margin_s), windows[0].start)
+    last = max(min(end.plus(margin_s), review.recorded_until), item.start.plus(1.0))
+    course = counts.course(item.service or "", first, last)
+    incidents = [item] if isinstance(item, Incident) else _meanwhile(review, item)
+    disturbances = [
+        other
+        for other in review.disturbances
+        if other.service in (item.service, None) and other.start < last and (other.end or last) > first
+    ]
+    title = f"{number}. {_subject(review, item)}"
+    return (
+        f'<section id="incident-{number}">{elements("h2", [title])}{elements("p", [lead])}'
+        f"{timeline_svg(review, (first.unix_s, last.unix_s), course, incidents, disturbances)}"
+        f"<h3>Evidence</h3>{evidence}"
+        f"<h3>What users got</h3>{_users(counts, item.service or '', windows)}"
+        f"<h3>What IACE did</h3>{actions}</section>"
+    )
+
+
+def _quiet_until(review: Review, item: Incident | Disturbance, end: Instant) -> Instant:
+    """The end of the time after an incident, which leaves out the next problem of its service."""
+    problems: list[Incident | Disturbance] = [*review.incidents, *review.disturbances]
+    starts = (other.start for other in problems if other.service in (item.service, None) and other.start > end)
+    return min(end.plus(AROUND_S), review.recorded_until, *starts)
+
+
+def _meanwhile(review: Review, disturbance: Disturbance) -> list[Incident]:
+    """The incidents of servers during a disturbance of their service."""
+    return [
+        incident
+        for incident in review.incidents
+        if (not disturbance.service or incident.service == disturbance.service)
+        and incident.start.unix_s <= (disturbance.end or review.end).unix_s
+        and (incident.end or review.end).unix_s >= disturbance.start.unix_s
+    ]
+
+
+def _reaction(review: Review, disturbance: Disturbance) -> str:
+    if isolated := [incident.server for incident in _meanwhile(review, disturbance) if incident.isolations]:
+        return f"Isolated in this time: {named(list(dict.fromkeys(isolated)))}."
+    noun = vocabulary(review.system).node
+    return f"IACE isolated no {noun}. That does not help against a cause that they share."
+
+
+def _first_finding(incident: Incident) -> tuple[PastEvent, Finding | None]:
+    """The first event of an incident, with its finding unless an operator has caused it."""
+    first = incident.episodes[0].events[0]
+    data = first.event.data
+    has_finding = data.get("finding") is not None and data.get("by", POLICY) == POLICY
+    return first, Finding.from_json(data["finding"]) if has_finding else None
+
+
+def _evidence(incident: Incident) -> str:
+    first, finding = _first_finding(incident)
+    text = elements("p", [first.calendar.sentence(first.event)])
+    if finding is None or finding.test is None:
+        return text
+    rows = finding_rows(finding, incident.server, first.event.data.get("components") or {})
+    if finding.text and finding.own is not None and finding.own.total is None:  # the sentence has them with units
+        rows = {name: value for name, value in rows.items() if name not in (incident.server, "its peers")}
+    cells = "".join(f"<tr>{elements('td', row)}</tr>" for row in rows.items())
+    return f'{text}<div class="list"><table>{cells}</table></div>'
+
+
+def _why_kept(incident: Incident) -> Iterator[str]:
+    """Why a bad server stayed in service, as far as its events do not say it."""
+    episode = incident.episodes[0]
+    if incident.isolations:
+        return
+    if episode.dry_run:
+        yield texts()["past"]["dry_run"]
+    elif episode.safe_mode:
+        yield texts()["past"]["safe_mode"].format(reason=episode.safe_mode)
+    elif not episode.refusals(episode.events[0]):
+        yield "IACE did not isolate it. The journal records limits, but not the mode of a service or a reason to wait."
+
+
+def _windows(review: Review, incident: Incident) -> list[Window]:
+    """The times before and after the first action, or before and during a fault without one."""
+    first, finding = _first_finding(incident)
+    end = incident.end or review.recorded_until
+    verified_s = (step.verified_at_s for isolation in incident.isolations for step in isolation.steps)
+    acted = next((review.instant(at_s) for at_s in verified_s if at_s is not None), None)
+    if finding is None and first.event.data.get("by", POLICY) != POLICY and acted is not None:
+        return [Window("before the isolation", acted.plus(-AROUND_S), acted), Window("while it was out", acted, end)]
+    evidence_s = EVIDENCE_MIN_S
+    if finding is not None:
+        looked_bad_s = 0.0 if finding.since_s is None else first.event.at_s - finding.since_s
+        evidence_s = max(evidence_s, looked_bad_s + (finding.window_s or 0.0))
+    began = incident.start.plus(-evidence_s)
+    earlier = Window("earlier", began.plus(-max(AROUND_S, evidence_s)), began)
+    if acted is None:
+        return [earlier, Window("while it looked bad", began, end, at_worst=True)]
+    return [earlier, Window("before IACE acted", began, acted, at_worst=True), Window("after IACE acted", acted, end)]
+
+
+def _users(counts: StoredCounts, service: str, windows: Sequence[Window]) -> str:
+    """The table of what the users of a service got in each window."""
+    served = [counts.served(service, window.start, window.end, at_worst=window.at_worst) for window in windows]
+    known = [item for item in served if item is not None]
+    if not known:
+        return "<p>No counts of requests are stored for this time.</p>"
+    cells = [_cells(item, at_worst=window.at_worst) for item, window in zip(served, windows, strict=True)]
+    columns = [name for name in _COLUMNS if any(name in row for row in cells)]
+    if all(row.get(_AT_SERVERS) == row.get("failed") for row in cells) and _AT_SERVERS in columns:
+        columns.remove(_AT_SERVERS)
+    rows: Rows = [["", "from", "for", *columns]]
+    for window, row in zip(windows, cells, strict=True):
+        length = duration(max(round(window.end.unix_s - window.start.unix_s), 0))
+        missing = "-" if row else "no counts"
+        rows.append(
+            [window.label, date_time(window.start.unix_s)[11:], length, *(row.get(name, missing) for name in columns)]
+        )
+    notes = []
+    if any(item.requests is None for item in known):
+        notes.append("Shares without a number of requests are moving averages, which lag behind a change.")
+    if any(item.is_worst_service for item in known):
+        notes.append("They are those of the worst service at each moment, which may be another one.")
+    return table(rows) + (f'<p class="note">{" ".join(notes)}</p>' if notes else "")
+
+
+_AT_SERVERS = "errors at servers"
+_COLUMNS = ("requests", "failed", _AT_SERVERS, "4xx", "slow", "mean duration")
+
+
+def _cells(served: Served | None, *, at_worst: bool) -> dict[str, str]:
+    """The known figures, by column."""
+    if served is None:
+        return {}
+    shares = {
+        "failed": served.failed,
+        _AT_SERVERS: served.errors_at_servers,
+        "4xx": served.rejected,
+        "slow": served.slow,
+    }
+    prefix = "up to " if at_worst and served.requests is None else ""
+    cells = {name: prefix + percent(share) for name, share in shares.items() if share is not None}
+    if served.requests is not None:
+        cells["requests"] = f"{served.requests:,.0f}"
+    if served.mean_s is not None:
+        cells["mean duration"] = milliseconds(served.mean_s)
+    return cells
+
+
+def _event_list(events: Sequence[PastEvent]) -> str:
+    """A row for each event; of too many, the first and the last ones. "" without any."""
+    rows = [[date_time(instant_of(past).unix_s), past.calendar.sentence(past.event)] for past in events]
+    if len(rows) > EVENTS_SHOWN:
+        half = EVENTS_SHOWN // 2
+        rows[half:-half] = [["", f"{len(rows) - EVENTS_SHOWN} more: iace journal show"]]
+    cells = "".join(f"<tr>{elements('td', row)}</tr>" for row in rows)
+    return f'<div class="list"><table>{cells}</table></div>' if rows else ""

@@ -1,0 +1,256 @@
+"""Reads what the users of each service got, from a balancer's stored counters or else from the telemetry."""
+
+import math
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import NamedTuple, Self
+
+import numpy as np
+
+from controller.views.report.plant_calendar import PlantCalendar
+from controller.views.report.service_series import series_name, service_in
+from metrics.errors import IaceError
+from metrics.kpi import ERROR_RATIO, SLOW_RATIO
+from metrics.observation import Count, Floats, Indices
+from metrics.store.activity_store import ActivityStore
+from metrics.store.rollups import NS_PER_S, Aggregate, Reader, Sample
+
+STEPS_MAX = 400  # in a chart, or in a window that is added up
+_ADDRESS = re.compile(r"unix:|\w+://")  # from here on, a slash belongs to the server's name
+_ROWS = (
+    Count.ENDED,
+    Count.ERRORS,
+    Count.ANSWERED,
+    Count.TOOK_MS,
+    Count.REJECTED,
+    Count.SERVICE_REQUESTS,
+    Count.SERVICE_FAILED,
+)
+
+
+class Instant(NamedTuple):
+    """A time on both clocks: counters are stored by the wall clock, and telemetry by the plant's time."""
+
+    unix_s: float
+    plant_s: float
+
+    def plus(self, seconds: float) -> Self:
+        """The time so much later."""
+        return type(self)(self.unix_s + seconds, self.plant_s + seconds)
+
+
+@dataclass(frozen=True, slots=True)
+class Served:
+    """What the users of a service got in some time; shares are of all requests, and None is unknown."""
+
+    failed: float | None
+    requests: float | None = None  # None for the telemetry, whose shares are moving averages
+    errors_at_servers: float | None = None  # including those that the balancer hid by a retry
+    rejected: float | None = None  # answered with 4xx
+    mean_s: float | None = None
+    slow: float | None = None
+    is_worst_service: bool = False  # the shares are those of the worst service, which may be another one
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Course:
+    """What the users of a service got in T steps from the Unix time `from_s` on; float64[T], NaN without data."""
+
+    from_s: float
+    step_s: float
+    failed: Floats  # the share of the requests
+    slowness: Floats  # with `requests` the mean duration in s, else the share of slow requests
+    requests: Floats | None = None  # None for the telemetry
+    is_worst_service: bool = False
+
+    def times_s(self) -> Floats:
+        """float64[T], the start of each step."""
+        return self.from_s + self.step_s * np.arange(len(self.failed), dtype=np.float64)
+
+    def last_s(self) -> float:
+        """The start of the last step with data."""
+        has_data = np.isfinite(self.failed if self.requests is None else self.requests)
+        return float(self.times_s()[has_data].max(initial=self.from_s))
+
+
+def service_of_server(server: str) -> str:
+    """The service in a server's name; "" where IACE governs a single one."""
+    return _ADDRESS.split(server)[0].rpartition("/")[0]
+
+
+class StoredCounts:
+    """The counts in a data directory. A store that cannot be read counts as empty.
+
+    Args:
+        counters: what balancers have counted.
+        telemetry: the store beside the journal; None without one.
+        calendar: converts the telemetry's times.
+
+    Attributes:
+        problems: why stores could not be read.
+    """
+
+    def __init__(self, counters: ActivityStore, telemetry: Reader | None, calendar: PlantCalendar) -> None:
+        self.problems: list[str] = []
+        self._counters = counters
+        self._telemetry = telemetry
+        self._calendar = calendar
+        self._series: frozenset[str] = frozenset()
+        self._latest: Sample | None = None
+        try:
+            if telemetry is not None:
+                self._series = frozenset(telemetry.series())
+                kpis = (telemetry.latest(name) for name in self._series if name.startswith("kpi."))
+                self._latest = max(filter(None, kpis), default=None)
+        except IaceError as error:
+            self._note(error)
+
+    def latest(self) -> Instant | None:
+        """The time of the newest telemetry; None without any."""
+        plant_s = math.nan if self._latest is None else self._latest.at_ns / NS_PER_S
+        unix_s = None if self._latest is None else self._calendar.sample_unix_s(plant_s)
+        return None if unix_s is None else Instant(unix_s, plant_s)
+
+    def instant(self, unix_s: float) -> Instant:
+        """A Unix time with the plant's time."""
+        return Instant(unix_s, self._calendar.plant_s(unix_s) or 0.0)
+
+    def courses(self, start: Instant, end: Instant, step_s: float) -> dict[str, Course]:
+        """The course of every service with counts in that time, by its short name."""
+        first_s, sums = self._sums(start.unix_s - step_s, end.unix_s + step_s, step_s)
+        courses = {service: _counted_course(first_s, step_s, counts) for service, counts in sums.items()}
+        measured = sorted({service for name in self._series if (service := service_in(name))} - courses.keys())
+        for service in measured if measured or courses else [""]:
+            if (course := self._measured_course(service, start, end, step_s)) is not None:
+                courses[service] = course
+        return courses
+
+    def course(self, service: str, start: Instant, end: Instant) -> Course | None:
+        """The course of one service, in steps that suit a chart; None without counts."""
+        step_s = _step_s(start, end)
+        first_s, sums = self._sums(start.unix_s, end.unix_s, step_s)
+        if service in sums:
+            return _counted_course(first_s, step_s, sums[service])
+        return self._measured_course(service, start, end, step_s)
+
+    def served(self, service: str, start: Instant, end: Instant, *, at_worst: bool = False) -> Served | None:
+        """What users got after `start` until `end`; None without counts.
+
+        The telemetry's moving averages lag behind a fault, so `at_worst` takes their peak instead of their mean.
+        """
+        _, sums = self._sums(start.unix_s, end.unix_s, _step_s(start, end))
+        if service in sums:
+            counts = sums[service]
+            requests, failed = (float(np.nansum(values)) for values in _of_users(counts))
+            ended, errors, answered, took_ms, rejected, _, _ = np.nansum(counts, axis=1).tolist()
+            return Served(
+                failed=_ratio(failed, requests),
+                requests=requests,
+                errors_at_servers=_ratio(errors, ended),
+                rejected=_ratio(rejected, ended),
+                mean_s=took_ms / answered / 1000.0 if answered and took_ms else None,
+            )
+        aggregate = Aggregate.MAX if at_worst else Aggregate.MEAN
+        whole_s = end.plant_s - start.plant_s + 1.0
+        failed_share, slow_share = (
+            next((sample.value for sample in self._samples(service, kpi, start, end, whole_s, aggregate)), None)
+            for kpi in (ERROR_RATIO, SLOW_RATIO)
+        )
+        if failed_share is None and slow_share is None:
+            return None
+        return Served(failed_share, slow=slow_share, is_worst_service=self._is_worst_service(service))
+
+    def _sums(self, from_s: float, until_s: float, step_s: float) -> tuple[float, dict[str, Floats]]:
+        """The start of the first whole step in that time, and float64[len(_ROWS), T] for each service with counters."""
+        first_s = (from_s // step_s + 1.0) * step_s
+        steps = int((until_s + 1.0 - first_s) // step_s)  # a second is stored by its end
+        sums: dict[str, Floats] = {}
+        servers: tuple[str, ...] = ()
+        services: list[str] = []
+        service_of: Indices = np.zeros(0, np.intp)
+        try:
+            for activity in self._counters.totals(from_s, until_s, step_s) if steps > 0 else ():
+                step = round((activity.at_s - first_s) / step_s)
+                if not 0 <= step < steps:
+                    continue
+                if activity.servers != servers:
+                    servers = activity.servers
+                    names, service_of = np.unique(list(map(service_of_server, servers)), return_inverse=True)
+                    services = names.tolist()
+                    sums |= {name: np.full((len(_ROWS), steps), np.nan) for name in services if name not in sums}
+                totals = np.array([np.bincount(service_of, activity.counts[row]) for row in _ROWS])
+                for service, counts in zip(services, totals.T, strict=True):
+                    column = sums[service][:, step]
+                    column[:] = counts if math.isnan(column[0]) else column + counts
+        except IaceError as error:
+            self._note(error)
+        return first_s - 1.0, sums
+
+    def _measured_course(self, service: str, start: Instant, end: Instant, step_s: float) -> Course | None:
+        times_s = np.arange(start.unix_s, end.unix_s, step_s, dtype=np.float64) + step_s / 2
+        failed, slow = (
+            self._nearest(self._samples(service, kpi, start, end, step_s, Aggregate.MEAN), times_s, step_s)
+            for kpi in (ERROR_RATIO, SLOW_RATIO)
+        )
+        if np.isnan([failed, slow]).all():
+            return None
+        return Course(start.unix_s, step_s, failed, slow, is_worst_service=self._is_worst_service(service))
+
+    def _nearest(self, samples: Iterable[Sample], times_s: Floats, step_s: float) -> Floats:
+        """The value at each of these Unix times; scrapes may be further apart than the steps."""
+        dated = [
+            (unix_s + step_s / 2, sample.value)
+            for sample in samples
+            if (unix_s := self._calendar.sample_unix_s(sample.at_ns / NS_PER_S)) is not None
+        ]
+        if not dated:
+            return np.full(len(times_s), np.nan)
+        sampled_s, values = np.array(sorted(dated)).T
+        usual_s = float(np.median(np.diff(sampled_s))) if len(dated) > 1 else step_s
+        nearest = ((sampled_s[1:] + sampled_s[:-1]) / 2).searchsorted(times_s)
+        return np.where(np.abs(sampled_s[nearest] - times_s) <= max(usual_s, step_s), values[nearest], np.nan)
+
+    def _is_worst_service(self, service: str) -> bool:
+        """Whether only the KPIs of a whole fleet are stored for one of its services."""
+        return bool(service) and not any(series_name(service, kpi) in self._series for kpi in (ERROR_RATIO, SLOW_RATIO))
+
+    def _samples(
+        self, service: str, kpi: str, start: Instant, end: Instant, step_s: float, aggregate: Aggregate
+    ) -> list[Sample]:
+        name = series_name(service, kpi) if service and not self._is_worst_service(service) else f"kpi.{kpi}"
+        if self._telemetry is None or name not in self._series or end.plant_s <= start.plant_s:
+            return []
+        # A tick at the plant time of an event came before it. Floats of Unix times are exact to a microsecond.
+        start_ns, end_ns = (round((instant.plant_s + 0.0005) * NS_PER_S) for instant in (start, end))
+        try:
+            return self._telemetry.aggregate(name, start_ns, end_ns, round(step_s * NS_PER_S), aggregate)
+        except IaceError as error:
+            self._note(error)
+            return []
+
+    def _note(self, error: IaceError) -> None:
+        if str(error) not in self.problems:
+            self.problems.append(str(error))
+
+
+def _step_s(start: Instant, end: Instant) -> float:
+    return float(max(1, math.ceil((end.unix_s - start.unix_s) / STEPS_MAX)))
+
+
+def _of_users(counts: Floats) -> tuple[Floats, Floats]:
+    """All requests and the failed ones: as clients saw them where the balancer counts that, else at the servers."""
+    ended, errors, *_, service_requests, service_failed = counts
+    return (service_requests, service_failed) if np.nansum(service_requests) else (ended, errors)
+
+
+def _counted_course(from_s: float, step_s: float, counts: Floats) -> Course:
+    requests, failed = _of_users(counts)
+    _, _, answered, took_ms, *_ = counts
+    share = np.minimum(failed / np.where(requests > 0.0, requests, np.nan), 1.0)
+    mean_s = took_ms / 1000.0 / np.where((answered > 0.0) & (np.nansum(took_ms) > 0.0), answered, np.nan)
+    return Course(from_s, step_s, share, mean_s, requests)
+
+
+def _ratio(part: float, total: float) -> float | None:
+    return min(part / total, 1.0) if total else None

@@ -1,0 +1,126 @@
+"""`iace report --html` shows what IACE did and what users got, from the data directory alone."""
+
+import json
+import re
+from html import unescape
+
+import pytest
+from governed_fleet import FleetStage, GoverningFleet, NamedFleet
+from virtual_fleet import ServerFault
+
+from controller.cli import main
+from controller.system.data_dir import SERVERS
+from controller.views.past.events import PastEvent
+from controller.views.past.review import review_of
+from controller.views.past.review_page import review_html
+from controller.views.past.service_counts import StoredCounts
+from controller.views.report.plant_calendar import PlantCalendar
+from metrics.observation import Activity, Count
+from metrics.store.activity_store import ActivityStore
+from metrics.time_text import iso_time
+from state.journal.journal import Entry
+from state.machine.event import EventKind
+
+START_S = 1_767_787_200.0
+BAD = "<script>web-1"
+NAMES = (BAD, *(f"web-{number}" for number in range(2, 9)))
+
+
+def rows_of(page):
+    """The cells of each row of the page's tables, by the first one."""
+    rows = [re.findall(r"<td>(.*?)</td>", row) for row in re.findall(r"<tr>(.*?)</tr>", page)]
+    return {unescape(row[0]): [unescape(cell).replace("\xa0", " ") for cell in row[1:]] for row in rows if row}
+
+
+def reviewed(stage, store):
+    """The review and the page of a stage's events, whose second 1000 is `START_S`."""
+    calendar = PlantCalendar()
+    events = []
+    for seq, event in enumerate(stage.events, start=1):
+        unix_s = START_S + max(event.at_s - 1000.0, 0.0)
+        calendar.add(event, iso_time(unix_s))
+        server = event.data.get("node") or event.data.get("subject") or ""
+        events.append(PastEvent(Entry(seq, 1, "", event, iso_time(unix_s)), unix_s, server, calendar))
+    counts = StoredCounts(store, None, calendar)
+    review = review_of(events, counts, calendar, (START_S - 3600.0, START_S + 400.0), daemon=True)
+    return review, review_html(review, counts, "test")
+
+
+@pytest.fixture(scope="module")
+def stage():
+    """A server fails from second 100 to 130; IACE drains and readmits it."""
+    stage = FleetStage(
+        8, plant=NamedFleet(["shop"], nodes=NAMES, faults=[ServerFault(100, 130, "errors", [BAD], share=1.0)])
+    )
+    stage.until(EventKind.RESTORATION_VERIFIED)
+    return stage
+
+
+def test_the_page_has_the_incident_and_a_later_outage(stage, tmp_path):
+    """The bad server explains its own errors, but not those of all servers from second 240 to 270."""
+    drained_s = stage.of(EventKind.ISOLATION_VERIFIED)[0].at_s - 1000.0
+
+    def counted(second, server):
+        fails = 240 < second <= 270 or (server == BAD and 100 < second <= drained_s)
+        return {Count.ENDED: 10, Count.ANSWERED: 10, Count.TOOK_MS: 200, Count.ERRORS: 10 * fails}
+
+    store = ActivityStore(tmp_path / SERVERS, retention_s=3600.0)
+    store.write(
+        [Activity.of(START_S + at, 1.0, NAMES, {name: counted(at, name) for name in NAMES}) for at in range(1, 301)]
+    )
+    review, page = reviewed(stage, store)
+    assert [(item.server, len(item.isolations)) for item in review.incidents] == [(BAD, 1)]
+    assert [(item.start.unix_s - START_S, item.end.unix_s - START_S) for item in review.disturbances] == [(240, 270)]
+    rows = rows_of(page)
+    assert [rows[name][3] == "0 %" for name in ("earlier", "before IACE acted", "after IACE acted")] == [
+        True,
+        False,
+        True,
+    ]
+    assert rows["after IACE acted"][-1] == "20 ms"
+    assert not re.search(r"<script|src=|href=\"[^#]|url\(", page)
+
+
+def test_missing_counts_are_not_shown_as_zeros(stage, tmp_path):
+    """A damaged store leaves the incident with its evidence."""
+    (tmp_path / SERVERS).write_text("not a database" * 100)
+    review, page = reviewed(stage, ActivityStore(tmp_path / SERVERS, retention_s=0.0))
+    assert (len(review.incidents), review.courses) == (1, {})
+    assert ("verdict" in rows_of(page), "after IACE acted" in rows_of(page)) == (True, False)
+    assert "could not be read" in page
+
+
+def test_each_service_of_a_prometheus_has_its_own_figures(tmp_path, monkeypatch, capsys):
+    """All servers of api fail meanwhile, which does not count against the isolation in shop; the daemon still runs."""
+    faults = [
+        ServerFault(70, 5000, "errors", ["shop/web-3"], share=0.5),
+        ServerFault(60, 5000, "errors", [f"api/web-{number}" for number in range(1, 9)], share=0.9),
+    ]
+    fleet = GoverningFleet(tmp_path, monkeypatch, ("shop", "api", "search"), faults=faults)
+
+    def report(*options):
+        fleet.daemon.flush()
+        capsys.readouterr()
+        code = main(
+            ["report", "--html", str(tmp_path / "a.html"), "--data-dir", str(tmp_path), "--format", "json", *options]
+        )
+        return code, json.loads(capsys.readouterr().out or "{}")
+
+    try:
+        fleet.ticks(20)
+        assert report()[1]["incidents"] == 0
+        fleet.ticks(90)
+        assert report("api")[1]["disturbances"] == 1
+        assert report("shoq")[0] == 1
+        assert report("shop")[1]["incidents"] == 1
+    finally:
+        fleet.die()
+        fleet.lease.__exit__(None, None, None)
+    rows = rows_of((tmp_path / "a.html").read_text())
+    assert float(rows["after IACE acted"][2].removesuffix(" %")) < 1.0
+
+
+def test_a_directory_without_a_journal_is_an_error(tmp_path):
+    """No page claims that nothing happened."""
+    assert main(["report", "--html", str(tmp_path / "a.html"), "--data-dir", str(tmp_path)]) == 65
+    assert not (tmp_path / "a.html").exists()
