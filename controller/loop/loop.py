@@ -58,6 +58,7 @@ class Loop:
     decided: Callable[[DurableState, float], None] | None = None
     recorder: IncidentRecorder | None = None  # keeps the counts behind decisions; None for a QECS cluster
     programs: RepairPrograms | None = None  # runs the programs of repairs; None if nothing may be changed
+    waits_for_programs: bool = False  # virtual time would otherwise run ahead of them
     # assessment, parameters, topology: of the latest tick
     assessment: Assessment | None = None
     parameters: Parameters | None = None
@@ -209,10 +210,10 @@ class Loop:
         return tuple(replies)
 
     def _start(self, program: RunProgram) -> None:
-        """Start a program of a repair, unless another controller may be acting. Virtual time waits for its end."""
+        """Start a program of a repair, unless another controller may be acting."""
         doubt = None if self.effector.lease is None else self.effector.lease.in_doubt()
         if self.programs is not None and not doubt:
-            self.programs.start(program, wait=not self.plant.info.real_time and self.time.clock_s is None)
+            self.programs.start(program, wait=self.waits_for_programs)
             return
         problem = f"it was not started: {doubt or 'this controller runs no programs'}"
         withheld = ProgramEnded(program.key, problem=problem, has_run=False, is_withheld=True)

@@ -34,7 +34,7 @@ from controller.loop.plants.plant import Plant, PlantInfo
 from controller.loop.plants.wrappers import BoundedPlant, MeteredPlant, ReadOnlyPlant
 from controller.loop.publisher import Publisher
 from controller.loop.repair_programs import RepairPrograms
-from controller.system.clock import Clock, SystemClock, VirtualClock
+from controller.system.clock import Clock, SteadyClock, SystemClock, VirtualClock
 from controller.system.data_dir import REPAIRS, settle_run
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import Recorded, RunRecord
@@ -306,10 +306,11 @@ class PlantConnection:
             publisher=self.publisher,
             policy=self.governor.policy,
             deadline_s=info.observe_s(config.plant.deadline_s),
-            time=self.time if is_daemon else PlantTime(live=info.real_time),
+            time=self.time if is_daemon else PlantTime(live=info.real_time, clock=SteadyClock().now_s),
             decided=None if self.readmission is None else self.readmission.update,
             recorder=self.recorder,
             programs=None if self.dry_run else self._programs,
+            waits_for_programs=not real_time,
         )
         # The plant's history initialises averages and persistent verdicts; most plants have none. A daemon can govern
         # before they are complete, and reads no long history for them.
