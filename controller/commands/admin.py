@@ -53,11 +53,11 @@ def add_commands(commands: cli.Commands) -> None:
     revoke = cli.add_command(actions, "revoke", _revoke, "--data-dir")
     cli.add_argument(revoke, "name NAME", "owner of the tokens")
 
-    mcp = cli.add_command(commands, "mcp", _mcp, "--api", "--token-file")
+    mcp = cli.add_command(commands, "mcp", _mcp, *cli.DAEMON_OPTIONS)
     cli.add_argument(mcp, "--allow-act", "also offer the tools that act; needs an operator's token")
     cli.add_argument(mcp, "--config", "configuration that backtests change (default iace.toml)")
     cli.add_argument(mcp, "--from", "recording for backtests (default the daemon's telemetry)")
-    cli.add_options(mcp, "--as", "--data-dir")
+    cli.add_options(mcp, "--as")
 
     group = cli.add_group(commands, "qecs", "run a reference cluster to govern")
     serve = cli.add_command(group, "serve", _serve)

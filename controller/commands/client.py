@@ -8,24 +8,33 @@ import os
 import sys
 from http import HTTPStatus
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, cast
 
 from controller.commands import parser as cli
-from metrics.errors import ConfigInvalidError
+from controller.system.data_dir import DATA_DIR
+from metrics.errors import ConfigInvalidError, RequestRefusedError
 
 if TYPE_CHECKING:
     from controller.system.endpoint import Token
-    from controller.views.api.client import ApiClient
+    from controller.views.api.client import ApiClient, ApiRefusedError
 
 
 FINDING, USAGE = 1, 2
 
 
 def client_of(options: argparse.Namespace) -> ApiClient:
-    """Create the API client from the options; `ConfigInvalidError` for a wrong address or token file."""
-    from controller.views.api.client import ApiClient
+    """Create the API client from the options; `ConfigInvalidError` for a wrong address or token file.
 
-    return ApiClient(options.api or os.environ.get("IACE_API", "").strip() or _configured_url(), token_of(options))
+    The address is the first of `--api`, IACE_API, that of the daemon in `--data-dir`, and that in the configuration.
+    """
+    from controller.views.api.client import ApiClient
+    from controller.views.api.tokens import OWNER_FILE, daemon_url
+
+    data_dir = getattr(options, "data_dir", DATA_DIR)
+    url = options.api or os.environ.get("IACE_API", "").strip()
+    if not url and data_dir is not DATA_DIR:  # the default directory may be left over from another daemon
+        url = daemon_url(data_dir)
+    return ApiClient(url or _configured_url(), token_of(options), owner_file=data_dir / OWNER_FILE)
 
 
 def _configured_url() -> str:
@@ -38,8 +47,7 @@ def _configured_url() -> str:
     except ConfigInvalidError:  # a daemon may still run with the configuration from before
         sys.stderr.write(f"iace: the configuration is invalid (iace config check), so this asks {DEFAULT_URL}\n")
         return DEFAULT_URL
-    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(api.host, api.host)  # noqa: S104 - compared, not bound
-    return api.url_at(host, api.port) if api.port else DEFAULT_URL
+    return api.local_url(api.port) if api.port else DEFAULT_URL
 
 
 def token_of(options: argparse.Namespace) -> Token | None:
@@ -67,11 +75,12 @@ def show(options: argparse.Namespace, document: object, view: str, *values: obje
     return 0
 
 
-def refused(options: argparse.Namespace, refusal: Any) -> int:  # noqa: ANN401 - its module is imported only when needed
-    """Print the refusal of a daemon, an `ApiRefusedError`, without the name of a guard; returns the exit code."""
+def refused(options: argparse.Namespace, error: RequestRefusedError) -> int:
+    """Print the refusal of a daemon without the name of a guard; returns the exit code."""
     from controller.views.report.event_text import printable, refused_command
     from state.nodes.guards import Guard
 
+    refusal = cast("ApiRefusedError", error)  # the only kind; `main` catches its base, which is quick to import
     if getattr(options, "format", "text") == "json":
         sys.stdout.write(json.dumps(refusal.answer, ensure_ascii=False) + "\n")
     text = printable(str(refusal.answer.get("because") or refused_command(str(refusal))))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 from controller.commands import parser as cli
 from controller.commands.client import client_of, show
@@ -77,7 +76,7 @@ def send(route: str, *fields: str) -> cli.Command:
     return lambda options: post(options, route.split("/"), {field: getattr(options, field) for field in fields})
 
 
-def post(options: argparse.Namespace, path: Sequence[str], body: Mapping[str, Any]) -> int:
+def post(options: argparse.Namespace, path: Sequence[str], body: Mapping[str, object]) -> int:
     """Send a command, and print its effect."""
     import uuid
 

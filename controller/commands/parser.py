@@ -101,7 +101,8 @@ encoding=CODEPAGE, service=LABEL (names a server's service); for access logs for
 nginx.conf with their formats), and proxies=NETWORK,... (whose X-Forwarded-For counts)"""
 # New objects before Python looks for garbage. Its usual 700 take up to a sixth of the time of a run or a backtest.
 GARBAGE_OBJECTS = 200_000
-_API = "address of the running `iace govern` (default: IACE_API, or [api] of the configuration in this directory)"
+_API = """address of the running `iace govern` (default: IACE_API, that of the daemon in --data-dir, or [api] of the
+configuration in this directory)"""
 
 # The arguments that several commands have: the value, the explanation, and details for argparse. A command only states
 # where it differs.
@@ -123,7 +124,8 @@ OPTIONS: Mapping[str, tuple[str, str, Mapping[str, Any]]] = {
     "proposal": ("ID", "id of the proposal, as `iace proposals list` shows it", {}),
     "service": ("SERVICE", "only this service (default: all)", {"nargs": "?"}),
 }
-API_OPTIONS = ("--api", "--token-file", "--format")
+DAEMON_OPTIONS = ("--api", "--token-file", "--data-dir")  # by which `client_of` finds a daemon and its token
+API_OPTIONS = (*DAEMON_OPTIONS, "--format")
 
 
 class Paragraphs(argparse.RawDescriptionHelpFormatter):

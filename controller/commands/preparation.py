@@ -38,7 +38,7 @@ def add_commands(commands: cli.Commands) -> None:
     cli.add_argument(doctor, "--skip CHECK", skip, action="append", choices=CHECKS, default=[])
     cli.add_balancer_options(doctor, "check the servers behind this balancer, such as {}; may be repeated")
     add_log_option(doctor)
-    cli.add_options(doctor, "--data-dir", *cli.API_OPTIONS)
+    cli.add_options(doctor, *cli.API_OPTIONS)
 
     _add_backtest(commands)
 

@@ -5,9 +5,8 @@ from __future__ import annotations
 import argparse
 import json
 import sys
-from collections.abc import Mapping
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, cast
 from urllib.parse import urlsplit
 
 from controller.commands import parser as cli
@@ -19,6 +18,9 @@ from metrics.kpi import EVERY_KPI
 from metrics.shell_text import harmless
 
 if TYPE_CHECKING:
+    from controller.views.answers.explanation import ShownExplanation
+    from controller.views.answers.servers import ClustersAnswer, NodesAnswer
+    from controller.views.answers.status import StateFields
     from controller.views.api.client import ApiClient
 
 
@@ -31,7 +33,7 @@ def add_commands(commands: cli.Commands) -> None:
     """Add the commands that change nothing."""
     status = cli.add_command(commands, "status", _status)
     cli.add_argument(status, "service", "only this service, with its servers")
-    cli.add_options(status, *cli.API_OPTIONS, "--data-dir")
+    cli.add_options(status, *cli.API_OPTIONS)
 
     nodes = cli.add_command(commands, "nodes", _nodes)
     text = "only servers with this status: in-service, looks-bad, lower-weight, no-data, or by the API's names: "
@@ -73,7 +75,7 @@ def add_commands(commands: cli.Commands) -> None:
     cli.add_argument(explain, "--save FILE", "with --at: write the counts of the ten minutes before, to replay them")
     cli.add_argument(explain, "--config", "with --save: the settings for a time of which none were recorded")
     cli.add_argument(explain, "--run", "with --at: the number of an `iace run`, or govern (default by the time)")
-    cli.add_options(explain, *cli.API_OPTIONS, "--data-dir")
+    cli.add_options(explain, *cli.API_OPTIONS)
 
 
 def _node_status(text: str) -> str:
@@ -112,13 +114,13 @@ def _nodes(options: argparse.Namespace) -> int:
     """Show the status of each server with its reason, the worst first."""
     client = client_of(options)
     filters = {key: getattr(options, key) for key in ("status", "cluster", "service", "limit")}
-    answer = client.get("api", "nodes", **filters)
+    answer = cast("NodesAnswer", client.get("api", "nodes", **filters))
     return show(options, answer, "tables.nodes", answer["nodes"], answer["total"], answer.get("system", ""))
 
 
 def _clusters(options: argparse.Namespace) -> int:
     """List the groups of servers, the worst first."""
-    answer = client_of(options).get("api", "clusters")
+    answer = cast("ClustersAnswer", client_of(options).get("api", "clusters"))
     return show(options, answer["clusters"], "tables.clusters", answer["clusters"], answer["system"])
 
 
@@ -169,7 +171,7 @@ def _explain_present(options: argparse.Namespace) -> int:
         return 0
     client = client_of(options)
     try:
-        answer = client.get("api", "explain", options.subject)["data"]
+        answer: ShownExplanation = client.get("api", "explain", options.subject)["data"]
     except PlantUnavailableError:
         if options.format == "text":  # the meaning of an alert, as no daemon can say whether it is active
             from controller.commands.screens.problems import in_general
@@ -200,23 +202,24 @@ def _print_run(options: argparse.Namespace) -> bool:
     return bool(lines)
 
 
-def _in_context(answer: Mapping[str, Any], client: ApiClient) -> Mapping[str, Any]:
+def _in_context(answer: ShownExplanation, client: ApiClient) -> ShownExplanation:
     """Add what concerns all servers of a service, without which one of them could look healthy.
 
     That is a lost connection, or a problem that they share: each looks healthy then, because its peers are as bad. Such
     a problem names no single server as the worst.
     """
-    node = answer.get("node") or {}
+    node = answer.get("node")
     if not answer.get("outdated") and (answer.get("system") != "fleet" or not node):
         return answer
     from controller.commands.screens.status import is_outdated, outdated
 
-    state = client.get("api", "control", "state")["data"]
+    state: StateFields = client.get("api", "control", "state")["data"]
     if is_outdated(state):
         return {**answer, "outdated": outdated(state)}
-    if answer.get("outdated"):  # they have not begun yet, or are back since this answer
+    if answer.get("outdated") or node is None:  # the measurements have not begun yet, or are back since this answer
         return answer
-    is_only_service = state.get("service_counts", {}).get("total") == 1
+    counts = state.get("service_counts")
+    is_only_service = counts is not None and counts.get("total") == 1
     is_compared = node.get("status") not in ("healthy", "unseen")  # it may be the only server
     for service in state.get("services") or ():
         has_node = is_only_service or str(node["node"]).startswith(f"{service['service']}/")

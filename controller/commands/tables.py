@@ -4,9 +4,11 @@ Text that came over the network loses its control characters and is never interp
 out.
 """
 
+from __future__ import annotations
+
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Literal
 
 from rich.console import Group, RenderableType
 from rich.padding import Padding
@@ -29,7 +31,23 @@ from metrics.shell_text import iace_command
 from metrics.time_text import date_time, date_time_and_age, duration, unix_time
 from state.journal.records import POLICY
 
-Json = Mapping[str, Any]
+if TYPE_CHECKING:
+    from controller.views.answers.control import TokenFields
+    from controller.views.answers.events import AnomaliesAnswer
+    from controller.views.answers.proposals import ProposalFields
+    from controller.views.answers.records import ApprovalFields
+    from controller.views.answers.servers import ClusterFields, NodeFields
+    from controller.views.answers.service_report import (
+        IsolationFields,
+        KeptFields,
+        ServiceReportFields,
+        ShownReport,
+        WouldIsolateFields,
+        ZoneShiftFields,
+    )
+    from controller.views.answers.services import ServiceFields
+
+TimeField = Literal["at", "expires", "first", "from", "last", "since", "started", "undone_at", "until"]
 STATUS_STYLES = dict.fromkeys(("healthy", "ok"), "green") | dict.fromkeys(
     ("suspect", "isolating", "reduced", "advice"), "yellow"
 )
@@ -42,7 +60,7 @@ _OPTIONAL = ("cluster", "group", "kind", "created", "no data")  # left out in a 
 _PAST = ("at", "since", "first", "last", "started")  # always in the past, even if the clocks differ
 
 
-def nodes(items: Sequence[Json], total: int, system: str = "") -> RenderableType:
+def nodes(items: Sequence[NodeFields], total: int, system: str = "") -> RenderableType:
     """A table of nodes, the worst first, in the terms of their system."""
     if not items:
         return Text(f"no {vocabulary(system).node}s to show")
@@ -52,10 +70,11 @@ def nodes(items: Sequence[Json], total: int, system: str = "") -> RenderableType
     for node in items:
         status = str(node.get("status", "?"))
         why = str(node.get("why", "")) if gravity else server_reason(node)
-        why += f" (exempt: {node['exemption'].get('reason')})" if node.get("exemption") else ""
+        if exemption := node.get("exemption"):
+            why += f" (exempt: {exemption.get('reason')})"
         # The policy renews the time limits of its isolations until the node is healthy.
-        if node.get("until") and node.get("by") != POLICY:
-            why += f"; until {date_time(unix_time(node['until']))}"
+        if (until := node.get("until")) and node.get("by") != POLICY:
+            why += f"; until {date_time(unix_time(until))}"
         table.add_row(
             plain(node.get("node")),
             plain(node.get("cluster")),
@@ -72,14 +91,14 @@ def server_status(status: str) -> str:
     return SERVER_STATUSES.get(status, status)
 
 
-def server_reason(node: Json) -> str:
+def server_reason(node: NodeFields) -> str:
     """Why a server behind a load balancer is in service or not."""
     if node.get("status") != "isolated" or not node.get("reason"):
         return str(node.get("why", ""))
     return f"by {actor(node.get('by'))}: {node['reason']}"
 
 
-def anomalies(answer: Json) -> RenderableType:
+def anomalies(answer: AnomaliesAnswer) -> RenderableType:
     """A table of anomalies, the newest first, from an answer of `/api/anomalies`."""
     parts: list[RenderableType] = []
     if answer["outdated"]:
@@ -96,20 +115,21 @@ def anomalies(answer: Json) -> RenderableType:
     return Group(*parts)
 
 
-def proposals(items: Sequence[Json]) -> RenderableType:
+def proposals(items: Sequence[ProposalFields]) -> RenderableType:
     """A table of proposals."""
-    return _rows(items, "id", "status", "kind", "title") if items else Text("no proposals yet")
+    rows = [(item.get("id"), item.get("status"), item.get("kind"), item.get("title")) for item in items]
+    return _rows(rows, "id", "status", "kind", "title") if items else Text("no proposals yet")
 
 
-def _rows(items: Sequence[Json], *columns: str) -> Table:
-    """A table of these fields."""
+def _rows(rows: Iterable[Sequence[object]], *columns: str) -> Table:
+    """A table with a value of each row in each column."""
     table = new_table(*columns)
-    for item in items:
-        table.add_row(*(plain(item.get(name)) for name in columns))
+    for row in rows:
+        table.add_row(*map(plain, row))
     return table
 
 
-def proposal(document: Json) -> RenderableType:
+def proposal(document: ProposalFields) -> RenderableType:
     """One proposal in full."""
     parts: list[RenderableType] = [
         styled(f"{document.get('id')}  {status_text(document)}", "bold"),
@@ -129,15 +149,17 @@ def proposal(document: Json) -> RenderableType:
     return Group(*parts)
 
 
-def tokens(items: Sequence[Json]) -> RenderableType:
+def tokens(items: Sequence[TokenFields]) -> RenderableType:
     """A table of names, roles and validity, without the tokens themselves."""
     if not items:
         return Text("no tokens yet: iace token create NAME --role operator")
 
-    def dated(item: Json, name: str) -> str:
-        return date_time(unix_time(item[name])) if item[name] else "never"
+    def dated(at: str | None) -> str:
+        return date_time(unix_time(at)) if at else "never"
 
-    rows = [{**item, "created": dated(item, "created"), "expires": dated(item, "expires")} for item in items]
+    rows = [
+        (item["name"], item["role"], dated(item["created"]), dated(item["expires"]), item["standing"]) for item in items
+    ]
     return _rows(rows, "name", "role", "created", "expires", "standing")
 
 
@@ -175,22 +197,23 @@ _MODES = {
 }
 
 
-def approvals(waiting: Sequence[Json]) -> RenderableType:
+def approvals(waiting: Sequence[ApprovalFields]) -> RenderableType:
     """The isolations that wait for approval, with the command that approves the first."""
     if not waiting:
         return Text("no isolation waits for approval")
-    rows = [{**item, "name": item["node"], "action": _action(item), "expires": when(item, "until")} for item in waiting]
+    rows = [(item["node"], _action(item), item.get("reason"), when(item, "until")) for item in waiting]
     table = _rows(rows, "name", "action", "reason", "expires")
     return Group(table, line(f"To approve: {iace_command('approve', waiting[0]['node'])}"))
 
 
-def _action(request: Json) -> str:
+def _action(request: ApprovalFields) -> str:
     if request.get("servers") or request.get("to_backup"):
         return "leave the zone" if request.get("servers") else "use the backup"
-    return f"weight {percent(request['weight_share'])}" if request.get("weight_share") else "isolate"
+    share = request.get("weight_share")
+    return f"weight {percent(share)}" if share else "isolate"
 
 
-def reports(documents: Sequence[Json], services: int) -> RenderableType:
+def reports(documents: Sequence[ShownReport], services: int) -> RenderableType:
     """The reports on several services, out of this number."""
     more = services - len(documents)
     note = [plain(f"{counted(more, 'more service')}: iace report --service NAME")] if more else []
@@ -198,7 +221,7 @@ def reports(documents: Sequence[Json], services: int) -> RenderableType:
     return Group(*(line(text) if text.startswith(" ") else plain(text) for text in texts), *note)
 
 
-def _report_lines(document: Json) -> Iterator[str]:
+def _report_lines(document: ShownReport) -> Iterator[str]:
     service, mode = document["service"], document["mode"]
     yield f"{service}, since {when(document, 'since')}; {mode_text(document)}"
     yield ""
@@ -209,7 +232,7 @@ def _report_lines(document: Json) -> Iterator[str]:
     if lowered:
         yield from (f"It lowered the weight of {_servers(lowered)}:", *map(_action_line, lowered))
     if zones := document.get("zones"):
-        yield from ("It moved requests away from zones:", *map(_action_line, zones))
+        yield from ("It moved requests away from zones:", *map(_zone_line, zones))
     yield from _benefit_lines(document)
     if problem := document.get("problem"):
         yield f"At present: {problem}"
@@ -221,7 +244,7 @@ def _report_lines(document: Json) -> Iterator[str]:
         yield from _not_isolated_lines(document)
 
 
-def _not_isolated_lines(document: Json) -> Iterator[str]:
+def _not_isolated_lines(document: ShownReport) -> Iterator[str]:
     """The bad servers that IACE was not allowed or able to isolate, and what that cost."""
     service = document["service"]
     mode = document["mode"]
@@ -237,7 +260,8 @@ def _not_isolated_lines(document: Json) -> Iterator[str]:
     for item in would_isolate:
         requests = f"{counted(round(item['requests']), 'bad request')} avoidable"
         reason = item["reason"] or "the reason is no longer known"
-        lower = f", only by a weight of {percent(item['weight_share'])}" if item.get("weight_share") else ""
+        share = item.get("weight_share")
+        lower = f", only by a weight of {percent(share)}" if share else ""
         yield f"  {item['node']} from {when(item, 'from')}{lower}: {requests}; {reason}"
     yield ""
     healthy = document["healthy"]
@@ -251,16 +275,20 @@ def _not_isolated_lines(document: Json) -> Iterator[str]:
         yield f'To let IACE act: set mode = "act" below [services."{service}"] in the configuration, then: iace reload'
 
 
-def _action_line(item: Json) -> str:
-    share = f" got {percent(item['weight_share'])} of its requests" if item.get("weight_share") else ""
+def _zone_line(item: ZoneShiftFields) -> str:
+    return f"  {item['zone']} from {when(item, 'at')}{by_hand(item['by'])}: {item['reason']}"
+
+
+def _action_line(item: IsolationFields) -> str:
+    weight_share = item.get("weight_share")
+    share = f" got {percent(weight_share)} of its requests" if weight_share else ""
     helped = {True: "; that helped", False: "; that did not help", None: ""}[item.get("helped")]
     if "harm" in item:
         helped = f"; users fared worse, so IACE undid it at {when(item, 'undone_at')}: {item['harm']}"
-    name = item.get("node") or item["zone"]
-    return f"  {name}{share} from {when(item, 'at')}{by_hand(item['by'])}: {item['reason']}{helped}"
+    return f"  {item['node']}{share} from {when(item, 'at')}{by_hand(item['by'])}: {item['reason']}{helped}"
 
 
-def _benefit_lines(document: Json) -> Iterator[str]:
+def _benefit_lines(document: ShownReport) -> Iterator[str]:
     """What the isolations have gained, how often operators undid them, and which ones a limit prevented."""
     if avoided := document.get("avoided"):
         servers = ", ".join(f"{item['requests']:.0f} at {item['node']}" for item in avoided)
@@ -281,14 +309,14 @@ def _benefit_lines(document: Json) -> Iterator[str]:
         yield from (f"  {item['node']} at {when(item, 'at')}: {item['reason']}" for item in blocked)
 
 
-def _servers(items: Sequence[Json]) -> str:
+def _servers(items: Sequence[IsolationFields | KeptFields | WouldIsolateFields]) -> str:
     return counted(len({item["node"] for item in items}), "server") if items else "no server"
 
 
-def mode_text(service: Json) -> str:
+def mode_text(service: ServiceFields | ServiceReportFields) -> str:
     """What IACE does about a bad server of the service at present."""
     mode = str(service["mode"])
-    if service.get("too_few") and mode != "observe":
+    if "too_few" in service and service["too_few"] and mode != "observe":
         return f"mode {mode}, without effect: with {counted(int(service['nodes']), 'server')} IACE isolates none"
     if service.get("inactive"):
         return f"mode {mode}, without effect at present: {service['inactive']}"
@@ -300,24 +328,26 @@ def actor(author: object) -> str:
     return "IACE" if author == POLICY else str(author)
 
 
-def clusters(ranked: Sequence[Json], system: str) -> RenderableType:
+def clusters(ranked: Sequence[ClusterFields], system: str) -> RenderableType:
     """A table of clusters or groups, the worst first."""
     if not ranked:
         return Text(f"there are no {vocabulary(system).node}s")
     terms = vocabulary(system)
-    counts, gravity = ("nodes", "out", "bad", "unseen"), [terms.gravity] if terms.gravity else []
-    texts = {f"worst {terms.node}s": "worst_nodes", "why": "reason"}
-    ranked = [cluster if cluster.get("at_fault") else {**cluster, "reason": None} for cluster in ranked]
-    texts = {title: name for title, name in texts.items() if any(cluster.get(name) for cluster in ranked)}
+    gravity = [terms.gravity] if terms.gravity else []
+    texts: dict[str, list[str | None]] = {
+        f"worst {terms.node}s": [", ".join(cluster.get("worst_nodes") or ()) for cluster in ranked],
+        "why": [cluster.get("reason") if cluster.get("at_fault") else None for cluster in ranked],
+    }
+    texts = {title: column for title, column in texts.items() if any(column)}
     numbers = (f"{terms.node}s", "out", "bad", "no data", *gravity)
     table = new_table(terms.group, *numbers, *texts, flowing=(terms.group, *texts), right=numbers)
-    for cluster in ranked:
-        flowing = {"worst_nodes": ", ".join(cluster.get("worst_nodes") or ()), "reason": cluster.get("reason")}
+    for row, cluster in enumerate(ranked):
+        counts = (cluster.get("nodes", ""), cluster.get("out", ""), cluster.get("bad", ""), cluster.get("unseen", ""))
         table.add_row(
             styled(cluster.get("cluster"), "bold red" if cluster.get("at_fault") else ""),
-            *(str(cluster.get(name, "")) for name in counts),
+            *map(str, counts),
             *(number(cluster.get("gravity"), "{:.2f}") for _ in gravity),
-            *(plain(flowing[name]) for name in texts.values()),
+            *(plain(column[row]) for column in texts.values()),
         )
     return table
 
@@ -364,9 +394,10 @@ def past(unix_s: float) -> str:
     return date_time_and_age(min(unix_s, now_s), now_s)
 
 
-def when(item: Json, name: str) -> str:
+def when(item: Mapping[str, object], name: TimeField) -> str:
     """The time in the field `name`, with its age; in plant seconds if there is no time of day."""
-    value, plant_s = item.get(name), item.get(f"{name}_s")
+    value = item.get(name)
+    plant_s = item.get(f"{name}_s")
     if isinstance(value, str):
         return past(unix_time(value)) if name in _PAST else date_time_and_age(unix_time(value), time.time())
     return moment(round(plant_s)) if isinstance(plant_s, int | float) else "?"

@@ -504,6 +504,11 @@ class ApiSettings(Section):
         """The API's URL with this host and port."""
         return Endpoint("http" if self.tls_cert_file is None else "https", host, port, prefix="").url
 
+    def local_url(self, port: int) -> str:
+        """The URL at which a client on the daemon's machine reaches the API at this port."""
+        host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(self.host, self.host)  # noqa: S104 - compared, not bound
+        return self.url_at(host, port)
+
 
 class LogSettings(Section):
     """The log on standard error."""

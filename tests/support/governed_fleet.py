@@ -357,7 +357,7 @@ class FleetStage:
         status = daemon_status.DaemonStatus(
             record=plant_connection.new_record(config, "test", dry_run=self._settings.dry_run),
             decided=self.governor.status(),
-            durable=self.state.as_plain(),
+            durable=self.state,
             assessment=self.seen,
             now_s=self.now_s,
         )

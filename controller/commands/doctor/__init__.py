@@ -18,6 +18,7 @@ from controller.config import loader as configuration
 from controller.fleet.balancers.kind import MissingLogError
 from controller.fleet.live_log.settings import NAME_PREFIX
 from controller.system.doctor_findings import CheckFailedError, NotApplicableError
+from controller.views.answers.status import StateFields
 from controller.views.api.client import ApiClient
 from metrics.errors import IaceError
 
@@ -71,7 +72,7 @@ def run_check(doctor: Doctor, name: str, failed: Container[str] = ()) -> dict[st
 def governed_plant(client: ApiClient) -> dict[str, dict[str, object]]:
     """The settings for the plant that a running daemon was given by flags; empty if there is none."""
     try:
-        state = client.get("api", "control", "state")["data"]
+        state: StateFields = client.get("api", "control", "state")["data"]
     except IaceError:
         return {}
     plant = str(state.get("plant"))

@@ -1,7 +1,10 @@
 """Formats `iace explain`, whatever its subject is."""
 
+from __future__ import annotations
+
 import json
 from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING
 
 from rich.console import Group, RenderableType
 from rich.padding import Padding
@@ -9,7 +12,7 @@ from rich.padding import Padding
 from controller.commands.screens.problems import advice_table, limits_text, problem_lines
 from controller.commands.screens.servers import server_lines
 from controller.commands.screens.services import cluster_text, one_service
-from controller.commands.tables import Json, line, plain, section, styled, when
+from controller.commands.tables import line, plain, section, styled, when
 from controller.views.report.event_text import (
     plain_reason,
     refused_action,
@@ -19,8 +22,13 @@ from controller.views.report.event_text import (
 from controller.views.report.fitted_text import text_grid
 from metrics.number_text import quantity
 
+if TYPE_CHECKING:
+    from controller.views.alerting.alerts import Advised
+    from controller.views.answers.explanation import ExplanationFields, ShownExplanation, TermFields
+    from controller.views.answers.problems import NotDoneFields
+    from controller.views.answers.servers import NodeFields
+
 EXPLAINED_EVENTS_MAX = 10
-_SUBJECTS = ("node", "cluster", "service", "kpi", "alert", "proposal", "event")
 _UNJUDGED: Mapping[object, str] = {  # why a server has no evidence, and what to do
     "leaving": "Nothing yet. If its health check keeps failing, repair it",
     "starting": "Nothing: IACE judges it once it has warmed up",
@@ -29,38 +37,41 @@ _UNJUDGED: Mapping[object, str] = {  # why a server has no evidence, and what to
 }
 
 
-def explanation(data: Json) -> RenderableType:
+def explanation(data: ShownExplanation) -> RenderableType:
     """Explain a node, a cluster, a KPI, an alert, a proposal, a term or an event."""
     parts: list[RenderableType] = [styled(data["outdated"], "yellow")] if data.get("outdated") else []
-    if data.get("term"):
-        return Group(*parts, *_term(data))
+    if term := data.get("term"):
+        return Group(*parts, *_term(term, data))
     parts += problem_lines(data)
-    node, cluster, proposal, service = (data.get(name) or {} for name in ("node", "cluster", "proposal", "service"))
+    node = data.get("node")
+    cluster = data.get("cluster")
+    proposal = data.get("proposal")
     gravity = vocabulary(str(data.get("system", ""))).gravity
     if proposal:
         title = f"{proposal.get('id')} {status_text(proposal)}. {proposal.get('title')}"
         parts.append(styled(title, "bold"))
-    if service:  # it includes the data of its cluster, and the problems include the refusals
+    if service := data.get("service"):  # it includes the data of its cluster, and the problems include the refusals
         parts.append(one_service(service, str(data.get("system", ""))))
-        cluster, data = {}, {**data, "blocked_by": None, "not_done": ()}
+        cluster = None
+        data = {**data, "blocked_by": None, "not_done": []}
     if cluster:
         parts.append(styled(cluster_text(cluster, gravity), "bold"))
-    if not any(data.get(name) for name in _SUBJECTS):
+    if not any((node, cluster, service, proposal, data.get("kpi"), data.get("alert"), data.get("event"))):
         parts.append(styled(f"There is no {data.get('subject')} any more. Its latest events:", "bold"))
-        data = {**data, "not_done": ()}
+        data = {**data, "not_done": []}
     if node:
         parts += server_lines(node, data)
-    parts += map(line, _refusals(data, node))
+    parts += map(line, _refusals(data) if node is None else _server_refusals(data, node))
     if problem := data.get("service_problem"):
         parts.append(line(f"{problem['service'] or 'its service'}: {problem['problem']}"))
     parts += _events(data)
-    parts += [advice_table(item) for item in (_server_advice(data), cluster, proposal) if "to_do" in item]
+    advised: tuple[Advised | None, ...] = (_server_advice(data), cluster, proposal)
+    parts += [advice_table(item) for item in advised if item is not None and item.get("to_do") is not None]
     return Group(*parts, *(line(cluster_text(item, gravity)) for item in data.get("clusters") or ()))
 
 
-def _term(data: Json) -> Iterator[RenderableType]:
+def _term(term: TermFields, data: ExplanationFields) -> Iterator[RenderableType]:
     """A term of QECS: its meaning, its values and limits, and IACE's latest actions."""
-    term = data["term"]
     yield styled(term["name"], "bold")
     yield line(term["meaning"])
     values = [
@@ -77,7 +88,7 @@ def _term(data: Json) -> Iterator[RenderableType]:
         yield from _events(data) if data["events"] else [line("nothing in the events that the daemon remembers")]
 
 
-def _events(data: Json) -> Iterator[RenderableType]:
+def _events(data: ExplanationFields) -> Iterator[RenderableType]:
     """The event that is explained, or the latest events of the subject."""
     if event := data.get("event"):
         kind = "" if data.get("system") == "fleet" else f": {event.get('kind')}"  # kinds and data use the terms of QECS
@@ -93,31 +104,45 @@ def _events(data: Json) -> Iterator[RenderableType]:
         yield Padding.indent(events, 2)
 
 
-def _refusals(data: Json, node: Json) -> Iterator[str]:
-    """The actions that IACE did not take, each with the reason."""
-    subject, refusals = str(node.get("node") or data.get("subject") or "it"), data.get("not_done") or ()
+def _refusals(data: ExplanationFields) -> Iterator[str]:
+    """The actions that IACE did not take on a subject that is no server, each with the reason."""
+    return (_refusal(item, data.get("subject") or "it") for item in data.get("not_done") or ())
+
+
+def _server_refusals(data: ExplanationFields, node: NodeFields) -> Iterator[str]:
+    """The actions that IACE did not take on a server, except those that are over or explained already."""
+    subject = node.get("node") or data.get("subject") or "it"
+    refusals = data.get("not_done") or ()
     is_isolated = node.get("status") in ("isolated", "isolating")
     if node.get("weight_share"):
         current = (item for item in refusals if item.get("lasts") and item["rule"] == "restore")
         yield from (f"its weight stays lower: {item['because']}" for item in current)
         return
-    if node and (guard := data.get("blocked_by")) and not refusals and not is_isolated:  # after a restart
+    if (guard := data.get("blocked_by")) and not refusals and not is_isolated:  # after a restart
         yield f"{subject} not isolated: {plain_reason(guard)}"
     for item in refusals:
-        guard, lasts = item.get("guard"), item.get("lasts", True)
+        guard = item.get("guard")
+        lasts = item.get("lasts", True)
         is_over = item.get("rule") == ("isolate" if is_isolated else "restore") or (guard == "backoff" and not lasts)
         is_explained = guard == "observe_only" and node.get("outlook") and node.get("guard")
-        if not (node and (is_over or is_explained or node.get("disposable"))):  # the latter is never readmitted
-            earlier = "" if lasts else f" (last at {when(item, 'last')})"
-            yield f"{refused_action(item['rule'], [subject])}: {item.get('because') or item.get('text')}{earlier}"
+        if not (is_over or is_explained or node.get("disposable")):  # the latter is never readmitted
+            yield _refusal(item, subject)
 
 
-def _server_advice(data: Json) -> Json:
+def _refusal(item: NotDoneFields, subject: str) -> str:
+    earlier = "" if item.get("lasts", True) else f" (last at {when(item, 'last')})"
+    return f"{refused_action(item['rule'], [subject])}: {item.get('because') or item.get('text')}{earlier}"
+
+
+def _server_advice(data: ShownExplanation) -> Advised | None:
     """What IACE does about a server, and what to do; a problem of its whole service comes first."""
-    node: Json = data.get("node") or {}
-    if node and data.get("outdated"):
+    node = data.get("node")
+    if node is None:
+        return None
+    if data.get("outdated"):
         return {"to_do": "Run `iace doctor`: it names the connection that fails, and why"}
     if service := data.get("service_problem"):
-        return {"to_do": service["to_do"]}
-    is_unseen = node.get("status") == "unseen"
-    return {"to_do": _UNJUDGED[node["unjudged"]]} if is_unseen and node.get("unjudged") in _UNJUDGED else node
+        return {"to_do": service["to_do"] or ""}
+    if node.get("status") == "unseen" and node.get("unjudged") in _UNJUDGED:
+        return {"to_do": _UNJUDGED[node["unjudged"]]}
+    return node

@@ -1,25 +1,35 @@
 """Formats problems, alerts and KPIs, each with its advice."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
 
 from rich.console import RenderableType
 from rich.padding import Padding
 
 from controller.commands import tables
 from controller.commands.screens.servers import out_lines
-from controller.commands.tables import Json, line, styled, when
+from controller.commands.tables import line, styled, when
 from controller.views.alerting.alerts import advice, by_name, lines
 from controller.views.report.fitted_text import text_grid
 from controller.views.report.terms import find as find_term
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.number_text import percent, quantity
 
+if TYPE_CHECKING:
+    from controller.views.alerting.alerts import Advised
+    from controller.views.answers.explanation import ExplanationFields, KpiFields
+    from controller.views.answers.problems import ProblemFields
+
 _ANOMALIES = ("IaceAnomaly", "IaceAnomalyCritical")
 
 
-def problem_lines(data: Json) -> Iterator[RenderableType]:
+def problem_lines(data: ExplanationFields) -> Iterator[RenderableType]:
     """A KPI or an alert, with its problems."""
-    kpi, alert, problems = data.get("kpi") or {}, data.get("alert") or {}, data.get("problems") or ()
+    kpi = data.get("kpi")
+    alert = data.get("alert")
+    problems = data.get("problems") or ()
     if kpi:
         yield styled(f"{kpi.get('name')}: {limits_text(kpi)}", "bold")
         yield line(str(kpi.get("help")))
@@ -32,11 +42,11 @@ def problem_lines(data: Json) -> Iterator[RenderableType]:
     if alert and not problems:
         yield advice_table(alert)
     yield from out_lines(data.get("out_nodes") or (), 0, is_fleet=data.get("system") == "fleet")
-    if kpi.get("limits") and not problems:
+    if kpi and kpi.get("limits") and not problems:
         yield line(_without_problem(kpi))
 
 
-def distinct_problems(problems: Sequence[Json]) -> list[Json]:
+def distinct_problems(problems: Sequence[ProblemFields]) -> list[ProblemFields]:
     """The problems that call for action, without anomalies of a KPI that is listed itself."""
     anomalies = [problem for problem in problems if problem.get("alert") in _ANOMALIES]
     subjects = {problem.get("subject") for problem in problems if problem not in anomalies}
@@ -44,7 +54,7 @@ def distinct_problems(problems: Sequence[Json]) -> list[Json]:
     return [problem for problem in problems if problem.get("severity") != "info" and problem not in repeated]
 
 
-def advice_table(problem: Json) -> RenderableType:
+def advice_table(problem: Advised) -> RenderableType:
     """What IACE does, did and does not do, and what to do now, one below the other."""
     table = text_grid()
     for label, text in lines(problem):
@@ -53,14 +63,17 @@ def advice_table(problem: Json) -> RenderableType:
     return Padding.indent(table, 2)
 
 
-def limits_text(kpi: Json) -> str:
+def limits_text(kpi: KpiFields) -> str:
     """A KPI's value with its limits."""
-    limits, as_text = kpi.get("limits"), percent if kpi.get("name") in (ERROR_RATIO, SLOW_RATIO) else quantity
-    value = "unknown" if kpi.get("value") is None else as_text(kpi["value"])
+    limits = kpi.get("limits")
+    as_text = percent if kpi.get("name") in (ERROR_RATIO, SLOW_RATIO) else quantity
+    latest = kpi.get("value")
+    value = "unknown" if latest is None else as_text(latest)
     if not limits:
         return value
     sign, critical_sign = ("≥", "<") if limits.get("side") == "at_least" else ("≤", ">")
-    critical = "" if limits.get("critical") is None else f", critical {critical_sign} {as_text(limits['critical'])}"
+    bound = limits.get("critical")
+    critical = "" if bound is None else f", critical {critical_sign} {as_text(bound)}"
     return f"{value}; healthy {sign} {as_text(limits['healthy'])}{critical}"
 
 
@@ -73,7 +86,7 @@ def in_general(alert: str) -> list[str]:
     return [f"{alert}: {rule.summary}", *(f"{label}: {text}" for label, text in lines(advice(rule)))]
 
 
-def _without_problem(kpi: Json) -> str:
+def _without_problem(kpi: KpiFields) -> str:
     is_outside = kpi.get("status") in ("warning", "critical")
     if kpi.get("lasting") == "healthy" and not is_outside:
         return "nothing to do: it has been within its limits"
@@ -82,9 +95,10 @@ def _without_problem(kpi: Json) -> str:
     return f"it is {'outside' if is_outside else 'within'} its limits now; IACE does not know yet whether that lasts"
 
 
-def _headline(problem: Json) -> RenderableType:
+def _headline(problem: ProblemFields) -> RenderableType:
     """The severity of a problem, its start and its description."""
-    severity, until = str(problem.get("severity")), f" until {when(problem, 'until')}" if problem.get("until") else ""
+    severity = str(problem.get("severity"))
+    until = f" until {when(problem, 'until')}" if problem.get("until") else ""
     since = f"{'at least ' if problem.get('at_least') else ''}since {when(problem, 'since')}{until}"
     style = "dim" if until else tables.SEVERITY_STYLES.get(severity, "")
     return styled(f"{severity} {since}: {problem.get('what')}", style)

@@ -1,18 +1,26 @@
 """Formats single servers: as a few lines in the status, and in full for `iace explain`."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
 
 from rich.console import RenderableType
 
 from controller.commands import tables
 from controller.commands.status_names import OUT_ELSEWHERE, SERVER_STATUSES
-from controller.commands.tables import Json, actor, line, number, styled, when
+from controller.commands.tables import actor, line, number, styled, when
 from controller.views.report.event_text import (
     reduced_node,
     vocabulary,
 )
 from metrics.number_text import percent
 from state.journal.records import POLICY, NodeStatus
+
+if TYPE_CHECKING:
+    from controller.views.answers.explanation import ExplanationFields
+    from controller.views.answers.servers import NodeFields, OutFields, SignalFields
+    from controller.views.answers.services import BadNodeFields, ServiceFields
 
 SLOW, SLIGHTLY_SLOW = "slow", "slightly slow"  # signals
 UNUSED = "not in use"  # a status
@@ -21,7 +29,7 @@ OBSTACLES_MAX = 3
 _FOUND = " (when it was found)"
 
 
-def out_lines(out: Sequence[Json], total: int, *, is_fleet: bool) -> Iterator[RenderableType]:
+def out_lines(out: Sequence[OutFields], total: int, *, is_fleet: bool) -> Iterator[RenderableType]:
     """The servers out of service; `total` counts all of them."""
     for node in out[:LISTED_MAX]:
         yield from _out(node, is_fleet=is_fleet)
@@ -29,8 +37,9 @@ def out_lines(out: Sequence[Json], total: int, *, is_fleet: bool) -> Iterator[Re
         yield line(f"and {total - LISTED_MAX} more: iace nodes --status out")
 
 
-def bad_lines(node: Json) -> Iterator[RenderableType]:
+def bad_lines(node: BadNodeFields) -> Iterator[RenderableType]:
     """A bad server that gets requests: what is wrong with it, and why it is not isolated."""
+    outlook: str | None
     if share := node["weight_share"]:
         yield line(f"{node['node']} {reduced_node(node)} since {when(node, 'since')}")
         because = f", because {node['limited_by']}" if node.get("limited_by") else ""
@@ -44,10 +53,11 @@ def bad_lines(node: Json) -> Iterator[RenderableType]:
     yield from (line(str(text), indent=4) for text in (f"{node['reason']}{_FOUND if share else ''}", outlook))
 
 
-def server_lines(node: Json, data: Json) -> Iterator[RenderableType]:
+def server_lines(node: NodeFields, data: ExplanationFields) -> Iterator[RenderableType]:
     """Why one server is in service, or out of it."""
     status = str(node.get("status"))
-    name, group = str(node.get("node")), str(node.get("cluster"))
+    name = str(node.get("node"))
+    group = str(node.get("cluster"))
     title = name if group == "all" or name.startswith(f"{group}/") else f"{name} of {group}"
     is_bad_again = status == "probation" and node.get("outlook") is not None
     title += f": {SERVER_STATUSES.get('suspect' if is_bad_again else status, status)}"
@@ -65,7 +75,7 @@ def server_lines(node: Json, data: Json) -> Iterator[RenderableType]:
         reasons = [str((data.get("blocked_by") and node.get("reason")) or node.get("why"))]
     # A server that is slow is slightly slow as well.
     is_slow = node.get("reason_signal") == SLOW
-    signals = [own for own in node.get("signals") or () if not (is_slow and own.get("signal") == SLIGHTLY_SLOW)]
+    signals = [item for item in node.get("signals") or () if not (is_slow and item.get("signal") == SLIGHTLY_SLOW)]
     repeated = {_signal_text(signal) for signal in signals}
     yield styled(title, tables.STATUS_STYLES.get(status, "bold"))
     yield from (line(reason) for reason in reasons if reason not in repeated)
@@ -80,15 +90,17 @@ def server_lines(node: Json, data: Json) -> Iterator[RenderableType]:
         yield line(f"|g| {number(node.get('gravity'))}, with the components {components}")
 
 
-def _signal_text(signal: Json) -> str:
+def _signal_text(signal: SignalFields) -> str:
     """A server's share of bad requests, beside that of its peers."""
     return f"{signal.get('signal')}: {signal.get('text')}"
 
 
-def _effect(signal: Json) -> str:
-    if not signal.get("effect"):
+def _effect(signal: SignalFields) -> str:
+    everyone = signal.get("everyone")
+    without = signal.get("without")
+    if not signal.get("effect") or everyone is None or without is None:
         return ""
-    return f"; whole service {percent(signal['everyone'])}, and {percent(signal['without'])} without it"
+    return f"; whole service {percent(everyone)}, and {percent(without)} without it"
 
 
 def obstacle_lines(texts: Sequence[str]) -> Iterator[RenderableType]:
@@ -98,18 +110,19 @@ def obstacle_lines(texts: Sequence[str]) -> Iterator[RenderableType]:
         yield line(f"and {len(texts) - OBSTACLES_MAX} more such obstacles: iace doctor")
 
 
-def not_judged_lines(subject: Json) -> Iterator[RenderableType]:
+def not_judged_lines(subject: NodeFields | ServiceFields) -> Iterator[RenderableType]:
     """The faults of a server or service that no signal shows, and which one would."""
     if note := subject.get("not_judged"):
         yield line(f"not judged: {note['text']}. {note['to_do']}")
 
 
-def _out(node: Json, *, is_fleet: bool) -> Iterator[RenderableType]:
+def _out(node: OutFields, *, is_fleet: bool) -> Iterator[RenderableType]:
     """A server that is out of service: who isolated it and when, the reason, and when it returns."""
-    note, name = node.get("balancer_note") or {}, node.get("node")
+    note = node.get("balancer_note")
+    name = node.get("node")
     isolated_by = _isolated_by(node)
     if not isolated_by:
-        yield line(f"{name} is out of service: {note.get('text') or node.get('why')}")
+        yield line(f"{name} is out of service: {(note and note.get('text')) or node.get('why')}")
         return
     yield line(f"{name} is isolated {isolated_by}")
     suffix = _FOUND if is_fleet and node.get("by") == POLICY and node.get("reason") else ""
@@ -130,7 +143,7 @@ def _out(node: Json, *, is_fleet: bool) -> Iterator[RenderableType]:
         yield line(f"{note['text']}. {note['to_do']}", indent=4)
 
 
-def _isolated_by(node: Json) -> str:
+def _isolated_by(node: OutFields) -> str:
     """Who has isolated a server, and when; "" for a server that IACE does not hold out of service."""
     since = f" since {when(node, 'since')}" if node.get("since") else ""
     return f"by {actor(node.get('by') or POLICY)}{since}" if node.get("status") in ("isolated", "isolating") else ""

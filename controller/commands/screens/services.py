@@ -1,6 +1,9 @@
 """Formats services and groups: one in full, or a line for each."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
 
 from rich.console import Group, RenderableType
 from rich.padding import Padding
@@ -8,19 +11,24 @@ from rich.table import Table
 
 from controller.commands import tables
 from controller.commands.screens.servers import not_judged_lines, obstacle_lines
-from controller.commands.tables import Json, actor, line, number, plain, styled, when
+from controller.commands.tables import actor, line, number, plain, styled, when
 from controller.views.report.event_text import (
     headline,
 )
 from controller.views.report.fitted_text import ShortLine
 from metrics.number_text import counted, percent
 
+if TYPE_CHECKING:
+    from controller.views.answers.servers import ClusterFields
+    from controller.views.answers.services import ServiceCountsFields, ServiceFields
+
 ERRORS_NAMED = 0.02  # share of requests from which a service without a bad server is not called healthy
 WRAPPED_MAX = 5  # services whose problems may take several lines, so that all fit one screen
-_GROUP_COUNTS = {"out": "out of service", "bad": "worse than their peers", "unseen": "without measurements"}
 
 
-def overview(services: Sequence[Json], counts: Json, services_max: int, healthy: Sequence[str] = ()) -> RenderableType:
+def overview(
+    services: Sequence[ServiceFields], counts: ServiceCountsFields, services_max: int, healthy: Sequence[str] = ()
+) -> RenderableType:
     """The services that need attention, at most `services_max` of them, and the number of others.
 
     The names of the `healthy` ones are added if they are given.
@@ -50,7 +58,7 @@ def overview(services: Sequence[Json], counts: Json, services_max: int, healthy:
     return Group(*parts)
 
 
-def one_service(service: Json, system: str = "fleet") -> RenderableType:
+def one_service(service: ServiceFields, system: str = "fleet") -> RenderableType:
     """A service, and those of its servers that are not healthy."""
     parts: list[RenderableType] = [styled(headline(service), "bold")]
     listed = service.get("servers") or ()
@@ -69,7 +77,7 @@ def one_service(service: Json, system: str = "fleet") -> RenderableType:
     return Group(*parts)
 
 
-def notes(service: Json, *, with_problem: bool = True) -> Iterator[str]:
+def notes(service: ServiceFields, *, with_problem: bool = True) -> Iterator[str]:
     """The problem of a service, its cause, its pause and its deployment."""
     if with_problem and service.get("problem"):
         yield str(service["problem"])
@@ -84,9 +92,14 @@ def notes(service: Json, *, with_problem: bool = True) -> Iterator[str]:
         yield f"{text}: servers that start now are not isolated"
 
 
-def cluster_text(cluster: Json, gravity: str) -> str:
+def cluster_text(cluster: ClusterFields, gravity: str) -> str:
     """A cluster or group in a sentence."""
-    parts = [f"{cluster.get(name)} {text}" for name, text in _GROUP_COUNTS.items() if cluster.get(name)]
+    counts = {
+        "out of service": cluster.get("out"),
+        "worse than their peers": cluster.get("bad"),
+        "without measurements": cluster.get("unseen"),
+    }
+    parts = [f"{count} {text}" for text, count in counts.items() if count]
     parts = parts or ["all alike" if cluster.get("at_fault") else "none is bad"]
     if gravity and cluster.get("gravity") is not None:
         parts.append(f"{gravity} {number(cluster['gravity'])}, limit {number(cluster.get('limit'))}")
@@ -99,7 +112,7 @@ def cluster_text(cluster: Json, gravity: str) -> str:
     return f"{text}: {worst}" if worst else text
 
 
-def _condition(service: Json) -> str:
+def _condition(service: ServiceFields) -> str:
     unseen = int(service["unseen"])
     if service.get("unjudged"):
         return f"not judged: {service['unjudged']}"

@@ -3,9 +3,12 @@
 It fits one screen, whatever the number of services and servers.
 """
 
+from __future__ import annotations
+
 import sys
 import time
 from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
 
 from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderResult
 
@@ -13,7 +16,7 @@ from controller.commands import tables
 from controller.commands.screens.problems import distinct_problems
 from controller.commands.screens.servers import LISTED_MAX, bad_lines, obstacle_lines, out_lines
 from controller.commands.screens.services import cluster_text, notes, overview
-from controller.commands.tables import Json, line, section, styled, when
+from controller.commands.tables import line, section, styled, when
 from controller.views.alerting.alerts import dated, refusal
 from controller.views.report.event_text import (
     changes,
@@ -26,14 +29,19 @@ from metrics.shell_text import iace_command
 from metrics.time_text import unix_time
 from state.machine.event import BEFORE_GOVERNING
 
+if TYPE_CHECKING:
+    from controller.views.answers.events import ChangeFields
+    from controller.views.answers.problems import ProblemFields
+    from controller.views.answers.services import ServiceCountsFields, ServiceFields
+    from controller.views.answers.status import StateFields
+
 SERVICES_MAX = (8, 5, 3, 2, 1)  # the first number with which the status fits the terminal
 PROMPT_ROWS = 2  # for the command and the next prompt
 WARM_UP_S = 600.0  # without measurements for longer, a server needs attention
-_AFFECTED = {"out": "out of service", "reduced": "with fewer requests", "bad": "bad and in service"}
 _UNINTERESTING = ("RUN_STARTED", "RESTARTED")
 
 
-def status(state: Json) -> RenderableType:
+def status(state: StateFields) -> RenderableType:
     """The state of the servers and of IACE, and what to do now."""
     return _Status(state)
 
@@ -41,7 +49,7 @@ def status(state: Json) -> RenderableType:
 class _Status:
     """The status, with fewer services on a small terminal."""
 
-    def __init__(self, state: Json) -> None:
+    def __init__(self, state: StateFields) -> None:
         self._state = state
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
@@ -53,9 +61,9 @@ class _Status:
         yield view
 
 
-def _status(state: Json, services_max: int) -> RenderableType:
-    counts = state.get("service_counts") or {"total": 0, "healthy": 0}
-    services: Sequence[Json] = state.get("services") or ()
+def _status(state: StateFields, services_max: int) -> RenderableType:
+    counts: ServiceCountsFields = state.get("service_counts") or {"total": 0, "healthy": 0}
+    services: Sequence[ServiceFields] = state.get("services") or ()
     parts: list[RenderableType] = [styled(text, "yellow") for text in _inactive(state)]
     parts += obstacle_lines([obstacle["text"] for obstacle in state.get("obstacles") or ()])
     causes = (state.get("causes") or ())[:services_max]
@@ -88,16 +96,21 @@ def _status(state: Json, services_max: int) -> RenderableType:
     return Group(*parts, styled(_governed(state), "dim"))
 
 
-def _briefly(service: Json, explained: set[str]) -> Json:
+def _briefly(service: ServiceFields, explained: set[str]) -> ServiceFields:
     """A service without the reason for each server, if a shared cause explains them and they need no decision."""
     worst = service.get("worst_nodes") or ()
     if not worst or not explained.issuperset(worst) or service.get("approvals"):
         return {**service, "cause": None}
-    counts = [f"{service[name]} {text}" for name, text in _AFFECTED.items() if service.get(name)]
+    affected = {
+        "out of service": service.get("out"),
+        "with fewer requests": service.get("reduced"),
+        "bad and in service": service.get("bad"),
+    }
+    counts = [f"{count} {text}" for text, count in affected.items() if count]
     return {**service, "cause": None, "problem": f"{', '.join(counts)}: see the cause above"}
 
 
-def _problems(state: Json) -> list[Json]:
+def _problems(state: StateFields) -> list[ProblemFields]:
     """The problems that call for action and that no other line shows: services and isolated nodes have their own."""
     is_fleet = state.get("system") == "fleet"
     return [
@@ -109,7 +122,7 @@ def _problems(state: Json) -> list[Json]:
     ]
 
 
-def _inactive(state: Json) -> Iterator[str]:
+def _inactive(state: StateFields) -> Iterator[str]:
     """Why IACE isolates no server at present, and which settings have no effect."""
     phase = str(state.get("phase"))
     if held_by := state.get("held_by"):
@@ -129,24 +142,26 @@ def _inactive(state: Json) -> Iterator[str]:
         yield "IACE has just started and checks its measurements first: it isolates no server yet"
 
 
-def is_outdated(state: Json) -> bool:
+def is_outdated(state: StateFields) -> bool:
     """Whether IACE has no connection, or its measurements have stopped for another reason."""
-    return state.get("connected") is False or bool(state.get("outdated") and _is_measured(state))
+    return state.get("connected") is False or bool(state.get("outdated") and _measured_at(state) is not None)
 
 
-def outdated(state: Json) -> str:
+def outdated(state: StateFields) -> str:
     """The message while there are no new measurements."""
     source = vocabulary(str(state.get("system", ""))).source
     cause = state.get("outdated") or state.get("unreachable") or f"{source} does not answer"
-    since = f"; what follows is from {tables.past(state['time'])}" if _is_measured(state) else ""
+    measured_s = _measured_at(state)
+    since = "" if measured_s is None else f"; what follows is from {tables.past(measured_s)}"
     return f"IACE judges no server and changes nothing: {cause}{since}"
 
 
-def _is_measured(state: Json) -> bool:
-    return state.get("time") is not None and state.get("tick", 0) is not None
+def _measured_at(state: StateFields) -> float | None:
+    """The Unix time of the latest measurement; None before the first."""
+    return None if state.get("tick", 0) is None else state.get("time")
 
 
-def _only_service(service: Json, state: Json, explained: set[str]) -> Iterator[RenderableType]:
+def _only_service(service: ServiceFields, state: StateFields, explained: set[str]) -> Iterator[RenderableType]:
     """The only service, with the servers that are out of service, unless a shared cause has `explained` them."""
     out = [node for node in state.get("out_nodes") or () if node.get("node") not in explained]
     yield styled(headline(service), "bold red" if service.get("problem") else "bold")
@@ -158,7 +173,8 @@ def _only_service(service: Json, state: Json, explained: set[str]) -> Iterator[R
     if bad and (more := int(service["bad"]) + int(service["reduced"]) - len(service["bad_nodes"])) > 0:
         yield line(f"and {more} more that are bad and get requests: iace nodes")
     yield from out_lines(out, len(out), is_fleet=True)
-    unseen, is_judged = int(service.get("unseen") or 0), state.get("phase") not in BEFORE_GOVERNING
+    unseen = int(service.get("unseen") or 0)
+    is_judged = state.get("phase") not in BEFORE_GOVERNING
     problems = (problem for problem in _problems(state) if problem.get("alert") == "IaceEvidenceMissing")
     is_explained = any(problem.get("subject") for problem in problems)
     if 0 < unseen < int(service["nodes"]) and not is_explained:
@@ -167,15 +183,15 @@ def _only_service(service: Json, state: Json, explained: set[str]) -> Iterator[R
         yield line("no server looks bad", "green")
 
 
-def _cluster(state: Json) -> Iterator[RenderableType]:
+def _cluster(state: StateFields) -> Iterator[RenderableType]:
     """A QECS cluster: its nodes out of service, its worst cluster, and what IACE is doing."""
     yield from out_lines(state.get("out_nodes") or (), int(state.get("out") or 0), is_fleet=False)
-    worst, missing = state.get("worst_cluster"), state.get("unseen") or {}
-    if worst:
+    missing = state.get("unseen")
+    if worst := state.get("worst_cluster"):
         yield line(f"worst cluster {cluster_text(worst, '|g|')}")
     if state.get("wells"):
         yield line(f"gravity wells: {named(list(map(str, state['wells'])))}")
-    if missing.get("count"):
+    if missing and missing.get("count"):
         why = "; too few others are left to compare with" if missing.get("forbids") else ""
         yield line(f"not measured: {named(list(map(str, missing.get('nodes') or ())), int(missing['count']))}{why}")
     for item in state.get("exemptions") or ():
@@ -184,13 +200,13 @@ def _cluster(state: Json) -> Iterator[RenderableType]:
     if trial := state.get("trial"):
         tried = changes(trial.get("previous") or {}, trial.get("proposed") or {})
         yield line(f"trial {trial.get('number')}" + (f": {tried}, since {when(trial, 'started')}" if tried else ""))
-    for item in state.get("waiting") or ():
-        yield line(f"approved: {item.get('proposal')} waits for {item.get('waits_for')}")
+    for waiting in state.get("waiting") or ():
+        yield line(f"approved: {waiting.get('proposal')} waits for {waiting.get('waits_for')}")
     yield from map(line, map(refusal, state.get("held_back") or ()))
-    if "problems" in state and not is_outdated(state) and not distinct_problems(state["problems"]):
+    if state.get("problems") is not None and not is_outdated(state) and not distinct_problems(state["problems"]):
         in_service = int(state.get("nodes") or 0) - int(state.get("out") or 0)
         is_judged = state.get("tick") is not None and state.get("phase") not in BEFORE_GOVERNING
-        if not is_judged or int(missing.get("count") or 0) >= max(1, in_service):
+        if not is_judged or _unseen_count(state) >= max(1, in_service):
             yield line("IACE does not know yet whether anything is wrong", "yellow")
         else:
             unknown = ", ".join(map(str, state.get("unknown") or ()))
@@ -198,17 +214,23 @@ def _cluster(state: Json) -> Iterator[RenderableType]:
             yield line(text, "yellow" if unknown else "green")
 
 
-def _is_warm_up(problem: Json, state: Json) -> bool:
+def _unseen_count(state: StateFields) -> int:
+    unseen = state.get("unseen")
+    return int(unseen.get("count") or 0) if unseen else 0
+
+
+def _is_warm_up(problem: ProblemFields, state: StateFields) -> bool:
     """Whether only some servers have too few measurements, and not for long: they have just started."""
-    unseen = int((state.get("unseen") or {}).get("count") or 0)
     if problem.get("alert") != "IaceEvidenceMissing" or problem.get("subject"):  # or the reason is known
         return False
-    if unseen >= int(state.get("nodes") or 0):
+    if _unseen_count(state) >= int(state.get("nodes") or 0):
         return False
     return bool(problem.get("since")) and time.time() - unix_time(str(problem["since"])) < WARM_UP_S
 
 
-def _to_do(state: Json, services: Sequence[Json], problems: Sequence[Json], *, several: bool) -> Iterator[str]:
+def _to_do(
+    state: StateFields, services: Sequence[ServiceFields], problems: Sequence[ProblemFields], *, several: bool
+) -> Iterator[str]:
     if not problems and state.get("system") != "fleet":
         problems = distinct_problems(state.get("problems") or ())  # those of the nodes that are out of service
     for problem in problems[:1]:
@@ -216,11 +238,11 @@ def _to_do(state: Json, services: Sequence[Json], problems: Sequence[Json], *, s
     if more := [iace_command("explain", str(item.get("subject") or item.get("alert"))) for item in problems[1:]]:
         yield f"More about the others: {'; '.join(more[:LISTED_MAX])}"
     failing = [service for service in services if service.get("problem")]
-    steps = {str(service["service"]): service.get("steps") or [service["to_do"]] for service in failing}
+    steps = {str(service["service"]): service.get("steps") or [str(service["to_do"])] for service in failing}
     services_of: dict[str, list[str]] = {}  # by step; services with the same problem share a line
     for part in (slice(1), slice(1, None)):  # further steps must not displace the first one of another service
-        for name, own_steps in steps.items():
-            for step in own_steps[part]:
+        for name, service_steps in steps.items():
+            for step in service_steps[part]:
                 services_of.setdefault(step, []).append(name)
     named_in = {steps[str(service["service"])][0]: service.get("shared_with") for service in failing}
     for step, names in list(services_of.items())[:LISTED_MAX]:
@@ -229,17 +251,19 @@ def _to_do(state: Json, services: Sequence[Json], problems: Sequence[Json], *, s
         yield "More about a service: iace status SERVICE"
 
 
-def _short_event(event: Json) -> str:
+def _short_event(event: ChangeFields) -> str:
     """An event without the details after its first clause, which `iace explain` shows for the event's number."""
     first, rest, _ = str(event.get("text")).partition("; ")
     return dated({**event, "text": f"{first} …" if rest else first})
 
 
-def _governed(state: Json) -> str:
+def _governed(state: StateFields) -> str:
     """The number of servers and services, the age of the measurements, and the phase of a QECS cluster."""
-    total = int((state.get("service_counts") or {"total": 0})["total"])
+    counts = state.get("service_counts")
+    total = int(counts["total"]) if counts else 0
     services = f" of {total} services" if total > 1 else ""
-    measured = f"last measured at {tables.past(state['time'])}" if _is_measured(state) else "not measured yet"
+    measured_s = _measured_at(state)
+    measured = "not measured yet" if measured_s is None else f"last measured at {tables.past(measured_s)}"
     phase = "" if state.get("system") == "fleet" else f"; {state.get('phase')}: {state.get('meaning')}"
     size = counted(int(state.get("nodes") or 0), vocabulary(str(state.get("system", ""))).node)
     series = ".".join(str(state.get("version")).split(".")[:2])  # the whole version would fill a third of the line

@@ -3,18 +3,20 @@
 If the stream is interrupted, because the daemon restarts or the network fails, it continues after the last tick.
 """
 
+from __future__ import annotations
+
 import json
 import sys
 import time
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Final
 
 from rich.console import Group
 from rich.live import Live
 
 from controller.commands import tables
 from controller.commands.screens.status import status
-from controller.commands.tables import Json, number, plain
+from controller.commands.tables import number, plain
 from controller.views.api.client import ApiClient, ApiUnreachableError
 from controller.views.report.event_text import (
     bad_shares,
@@ -23,11 +25,16 @@ from controller.views.report.progress import rich_console
 from metrics.number_text import counted
 from metrics.time_text import date_time, unix_time
 
+if TYPE_CHECKING:
+    from controller.views.answers.servers import NodeFields
+    from controller.views.answers.status import StateFields
+    from controller.views.answers.telemetry import Current
+
 ATTEMPTS_MAX = 5
 RETRY_S = 2.0
 WORST = 8
 _REDRAW_S = 0.5  # limits the queries that the daemon has to answer besides the stream
-_KPIS = ("coherence", "gas", "rsi", "action_cost", "lambda_opt", "delta_lambda")
+_KPIS: Final = ("coherence", "gas", "rsi", "action_cost", "lambda_opt", "delta_lambda")
 
 
 def watch(client: ApiClient, *, ticks: int | None, as_json: bool) -> int:
@@ -47,16 +54,16 @@ def watch(client: ApiClient, *, ticks: int | None, as_json: bool) -> int:
             now_s = time.monotonic()
             if now_s - drawn_s >= _REDRAW_S:
                 drawn_s = now_s
-                state = client.get("api", "control", "state")["data"]
-                worst = client.get("api", "nodes", limit=WORST)["nodes"]
+                state: StateFields = client.get("api", "control", "state")["data"]
+                worst: list[NodeFields] = client.get("api", "nodes", limit=WORST)["nodes"]
                 nodes = tables.nodes(worst, len(worst), state.get("system", ""))
                 live.update(Group(plain(tick_line(tick)), status(state), nodes), refresh=True)
     return 0
 
 
-def tick_line(tick: Json) -> str:
+def tick_line(tick: Current) -> str:
     """One tick on one line."""
-    kpis = [f"{name} {number(tick.get(name))}" for name in _KPIS if tick.get(name) is not None]
+    kpis = [f"{name} {number(value)}" for name in _KPIS if (value := tick.get(name)) is not None]
     at = date_time(unix_time(str(tick.get("timestamp"))))
     if tick.get("outdated"):
         return plain(f"no measurements since {at}: {tick['outdated']}").plain
@@ -69,14 +76,16 @@ def tick_line(tick: Json) -> str:
     return plain(f"{head}  {tick.get('system_health')}  {', '.join([*kpis, *counts])}").plain
 
 
-def _ticks(client: ApiClient, count: int | None) -> Iterator[dict[str, Any]]:
+def _ticks(client: ApiClient, count: int | None) -> Iterator[Current]:
     """The ticks as they arrive; the stream is reopened if it is interrupted."""
     last_id: str | None = None
     printed = attempts = 0
     while count is None or printed < count:
         try:
             for event_id, tick in client.events(last_id):
-                last_id, attempts, printed = event_id, 0, printed + 1
+                last_id = event_id
+                attempts = 0
+                printed += 1
                 yield tick
                 if printed == count:
                     return

@@ -57,6 +57,7 @@ from state.action import Command, Isolate, Propose, Reply, Restore
 from state.exit_codes import ExitCode
 from state.governor_inputs import Answer, Decision
 from state.journal.journal import Journal, recover
+from state.journal.snapshot import snapshot_of
 from state.machine.event import Phase
 
 if TYPE_CHECKING:
@@ -615,7 +616,7 @@ class Daemon(DaemonQueries):
             record=self._record,
             decided=self._governor.status(assessment) if unchanged is None else unchanged.decided,
             # The durable state changes by events only, and is as large as the cluster.
-            durable=last.durable if last is not None and last.tip == tip else self._governor.state.as_plain(),
+            durable=last.durable if last is not None and last.tip == tip else snapshot_of(self._governor.state),
             tip=tip,
             now_s=self._time.now_s,
             updated_s=self._clock.monotonic_s(),

@@ -16,17 +16,22 @@ from contextlib import closing
 from dataclasses import replace
 from itertools import compress, islice
 from pathlib import Path
-from typing import Any
+from typing import cast
 
-from controller.cluster.proposals.builder import DECIDED
 from controller.cluster.proposals.findings import MANUAL, RELOAD, TRIAL
 from controller.config.service_texts import annotation_problem
 from controller.config.settings import Config, unused
-from controller.loop.phases.improvement import unseen_nodes
 from controller.system.data_dir import PROPOSALS, TELEMETRY
 from controller.views.alerting.alerts import by_name
 from controller.views.alerting.notifications import Notifier
-from controller.views.api.port import Json
+from controller.views.answers.events import AnomalyFields, EntryFields
+from controller.views.answers.explanation import ExplanationFields
+from controller.views.answers.proposals import ProposalFields
+from controller.views.answers.records import ApprovalFields
+from controller.views.answers.servers import ClusterFields, NodeFields
+from controller.views.answers.service_report import ServiceActions, ServiceReportFields
+from controller.views.answers.services import CauseFields, ServiceCountsFields, ServiceFields
+from controller.views.answers.status import StateFields
 from controller.views.report import terms
 from controller.views.report.event_text import vocabulary
 from controller.views.report.plant_calendar import PlantCalendar
@@ -44,8 +49,10 @@ from controller.views.status import (
     shared_causes,
 )
 from controller.views.status.daemon_status import DaemonStatus
+from controller.views.status.records import time_of_day
 from controller.views.status.service_report import service_report
 from controller.views.status.terms import explained_term
+from controller.views.telemetry.server_states import unseen_nodes
 from metrics.export.snapshot import ExportSnapshot
 from metrics.kpi import Kpi
 from metrics.shell_text import iace_command
@@ -54,7 +61,7 @@ from metrics.store.rollups import Store
 from metrics.store.sqlite import DiskSpace, SqliteStore
 from state.action import Command, DecideProposal
 from state.journal.journal import Journal
-from state.journal.records import NodeStatus, ProposalStatus
+from state.journal.records import NodeStatus, ProposalRecord, ProposalStatus
 from state.machine.event import Event
 from state.status import ServerState
 
@@ -85,8 +92,8 @@ class DaemonQueries(ABC):
     _config: Config
     notifier: Notifier
     _current_problems: Sequence[problems.Problem] = ()
-    _causes: Sequence[Json] = ()  # of the latest query, such as the notifier's; finding them would delay a tick
-    _described: tuple[DaemonStatus, Sequence[Json]] | None = None  # the services at the latest query
+    _causes: Sequence[CauseFields] = ()  # of the latest query, such as the notifier's; finding them would delay a tick
+    _described: tuple[DaemonStatus, Sequence[ServiceFields]] | None = None  # the services at the latest query
 
     def __init__(self, record: RunRecord, journal: Journal, directory: Path) -> None:
         self._record = record
@@ -139,63 +146,67 @@ class DaemonQueries(ABC):
             return "the daemon has stopped measuring; see its log"
         return None
 
-    def anomalies(self) -> Sequence[Json]:
+    def anomalies(self) -> Sequence[AnomalyFields]:
         """The anomalies since the start, the newest first."""
         return [anomalies.described(anomaly, self.calendar) for anomaly in self._record.anomalies[::-1]]
 
-    def state(self) -> Json:
+    def state(self) -> StateFields:
         """The controller's state, with isolated nodes, problems and recent changes."""
-        status, all_services = self._status, self.services()
+        status = self._status
+        all_services = self.services()
         notable = [
             service for service in all_services if service["problem"] or service["pause"] or service["deployment"]
         ]
         quiet = [service for service in all_services if not service["problem"]]
-        counts = {name: sum(bool(service[name]) for service in quiet) for name in ("unseen", "unjudged")}
         healthy = [service["service"] for service in quiet if not service["unseen"] and not service["unjudged"]]
-        counts = {"total": len(all_services), "healthy": len(healthy), **counts}
-        return {
+        counts: ServiceCountsFields = {
+            "total": len(all_services),
+            "healthy": len(healthy),
+            "unseen": sum(bool(service["unseen"]) for service in quiet),
+            "unjudged": sum(bool(service["unjudged"]) for service in quiet),
+        }
+        fields: StateFields = {
             **daemon_status.state(status),
             **problem_summary.summary(status, self._current_problems),
-            "services": all_services if len(all_services) <= FEW_SERVICES else notable[:SERVICES_LISTED],
+            "services": list(all_services) if len(all_services) <= FEW_SERVICES else notable[:SERVICES_LISTED],
             "service_counts": counts if all_services else None,
             "healthy_services": healthy if len(healthy) <= HEALTHY_LISTED else [],
             "not_judged": services.not_judged(all_services),
             "obstacles": obstacles.obstacles(status),
             "slower_nodes": servers.slower_nodes(status),
             "causes": list(shared_causes.causes(status)),
-            "approvals": self.approvals(),
+            "approvals": services.approvals(status),
             "settings_problems": self._settings_problems(all_services),
-            **self._age_fields(status),
+            "outdated": self.outdated(),
         }
+        self._apply_age(fields, status)
+        return fields
 
-    def _age_fields(self, status: DaemonStatus) -> Json:
-        """The fields of the state that depend on the age of the latest tick."""
-        reason = self.outdated()
+    def _apply_age(self, fields: StateFields, status: DaemonStatus) -> None:
+        """Correct the fields of the state that depend on the age of the latest tick."""
         frame = self.telemetry.last
-        fields: dict[str, Any] = {"outdated": reason}
         if frame is not None:
             fields["time"] = status.calendar.sample_unix_s(frame.plant_time_s)
-        if reason is not None and (view := status.view) is not None:
+        if fields["outdated"] is not None and (view := status.view) is not None:
             names = list(compress(view.topology.nodes, view.active))
             fields["unseen"] = {"count": len(names), "nodes": names[: daemon_status.UNSEEN_LISTED], "forbids": None}
             fields["unknown"] = list(self.catalogue)
-        return fields
 
-    def _settings_problems(self, all_services: Sequence[Json]) -> list[str]:
+    def _settings_problems(self, all_services: Sequence[ServiceFields]) -> list[str]:
         """The settings of services without an effect: tables that apply to none, and invalid annotations."""
         names = [service["service"] for service in all_services]
-        texts = {name: own for name in names if (own := self._status.annotations.get(name))}
-        invalid = [problem for name, own in texts.items() if (problem := annotation_problem(name, own))]
+        texts = {name: self._status.annotations[name] for name in names if self._status.annotations.get(name)}
+        invalid = [problem for name in texts if (problem := annotation_problem(name, texts[name]))]
         failure = self.notifier.failure
         undelivered = [f"Messages about problems cannot be delivered: {failure}. See `iace doctor`"] if failure else []
         return undelivered + ([*unused(self._config.services, self._config.backends, names), *invalid] if names else [])
 
-    def clusters(self) -> Sequence[Json]:
+    def clusters(self) -> Sequence[ClusterFields]:
         """Each cluster or group, the worst first."""
         clusters = groups.clusters(self._status)
         return list(map(outdated.cluster, clusters)) if self.outdated() else clusters
 
-    def services(self) -> Sequence[Json]:
+    def services(self) -> Sequence[ServiceFields]:
         """Each service of a fleet, those with a problem first."""
         status, described = self._status, self._described
         if described is None or not status.has_same_services(described[0]):
@@ -204,7 +215,7 @@ class DaemonQueries(ABC):
             described = self._described = status, all_services
         return list(map(outdated.service, described[1])) if self.outdated() else described[1]
 
-    def service(self, name: str) -> Json | None:
+    def service(self, name: str) -> ServiceFields | None:
         """One service, with its servers that are not healthy."""
         if name not in self._status.decided.services:  # `explain` asks for any subject, and there may be thousands
             return None
@@ -215,7 +226,7 @@ class DaemonQueries(ABC):
         listed = [server for server in members if server["status"] != NodeStatus.HEALTHY]
         return {**service, "servers": listed[:SERVERS_LISTED], "obstacles": obstacles.obstacles_in(self._status, name)}
 
-    def service_report(self, service: str, last_s: float) -> Json | None:
+    def service_report(self, service: str, last_s: float) -> ServiceReportFields | None:
         """The isolations in a service in the last `last_s` seconds, and what further ones would have gained."""
         status = self._status
         present = next((item for item in self.services() if item["service"] == service), None)
@@ -227,12 +238,19 @@ class DaemonQueries(ABC):
             numbers = range(1, self._journal.tip.seq + 1)
             first = bisect_left(numbers, from_s, key=lambda seq: next(iter(journal.entries(seq))).event.at_s)
             events = (entry.event for entry in journal.entries(first + 1))
-            report = service_report(status, service, store, events, from_s)
-        names = ("service", "mode", "inactive", "unseen", "unjudged")
+            actions = cast("ServiceActions", service_report(status, service, store, events, from_s))
         since = max(status.calendar.iso(at_s) or "" for at_s in (from_s, first_s))  # a fleet's first event has no time
-        return {**{name: present[name] for name in names}, "since": since or None, **report}
+        return {
+            "service": present["service"],
+            "mode": present["mode"],
+            "inactive": present["inactive"],
+            "unseen": present["unseen"],
+            "unjudged": present["unjudged"],
+            "since": since or None,
+            **actions,
+        }
 
-    def approvals(self) -> Sequence[Json]:
+    def approvals(self) -> Sequence[ApprovalFields]:
         """The isolations that wait for approval."""
         return services.approvals(self._status)
 
@@ -240,7 +258,7 @@ class DaemonQueries(ABC):
         """All names that `explain` accepts."""
         topology = None if self._status.view is None else self._status.view.topology
         node_names = () if topology is None else (*topology.services, *topology.clusters, *topology.nodes)
-        proposals = [record["id"] for record in self._status.durable["proposals"]]
+        proposals = self._status.durable.proposals
         qecs_terms = () if self.system == "fleet" else terms.terms()
         return [*node_names, *self.catalogue, *by_name(), *proposals, *qecs_terms]
 
@@ -251,16 +269,16 @@ class DaemonQueries(ABC):
         except Exception:  # noqa: BLE001 - a bug in this display must not stop governing
             _log.exception("the current problems could not be determined")
 
-    def nodes(self) -> Sequence[Json]:
+    def nodes(self) -> Sequence[NodeFields]:
         """Each node, the worst first."""
         return self._as_known_now(servers.nodes(self._status))
 
-    def _as_known_now(self, nodes: Sequence[Json]) -> Sequence[Json]:
+    def _as_known_now(self, nodes: Sequence[NodeFields]) -> Sequence[NodeFields]:
         """The nodes of the latest tick, of which none is healthy once that is outdated."""
         reason = self.outdated()
         return nodes if reason is None else [outdated.node(node, reason) for node in nodes]
 
-    def out_nodes(self) -> Sequence[Json]:
+    def out_nodes(self) -> Sequence[NodeFields]:
         """All servers that are out of service."""
         return servers.nodes(self._status, out_max=sys.maxsize)
 
@@ -276,16 +294,17 @@ class DaemonQueries(ABC):
         blind = [sample.service for sample in self._metrics.services if 2 * sample.unmeasured > sample.servers]
         return {*returned, *unseen, *blind}
 
-    def explain(self, subject: str) -> Json | None:
+    def explain(self, subject: str) -> ExplanationFields | None:
         """Explain the status of a node, cluster, KPI, proposal or service, an alert, a term of QECS, or an event."""
-        status, service = self._status, self.service(subject)
+        status = self._status
+        service = self.service(subject)
         if service is None:
             subject = status.node(subject)
-        common: dict[str, Any] = {"subject": subject, "system": status.record.system}
-        answer = servers.explained(status, subject) or {}
+        common: ExplanationFields = {"subject": subject, "system": status.record.system}
+        answer: ExplanationFields = servers.explained(status, subject) or {}
         for cause in shared_causes.causes(status):
-            if subject in cause["servers"] and subject not in status.decided.requests:
-                answer["node"]["to_do"] = f"{cause['text']}. {cause['to_do']}"
+            if subject in cause["servers"] and subject not in status.decided.requests and (node := answer["node"]):
+                node["to_do"] = f"{cause['text']}. {cause['to_do']}"
         if cluster := groups.explained_cluster(status, subject):
             answer["cluster"] = cluster
         if kpi := next((kpi for kpi in self.catalogue.values() if subject in (kpi.name, *kpi.aliases)), None):
@@ -301,14 +320,14 @@ class DaemonQueries(ABC):
             answer = explained_term(status, term, self.catalogue)
         if answer:
             reason = self.outdated()
-            fields = {**common, "outdated": reason, "not_done": [], "events": [], **answer}
+            fields: ExplanationFields = {**common, "outdated": reason, "not_done": [], "events": [], **answer}
             return fields if reason is None else outdated.explanation(fields, reason)
         # No other subject is a number, so that is the number of an event.
         seq = int(subject) if subject.isdecimal() else 0
         event = next(iter(self.journal(seq - 1, 1)), None) if seq else None
         return {**common, "subject": str(seq), "event": event} if event and event["seq"] == seq else None
 
-    def journal(self, after: int, limit: int) -> Sequence[Json]:
+    def journal(self, after: int, limit: int) -> Sequence[EntryFields]:
         """Up to `limit` events with a sequence number above `after`, oldest first."""
         calendar = self._record.calendar
         with closing(self._journal.reader()) as journal:
@@ -323,28 +342,36 @@ class DaemonQueries(ABC):
         is_service = self._status.view is not None and subject in self._status.view.topology.services
         return subject if is_service else self._status.service_of(subject)
 
-    def proposals(self) -> Sequence[Json]:
+    def proposals(self) -> Sequence[ProposalFields]:
         """The improvement proposals with their status, the newest first."""
         return list(self._each_proposal())
 
-    def _each_proposal(self, *only: str) -> Iterator[Json]:
-        """The same, or `only` some; one at a time, since months of them together take tens of megabytes.
+    def _each_proposal(self, *only: str) -> Iterator[ProposalFields]:
+        """The proposals, or `only` some; one at a time, since months of them together take tens of megabytes.
 
         If a file was changed or deleted, the proposal has only the fields from the journal, and is not `intact`.
         """
-        dated = self._status.calendar.dated
-        for record in reversed(self._status.durable["proposals"]):
-            if not only or record["id"] in only:
+        status = self._status
+        for record in reversed(status.durable.proposals.values()):
+            if not only or record.id in only:
                 content, damage = _content(record, self._directory / PROPOSALS)
-                document = json.loads(content) if damage is None else _journaled(record, damage)
-                yield dated({**document, **{name: record[name] for name in DECIDED}, "intact": damage is None})
+                document: ProposalFields = json.loads(content) if damage is None else _journaled(record, damage)
+                yield {
+                    **document,
+                    "status": record.status,
+                    "by": record.by,
+                    "reason": record.reason,
+                    "trial": record.trial,
+                    "approved_by": record.approved_by,
+                    "intact": damage is None,
+                    "expires": time_of_day(status.calendar, document.get("expires_s")),
+                    "written": time_of_day(status.calendar, document.get("written_s")),
+                }
 
     def _objection(self, command: Command) -> str | None:
         """Why a proposal cannot be approved because of its file, which must not have changed since it was written."""
-        for record in self._status.durable["proposals"]:
-            if isinstance(command, DecideProposal) and record["id"] == command.proposal:
-                return _content(record, self._directory / PROPOSALS)[1]
-        return None
+        record = self._status.durable.proposals.get(command.proposal) if isinstance(command, DecideProposal) else None
+        return None if record is None else _content(record, self._directory / PROPOSALS)[1]
 
     def not_ready(self) -> Sequence[str]:
         """What prevents it from governing, or soon will; empty when ready."""
@@ -363,7 +390,7 @@ def _is_about(event: Event, service: str, status: DaemonStatus) -> bool:
     return node is not None and status.service_of(str(node)) == service
 
 
-def _proposal_to_do(proposal: Mapping[str, Any]) -> str:
+def _proposal_to_do(proposal: ProposalFields) -> str:
     """The next step for an operator."""
     name = proposal["id"]
     if proposal["status"] == ProposalStatus.PROPOSED:
@@ -374,27 +401,29 @@ def _proposal_to_do(proposal: Mapping[str, Any]) -> str:
     return "Nothing"
 
 
-def _content(record: Mapping[str, Any], directory: Path) -> tuple[bytes, str | None]:
+def _content(record: ProposalRecord, directory: Path) -> tuple[bytes, str | None]:
     """The bytes of a proposal's file, and how they differ from those that were journaled, if they do."""
     try:
-        content = (directory / f"{record['id']}.json").read_bytes()
+        content = (directory / f"{record.id}.json").read_bytes()
     except OSError:
         return b"", "its file is gone"
-    same = hashlib.sha256(content).hexdigest() == record["sha256"]
+    same = hashlib.sha256(content).hexdigest() == record.sha256
     return content, None if same else "its file has been changed since it was written"
 
 
-def _journaled(record: Mapping[str, Any], damage: str) -> dict[str, Any]:
-    settings, parameters, previous = record["settings"] or {}, record["parameters"] or {}, record["previous"] or {}
+def _journaled(record: ProposalRecord, damage: str) -> ProposalFields:
+    settings = record.settings or {}
+    parameters = record.parameters or {}
+    previous = record.previous or {}
     title = damage[0].upper() + damage[1:]
     return {
-        "id": record["id"],
+        "id": record.id,
         "kind": "unknown",
         "title": title,
         "summary": f"{title}: these are the facts in the journal. It cannot be approved.",
         "carried_out_by": TRIAL if parameters else RELOAD if settings else MANUAL,
-        "written_s": record["written_s"],
-        "expires_s": record["expires_s"],
+        "written_s": record.written_s,
+        "expires_s": record.expires_s,
         "change": {
             "settings": {path: {"from": None, "to": value} for path, value in settings.items()},
             "parameters": {name: {"from": previous.get(name), "to": value} for name, value in parameters.items()},

@@ -24,7 +24,7 @@ from controller.loop.lifecycle.plant_connection import Job, PlantConnection, new
 from controller.loop.lifecycle.scenario_faults import ScenarioFaults
 from controller.loop.loop import Loop
 from controller.loop.phases.checks import checks_of
-from controller.loop.phases.improvement import final_facts, improvement, still_isolated, unseen_nodes
+from controller.loop.phases.improvement import final_facts, improvement, still_isolated
 from controller.loop.phases.session import Session, Ticking, settled
 from controller.loop.plants.plant import PlantInfo
 from controller.system import crash_report, signals
@@ -35,6 +35,7 @@ from controller.views.report.likely_cause import likely_cause
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_summary import ROWS_MAX, would_isolate
 from controller.views.telemetry.counters import TICK
+from controller.views.telemetry.server_states import unseen_nodes
 from controller.views.telemetry.sinks import prepare
 from metrics import errors
 from metrics.export.snapshot import ExportSnapshot

@@ -25,6 +25,7 @@ from controller.loop.lifecycle.shared_leadership import SharedLeadership
 from controller.system import signals
 from controller.system.clock import PROCESS_STARTED_S, SystemClock
 from controller.system.threads import ThreadFailures
+from controller.views.answers.control import ErrorDetails
 from controller.views.api.auth import ApiError
 from controller.views.report.progress import RunConsole
 from controller.views.telemetry.counters import Meter
@@ -70,13 +71,14 @@ class StandbyPort:
 
     def _elsewhere(self, *_: object, **__: object) -> NoReturn:
         leader = self.leader
+        fields: ErrorDetails = {}
         if leader is None or not leader.holder:
-            text, fields = "this controller stands by, and none leads at the moment: ask again in a while", {}
+            text = "this controller stands by, and none leads at the moment: ask again in a while"
         else:
             address = f"at {leader.address}" if leader.address else "on its own machine"
             text = f"this controller stands by; {leader.name} leads: ask it {address}"
             fields = {"leader": {"name": leader.name, "url": leader.address or None}}
-        raise ApiError(HTTPStatus.SERVICE_UNAVAILABLE, text, fields=dict(fields), retry_after_s=RETRY_AFTER_S)
+        raise ApiError(HTTPStatus.SERVICE_UNAVAILABLE, text, fields=fields, retry_after_s=RETRY_AFTER_S)
 
     def __getattr__(self, name: str) -> Any:  # noqa: ANN401 - of any type
         """Refer every other query, and every command, to the leader."""

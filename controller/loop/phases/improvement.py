@@ -22,10 +22,11 @@ from controller.loop.phases.session import Session, Ticking
 from controller.views.report.event_text import named, vocabulary
 from controller.views.report.likely_cause import likely_cause
 from controller.views.report.run_record import RunRecord
+from controller.views.telemetry.server_states import unseen_nodes
 from metrics.assessment import Assessment
 from metrics.kpi import KpiStatus
 from metrics.number_text import counted
-from metrics.observation import Capability, NodeId, Parameters
+from metrics.observation import Capability, Parameters
 from state.exit_codes import CheckResult, CheckStatus, Facts, PhaseResult, PhaseVerdict, decide
 from state.governor import Governor
 from state.governor_inputs import CorrectionsClosed, CorrectionsOpened, SettingsBrought, view_nodes
@@ -172,15 +173,6 @@ def _contradiction(assessment: Assessment | None, parameters: Parameters | None)
     from state.tuner import contradicted  # noqa: PLC0415 - fleets do not load the tuner
 
     return contradicted(assessment, parameters)
-
-
-def unseen_nodes(assessment: Assessment | None) -> tuple[NodeId, ...]:
-    """The nodes in service without evidence, in the plant's order, except those that are only watched."""
-    view = None if assessment is None else view_nodes(assessment)
-    if view is None:
-        return ()
-    missing = np.flatnonzero(view.active & view.findings.unmeasured()).tolist()
-    return tuple(view.topology.nodes[index] for index in missing if not view.findings.watched_because(index))
 
 
 def unjudged(assessment: Assessment | None, *, is_fleet: bool = False) -> str | None:

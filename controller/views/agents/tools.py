@@ -17,7 +17,7 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Final, Literal, cast
 
 import anyio.from_thread
 from mcp.server.mcpserver import Context
@@ -35,6 +35,11 @@ from controller.recordings import plant as recorded_plant
 from controller.recordings.notation import Hints
 from controller.recordings.recording import Recording
 from controller.system.data_dir import DAEMON, JOURNAL
+from controller.views.answers.events import AnomaliesAnswer, JournalAnswer
+from controller.views.answers.proposals import ProposalFields
+from controller.views.answers.servers import NodesAnswer
+from controller.views.answers.status import StateFields
+from controller.views.answers.telemetry import Current, History, Metric
 from controller.views.api.client import ApiClient, ApiRefusedError, ApiUnreachableError, Json
 from controller.views.api.models import AnomalySeverity, NodeName, NodeStanding, ProposalStanding, Reason, ServiceName
 from controller.views.report.event_text import printable
@@ -61,10 +66,10 @@ _RECORDING = ("source", "ticks", "first_s", "last_s", "nodes", "bad_rows", "used
 
 _BAD = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE_ENTITY, HTTPStatus.REQUEST_ENTITY_TOO_LARGE})
 _WORST_FIRST = ("critical", "warning", "unknown", "healthy", "no limit")
-_STATE = ("phase", "meaning", "tick", "journal", "safe_mode", "pause", "blocked", "wells")  # first in the answer
-_PROPOSAL_LINE = ("id", "status", "kind", "title", "summary")
+_STATE: Final = ("phase", "meaning", "tick", "journal", "safe_mode", "pause", "blocked", "wells")  # first in the answer
+_PROPOSAL_LINE: Final = ("id", "status", "kind", "title", "summary")
 
-Answer = dict[str, Any]
+Answer = dict[str, Any]  # of a tool; the MCP server derives its output schema from this
 Name = Annotated[str, Field(min_length=1, max_length=200)]
 ProposalId = Annotated[Name, Field(description="Like p-0123456789ab.")]
 Duration = Annotated[str, Field(max_length=40, description="Like 90s, 15m, 24h or 1h30m.")]
@@ -112,7 +117,8 @@ def readable_errors() -> Iterator[None]:
 
 
 def _refusal(refusal: ApiRefusedError) -> str:
-    answer, message = refusal.answer, str(refusal)
+    answer = refusal.answer
+    message = str(refusal)
     if refusal.status == HTTPStatus.CONFLICT:
         guard = f"refused by guard {answer['guard']}" if answer.get("guard") else "refused"
         seq = f" It is journal event {answer['seq']}." if answer.get("seq") is not None else ""
@@ -152,8 +158,8 @@ class Tools:
         says what ends that. Read it again after every command. For figures use `kpis`. If `outdated` is set, no
         measurements arrive, and nothing is known to be healthy.
         """
-        state = self._get("control", "state")["data"]
-        return _shortened({name: state[name] for name in _STATE} | state)
+        state = self._state()
+        return _shortened({**{name: state[name] for name in _STATE}, **state})
 
     def kpis(self) -> Answer:
         """Every KPI now with unit, limits and status, those outside their limits first, and the plant's parameters.
@@ -162,8 +168,9 @@ class Tools:
         `unknown` means that a window has not filled or nothing was measured; do not guess a value. While
         `outdated` says why no measurements arrive, the values are from `timestamp`, and no KPI counts as healthy.
         """
-        current = self._get("telemetry", "current")["data"]
-        kpis = [_kpi(kpi, current) for kpi in self._get("telemetry", "metrics", detail=1)["metrics"]]
+        current: Current = self._get("telemetry", "current")["data"]
+        metrics: list[Metric] = self._get("telemetry", "metrics", detail=1)["metrics"]
+        kpis = [_kpi(kpi, current) for kpi in metrics]
         return {
             **{name: current[name] for name in ("timestamp", "tick", "phase", "system_health", "parameters")},
             "outdated": current.get("outdated"),
@@ -184,11 +191,11 @@ class Tools:
         mean hides.
         """
         last_s = seconds(last)
-        query: dict[str, Any] = {"hours": last_s / 3600, "aggregate": aggregate}
+        query: dict[str, object] = {"hours": last_s / 3600, "aggregate": aggregate}
         step_s = None if step is None else max(seconds(step), last_s / SAMPLES_MAX)
-        answer = self._get("telemetry", "history", metric, step=step_s, **query)
+        answer = cast("History", self._get("telemetry", "history", metric, step=step_s, **query))
         if len(answer["data"]) > SAMPLES_MAX:
-            answer = self._get("telemetry", "history", metric, step=last_s / SAMPLES_MAX, **query)
+            answer = cast("History", self._get("telemetry", "history", metric, step=last_s / SAMPLES_MAX, **query))
         samples = answer["data"][-SAMPLES_MAX:]
         values = [sample["value"] for sample in samples if sample["value"] is not None]
         return {
@@ -217,7 +224,8 @@ class Tools:
         measurements, so an empty list does not mean that all is well.
         """
         filters = {"kpi": kpi or None, "node": node or None, "severity": severity or None}
-        answer = self._get("anomalies", **filters, last_s=None if last is None else seconds(last), limit=limit)
+        last_s = None if last is None else seconds(last)
+        answer = cast("AnomaliesAnswer", self._get("anomalies", **filters, last_s=last_s, limit=limit))
         return _shortened({name: answer[name] for name in ("total", "outdated", "anomalies")})
 
     def nodes(self, status: NodeStanding = "", cluster: Filter = "", service: Filter = "", limit: Count = 20) -> Answer:
@@ -230,7 +238,7 @@ class Tools:
         unless a guard forbids it. Do not page through a large plant: filter.
         """
         chosen = {"status": status or None, "cluster": cluster or None, "service": service or None}
-        answer = self._get("nodes", **chosen, limit=limit)
+        answer = cast("NodesAnswer", self._get("nodes", **chosen, limit=limit))
         return _shortened({"total": answer["total"], "nodes": answer["nodes"]})
 
     def clusters(self) -> Answer:
@@ -258,7 +266,7 @@ class Tools:
         The controller makes proposals from its own evidence; those that are `proposed` wait for a decision. Read it in
         full with `proposal` first.
         """
-        proposals = self._get("proposals", status=status or None)["proposals"]
+        proposals: list[ProposalFields] = self._get("proposals", status=status or None)["proposals"]
         lines = [{name: proposal[name] for name in _PROPOSAL_LINE} for proposal in proposals[:PROPOSALS_MAX]]
         return _shortened({"total": len(proposals), "proposals": lines})
 
@@ -276,8 +284,9 @@ class Tools:
         Every decision is recorded before its effect, including refused commands and their senders. Without `after` you
         get the newest events, with it those with a higher sequence number: use `next_after` (or the last `seq`).
         """
-        tip = int(self._get("control", "state")["data"]["journal"]["seq"])
-        answer = self._get("journal", after=max(0, tip - limit) if after is None else after, limit=limit)
+        tip = self._state()["journal"]["seq"]
+        after = max(0, tip - limit) if after is None else after
+        answer = cast("JournalAnswer", self._get("journal", after=after, limit=limit))
         page = _shortened({"events": answer["events"]})
         was_cut = len(page["events"]) < len(answer["events"])
         following = page["events"][-1]["seq"] if was_cut else answer["next"]
@@ -308,7 +317,7 @@ class Tools:
         the anchor has the anchor's hash, and that a later event has the SHA-256 of this document; `problem` names a
         contradiction. It needs the daemon's data directory on this machine, and changes nothing.
         """
-        document = self._get("proposals", proposal_id)["proposal"]
+        document: ProposalFields = self._get("proposals", proposal_id)["proposal"]
         answer = {"proven": False, "chain_whole": True, "problem": None}
         answer |= dict.fromkeys(("sha256", "written_seq", "anchor_seq", "events"))
         with closing(open_stored(self._bench.data_dir / DAEMON / JOURNAL)) as journal:
@@ -404,6 +413,10 @@ class Tools:
         except IaceError:
             return None
         return None if applied is None else applied == configuration.fingerprint(config)
+
+    def _state(self) -> StateFields:
+        state: StateFields = self._get("control", "state")["data"]
+        return state
 
     def _get(self, *path: str, **query: object) -> Json:
         return self._client.get("api", *path, **query)
@@ -577,17 +590,18 @@ def _decision(decision: Mapping[str, Any]) -> Answer:
     return {**fields, "reason": reason if isinstance(reason, str) else json.dumps(reason)}
 
 
-def _kpi(kpi: Mapping[str, Any], current: Mapping[str, Any]) -> Answer:
+def _kpi(kpi: Metric, current: Current) -> Answer:
     """A KPI with its value, limits and status."""
-    value, limits = current.get(kpi["name"]), kpi["limits"]
+    value = current.get(kpi["name"])
+    limits = kpi["limits"]
     status: str = "no limit" if value is not None else KpiStatus.UNKNOWN.value
     if limits is not None:
         limit = Limit(Side(limits["side"]), limits["healthy"], limits["critical"])
-        status = limit.status(float("nan") if value is None else value).value
+        status = limit.status(value if isinstance(value, int | float) else float("nan")).value
     if current.get("outdated") and status == KpiStatus.HEALTHY:
         status = KpiStatus.UNKNOWN.value
     answer = {"name": kpi["name"], "value": value, "unit": kpi["unit"], "status": status, "help": kpi["help"]}
-    return answer | (limits or dict.fromkeys(("side", "healthy", "critical")))
+    return {**answer, **(limits or dict.fromkeys(("side", "healthy", "critical")))}
 
 
 def _shortened(document: Mapping[str, object]) -> Answer:

@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
 from controller.views.report.event_text import named, refused_action, times
 from metrics.kpi import CATALOGUE, EVERY_KPI, Kpi, KpiStatus, Limit, Side
@@ -31,14 +31,28 @@ from state.machine.event import BEFORE_GOVERNING, Phase
 from state.status import ServerState, ServerStatus, Status
 
 if TYPE_CHECKING:
+    from typing_extensions import ReadOnly
+
+    from controller.views.answers.events import ChangeFields
+    from controller.views.answers.problems import AdviceFields, HeldBackFields
+    from controller.views.answers.services import CauseFields
     from metrics.export.snapshot import ExportSnapshot
     from metrics.figures import SharedFault
     from metrics.kpi import KpiVerdict
     from metrics.observation import MissingData, MissingSource
     from metrics.store.writer import StoreAccounts
 
-Json = Mapping[str, Any]
-Matches = Iterable[Mapping[str, Any]]
+    class Advised(TypedDict, total=False):
+        """The fields for the operator, of a problem, a server, a group or a proposal."""
+
+        does: ReadOnly[str]
+        did: ReadOnly[list[ChangeFields]]
+        does_not: ReadOnly[str]
+        held_back: ReadOnly[list[HeldBackFields]]
+        to_do: ReadOnly[str]
+
+
+Matches = Iterable[Mapping[str, Any]]  # each has the values that the sentence of its alert names
 
 _TICKS_WINDOW_S, _MISSED_SHARE = 300.0, 0.05
 _STORE_WINDOW_S, _BACKLOG_WINDOW_S = 600.0, 300.0
@@ -93,7 +107,7 @@ class LiveStatus:
         catalogue: each KPI with its current limits.
         missing_sources: sources of measurements that do not answer while others do, each with the reason.
         missing_data: what sources that answer lack.
-        causes: what bad servers share, as JSON values.
+        causes: what bad servers share.
         groups: the clusters of the system, or the groups of a fleet.
         source: the source of the measurements, in the operator's terms.
         connected: whether the source answers.
@@ -115,7 +129,7 @@ class LiveStatus:
     catalogue: Mapping[str, Kpi]
     missing_sources: Sequence[MissingSource]
     missing_data: Sequence[MissingData]
-    causes: Sequence[Json]
+    causes: Sequence[CauseFields]
     groups: Collection[str]
     source: str
     connected: bool
@@ -226,7 +240,7 @@ def kpi_alert(kpi: str, ending: str) -> str:
     return f"Iace{kpi.title().replace('_', '')}{ending}"
 
 
-def advice(alert: Alert, idle: str = "") -> dict[str, Any]:
+def advice(alert: Alert, idle: str = "") -> AdviceFields:
     """The common fields of all problems of this kind; `idle` is the reason why IACE does not act at present."""
     return {
         "alert": alert.name,
@@ -238,21 +252,22 @@ def advice(alert: Alert, idle: str = "") -> dict[str, Any]:
     }
 
 
-def lines(problem: Json) -> Iterator[tuple[str, str]]:
+def lines(problem: Advised) -> Iterator[tuple[str, str]]:
     """The actions taken and refused, what IACE does not do, and what to do: a label and a text each."""
-    yield "IACE", str(problem.get("does") or "")
+    yield "IACE", problem.get("does") or ""
     yield from (("so far", dated(event)) for event in problem.get("did") or ())
-    yield "note", str(problem.get("does_not") or "")
+    yield "note", problem.get("does_not") or ""
     yield from (("prevented", refusal(reason)) for reason in problem.get("held_back") or ())
-    yield "to do", str(problem.get("to_do") or "")
+    yield "to do", problem.get("to_do") or ""
 
 
-def dated(event: Json) -> str:
+def dated(event: ChangeFields) -> str:
     """An event with its time of day."""
-    return f"{date_time(unix_time(event['at'])) if event.get('at') else ''}  {event.get('text')}".strip()
+    at = event.get("at")
+    return f"{date_time(unix_time(at)) if at else ''}  {event.get('text')}".strip()
 
 
-def refusal(reason: Json) -> str:
+def refusal(reason: HeldBackFields) -> str:
     """The refused action and the reason."""
     undone = refused_action(str(reason.get("rule")), list(map(str, reason.get("subjects") or ())))
     return f"{undone}: {reason.get('because')}"
@@ -499,7 +514,9 @@ CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
     "IaceObservationStale": _stale,
     "IaceLedgerDamaged": _damaged_ledger,
     "IaceClusterCheckFailed": _failed_checks,
-    "IaceSourceMissing": lambda now: [{"subject": own.name, "source": own.text} for own in now.missing_sources],
+    "IaceSourceMissing": lambda now: [
+        {"subject": source.name, "source": source.text} for source in now.missing_sources
+    ],
     "IaceJournalFailed": lambda now: when(now.increase("journal", now.metrics.journal_failures, _STORE_WINDOW_S)),
     "IaceDiskFull": lambda now: _disk(now, 0, 1),
     "IaceDiskFilling": lambda now: _disk(now, 1, 4),

@@ -20,7 +20,6 @@ from controller.system.endpoint import Webhook, is_service_url, webhook_of
 from controller.system.http_client import NoAnswerError, Transport
 from controller.system.processes import run_program
 from controller.views.alerting import apprise_process, mail_program
-from controller.views.alerting.alerts import Json
 from controller.views.alerting.apprise_process import Outcome, Reply, Request
 from controller.views.alerting.messages import Delivery, Message, is_refusal, retry_after_s
 from controller.views.report.event_text import printable
@@ -52,7 +51,7 @@ _BY_APPRISE: Mapping[str, str] = {
 }
 
 
-def _card(message: Message) -> Json:
+def _card(message: Message) -> Mapping[str, object]:
     """An Adaptive Card. Apprise uses a TextBlock, which formats names; a TextRun is never formatted."""
     lines = [
         {"type": "RichTextBlock", "inlines": [{"type": "TextRun", "text": line}]} for line in message.text.split("\n")
@@ -63,14 +62,14 @@ def _card(message: Message) -> Json:
     return {"type": "message", "attachments": [attachment]}
 
 
-def _slack(message: Message) -> Json:
+def _slack(message: Message) -> Mapping[str, object]:
     """Apprise sends only an attachment, but workflows and other chats with Slack's format read the field `text`."""
     text = message.text.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
     return {"text": text, "mrkdwn": False}
 
 
 # The body of a request in the formats that Apprise does not write alike.
-FORMATS: Mapping[str, Callable[[Message], Json]] = {
+FORMATS: Mapping[str, Callable[[Message], Mapping[str, object]]] = {
     "slack": _slack,
     "teams": _card,
     "json": lambda message: {"text": message.text, **message.fields},
@@ -137,7 +136,7 @@ def format_of(settings: NotifySettings) -> str:
     return settings.format or next(name for name, pattern in _RECOGNISED.items() if re.fullmatch(pattern, address))
 
 
-def _post(webhook: Webhook, body: Json, url: str, timeout_s: float) -> Delivery:
+def _post(webhook: Webhook, body: Mapping[str, object], url: str, timeout_s: float) -> Delivery:
     host, content = webhook.server.host, json.dumps(body).encode()
     try:
         with closing(Transport(webhook.server, server=host, address="notify.url")) as transport:

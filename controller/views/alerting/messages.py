@@ -1,13 +1,13 @@
 """Defines a message about problems, and the result of an attempt to send it."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC
 from email.utils import parsedate_to_datetime
 from http import HTTPStatus
+from typing import TypedDict
 
-from controller.views.alerting.alerts import Json
 from controller.views.alerting.notices import LINE_MAX
 from controller.views.report.event_text import printable
 
@@ -16,20 +16,34 @@ RETRY_AFTER_MAX_S = 3600.0  # a wrong header must not silence IACE for longer
 _REFUSALS = (HTTPStatus.BAD_REQUEST, HTTPStatus.REQUEST_ENTITY_TOO_LARGE, HTTPStatus.UNPROCESSABLE_ENTITY)
 
 
+class MessageFields(TypedDict, total=False):
+    """The facts of a message, as a webhook gets them; a summary has only `status`, `count` and `severity`."""
+
+    status: str  # problem, resolved or summary
+    alert: str
+    severity: str
+    service: str
+    servers: list[str]
+    since: str
+    until: str | None
+    dry_run: bool
+    count: int
+
+
 @dataclass(frozen=True, slots=True)
 class Message:
     """A message.
 
     Attributes:
         lines: its text; the first line is the headline, and the last one says what to do.
-        fields: the same for programs.
+        fields: its facts for programs.
         opens: the incidents that it opens at a pager, by their keys, each with its severity.
         closes: the keys of the incidents that it resolves there.
     """
 
     lines: Sequence[str]
-    fields: Json = field(default_factory=dict)
-    opens: Json = field(default_factory=dict)
+    fields: MessageFields = field(default_factory=MessageFields)
+    opens: Mapping[str, str] = field(default_factory=dict)
     closes: Sequence[str] = ()
 
     @property

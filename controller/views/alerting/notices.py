@@ -8,10 +8,14 @@ sends messages about it, and Prometheus' rules alert on its `Report`, the metric
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Any, Protocol
 
-from controller.views.alerting.alerts import Json, Severity, by_name, reduced_text, refusal, servers_are
-from controller.views.report.event_text import headline, named, printable
+from controller.views.alerting.alerts import Severity, by_name, reduced_text, servers_are
+from controller.views.answers.explanation import ExplanationFields
+from controller.views.answers.records import ApprovalFields
+from controller.views.answers.servers import NodeFields
+from controller.views.answers.status import StateFields
+from controller.views.report.event_text import headline, named, printable, refused_action
 from metrics.export.snapshot import ProblemSample
 from metrics.shell_text import iace_command
 from metrics.time_text import duration
@@ -33,6 +37,7 @@ LINE_MAX = 1000  # characters of a line in a message; enough for advice with a l
 BAD, BLOCKED, APPROVAL = "IaceGravityWell", "IaceIsolationBlocked", "IaceApprovalWaiting"
 ISOLATED, OUT_LONG, REDUCED = "IaceNodeIsolated", "IaceNodeOutLong", "IaceTrafficReduced"
 COMMON_CAUSE = "IaceCommonCause"
+_NO_DATA = "there are no data about it"
 _OF_SERVERS = (BAD, BLOCKED, APPROVAL, ISOLATED, OUT_LONG, REDUCED, COMMON_CAUSE)
 _OF_SERVICES = (
     *("IaceOutage", "IaceReleaseFailing", "IaceErrorRatioCritical", "IaceErrorRatioUnhealthy"),
@@ -43,10 +48,10 @@ _OF_SERVICES = (
 class Source(Protocol):
     """The daemon, as the API sees it."""
 
-    def state(self) -> Json:
+    def state(self) -> StateFields:
         """The controller's state."""
 
-    def explain(self, subject: str) -> Json | None:
+    def explain(self, subject: str) -> ExplanationFields | None:
         """Why a server or group is, or is not, isolated."""
 
     def service_of(self, subject: str) -> str:
@@ -55,7 +60,7 @@ class Source(Protocol):
     def bad_now(self) -> Collection[str]:
         """The servers in service that are bad at the latest tick, and the bad clusters of a QECS system."""
 
-    def out_nodes(self) -> Sequence[Json]:
+    def out_nodes(self) -> Sequence[NodeFields]:
         """All servers that are out of service."""
 
     def unproven(self) -> Collection[str]:
@@ -141,14 +146,14 @@ class Notices:
         stored: both as an earlier process has stored them.
     """
 
-    def __init__(self, source: Source, stored: Json) -> None:
+    def __init__(self, source: Source, stored: Mapping[str, Any]) -> None:
         self._source = source
         notices = {key: Notice(**fields) for key, fields in stored.get("notices", {}).items()}
         reports = [Report(ProblemSample(**item["sample"]), item["keys"]) for item in stored.get("reports", ())]
         self.by_key = {key: notice for key, notice in notices.items() if notice.alert in by_name()}
         self.reports = [report for report in reports if report.sample.alert in by_name()]
 
-    def follow(self, state: Json, now_s: float) -> None:
+    def follow(self, state: StateFields, now_s: float) -> None:
         """Note new problems, changed ones, and the ends of problems, and update the reports."""
         is_judging = state["connected"] and state["tick"] is not None and state["phase"] not in BEFORE_GOVERNING
         present = dict(_of_controller(state, now_s))
@@ -197,7 +202,7 @@ class Notices:
                 notices[name] = current
         return notices
 
-    def _alerts_of_servers(self, state: Json, now_s: float) -> dict[str, tuple[str, float]]:
+    def _alerts_of_servers(self, state: StateFields, now_s: float) -> dict[str, tuple[str, float]]:
         """The alert of each server with a problem, and how long it must apply before it is reported."""
         blocked = {item["subject"] for item in state["blocked"]}
         exempt = {item["node"] for item in state["exemptions"]}  # operators know about these
@@ -215,7 +220,7 @@ class Notices:
                 alerts[name] = (ISOLATED, DOWN_S) if node["down"] else (OUT_LONG, OUT_LONG_S)
         return alerts
 
-    def _report(self, state: Json, now_s: float) -> None:
+    def _report(self, state: StateFields, now_s: float) -> None:
         """End the reports that no longer apply, and add those that are due."""
         reported: dict[str, list[str]] = {}
         for report in self.reports:
@@ -260,14 +265,16 @@ class Notices:
                 groups.setdefault((notice.alert, *kind), []).append(key)
         return [keys for keys in groups.values() if any(self.by_key[key].has_lasted(now_s) for key in keys)]
 
-    def described(self, notices: Sequence[Notice], state: Json, *, anonymous: bool = False) -> list[str]:
+    def described(self, notices: Sequence[Notice], state: StateFields, *, anonymous: bool = False) -> list[str]:
         """The lines about problems of one kind, or about their end; the last line says what to do, or is empty.
 
         `anonymous` leaves out the names and reasons of operators.
         """
         first, services = notices[0], {notice.service for notice in notices[:DESCRIBED_MAX]}
         services.update(sorted(set(map(self._source.service_of, first.servers)))[:DESCRIBED_MAX])
-        answers = [self._source.explain(notice.subject) or {} for notice in notices[:DESCRIBED_MAX] if not notice.text]
+        answers: list[ExplanationFields] = [
+            self._source.explain(notice.subject) or {} for notice in notices[:DESCRIBED_MAX] if not notice.text
+        ]
         if first.ended_s:
             lines, to_do = list(_ended(notices, answers)), ""
         elif first.text:
@@ -275,7 +282,7 @@ class Notices:
             lines = list(dict.fromkeys(line for text in texts for line in text.split("\n")))
             lines += [f"and {len(notices) - len(texts)} more services"] if len(notices) > len(texts) else []
         else:
-            shares = {item["node"]: item["weight_share"] for item in state["reduced"]}
+            shares = {item["node"]: item["weight_share"] or 0.0 for item in state["reduced"]}
             *lines, to_do = _begun(notices, list(map(_anonymous, answers)) if anonymous else answers, shares)
         if to_do and "iace " not in to_do:
             to_do += ". More: iace status" if first.text else f". More: {iace_command('explain', first.subject)}"
@@ -296,7 +303,7 @@ def _continued(notice: Notice, current: Notice) -> Notice:
     return notice
 
 
-def _of_controller(state: Json, now_s: float) -> Iterator[tuple[str, Notice]]:
+def _of_controller(state: StateFields, now_s: float) -> Iterator[tuple[str, Notice]]:
     """The critical problems that concern no single server or service."""
     for problem in state["problems"]:
         alert, subject = problem["alert"], problem["subject"]
@@ -304,7 +311,7 @@ def _of_controller(state: Json, now_s: float) -> Iterator[tuple[str, Notice]]:
             yield f"{alert} {subject}", Notice(alert, subject, subject, now_s, now_s, problem["what"], problem["to_do"])
 
 
-def _of_services(state: Json, service_of: Callable[[str], str], now_s: float) -> Iterator[tuple[str, Notice]]:
+def _of_services(state: StateFields, service_of: Callable[[str], str], now_s: float) -> Iterator[tuple[str, Notice]]:
     """The services that have a problem as a whole."""
     servers = defaultdict[str, list[str]](list)  # the zone of a service, and servers that have no problem of their own
     for request in state["approvals"]:
@@ -316,24 +323,23 @@ def _of_services(state: Json, service_of: Callable[[str], str], now_s: float) ->
         servers[service_of(name)].append(name)
     for service in state["services"]:
         if alert := service["alert"]:
-            name, to_do = service["service"], service["to_do"]
+            name = service["service"]
+            to_do = service["to_do"] or ""
             text = "\n".join(filter(None, (f"{name}: {service['problem']}".removeprefix(": "), service["cause"])))
             notice = Notice(alert, name, name, now_s, now_s, text, to_do, servers=servers[name])
             notice.wait_s = TOGETHER_S if alert == APPROVAL else LASTING_S
             yield f"service {name}", notice
 
 
-def _is_for_service(request: Json) -> bool:
+def _is_for_service(request: ApprovalFields) -> bool:
     """Whether a request for approval is the problem of a service: to leave a zone, or to use its backup."""
     return bool(request.get("servers") or request.get("to_backup"))
 
 
-def _of_causes(state: Json, now_s: float) -> dict[str, Notice]:
+def _of_causes(state: StateFields, now_s: float) -> dict[str, Notice]:
     """What bad servers share, unless the notices of their services say it."""
-    notices, reported = (
-        {},
-        {service["service"] for service in state["services"] if service["alert"] and service["cause"]},
-    )
+    notices = {}
+    reported = {service["service"] for service in state["services"] if service["alert"] and service["cause"]}
     for cause in state["causes"]:
         if not reported.issuperset(cause["services"]):
             text = f"{cause['text']}: {named(cause['servers'])}\n{cause['reason']}\nIACE {cause['does']}"
@@ -344,20 +350,23 @@ def _of_causes(state: Json, now_s: float) -> dict[str, Notice]:
     return notices
 
 
-def _anonymous(answer: Json) -> Json:
+def _anonymous(answer: ExplanationFields) -> ExplanationFields:
     """An explanation without the operator who isolated the server."""
-    node = answer.get("node") or {}
-    if node.get("status") not in OUT or node["by"] == POLICY:
+    node = answer.get("node")
+    if node is None or node["status"] not in OUT or node["by"] == POLICY:
         return answer
     to_do = f"Ask the operator, whose name is in: {iace_command('explain', node['node'])}"
     return {**answer, "node": {**node, "why": "isolated by an operator", "does": "keeps it isolated", "to_do": to_do}}
 
 
-def _begun(notices: Sequence[Notice], answers: Sequence[Json], shares: Mapping[str, float]) -> Iterator[str]:
+def _begun(
+    notices: Sequence[Notice], answers: Sequence[ExplanationFields], shares: Mapping[str, float]
+) -> Iterator[str]:
     """What is wrong with servers, why, what IACE does, and last what to do; `shares` has the reduced weights."""
-    alert, names = notices[0].alert, [notice.subject for notice in notices]
+    alert = notices[0].alert
+    names = [notice.subject for notice in notices]
     refusals = [next(iter(answer.get("not_done", ())), None) for answer in answers]
-    subjects = [answer.get("node") or answer.get("service") or answer.get("cluster") or {} for answer in answers]
+    first_node = answers[0].get("node")
     if alert == BAD and all(item and item["guard"] == Guard.DRY_RUN for item in refusals):
         action = "lower the weight of" if all(item and item["rule"] == "reduce" for item in refusals) else "isolate"
         yield f"IACE would {action} {named(names)}, but this is a dry run"
@@ -367,20 +376,42 @@ def _begun(notices: Sequence[Notice], answers: Sequence[Json], shares: Mapping[s
     else:
         sentence = by_name()[{BLOCKED: BAD, OUT_LONG: ISOLATED}.get(alert, alert)].sentence
         text = sentence.format(servers=servers_are(len(names), names), their="its" if len(names) == 1 else "their")
-        yield f"{text} until a person acts, after failing again and again" if subjects[0].get("flapping") else text
-    for name, subject in zip(names, subjects, strict=False):
-        reason, why = subject.get("reason") or subject.get("problem"), subject.get("why", "there are no data about it")
-        if subject.get("status") in OUT:
-            reason = f"isolated by IACE: {reason}" if reason and subject["by"] == POLICY else why
-        yield f"{name}: {reason or why}"
+        is_flapping = first_node is not None and first_node.get("flapping")
+        yield f"{text} until a person acts, after failing again and again" if is_flapping else text
+    yield from (f"{name}: {_reason(answer)}" for name, answer in zip(names, answers, strict=False))
+    does, to_do = _advice(answers[0])
     if alert in (BAD, BLOCKED):
-        yield from (refusal({**item, "subjects": [name]}) for name, item in zip(names, refusals, strict=False) if item)
+        for name, item in zip(names, refusals, strict=False):
+            if item is not None:
+                yield f"{refused_action(item['rule'], [name])}: {item['because']}"
     elif alert != APPROVAL:
-        yield f"IACE {subjects[0].get('does', 'waits')}"
-    yield subjects[0].get("to_do") or "See `iace status`"
+        yield f"IACE {does}"
+    yield to_do or "See `iace status`"
 
 
-def _ended(notices: Sequence[Notice], answers: Sequence[Json]) -> Iterator[str]:
+def _reason(answer: ExplanationFields) -> str:
+    """What is wrong with the server, service or group of an explanation."""
+    if node := answer.get("node"):
+        reason = node.get("reason")
+        if node["status"] in OUT:
+            return f"isolated by IACE: {reason}" if reason and node["by"] == POLICY else node["why"]
+        return reason or node["why"]
+    if service := answer.get("service"):
+        return service["problem"] or _NO_DATA
+    cluster = answer.get("cluster")
+    return (cluster and cluster["reason"]) or _NO_DATA
+
+
+def _advice(answer: ExplanationFields) -> tuple[str, str | None]:
+    """What IACE does about the server, service or group of an explanation, and what to do."""
+    node = answer.get("node")
+    if node is None and (service := answer.get("service")):
+        return "waits", service["to_do"]
+    subject = node or answer.get("cluster")
+    return ("waits", None) if subject is None else (subject.get("does", "waits"), subject.get("to_do"))
+
+
+def _ended(notices: Sequence[Notice], answers: Sequence[ExplanationFields]) -> Iterator[str]:
     """What has ended, after how long, and how."""
     first = notices[0]
     lasted_s = (first.ended_s or first.since_s) - min(notice.since_s for notice in notices)

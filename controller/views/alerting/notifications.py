@@ -20,10 +20,11 @@ from itertools import chain
 from typing import Self
 
 from controller.config.settings import NotifySettings
-from controller.views.alerting.alerts import Json, Severity, by_name
+from controller.views.alerting.alerts import Severity, by_name
 from controller.views.alerting.delivery import deliver, format_of, obstacle, url_of
-from controller.views.alerting.messages import Delivery, Message
+from controller.views.alerting.messages import Delivery, Message, MessageFields
 from controller.views.alerting.notices import DESCRIBED_MAX, Notice, Notices, Source
+from controller.views.answers.status import StateFields
 from metrics.errors import ConfigInvalidError
 from metrics.export.snapshot import ProblemSample
 from metrics.time_text import iso_time
@@ -139,7 +140,7 @@ class Notifier:
             if self.failure:
                 _log.warning("messages about problems cannot be delivered: %s", self.failure)
 
-    def _send(self, settings: NotifySettings, state: Json, now_s: float) -> None:
+    def _send(self, settings: NotifySettings, state: StateFields, now_s: float) -> None:
         """Send the messages that are due; if there are too many, the last one only counts the others."""
         self._allowed = min(BURST, self._allowed + (now_s - self._allowed_s) / REFILL_S)
         self._allowed_s, began_s = now_s, time.monotonic()
@@ -220,12 +221,12 @@ class Notifier:
         over = [group for group in ended.values() if all(notice.is_over(now_s) for notice in group)]
         return [*([notices[key] for key in keys] for keys in self._notices.due(is_new, now_s)), *over]
 
-    def _message(self, notices: Sequence[Notice], state: Json) -> Message:
+    def _message(self, notices: Sequence[Notice], state: StateFields) -> Message:
         """Describe problems of the same kind, or their end."""
         first = notices[0]
         names = [name for notice in notices for name in (notice.servers if notice.text else [notice.subject])]
         *lines, to_do = self._notices.described(notices, state)
-        fields = {
+        fields: MessageFields = {
             "status": "resolved" if first.ended_s else "problem",
             "alert": first.alert,
             "severity": by_name()[first.alert].severity.value,
@@ -272,5 +273,5 @@ def _summary(messages: Sequence[Message], count: int) -> Message:
     more = [f"and {count - len(messages)} more"] if count > len(messages) else []
     lines = [f"{count} more problems have begun or ended:", *(message.lines[0] for message in messages), *more]
     severity = min((Severity(message.fields["severity"]) for message in messages), key=list(Severity).index)
-    fields = {"status": "summary", "count": count, "severity": severity.value}
+    fields: MessageFields = {"status": "summary", "count": count, "severity": severity.value}
     return Message([*lines, "To do: See all of them with `iace status`"], fields)

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from controller.views.answers.control import ErrorDetails, TokenFields
 from controller.views.api.tokens import Role, TokenFile, TokenStatus
 from metrics.time_text import iso_time
 
@@ -30,14 +31,14 @@ class ApiError(Exception):
         reason: str | None = None,
         retry_after_s: int | None = None,
         headers: Mapping[str, str] | None = None,
-        fields: Mapping[str, object] | None = None,
+        fields: ErrorDetails | None = None,
     ) -> None:
         super().__init__(message)
         self.status = status
         self.message = message
         self.counted = reason
         self.headers = {**(headers or {}), **({} if retry_after_s is None else {"Retry-After": str(retry_after_s)})}
-        self.fields = fields or {}
+        self.fields: ErrorDetails = fields or {}
 
 
 ANONYMOUS = "anonymous"
@@ -103,16 +104,21 @@ class Access:
             whose, role = ("an operator's", " --role operator") if rule is Rule.CONTROL else ("a", "")
             text = f"this needs {whose} bearer token: iace token create NAME{role} makes one"
             path = self.tokens.owner_path if _from_here(environ) else None
-            fields = {} if path is None else {"owner_token_file": str(path)}
+            fields: ErrorDetails = {} if path is None else {"owner_token_file": str(path)}
             raise ApiError(401, text, reason="no token", headers=_CHALLENGE, fields=fields)
         return self._owner(rule, str(presented), str(environ.get("REMOTE_ADDR", "")))
 
-    def audit(self) -> Iterator[dict[str, object]]:
+    def audit(self) -> Iterator[TokenFields]:
         """Each token with its creation, its end and its latest use; errors as for `TokenFile.tokens`."""
         for token in self.tokens.tokens():
             used_s, address, was_valid = self.uses.get(token.sha256, (None, None, None))
-            times = {"revoked": token.revoked_s and iso_time(token.revoked_s), "last_used": used_s and iso_time(used_s)}
-            yield {**token.described(), **times, "last_address": address, "last_valid": was_valid}
+            yield {
+                **token.described(),
+                "revoked": iso_time(token.revoked_s) if token.revoked_s else None,
+                "last_used": iso_time(used_s) if used_s else None,
+                "last_address": address,
+                "last_valid": was_valid,
+            }
 
     def client(self, environ: Mapping[str, object]) -> str:
         """The client to which a request is attributed: the owner of a valid token, else the address."""

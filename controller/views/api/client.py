@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing
 from http import HTTPStatus
 from importlib.metadata import version
-from typing import Any, Never
+from typing import TYPE_CHECKING, Any, Never, cast
 from urllib.parse import quote, urlencode
 
 from controller.system.documents import load_json
@@ -23,13 +23,19 @@ from controller.views.api.tokens import owner_token
 from controller.views.report.event_text import printable
 from metrics.errors import ConfigInvalidError, NotPermittedError, PlantUnavailableError, RequestRefusedError
 
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from controller.views.answers.control import CommandAnswer, Error
+    from controller.views.answers.telemetry import Current
+
 DEFAULT_URL = "http://127.0.0.1:8470"
 DEADLINE_S = 10.0  # a command may take up to 5 s to be processed
 SILENCE_MAX_S = 45.0  # three heartbeats of an event stream
 _FORBIDDEN = frozenset({HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN})
 _LOOPBACK = ("127.0.0.1", "localhost", "::1")
 
-Json = dict[str, Any]
+Json = dict[str, Any]  # an answer as it arrives; callers give it its type from `controller.views.answers`
 
 
 class ApiUnreachableError(PlantUnavailableError):
@@ -39,7 +45,7 @@ class ApiUnreachableError(PlantUnavailableError):
 class ApiRefusedError(RequestRefusedError):
     """The API refused the request: `status` is the HTTP status, `answer` the body."""
 
-    def __init__(self, status: int, answer: Mapping[str, Any]) -> None:
+    def __init__(self, status: int, answer: Error) -> None:
         self.status = status
         self.answer = answer
         super().__init__(printable(str(answer.get("message", f"HTTP status {status}"))))
@@ -62,17 +68,21 @@ class ApiClient:
         url: base address of the API.
         token: bearer token, or a function that returns it; None for no token.
         deadline_s: total time of one request.
+        owner_file: the file with the owner's token, if the daemon may know it by another path, as in a container.
 
     Raises:
         ConfigInvalidError: the address or the token cannot be used.
         NotPermittedError: the token would be sent unencrypted over the network.
     """
 
-    def __init__(self, url: str, token: Token | None = None, deadline_s: float = DEADLINE_S) -> None:
+    def __init__(
+        self, url: str, token: Token | None = None, deadline_s: float = DEADLINE_S, *, owner_file: Path | None = None
+    ) -> None:
         self._endpoint = parse_endpoint(url, "--api")
         self._deadline_s = deadline_s
         self._token = token
         self._owner_path: object = None
+        self._owner_file = owner_file
         self._owner_token: str | None = None
         self._followed = False
         if token is not None and self._endpoint.scheme == "http" and self._endpoint.host not in _LOOPBACK:
@@ -96,16 +106,17 @@ class ApiClient:
         parameters = {name: value for name, value in query.items() if value is not None}
         return self._asked("GET", _route(path) + (f"?{urlencode(parameters)}" if parameters else ""), None, None)
 
-    def post(self, *path: str, body: Mapping[str, object], key: str) -> Json:
+    def post(self, *path: str, body: Mapping[str, object], key: str) -> CommandAnswer:
         """Send a command with an idempotency key.
 
         Raises:
             ApiUnreachableError, NotPermittedError, ApiRefusedError: as for `get`.
         """
         fields = {name: value for name, value in body.items() if value is not None}
-        return self._asked("POST", _route(path), json.dumps(fields).encode(), {"Idempotency-Key": key})
+        answer = self._asked("POST", _route(path), json.dumps(fields).encode(), {"Idempotency-Key": key})
+        return cast("CommandAnswer", answer)
 
-    def events(self, last_id: str | None = None) -> Iterator[tuple[str, Json]]:
+    def events(self, last_id: str | None = None) -> Iterator[tuple[str, Current]]:
         """Yield every tick, as its id and its data, until the daemon ends the stream.
 
         Raises:
@@ -122,7 +133,7 @@ class ApiClient:
                     name, _, value = text.partition(": ")
                     fields[name] = value
                 elif "data" in fields:
-                    yield fields.get("id", ""), self._parsed(fields["data"].encode())
+                    yield fields.get("id", ""), cast("Current", self._parsed(fields["data"].encode()))
                     fields = {}
         except StatusError as other:
             if self._finds_owner_token(other.answer):
@@ -140,7 +151,9 @@ class ApiClient:
         if answer.status != HTTPStatus.UNAUTHORIZED or self._token is not None or self._endpoint.host not in _LOOPBACK:
             return False
         self._owner_path = self._parsed(answer.body).get("owner_token_file", self._owner_path)
-        previous, self._owner_token = self._owner_token, owner_token(self._owner_path, self._endpoint.port)
+        previous = self._owner_token
+        port = self._endpoint.port
+        self._owner_token = owner_token(self._owner_path, port) or owner_token(str(self._owner_file or ""), port)
         return self._owner_token not in (None, previous)
 
     def _asked(self, method: str, route: str, body: bytes | None, headers: Mapping[str, str] | None) -> Json:
@@ -189,7 +202,7 @@ class ApiClient:
             owner = ". The account that runs IACE needs none" if "owner_token_file" in parsed else ""
             raise NotPermittedError(f"{reason}; name a token's file with --token-file, or set IACE_TOKEN{owner}")
         if answer.status != HTTPStatus.OK:
-            raise ApiRefusedError(answer.status, parsed)
+            raise ApiRefusedError(answer.status, cast("Error", parsed))
         return parsed
 
     def _parsed(self, raw: bytes) -> Json:

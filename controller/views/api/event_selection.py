@@ -4,12 +4,12 @@ The stream reads the journal itself, so a client that reconnects misses nothing,
 """
 
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
+from controller.views.answers.events import EntryFields, EventFields
 from controller.views.api import models, telemetry
 from controller.views.api.port import Port
-from controller.views.api.routing import Json
 from controller.views.api.stream import HEARTBEAT
 from state.machine.event import EventKind
 
@@ -30,16 +30,18 @@ class Selection:
         for kind in sorted(self._kinds - set(EventKind)):
             raise telemetry.unknown(f"kind of event {kind[:40]}", kind, EventKind, "/openapi.json lists all")
 
-    def page(self, after: int, limit: int) -> tuple[list[dict[str, Any]], int]:
+    def page(self, after: int, limit: int) -> tuple[list[EventFields], int]:
         """Up to `limit` matches after a sequence number, and the number of the last event that was read."""
-        selected, decisions = list[dict[str, Any]](), dict[str, Json]()
+        selected: list[EventFields] = []
+        decisions: dict[str, Mapping[str, Any]] = {}
         for entry in self._port.journal(max(0, after - INTENTS_MAX), INTENTS_MAX + SCANNED_MAX):
             # The result of an action has only the key of its decision, which has the author and the reason.
             data = entry["data"]
             decision = decisions.setdefault(data["key"], data) if data.get("key") else {}
             if entry["seq"] <= after:
                 continue
-            after, event = entry["seq"], self._described(entry, {**decision, **data})
+            after = entry["seq"]
+            event = self._described(entry, {**decision, **data})
             if self._matches(event):
                 selected.append(event)
             if len(selected) == limit:
@@ -57,21 +59,26 @@ class Selection:
                     data = json.dumps(event, separators=(",", ":"))
                     yield f"id: {event['seq']}\nevent: {event['kind']}\ndata: {data}\n\n".encode()
 
-    def _described(self, entry: Json, facts: Json) -> dict[str, Any]:
+    def _described(self, entry: EntryFields, facts: Mapping[str, Any]) -> EventFields:
         command = facts["asked"] if isinstance(facts.get("asked"), dict) else {}
         node = facts.get("node") or facts.get("subject") or command.get("node")
         service = facts.get("service", command.get("service"))
         subject = node or service
         return {
-            **{name: entry[name] for name in ("seq", "at", "kind", "text", "data")},
+            "seq": entry["seq"],
+            "at": entry["at"],
+            "kind": entry["kind"],
+            "text": entry["text"],
+            "data": entry["data"],
             "service": service or (None if subject is None else self._port.service_of(subject)) or None,
             "node": node,
             "by": facts.get("by"),
             "reason": facts.get("reason"),
         }
 
-    def _matches(self, event: Json) -> bool:
-        query, node = self._query, event["node"] or ""
+    def _matches(self, event: EventFields) -> bool:
+        query = self._query
+        node = event["node"] or ""
         return (
             (not self._kinds or event["kind"] in self._kinds)
             and query.service in ("", event["service"])

@@ -4,8 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
+from controller.views.answers.events import AnomalyFields, EntryFields
+from controller.views.answers.explanation import ExplanationFields
+from controller.views.answers.proposals import ProposalFields
+from controller.views.answers.records import ApprovalFields
+from controller.views.answers.servers import ClusterFields, NodeFields
+from controller.views.answers.service_report import ServiceReportFields
+from controller.views.answers.services import ServiceFields
+from controller.views.answers.status import StateFields
 from controller.views.report.event_text import named
 from metrics.export.snapshot import ExportSnapshot
 from metrics.kpi import Kpi
@@ -19,7 +27,6 @@ if TYPE_CHECKING:
 
 
 COMMAND_WAIT_S = 5.0
-Json = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,60 +91,47 @@ class Port(Protocol):
     def outdated(self) -> str | None:
         """Why there are no current measurements; None if the latest tick is current."""
 
-    def anomalies(self) -> Sequence[Json]:
-        """The anomalies since the start, the newest first: `kpi`, `node`, `severity`, `score`, `reason`, and times."""
+    def anomalies(self) -> Sequence[AnomalyFields]:
+        """The anomalies since the start, the newest first."""
 
-    def state(self) -> Json:
-        """The controller's state.
+    def state(self) -> StateFields:
+        """The controller's state."""
 
-        `phase`, `phase_number`, `meaning`, `safe_mode` (null, or `reason` and `way_out`), `pause`, `trial`,
-        `in_flight`, `wells`, `blocked`, `exemptions`, `isolation_tokens`, `epoch`, `plant`, `tick`, `journal` (`seq`,
-        `hash`), `version`, and more; and a summary: `out_nodes`, `worst_cluster`, `problems`, `changes`.
-        """
+    def clusters(self) -> Sequence[ClusterFields]:
+        """Each cluster, or group of a fleet, the worst first."""
 
-    def clusters(self) -> Sequence[Json]:
-        """Each cluster, or group of a fleet, the worst first: `cluster`, `nodes`, `out`, `bad`, and more."""
+    def services(self) -> Sequence[ServiceFields]:
+        """Each service of a fleet, those with a problem first."""
 
-    def services(self) -> Sequence[Json]:
-        """Each service of a fleet, those with a problem first: `service`, `nodes`, `out`, `problem`, and more."""
-
-    def service(self, name: str) -> Json | None:
+    def service(self, name: str) -> ServiceFields | None:
         """One service, with its `servers` that are not healthy; None if there is none of that name."""
 
-    def service_report(self, service: str, last_s: float) -> Json | None:
+    def service_report(self, service: str, last_s: float) -> ServiceReportFields | None:
         """The isolations in a service in the last `last_s` seconds, and what further ones would have gained.
 
         None if there is no such service.
         """
 
-    def approvals(self) -> Sequence[Json]:
-        """The isolations that wait for approval: `node`, `service`, `reason`, `since`, `until`."""
+    def approvals(self) -> Sequence[ApprovalFields]:
+        """The isolations that wait for approval."""
 
     def names(self) -> Sequence[str]:
         """All names that `explain` accepts."""
 
-    def nodes(self) -> Sequence[Json]:
-        """Each node.
+    def nodes(self) -> Sequence[NodeFields]:
+        """Each node."""
 
-        `node`, `cluster`, `gravity` (null if unknown), `components`, `status`, `until_s` (plant time; null without a
-        time limit), `offences`, `exemption`, `why` (a sentence), and more.
-        """
-
-    def explain(self, subject: str) -> Json | None:
+    def explain(self, subject: str) -> ExplanationFields | None:
         """Explain the status of a node, cluster or KPI, the meaning of an alert, or the reason for an event.
 
-        `subject`, and whatever is known of it: `node`, `cluster`, `kpi`, `alert`, `problems`, `blocked_by`, `not_done`,
-        `events`, or the `event`; None if nothing is known.
+        None if nothing is known about the subject.
 
         Raises:
             AmbiguousNameError: several services have a server of that short name.
         """
 
-    def journal(self, after: int, limit: int) -> Sequence[Json]:
-        """Up to `limit` events with a sequence number above `after`, oldest first.
-
-        `seq`, `hash`, `at_s`, `kind`, `text` (a sentence) and `data`.
-        """
+    def journal(self, after: int, limit: int) -> Sequence[EntryFields]:
+        """Up to `limit` events with a sequence number above `after`, oldest first."""
 
     def journal_end(self) -> int:
         """The sequence number of the latest event."""
@@ -145,7 +139,7 @@ class Port(Protocol):
     def service_of(self, subject: str) -> str:
         """The service of a server or group; "" if it has no name."""
 
-    def proposals(self) -> Sequence[Json]:
+    def proposals(self) -> Sequence[ProposalFields]:
         """The improvement proposals (docs/proposal.schema.json) with their `status`, the newest first."""
 
     def command(self, command: Command, *, by: str, reason: str, key: str | None) -> Commanded:

@@ -7,17 +7,27 @@ import re
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Annotated, TypeVar
 
 from flask import Response, g, request
 from werkzeug.wsgi import ClosingIterator
 
 from controller.system.suggestions import did_you_mean, nearest, suggestion
 from controller.views.alerting import alerts
+from controller.views.answers.control import CommandAnswer, ErrorDetails, HealthAnswer, TokenFields
+from controller.views.answers.events import AnomaliesAnswer, EventsListAnswer, JournalAnswer
+from controller.views.answers.explanation import ExplanationFields
+from controller.views.answers.proposals import ProposalFields
+from controller.views.answers.records import ApprovalFields
+from controller.views.answers.servers import ClustersAnswer, NodeFields, NodesAnswer
+from controller.views.answers.service_report import ServiceReportFields
+from controller.views.answers.services import ServiceFields
+from controller.views.answers.status import StateFields
+from controller.views.answers.telemetry import Current, History, Metric, StatusAnswer
 from controller.views.api import models, routing, telemetry
 from controller.views.api.auth import Access, ApiError, Rule
 from controller.views.api.event_selection import Selection
-from controller.views.api.port import AmbiguousNameError, BusyError, FailedError, Port
+from controller.views.api.port import AmbiguousNameError, BusyError, Commanded, FailedError, Port
 from controller.views.api.routing import EVENTS_TYPE, JSON_TYPE, Call, Json, Routes, View
 from controller.views.api.stream import FullError, StreamHub, Subscriber
 from controller.views.report.event_text import refused_command, vocabulary
@@ -76,15 +86,15 @@ def _add_health(routes: Routes, port: Port) -> None:
             raise telemetry.unknown("such alert", name, alerts.by_name())
         return Response(alerts.runbook(name), mimetype="text/plain")
 
-    @get("/livez", rule=Rule.OPEN, answer=models.HealthAnswer, errors=(503,))
-    def livez(_call: Call) -> Json:
+    @get("/livez", rule=Rule.OPEN, answer=HealthAnswer, errors=(503,))
+    def livez(_call: Call) -> HealthAnswer:
         """Whether the daemon is ticking."""
         if not port.live():
             raise ApiError(503, "the daemon has stopped measuring; see its log")
         return {"status": "ok"}
 
-    @get("/readyz", rule=Rule.OPEN, answer=models.HealthAnswer, errors=(503,))
-    def readyz(_call: Call) -> Json:
+    @get("/readyz", rule=Rule.OPEN, answer=HealthAnswer, errors=(503,))
+    def readyz(_call: Call) -> HealthAnswer:
         """Whether the daemon is governing."""
         if missing := list(port.not_ready()):
             raise ApiError(503, f"not ready: {'; '.join(missing)}", fields={"problems": missing})
@@ -111,7 +121,7 @@ def _add_telemetry(routes: Routes, port: Port, hub: StreamHub) -> None:
         """Equal requests within a second, as of dashboards on several screens, cost as much as one."""
         return routing.success(telemetry.history(port, metric, query)).get_data()
 
-    @get("/api/telemetry/current", answer={"data": models.Current}, errors=(503,))
+    @get("/api/telemetry/current", answer={"data": Annotated[Current, "The latest tick."]}, errors=(503,))
     def telemetry_current(_call: Call) -> Json:
         """The latest tick; its `system_health` is NO_DATA once it is outdated."""
         frame = port.telemetry.last
@@ -121,7 +131,7 @@ def _add_telemetry(routes: Routes, port: Port, hub: StreamHub) -> None:
 
     @get(
         "/api/telemetry/history/<metric_name>",
-        answer={name: field.annotation for name, field in models.History.model_fields.items()},
+        answer=History,
         query=models.HistoryQuery,
         errors=(404, 503),
     )
@@ -132,7 +142,7 @@ def _add_telemetry(routes: Routes, port: Port, hub: StreamHub) -> None:
 
     @get(
         "/api/telemetry/history",
-        answer={"histories": list[models.History]},
+        answer={"histories": Annotated[list[History], "In the order of the query."]},
         query=models.HistoriesQuery,
         errors=(404, 503),
     )
@@ -140,15 +150,19 @@ def _add_telemetry(routes: Routes, port: Port, hub: StreamHub) -> None:
         """The histories of several metrics, in the order of their names."""
         return {"histories": [telemetry.history(port, name, call.query) for name in call.query.metrics.split(",")]}
 
-    @get("/api/telemetry/metrics", answer={"metrics": list[str] | list[models.Metric]}, query=models.MetricsQuery)
+    @get(
+        "/api/telemetry/metrics",
+        answer={"metrics": Annotated[list[str] | list[Metric], "Their names, or with `detail` each KPI in full."]},
+        query=models.MetricsQuery,
+    )
     def telemetry_metrics(call: Call) -> Json:
         """List the metrics."""
         if call.query.detail == "1":
             return {"metrics": telemetry.described(port.catalogue)}
         return {"metrics": telemetry.metrics(port.catalogue, port.telemetry.last)}
 
-    @get("/api/telemetry/status", answer=models.StatusAnswer, errors=(503,))
-    def telemetry_status(_call: Call) -> Json:
+    @get("/api/telemetry/status", answer=StatusAnswer, errors=(503,))
+    def telemetry_status(_call: Call) -> StatusAnswer:
         """The state of telemetry."""
         frame = port.telemetry.last
         outdated = port.outdated()
@@ -208,8 +222,8 @@ def _add_events(routes: Routes, port: Port, hub: StreamHub, access: Access) -> N
             raise _no_service(query.service, port)
         return Selection(port, query)
 
-    @get("/api/events", answer={"events": list[models.EventFields], "next": int | None}, query=models.EventsQuery)
-    def events_list(call: Call) -> Json:
+    @get("/api/events", answer=EventsListAnswer, query=models.EventsQuery)
+    def events_list(call: Call) -> EventsListAnswer:
         """Selected events, oldest first; `next` is the `after` of the next page, null at the end."""
         selected, after = checked(call.query).page(call.query.after, call.query.limit)
         return {"events": selected, "next": after if after < port.journal_end() else None}
@@ -227,7 +241,12 @@ def _add_events(routes: Routes, port: Port, hub: StreamHub, access: Access) -> N
         parts = selection.stream(subscriber, start)
         return _stream(_first(parts, call.query.limit) if call.query.limit else parts, subscriber)
 
-    @get("/api/tokens", rule=Rule.CONTROL, answer={"tokens": list[models.TokenFields]}, errors=(503,))
+    @get(
+        "/api/tokens",
+        rule=Rule.CONTROL,
+        answer={"tokens": Annotated[list[TokenFields], "The oldest first."]},
+        errors=(503,),
+    )
     def tokens(_call: Call) -> Json:
         """Each token with its creation, its end and its latest use."""
         return {"tokens": list(access.audit())}
@@ -276,15 +295,15 @@ def _add_commands(routes: Routes, port: Port) -> None:
     @control("reload", models.ReasonBody)
     def control_reload(call: Call) -> Json:
         """Reload the configuration; an invalid one changes nothing."""
-        return _result(_attempted(lambda: port.reload(by=f"{call.principal} ({call.body.reason})")), {})
+        return _result(_attempted(lambda: port.reload(by=f"{call.principal} ({call.body.reason})")))
 
     @control("step-down", models.ReasonBody)
     def control_step_down(call: Call) -> Json:
         """Let another controller that shares the journal lead."""
-        return _result(port.step_down(by=call.principal, reason=call.body.reason), {})
+        return _result(port.step_down(by=call.principal, reason=call.body.reason))
 
 
-def _ordered(port: Port, call: Call, command: action.Command) -> Json:
+def _ordered(port: Port, call: Call, command: action.Command) -> CommandAnswer:
     """Pass a command to the daemon and answer with its result.
 
     Raises:
@@ -300,7 +319,7 @@ def _ordered(port: Port, call: Call, command: action.Command) -> Json:
         answer = replace(answer, text=f"{text}{did_you_mean(nearest(node, names))}")
     if not answer.accepted and service and (names := _service_names(port)) and service not in names:
         answer = replace(answer, text=f"there is no service {service}{suggestion(service, names)}")
-    return _result(answer, {"seq": result.seq, "hash": result.hash})
+    return _result(answer, result)
 
 
 def _is_among(node: str, names: Sequence[str]) -> bool:
@@ -308,15 +327,22 @@ def _is_among(node: str, names: Sequence[str]) -> bool:
     return node.rpartition("/")[2] in names or any(f"/{name}".endswith(f"/{node}") for name in names)
 
 
-def _result(answer: Answer, tip: Mapping[str, object]) -> Json:
-    if not answer.accepted:
-        guard = {} if answer.guard is None else {"guard": str(answer.guard)}
-        if answer.refusal is not None:
-            guard["because"] = refused_command(answer.text, answer.refusal_fields())
-        # A repeated key adds nothing to the journal: its latest event would be mistaken for this refusal's.
-        event = {} if answer.repeated else tip
-        raise ApiError(409, answer.text, fields={**guard, **event, "repeated": answer.repeated})
-    return {"text": answer.text, "repeated": answer.repeated, "seq": None, "hash": None, **tip}
+def _result(answer: Answer, tip: Commanded | None = None) -> CommandAnswer:
+    """The answer to a command; `tip` has the journal's end after it, unless it is no event."""
+    if answer.accepted:
+        seq = None if tip is None else tip.seq
+        return {"text": answer.text, "repeated": answer.repeated, "seq": seq, "hash": None if tip is None else tip.hash}
+    fields: ErrorDetails = {}
+    if answer.guard is not None:
+        fields["guard"] = str(answer.guard)
+    if answer.refusal is not None:
+        fields["because"] = refused_command(answer.text, answer.refusal_fields())
+    # A repeated key adds nothing to the journal: its latest event would be mistaken for this refusal's.
+    if tip is not None and not answer.repeated:
+        fields["seq"] = tip.seq
+        fields["hash"] = tip.hash
+    fields["repeated"] = answer.repeated
+    raise ApiError(409, answer.text, fields=fields)
 
 
 def _attempted(attempt: Callable[[], _T]) -> _T:
@@ -335,25 +361,25 @@ def _attempted(attempt: Callable[[], _T]) -> _T:
 def _add_queries(routes: Routes, port: Port) -> None:
     """Add the controller's state, nodes with their clusters or groups, and services."""
 
-    @routes.get("/api/control/state", tag="control", answer={"data": models.StateFields})
+    @routes.get("/api/control/state", tag="control", answer={"data": Annotated[StateFields, "The status."]})
     def control_state(_call: Call) -> Json:
         """The controller's state, the reason for a hold, and how it ends."""
-        return {"data": dict(port.state())}
+        return {"data": port.state()}
 
     @routes.get(
         "/api/nodes",
         tag="nodes",
-        answer={"system": str, "total": int, "nodes": list[models.NodeFields]},
+        answer=NodesAnswer,
         query=models.NodesQuery,
         errors=(404,),
     )
-    def nodes(call: Call) -> Json:
+    def nodes(call: Call) -> NodesAnswer:
         """Each node with its gravity, its status and the reason, the worst first."""
         query: models.NodesQuery = call.query
         if query.service and query.service not in _service_names(port):  # an empty list would look like a healthy one
             raise _no_service(query.service, port)
         all_nodes = port.nodes()
-        clusters = sorted({str(node["cluster"]) for node in all_nodes if node.get("cluster")})
+        clusters = sorted({node["cluster"] for node in all_nodes if node.get("cluster")})
         if query.cluster and clusters and query.cluster not in clusters:
             text = f"there is no cluster or group {query.cluster}{suggestion(query.cluster, clusters)}"
             raise ApiError(404, text, fields={"suggestions": nearest(query.cluster, clusters)})
@@ -365,15 +391,19 @@ def _add_queries(routes: Routes, port: Port) -> None:
             and query.service in ("", node.get("service"))
         ]
         fitting.sort(key=_badness, reverse=True)
-        page = [dict(node) for node in fitting[: query.limit]]
-        return {"system": port.system, "total": len(fitting), "nodes": page}
+        return {"system": port.system, "total": len(fitting), "nodes": fitting[: query.limit]}
 
-    @routes.get("/api/clusters", tag="nodes", answer={"system": str, "clusters": list[models.ClusterFields]})
-    def clusters(_call: Call) -> Json:
+    @routes.get("/api/clusters", tag="nodes", answer=ClustersAnswer)
+    def clusters(_call: Call) -> ClustersAnswer:
         """Each cluster, or group of a fleet, the worst first."""
-        return {"system": port.system, "clusters": list(map(dict, port.clusters()))}
+        return {"system": port.system, "clusters": list(port.clusters())}
 
-    @routes.get("/api/explain/<path:subject>", tag="nodes", answer={"data": models.ExplanationFields}, errors=(404,))
+    @routes.get(
+        "/api/explain/<path:subject>",
+        tag="nodes",
+        answer={"data": Annotated[ExplanationFields, "The explanation."]},
+        errors=(404,),
+    )
     def explain(call: Call) -> Json:
         """Explain a node's or cluster's status, a KPI, an alert, a proposal's progress, or an event."""
         subject = call.path["subject"]
@@ -384,14 +414,23 @@ def _add_queries(routes: Routes, port: Port) -> None:
         if explanation is None:
             kinds = "server, service, cluster, KPI, alert, proposal or event"
             raise telemetry.unknown(f"such {kinds}", subject, port.names())
-        return {"data": dict(explanation)}
+        return {"data": explanation}
 
-    @routes.get("/api/services", tag="services", answer={"services": list[models.ServiceFields]})
+    @routes.get(
+        "/api/services",
+        tag="services",
+        answer={"services": Annotated[list[ServiceFields], "Those with a problem first."]},
+    )
     def services(_call: Call) -> Json:
         """Each service, those with a problem first; none for a system that is no fleet of servers."""
-        return {"services": list(map(dict, port.services()))}
+        return {"services": port.services()}
 
-    @routes.get("/api/services/<path:service>", tag="services", answer={"data": models.ServiceFields}, errors=(404,))
+    @routes.get(
+        "/api/services/<path:service>",
+        tag="services",
+        answer={"data": Annotated[ServiceFields, "The service."]},
+        errors=(404,),
+    )
     def service(call: Call) -> Json:
         """One service with its servers that are out of service, bad or without measurements."""
         return existing(port.service(call.path["service"]), call.path["service"])
@@ -399,7 +438,7 @@ def _add_queries(routes: Routes, port: Port) -> None:
     @routes.get(
         "/api/report",
         tag="services",
-        answer={"data": models.ServiceReportFields},
+        answer={"data": Annotated[ServiceReportFields, "The report."]},
         query=models.ReportQuery,
         errors=(404,),
     )
@@ -407,20 +446,22 @@ def _add_queries(routes: Routes, port: Port) -> None:
         """The isolations in a service, and the benefit of those that only would have been made."""
         return existing(port.service_report(call.query.service, call.query.last_s), call.query.service)
 
-    @routes.get("/api/approvals", tag="services", answer={"approvals": list[models.ApprovalFields]})
+    @routes.get(
+        "/api/approvals", tag="services", answer={"approvals": Annotated[list[ApprovalFields], "The oldest first."]}
+    )
     def approvals(_call: Call) -> Json:
         """The isolations that wait for approval, the oldest first."""
-        return {"approvals": list(map(dict, port.approvals()))}
+        return {"approvals": port.approvals()}
 
     def existing(answer: Json | None, service: str) -> Json:
         if answer is None:
             raise _no_service(service, port)
-        return {"data": dict(answer)}
+        return {"data": answer}
 
 
 def _service_names(port: Port) -> list[str]:
     """The names of the services, those with a problem first; a single one may have none."""
-    return [str(service["service"]) for service in port.services() if service["service"]]
+    return [service["service"] for service in port.services() if service["service"]]
 
 
 def _no_service(name: str, port: Port) -> ApiError:
@@ -431,14 +472,14 @@ def _no_service(name: str, port: Port) -> ApiError:
     return ApiError(404, text, fields={"suggestions": nearest(name, names)})
 
 
-def _has_status(node: Mapping[str, Any], status: str) -> bool:
+def _has_status(node: NodeFields, status: str) -> bool:
     """Whether a node has a status; "out" includes all nodes out of service, by whatever cause."""
     if status == models.OUT:
         return node.get("active") is False or node.get("status") in ("isolating", "isolated")
     return status in ("", node.get("status"))
 
 
-def _badness(node: Mapping[str, Any]) -> tuple[bool, float]:
+def _badness(node: NodeFields) -> tuple[bool, float]:
     """The sort key of nodes: those out of service first, as a node without requests may have no |g| any more."""
     gravity = node.get("gravity")
     return node.get("active") is False, -math.inf if gravity is None else float(gravity)
@@ -450,11 +491,11 @@ def _add_anomalies(routes: Routes, port: Port) -> None:
     @routes.get(
         "/api/anomalies",
         tag="telemetry",
-        answer={"total": int, "anomalies": list[models.AnomalyFields], "outdated": str | None},
+        answer=AnomaliesAnswer,
         query=models.AnomaliesQuery,
         errors=(404,),
     )
-    def anomalies(call: Call) -> Json:
+    def anomalies(call: Call) -> AnomaliesAnswer:
         """The anomalies since the daemon's start, the newest first; none is found while `outdated` is set."""
         query: models.AnomaliesQuery = call.query
         all_anomalies = port.anomalies()
@@ -469,7 +510,7 @@ def _add_anomalies(routes: Routes, port: Port) -> None:
                 raise telemetry.unknown("such node", query.node, nodes, "/api/nodes lists all")
         start_s = time.time() - query.last_s
         matches = [
-            dict(anomaly)
+            anomaly
             for anomaly in all_anomalies
             if kpi in ("", anomaly["kpi"])
             and query.node in ("", anomaly["node"])
@@ -486,27 +527,35 @@ def _add_proposals(routes: Routes, port: Port) -> None:
     @routes.get(
         "/api/journal",
         tag="journal",
-        answer={"events": list[dict[str, Any]], "next": int | None},
+        answer=JournalAnswer,
         query=models.JournalQuery,
         errors=(503,),
     )
-    def journal(call: Call) -> Json:
+    def journal(call: Call) -> JournalAnswer:
         """The hash-chained journal, oldest first; `next` is the `after` of the next page, null at the end."""
-        page = list(map(dict, port.journal(call.query.after, call.query.limit)))
+        page = list(port.journal(call.query.after, call.query.limit))
         return {"events": page, "next": page[-1]["seq"] if len(page) == call.query.limit else None}
 
     @routes.get(
-        "/api/proposals", tag="proposals", answer={"proposals": list[dict[str, Any]]}, query=models.ProposalsQuery
+        "/api/proposals",
+        tag="proposals",
+        answer={"proposals": Annotated[list[ProposalFields], "The newest first."]},
+        query=models.ProposalsQuery,
     )
     def proposals(call: Call) -> Json:
         """The improvement proposals, the newest first."""
-        fitting = [dict(each) for each in port.proposals() if call.query.status in ("", each["status"])]
+        fitting = [each for each in port.proposals() if call.query.status in ("", each["status"])]
         return {"proposals": fitting}
 
-    @routes.get("/api/proposals/<proposal_id>", tag="proposals", answer={"proposal": dict[str, Any]}, errors=(404,))
+    @routes.get(
+        "/api/proposals/<proposal_id>",
+        tag="proposals",
+        answer={"proposal": Annotated[ProposalFields, "The proposal."]},
+        errors=(404,),
+    )
     def proposal(call: Call) -> Json:
         """One improvement proposal."""
-        return {"proposal": dict(_proposal(port.proposals(), call))}
+        return {"proposal": _proposal(port.proposals(), call)}
 
     @post("/api/proposals", errors=(409, 503))
     def propose(call: Call) -> Json:
@@ -514,7 +563,7 @@ def _add_proposals(routes: Routes, port: Port) -> None:
         return _ordered(port, call, action.Propose())
 
     def decide(call: Call, *, approve: bool) -> Json:
-        decision = action.DecideProposal(str(_proposal(port.proposals(), call)["id"]), approve)
+        decision = action.DecideProposal(_proposal(port.proposals(), call)["id"], approve)
         return _ordered(port, call, decision)
 
     @post("/api/proposals/<proposal_id>/approve", errors=(404, 409, 503))
@@ -528,9 +577,9 @@ def _add_proposals(routes: Routes, port: Port) -> None:
         return decide(call, approve=False)
 
 
-def _proposal(proposals: Sequence[Json], call: Call) -> Json:
+def _proposal(proposals: Sequence[ProposalFields], call: Call) -> ProposalFields:
     """The proposal that a request names."""
-    by_id = {str(proposal.get("id")): proposal for proposal in proposals}
+    by_id = {proposal["id"]: proposal for proposal in proposals}
     name = call.path["proposal_id"]
     if name not in by_id:
         raise telemetry.unknown("such proposal", name, by_id, "/api/proposals and `iace proposals list` list all")

@@ -1,4 +1,4 @@
-"""Declares a route from a function, an access rule, and models for the request and the answer.
+"""Declares a route from a function, an access rule, models for the request, and the type of the answer.
 
     @routes.post("/api/control/pause", body=PauseBody, tag="control")
     def pause(call: Call) -> Json: ...
@@ -20,13 +20,15 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from flask import Flask, Response, current_app, g, render_template, request
-from pydantic import BaseModel, ValidationError, create_model
+from pydantic import BaseModel, ValidationError
 from spectree import Response as Responses, SecurityScheme, SpecTree
 from spectree.models import SecureType, SecuritySchemeData
 
 from controller.system.strict_json import parse_object
+from controller.views.answers.control import CommandAnswer, Error
+from controller.views.api.answer_models import answer_model, model_of
 from controller.views.api.auth import ApiError, Rule
-from controller.views.api.models import Answer, CommandAnswer, Error, IdempotencyHeaders
+from controller.views.api.models import IdempotencyHeaders
 from metrics.shell_text import shell_command
 
 TITLE = "IACE"
@@ -46,7 +48,7 @@ EVENT_SCHEMA = {
 EVENTS_SCHEMA = {"anyOf": [{"type": "string"}, {"$ref": "#/components/schemas/Event"}]}
 _PROBLEMS_MAX = 20
 
-Json = Mapping[str, Any]
+Json = Mapping[str, object]  # a whole answer
 View = Callable[["Call"], Json | Response]
 _Model = TypeVar("_Model", bound=BaseModel)
 
@@ -113,7 +115,7 @@ class Routes:
             description="Query and control a running IACE daemon.",
             naming_strategy=lambda model: model.__name__,
             nested_naming_strategy=lambda _, child: child,
-            validation_error_model=Error,
+            validation_error_model=model_of(Error),
             security_schemes=[
                 SecurityScheme(name=BEARER, data=SecuritySchemeData(type=SecureType.HTTP, scheme="bearer"))
             ],
@@ -141,7 +143,7 @@ class Routes:
         *,
         rule: Rule,
         tag: str,
-        answer: type[BaseModel] | Mapping[str, Any] | None = None,
+        answer: type | Mapping[str, object] | None = None,
         media: str = JSON_TYPE,
         body: type[BaseModel] | None = None,
         query: type[BaseModel] | None = None,
@@ -149,10 +151,6 @@ class Routes:
         errors: Sequence[int] = (),
     ) -> View:
         name = view.__name__
-        if isinstance(answer, Mapping):
-            title = name.removeprefix("control_").removeprefix("telemetry_").title().replace("_", "")
-            fields: dict[str, Any] = {field: (kind, ...) for field, kind in answer.items()}
-            answer = create_model(f"{title}Answer", __base__=Answer, __doc__=view.__doc__, **fields)
 
         @functools.wraps(view)
         def answered(**parts: str) -> Response:
@@ -162,9 +160,9 @@ class Routes:
 
         def declare(spec: SpecTree) -> object:
             statuses = sorted({*errors, *_errors(path, rule, body, query, headers)})
-            responses = Responses("HTTP_200") if answer is None else Responses(HTTP_200=answer)
+            responses = Responses("HTTP_200") if answer is None else Responses(HTTP_200=_answer_model(view, answer))
             for status in statuses:
-                responses.add_model(status, Error)
+                responses.add_model(status, model_of(Error))
             return spec.validate(
                 query=query,
                 json=body,
@@ -182,6 +180,19 @@ class Routes:
         if media != JSON_TYPE:
             self._media[path] = media
         return view
+
+
+def _answer_model(view: View, answer: type | Mapping[str, object]) -> type[BaseModel]:
+    """The model of a route's answer; unless that is a type of its own, it is named after the route."""
+    if isinstance(answer, type) and answer.__name__.endswith("Answer"):
+        return _named_answer_model(answer)
+    title = view.__name__.removeprefix("control_").removeprefix("telemetry_").title().replace("_", "")
+    return answer_model(f"{title}Answer", view.__doc__, answer)
+
+
+@functools.cache
+def _named_answer_model(answer: type) -> type[BaseModel]:
+    return answer_model(answer.__name__, answer.__doc__, answer)
 
 
 def without_empty_defaults(part: Any) -> Any:  # noqa: ANN401 - any JSON value

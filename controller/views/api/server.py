@@ -280,7 +280,7 @@ class ApiServer:
                 "configuration", [f"api.host, api.port: {settings.host}:{requested} cannot be bound: {error}"]
             ) from error
         self._warn()
-        self._tokens.admit_owner(self._server.port)
+        self._tokens.admit_owner(self._server.port, settings.local_url(self._server.port))
         self._hub.start()
         self._thread = threading.Thread(target=self._server.run, name="iace-api", daemon=True)
         self._thread.start()

@@ -9,26 +9,26 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing
-from dataclasses import asdict
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 import numpy as np
 
 from controller.system.suggestions import did_you_mean, nearest
 from controller.views.api.auth import ApiError
 from controller.views.api.port import Port
-from metrics.kpi import Kpi, KpiStatus
+from metrics.kpi import Kpi, KpiStatus, Limit
 from metrics.store.frame_stream import Frame
 from metrics.store.rollups import HOUR_NS, MINUTE_NS, Aggregate, Sample, Store
 from metrics.store.writer import NS_PER_S
 from metrics.time_text import iso_time, unix_time
 
 if TYPE_CHECKING:
+    from controller.views.answers.telemetry import Current, Health, History, Metric, MetricLimits, TickKpis
     from controller.views.api.models import HistoryQuery
     from controller.views.report.plant_calendar import PlantCalendar
 
 
-NO_DATA = "NO_DATA"  # the health of a system without current measurements
+NO_DATA: Health = "NO_DATA"  # the health of a system without current measurements
 SCREEN_SAMPLES = 2_000  # about the width of a screen: the default without a step
 SAMPLES_MAX = 10_000  # maximum with a step; about 600 kB of JSON
 _STEPS_S = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600)  # from a minute on, stores have precomputed values
@@ -52,16 +52,15 @@ def timestamp(frame: Frame, calendar: PlantCalendar) -> str | None:
     return None if unix_s is None else iso_time(unix_s)
 
 
-def current(
-    frame: Frame, catalogue: Mapping[str, Kpi], calendar: PlantCalendar, outdated: str | None
-) -> dict[str, object]:
+def current(frame: Frame, catalogue: Mapping[str, Kpi], calendar: PlantCalendar, outdated: str | None) -> Current:
     """One tick: the fields that dashboards read, then all others; `outdated` says why no later tick follows."""
     kpis = {name: _known(frame.points.get(f"kpi.{name}")) for name in catalogue}
-    fields: dict[str, object] = {"timestamp": timestamp(frame, calendar), "phase": frame.state}
-    fields |= {_NAMES.get(name, name): kpis[name] for name in (*_ANNOUNCED, *kpis) if name in kpis}
+    ordered = {dashboard_name(name): kpis[name] for name in (*_ANNOUNCED, *kpis) if name in kpis}
     parameters = {name: value for name, value in frame.points.items() if name.startswith("parameter.")}
     return {
-        **fields,
+        "timestamp": timestamp(frame, calendar),
+        "phase": frame.state,
+        **cast("TickKpis", ordered),  # the catalogue names these fields
         "system_health": NO_DATA if outdated else health(frame, catalogue),
         "outdated": outdated,
         "tick": frame.tick,
@@ -70,7 +69,7 @@ def current(
     }
 
 
-def health(frame: Frame, catalogue: Mapping[str, Kpi]) -> str:
+def health(frame: Frame, catalogue: Mapping[str, Kpi]) -> Health:
     """STABLE, WARNING or CRITICAL, by the current limits; an unknown KPI is no evidence of stability."""
     statuses = {
         kpi.limit.status(frame.points.get(f"kpi.{name}", math.nan))
@@ -85,24 +84,31 @@ def health(frame: Frame, catalogue: Mapping[str, Kpi]) -> str:
 def metrics(catalogue: Mapping[str, Kpi], last: Frame | None) -> list[str]:
     """The names that `history` accepts: KPIs and parameters; series of nodes are named `node.<id>.gravity`."""
     points = () if last is None else last.points
-    return [_NAMES.get(name, name) for name in catalogue] + [name for name in points if name.startswith("parameter.")]
+    return [dashboard_name(name) for name in catalogue] + [name for name in points if name.startswith("parameter.")]
 
 
-def described(catalogue: Mapping[str, Kpi]) -> list[dict[str, object]]:
+def described(catalogue: Mapping[str, Kpi]) -> list[Metric]:
     """Each KPI with unit, meaning, window and limits."""
     return [
         {
-            "name": _NAMES.get(name, name),
+            "name": dashboard_name(name),
             "unit": kpi.unit,
             "help": kpi.help,
             "window_ticks": kpi.window_ticks,
-            "limits": kpi.limit and asdict(kpi.limit),
+            "limits": limit_fields(kpi.limit),
         }
         for name, kpi in catalogue.items()
     ]
 
 
-def history(port: Port, metric: str, query: HistoryQuery) -> dict[str, object]:
+def limit_fields(limit: Limit | None) -> MetricLimits | None:
+    """The limits of a KPI as JSON fields."""
+    if limit is None:
+        return None
+    return {"side": limit.side.value, "healthy": limit.healthy, "critical": limit.critical}
+
+
+def history(port: Port, metric: str, query: HistoryQuery) -> History:
     """The history of a metric.
 
     There are at most `SCREEN_SAMPLES` samples, or `SAMPLES_MAX` with a step: if there were more, the steps are
@@ -151,6 +157,11 @@ def count(port: Port) -> int:
         series = f"kpi.{next(iter(port.catalogue))}"
         newest = store.latest(series)
         return 0 if newest is None else _count(store, series, 0, newest.at_ns + 1)
+
+
+def dashboard_name(kpi: str) -> str:
+    """The name that a KPI has in the answers of these routes."""
+    return _NAMES.get(kpi, kpi)
 
 
 def kpi_name(catalogue: Mapping[str, Kpi], name: str) -> str:

@@ -27,13 +27,16 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from controller.system.files import json_bytes, write_atomically
 from controller.system.format_version import VERSION_KEY, NewerFormatError, check_version, read_document
 from metrics.errors import BadDataError, IaceError, NotPermittedError, StoreFailedError
 from metrics.shell_text import shell_command
 from metrics.time_text import iso_time
+
+if TYPE_CHECKING:
+    from controller.views.answers.control import TokenFields
 
 FILE = "tokens.json"
 OWNER_FILE = "owner-token.json"
@@ -88,10 +91,15 @@ class Token:
             return TokenStatus.REVOKED
         return TokenStatus.EXPIRED if self.expires_s is not None and now_s >= self.expires_s else TokenStatus.VALID
 
-    def described(self) -> dict[str, object]:
+    def described(self) -> "TokenFields":
         """Its owner, role and validity as JSON values."""
-        times = {"created": iso_time(self.created_s), "expires": self.expires_s and iso_time(self.expires_s)}
-        return {"name": self.name, "role": self.role.value, **times, "standing": self.status_at(time.time()).value}
+        return {
+            "name": self.name,
+            "role": self.role.value,
+            "created": iso_time(self.created_s),
+            "expires": iso_time(self.expires_s) if self.expires_s else None,
+            "standing": self.status_at(time.time()).value,
+        }
 
 
 class TokenFile:
@@ -115,18 +123,20 @@ class TokenFile:
         self.owner_path: Path | None = None
         self._owners: tuple[Token, ...] = ()
 
-    def admit_owner(self, port: int) -> None:
+    def admit_owner(self, port: int, url: str = "") -> None:
         """Write an operator's token for this process to a file that only its account can read.
 
         The commands find it by the API's refusal. The file names the port, so that they send it to no other server.
+        It has the API's `url` on this machine as well, for commands that are given the data directory.
         """
         secret, path = PREFIX + secrets.token_urlsafe(_BITS // 8), self.path.with_name(OWNER_FILE).absolute()
         try:
             account = pwd.getpwuid(os.geteuid()).pw_name
         except KeyError:  # as in many containers
             account = f"user {os.geteuid()}"
+        content = {VERSION_KEY: _OWNER_VERSION, "port": port, "url": url, "token": secret}
         with contextlib.suppress(OSError):  # on a full disk the owner needs a token, too
-            write_atomically(path, json_bytes({VERSION_KEY: _OWNER_VERSION, "port": port, "token": secret}), MODE)
+            write_atomically(path, json_bytes(content), MODE)
             self._owners = (Token(f"{account} (local)", Role.OPERATOR, _digest(secret), self._clock()),)
             self.owner_path = path
 
@@ -254,6 +264,15 @@ def owner_token(path: object, port: int) -> str | None:
         with contextlib.suppress(OSError, ValueError, KeyError, NewerFormatError):
             content = read_document(Path(path), _OWNER_VERSION) if Path(path).is_file() else {}
             return str(content["token"]) if content["port"] == port else None
+    return None
+
+
+def daemon_url(data_dir: Path) -> str | None:
+    """The address of the API of the latest daemon in this directory; None if this account cannot read it."""
+    with contextlib.suppress(OSError, ValueError, KeyError, NewerFormatError):
+        path = data_dir / OWNER_FILE
+        content = read_document(path, _OWNER_VERSION) if path.is_file() else {}
+        return str(content["url"]) or None
     return None
 
 

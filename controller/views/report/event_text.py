@@ -21,6 +21,7 @@ from state.machine.event import Event, Phase
 from state.nodes.verification import GONE
 
 if TYPE_CHECKING:
+    from controller.views.answers.services import ServiceFields
     from controller.views.report.blocked import Blocked
     from state.action import Refusal
 
@@ -163,7 +164,7 @@ def errors_moved(source: str, target: str) -> str:
     return f"the errors moved to {target} after {source} was drained: look for a client whose requests fail everywhere"
 
 
-def headline(service: Json) -> str:
+def headline(service: "ServiceFields") -> str:
     """How many servers of a service are in service, and how many of its requests are bad."""
     in_service, total = int(service["nodes"]) - int(service["out"]), service["nodes"]
     shares = bad_shares(service, service.get("slow_share_of"))

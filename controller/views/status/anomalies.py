@@ -1,15 +1,15 @@
 """Describes the daemon's anomalies as JSON, for `/api/anomalies`."""
 
 import math
-from typing import Any
 
+from controller.views.answers.events import AnomalyFields
 from controller.views.report.event_text import with_time
 from controller.views.report.plant_calendar import PlantCalendar
 from metrics.assessment import Anomaly
 from metrics.time_text import iso_time
 
 
-def described(anomaly: Anomaly, calendar: PlantCalendar) -> dict[str, Any]:
+def described(anomaly: Anomaly, calendar: PlantCalendar) -> AnomalyFields:
     """One anomaly with the fields that a report has for it, and its times of day."""
     since_s = anomaly.at_s if anomaly.since_s is None else anomaly.since_s
     return {

@@ -16,19 +16,29 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.loop.phases.improvement import unseen_nodes
 from controller.views.alerting.alerts import SafeMode, safe_mode_exit
+from controller.views.answers.events import ChangeFields, EntryFields
+from controller.views.answers.status import ControllerFields, SafeModeFields, WaitingFields
 from controller.views.api.port import AmbiguousNameError
 from controller.views.report.event_text import compared, vocabulary
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import Recorded, Refused, RunRecord
+from controller.views.status.records import (
+    exemption_fields,
+    intent_fields,
+    pause_fields,
+    time_of_day,
+    trial_fields,
+    zone_fields,
+)
+from controller.views.telemetry.server_states import unseen_nodes
 from metrics.assessment import Assessment
 from metrics.findings import Verdict
 from metrics.observation import BalancerNote, Floats, NodeId, Parameters, ServiceId
 from state.action import Approve, Command
 from state.governor_inputs import NodeView, view_nodes
 from state.journal.journal import Entry
-from state.journal.records import ProposalStatus, plain
+from state.journal.records import DurableState, ProposalRecord, ProposalStatus
 from state.machine.event import BEFORE_GOVERNING, Event, EventKind as E, Phase
 from state.nodes.guards import WATCHING_GUARDS, Guard
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
@@ -71,7 +81,7 @@ class DaemonStatus:
     Attributes:
         record: the names of the plant, and the events and refusals so far, which continue after this status.
         decided: what the governor has decided about the servers and services of `assessment`.
-        durable: the durable state as JSON values, for the phase, pauses, trials and proposals of the controller itself.
+        durable: a snapshot of the durable state, for the phase, pauses, trials and proposals of the controller itself.
         tip: sequence and hash of the journal's last event.
         now_s: the governor's time.
         updated_s: monotonic time at which this was made.
@@ -87,7 +97,7 @@ class DaemonStatus:
 
     record: RunRecord
     decided: Status
-    durable: Mapping[str, Any]
+    durable: DurableState
     assessment: Assessment | None
     tip: tuple[int, str] = (0, "")
     now_s: float = 0.0
@@ -114,7 +124,7 @@ class DaemonStatus:
     @property
     def phase(self) -> Phase:
         """The controller's state."""
-        return Phase(self.durable["phase"])
+        return self.durable.phase
 
     @cached_property
     def idleness(self) -> Idleness | None:
@@ -136,8 +146,10 @@ class DaemonStatus:
     @cached_property
     def safe_mode(self) -> SafeMode | None:
         """Why and since when it is in SAFE_MODE; None if it is not."""
-        reason, cause, since_s = (self.durable[name] for name in ("safe_mode", "safe_mode_cause", "safe_mode_since_s"))
-        return None if reason is None else SafeMode(reason, cause, since_s)
+        durable = self.durable
+        if durable.safe_mode is None:
+            return None
+        return SafeMode(durable.safe_mode, durable.safe_mode_cause, durable.safe_mode_since_s)
 
     @cached_property
     def scores(self) -> Floats:
@@ -277,16 +289,16 @@ def lasts(item: Refused, at_s: float, bad: Collection[str]) -> bool:
     )
 
 
-def state(status: DaemonStatus) -> dict[str, Any]:
-    """The controller's state."""
-    durable, decided, phase, dated, view = (
-        status.durable,
-        status.decided,
-        status.phase,
-        status.calendar.dated,
-        status.view,
-    )
-    unseen, policy, record = unseen_nodes(status.assessment), status.policies.common, status.record
+def state(status: DaemonStatus) -> ControllerFields:
+    """The part of the status that describes the controller."""
+    durable = status.durable
+    decided = status.decided
+    phase = status.phase
+    calendar = status.calendar
+    view = status.view
+    record = status.record
+    policy = status.policies.common
+    unseen = unseen_nodes(status.assessment)
     known = None if view is None else view.assessed() | view.findings.passed_over()
     blind = known is not None and np.count_nonzero(known) < policy.evidence_nodes_min
     total = 0 if view is None else len(view.topology.nodes)
@@ -298,7 +310,7 @@ def state(status: DaemonStatus) -> dict[str, Any]:
         "phase": phase.value,
         "phase_number": phase.number,
         "meaning": vocabulary(record.system).meaning(phase),
-        "came_from": durable["came_from"],
+        "came_from": durable.machine.came_from,
         "held_by": status.held_by or None,
         "undecided": status.undecided or None,
         "connected": status.connected,
@@ -306,23 +318,26 @@ def state(status: DaemonStatus) -> dict[str, Any]:
         "plant": record.plant,
         "system": record.system,
         "dry_run": record.dry_run,
-        "epoch": durable["epoch"],
+        "epoch": durable.epoch,
         "tick": None if status.assessment is None else status.assessment.tick,
         "plant_time_s": status.now_s,
-        "time": status.calendar.unix_s(status.now_s),
-        "safe_mode": None if status.safe_mode is None else dated(_safe_mode(status, status.safe_mode)),
-        "pause": durable["pause"] and dated(durable["pause"]),
-        "trial": durable["trial"] and dated(durable["trial"]),
-        "in_flight": [dated(intent) for intent in durable["intents"].values()],
+        "time": calendar.unix_s(status.now_s),
+        "safe_mode": None if status.safe_mode is None else _safe_mode(status, status.safe_mode),
+        "pause": None if durable.pause is None else pause_fields(durable.pause, calendar),
+        "trial": None if durable.trial is None else trial_fields(durable.trial, calendar),
+        "in_flight": [intent_fields(intent, calendar) for intent in durable.intents.values()],
         "wells": sorted(decided.confirmed),
         "blocked": [{"subject": subject, "guard": guard} for subject, guard in sorted(decided.blocked.items())],
         "reduced": [
             {"node": name, "service": status.service_of(name), "weight_share": server.weight_share, "zone": server.zone}
             for name, server in sorted(decided.in_state(ServerState.REDUCED).items())
         ],
-        "zones": [dated({"zone": zone, **plain(shift)}) for zone, shift in sorted(decided.zones.items())],
-        "exemptions": [{"node": node, **dated(plain(own))} for node, own in sorted(decided.exemptions.items())],
-        "isolation_tokens": policy.tokens(durable["tokens"], status.now_s - durable["tokens_at_s"], total),
+        "zones": [zone_fields(zone, shift, calendar) for zone, shift in sorted(decided.zones.items())],
+        "exemptions": [
+            {"node": node, **exemption_fields(exemption, calendar)}
+            for node, exemption in sorted(decided.exemptions.items())
+        ],
+        "isolation_tokens": policy.tokens(durable.tokens, status.now_s - durable.tokens_at_s, total),
         "nodes": total,
         "out": 0 if view is None else int(np.count_nonzero(~view.active)),
         "unseen": {
@@ -334,10 +349,10 @@ def state(status: DaemonStatus) -> dict[str, Any]:
         "parameters": None if status.parameters is None else status.parameters.as_dict(),
         "waiting": [
             _waiting(status, proposal)
-            for proposal in durable["proposals"]
-            if proposal["status"] == ProposalStatus.APPROVED and (proposal["parameters"] or proposal["settings"])
+            for proposal in durable.proposals.values()
+            if proposal.status == ProposalStatus.APPROVED and (proposal.parameters or proposal.settings)
         ],
-        "trials": {"started": durable["trials"], "failed_in_a_row": durable["failed_trials"]},
+        "trials": {"started": durable.trials, "failed_in_a_row": durable.failed_trials},
         "refusals": [
             {"rule": rule, "guard": guard, "count": refusals[rule, guard]} for rule, guard in sorted(refusals)
         ],
@@ -345,17 +360,24 @@ def state(status: DaemonStatus) -> dict[str, Any]:
     }
 
 
-def _safe_mode(status: DaemonStatus, safe_mode: SafeMode) -> dict[str, Any]:
+def _safe_mode(status: DaemonStatus, safe_mode: SafeMode) -> SafeModeFields:
     """SAFE_MODE as JSON values; `text` is its reason in the terms of the governed system."""
     text = safe_mode.reason
     if status.record.system == "fleet" and safe_mode.cause == E.STORM_DETECTED:  # in Kubernetes, a node is a machine
         storms = (item.event.data for _, item in reversed(status.changes) if item.event.kind is E.STORM_DETECTED)
         if storm := next(storms, None):
             text = f"{storm['bad']:.0f} of {storm['assessed']:.0f} servers look bad at once"
-    return {**safe_mode._asdict(), "text": text, "way_out": safe_mode_exit(safe_mode.cause)}
+    return {
+        "reason": safe_mode.reason,
+        "cause": safe_mode.cause,
+        "since_s": safe_mode.since_s,
+        "text": text,
+        "way_out": safe_mode_exit(safe_mode.cause),
+        "since": time_of_day(status.calendar, safe_mode.since_s),
+    }
 
 
-def dated_events(events: Iterable[Recorded | Entry], calendar: PlantCalendar) -> list[dict[str, Any]]:
+def dated_events(events: Iterable[Recorded | Entry], calendar: PlantCalendar) -> list[ChangeFields]:
     """Events as JSON values, each with its time of day and its sentence."""
     return [
         {
@@ -369,7 +391,7 @@ def dated_events(events: Iterable[Recorded | Entry], calendar: PlantCalendar) ->
     ]
 
 
-def entry(item: Entry, calendar: PlantCalendar) -> dict[str, Any]:
+def entry(item: Entry, calendar: PlantCalendar) -> EntryFields:
     """A journal entry as JSON values, with its time of day and its sentence."""
     (fields,) = dated_events([item], calendar)
     return {**fields, "epoch": item.epoch, "hash": item.hash, "data": dict(item.event.data)}
@@ -380,12 +402,14 @@ def subjects(item: Event) -> set[str]:
     return {str(item.data[name]) for name in _ABOUT if name in item.data}
 
 
-def _waiting(status: DaemonStatus, proposal: Mapping[str, Any]) -> dict[str, Any]:
+def _waiting(status: DaemonStatus, proposal: ProposalRecord) -> WaitingFields:
     """What an approved proposal waits for: a reload, or the guard that refused its trial at the latest tick."""
-    phase, guard, text = status.phase, None, "the trials before it"
-    if proposal["parameters"] is None:
+    phase = status.phase
+    guard = None
+    text = "the trials before it"
+    if proposal.parameters is None:
         text = "a reload with its settings"
-    elif refused := status.refused(status.now_s, proposal["id"]):
+    elif refused := status.refused(status.now_s, proposal.id):
         refusal = refused[0].latest
         guard = str(refusal.guard)
         observed, limit = compared(refusal.rule, guard, refusal.observed, refusal.limit, status.calendar.text)
@@ -393,7 +417,7 @@ def _waiting(status: DaemonStatus, proposal: Mapping[str, Any]) -> dict[str, Any
     elif phase is not Phase.GOVERNING:
         guard = {Phase.PAUSED: Guard.PAUSED, Phase.HEALING: Guard.TRIAL_OPEN}.get(phase, Guard.STATE).value
         text = f"guard {guard}: no trial begins in {phase}"
-    return {"proposal": proposal["id"], "waits_for": text, "guard": guard}
+    return {"proposal": proposal.id, "waits_for": text, "guard": guard}
 
 
 def not_ready(status: DaemonStatus) -> list[str]:

@@ -1,12 +1,12 @@
 """Describes the clusters of a QECS system, or the groups of a fleet."""
 
 import math
-from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from controller.views.alerting.alerts import shared_cause
+from controller.views.answers.servers import ClusterFields
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.status.server_texts import why_idle
 from controller.views.status.service_problems import WAITING, zone_problems
@@ -16,7 +16,7 @@ from state.governor_inputs import NodeView
 NODES_NAMED = 5
 
 
-def clusters(status: DaemonStatus, count_max: int | None = None) -> list[dict[str, Any]]:
+def clusters(status: DaemonStatus, count_max: int | None = None) -> list[ClusterFields]:
     """Each cluster, the worst first, or only the first `count_max`; empty for a plant without nodes.
 
     Clusters that are bad as a whole come first, then those with the largest share of bad or isolated nodes. The others
@@ -29,35 +29,38 @@ def clusters(status: DaemonStatus, count_max: int | None = None) -> list[dict[st
     return [_cluster(status, view, number, is_bad) for number in _worst_first(status, view, is_bad)[:count_max]]
 
 
-def explained_cluster(status: DaemonStatus, name: str) -> dict[str, Any] | None:
+def explained_cluster(status: DaemonStatus, name: str) -> ClusterFields | None:
     """A cluster as `clusters` describes it, with `does`, `does_not` and `to_do`; None if there is none of that name."""
     view = status.view
     if view is None or name not in view.topology.clusters:
         return None
     cluster = _cluster(status, view, view.topology.clusters.index(name), _looking_bad(status, view))
-    advice = {"does": "watches it", "does_not": "", "to_do": "Nothing"}
+    does = "watches it"
+    does_not = ""
+    to_do = "Nothing"
     zones = {zone: problem for zone, _, problem in zone_problems(status)}
     if name in zones:
-        alert, advice["to_do"] = zones[name].alert, zones[name].to_do
-        advice["does"] = "waits for your decision" if alert == WAITING else "moves its requests to the other zones"
+        to_do = zones[name].to_do
+        does = "waits for your decision" if zones[name].alert == WAITING else "moves its requests to the other zones"
     elif cluster["at_fault"]:
-        advice["does_not"] = "it isolates no single server if a whole group is bad"
+        does_not = "it isolates no single server if a whole group is bad"
         first = clusters(status, len(status.at_fault))
-        advice["to_do"] = shared_cause([item["cluster"] for item in first if item["at_fault"]])
+        to_do = shared_cause([item["cluster"] for item in first if item["at_fault"]])
     elif cluster["stands_out"]:
         idleness = why_idle(status)
         does = "isolates servers that are clearly worse than their peers"
-        advice["does"] = does if idleness is None else f"only observes it: {idleness}"
+        if idleness is not None:
+            does = f"only observes it: {idleness}"
         worst = cluster["worst_nodes"]
-        advice["to_do"] = f"Look at {', '.join(worst)}: {iace_command('explain', worst[0])}"
-    return {**cluster, **advice}
+        to_do = f"Look at {', '.join(worst)}: {iace_command('explain', worst[0])}"
+    return {**cluster, "does": does, "does_not": does_not, "to_do": to_do}
 
 
 def _looking_bad(status: DaemonStatus, view: NodeView) -> NDArray[np.bool_]:
     return view.among(name for name, server in status.decided.servers.items() if server.looks_bad)
 
 
-def _cluster(status: DaemonStatus, view: NodeView, number: int, is_bad: NDArray[np.bool_]) -> dict[str, Any]:
+def _cluster(status: DaemonStatus, view: NodeView, number: int, is_bad: NDArray[np.bool_]) -> ClusterFields:
     findings, name = view.findings, view.topology.clusters[number]
     members = np.flatnonzero(view.topology.cluster_of == number)
     active, gravity = view.active[members], status.scores[members]
@@ -69,19 +72,19 @@ def _cluster(status: DaemonStatus, view: NodeView, number: int, is_bad: NDArray[
     worst_first = members[order][notable[order]]
     figure = findings.shown_cluster_score(number)
     at_fault = name in status.at_fault
-    counts = {"out": ~active, "bad": bad, "unseen": unseen}
-    node_counts = {kind: int(np.count_nonzero(mask)) for kind, mask in counts.items()}
     return {
         "cluster": name,
         "nodes": len(members),
-        **node_counts,
+        "out": int(np.count_nonzero(~active)),
+        "bad": int(np.count_nonzero(bad)),
+        "unseen": int(np.count_nonzero(unseen)),
         "at_fault": at_fault,
         "gravity": figure if math.isfinite(figure) else None,
         "limit": status.policies.common.gravity_critical,
         "worst_nodes": [view.topology.nodes[index] for index in worst_first[:NODES_NAMED].tolist()],
         "worst_gravity": None if np.isnan(gravity).all() else float(np.nanmax(gravity)),
         "reason": findings.cluster_reason(number),
-        "stands_out": at_fault or any(node_counts.values()),
+        "stands_out": at_fault or bool(notable.any()),
     }
 
 
@@ -93,8 +96,10 @@ def _worst_first(status: DaemonStatus, view: NodeView, is_bad: NDArray[np.bool_]
     unseen_share = np.bincount(cluster_of, active & np.isnan(status.scores), len(names)) / sizes
     worst = np.full(len(names), np.nan)
     np.fmax.at(worst, cluster_of, status.scores)
-    own = view.findings.cluster_score * view.findings.shown(1.0)
-    gravity = np.maximum(np.where(np.isfinite(own), own, 0.0), np.where(np.isnan(worst), 0.0, worst))
+    cluster_scores = view.findings.cluster_score * view.findings.shown(1.0)
+    gravity = np.maximum(
+        np.where(np.isfinite(cluster_scores), cluster_scores, 0.0), np.where(np.isnan(worst), 0.0, worst)
+    )
     is_blameless = np.array([name not in status.at_fault for name in names], np.bool_)
     order: list[int] = np.lexsort((np.array(names), -gravity, -unseen_share, -bad_share, is_blameless)).tolist()
     return order

@@ -1,10 +1,10 @@
 """Words what keeps IACE from seeing, draining or readmitting servers, whether or not one of them is bad."""
 
 from collections.abc import Iterator, Sequence
-from typing import Any
 
 import numpy as np
 
+from controller.views.answers.services import ObstacleFields
 from controller.views.report.event_text import named
 from controller.views.status.daemon_status import DaemonStatus
 from metrics.observation import NodeId, Obstacle, Prevented, ServiceId, Topology
@@ -18,9 +18,9 @@ _BEGINNINGS = {
 }
 
 
-def obstacles(status: DaemonStatus) -> list[dict[str, Any]]:
+def obstacles(status: DaemonStatus) -> list[ObstacleFields]:
     """The obstacles as JSON values, those that keep a server out of service first."""
-    order = list(_BEGINNINGS)
+    order: list[str] = list(_BEGINNINGS)
     described = [_fields(status, obstacle, servers) for obstacle, servers in _relevant(status)]
     return sorted(described, key=lambda fields: order.index(fields["prevents"]))[:OBSTACLES_LISTED]
 
@@ -63,7 +63,7 @@ def _only_watched(status: DaemonStatus, topology: Topology) -> set[ServiceId]:
     }
 
 
-def _fields(status: DaemonStatus, obstacle: Obstacle, servers: Sequence[NodeId]) -> dict[str, Any]:
+def _fields(status: DaemonStatus, obstacle: Obstacle, servers: Sequence[NodeId]) -> ObstacleFields:
     services = sorted({status.service_of(server) for server in servers})
     subject = named(list(servers))
     if obstacle.prevents is not Prevented.READMISSION and _are_all_in_service(status, servers, services):

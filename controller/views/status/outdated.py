@@ -4,23 +4,21 @@ What was wrong at the last tick remains in the answers, since it is the best lea
 order may have failed since, and is reported as having no data.
 """
 
-from collections.abc import Mapping
-from typing import Any
-
+from controller.views.answers.explanation import ExplanationFields, KpiFields
+from controller.views.answers.servers import ClusterFields, NodeFields
+from controller.views.answers.services import ServiceFields
 from metrics.kpi import KpiStatus
 from state.journal.records import NodeStatus
 
-Json = Mapping[str, Any]
+_RUN_DOCTOR = "Run `iace doctor`"
 
 
-def node(fields: Json, reason: str) -> Json:
+def node(fields: NodeFields, reason: str) -> NodeFields:
     """A node as in `/api/nodes`; `reason` says why there are no new measurements."""
     if fields["status"] not in (NodeStatus.HEALTHY, NodeStatus.UNSEEN):
         return fields
-    advice = {"does": "waits for measurements", "to_do": "Run `iace doctor`"} if "to_do" in fields else {}
-    return {
+    withdrawn: NodeFields = {
         **fields,
-        **advice,
         "status": NodeStatus.UNSEEN.value,
         "gravity": None,
         "components": dict.fromkeys(fields["components"]),
@@ -29,37 +27,51 @@ def node(fields: Json, reason: str) -> Json:
         "trusted": False,
         "why": f"no data: {reason}",
     }
+    if fields.get("to_do") is not None:
+        withdrawn["does"] = "waits for measurements"
+        withdrawn["to_do"] = _RUN_DOCTOR
+    return withdrawn
 
 
-def cluster(fields: Json) -> Json:
+def cluster(fields: ClusterFields) -> ClusterFields:
     """A cluster or group as in `/api/clusters`."""
-    unknown = {} if fields["at_fault"] or fields["bad"] else {"gravity": None, "worst_gravity": None}
-    advice = {"to_do": "Run `iace doctor`"} if "to_do" in fields and not fields["stands_out"] else {}
-    return {**fields, **unknown, **advice, "unseen": fields["nodes"] - fields["out"]}
+    withdrawn: ClusterFields = {**fields, "unseen": fields["nodes"] - fields["out"]}
+    if not fields["at_fault"] and not fields["bad"]:
+        withdrawn["gravity"] = None
+        withdrawn["worst_gravity"] = None
+    if fields.get("to_do") is not None and not fields["stands_out"]:
+        withdrawn["to_do"] = _RUN_DOCTOR
+    return withdrawn
 
 
-def service(fields: Json) -> Json:
+def service(fields: ServiceFields) -> ServiceFields:
     """A service as in `/api/services`."""
-    unknown = {} if fields["problem"] else {"error_ratio": None, "slow_ratio": None, "unjudged": None}
-    return {**fields, **unknown, "unseen": fields["nodes"] - fields["out"]}
+    withdrawn: ServiceFields = {**fields, "unseen": fields["nodes"] - fields["out"]}
+    if not fields["problem"]:
+        withdrawn["error_ratio"] = None
+        withdrawn["slow_ratio"] = None
+        withdrawn["unjudged"] = None
+    return withdrawn
 
 
-def explanation(fields: Json, reason: str) -> Json:
+def explanation(fields: ExplanationFields, reason: str) -> ExplanationFields:
     """An answer of `/api/explain`; `reason` says why there are no new measurements."""
-    answer = dict(fields)
-    if fields.get("node"):
-        answer["node"] = node(fields["node"], reason)
-    if fields.get("cluster"):
-        answer["cluster"] = cluster(fields["cluster"])
-    if fields.get("kpi"):
-        answer["kpi"] = _kpi(fields["kpi"])
-    if fields.get("term"):
-        term = fields["term"]
-        answer["term"] = {**term, "kpis": [_kpi(kpi) for kpi in term["kpis"]]}
+    answer = fields.copy()
+    if server := fields.get("node"):
+        answer["node"] = node(server, reason)
+    if group := fields.get("cluster"):
+        answer["cluster"] = cluster(group)
+    if kpi := fields.get("kpi"):
+        answer["kpi"] = _kpi(kpi)
+    if term := fields.get("term"):
+        answer["term"] = {**term, "kpis": list(map(_kpi, term["kpis"]))}
     return answer
 
 
-def _kpi(fields: Json) -> Json:
-    verdicts = {name: KpiStatus.UNKNOWN.value for name in ("status", "lasting") if fields[name] == KpiStatus.HEALTHY}
+def _kpi(fields: KpiFields) -> KpiFields:
     is_bad = fields["status"] in (KpiStatus.WARNING, KpiStatus.CRITICAL)
-    return {**fields, **verdicts, "value": fields["value"] if is_bad else None}
+    withdrawn: KpiFields = {**fields, "value": fields["value"] if is_bad else None}
+    for name in ("status", "lasting"):
+        if fields[name] == KpiStatus.HEALTHY:
+            withdrawn[name] = KpiStatus.UNKNOWN.value
+    return withdrawn

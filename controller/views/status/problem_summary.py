@@ -5,17 +5,22 @@ The actions come from the journal and the refusals. Changes shortly before a pro
 
 import math
 import time
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import asdict
-from typing import Any
+from collections.abc import Collection, Iterable, Sequence
 
 from controller.views.alerting.alerts import Severity, advice, by_name, kpi_alert
 from controller.views.alerting.notices import OUT_LONG_S
+from controller.views.answers.events import ChangeFields
+from controller.views.answers.explanation import ExplanationFields, KpiFields
+from controller.views.answers.problems import HeldBackFields, ProblemFields
+from controller.views.answers.servers import NodeFields, OutFields
+from controller.views.answers.status import SummaryFields
+from controller.views.api.telemetry import limit_fields
 from controller.views.report.event_text import why_refused
 from controller.views.report.run_record import Refused
 from controller.views.status.daemon_status import ACTS, CHANGES, TRIALS, DaemonStatus, dated_events
 from controller.views.status.groups import clusters
 from controller.views.status.problems import Problem
+from controller.views.status.records import time_of_day
 from controller.views.status.server_texts import ServerTexts, why_idle
 from controller.views.status.servers import bad_nodes, nodes
 from metrics.kpi import Kpi, KpiStatus
@@ -34,13 +39,13 @@ BEFORE_S = 900.0  # older changes do not count as a possible cause
 HELD_BACK_S = 3.0  # plant time after which a refusal that was not repeated no longer applies
 _BLIND = ("IacePlantDown", "IaceObservationStale")  # while these last, all measurements are old
 _NO_CAUSE = ("IaceNodeIsolated", "IaceAnomaly")  # these do not mean that something got worse
-_OUT_FIELDS = ("node", "cluster", "status", "since_s", "until_s", "by", "offences", "flapping", "why", "reason")
-_SEVERITIES = list(Severity)
+_SEVERITIES: list[str] = list(Severity)
 
 
-def summary(status: DaemonStatus, problems: Sequence[Problem]) -> dict[str, Any]:
-    """The summary as JSON fields."""
-    ranked, out = clusters(status, 1), nodes(status, OUT_LISTED)
+def summary(status: DaemonStatus, problems: Sequence[Problem]) -> SummaryFields:
+    """The part of the status that says what is wrong."""
+    ranked = clusters(status, 1)
+    out = nodes(status, OUT_LISTED)
     described = [_problem(problem, status, out) for problem in problems]
     if any(fields["alert"] in _BLIND for fields in described):
         for fields in described:
@@ -70,7 +75,7 @@ def summary(status: DaemonStatus, problems: Sequence[Problem]) -> dict[str, Any]
     }
 
 
-def explained_kpi(status: DaemonStatus, kpi: Kpi, problems: Sequence[Problem]) -> dict[str, Any]:
+def explained_kpi(status: DaemonStatus, kpi: Kpi, problems: Sequence[Problem]) -> ExplanationFields:
     """A KPI: its meaning, value, limits and problems."""
     matches = [problem for problem in problems if problem.subject == kpi.name]
     alert = None if kpi.alert_limit is None else advice(by_name()[kpi_alert(kpi.name, "Unhealthy")])
@@ -81,9 +86,9 @@ def explained_kpi(status: DaemonStatus, kpi: Kpi, problems: Sequence[Problem]) -
     }
 
 
-def kpi_fields(status: DaemonStatus, kpi: Kpi) -> dict[str, Any]:
+def kpi_fields(status: DaemonStatus, kpi: Kpi) -> KpiFields:
     """A KPI's meaning, value, status and limits."""
-    verdict, limit = None if status.assessment is None else status.assessment.kpis.get(kpi.name), kpi.alert_limit
+    verdict = None if status.assessment is None else status.assessment.kpis.get(kpi.name)
     limited = verdict if kpi.limit is not None else None
     return {
         "name": kpi.name,
@@ -92,15 +97,17 @@ def kpi_fields(status: DaemonStatus, kpi: Kpi) -> dict[str, Any]:
         "value": verdict.value if verdict is not None and math.isfinite(verdict.value) else None,
         "status": None if limited is None else limited.status.value,
         "lasting": None if limited is None else limited.persistent.value,
-        "limits": limit and asdict(limit),
+        "limits": limit_fields(kpi.alert_limit),
     }
 
 
 def explained_alert(
     status: DaemonStatus, name: str, problems: Sequence[Problem], over: Sequence[Problem]
-) -> dict[str, Any]:
+) -> ExplanationFields:
     """An alert: whether its problem is one of the present `problems`, or of those that are `over`, and what to do."""
-    alert, out, idleness = by_name()[name], nodes(status, OUT_LISTED), why_idle(status)
+    alert = by_name()[name]
+    out = nodes(status, OUT_LISTED)
+    idleness = why_idle(status)
     matches, ended = ([item for item in items if item.alert in (name, alert.implied_by)] for items in (problems, over))
     long_ago = iso_time(time.time() - OUT_LONG_S)
     # A node drained by others has no known start time, and counts as out for long.
@@ -119,16 +126,35 @@ def explained_alert(
     }
 
 
-def _out_nodes(status: DaemonStatus, out: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+def _out_nodes(status: DaemonStatus, out: Iterable[NodeFields]) -> list[OutFields]:
     """The nodes out of service, with reason, begin and end."""
-    names = (*_OUT_FIELDS, "balancer_note", "disposable")
-    return [status.calendar.dated({name: node[name] for name in names}) for node in out]
+    return [
+        {
+            "node": node["node"],
+            "cluster": node["cluster"],
+            "status": node["status"],
+            "since_s": node["since_s"],
+            "until_s": node["until_s"],
+            "by": node["by"],
+            "offences": node["offences"],
+            "flapping": node["flapping"],
+            "why": node["why"],
+            "reason": node["reason"],
+            "balancer_note": node["balancer_note"],
+            "disposable": node["disposable"],
+            "since": time_of_day(status.calendar, node["since_s"]),
+            "until": time_of_day(status.calendar, node["until_s"]),
+        }
+        for node in out
+    ]
 
 
-def _problem(problem: Problem, status: DaemonStatus, out: Sequence[Mapping[str, Any]] = ()) -> dict[str, Any]:
+def _problem(problem: Problem, status: DaemonStatus, out: Sequence[NodeFields] = ()) -> ProblemFields:
     """A problem as JSON values; `out` has the nodes out of service, of which the advice names the first."""
-    since_s, until_s = problem.since_s, math.inf if problem.until_s is None else problem.until_s
-    alert, idleness = by_name()[problem.alert], why_idle(status)
+    since_s = problem.since_s
+    until_s = math.inf if problem.until_s is None else problem.until_s
+    alert = by_name()[problem.alert]
+    idleness = why_idle(status)
     kinds = ACTS if "heal" in alert.remedies or not alert.remedies else ACTS - TRIALS
     refused = [item for item in status.refused(status.now_s - HELD_BACK_S) if item.latest.rule in alert.remedies]
     fields = advice(alert.in_system(is_fleet=status.record.system == "fleet"), idleness or "")
@@ -136,10 +162,11 @@ def _problem(problem: Problem, status: DaemonStatus, out: Sequence[Mapping[str, 
     if problem.alert == "IaceNodeIsolated" and out:  # preferably a server that IACE has isolated
         node = next((node for node in out if node["status"] in OUT), out[0])
         if node["status"] not in OUT and status.view is not None:
-            own = ServerTexts(status, status.view, status.view.topology.index[node["node"]]).advice()
-            fields["does"], to_do = own.does, own.to_do
+            server_advice = ServerTexts(status, status.view, status.view.topology.index[node["node"]]).advice()
+            fields["does"] = server_advice.does
+            to_do = server_advice.to_do
         else:
-            to_do = with_name(to_do, str(node["node"]))
+            to_do = with_name(to_do, node["node"])
     elif problem.alert == "IaceGravityWell" and (bad := bad_nodes(status)):
         to_do = with_name(to_do, bad[0])
     elif problem.server:
@@ -160,27 +187,26 @@ def _problem(problem: Problem, status: DaemonStatus, out: Sequence[Mapping[str, 
 
 def _between(
     status: DaemonStatus, from_s: float, to_s: float, kinds: Collection[EventKind] = CHANGES
-) -> list[dict[str, Any]]:
+) -> list[ChangeFields]:
     """The latest changes of some kinds between two Unix times, as JSON values, oldest first."""
     items = [item for at_s, item in status.changes if item.event.kind in kinds and from_s <= at_s < to_s]
     return dated_events(items[-EVENTS_MAX:], status.calendar)
 
 
-def _held_back(status: DaemonStatus, refused: Iterable[Refused]) -> list[dict[str, Any]]:
+def _held_back(status: DaemonStatus, refused: Iterable[Refused]) -> list[HeldBackFields]:
     """The refusals as JSON values, one for each reason, those by safety guards first."""
     reasons: dict[tuple[str, str], list[Refused]] = {}
     for item in refused:
         reasons.setdefault((item.latest.rule, item.latest.guard), []).append(item)
     return [
-        status.calendar.dated(
-            {
-                "rule": rule,
-                "guard": guard,
-                "because": why_refused(items[0].latest),
-                "subjects": [item.latest.subject for item in items[:SUBJECTS_MAX]],
-                "count": sum(item.count for item in items),
-                "last_s": items[0].latest.at_s,
-            }
-        )
+        {
+            "rule": rule,
+            "guard": guard,
+            "because": why_refused(items[0].latest),
+            "subjects": [item.latest.subject for item in items[:SUBJECTS_MAX]],
+            "count": sum(item.count for item in items),
+            "last_s": items[0].latest.at_s,
+            "last": time_of_day(status.calendar, items[0].latest.at_s),
+        }
         for (rule, guard), items in sorted(reasons.items(), key=lambda reason: reason[0][1] not in SAFETY_GUARDS)
     ]

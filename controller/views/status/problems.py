@@ -9,7 +9,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from controller.views.alerting.alerts import Json, LiveStatus, by_name
+from controller.views.alerting.alerts import LiveStatus, by_name
+from controller.views.answers.services import CauseFields
 from controller.views.report.event_text import vocabulary
 from controller.views.report.likely_cause import likely_cause
 from controller.views.status.daemon_status import DaemonStatus
@@ -51,7 +52,7 @@ class ProblemDetector:
         self._once_healthy: set[str] = set()  # KPIs
 
     def detect(
-        self, status: DaemonStatus, metrics: ExportSnapshot, now_s: float, causes: Sequence[Json] = ()
+        self, status: DaemonStatus, metrics: ExportSnapshot, now_s: float, causes: Sequence[CauseFields] = ()
     ) -> tuple[Problem, ...]:
         """All problems at Unix time `now_s`; `causes` has what bad servers share."""
         is_first = self._started_s is None
@@ -74,7 +75,9 @@ class ProblemDetector:
             self.over = (*ended.values(), *(item for item in self.over if _key(item) not in ended))[:OVER_MAX]
         return tuple(self._present.values())
 
-    def _live(self, status: DaemonStatus, metrics: ExportSnapshot, now_s: float, causes: Sequence[Json]) -> LiveStatus:
+    def _live(
+        self, status: DaemonStatus, metrics: ExportSnapshot, now_s: float, causes: Sequence[CauseFields]
+    ) -> LiveStatus:
         self._started_s = now_s if self._started_s is None else self._started_s
         assessment, running_s, catalogue = status.assessment, now_s - self._started_s, status.record.catalogue
         tick = None if assessment is None else assessment.tick

@@ -2,31 +2,33 @@
 
 import math
 from collections.abc import Sequence
-from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from controller.views.answers.common import NoteFields
+from controller.views.answers.events import ChangeFields
+from controller.views.answers.explanation import ExplanationFields
+from controller.views.answers.problems import NotDoneFields
+from controller.views.answers.servers import NodeFields, SignalFields
 from controller.views.report.event_text import compared, why_refused
 from controller.views.report.run_record import Recorded, Refused
 from controller.views.status.daemon_status import EVENTS_LISTED, DaemonStatus, dated_events, lasts, subjects
 from controller.views.status.obstacles import obstacles_of
+from controller.views.status.records import exemption_fields, time_of_day
 from controller.views.status.server_texts import ServerTexts
 from controller.views.telemetry.counters import REASONS, heaviest
 from controller.views.telemetry.server_states import OUT_ELSEWHERE, shown_status
 from metrics.figures import NodeFigure
 from metrics.observation import BalancerNote, NodeId
 from state.governor_inputs import NodeView
-from state.journal.records import plain
 from state.machine.event import EventKind
 from state.status import ServerState
 
 UNUSED = "not in use"  # status of a waiting backup, a free slot or a server disabled by configuration
 
 
-def nodes(
-    status: DaemonStatus, out_max: int | None = None, among: NDArray[np.bool_] | None = None
-) -> list[dict[str, Any]]:
+def nodes(status: DaemonStatus, out_max: int | None = None, among: NDArray[np.bool_] | None = None) -> list[NodeFields]:
     """Each node, the worst first; with `out_max` only those that are out of service, at most so many.
 
     `among` restricts them to some nodes: bool[N].
@@ -65,7 +67,7 @@ def slower_nodes(status: DaemonStatus) -> list[NodeId]:
     return sorted(server.server for server in servers if server.state is ServerState.HEALTHY)
 
 
-def described(status: DaemonStatus, view: NodeView, index: int) -> dict[str, Any]:
+def described(status: DaemonStatus, view: NodeView, index: int) -> NodeFields:
     """One node with `does` and `to_do`."""
     texts = ServerTexts(status, view, index)
     advice = texts.advice()
@@ -73,14 +75,16 @@ def described(status: DaemonStatus, view: NodeView, index: int) -> dict[str, Any
     return {**node_fields(texts), "does": advice.does, "to_do": advice.to_do, "obstacles": obstacles}
 
 
-def node_fields(texts: ServerTexts) -> dict[str, Any]:
+def node_fields(texts: ServerTexts) -> NodeFields:
     """One node as in `/api/nodes`."""
-    status, view, index, server = texts.status, texts.view, texts.index, texts.server
-    name, findings, score = server.server, view.findings, _number(status.scores[index])
+    status = texts.status
+    view = texts.view
+    index = texts.index
+    server = texts.server
+    name = server.server
+    findings = view.findings
+    score = _number(status.scores[index])
     components = zip(findings.names, map(findings.shown, findings.signal_scores[index].tolist()), strict=True)
-    limit = {"until_s": None, "until": None}
-    if server.until_s is not None:
-        limit = status.calendar.dated({"until_s": server.until_s, "until_clock_s": server.until_clock_s})
     exemption = status.decided.exemptions.get(name)
     is_held = view.held is not None and view.held[index]
     shown = shown_status(server)
@@ -89,7 +93,9 @@ def node_fields(texts: ServerTexts) -> dict[str, Any]:
         "service": status.service_of(name),
         "cluster": texts.group,
         "gravity": score,
-        "components": {REASONS.get(part, part): None if score is None else _number(own) for part, own in components},
+        "components": {
+            REASONS.get(part, part): None if score is None else _number(value) for part, value in components
+        },
         "signals": [_signal(figure) for figure in findings.figures(index)],
         "reason": str(texts.isolation["reason"]) if texts.isolation else texts.evidence,
         "reason_signal": heaviest(texts.isolation.get("components")) if texts.isolation else server.finding.signal,
@@ -103,12 +109,12 @@ def node_fields(texts: ServerTexts) -> dict[str, Any]:
         "limited_by": texts.limited_by,
         "since_s": server.since_s,
         "since": None if server.since_s is None else status.calendar.iso(server.since_s),
-        "until_s": limit["until_s"],
-        "until": limit["until"],
+        "until_s": server.until_s,
+        "until": None if server.until_s is None else time_of_day(status.calendar, server.until_s, server.until_clock_s),
         "offences": server.offences,
         "flapping": server.is_flapping,
         "by": server.by,
-        "exemption": None if exemption is None else status.calendar.dated(plain(exemption)),
+        "exemption": None if exemption is None else exemption_fields(exemption, status.calendar),
         "balancer_note": note_fields(texts.note),
         "disposable": name in view.servers.disposable,
         "not_judged": note_fields(findings.not_judged(index)),
@@ -117,14 +123,15 @@ def node_fields(texts: ServerTexts) -> dict[str, Any]:
     }
 
 
-def note_fields(note: BalancerNote | None) -> dict[str, str] | None:
+def note_fields(note: BalancerNote | None) -> NoteFields | None:
     """A note as JSON fields."""
     return None if note is None else {"text": note.text, "to_do": note.to_do}
 
 
-def explained(status: DaemonStatus, subject: str) -> dict[str, Any] | None:
+def explained(status: DaemonStatus, subject: str) -> ExplanationFields | None:
     """Why a node or cluster is, or is not, isolated, and what to do; None for an unknown subject."""
-    view, node = status.view, None
+    view = status.view
+    node: NodeFields | None = None
     if view is not None and subject in view.topology.index:
         node = described(status, view, view.topology.index[subject])
     elif note := status.unused.get(subject):
@@ -154,7 +161,7 @@ def explained(status: DaemonStatus, subject: str) -> dict[str, Any] | None:
     }
 
 
-def latest_events(status: DaemonStatus, events: Sequence[Recorded]) -> list[dict[str, Any]]:
+def latest_events(status: DaemonStatus, events: Sequence[Recorded]) -> list[ChangeFields]:
     """The latest events as JSON values, with one renewal; after an hour of isolation the others would hide the rest."""
     renewals = [
         item.seq for item in events if item.event.kind in (EventKind.RENEWAL_INTENDED, EventKind.RENEWAL_VERIFIED)
@@ -163,29 +170,36 @@ def latest_events(status: DaemonStatus, events: Sequence[Recorded]) -> list[dict
     return dated_events([item for item in events if item.seq not in superseded][-EVENTS_LISTED:], status.calendar)
 
 
-def _not_done(status: DaemonStatus, item: Refused) -> dict[str, Any]:
+def _not_done(status: DaemonStatus, item: Refused) -> NotDoneFields:
     """A refused action, with the guard's observed value and its limit."""
     refusal = item.latest
     observed, limit = compared(refusal.rule, refusal.guard, refusal.observed, refusal.limit, status.calendar.text)
-    return status.calendar.dated(
-        {
-            "rule": refusal.rule,
-            "guard": refusal.guard,
-            "observed": _number(refusal.observed),
-            "limit": _number(refusal.limit),
-            "text": f"{observed}, limit {limit}",
-            "because": why_refused(refusal),
-            "first_s": item.first_s,
-            "last_s": refusal.at_s,
-            "count": item.count,
-            "lasts": lasts(item, status.now_s, status.decided.confirmed),
-        }
-    )
+    return {
+        "rule": refusal.rule,
+        "guard": refusal.guard,
+        "observed": _number(refusal.observed),
+        "limit": _number(refusal.limit),
+        "text": f"{observed}, limit {limit}",
+        "because": why_refused(refusal),
+        "first_s": item.first_s,
+        "last_s": refusal.at_s,
+        "count": item.count,
+        "lasts": lasts(item, status.now_s, status.decided.confirmed),
+        "first": time_of_day(status.calendar, item.first_s),
+        "last": time_of_day(status.calendar, refusal.at_s),
+    }
 
 
-def _signal(figure: NodeFigure) -> dict[str, Any]:
-    shares = {name: _number(getattr(figure, name)) for name in ("own", "peers", "everyone", "without")}
-    return {"signal": figure.signal, **shares, "text": figure.text, "effect": figure.effect}
+def _signal(figure: NodeFigure) -> SignalFields:
+    return {
+        "signal": figure.signal,
+        "own": _number(figure.own),
+        "peers": _number(figure.peers),
+        "everyone": _number(figure.everyone),
+        "without": _number(figure.without),
+        "text": figure.text,
+        "effect": figure.effect,
+    }
 
 
 def _number(value: float) -> float | None:

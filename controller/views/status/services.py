@@ -1,33 +1,36 @@
 """Describes each service as JSON: its figures, what is wrong with it, and what to do."""
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from collections.abc import Iterable, Sequence
 
 import numpy as np
 
+from controller.views.answers.records import ApprovalFields
+from controller.views.answers.servers import NodeFields
+from controller.views.answers.services import BadNodeFields, NotJudgedFields, ServiceAdviceFields, ServiceFields
 from controller.views.report.event_text import reduced_node, slow_share_of, vocabulary
 from controller.views.status.daemon_status import SEPARATOR, DaemonStatus
+from controller.views.status.records import approval_fields, pause_fields
 from controller.views.status.server_texts import ServerTexts, start_advice, why_idle
 from controller.views.status.servers import node_fields, note_fields
 from controller.views.status.service_problems import TRAFFIC_REDUCED, WAITING, Cause, ServiceProblem, service_problems
 from controller.views.telemetry.server_states import service_samples
 from metrics.export.snapshot import ServiceSample
 from metrics.findings import Verdict
+from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import BalancerNote
 from metrics.shell_text import iace_command
 from state.governor_inputs import NodeView
-from state.journal.records import POLICY, NodeStatus, plain
+from state.journal.records import POLICY, NodeStatus
 from state.nodes.isolation import Mode
 from state.status import ServerState, ServiceStatus
 
 SERVERS_MAX = 3  # named with a service; `iace nodes --service` lists the others
 SERVICES_NAMED = 5
 DESCRIBED_MAX = 10  # servers of a service that its advice is taken from
-_BAD_NODE_FIELDS = ("node", "reason", "why", "outlook", "weight_share", "limited_by", "balancer_note", "since")
 
 
-def services(status: DaemonStatus) -> list[dict[str, Any]]:
+def services(status: DaemonStatus) -> list[ServiceFields]:
     """Each service, those with a problem first; empty if the plant is not a fleet."""
     view = status.view
     all_samples = () if view is None else service_samples(view, status.decided)
@@ -36,14 +39,15 @@ def services(status: DaemonStatus) -> list[dict[str, Any]]:
     samples = dict(zip(view.topology.services, all_samples, strict=True))
     problems = service_problems(status, view, samples)
     incomparable = np.bincount(view.topology.service_of, view.findings.incomparable(), len(samples))
-    notes, summaries = _first_notes(view), []
+    notes = _first_notes(view)
+    summaries = []
     for index, (name, sample) in enumerate(samples.items()):
         fields = _fields(status, status.decided.services[name], sample)
         if index in notes:
             fields["not_judged"] = note_fields(notes[index])
         if name in problems or sample.has_problem:
             members = np.flatnonzero(view.topology.service_of == index).tolist()
-            fields |= _problem_fields(status, view, members, sample, problems.get(name))
+            _add_problem(fields, status, view, members, sample, problems.get(name))
         if not fields["problem"] and incomparable[index]:
             fields["unjudged"] = "too few requests" if sample.servers > 1 else "a single server, which has no peers"
         elif not fields["problem"] and sample.unmeasured == sample.servers:
@@ -62,32 +66,30 @@ def _first_notes(view: NodeView) -> dict[int, BalancerNote]:
     return {int(topology.service_of[index]): notes[topology.nodes[index]] for index in indices}
 
 
-def advice_fields(steps: Sequence[str], shared_with: Sequence[str] = ()) -> dict[str, Any]:
+def advice_fields(steps: Sequence[str], shared_with: Sequence[str] = ()) -> ServiceAdviceFields:
     """The advice for a service, as one text and step by step; the first step names the services `shared_with`."""
     return {"to_do": ". Also: ".join(steps), "steps": list(steps), "shared_with": list(shared_with)}
 
 
-def not_judged(all_services: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+def not_judged(all_services: Iterable[ServiceFields]) -> list[NotJudgedFields]:
     """The faults that no signal shows, each with the first services that it concerns, and their number."""
-    notes: dict[str, dict[str, Any]] = {}
+    notes: dict[str, NotJudgedFields] = {}
     for service in all_services:
         if note := service["not_judged"]:
-            own = notes.setdefault(note["text"], {**note, "services": [], "count": 0})
-            if own["count"] < SERVICES_NAMED:
-                own["services"].append(service["service"])
-            own["count"] += 1
+            entry = notes.setdefault(note["text"], {**note, "services": [], "count": 0})
+            if entry["count"] < SERVICES_NAMED:
+                entry["services"].append(service["service"])
+            entry["count"] += 1
     return list(notes.values())
 
 
-def approvals(status: DaemonStatus) -> list[dict[str, Any]]:
+def approvals(status: DaemonStatus) -> list[ApprovalFields]:
     """The isolations that wait for approval, the oldest first."""
-    waiting = [
-        status.calendar.dated({"node": node, **plain(request)}) for node, request in status.decided.requests.items()
-    ]
+    waiting = [approval_fields(node, request, status.calendar) for node, request in status.decided.requests.items()]
     return sorted(waiting, key=lambda request: (request["since_s"], request["node"]))
 
 
-def _urgency(service: Mapping[str, Any]) -> tuple[int, str]:
+def _urgency(service: ServiceFields) -> tuple[int, str]:
     """Services that fail, with a bad server in service, with other problems, with a pause, and the others."""
     ranks = (
         service["alert"],
@@ -98,9 +100,8 @@ def _urgency(service: Mapping[str, Any]) -> tuple[int, str]:
     return next((rank for rank, applies in enumerate(ranks) if applies), len(ranks)), service["service"]
 
 
-def _fields(status: DaemonStatus, service: ServiceStatus, sample: ServiceSample) -> dict[str, Any]:
+def _fields(status: DaemonStatus, service: ServiceStatus, sample: ServiceSample) -> ServiceFields:
     """The fields of a service without a problem."""
-    shares = {kpi: sample.shares.get(kpi, math.nan) for kpi in ("error_ratio", "slow_ratio")}
     inactive = None if service.mode is Mode.OBSERVE else why_idle(status)  # why its mode has no effect at present
     if not status.connected and not status.held_by:
         inactive = status.unreachable or f"{vocabulary(status.record.system).source} does not answer"
@@ -115,9 +116,10 @@ def _fields(status: DaemonStatus, service: ServiceStatus, sample: ServiceSample)
         "mode": sample.mode,
         "inactive": inactive,
         "approvals": sample.waiting,
-        "pause": None if service.pause is None else status.calendar.dated(plain(service.pause)),
-        "deployment": None if service.deployment is None else status.calendar.dated(plain(service.deployment)),
-        **{kpi: None if math.isnan(share) else share for kpi, share in shares.items()},
+        "pause": None if service.pause is None else pause_fields(service.pause, status.calendar),
+        "deployment": None if service.deployment is None else pause_fields(service.deployment, status.calendar),
+        "error_ratio": _share(sample, ERROR_RATIO),
+        "slow_ratio": _share(sample, SLOW_RATIO),
         "slow_share_of": slow_share_of(status.record.catalogue),
         "unjudged": None,
         "not_judged": None,
@@ -131,20 +133,32 @@ def _fields(status: DaemonStatus, service: ServiceStatus, sample: ServiceSample)
     }
 
 
-def _problem_fields(
-    status: DaemonStatus, view: NodeView, members: Sequence[int], sample: ServiceSample, shared: ServiceProblem | None
-) -> dict[str, Any]:
-    """What is wrong with a service, and what to do; `shared` is its problem as a whole."""
+def _share(sample: ServiceSample, kpi: str) -> float | None:
+    share = sample.shares.get(kpi, math.nan)
+    return None if math.isnan(share) else share
+
+
+def _add_problem(
+    fields: ServiceFields,
+    status: DaemonStatus,
+    view: NodeView,
+    members: Sequence[int],
+    sample: ServiceSample,
+    shared: ServiceProblem | None,
+) -> None:
+    """Add what is wrong with a service to its `fields`, and what to do; `shared` is its problem as a whole."""
     indices = _notable_servers(status, view, members)
     servers = [ServerTexts(status, view, index) for index in indices[:DESCRIBED_MAX]]
     first = servers[:SERVERS_MAX]
     # If a whole group is bad, no server is the worst.
     has_worst = sample.has_problem and (shared is None or sample.outage or sample.release_failing)
-    fields: dict[str, Any] = {"worst_nodes": [server.name for server in first] if has_worst else []}
+    fields["worst_nodes"] = [server.name for server in first] if has_worst else []
     if shared is not None:
         # The problem of a zone or a backup includes its servers.
         others = [] if shared.alert in (WAITING, TRAFFIC_REDUCED) else servers
-        treated = [own for own in others if own.state in (ServerState.REDUCED, ServerState.ISOLATED)][:SERVERS_MAX]
+        treated = [server for server in others if server.state in (ServerState.REDUCED, ServerState.ISOLATED)][
+            :SERVERS_MAX
+        ]
         reduced = [server for server in treated if server.state is ServerState.REDUCED]
         texts = [shared.text, *(_server_text(node_fields(server)) for server in treated)]
         steps = [shared.to_do, *_steps([*reduced, *(server for server in others if server.fails_check)])]
@@ -152,13 +166,27 @@ def _problem_fields(
     elif servers:
         nodes = [node_fields(server) for server in first]
         more = [f"{len(indices) - len(first)} more"] if len(indices) > len(first) else []
-        texts, steps = [*map(_server_text, nodes), *more], _steps(servers)
-        fields["bad_nodes"] = [{name: node[name] for name in _BAD_NODE_FIELDS} for node in nodes if node["active"]]
+        texts = [*map(_server_text, nodes), *more]
+        steps = _steps(servers)
+        fields["bad_nodes"] = [_bad_node(node) for node in nodes if node["active"]]
     else:
-        return fields
+        return
     shared_with = () if shared is None else shared.shared_with
-    advice = advice_fields(_with_rollback(steps, status, view, members, shared), shared_with)
-    return {**fields, "problem": "; ".join(texts), **advice}
+    fields["problem"] = "; ".join(texts)
+    fields |= advice_fields(_with_rollback(steps, status, view, members, shared), shared_with)
+
+
+def _bad_node(node: NodeFields) -> BadNodeFields:
+    return {
+        "node": node["node"],
+        "reason": node["reason"],
+        "why": node["why"],
+        "outlook": node["outlook"],
+        "weight_share": node["weight_share"],
+        "limited_by": node["limited_by"],
+        "balancer_note": node["balancer_note"],
+        "since": node["since"],
+    }
 
 
 def _notable_servers(status: DaemonStatus, view: NodeView, members: Sequence[int]) -> list[int]:
@@ -180,7 +208,7 @@ def _notable_servers(status: DaemonStatus, view: NodeView, members: Sequence[int
     return sorted(ranks, key=ranks.__getitem__)
 
 
-def _server_text(node: Mapping[str, Any]) -> str:
+def _server_text(node: NodeFields) -> str:
     name = node["node"].rpartition(SEPARATOR)[2]
     if node["status"] == ServerState.REDUCED:
         because = f", and is not isolated because {node['limited_by']}" if node["limited_by"] else ""

@@ -6,10 +6,10 @@ The test is in `metrics/fleet/common_causes.py`, and the attributes come from `c
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import lru_cache
-from typing import Any
 
 import numpy as np
 
+from controller.views.answers.services import CauseFields, ServiceFields
 from controller.views.report.event_text import printable
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.status.servers import described
@@ -46,7 +46,7 @@ _OF_RELEASES = (Attribute.VERSION, Attribute.IMAGE, Attribute.REVISION, Attribut
 
 
 @lru_cache(maxsize=1)  # several queries ask about the same status
-def causes(status: DaemonStatus) -> Sequence[Mapping[str, Any]]:
+def causes(status: DaemonStatus) -> Sequence[CauseFields]:
     """Each value that the bad servers share more often than chance explains, as JSON fields."""
     view = status.view
     if view is None or not view.servers.attributes:
@@ -68,17 +68,20 @@ def causes(status: DaemonStatus) -> Sequence[Mapping[str, Any]]:
     return [_described(cause, values[cause.attribute], bad, healthy, status, view) for cause in shared]
 
 
-def with_cause(service: Mapping[str, Any], all_causes: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+def with_cause(service: ServiceFields, all_causes: Sequence[CauseFields]) -> ServiceFields:
     """A service with the `cause` that its bad servers share, and with the advice for that."""
     # If a whole group is bad, no server is the worst. A cause of a single one of its servers does not explain that.
     servers_min = 1 if service["worst_nodes"] else SERVERS_MIN
-    own = [cause for cause in all_causes if cause["services"].get(service["service"], 0) >= servers_min]
-    if not own or not service["problem"]:
+    matches = [cause for cause in all_causes if cause["services"].get(service["service"], 0) >= servers_min]
+    if not matches or not service["problem"]:
         return {**service, "cause": None}
-    explained = {server for cause in own for server in cause["servers"]}
+    explained = {server for cause in matches for server in cause["servers"]}
     has_own_step = service["approvals"] or service["pause"] or service["alert"] == "IaceTrafficReduced"
     is_complete = explained.issuperset(service["worst_nodes"]) and not has_own_step
-    return {**service, "cause": own[0]["text"], **(advice_fields([own[0]["to_do"]]) if is_complete else {})}
+    fields: ServiceFields = {**service, "cause": matches[0]["text"]}
+    if is_complete:
+        fields |= advice_fields([matches[0]["to_do"]])
+    return fields
 
 
 def _bad_and_healthy(status: DaemonStatus, view: NodeView) -> tuple[list[NodeId], list[NodeId]]:
@@ -109,7 +112,7 @@ def _by_attribute(
     for server, value in values.pop(Attribute.STARTED).items():
         starts[status.service_of(server)].append((float(value), server))
     for gap_s in START_GAPS_S:
-        bursts = (pair for own in starts.values() for pair in _bursts(sorted(own), gap_s))
+        bursts = (pair for times in starts.values() for pair in _bursts(sorted(times), gap_s))
         values[f"{Attribute.STARTED}/{gap_s:g}"] = dict(bursts)
     return dict(values)
 
@@ -129,7 +132,7 @@ def _described(
     healthy: Collection[NodeId],
     status: DaemonStatus,
     view: NodeView,
-) -> dict[str, Any]:
+) -> CauseFields:
     """A cause as JSON fields. Its figures count all services, but only healthy servers whose value is known."""
     attribute, value = cause.attribute.partition("/")[0], printable(cause.value)
     servers = sorted(server for server in bad if values.get(server) == cause.value)
@@ -147,7 +150,7 @@ def _described(
     held_out = status.decided.in_state(*HELD_OUT)
     isolated = [server for server in servers if server in held_out]
     example = described(status, view, view.topology.index[(isolated or servers)[0]])
-    counts = Counter("lowered the weight of" if held_out[own].weight_share else "isolated" for own in isolated)
+    counts = Counter("lowered the weight of" if held_out[name].weight_share else "isolated" for name in isolated)
     done = " and ".join(f"{action} {'all' if count == len(servers) else count}" for action, count in counts.items())
     return {
         "attribute": attribute,

@@ -6,6 +6,7 @@ from typing import Any
 
 import numpy as np
 
+from controller.views.answers.explanation import ExplanationFields, TermFields
 from controller.views.report.event_text import named, vocabulary
 from controller.views.report.run_record import Recorded
 from controller.views.report.terms import PARAMETER_SYMBOLS, Term
@@ -32,11 +33,18 @@ EVENTS = {
 NOT_FOR_FLEETS = "It belongs to QECS clusters. This daemon governs servers behind a load balancer, which have none."
 
 
-def explained_term(status: DaemonStatus, term: Term, catalogue: Mapping[str, Kpi]) -> dict[str, Any]:
+def explained_term(status: DaemonStatus, term: Term, catalogue: Mapping[str, Kpi]) -> ExplanationFields:
     """The fields `term` and `events` of an explanation; `catalogue` has the KPIs with their current limits."""
-    fields: dict[str, Any] = {"name": term.name, "meaning": term.meaning, "parameters": [], "kpis": []}
+    fields: TermFields = {
+        "name": term.name,
+        "meaning": term.meaning,
+        "parameters": [],
+        "kpis": [],
+        "facts": [],
+        "acts": False,
+    }
     if vocabulary(status.record.system).is_fleet and not term.for_fleets:
-        return {"term": {**fields, "facts": [NOT_FOR_FLEETS], "acts": False}, "events": []}
+        return {"term": {**fields, "facts": [NOT_FOR_FLEETS]}, "events": []}
     values = {} if status.parameters is None else status.parameters.as_dict()
     for name in term.parameters:
         low, high = PARAMETER_BOUNDS[name]

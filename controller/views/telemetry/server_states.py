@@ -7,10 +7,11 @@ from types import MappingProxyType
 import numpy as np
 from numpy.typing import NDArray
 
+from metrics.assessment import Assessment
 from metrics.export.snapshot import ServiceSample
 from metrics.findings import Verdict
-from metrics.observation import ServiceId
-from state.governor_inputs import NodeView
+from metrics.observation import NodeId, ServiceId
+from state.governor_inputs import NodeView, view_nodes
 from state.journal.records import NodeStatus
 from state.status import ServerState, ServerStatus, Status
 
@@ -45,6 +46,15 @@ def status_codes(view: NodeView, status: Status) -> NDArray[np.int8]:
             is_down = server.state is ServerState.REDUCED and not view.active[index]
             codes[index] = _CODE[NodeStatus.ISOLATED if is_down else shown_status(server)]
     return codes
+
+
+def unseen_nodes(assessment: Assessment | None) -> tuple[NodeId, ...]:
+    """The nodes in service without evidence, in the plant's order, except those that are only watched."""
+    view = None if assessment is None else view_nodes(assessment)
+    if view is None:
+        return ()
+    missing = np.flatnonzero(view.active & view.findings.unmeasured()).tolist()
+    return tuple(view.topology.nodes[index] for index in missing if not view.findings.watched_because(index))
 
 
 def service_samples(

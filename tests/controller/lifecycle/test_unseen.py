@@ -81,7 +81,7 @@ def stage():
 
 
 def seen_from_outside(stage):
-    record, durable = new_record(load(None), "test", dry_run=False), stage.governor.state.as_plain()
+    record, durable = new_record(load(None), "test", dry_run=False), stage.governor.state
     return daemon_status.DaemonStatus(
         record=record, decided=stage.governor.status(), durable=durable, assessment=stage.assessments[-1], now_s=52.0
     )

@@ -37,7 +37,7 @@ from metrics.kpi import FLEET_CATALOGUE
 from metrics.observation import BalancerNote
 from state.action import ExemptionKind, Refusal
 from state.journal.records import DurableState, Exemption, IsolationRequest, NodeRecord, NodeStatus, ZoneShift
-from state.machine.event import Event, EventKind
+from state.machine.event import Event, EventKind, Phase
 from state.machine.state_machine import PhaseMachine
 from state.nodes.guards import Guard
 
@@ -77,7 +77,7 @@ def state_of(assessment, nodes=None, wells=(), **fields):
     """The state after a turn of the daemon; `nodes` has the fields of their records."""
     records = {name: NodeRecord(**own | {"status": NodeStatus(own["status"])}) for name, own in (nodes or {}).items()}
     state = durable_state(nodes=records, wells=set(wells), **fields)
-    durable = state.as_plain() | {"phase": "GOVERNING"}
+    durable = replace(state, machine=PhaseMachine(daemon=True, phase=Phase.GOVERNING))
     record = RunRecord(
         "run", "fleet", "fleet", 8, 1, 0, "none", 0, dry_run=False, catalogue=FLEET_CATALOGUE, wall_started=""
     )

@@ -1,0 +1,106 @@
+"""Defines the answer of `/api/report`, which `iace report` shows."""
+
+from typing import Annotated, NotRequired, TypedDict
+
+from controller.views.answers.common import AT, BAD, LATER, SERVER, SERVICE, WEIGHT_SHARE
+
+
+class IsolationFields(TypedDict):
+    """One isolation, however many steps it took."""
+
+    node: Annotated[str, "The server.", SERVER]
+    at: Annotated[str | None, "When it began.", AT]
+    by: Annotated[str, "policy, or the operator who requested or approved it.", "policy"]
+    reason: Annotated[str, "The server's problem.", BAD]
+    helped: Annotated[bool | None, "Whether the service as a whole got better; null if that was not judged."]
+    weight_share: Annotated[float | None, f"{WEIGHT_SHARE}; null for a drain.", None]
+    harm: NotRequired[Annotated[str, "How users fared worse, if IACE undid it for that reason."]]
+    undone_at: NotRequired[Annotated[str | None, "When IACE undid it.", LATER]]
+
+
+class ZoneShiftFields(TypedDict):
+    """A zone that requests were moved away from."""
+
+    zone: Annotated[str, "The name of its group.", "eu-west-1a"]
+    at: Annotated[str | None, "When that began.", AT]
+    by: Annotated[str, "policy, or the operator who approved it.", "policy"]
+    reason: Annotated[str, "The zone's problem.", BAD]
+
+
+class AvoidedFields(TypedDict):
+    """The bad requests that the isolations of a server have avoided."""
+
+    node: Annotated[str, "The server.", SERVER]
+    requests: Annotated[float, "Their number, at the server's last rate.", 860.0]
+
+
+class UndoneReason(TypedDict):
+    """A reason for which operators ended isolations."""
+
+    reason: Annotated[str, "The reason that they gave."]
+    times: Annotated[int, "How often.", 1]
+
+
+class UndoneFields(TypedDict):
+    """How many of IACE's isolations operators soon ended."""
+
+    times: Annotated[int, "Isolations that they ended within `within_s`.", 1]
+    of: Annotated[int, "All isolations by the policy.", 3]
+    within_s: Annotated[float, "The seconds after an isolation in which its end counts."]
+    reasons: Annotated[list[UndoneReason], "The most frequent first."]
+
+
+class KeptFields(TypedDict):
+    """A bad server that a limit kept in service."""
+
+    node: Annotated[str, "The server.", SERVER]
+    at: Annotated[str | None, "When that last happened.", AT]
+    guard: Annotated[str, "The guard that refused its isolation.", "budget_cluster"]
+    reason: Annotated[str, "The guard's reason in words."]
+
+
+_From = TypedDict("_From", {"from": Annotated[str | None, "Since when it was bad.", AT]})
+
+
+class WouldIsolateFields(_From):
+    """A bad server that IACE was not allowed or able to isolate for a time."""
+
+    node: Annotated[str, "The server.", SERVER]
+    until: Annotated[str | None, "Until when it was bad and in service.", LATER]
+    requests: Annotated[float, "Bad requests that its isolation would have avoided.", 1240.0]
+    reason: Annotated[str | None, "The server's problem; null if it is no longer known.", BAD]
+    weight_share: Annotated[float | None, "The share of its requests that it would have kept; null for a drain.", None]
+
+
+class ServiceActions(TypedDict):
+    """What IACE did in a service, and what further isolations would have gained."""
+
+    only_observes: Annotated[bool, "Whether IACE may not act there, by the mode, a dry run or the lack of a balancer."]
+    avoided_requests: Annotated[float, "Bad requests that the isolations avoided, at each server's last rate.", 860.0]
+    avoided: Annotated[list[AvoidedFields], "`avoided_requests` by server."]
+    undone: Annotated[UndoneFields, "IACE's isolations that operators soon ended."]
+    kept_in_service: Annotated[list[KeptFields], "Bad servers that a limit kept in service."]
+    avoidable_requests: Annotated[float, "Bad requests that more isolations would have avoided.", 1240.0]
+    would_isolate: Annotated[list[WouldIsolateFields], "What mode `act` would have isolated."]
+    healthy: Annotated[
+        list[str], "Servers in `would_isolate` whose isolation would have avoided hardly any bad requests."
+    ]
+    isolated: Annotated[list[IsolationFields], "Each isolation."]
+    zones: Annotated[list[ZoneShiftFields], "Each zone that requests were moved away from."]
+
+
+class ServiceReportFields(ServiceActions):
+    """The isolations in a service, and the benefit of those that only would have been made."""
+
+    service: Annotated[str, "Its name.", SERVICE]
+    mode: Annotated[str, "What is done about a bad server: observe, approve or act.", "observe"]
+    inactive: Annotated[str | None, "Why the mode has no effect now, as in a dry run; else null.", None]
+    unseen: Annotated[int, "Servers without measurements at present.", 0]
+    unjudged: Annotated[str | None, "Why its servers cannot be compared now; else null."]
+    since: Annotated[str | None, "Start of the report.", AT]
+
+
+class ShownReport(ServiceReportFields):
+    """What `iace report` prints about a service."""
+
+    problem: Annotated[str | None, "Its problem at present; null if it is healthy."]

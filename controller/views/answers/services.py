@@ -1,0 +1,110 @@
+"""Defines the answers on services, and on what their bad servers share."""
+
+from typing import Annotated, NotRequired, TypedDict
+
+from controller.views.answers.common import AT, BAD, NOT_JUDGED, SERVER, SERVICE, WEIGHT_SHARE, NoteFields
+from controller.views.answers.records import PauseFields
+from controller.views.answers.servers import NodeFields
+
+
+class BadNodeFields(TypedDict):
+    """A server that is bad and still gets requests."""
+
+    node: Annotated[str, "Its name.", SERVER]
+    reason: Annotated[str | None, "Its evidence in words.", BAD]
+    why: Annotated[str, "Why it has its status."]
+    outlook: NotRequired[Annotated[str | None, "The end of `why`, on its isolation; null if it does not look bad now."]]
+    weight_share: Annotated[float | None, f"{WEIGHT_SHARE}, if its weight is reduced; else null.", None]
+    limited_by: NotRequired[Annotated[str | None, "If its weight is reduced: the limit that prevents a drain.", None]]
+    balancer_note: NotRequired[Annotated[NoteFields | None, "What its balancer says about it.", None]]
+    since: Annotated[str | None, "When IACE last changed its status; null if it has not.", AT]
+
+
+class ServiceAdviceFields(TypedDict):
+    """What to do about a service."""
+
+    to_do: Annotated[str | None, "What the operator should do; null if nothing.", f"Repair {SERVER}"]
+    steps: NotRequired[Annotated[list[str], "`to_do` step by step.", [f"Repair {SERVER}"]]]
+    shared_with: NotRequired[Annotated[list[str], "The services that fail together, if the first step names them.", []]]
+
+
+class ServiceFields(ServiceAdviceFields):
+    """A service: servers that do the same work."""
+
+    service: Annotated[str, "Its name; the only service may have none.", SERVICE]
+    nodes: Annotated[int, "Its servers.", 8]
+    out: Annotated[int, "Servers out of service, including those drained by others.", 1]
+    bad: Annotated[int, "Servers in service that are far worse than their peers.", 0]
+    reduced: NotRequired[Annotated[int, "Servers in service whose weight IACE has reduced.", 0]]
+    unseen: Annotated[int, "Servers in service without measurements.", 0]
+    too_few: Annotated[bool, "Whether it has too few servers for one to be isolated."]
+    mode: Annotated[str, "What is done about a bad server: observe, approve or act."]
+    inactive: Annotated[str | None, "Why the mode has no effect now, as in a dry run; else null."]
+    approvals: Annotated[int, "Isolations that wait for approval.", 0]
+    pause: Annotated[PauseFields | None, "Its own pause; null without one."]
+    deployment: Annotated[PauseFields | None, "Its announced deployment; null without one."]
+    error_ratio: Annotated[float | None, "Share of failed requests; null: not known."]
+    slow_ratio: Annotated[float | None, "Share of slow requests; null: not known."]
+    slow_share_of: NotRequired[
+        Annotated[str | None, "What `slow_ratio` is a share of: requests, or the time.", "requests"]
+    ]
+    unjudged: Annotated[str | None, "Why its servers cannot be compared; else null."]
+    not_judged: NotRequired[Annotated[NoteFields | None, NOT_JUDGED, None]]
+    worst_nodes: Annotated[list[str], "Up to 3 servers that cause its problem.", [SERVER]]
+    bad_nodes: NotRequired[Annotated[list[BadNodeFields], "The worst servers that still get requests."]]
+    problem: Annotated[str | None, "Null if it is healthy.", BAD]
+    alert: NotRequired[
+        Annotated[str | None, "The alert for a problem of the service as a whole; else null.", "IaceOutage"]
+    ]
+    cause: NotRequired[
+        Annotated[str | None, "What its bad servers share, as in the state's `causes`; else null.", None]
+    ]
+    servers: NotRequired[
+        Annotated[list[NodeFields], "Only for one service: up to 20 servers that are not healthy.", []]
+    ]
+    obstacles: NotRequired[Annotated[list[str], "Only for one service: what keeps IACE from acting on it.", []]]
+
+
+class CauseFields(TypedDict):
+    """A value that bad servers share more often than chance explains."""
+
+    attribute: Annotated[
+        str, "Such as kubernetes_node, host, zone, version, start_time, or a label.", "kubernetes_node"
+    ]
+    value: Annotated[str, "The value of the attribute.", "node-17"]
+    text: Annotated[str, "The cause in a sentence.", "5 of 6 bad servers run on node-17, none of the 40 healthy ones"]
+    reason: Annotated[str, "The evidence of one of these servers.", f"{SERVER}: {BAD}"]
+    does: Annotated[str, "What IACE does about them.", "has isolated all of them"]
+    to_do: Annotated[
+        str, "What the operator should do.", "Move all pods off the node: kubectl drain node-17 --ignore-daemonsets"
+    ]
+    servers: Annotated[list[str], "The bad servers that have it.", [SERVER]]
+    isolated: Annotated[int, "How many of them are isolated, or have a reduced weight.", 5]
+    services: Annotated[dict[str, int], "How many of them each service has.", {SERVICE: 1}]
+    healthy: Annotated[int, "Healthy servers that have it.", 0]
+    chance: Annotated[float, "Upper bound of the probability that unrelated servers share anything so clearly.", 0.001]
+
+
+class ServiceCountsFields(TypedDict):
+    """How many services there are."""
+
+    total: Annotated[int, "All services.", 3]
+    healthy: Annotated[int, "Services without a problem whose servers are all judged.", 2]
+    unseen: NotRequired[Annotated[int, "Services without a problem that lack measurements of some servers.", 0]]
+    unjudged: NotRequired[Annotated[int, "Services without a problem whose servers cannot be compared.", 0]]
+
+
+class NotJudgedFields(NoteFields):
+    """Faults that no signal shows, with the signal that would."""
+
+    services: Annotated[list[str], "Up to 5 services that this concerns.", [SERVICE]]
+    count: Annotated[int, "How many services it concerns.", 1]
+
+
+class ObstacleFields(TypedDict):
+    """Something that keeps IACE from seeing, draining or readmitting servers."""
+
+    prevents: Annotated[str, "detection, drain or readmission.", "drain"]
+    text: Annotated[str, "The obstacle in a sentence."]
+    services: Annotated[list[str], "The services that it concerns.", [SERVICE]]
+    servers: Annotated[int, "How many servers it concerns.", 8]
