@@ -25,14 +25,16 @@ FINDING, USAGE = 1, 2
 def client_of(options: argparse.Namespace) -> ApiClient:
     """Create the API client from the options; `ConfigInvalidError` for a wrong address or token file.
 
-    The address is the first of `--api`, IACE_API, that of the daemon in `--data-dir`, and that in the configuration.
+    An address or a port in `--api` or the environment comes first, then the daemon in `--data-dir`, then the
+    configuration.
     """
     from controller.views.api.client import ApiClient
     from controller.views.api.tokens import OWNER_FILE, daemon_url
 
     data_dir = getattr(options, "data_dir", DATA_DIR)
     url = options.api or os.environ.get("IACE_API", "").strip()
-    if not url and data_dir is not DATA_DIR:  # the default directory may be left over from another daemon
+    has_port = os.environ.get("IACE_API__PORT", "").strip() not in ("", "0")
+    if not url and not has_port and data_dir is not DATA_DIR:  # the default one may be left over from another daemon
         url = daemon_url(data_dir)
     return ApiClient(url or _configured_url(), token_of(options), owner_file=data_dir / OWNER_FILE)
 

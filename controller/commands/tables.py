@@ -223,7 +223,7 @@ def reports(documents: Sequence[ShownReport], services: int) -> RenderableType:
 
 def _report_lines(document: ShownReport) -> Iterator[str]:
     service, mode = document["service"], document["mode"]
-    yield f"{service}, since {when(document, 'since')}; {mode_text(document)}"
+    yield f"{service}, since {when(document, 'since')}; {_configured_mode_text(document)}"
     yield ""
     lowered = [item for item in document["isolated"] if item.get("weight_share")]
     isolated = [item for item in document["isolated"] if item not in lowered]
@@ -313,11 +313,16 @@ def _servers(items: Sequence[IsolationFields | KeptFields | WouldIsolateFields])
     return counted(len({item["node"] for item in items}), "server") if items else "no server"
 
 
-def mode_text(service: ServiceFields | ServiceReportFields) -> str:
+def mode_text(service: ServiceFields) -> str:
     """What IACE does about a bad server of the service at present."""
     mode = str(service["mode"])
-    if "too_few" in service and service["too_few"] and mode != "observe":
+    if service.get("too_few") and mode != "observe":
         return f"mode {mode}, without effect: with {counted(int(service['nodes']), 'server')} IACE isolates none"
+    return _configured_mode_text(service)
+
+
+def _configured_mode_text(service: ServiceFields | ServiceReportFields) -> str:
+    mode = str(service["mode"])
     if service.get("inactive"):
         return f"mode {mode}, without effect at present: {service['inactive']}"
     return f"mode {mode}: {_MODES.get(mode, '')}"

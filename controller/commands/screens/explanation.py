@@ -65,8 +65,14 @@ def explanation(data: ShownExplanation) -> RenderableType:
     if problem := data.get("service_problem"):
         parts.append(line(f"{problem['service'] or 'its service'}: {problem['problem']}"))
     parts += _events(data)
-    advised: tuple[Advised | None, ...] = (_server_advice(data), cluster, proposal)
-    parts += [advice_table(item) for item in advised if item is not None and item.get("to_do") is not None]
+    if advice := _server_advice(data):
+        parts.append(advice_table(advice))
+    if cluster and (to_do := cluster.get("to_do")):
+        parts.append(
+            advice_table({"does": cluster.get("does", ""), "does_not": cluster.get("does_not", ""), "to_do": to_do})
+        )
+    if proposal and (to_do := proposal.get("to_do")):
+        parts.append(advice_table({"to_do": to_do}))
     return Group(*parts, *(line(cluster_text(item, gravity)) for item in data.get("clusters") or ()))
 
 
@@ -145,4 +151,5 @@ def _server_advice(data: ShownExplanation) -> Advised | None:
         return {"to_do": service["to_do"] or ""}
     if node.get("status") == "unseen" and node.get("unjudged") in _UNJUDGED:
         return {"to_do": _UNJUDGED[node["unjudged"]]}
-    return node
+    to_do = node.get("to_do")
+    return None if to_do is None else {"does": node.get("does", ""), "to_do": to_do}

@@ -11,7 +11,7 @@ from rich.padding import Padding
 from controller.commands import tables
 from controller.commands.screens.servers import out_lines
 from controller.commands.tables import line, styled, when
-from controller.views.alerting.alerts import advice, by_name, lines
+from controller.views.alerting.alerts import advice, advised, by_name, lines
 from controller.views.report.fitted_text import text_grid
 from controller.views.report.terms import find as find_term
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
@@ -40,7 +40,7 @@ def problem_lines(data: ExplanationFields) -> Iterator[RenderableType]:
         yield _headline(problem)
         yield advice_table(problem)
     if alert and not problems:
-        yield advice_table(alert)
+        yield advice_table(advised(alert))
     yield from out_lines(data.get("out_nodes") or (), 0, is_fleet=data.get("system") == "fleet")
     if kpi and kpi.get("limits") and not problems:
         yield line(_without_problem(kpi))
@@ -83,7 +83,7 @@ def in_general(alert: str) -> list[str]:
     if rule is None:
         term = find_term(alert)
         return [] if term is None else [f"{term.name}: {term.meaning}"]
-    return [f"{alert}: {rule.summary}", *(f"{label}: {text}" for label, text in lines(advice(rule)))]
+    return [f"{alert}: {rule.summary}", *(f"{label}: {text}" for label, text in lines(advised(advice(rule))))]
 
 
 def _without_problem(kpi: KpiFields) -> str:

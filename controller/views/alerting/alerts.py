@@ -252,6 +252,11 @@ def advice(alert: Alert, idle: str = "") -> AdviceFields:
     }
 
 
+def advised(fields: AdviceFields) -> Advised:
+    """The fields for the operator of an alert without a problem."""
+    return {"does": fields.get("does"), "does_not": fields.get("does_not"), "to_do": fields.get("to_do")}
+
+
 def lines(problem: Advised) -> Iterator[tuple[str, str]]:
     """The actions taken and refused, what IACE does not do, and what to do: a label and a text each."""
     yield "IACE", problem.get("does") or ""

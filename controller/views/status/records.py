@@ -70,9 +70,12 @@ def approval_fields(node: str, request: IsolationRequest, calendar: PlantCalenda
         "since": time_of_day(calendar, request.since_s),
         "until": time_of_day(calendar, request.until_s),
     }
-    for name in ("weight_share", "servers", "to_backup"):
-        if fields[name] is None:
-            del fields[name]
+    if request.weight_share is None:
+        del fields["weight_share"]
+    if request.servers is None:
+        del fields["servers"]
+    if request.to_backup is None:
+        del fields["to_backup"]
     return fields
 
 

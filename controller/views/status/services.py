@@ -47,14 +47,14 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
             fields["not_judged"] = note_fields(notes[index])
         if name in problems or sample.has_problem:
             members = np.flatnonzero(view.topology.service_of == index).tolist()
-            _add_problem(fields, status, view, members, sample, problems.get(name))
+            fields = _with_problem(fields, status, view, members, sample, problems.get(name))
         if not fields["problem"] and incomparable[index]:
             fields["unjudged"] = "too few requests" if sample.servers > 1 else "a single server, which has no peers"
         elif not fields["problem"] and sample.unmeasured == sample.servers:
-            fields |= advice_fields(["Run `iace doctor`: it says how to get measurements of its servers"])
+            fields = {**fields, **advice_fields(["Run `iace doctor`: it says how to get measurements of its servers"])}
         if fields["pause"] and fields["pause"]["by"] == POLICY:  # the balancer did not do what IACE requested
             resume = iace_command("resume", sample.service)
-            fields |= advice_fields([f"Find the cause with `iace doctor`, then: {resume}"])
+            fields = {**fields, **advice_fields([f"Find the cause with `iace doctor`, then: {resume}"])}
         summaries.append(fields)
     return sorted(summaries, key=_urgency)
 
@@ -138,21 +138,21 @@ def _share(sample: ServiceSample, kpi: str) -> float | None:
     return None if math.isnan(share) else share
 
 
-def _add_problem(
+def _with_problem(
     fields: ServiceFields,
     status: DaemonStatus,
     view: NodeView,
     members: Sequence[int],
     sample: ServiceSample,
     shared: ServiceProblem | None,
-) -> None:
-    """Add what is wrong with a service to its `fields`, and what to do; `shared` is its problem as a whole."""
+) -> ServiceFields:
+    """A service with what is wrong, and what to do; `shared` is its problem as a whole."""
     indices = _notable_servers(status, view, members)
     servers = [ServerTexts(status, view, index) for index in indices[:DESCRIBED_MAX]]
     first = servers[:SERVERS_MAX]
     # If a whole group is bad, no server is the worst.
     has_worst = sample.has_problem and (shared is None or sample.outage or sample.release_failing)
-    fields["worst_nodes"] = [server.name for server in first] if has_worst else []
+    fields = {**fields, "worst_nodes": [server.name for server in first] if has_worst else []}
     if shared is not None:
         # The problem of a zone or a backup includes its servers.
         others = [] if shared.alert in (WAITING, TRAFFIC_REDUCED) else servers
@@ -170,10 +170,10 @@ def _add_problem(
         steps = _steps(servers)
         fields["bad_nodes"] = [_bad_node(node) for node in nodes if node["active"]]
     else:
-        return
+        return fields
     shared_with = () if shared is None else shared.shared_with
-    fields["problem"] = "; ".join(texts)
-    fields |= advice_fields(_with_rollback(steps, status, view, members, shared), shared_with)
+    advice = advice_fields(_with_rollback(steps, status, view, members, shared), shared_with)
+    return {**fields, "problem": "; ".join(texts), **advice}
 
 
 def _bad_node(node: NodeFields) -> BadNodeFields:

@@ -79,9 +79,7 @@ def with_cause(service: ServiceFields, all_causes: Sequence[CauseFields]) -> Ser
     has_own_step = service["approvals"] or service["pause"] or service["alert"] == "IaceTrafficReduced"
     is_complete = explained.issuperset(service["worst_nodes"]) and not has_own_step
     fields: ServiceFields = {**service, "cause": matches[0]["text"]}
-    if is_complete:
-        fields |= advice_fields([matches[0]["to_do"]])
-    return fields
+    return {**fields, **advice_fields([matches[0]["to_do"]])} if is_complete else fields
 
 
 def _bad_and_healthy(status: DaemonStatus, view: NodeView) -> tuple[list[NodeId], list[NodeId]]:
