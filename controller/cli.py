@@ -35,7 +35,7 @@ COMMANDS = {
     "alert_rules": ("alert-rules",),
     "questions": ("status", "nodes", "clusters", "anomalies", "watch", "explain"),
     "controls": (
-        *("isolate", "restore", "exempt", "pause", "resume", "step-down", "reload", "safe-mode", "approve"),
+        *("isolate", "restore", "repair", "exempt", "pause", "resume", "step-down", "reload", "safe-mode", "approve"),
         *("deploy-started", "deploy-ended"),
     ),
     "report": ("report",),

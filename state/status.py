@@ -17,6 +17,13 @@ from state.journal.repair_records import UNDER_WAY, RepairRecord
 from state.nodes.isolation import Mode
 
 
+@dataclass(slots=True)
+class RepairRequest(IsolationRequest):
+    """A repair that waits for approval; it is listed with the isolations that do."""
+
+    step: int = 1
+
+
 class ServerState(StrEnum):
     """Where a server is on its way out of service and back."""
 
@@ -153,7 +160,7 @@ class Status:
         confirmed: the servers and groups that are confirmed to be bad, and still in service.
         blocked: those that a safety guard has kept in service, each with that guard.
         groups_looking_bad: the groups that look bad as a whole in the latest tick.
-        requests: the isolations that wait for approval, by server or zone.
+        requests: the isolations and repairs that wait for approval, by server or zone.
         zones: the zones that requests are moved away from.
         exemptions: the exemptions from isolation, by server or zone; they may begin later.
     """

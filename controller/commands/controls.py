@@ -16,6 +16,9 @@ def add_commands(commands: cli.Commands) -> None:
     cli.add_argument(isolate, "--for", "for how long (default 15m, the setting isolation.ttl_s)")
     summary = "readmit an isolated server now, or restore its weight"
     add_control(commands, "restore", summary, send("control/restore", "node"), "node")
+    summary = "drain a server, and run its repair program"
+    repair = add_control(commands, "repair", summary, send("control/repair", "node", "step"), "node")
+    cli.add_argument(repair, "--step N", "which of the configured programs, from 1 on (default the next one)", type=int)
 
     exempt = add_control(commands, "exempt", "protect a server from isolation for a while", _exempt, "node")
     cli.add_argument(
@@ -37,10 +40,13 @@ def add_commands(commands: cli.Commands) -> None:
     safe_mode = cli.add_group(commands, "safe-mode", "end SAFE_MODE, in which IACE only observes")
     add_control(safe_mode, "clear", "leave SAFE_MODE, once its cause has been fixed", send("control/safe-mode/clear"))
 
-    summary = "list the isolations that wait for approval, or approve one"
+    summary = "list the isolations and repairs that wait for approval, or approve one"
     approve = add_control(commands, "approve", summary, _approve, reason="approved")
     cli.add_argument(
-        approve, "node SERVER", "server to isolate, or zone to leave; without it, list all requests", nargs="?"
+        approve,
+        "node SERVER",
+        "server to isolate or repair, or zone to leave; without it, list all requests",
+        nargs="?",
     )
     summary = "announce a deployment, so that the servers it starts are not isolated"
     start = send("control/deployment", "service", "for_s")

@@ -21,7 +21,7 @@ MAIN_COMMANDS = {
 # Every other command is in one of these.
 GROUPS = {
     "look closer": ("nodes", "clusters", "anomalies", "watch", "history", "report", "journal", "diagram"),
-    "steer": ("isolate", "exempt", "approve", "pause", "resume", "safe-mode", "release", "reload"),
+    "steer": ("isolate", "repair", "exempt", "approve", "pause", "resume", "safe-mode", "release", "reload"),
     "pipelines": ("canary", "deploy-started", "deploy-ended"),
     "QECS clusters": ("qecs", "proposals", "simulate"),
     "administration": ("config", "notify", "alert-rules", "token", "step-down", "influxdb", "haproxy", "mcp"),

@@ -96,11 +96,11 @@ def _status(options: argparse.Namespace) -> int:
             return show(options, client.get("api", "services", options.service)["data"], "screens.services.one_service")
         return show(options, client.get("api", "control", "state")["data"], "screens.status.status")
     except PlantUnavailableError:
-        _print_end(options, client)
+        print_end(options, client)
         raise
 
 
-def _print_end(options: argparse.Namespace, client: ApiClient) -> None:
+def print_end(options: argparse.Namespace, client: ApiClient) -> None:
     """Print how the daemon ended, from its files, if it should run on this machine."""
     from controller.commands.release import daemon_end, still_drained
     from controller.views.api.auth import is_loopback
@@ -177,7 +177,7 @@ def _explain_present(options: argparse.Namespace) -> int:
             from controller.commands.screens.problems import in_general
 
             sys.stdout.writelines(f"{wrapped(harmless(line))}\n" for line in in_general(options.subject))
-        _print_end(options, client)
+        print_end(options, client)
         raise
     except ApiRefusedError as refusal:
         code = refused(options, refusal)

@@ -49,9 +49,9 @@ def _report(options: argparse.Namespace) -> int:
     try:
         services = client.get("api", "services")["services"]
     except PlantUnavailableError:
-        from controller.commands.questions import _print_end
+        from controller.commands.questions import print_end
 
-        _print_end(options, client)
+        print_end(options, client)
         raise
     problems = {service["service"]: service.get("problem") for service in services}
     names = list(problems) if chosen is None else [chosen]

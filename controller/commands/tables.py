@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from controller.views.answers.service_report import (
         IsolationFields,
         KeptFields,
+        RepairStepFields,
         ServiceReportFields,
         ShownReport,
         WouldIsolateFields,
@@ -207,6 +208,8 @@ def approvals(waiting: Sequence[ApprovalFields]) -> RenderableType:
 
 
 def _action(request: ApprovalFields) -> str:
+    if "repair_step" in request:
+        return f"repair, step {request['repair_step']}"
     if request.get("servers") or request.get("to_backup"):
         return "leave the zone" if request.get("servers") else "use the backup"
     share = request.get("weight_share")
@@ -234,6 +237,8 @@ def _report_lines(document: ShownReport) -> Iterator[str]:
     if zones := document.get("zones"):
         yield from ("It moved requests away from zones:", *map(_zone_line, zones))
     yield from _benefit_lines(document)
+    if steps := document.get("repairs"):
+        yield from ("It ran repairs:", *map(_repair_line, steps))
     if problem := document.get("problem"):
         yield f"At present: {problem}"
     if unseen := document.get("unseen"):
@@ -275,6 +280,19 @@ def _not_isolated_lines(document: ShownReport) -> Iterator[str]:
         yield f'To let IACE act: set mode = "act" below [services."{service}"] in the configuration, then: iace reload'
 
 
+def _repair_line(step: RepairStepFields) -> str:
+    parts = [f"helped {step['helped']} of {counted(step['runs'], 'time')}"]
+    if step["not_helped"]:
+        parts.append(f"did not help {times(step['not_helped'])}")
+    if step["lasted_s"] is not None:
+        parts.append(f"the fault came back {times(step['relapses'])}, after a median of {duration(step['lasted_s'])}")
+    if step["lasting_s"] is not None:
+        parts.append(
+            f"{step['helped'] - step['relapses']} still holding, for a median of {duration(step['lasting_s'])}"
+        )
+    return f"  step {step['step']} ({step['program']}): {'; '.join(parts)}"
+
+
 def _zone_line(item: ZoneShiftFields) -> str:
     return f"  {item['zone']} from {when(item, 'at')}{by_hand(item['by'])}: {item['reason']}"
 
@@ -290,11 +308,12 @@ def _action_line(item: IsolationFields) -> str:
 
 def _benefit_lines(document: ShownReport) -> Iterator[str]:
     """What the isolations have gained, how often operators undid them, and which ones a limit prevented."""
+    repairs = document.get("repairs", [])
     if avoided := document.get("avoided"):
         servers = ", ".join(f"{item['requests']:.0f} at {item['node']}" for item in avoided)
         total = counted(round(document["avoided_requests"]), "bad request")
         yield f"This spared clients about {total} ({servers}), if these servers would have stayed bad"
-    elif document.get("isolated") and not any(item.get("helped") for item in document["isolated"]):
+    elif document.get("isolated") and not any(item.get("helped") for item in (*document["isolated"], *repairs)):
         yield "The service as a whole has shown no benefit of that so far"
     if harmful := [item for item in document.get("isolated", ()) if "harm" in item]:
         yield f"Users fared worse after {len(harmful)} of {counted(len(document['isolated']), 'isolation')}"

@@ -576,6 +576,12 @@ class Config(Section):
             return settings
         return settings.model_copy(update={"warm_up_s": max(settings.warm_up_s, self.fleet_of(service).warm_up_s or 0)})
 
+    @property
+    def repair_steps(self) -> int:
+        """The most steps that the repair of any service has; 0 without repairs."""
+        tables = (self.repair, *map(self.repair_of, self.services))
+        return max((1 + len(table.further_commands) for table in tables if table.command), default=0)
+
     def fleet_of(self, service: str) -> FleetSettings:
         """The settings by which the nodes of a service are compared."""
         fleet = self.fleet

@@ -22,6 +22,7 @@ from state.nodes import guards
 from state.nodes.candidate import IsolationOrder, Origin
 from state.nodes.evidence import Evidence
 from state.nodes.guards import Guard
+from state.nodes.intents import APPROVAL_MAX_S
 from state.nodes.isolation import IsolationPolicy
 from state.nodes.repair_candidate import RepairCandidate
 from state.nodes.repair_gain import RepairGain
@@ -152,6 +153,8 @@ class ServiceRepairs:
         record = draft.state.repairs[node]
         if record.stage is RepairStage.REQUESTED and not _has_fault(draft, node):
             draft.record(EventKind.REPAIR_ABANDONED, node=node, step=record.step, reason="the server has recovered")
+        if record.stage is RepairStage.REQUESTED and draft.now_s - record.since_s >= APPROVAL_MAX_S:
+            draft.record(EventKind.REPAIR_ABANDONED, node=node, step=record.step, reason="it was not approved in time")
         if not record.failed_steps or _has_fault(draft, node):
             return
         if part.has(node):

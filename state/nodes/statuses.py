@@ -14,12 +14,13 @@ from metrics.observation import NodeId, ServiceId, ServiceNaming
 from state.action import Refusal
 from state.governor_inputs import Draft, NodeView
 from state.journal.records import OUT, POLICY, DurableState, NodeRecord, NodeStatus
-from state.journal.repair_records import UNDER_WAY, RepairRecord
+from state.journal.repair_records import UNDER_WAY, RepairRecord, RepairStage
 from state.nodes.evidence import Evidence
 from state.nodes.guards import AllowedActions, Guard
+from state.nodes.intents import APPROVAL_MAX_S
 from state.nodes.isolation import Mode, ServicePolicies
 from state.nodes.service_governance import allowed_in_service, worst_first
-from state.status import ServerState, ServerStatus, ServiceState, ServiceStatus, Status
+from state.status import RepairRequest, ServerState, ServerStatus, ServiceState, ServiceStatus, Status
 
 Foresight = Callable[[NodeId], Refusal | None]  # what would forbid the isolation of a server now
 
@@ -102,7 +103,7 @@ class StatusKeeper:
             confirmed=frozenset(state.wells),
             blocked=dict(state.blocked),
             groups_looking_bad=frozenset() if view is None else self._groups_looking_bad(view),
-            requests=dict(state.requests),
+            requests={**_repair_requests(servers, view), **state.requests},
             zones=dict(state.zones),
             exemptions=dict(state.exemptions),
         )
@@ -285,6 +286,17 @@ def _with_record(status: ServerStatus, record: NodeRecord) -> ServerStatus:
         weight_share=record.weight_share,
         zone=record.zone,
     )
+
+
+def _repair_requests(servers: Mapping[NodeId, ServerStatus], view: NodeView | None) -> dict[str, RepairRequest]:
+    requests = {}
+    for name, server in servers.items():
+        repair = server.repair
+        if view is not None and repair is not None and repair.stage is RepairStage.REQUESTED:
+            group = view.topology.clusters[view.topology.cluster_of[view.topology.index[name]]]
+            times_s = (repair.since_s, repair.since_s + APPROVAL_MAX_S)
+            requests[name] = RepairRequest("it is bad", *times_s, repair.service, group, step=repair.step)
+    return requests
 
 
 def _open_repair(state: DurableState, server: NodeId) -> RepairRecord | None:

@@ -127,7 +127,11 @@ def _out(node: OutFields, *, is_fleet: bool) -> Iterator[RenderableType]:
     yield line(f"{name} is isolated {isolated_by}")
     suffix = _FOUND if is_fleet and node.get("by") == POLICY and node.get("reason") else ""
     yield line(f"{node.get('reason') or node.get('why')}{suffix}", indent=4)
-    if node.get("by") != POLICY:
+    if repair := node.get("repair"):
+        yield line(repair["text"], indent=4)
+    if repair and repair["stage"] in OUT_OF_SERVICE:
+        yield line("IACE tries it again after its repair", indent=4)
+    elif node.get("by") != POLICY:
         yield line(f"returns {when(node, 'until')}", indent=4)
     elif node.get("flapping"):
         yield line("only an operator can readmit it, because it has failed again and again", indent=4)

@@ -53,7 +53,7 @@ from metrics.export.snapshot import ExportSnapshot
 from metrics.observation import Capability
 from metrics.store.sqlite import BYTES_A_MIB, DiskSpace, SqliteStore
 from state import governor_inputs as inputs
-from state.action import Command, Isolate, Propose, Reply, Restore
+from state.action import Command, Isolate, Propose, Repair, Reply, Restore
 from state.exit_codes import ExitCode
 from state.governor_inputs import Answer, Decision
 from state.journal.journal import Journal, recover
@@ -171,7 +171,7 @@ class Daemon(DaemonQueries):
         if self._status.held_by:
             raise BusyError(f"another controller governs the same system: send the command to {self._status.held_by}")
         command = self._status.named(command)
-        if isinstance(command, Restore):
+        if isinstance(command, Restore | Repair):
             self._await_isolation(command.node)
         with self._locked(COMMAND_WAIT_S):
             commanded = inputs.Commanded(command, by, reason, key, self._objection(command))
@@ -529,7 +529,7 @@ class Daemon(DaemonQueries):
     ) -> Answer:
         """The answer to a command, corrected if the plant has refused the action that follows from it."""
         answer = decision.answer
-        if isinstance(commanded.command, Isolate | Restore):  # other commands do not depend on their actions
+        if isinstance(commanded.command, Isolate | Restore | Repair):  # other commands do not depend on their actions
             for replied in replies:
                 if replied.reply in (Reply.REFUSED, Reply.VOID):
                     answer = self._submit(replace(commanded, failed=replied.reason)).answer

@@ -16,7 +16,6 @@ from contextlib import closing
 from dataclasses import replace
 from itertools import compress, islice
 from pathlib import Path
-from typing import cast
 
 from controller.cluster.proposals.findings import MANUAL, RELOAD, TRIAL
 from controller.config.service_texts import annotation_problem
@@ -29,7 +28,7 @@ from controller.views.answers.explanation import ExplanationFields
 from controller.views.answers.proposals import ProposalFields
 from controller.views.answers.records import ApprovalFields
 from controller.views.answers.servers import ClusterFields, NodeFields
-from controller.views.answers.service_report import ServiceActions, ServiceReportFields
+from controller.views.answers.service_report import ServiceReportFields
 from controller.views.answers.services import CauseFields, ServiceCountsFields, ServiceFields
 from controller.views.answers.status import StateFields
 from controller.views.report import terms
@@ -238,7 +237,7 @@ class DaemonQueries(ABC):
             numbers = range(1, self._journal.tip.seq + 1)
             first = bisect_left(numbers, from_s, key=lambda seq: next(iter(journal.entries(seq))).event.at_s)
             events = (entry.event for entry in journal.entries(first + 1))
-            actions = cast("ServiceActions", service_report(status, service, store, events, from_s))
+            actions = service_report(status, service, store, events, from_s)
         since = max(status.calendar.iso(at_s) or "" for at_s in (from_s, first_s))  # a fleet's first event has no time
         return {
             "service": present["service"],

@@ -28,7 +28,7 @@ from metrics.store.sqlite import BYTES_A_MIB
 from metrics.time_text import date_time, unix_time
 from state.journal.records import OUT, IsolationRequest, NodeStatus
 from state.machine.event import BEFORE_GOVERNING, Phase
-from state.status import ServerState, ServerStatus, Status
+from state.status import RepairRequest, ServerState, ServerStatus, Status
 
 if TYPE_CHECKING:
     from typing_extensions import ReadOnly
@@ -163,7 +163,7 @@ class Alert:
             values replace fields of the problem: `subject`, the KPI or store; `since_s`, a Unix time; `to_do`;
             `server`.
         sentence: the problem in `iace status`, as a format string without a full stop.
-        remedies: the governor's rules that treat it: isolate, restore, heal; empty if it is not about servers or KPIs.
+        remedies: the governor's rules that treat it: isolate, restore, repair, heal; empty if it is not about servers or KPIs.
         implied_by: the name of a more severe alert that includes this one.
         kpi: the KPI whose limit it watches; "" for other alerts.
         readers: the parts of the runbooks' index that list it.
@@ -463,7 +463,20 @@ def _waiting(now: LiveStatus) -> Matches:
     waiting = now.decided.requests
     to_do = f"See the reasons with `iace approve`, then: {iace_command('approve', min(waiting, default=''))}"
     their, since_s = "its" if len(waiting) == 1 else "their", _earliest_s(now, waiting.values())
-    return when(waiting, servers=servers_are(len(waiting), waiting), their=their, since_s=since_s, to_do=to_do)
+    action = waiting_action(isinstance(request, RepairRequest) for request in waiting.values())
+    servers = servers_are(len(waiting), waiting)
+    return when(waiting, servers=servers, their=their, action=action, since_s=since_s, to_do=to_do)
+
+
+def waiting_action(are_repairs: Iterable[bool]) -> str:
+    """What some requests for approval are for."""
+    return " or ".join(sorted({"repair" if is_repair else "isolation" for is_repair in are_repairs}))
+
+
+def _failed_repairs(now: LiveStatus) -> Matches:
+    for name, server in sorted(now.decided.servers.items()):
+        if server.needs_person and server.repair is not None:
+            yield {"subject": name, "server": name, "names": name, "since_s": now.unix_s(server.repair.since_s)}
 
 
 def _of_service(fault: SharedFault, now: LiveStatus) -> dict[str, str]:
@@ -533,6 +546,7 @@ CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
     "IaceHealingFailed": _healing_failed,
     "IaceHealingExhausted": lambda now: when(now.metrics.healing_exhausted),
     "IaceRollbackFailed": _rollback_failed,
+    "IaceRepairFailed": _failed_repairs,
     "IaceGravityWell": _bad,
     "IaceNodeIsolated": _out,
     "IaceTrafficReduced": _reduced,

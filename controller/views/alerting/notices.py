@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
-from controller.views.alerting.alerts import Severity, by_name, reduced_text, servers_are
+from controller.views.alerting.alerts import Severity, by_name, reduced_text, servers_are, waiting_action
 from controller.views.answers.explanation import ExplanationFields
 from controller.views.answers.records import ApprovalFields
 from controller.views.answers.servers import NodeFields
@@ -37,8 +37,9 @@ LINE_MAX = 1000  # characters of a line in a message; enough for advice with a l
 BAD, BLOCKED, APPROVAL = "IaceGravityWell", "IaceIsolationBlocked", "IaceApprovalWaiting"
 ISOLATED, OUT_LONG, REDUCED = "IaceNodeIsolated", "IaceNodeOutLong", "IaceTrafficReduced"
 COMMON_CAUSE = "IaceCommonCause"
+REPAIR_FAILED = "IaceRepairFailed"
 _NO_DATA = "there are no data about it"
-_OF_SERVERS = (BAD, BLOCKED, APPROVAL, ISOLATED, OUT_LONG, REDUCED, COMMON_CAUSE)
+_OF_SERVERS = (BAD, BLOCKED, APPROVAL, ISOLATED, OUT_LONG, REDUCED, COMMON_CAUSE, REPAIR_FAILED)
 _OF_SERVICES = (
     *("IaceOutage", "IaceReleaseFailing", "IaceErrorRatioCritical", "IaceErrorRatioUnhealthy"),
     *("IaceSlowRatioCritical", "IaceSlowRatioUnhealthy"),
@@ -115,8 +116,8 @@ class Notice:
 
     def is_covered_by(self, alerts: Iterable[str]) -> bool:
         """Whether operators who know of these alerts have no reason to act differently now."""
-        if self.alert == APPROVAL:  # only this one asks for a decision
-            return APPROVAL in alerts
+        if self.alert in (APPROVAL, REPAIR_FAILED):  # only these ask for a decision, or say that IACE has given up
+            return self.alert in alerts
         return any(_urgency(alert) >= _urgency(self.alert) for alert in alerts)
 
     def upholds(self, alert: str, now_s: float) -> bool:
@@ -127,7 +128,9 @@ class Notice:
 
 def _urgency(alert: str) -> int:
     """2 if an operator must act now, 1 if a server waits for one, else 0."""
-    return 2 if by_name()[alert].severity is Severity.CRITICAL else int(alert in (BAD, APPROVAL, OUT_LONG))
+    return (
+        2 if by_name()[alert].severity is Severity.CRITICAL else int(alert in (BAD, APPROVAL, OUT_LONG, REPAIR_FAILED))
+    )
 
 
 @dataclass(slots=True)
@@ -190,7 +193,7 @@ class Notices:
         notices = {}
         for name, (alert, wait_s) in alerts.items():
             service, earlier = self._source.service_of(name), self.by_key.get(name)
-            is_explained = name in explained and alert not in (APPROVAL, OUT_LONG)
+            is_explained = name in explained and alert not in (APPROVAL, OUT_LONG, REPAIR_FAILED)
             # Isolations and requests for approval have the short wait, and are news even if their service fails.
             is_symptom = wait_s > TOGETHER_S and not failing.isdisjoint({service, ""})
             current = Notice(alert, name, service, now_s, now_s, wait_s=wait_s)
@@ -218,7 +221,9 @@ class Notices:
                 alerts[name] = OUT_LONG if node["flapping"] or is_long else ISOLATED, TOGETHER_S
             else:
                 alerts[name] = (ISOLATED, DOWN_S) if node["down"] else (OUT_LONG, OUT_LONG_S)
-        return alerts
+        alerts |= {item["node"]: (APPROVAL, TOGETHER_S) for item in state["approvals"] if "repair_step" in item}
+        failed = (problem["subject"] for problem in state["problems"] if problem["alert"] == REPAIR_FAILED)
+        return alerts | dict.fromkeys(failed, (REPAIR_FAILED, TOGETHER_S))
 
     def _report(self, state: StateFields, now_s: float) -> None:
         """End the reports that no longer apply, and add those that are due."""
@@ -375,8 +380,13 @@ def _begun(
         yield reduced_text({name: shares[name] for name in names})
     else:
         sentence = by_name()[{BLOCKED: BAD, OUT_LONG: ISOLATED}.get(alert, alert)].sentence
-        text = sentence.format(servers=servers_are(len(names), names), their="its" if len(names) == 1 else "their")
-        is_flapping = first_node is not None and first_node.get("flapping")
+        text = sentence.format(
+            names=named(names),
+            servers=servers_are(len(names), names),
+            their="its" if len(names) == 1 else "their",
+            action=waiting_action("repair" in (answer.get("node") or ()) for answer in answers),
+        )
+        is_flapping = first_node is not None and first_node.get("flapping") and alert != REPAIR_FAILED
         yield f"{text} until a person acts, after failing again and again" if is_flapping else text
     yield from (f"{name}: {_reason(answer)}" for name, answer in zip(names, answers, strict=False))
     does, to_do = _advice(answers[0])

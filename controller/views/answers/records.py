@@ -15,6 +15,7 @@ class PauseFields(TypedDict):
     until_s: Annotated[float, "`until` in plant time."]
     acknowledged: Annotated[bool, "Whether it has begun."]
     until_clock_s: NotRequired[Annotated[float | None, "`until` as Unix time, if it follows the wall clock."]]
+    repair_step: NotRequired[Annotated[int, "If a repair waits: its step, from 1 on.", 1]]
     since: Annotated[str | None, "When it was requested.", AT]
     until: Annotated[str | None, "When it ends.", LATER]
 
@@ -42,7 +43,7 @@ class ExemptNodeFields(ExemptionFields):
 
 
 class ApprovalFields(TypedDict):
-    """An isolation that waits for approval."""
+    """An isolation or a repair that waits for approval."""
 
     node: Annotated[str, "The server or zone.", SERVER]
     reason: Annotated[str, "The server's problem.", BAD]

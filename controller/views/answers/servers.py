@@ -17,6 +17,7 @@ from controller.views.answers.common import (
 from controller.views.answers.records import ExemptionFields
 
 NO_EVIDENCE = "out, leaving, starting, no_requests, no_answers, only_server, few_requests, no_data"
+_STAGES = "requested, draining, saving_evidence, ready, running, starting, on_trial, not_helped or abandoned"
 _STATUSES = 'healthy, suspect, isolating, isolated, reduced, probation, unseen, "out, not by us" or "not in use"'
 
 
@@ -30,6 +31,16 @@ class SignalFields(TypedDict):
     without: Annotated[float | None, "The share of the service without this server.", 0.004]
     text: Annotated[str, "`own` and `peers` in words."]
     effect: Annotated[str, "`everyone` and `without` in words; empty if the server makes no difference."]
+
+
+class RepairFields(TypedDict):
+    """The repair of a bad server."""
+
+    stage: Annotated[str | None, f"Of its latest repair ({_STAGES}); null without one.", "running"]
+    step: Annotated[int | None, "The step of that repair, from 1 on.", 1]
+    guard: Annotated[str | None, "The guard that forbids its repair now; null if none does.", None]
+    needs_person: Annotated[bool, "Whether no step has helped.", False]
+    text: Annotated[str, "The same in words.", "a repair is running"]
 
 
 class OutFields(TypedDict, total=False):
@@ -51,6 +62,7 @@ class OutFields(TypedDict, total=False):
     flapping: Annotated[bool, "Whether it was isolated so often that only an operator can readmit it.", False]
     balancer_note: Annotated[NoteFields | None, "What its balancer says about it.", None]
     disposable: Annotated[bool, "Whether it is deleted when its isolation ends.", False]
+    repair: Annotated[RepairFields, "Its repair; absent unless one is due, under way, or has not helped."]
 
 
 class NodeFields(OutFields, total=False):

@@ -72,6 +72,19 @@ class WouldIsolateFields(_From):
     weight_share: Annotated[float | None, "The share of its requests that it would have kept; null for a drain.", None]
 
 
+class RepairStepFields(TypedDict):
+    """How often one step of the repairs has helped, and for how long."""
+
+    step: Annotated[int, "From 1 on.", 1]
+    program: Annotated[str, "Its program.", "/etc/iace/restart"]
+    runs: Annotated[int, "How often it ran against a fault.", 4]
+    helped: Annotated[int, "Runs after which the server passed its trial.", 3]
+    not_helped: Annotated[int, "Runs after which it did not; the others have no verdict.", 1]
+    relapses: Annotated[int, "Runs that helped, after which the server became bad again.", 2]
+    lasted_s: Annotated[float | None, "The median time until that; null without a relapse.", 10800.0]
+    lasting_s: Annotated[float | None, "The median time since the runs that still help; null without any.", 5400.0]
+
+
 class ServiceActions(TypedDict):
     """What IACE did in a service, and what further isolations would have gained."""
 
@@ -87,6 +100,7 @@ class ServiceActions(TypedDict):
     ]
     isolated: Annotated[list[IsolationFields], "Each isolation."]
     zones: Annotated[list[ZoneShiftFields], "Each zone that requests were moved away from."]
+    repairs: NotRequired[Annotated[list[RepairStepFields], "Each step of the repairs; absent if none has run."]]
 
 
 class ServiceReportFields(ServiceActions):

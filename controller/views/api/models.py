@@ -58,6 +58,7 @@ _ARGUMENTS: Mapping[str, Any] = {
     "service": ServiceName,
     "for_s": Duration,
     "in_s": Annotated[float, Field(ge=0, le=DURATION_MAX_S, description="Plant seconds from now.")],
+    "step": Annotated[int, Field(ge=1, le=1000, description="Of the repair, from 1 on.", examples=[1])],
     "kind": Annotated[ExemptionKind, Field(strict=False)],
 }
 

@@ -267,6 +267,7 @@ COMMANDS: Mapping[str, type[action.Command]] = {
     "safe-mode/clear": action.ClearSafeMode,
     "isolate": action.Isolate,
     "restore": action.Restore,
+    "repair": action.Repair,
     "exempt": action.Exempt,
     "exempt/end": action.EndExemption,
     "approve": action.Approve,

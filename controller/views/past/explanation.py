@@ -6,11 +6,12 @@ from controller.views.past.documents import EventFields, Explanation, SavedIncid
 from controller.views.past.episodes import Decision, Episode, closest, decision_in
 from controller.views.past.events import PastEvent
 from controller.views.past.period import Period
-from controller.views.report.event_text import printable, texts
+from controller.views.report.event_text import printable, texts, visible
 from metrics.findings import Finding, Measured
 from metrics.number_text import percent, quantity
 from metrics.time_text import duration, iso_time
 from state.journal.records import POLICY
+from state.machine.event import EventKind
 
 OTHERS_SHOWN = 5  # further episodes, the nearest ones
 EVENTS_SHOWN = 30  # in each section of the text
@@ -91,12 +92,21 @@ def as_text(document: Explanation) -> str:
             "Before": _events(document["before"]),
             "What refused": _refused(document),
             "What followed": _events(document["followed"]) + ([] if document["ended"] else [_text("not_ended")]),
+            "Output of the repair's programs": list(_outputs(document["followed"])),
             **sections,
         }
     for title, content in sections.items():
         if content:
             lines += ["", title, *(f"  {line}" for line in content)]
     return "\n".join(lines) + "\n"
+
+
+def _outputs(events: Sequence[EventFields]) -> Iterator[str]:
+    for event in events:
+        data = event["data"]
+        if event["kind"] == EventKind.REPAIR_PROGRAM_ENDED and "output" in data:
+            yield printable(f"{data['purpose']}, step {data['step']}: {data.get('output_file', '')}")
+            yield from (f"  {visible(line)}" for line in data["output"].splitlines())
 
 
 def saved_text(saved: SavedIncident) -> str:

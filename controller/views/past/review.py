@@ -35,6 +35,8 @@ UNLISTED = frozenset(
         E.PHASE_PASSED,
         E.PROBATION_ADVANCED,
         E.PROPOSAL_WRITTEN,
+        E.REPAIRS_BEGAN,
+        E.REPAIRS_ENDED,
         E.REQUESTS_REFUSED,
         E.SNAPSHOT,
         E.WINDOW_ENDED,

@@ -10,6 +10,7 @@ from controller.views.answers.records import (
 )
 from controller.views.report.plant_calendar import PlantCalendar
 from state.journal.records import Exemption, Intent, IsolationRequest, PauseRecord, Trial, ZoneShift
+from state.status import RepairRequest
 
 
 def time_of_day(calendar: PlantCalendar, plant_s: float | None, clock_s: float | None = None) -> str | None:
@@ -76,6 +77,8 @@ def approval_fields(node: str, request: IsolationRequest, calendar: PlantCalenda
         del fields["servers"]
     if request.to_backup is None:
         del fields["to_backup"]
+    if isinstance(request, RepairRequest):
+        fields["repair_step"] = request.step
     return fields
 
 

@@ -13,6 +13,7 @@ from controller.system.toml_text import toml_key
 from controller.views.alerting.alerts import by_name
 from controller.views.report.event_text import errors_moved, named, plain_reason, reduced_node, texts, why_refused
 from controller.views.status.daemon_status import DaemonStatus
+from controller.views.status.repairs import repair_case, repair_text
 from metrics.findings import Verdict
 from metrics.fleet.common_causes import Attribute
 from metrics.number_text import percent
@@ -20,6 +21,7 @@ from metrics.observation import BalancerNote, NodeId
 from metrics.shell_text import iace_command, with_name
 from state.governor_inputs import NodeView
 from state.journal.records import POLICY
+from state.journal.repair_records import UNDER_WAY
 from state.machine.event import EventKind
 from state.nodes.guards import SAFETY_GUARDS, WATCHING_GUARDS, Guard, Kind
 from state.nodes.isolation import Mode
@@ -187,6 +189,8 @@ class ServerTexts:
             yield "isolation_reason"
         if self.limited_by is not None:
             yield "limited_by"
+        if repair_case(server) is not None:
+            yield "repair"
 
     def _cases(self, state: ServerState) -> list[Row]:
         """The rows of its state that apply to it, the most specific first."""
@@ -202,6 +206,7 @@ class ServerTexts:
                 cases = {"known_cause": findings.missing_data_of(self.name) is not None}
             case ServerState.ISOLATED:
                 cases = {
+                    "under_repair": server.repair is not None and server.repair.stage in UNDER_WAY,
                     "flapping": server.is_flapping,
                     "by_operator": server.by != POLICY,
                     "disposable": self.name in self.view.servers.disposable,
@@ -264,6 +269,8 @@ class ServerTexts:
     def _advice_rows(self) -> Iterator[Row]:
         """The rows that `does` and `to_do` are taken from, the most specific first."""
         server, state, decided = self.server, self.state, self.status.decided
+        if case := repair_case(server):
+            yield _row("repair", case)
         if state is not ServerState.OUT_ELSEWHERE:
             if self.group in decided.zones:
                 yield _row("any", "zone_shift")
@@ -389,6 +396,7 @@ _FIELDS: Mapping[str, Callable[[Any], object]] = {
     "errors_moved": lambda own: errors_moved(*own.server.moved_errors),
     "exemption_reason": lambda own: own.status.decided.exemptions[own.name].reason,
     "exemption_until": lambda own: own.status.calendar.text(own.status.decided.exemptions[own.name].until_s),
+    "repair": lambda subject: repair_text(subject.server),
     "limited_by": lambda own: own.limited_by,
     "reason": ServerTexts.reason,
     "refused_share": lambda own: percent(own.server.refusal.observed),

@@ -16,6 +16,7 @@ from controller.views.report.run_record import Recorded, Refused
 from controller.views.status.daemon_status import EVENTS_LISTED, DaemonStatus, dated_events, lasts, subjects
 from controller.views.status.obstacles import obstacles_of
 from controller.views.status.records import exemption_fields, time_of_day
+from controller.views.status.repairs import repair_fields
 from controller.views.status.server_texts import ServerTexts
 from controller.views.telemetry.counters import REASONS, heaviest
 from controller.views.telemetry.server_states import OUT_ELSEWHERE, shown_status
@@ -88,7 +89,7 @@ def node_fields(texts: ServerTexts) -> NodeFields:
     exemption = status.decided.exemptions.get(name)
     is_held = view.held is not None and view.held[index]
     shown = shown_status(server)
-    return {
+    fields: NodeFields = {
         "node": name,
         "service": status.service_of(name),
         "cluster": texts.group,
@@ -121,6 +122,9 @@ def node_fields(texts: ServerTexts) -> NodeFields:
         "why": texts.why(),
         "outlook": texts.outlook,
     }
+    if (repair := repair_fields(server)) is not None:
+        fields["repair"] = repair
+    return fields
 
 
 def note_fields(note: BalancerNote | None) -> NoteFields | None:

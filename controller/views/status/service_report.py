@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from controller.views.answers.service_report import IsolationFields, ServiceActions, WouldIsolateFields, ZoneShiftFields
 from controller.views.report.isolation_history import Isolation, IsolationHistory
+from controller.views.report.repair_history import repairs_in, step_results
 from controller.views.report.timeline import kept_in_service, undone_isolations
 from controller.views.status.daemon_status import DaemonStatus, Idleness
 from controller.views.telemetry.counters import AVOIDED_END, SERIES_END
@@ -44,7 +45,7 @@ def service_report(
         status, _samples_by_server(status, service, store, SERIES_END, from_s), server_events
     )
     known_bad = status.decided.confirmed.union(isolation.node for isolation in history.isolations)
-    return {
+    report: ServiceActions = {
         "only_observes": status.decided.services[service].mode is not Mode.ACT or status.idleness in _NOT_ALLOWED,
         "avoided_requests": round(sum(avoided.values()), 1),
         "avoided": [{"node": node, "requests": requests} for node, requests in avoided.items() if requests],
@@ -60,6 +61,9 @@ def service_report(
         "isolated": [_isolation_fields(isolation, iso) for isolation in isolations],
         "zones": zones,
     }
+    if repairs := repairs_in(server_events):
+        report["repairs"] = step_results(repairs, status.now_s)
+    return report
 
 
 def _events_of(

@@ -214,7 +214,8 @@ def _server_text(node: NodeFields) -> str:
         because = f", and is not isolated because {node['limited_by']}" if node["limited_by"] else ""
         return f"{name} {reduced_node(node)} ({node['reason']}, when it was found){because}"
     if node["status"] == NodeStatus.ISOLATED and node["by"] == POLICY:
-        return f"{name} is isolated by IACE ({node['reason']}, when it was found)"
+        repair = f"; {node['repair']['text']}" if "repair" in node else ""
+        return f"{name} is isolated by IACE ({node['reason']}, when it was found){repair}"
     if node["status"] == NodeStatus.SUSPECT:
         return f"{name} looks bad, and is not isolated ({node['why']})"
     if node["status"] == NodeStatus.HEALTHY:

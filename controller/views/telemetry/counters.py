@@ -17,6 +17,7 @@ import numpy as np
 from controller.config.settings import Config
 from controller.system.clock import Clock
 from controller.views.report.isolation_history import Isolation, IsolationHistory
+from controller.views.report.repair_history import OUTCOMES, outcome_of
 from metrics.assessment import Assessment
 from metrics.errors import PlantUnavailableError
 from metrics.export.snapshot import Durations
@@ -64,7 +65,7 @@ class Meter:
 
     Attributes:
         emission_tokens, burned_tokens, transactions, isolations, reductions, restorations, blocked, anomalies,
-        trials, trials_ended, ticks_missed: as in `ExportSnapshot`.
+        trials, trials_ended, repairs, ticks_missed: as in `ExportSnapshot`.
         avoidable: bad requests that isolating would have avoided.
         out_since_s: node to the plant time at which it was first seen out, for those that are out.
         plant_requests, ticks: durations.
@@ -87,6 +88,9 @@ class Meter:
         self.anomalies = {(kpi, severity): 0 for kpi in config.catalogue() for severity in ("warning", "critical")}
         self.trials = {(name, outcome): 0 for name in parameters for outcome in TRIAL_OUTCOMES.values()}
         self.trials_ended = dict.fromkeys(TRIAL_OUTCOMES.values(), 0) if self.trials else {}
+        self.repairs = {
+            (str(step + 1), outcome.value): 0 for step in range(config.repair_steps) for outcome in OUTCOMES
+        }
         self.avoidable = AvoidableRequests()
         self.out_since_s: dict[str, float] = {}
         self.ticks_missed = {TICK: 0}
@@ -124,6 +128,9 @@ class Meter:
         isolation = self._history.apply(event)
         self.avoidable.update(event, isolation)
         data = event.data
+        if outcome := outcome_of(event):
+            key = (str(data["step"]), outcome.value)
+            self.repairs[key] = self.repairs.get(key, 0) + 1
         match event.kind:
             case EventKind.ISOLATION_VERIFIED if data.get("weight_share"):
                 self.reductions += 1

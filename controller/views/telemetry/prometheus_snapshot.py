@@ -102,7 +102,7 @@ def _kept_in(node_view: NodeView, status: Status, series_max: int) -> tuple[tupl
 # Attributes of `Meter` that a snapshot has under the same name.
 _COUNTERS = (
     *("transactions", "isolations", "reductions", "restorations", "blocked", "anomalies", "trials", "trials_ended"),
-    *("plant_up", "tick_interval_s", "tick_lag_s", "ticks_missed"),
+    *("repairs", "plant_up", "tick_interval_s", "tick_lag_s", "ticks_missed"),
 )
 # Those of a snapshot that change only with the governor's status.
 _OF_NODES = (
@@ -145,6 +145,8 @@ def snapshot(
     """
     node_view, status = None if assessment is None else view_nodes(assessment), status or Status()
     values: dict[str, Any] = {name: copy(getattr(meter, name)) for name in _COUNTERS}
+    if meter.repairs:
+        values["repair_failed"] = sum(server.needs_person for server in status.servers.values())
     if state is not None:
         values |= {
             "state": state.phase.value,
