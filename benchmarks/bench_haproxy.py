@@ -23,7 +23,7 @@ from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.haproxy.drain import HAProxy
 from controller.fleet.balancers.haproxy.lease import HAProxyLeaseKeeper
 from controller.fleet.balancers.kind import Mark
-from controller.loop.leadership.plant_lease import Claim
+from controller.leadership.plant_lease import Claim
 
 DEADLINE_S = 30.0
 EVERY_BACKEND = GovernedBackends(patterns=("all",))

@@ -26,7 +26,7 @@ from typing import Protocol
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.cluster.simulation.world import reading_of
+from controller.simulation.world import reading_of
 from metrics.assessment import Assessment
 from metrics.observation import Capability, Topology
 from state.action import IsolateNode, Reply, RestoreNode

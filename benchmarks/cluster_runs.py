@@ -23,7 +23,7 @@ from cluster_faults import EARLIER_DRIFT, Case, Time
 
 from controller.config import loader
 from controller.config.settings import Config
-from controller.loop.leadership.journal_access import DirectoryLease
+from controller.leadership.journal_access import DirectoryLease
 from controller.loop.lifecycle.daemon import METRICS_EVERY_S, Daemon, GovernJob
 from controller.loop.lifecycle.plant_connection import Job
 from controller.loop.lifecycle.run import execute

@@ -97,7 +97,7 @@ class Demo:
             print(f"IACE drained {FAULTY} {self.out_s - FAULT_FROM_S:.0f} s after its failure started.")
         if self.back_s is not None:
             print(
-                f"It was restarted, and back after {self.back_s - FAULT_FROM_S:.0f} s. In the other shop it still fails."
+                f"It was restarted, and back after {self.back_s - FAULT_FROM_S:.0f} s. Its twin still fails."
             )
         for name, fleet in (("With", GOVERNED), ("Without", ALONE)):
             failed, within = _client_view(self._outcomes(fleet, FAULT_FROM_S, ENDS_S))

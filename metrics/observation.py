@@ -514,7 +514,7 @@ class Servers:
         attributes: what else is known of each node, such as its zone, by the names in `common_causes.Attribute`.
         obstacles: what keeps the controller from acting at present.
         addresses: "host:port" of each node, if its balancers agree on one.
-        open_requests: of the nodes that this controller has drained, if they have any; None if the balancer cannot tell.
+        open_requests: of the nodes that this controller has drained and that have any; None if that is unknown.
         failing_check: nodes that this controller has drained, and whose latest health check has failed.
         repaired: nodes that this controller is repairing, or has on trial after that.
     """

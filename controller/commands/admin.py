@@ -18,8 +18,8 @@ from state.exit_codes import ExitCode
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from controller.cluster.simulation.faults import Schedule
-    from controller.cluster.simulation.runner import Tally
+    from controller.simulation.faults import Schedule
+    from controller.simulation.runner import Tally
     from controller.system.http_server import StrictServer
     from controller.views.api.tokens import TokenFile
     from qecs.cluster import Cluster
@@ -95,9 +95,9 @@ def _simulate(options: argparse.Namespace) -> int:
     """
     import logging
 
-    from controller.cluster.simulation.faults import FULL, LEAST_HOURS, LIGHT, load, schedules
-    from controller.cluster.simulation.runner import simulate
     from controller.commands.progress import progress_bar
+    from controller.simulation.faults import FULL, LEAST_HOURS, LIGHT, load, schedules
+    from controller.simulation.runner import simulate
 
     logging.getLogger("iace").addHandler(logging.NullHandler())  # the simulated controller's log is not for the user
     world, usual_hours, nodes_min = (FULL, 4.0, NODES_MIN + 1) if options.full else (LIGHT, 240.0, NODES_MIN)
@@ -119,7 +119,7 @@ def _simulate(options: argparse.Namespace) -> int:
 
 def _minimal(tally: Tally, options: argparse.Namespace) -> Schedule:
     """Reduce the schedule of a violation to the faults that cause it, unless it was given; saved if requested."""
-    from controller.cluster.simulation.runner import shrink
+    from controller.simulation.runner import shrink
 
     assert tally.violation is not None  # noqa: S101 - or there is nothing to reduce
     schedule, violation = tally.violation
@@ -294,9 +294,9 @@ def _mcp(options: argparse.Namespace) -> int:
             "iace token create NAME --role operator creates one"
         )
     try:
+        from controller.agents.server import create_server, serve
+        from controller.agents.tools import BacktestSource
         from controller.recordings.notation import parsed
-        from controller.views.agents.server import create_server, serve
-        from controller.views.agents.tools import BacktestSource
     except ModuleNotFoundError as missing:
         if (missing.name or "").partition(".")[0] != "mcp":
             raise

@@ -457,7 +457,7 @@ def _calendar(options: argparse.Namespace) -> PlantCalendar | None:
         source = Path(resolve_source(options.source, options.data_dir))
     if source.name != TELEMETRY or not has_journal(journal := source.parent / JOURNAL):
         return None
-    from controller.loop.leadership.journal_access import open_stored
+    from controller.leadership.journal_access import open_stored
 
     return calendar_of(journal, open_stored(journal))
 

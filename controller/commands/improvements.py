@@ -53,7 +53,7 @@ def _verify(options: argparse.Namespace) -> int:
     differ. Needs no running daemon.
     """
     from controller.cluster.proposals.builder import load, prove
-    from controller.loop.leadership.journal_access import open_stored
+    from controller.leadership.journal_access import open_stored
     from controller.system.data_dir import journal_path
 
     documents = [load(file) for file in options.files]

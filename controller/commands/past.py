@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from controller.commands import parser as cli
-from controller.loop.leadership.journal_access import open_stored
+from controller.leadership.journal_access import open_stored
 from controller.system.data_dir import DAEMON, SERVERS, has_journal, journal_path, run_numbers
 from controller.system.suggestions import did_you_mean, nearest, suggestion
 from controller.system.terminal import wrapped

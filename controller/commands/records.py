@@ -122,7 +122,7 @@ def _history(options: argparse.Namespace) -> int:
 
 def _of_run(options: argparse.Namespace, stack: ExitStack) -> tuple[Reader, PlantCalendar | None]:
     """The telemetry of a run, open until `stack` is closed, and the times of day if its journal has them."""
-    from controller.loop.leadership.journal_access import open_stored
+    from controller.leadership.journal_access import open_stored
     from controller.views.report.plant_calendar import calendar_of
     from metrics.store.sqlite import SqliteStore
 
@@ -184,7 +184,7 @@ def chosen_journal(options: argparse.Namespace) -> Path:
 
 
 def _opened(options: argparse.Namespace) -> closing[Journal]:
-    from controller.loop.leadership.journal_access import open_stored
+    from controller.leadership.journal_access import open_stored
 
     return closing(open_stored(chosen_journal(options)))
 

@@ -17,8 +17,8 @@ from controller.fleet.balancers.kind import BalancerKind, Mark
 from controller.fleet.balancers.settings import KINDS
 from controller.fleet.readmission_process import FILE, FILE_VERSION, RELEASED, is_governed, overwrite
 from controller.fleet.release import Outcome, Release, leased, release_at_each
-from controller.loop.leadership.journal_access import open_stored
-from controller.loop.leadership.plant_lease import LEASE_S, RENEW_S, Claim, PlantHeldError, describe_process
+from controller.leadership.journal_access import open_stored
+from controller.leadership.plant_lease import LEASE_S, RENEW_S, Claim, PlantHeldError, describe_process
 from controller.loop.lifecycle.cleanup import describe_returns
 from controller.system.data_dir import DAEMON, DATA_DIR, JOURNAL, has_journal, journal_path, run_directory, run_numbers
 from controller.system.format_version import NewerFormatError, read_document

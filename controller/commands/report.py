@@ -23,7 +23,7 @@ def add_commands(commands: cli.Commands) -> None:
     cli.add_argument(
         report, "--run", "with --html: number of an `iace run` (default the daemon, or else the latest run)"
     )
-    cli.add_options(report, "--api", "--token-file", "--data-dir", "--format")
+    cli.add_options(report, *cli.API_OPTIONS)
 
 
 def _report(options: argparse.Namespace) -> int:

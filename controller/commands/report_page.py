@@ -7,7 +7,7 @@ import time
 from contextlib import ExitStack, closing
 
 from controller.commands import parser as cli
-from controller.loop.leadership.journal_access import open_stored
+from controller.leadership.journal_access import open_stored
 from controller.system.data_dir import DAEMON, SERVERS, TELEMETRY, has_journal, journal_path, run_numbers
 from controller.system.files import write_atomically
 from controller.system.suggestions import suggestion

@@ -23,7 +23,7 @@ from typing import Any
 from controller.fleet.balancers.kind import Actuator, BalancerKind, HeldByOthersError, Mark, Member
 from controller.fleet.balancers.plan import PROBATION
 from controller.fleet.balancers.weights import Reductions
-from controller.loop.leadership.plant_lease import LEASE_S, Claim, Identity, LeaseKeeper, PlantHeldError
+from controller.leadership.plant_lease import LEASE_S, Claim, Identity, LeaseKeeper, PlantHeldError
 from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError, StoreFailedError
 from metrics.observation import BalancerNote, NodeId
 from metrics.time_text import date_time
@@ -259,7 +259,7 @@ def readmit_due(left: Mapping[str, Any], returns: Mapping[str, float]) -> Mappin
 
 def _has_another_leader(url: str, plant: str, deadline_s: float, *, holder: str) -> bool:
     """Whether another controller has taken over the shared journal, and therefore the servers."""
-    from controller.loop.leadership.election import Database, SharedLease  # noqa: PLC0415 - few journals are shared
+    from controller.leadership.election import Database, SharedLease  # noqa: PLC0415 - few journals are shared
 
     with closing(Database(url, deadline_s)) as database, suppress(StoreFailedError):
         lease = SharedLease(database, plant, identity=Identity(holder), name="", lease_s=LEASE_S)

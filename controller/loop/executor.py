@@ -12,8 +12,8 @@ from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 
 from controller.fleet.balancers.kind import DrainsBlockedError, HeldByOthersError
-from controller.loop.leadership.plant_lease import PlantHeldError, PlantLease
-from controller.loop.plants.plant import Plant
+from controller.leadership.plant_lease import PlantHeldError, PlantLease
+from controller.plant import Plant
 from controller.system.clock import Clock
 from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError, UnsupportedError
 from state.action import Action, ApplyParameters, IsolateNode, Reply, RestoreNode

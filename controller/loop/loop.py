@@ -11,9 +11,9 @@ from dataclasses import dataclass, field, replace
 from controller.incidents.recorder import IncidentRecorder
 from controller.loop.executor import ActionExecutor
 from controller.loop.plant_time import PlantTime
-from controller.loop.plants.plant import Plant
 from controller.loop.publisher import Publisher
 from controller.loop.repair_programs import RepairPrograms
+from controller.plant import Plant
 from controller.system.clock import Clock
 from controller.views.report.run_record import Recorded
 from metrics.assessment import Assessment, PlantAssessor

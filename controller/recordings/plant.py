@@ -18,7 +18,7 @@ from typing import IO, cast
 import numpy as np
 
 from controller.config.settings import Config
-from controller.loop.plants.plant import Plant, PlantInfo
+from controller.plant import Plant, PlantInfo
 from controller.recordings import formats
 from controller.recordings.notation import NO_HINTS, Hints, parsed
 from controller.recordings.recording import EmptyRecordingError, Recording, recording_of

@@ -155,12 +155,16 @@ class Readmission:
 
     def _return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
         """Why an isolated node may return; None if it stays isolated, which is recorded and renewed if necessary."""
-        record, index = draft.state.nodes[node], view.topology.index[node]
-        if reason := self._return_after_repair(draft, node, view, allowed):
-            return reason
         if node in draft.state.under_repair():
             self._stay_for_repair(draft, node, allowed)
             return None
+        after_repair = self._return_after_repair(draft, node, view, allowed)
+        return after_repair or self._usual_return_reason(draft, node, view, allowed)
+
+    def _usual_return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
+        """Why an isolated node may return whose isolation no repair prolongs or ends; None if it may not."""
+        record = draft.state.nodes[node]
+        index = view.topology.index[node]
         if record.by != POLICY and not record.flapping:
             return self._manual_return_reason(draft, node, view, allowed)
         reason_in_vain = self._benefit.was_ineffective(draft, node, record)

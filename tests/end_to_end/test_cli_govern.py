@@ -17,8 +17,8 @@ from failover_campaign import NODES, SIZE, BusyPlant
 from real_servers import fill, small_disk
 from waiting import PATIENCE_S, until
 
-from controller.loop.leadership.election import Database
-from controller.loop.leadership.shared_journal import SharedJournal
+from controller.leadership.election import Database
+from controller.leadership.shared_journal import SharedJournal
 from state.journal.journal import Journal
 from state.machine.event import EventKind
 

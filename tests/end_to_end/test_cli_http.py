@@ -13,7 +13,7 @@ from real_servers import free_port
 from served import ServedHttp
 from waiting import until
 
-from controller.loop.leadership.plant_lease import LEASE_S
+from controller.leadership.plant_lease import LEASE_S
 from qecs.errors import HeldError
 from state.exit_codes import ExitCode
 

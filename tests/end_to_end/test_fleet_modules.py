@@ -21,7 +21,7 @@ ONLY_FOR_QECS = (
     "controller.cluster.plants",
     "controller.cluster.proposals.next_trial",
     "controller.cluster.proposals.predicted_effects",
-    "controller.cluster.simulation",
+    "controller.simulation",
     "controller.loop.phases.field_security",
     "controller.loop.phases.transaction_security",
 )

@@ -24,7 +24,7 @@ from controller.fleet.balancers.kubernetes import KubernetesKind
 from controller.fleet.balancers.kubernetes.api import connect_api
 from controller.fleet.balancers.kubernetes.lease import OPTED_IN_EVERYWHERE, KubernetesLeaseKeeper
 from controller.fleet.balancers.kubernetes.pods import MARK, SAFE_TO_EVICT
-from controller.loop.leadership.plant_lease import Claim, PlantHeldError
+from controller.leadership.plant_lease import Claim, PlantHeldError
 from controller.system.doctor_findings import CheckFailedError
 
 pytestmark = [pytest.mark.process, pytest.mark.proof, pytest.mark.xdist_group(GROUP)]

@@ -13,8 +13,8 @@ from real_servers import free_port
 from repository import DOCS
 from waiting import until
 
-from controller.loop.leadership.election import Database
-from controller.loop.leadership.shared_journal import SharedJournal
+from controller.leadership.election import Database
+from controller.leadership.shared_journal import SharedJournal
 from state.machine.event import EventKind
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]

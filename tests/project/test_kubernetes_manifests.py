@@ -19,7 +19,7 @@ from controller.cli import _parser
 from controller.config import loader as configuration
 from controller.fleet.balancers.kind import Mark
 from controller.fleet.balancers.kubernetes.lease import KubernetesLeaseKeeper
-from controller.loop.leadership.plant_lease import Claim
+from controller.leadership.plant_lease import Claim
 from metrics.errors import PlantRefusedError
 
 DIRECTORY = ROOT / "deploy" / "kubernetes"

@@ -15,13 +15,13 @@ MODULES = sorted(path.relative_to(ROOT).as_posix() for package in PACKAGES for p
 
 # Each library is used only in a few modules, so that it can be replaced.
 HOMES = {
-    "anyio": ("controller/views/agents/",),
+    "anyio": ("controller/agents/",),
     "apprise": ("controller/views/alerting/apprise_process.py",),
     "argcomplete": ("controller/commands/manual.py",),
     "apscheduler": ("controller/system/scheduler.py",),
     "flask": ("controller/cluster/plants/embedded.py", "qecs/routes.py", "controller/views/api/"),
     "influxdb_client": ("metrics/store/influx.py",),
-    "mcp": ("controller/views/agents/",),
+    "mcp": ("controller/agents/",),
     "PIL": ("controller/views/report/chart.py",),
     "promql_parser": ("controller/backtest/rule_formats/alerts.py",),
     "qecs": ("qecs/", "controller/commands/admin.py", "controller/cluster/plants/embedded"),

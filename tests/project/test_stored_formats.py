@@ -13,7 +13,7 @@ from controller.commands import release
 from controller.config.loader import load
 from controller.fleet.balancers.haproxy.variables import SavedNotes
 from controller.fleet.readmission_process import RELEASED, overwrite
-from controller.loop.leadership.journal_access import note_place, shared_place
+from controller.leadership.journal_access import note_place, shared_place
 from controller.loop.lifecycle.cleanup import ReadmissionProcess
 from controller.system.format_version import NewerFormatError
 from controller.views.api.tokens import OWNER_FILE, Role, TokenFile, owner_token

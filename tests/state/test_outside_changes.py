@@ -11,9 +11,9 @@ import pytest
 from governor_stage import governing
 from membership_stage import MembershipStage
 
-from controller.cluster.simulation.faults import SimClock
 from controller.fleet.balancers.kind import HeldByOthersError
 from controller.loop.executor import ActionExecutor
+from controller.simulation.faults import SimClock
 from metrics.observation import NO_SERVERS, Capability, Obstacle, Prevented, Topology
 from qecs.faults import FaultKind
 from state.action import Isolate, IsolateNode, Pause, Reply, Restore, RestoreNode, Resume

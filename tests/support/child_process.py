@@ -17,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from controller.config import loader as configuration
-from controller.loop.leadership.journal_access import DirectoryLease
+from controller.leadership.journal_access import DirectoryLease
 from controller.loop.lifecycle.daemon import Daemon, GovernJob
 from controller.views.report.progress import RunConsole
 from state.journal.journal import Journal, recover

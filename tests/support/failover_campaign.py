@@ -29,8 +29,8 @@ from relays import TcpRelay
 from served import served_qecs
 from waiting import until
 
-from controller.loop.leadership.election import Database
-from controller.loop.leadership.shared_journal import SharedJournal
+from controller.leadership.election import Database
+from controller.leadership.shared_journal import SharedJournal
 from state.journal.records import DurableState, NodeStatus
 from state.journal.replay import apply
 from state.machine.event import EventKind

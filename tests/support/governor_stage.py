@@ -9,7 +9,7 @@ import math
 
 import numpy as np
 
-from controller.cluster.simulation.world import SimulatedServers
+from controller.simulation.world import SimulatedServers
 from metrics.assessment import Assessment
 from metrics.errors import InvariantBreachError
 from metrics.gravity.node_comparison import FieldReading

@@ -25,7 +25,7 @@ from unittest import mock
 from child_process import Governing
 from served import served_qecs
 
-from controller.loop.leadership.plant_lease import identify
+from controller.leadership.plant_lease import identify
 from controller.system.clock import SystemClock
 from controller.system.http_client import NoAnswerError, Transport
 from metrics.errors import ConfigInvalidError

@@ -31,7 +31,7 @@ from controller.config import loader
 from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
-from controller.loop.leadership import plant_lease
+from controller.leadership import plant_lease
 from controller.loop.lifecycle import cleanup, daemon, plant_connection
 from controller.loop.plants.fleet_plant import FleetPlant
 from controller.system.clock import SystemClock

@@ -15,10 +15,10 @@ import numpy as np
 import pytest
 from numpy.typing import NDArray
 
-from controller.cluster.simulation.messages import Message
-from controller.cluster.simulation.world import LightAssessor, LightWorld
 from controller.loop.loop import Loop
 from controller.loop.plant_time import PlantTime
+from controller.simulation.messages import Message
+from controller.simulation.world import LightAssessor, LightWorld
 from metrics.assessment import Assessment
 from metrics.observation import Observation
 from state.action import Action
@@ -179,9 +179,7 @@ def _unlimited_settings(policy: IsolationPolicy, *others: Any, **options: Any) -
     return GovernorSettings(policy, *others, **options)
 
 
-BUGS: Mapping[
-    str, tuple[str, Any]
-] = {  # the part of `controller.cluster.simulation` that each bug replaces, and by what
+BUGS: Mapping[str, tuple[str, Any]] = {  # the part of `controller.simulation` that each bug replaces, and by what
     "stale_epoch_accepted": ("runner.LightWorld", _UnfencedWorld),
     "no_budget_check": ("process.GovernorSettings", _unlimited_settings),
     "nan_counted": ("runner.LightAssessor", _AcceptingAssessor),
@@ -200,4 +198,4 @@ BUGS: Mapping[
 def plant_bug(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     """Replace a part of the simulation by the faulty one of this name."""
     part, faulty = BUGS[name]
-    monkeypatch.setattr(f"controller.cluster.simulation.{part}", faulty)
+    monkeypatch.setattr(f"controller.simulation.{part}", faulty)

@@ -17,7 +17,7 @@ import numpy as np
 from real_servers import Prometheus
 
 from controller.cli import main
-from controller.loop.plants.plant import Plant, PlantInfo
+from controller.plant import Plant, PlantInfo
 from metrics.observation import BalancerNote, Capability, Counts, Fleet, Observation, RequestCounts, Servers, Topology
 
 RATE = 10.0

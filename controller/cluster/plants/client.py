@@ -7,7 +7,7 @@ from http import HTTPStatus
 from typing import Any
 
 from controller.cluster.plants.wire import Fields, excerpt, parse_fields
-from controller.loop.plants.plant import CommitAnswer
+from controller.plant import CommitAnswer
 from controller.system.endpoint import Headers, Token, parse_endpoint
 from controller.system.http_client import Answer, Transport
 from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError, UnsupportedError

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, cast
 import numpy as np
 
 from controller.cluster.plants.wire import as_fields, read_ledger, require_ours
-from controller.loop.leadership.plant_lease import Claim, LeaseKeeper, PlantHeldError
-from controller.loop.plants.plant import CommitAnswer, LedgerState, Plant, PlantInfo
+from controller.leadership.plant_lease import Claim, LeaseKeeper, PlantHeldError
+from controller.plant import CommitAnswer, LedgerState, Plant, PlantInfo
 from controller.system.clock import VirtualClock
 from controller.system.toml_text import toml_text
 from metrics.errors import BadDataError, ConfigInvalidError, PlantRefusedError, PlantUnavailableError

@@ -18,8 +18,8 @@ from urllib.parse import quote
 
 from controller.cluster.plants import wire
 from controller.cluster.plants.client import Client, PermissionRefusedError
-from controller.loop.leadership.plant_lease import Claim, LeaseKeeper, PlantHeldError
-from controller.loop.plants.plant import SILENT_TICKS, CommitAnswer, LedgerState, Plant, PlantInfo
+from controller.leadership.plant_lease import Claim, LeaseKeeper, PlantHeldError
+from controller.plant import SILENT_TICKS, CommitAnswer, LedgerState, Plant, PlantInfo
 from controller.system.endpoint import Headers, Token
 from controller.system.http_client import ANSWER_MAX_BYTES
 from metrics.errors import BadDataError, NotPermittedError, PlantRefusedError, PlantUnavailableError, UnsupportedError

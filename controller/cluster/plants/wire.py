@@ -13,8 +13,8 @@ from typing import Any, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.loop.leadership.plant_lease import Claim, Holder, PlantHeldError
-from controller.loop.plants.plant import LedgerState, LedgerTip
+from controller.leadership.plant_lease import Claim, Holder, PlantHeldError
+from controller.plant import LedgerState, LedgerTip
 from controller.system.documents import load_json
 from controller.system.strict_json import unique_keys
 from metrics.errors import PlantUnavailableError

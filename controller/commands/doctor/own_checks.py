@@ -14,9 +14,9 @@ from urllib.parse import urlencode
 
 from controller.commands.doctor.readings import SKEW_MAX_S, SYNCHRONISE, Doctor
 from controller.config.settings import Config
-from controller.loop.leadership.election import INSTALL, Database, SharedLease, require_driver
-from controller.loop.leadership.journal_access import Access, access_to, controllers_of, open_stored
-from controller.loop.leadership.plant_lease import Identity
+from controller.leadership.election import INSTALL, Database, SharedLease, require_driver
+from controller.leadership.journal_access import Access, access_to, controllers_of, open_stored
+from controller.leadership.plant_lease import Identity
 from controller.loop.lifecycle.daemon import NOTIFY_NOTE
 from controller.loop.plants.factory import make_plant
 from controller.system.clock import VirtualClock

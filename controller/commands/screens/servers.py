@@ -16,6 +16,7 @@ from controller.views.report.event_text import (
 )
 from metrics.number_text import percent
 from state.journal.records import POLICY, NodeStatus
+from state.journal.repair_records import OUT_OF_SERVICE
 
 if TYPE_CHECKING:
     from controller.views.answers.explanation import ExplanationFields

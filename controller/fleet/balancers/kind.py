@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from controller.fleet.balancers.tuning import Tuning
     from controller.fleet.signal_kinds import Labels, Placed, Signal
-    from controller.loop.leadership.plant_lease import LeaseKeeper
+    from controller.leadership.plant_lease import LeaseKeeper
     from metrics.observation import Activity, BalancerNote, MissingSource, Obstacle, ServiceId
 
 

@@ -26,7 +26,7 @@ from typing import Any, Self
 
 from controller.config.settings import Config
 from controller.fleet import readmission_process
-from controller.loop.plants.plant import Plant
+from controller.plant import Plant
 from controller.system.data_dir import JOURNAL, OPEN, run_directory, run_numbers, settle_run
 from controller.system.format_version import VERSION_KEY, read_document
 from metrics.errors import PlantError, PlantRefusedError

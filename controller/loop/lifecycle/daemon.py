@@ -28,8 +28,8 @@ from controller.config.files import DEFAULT_FILE
 from controller.config.loader import fingerprint
 from controller.config.policies import assessor, retention
 from controller.config.settings import Config
-from controller.loop.leadership.journal_access import DirectoryLease
-from controller.loop.leadership.plant_lease import RENEW_S, PlantHeldError
+from controller.leadership.journal_access import DirectoryLease
+from controller.leadership.plant_lease import RENEW_S, PlantHeldError
 from controller.loop.lifecycle.daemon_queries import DaemonQueries
 from controller.loop.lifecycle.plant_connection import LOST, Job, PhaseRunner, PlantConnection
 from controller.loop.lifecycle.resumption import CLOCK_NOTE, TRIM_TICKS, resumed_record, resumed_s, steady_clock

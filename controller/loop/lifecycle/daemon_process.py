@@ -13,11 +13,11 @@ import time
 import uuid
 from contextlib import ExitStack, suppress
 
-from controller.loop.leadership.election import (
+from controller.leadership.election import (
     require_driver,
 )
-from controller.loop.leadership.journal_access import DirectoryLease, note_place
-from controller.loop.leadership.plant_lease import RENEW_S
+from controller.leadership.journal_access import DirectoryLease, note_place
+from controller.leadership.plant_lease import RENEW_S
 from controller.loop.lifecycle.daemon import Daemon, GovernJob
 from controller.loop.lifecycle.late_api import LateApi, serve_api
 from controller.loop.lifecycle.shared_leadership import SharedLeadership

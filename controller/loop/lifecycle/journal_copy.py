@@ -7,10 +7,10 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 from controller.config.settings import Config
-from controller.loop.leadership.election import Database, SharedLease, require_driver
-from controller.loop.leadership.journal_access import DirectoryLease, note_place
-from controller.loop.leadership.plant_lease import describe_process, identify
-from controller.loop.leadership.shared_journal import SharedJournal, create_tables
+from controller.leadership.election import Database, SharedLease, require_driver
+from controller.leadership.journal_access import DirectoryLease, note_place
+from controller.leadership.plant_lease import describe_process, identify
+from controller.leadership.shared_journal import SharedJournal, create_tables
 from controller.system.data_dir import DAEMON, JOURNAL
 from metrics import errors
 from state.journal.journal import Journal

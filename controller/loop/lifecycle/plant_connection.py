@@ -22,18 +22,18 @@ from controller.config.policies import assessor, governor_settings
 from controller.config.settings import Config
 from controller.fleet import readmission_process
 from controller.incidents.recorder import IncidentRecorder
+from controller.leadership.plant_lease import PlantLease, describe_process, identify
 from controller.loop.executor import ActionExecutor
-from controller.loop.leadership.plant_lease import PlantLease, describe_process, identify
 from controller.loop.lifecycle import cleanup
 from controller.loop.loop import Loop, ProcessedTick, write_events
 from controller.loop.phases.checks import CHECKED_PHASES, checks_of
 from controller.loop.phases.session import Session, Ticking
 from controller.loop.plant_time import PlantTime
 from controller.loop.plants.factory import make_lease_keeper, make_plant
-from controller.loop.plants.plant import Plant, PlantInfo
 from controller.loop.plants.wrappers import BoundedPlant, MeteredPlant, ReadOnlyPlant
 from controller.loop.publisher import Publisher
 from controller.loop.repair_programs import RepairPrograms
+from controller.plant import Plant, PlantInfo
 from controller.system.clock import Clock, SteadyClock, SystemClock, VirtualClock
 from controller.system.data_dir import REPAIRS, settle_run
 from controller.views.report.progress import RunConsole

@@ -16,8 +16,8 @@ from pathlib import Path
 
 from controller.cluster.proposals.builder import clear
 from controller.config.policies import retention
-from controller.loop.leadership.journal_access import DirectoryLease
-from controller.loop.leadership.plant_lease import LEASE_S, RENEW_S, PlantHeldError
+from controller.leadership.journal_access import DirectoryLease
+from controller.leadership.plant_lease import LEASE_S, RENEW_S, PlantHeldError
 from controller.loop.lifecycle.cleanup import Leftover, leftovers
 from controller.loop.lifecycle.driver import Driver
 from controller.loop.lifecycle.plant_connection import Job, PlantConnection, new_record, start_facts
@@ -26,7 +26,7 @@ from controller.loop.loop import Loop
 from controller.loop.phases.checks import checks_of
 from controller.loop.phases.improvement import final_facts, improvement, still_isolated
 from controller.loop.phases.session import Session, Ticking, settled
-from controller.loop.plants.plant import PlantInfo
+from controller.plant import PlantInfo
 from controller.system import crash_report, signals
 from controller.system.data_dir import JOURNAL, PROPOSALS, TELEMETRY, new_run, remove_old_runs, run_directory
 from controller.system.suggestions import joined

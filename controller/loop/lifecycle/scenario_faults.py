@@ -2,7 +2,7 @@
 
 from controller.cluster.plants.embedded import PlannedFault, Scenario
 from controller.loop.phases.session import Session
-from controller.loop.plants.plant import Plant
+from controller.plant import Plant
 from metrics import errors
 from state.governor_inputs import ProbeEnded, ProbeIntended
 from state.machine.event import Phase

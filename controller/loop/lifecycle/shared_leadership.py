@@ -18,10 +18,10 @@ from pathlib import Path
 from typing import Any
 
 from controller.config.settings import Config
-from controller.loop.leadership.election import Database, LeaseRow, SharedLease
-from controller.loop.leadership.journal_access import connection_name, note_place
-from controller.loop.leadership.plant_lease import Identity
-from controller.loop.leadership.shared_journal import SharedJournal, create_tables
+from controller.leadership.election import Database, LeaseRow, SharedLease
+from controller.leadership.journal_access import connection_name, note_place
+from controller.leadership.plant_lease import Identity
+from controller.leadership.shared_journal import SharedJournal, create_tables
 from controller.system.data_dir import DAEMON, JOURNAL, PROPOSALS
 from controller.system.files import write_atomically
 from controller.views.api.tokens import FILE, TokenFile, token_of

@@ -14,10 +14,10 @@ from typing import Any, NoReturn
 from urllib.parse import urlsplit
 
 from controller.config.settings import Config
-from controller.loop.leadership.election import (
+from controller.leadership.election import (
     LeaseRow,
 )
-from controller.loop.leadership.plant_lease import describe_process, identify
+from controller.leadership.plant_lease import describe_process, identify
 from controller.loop.lifecycle.daemon import GovernJob
 from controller.loop.lifecycle.late_api import LateApi, serve_api
 from controller.loop.lifecycle.plant_connection import new_record

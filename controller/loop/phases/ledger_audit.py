@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any
 
 from controller.loop.phases.chain_audit import FINDINGS_MAX, ChainAudit, Claim
-from controller.loop.plants.plant import LedgerState, LedgerTip, Plant
+from controller.plant import LedgerState, LedgerTip, Plant
 from metrics.errors import PlantUnavailableError
 from state.exit_codes import CheckResult, CheckStatus
 

@@ -15,7 +15,7 @@ from controller.loop.loop import ProcessedTick
 from controller.loop.phases.ledger_audit import LEDGER_CHECKS, LedgerAuditor
 from controller.loop.phases.session import Session, Ticking, modules, stream
 from controller.loop.phases.wash_trades import WashTradeDetector
-from controller.loop.plants.plant import Plant
+from controller.plant import Plant
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import RunRecord
 from metrics.errors import PlantError

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from controller.config.rules import CLUSTER_NODES_MIN
 from controller.config.settings import Config
 from controller.loop.loop import Loop, ProcessedTick
-from controller.loop.plants.plant import Plant, PlantInfo
+from controller.plant import Plant, PlantInfo
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import RunRecord
 from metrics.errors import ConfigInvalidError, IaceError, PlantError

@@ -9,7 +9,7 @@ from controller.loop.loop import ProcessedTick
 from controller.loop.phases.chain_audit import AMOUNT
 from controller.loop.phases.ledger_audit import LEDGER_CHECKS, LedgerAuditor
 from controller.loop.phases.session import Session, Ticking, judged, ticks
-from controller.loop.plants.plant import CommitAnswer
+from controller.plant import CommitAnswer
 from metrics.errors import PlantError
 from metrics.observation import Capability, NodeId
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult

@@ -10,8 +10,8 @@ from controller.config.secrets import plant_headers
 from controller.config.settings import Config
 from controller.fleet.balancers.kind import Actuator
 from controller.fleet.balancers.settings import KINDS, ActuatorSettings
-from controller.loop.leadership.plant_lease import LeaseKeeper
-from controller.loop.plants.plant import Plant
+from controller.leadership.plant_lease import LeaseKeeper
+from controller.plant import Plant
 from controller.system.clock import SystemClock, VirtualClock
 from controller.system.data_dir import SERVERS
 from metrics.errors import ConfigInvalidError

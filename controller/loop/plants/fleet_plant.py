@@ -24,7 +24,7 @@ from controller.fleet.evidence_source import EvidenceSource, Pace
 from controller.fleet.prometheus_client import Prometheus, Span
 from controller.fleet.release import LeftIsolations
 from controller.fleet.settings import FleetSettings
-from controller.loop.plants.plant import Plant, PlantInfo
+from controller.plant import Plant, PlantInfo
 from metrics.errors import PlantError, PlantUnavailableError, UnsupportedError
 from metrics.fleet.failing_nodes import failing_nodes
 from metrics.number_text import percent

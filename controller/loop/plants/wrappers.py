@@ -9,7 +9,7 @@ from inspect import signature
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
-from controller.loop.plants.plant import Plant, PlantInfo
+from controller.plant import Plant, PlantInfo
 from metrics.errors import PlantUnavailableError, UnsupportedError
 from metrics.observation import NodeId, ServiceId
 

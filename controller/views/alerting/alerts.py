@@ -163,7 +163,7 @@ class Alert:
             values replace fields of the problem: `subject`, the KPI or store; `since_s`, a Unix time; `to_do`;
             `server`.
         sentence: the problem in `iace status`, as a format string without a full stop.
-        remedies: the governor's rules that treat it: isolate, restore, repair, heal; empty if it is not about servers or KPIs.
+        remedies: the rules that treat it: isolate, restore, repair, heal; empty if it is not about servers or KPIs.
         implied_by: the name of a more severe alert that includes this one.
         kpi: the KPI whose limit it watches; "" for other alerts.
         readers: the parts of the runbooks' index that list it.

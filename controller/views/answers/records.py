@@ -15,7 +15,6 @@ class PauseFields(TypedDict):
     until_s: Annotated[float, "`until` in plant time."]
     acknowledged: Annotated[bool, "Whether it has begun."]
     until_clock_s: NotRequired[Annotated[float | None, "`until` as Unix time, if it follows the wall clock."]]
-    repair_step: NotRequired[Annotated[int, "If a repair waits: its step, from 1 on.", 1]]
     since: Annotated[str | None, "When it was requested.", AT]
     until: Annotated[str | None, "When it ends.", LATER]
 
@@ -54,6 +53,7 @@ class ApprovalFields(TypedDict):
     weight_share: NotRequired[Annotated[float | None, f"{WEIGHT_SHARE} after the approval; absent for a drain.", 0.1]]
     servers: NotRequired[Annotated[Sequence[str] | None, "If `node` is a zone that would be left: its servers.", None]]
     to_backup: NotRequired[Annotated[bool | None, "True if it serves alone, and its backup would take over.", None]]
+    repair_step: NotRequired[Annotated[int, "If a repair waits: its step, from 1 on.", 1]]
     since: Annotated[str | None, "When it was requested.", AT]
     until: Annotated[str | None, "When the request expires.", LATER]
 

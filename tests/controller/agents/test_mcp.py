@@ -13,14 +13,14 @@ from mcp import Client, StdioServerParameters
 from mcp.client.stdio import stdio_client
 from waiting import until
 
+from controller.agents import tools as agent_tools
+from controller.agents.server import create_server
+from controller.agents.tools import BacktestSource, ToolError
 from controller.cli import main
 from controller.cluster.proposals.builder import digest, id_of
 from controller.config.loader import fingerprint
 from controller.config.settings import ApiSettings, Config
 from controller.recordings.notation import parsed
-from controller.views.agents import tools as agent_tools
-from controller.views.agents.server import create_server
-from controller.views.agents.tools import BacktestSource, ToolError
 from controller.views.api.client import ApiClient
 from controller.views.api.server import ApiServer
 from controller.views.api.tokens import FILE, OWNER_FILE, Role, TokenFile
@@ -475,7 +475,7 @@ def test_an_ambiguous_recording_can_be_explained(agent, tmp_path, monkeypatch):
     connected = agent(source=str(path), reading=["encoding=cp1252", "node=pod"])
     recording = answer(connected("backtest_change", settings=change))["recording"]
     assert (recording["nodes"], recording["bad_rows"], recording["notes"][-1]) == (5, 1, "line 152: not a time: 'x'")
-    monkeypatch.setattr("controller.views.agents.tools.VALUES_MAX", 50)
+    monkeypatch.setattr("controller.agents.tools.VALUES_MAX", 50)
     assert "use a shorter `last`" in error(connected("backtest_change", settings=change))
     path.write_text("time,node,gravity\n1,a,0.2\n2,a,0.2\n" + "x,a,0.2\n" * 8, encoding="utf-8")
     assert "no verdict: only 20 % of the recording could be used" in error(
@@ -572,7 +572,7 @@ def test_acting_needs_a_token_from_the_start(monkeypatch, tmp_path, capsys):
 
 def test_a_missing_library_is_reported(monkeypatch, capsys):
     """If the extra is not installed there is a message and 78, no traceback."""
-    for name in [name for name in sys.modules if name.startswith("controller.views.agents")]:
+    for name in [name for name in sys.modules if name.startswith("controller.agents")]:
         monkeypatch.delitem(sys.modules, name)
     for name in [name for name in sys.modules if name.partition(".")[0] == "mcp"]:
         monkeypatch.setitem(sys.modules, name, None)

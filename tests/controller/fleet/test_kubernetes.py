@@ -15,7 +15,7 @@ from controller.fleet.balancers.kind import HeldByOthersError, Mark
 from controller.fleet.balancers.kubernetes import KubernetesKind
 from controller.fleet.balancers.kubernetes.lease import KubernetesLeaseKeeper
 from controller.fleet.balancers.settings import ActuatorSettings
-from controller.loop.leadership.plant_lease import Claim, PlantHeldError
+from controller.leadership.plant_lease import Claim, PlantHeldError
 from controller.system.doctor_findings import CheckFailedError, NotApplicableError
 from metrics.errors import PlantRefusedError, PlantUnavailableError
 
@@ -178,7 +178,7 @@ def configured(stage, tmp_path, monkeypatch):
 def test_release_takes_over_from_a_running_controller(configured, monkeypatch):
     """The Helm chart does this before its controller is deleted, which would isolate bad pods again."""
     configured.actuator().isolate("web-a", MARK, DEADLINE_S)
-    monkeypatch.setattr("controller.loop.leadership.plant_lease.RENEW_S", 0.0)
+    monkeypatch.setattr("controller.leadership.plant_lease.RENEW_S", 0.0)
     claim = Claim("a", "iace govern on east-1", 1, 600.0)
     with closing(KubernetesLeaseKeeper(configured.api("admin"), SELECTOR)) as controller:
         controller.hold(claim, DEADLINE_S)

@@ -20,8 +20,8 @@ from controller.fleet.balancers.nginx.master import Master
 from controller.fleet.balancers.weights import Reductions
 from controller.fleet.logs.formats import NGINX_LOG_FORMAT, NGINX_STREAM_LOG_FORMAT
 from controller.fleet.release import readmit_due, release_overdue
+from controller.leadership.plant_lease import Claim
 from controller.loop.executor import ActionExecutor
-from controller.loop.leadership.plant_lease import Claim
 from controller.system.clock import SystemClock
 from controller.system.doctor_findings import CheckFailedError
 from metrics.errors import PlantUnavailableError

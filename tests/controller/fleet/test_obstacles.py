@@ -27,7 +27,7 @@ from controller.fleet.balancers.nginx.master import Master
 from controller.fleet.detection.by_log import with_logs
 from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
-from controller.loop.leadership.plant_lease import Claim
+from controller.leadership.plant_lease import Claim
 from controller.loop.plants.fleet_plant import FleetPlant
 from metrics.observation import Obstacle, Prevented
 

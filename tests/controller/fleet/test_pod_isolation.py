@@ -16,7 +16,7 @@ from controller.fleet.balancers.kubernetes import KubernetesKind
 from controller.fleet.balancers.kubernetes.lease import KubernetesLeaseKeeper
 from controller.fleet.balancers.kubernetes.pods import DELETION_COST, REMOVED_LABELS, SAFE_TO_EVICT, matches, read_pods
 from controller.fleet.release import Outcome, release_overdue
-from controller.loop.leadership.plant_lease import Claim
+from controller.leadership.plant_lease import Claim
 from controller.system.doctor_findings import CheckFailedError
 from metrics.errors import ConfigInvalidError, PlantRefusedError
 

@@ -19,7 +19,7 @@ from controller.fleet.prometheus_client import Span
 from controller.fleet.services import WARM_UP_S, Services
 from controller.fleet.settings import FleetSettings
 from controller.loop.plants.fleet_plant import FleetPlant
-from controller.loop.plants.plant import PlantInfo
+from controller.plant import PlantInfo
 from controller.system.http_client import NoAnswerError
 from metrics.errors import PlantUnavailableError
 from metrics.fleet.activity_excuses import DIFFERENT

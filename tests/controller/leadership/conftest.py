@@ -5,11 +5,11 @@ from itertools import count
 import pytest
 from real_servers import PostgresqlServer
 
-from controller.loop.leadership import election as database_module
-from controller.loop.leadership.election import Database, SharedLease
-from controller.loop.leadership.journal_access import connection_name
-from controller.loop.leadership.plant_lease import Identity
-from controller.loop.leadership.shared_journal import SharedJournal, create_tables
+from controller.leadership import election as database_module
+from controller.leadership.election import Database, SharedLease
+from controller.leadership.journal_access import connection_name
+from controller.leadership.plant_lease import Identity
+from controller.leadership.shared_journal import SharedJournal, create_tables
 
 LEASE_S = 0.5
 DEADLINE_S = 60.0  # generous, because the machine may be busy; a server that was stopped refuses at once

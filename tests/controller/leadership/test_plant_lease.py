@@ -7,9 +7,9 @@ import sys
 
 import pytest
 
-from controller.loop.leadership.election import Database
-from controller.loop.leadership.journal_access import DirectoryLease
-from controller.loop.leadership.plant_lease import (
+from controller.leadership.election import Database
+from controller.leadership.journal_access import DirectoryLease
+from controller.leadership.plant_lease import (
     FILE,
     LEASE_S,
     Identity,
@@ -174,7 +174,7 @@ def test_the_display_name_fits_every_plant():
 HOLD = """
 import sys, time
 from pathlib import Path
-from controller.loop.leadership.journal_access import DirectoryLease
+from controller.leadership.journal_access import DirectoryLease
 with DirectoryLease(Path(sys.argv[1])):
     print("held", flush=True)
     time.sleep(600)

@@ -13,11 +13,11 @@ from waiting import PATIENCE_S, until
 
 from controller.commands.doctor.own_checks import shared_journal
 from controller.config import loader as configuration
-from controller.loop.leadership import election as shared_lease
-from controller.loop.leadership.election import TAKE_OVER, Database, SharedLease
-from controller.loop.leadership.journal_access import open_stored
-from controller.loop.leadership.plant_lease import Identity
-from controller.loop.leadership.shared_journal import SharedJournal, create_tables
+from controller.leadership import election as shared_lease
+from controller.leadership.election import TAKE_OVER, Database, SharedLease
+from controller.leadership.journal_access import open_stored
+from controller.leadership.plant_lease import Identity
+from controller.leadership.shared_journal import SharedJournal, create_tables
 from controller.loop.lifecycle.journal_copy import copy_to_database, copy_to_file
 from controller.loop.lifecycle.shared_leadership import SharedLeadership
 from controller.system.data_dir import DAEMON, JOURNAL, PROPOSALS, journal_path

@@ -14,8 +14,8 @@ from repository import DOCS
 
 from controller.cluster.plants.embedded import EmbeddedLeaseKeeper, EmbeddedPlant
 from controller.config import loader as configuration
-from controller.loop.leadership import plant_lease
-from controller.loop.leadership.plant_lease import Identity, PlantLease
+from controller.leadership import plant_lease
+from controller.leadership.plant_lease import Identity, PlantLease
 from controller.loop.lifecycle import daemon as daemon_module
 from controller.loop.lifecycle.cleanup import leftovers
 from controller.loop.lifecycle.plant_connection import PhaseRunner

@@ -9,12 +9,12 @@ import pytest
 from child_process import Governing
 from governed_fleet import GoverningFleet
 
+from controller.agents.tools import BacktestSource, Tools
 from controller.cli import main
 from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.config.settings import ApiSettings
-from controller.loop.leadership import plant_lease
+from controller.leadership import plant_lease
 from controller.system.clock import SystemClock
-from controller.views.agents.tools import BacktestSource, Tools
 from controller.views.api.client import ApiClient
 from controller.views.api.server import ApiServer
 from metrics.errors import PlantUnavailableError

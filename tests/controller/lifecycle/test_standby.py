@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from controller.config import loader as configuration
-from controller.loop.leadership.election import LeaseRow
+from controller.leadership.election import LeaseRow
 from controller.loop.lifecycle import late_api
 from controller.loop.lifecycle.standby import StandbyPort, stand_by
 from controller.system.threads import ThreadFailures

@@ -10,7 +10,7 @@ from rich.console import Console
 
 from controller.commands.screens.explanation import explanation as explanation_screen
 from controller.commands.screens.problems import in_general
-from controller.loop.leadership import plant_lease
+from controller.leadership import plant_lease
 from controller.views.report.terms import find, terms
 from metrics.kpi import CATALOGUE
 from metrics.number_text import quantity

@@ -14,7 +14,7 @@ from hypothesis import given, settings, strategies as st
 from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.loop.phases.chain_audit import COLUMNS, ChainAudit, Claim
 from controller.loop.phases.transaction_security import PROBES, LedgerProbe
-from controller.loop.plants.plant import CommitAnswer
+from controller.plant import CommitAnswer
 from controller.system.clock import VirtualClock
 from metrics.errors import PlantUnavailableError
 from metrics.observation import Capability

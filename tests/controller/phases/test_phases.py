@@ -14,7 +14,6 @@ from governed_fleet import SIZE, GoverningFleet, NamedFleet
 from virtual_fleet import ServerFault, VirtualFleet
 
 from controller.cluster.plants.embedded import EmbeddedPlant
-from controller.cluster.simulation.world import reading_of
 from controller.config.settings import Config
 from controller.loop.phases import (
     field_security as field,
@@ -26,7 +25,8 @@ from controller.loop.phases import (
 )
 from controller.loop.phases.chain_audit import ChainAudit, Claim
 from controller.loop.phases.session import Session, caught_up, settle, until
-from controller.loop.plants.plant import LedgerState, LedgerTip, PlantInfo
+from controller.plant import LedgerState, LedgerTip, PlantInfo
+from controller.simulation.world import reading_of
 from controller.system.clock import VirtualClock
 from metrics.errors import ConfigInvalidError, PlantUnavailableError, StoreFailedError
 from metrics.fleet.assessor import FleetAssessor

@@ -16,7 +16,7 @@ from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.kind import BalancerKind
 from controller.fleet.balancers.kubernetes.lease import OPTED_IN, KubernetesLeaseKeeper
 from controller.fleet.balancers.settings import KINDS
-from controller.loop.leadership.plant_lease import Claim, PlantHeldError
+from controller.leadership.plant_lease import Claim, PlantHeldError
 from metrics.errors import PlantUnavailableError
 from qecs import routes
 

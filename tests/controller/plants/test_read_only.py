@@ -4,8 +4,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from controller.loop.plants.plant import Plant
 from controller.loop.plants.wrappers import CHANGING, READING, ReadOnlyPlant
+from controller.plant import Plant
 from metrics.errors import UnsupportedError
 
 PASSED_ON = {"info", "remember", "expect", "service_settings", "close"}

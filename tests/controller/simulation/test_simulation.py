@@ -10,8 +10,8 @@ import pytest
 from simulation_bugs import BUGS, plant_bug
 
 from controller.cli import main
-from controller.cluster.simulation.faults import FULL, Fault, FaultKind, Schedule, draw, load, schedules
-from controller.cluster.simulation.runner import run, shrink, simulate
+from controller.simulation.faults import FULL, Fault, FaultKind, Schedule, draw, load, schedules
+from controller.simulation.runner import run, shrink, simulate
 from metrics.cluster_assessor import Assessor
 from state.governor import Governor
 
@@ -133,7 +133,7 @@ def test_a_violation_is_reduced_to_the_necessary_faults(monkeypatch):
 def test_the_command_reports_and_saves_a_violation(monkeypatch, tmp_path, capsys):
     """It exits with 1, and saves the smallest schedule."""
     plant_bug(monkeypatch, "nan_counted")
-    monkeypatch.setattr("controller.cluster.simulation.runner.shrink", partial(shrink, runs_max=6))
+    monkeypatch.setattr("controller.simulation.runner.shrink", partial(shrink, runs_max=6))
     assert main(["simulate", "--hours", "24", "--seed", "21", "--nodes", "12", "--save", str(tmp_path)]) == 1
     (saved,) = tmp_path.iterdir()
     output = capsys.readouterr()
@@ -194,13 +194,13 @@ def test_a_temporary_fault_of_most_nodes_violates_nothing(schedule):
 
 def test_learning_from_doubted_sensors_is_found(monkeypatch):
     """A governor that hides its doubts allows changes of the model."""
-    monkeypatch.setattr("controller.cluster.simulation.process.Governor", TrustingGovernor)
+    monkeypatch.setattr("controller.simulation.process.Governor", TrustingGovernor)
     assert run(SENSORS).violation.invariant == "doubted_evidence_is_not_learned"
 
 
 def test_a_trial_on_a_wrong_model_is_found(monkeypatch):
     """A wrong model leads to a trial only if nothing checks whether it explains the present."""
-    monkeypatch.setattr("controller.cluster.simulation.runner.Assessor", WrongModel)
+    monkeypatch.setattr("controller.simulation.runner.Assessor", WrongModel)
     assert run(MASS).violation is None
     monkeypatch.setattr("state.tuner.contradicted", lambda *_: None)
     assert run(MASS).violation.invariant == "trials_use_a_current_model"

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from controller.cluster.simulation.checks import ParameterChecks
-from controller.cluster.simulation.evidence import EvidenceRecord, TickView, ViolatedError
-from controller.cluster.simulation.world import reading_of
+from controller.simulation.checks import ParameterChecks
+from controller.simulation.evidence import EvidenceRecord, TickView, ViolatedError
+from controller.simulation.world import reading_of
 from metrics.observation import ClusterId, NodeId, Parameters, Topology
 from state.machine.event import Event, EventKind as E
 from state.nodes.isolation import IsolationPolicy

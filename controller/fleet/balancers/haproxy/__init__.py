@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from controller.fleet.balancers.haproxy.servers import Server
     from controller.fleet.balancers.tuning import Tuning
     from controller.fleet.signal_kinds import Labels, Placed, Signal
-    from controller.loop.leadership.plant_lease import LeaseKeeper
+    from controller.leadership.plant_lease import LeaseKeeper
 
 
 class HAProxyKind(BalancerKind):

@@ -20,7 +20,7 @@ from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.fan_out import ask_each
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket, in_batches
 from controller.fleet.balancers.haproxy.variables import read_variables
-from controller.loop.leadership.plant_lease import Claim, Holder, LeaseKeeper, PlantHeldError
+from controller.leadership.plant_lease import Claim, Holder, LeaseKeeper, PlantHeldError
 from controller.system.doctor_findings import listed
 
 _log = logging.getLogger(f"iace.{__name__}")

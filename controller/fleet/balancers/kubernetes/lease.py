@@ -22,7 +22,7 @@ from datetime import UTC, datetime
 
 from controller.fleet.balancers.kubernetes.api import ConflictError, Document, KubernetesApi
 from controller.fleet.balancers.kubernetes.pods import SERVES, Fleet, Pod, find_fleets, matches
-from controller.loop.leadership.plant_lease import Claim, Holder, LeaseKeeper, PlantHeldError
+from controller.leadership.plant_lease import Claim, Holder, LeaseKeeper, PlantHeldError
 from metrics.observation import ServiceId
 
 CONTROLLER = "iace.dev/controller"

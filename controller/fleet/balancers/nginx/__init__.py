@@ -16,7 +16,7 @@ from metrics.errors import ConfigInvalidError
 if TYPE_CHECKING:
     from controller.fleet.balancers.nginx.drain import Nginx
     from controller.fleet.balancers.tuning import Tuning
-    from controller.loop.leadership.plant_lease import LeaseKeeper
+    from controller.leadership.plant_lease import LeaseKeeper
 
 _DEADLINE_S = 2.0
 

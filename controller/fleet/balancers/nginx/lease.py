@@ -11,7 +11,7 @@ from typing import Any
 from controller.fleet.balancers.nginx.loaded import RECORD, LoadedConfiguration
 from controller.fleet.balancers.nginx.master import uptime_s
 from controller.fleet.balancers.nginx.shared_folder import SharedFolder
-from controller.loop.leadership.plant_lease import Claim, Holder, LeaseKeeper, PlantHeldError
+from controller.leadership.plant_lease import Claim, Holder, LeaseKeeper, PlantHeldError
 from metrics.errors import PlantError, PlantUnavailableError
 
 _LEASE = "lease"

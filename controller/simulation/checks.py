@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import numpy as np
 
-from controller.cluster.simulation.evidence import EvidenceRecord, Intended, ObservedFacts, TickView, ViolatedError
-from controller.cluster.simulation.faults import SimClock
-from controller.cluster.simulation.messages import Effect, Message
+from controller.simulation.evidence import EvidenceRecord, Intended, ObservedFacts, TickView, ViolatedError
+from controller.simulation.faults import SimClock
+from controller.simulation.messages import Effect, Message
 from metrics.haru.plant_model import Bias, Environment, predict
 from metrics.observation import PARAMETER_BOUNDS, Observation, Parameters
 from metrics.sensor_limits import DISAGREEMENT_MAX
@@ -31,8 +31,8 @@ from state.nodes.isolation import IsolationPolicy
 from state.tuner import FIXED_STEPS
 
 if TYPE_CHECKING:
-    from controller.cluster.simulation.full_world import FullWorld
-    from controller.cluster.simulation.world import LightWorld
+    from controller.simulation.full_world import FullWorld
+    from controller.simulation.world import LightWorld
 
     Core: TypeAlias = LightWorld | FullWorld  # a plant without a network, which advances in time and executes requests
 

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from controller.loop.leadership.plant_lease import Identity
+from controller.leadership.plant_lease import Identity
 from metrics.errors import ConfigInvalidError, JournalAwayError, NotLeaderError, StoreFailedError
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from controller.loop.leadership.election import Database, SharedLease
+from controller.leadership.election import Database, SharedLease
 from metrics.errors import BadDataError, JournalAwayError, NotLeaderError, StoreFailedError
 from state.journal.journal import GENESIS, ROWS_AT_ONCE, Journal, Tip
 

@@ -14,11 +14,11 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.cluster.simulation.balancer import Balancer
-from controller.cluster.simulation.faults import TICK_S, ActiveFaults, Fault, FaultKind, Schedule, share, stream
-from controller.cluster.simulation.messages import Effect, Message
 from controller.fleet.balancers.kind import HeldByOthersError
-from controller.loop.plants.plant import PlantInfo
+from controller.plant import PlantInfo
+from controller.simulation.balancer import Balancer
+from controller.simulation.faults import TICK_S, ActiveFaults, Fault, FaultKind, Schedule, share, stream
+from controller.simulation.messages import Effect, Message
 from metrics.assessment import Assessment
 from metrics.errors import PlantRefusedError
 from metrics.gravity.node_comparison import FieldReading

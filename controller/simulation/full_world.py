@@ -11,8 +11,8 @@ from dataclasses import replace
 import numpy as np
 
 from controller.cluster.plants.embedded import EmbeddedPlant
-from controller.cluster.simulation.faults import TICK_S, ActiveFaults, Fault, FaultKind, Schedule, share
-from controller.cluster.simulation.messages import Effect, Message
+from controller.simulation.faults import TICK_S, ActiveFaults, Fault, FaultKind, Schedule, share
+from controller.simulation.messages import Effect, Message
 from controller.system.clock import VirtualClock
 from metrics.observation import NodeId, NodeSignals, Observation, Parameters
 

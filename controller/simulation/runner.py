@@ -14,9 +14,9 @@ from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, cast
 
-from controller.cluster.simulation.checks import Oracle
-from controller.cluster.simulation.evidence import ViolatedError
-from controller.cluster.simulation.faults import (
+from controller.simulation.checks import Oracle
+from controller.simulation.evidence import ViolatedError
+from controller.simulation.faults import (
     FULL,
     ActiveFaults,
     CrashedError,
@@ -26,15 +26,15 @@ from controller.cluster.simulation.faults import (
     SimClock,
     share,
 )
-from controller.cluster.simulation.network import Link, Network
-from controller.cluster.simulation.process import KEY_PREFIX, Process, Row, SimulatedJournal, Site
-from controller.cluster.simulation.world import LightAssessor, LightWorld, command_of, routine_commands
+from controller.simulation.network import Link, Network
+from controller.simulation.process import KEY_PREFIX, Process, Row, SimulatedJournal, Site
+from controller.simulation.world import LightAssessor, LightWorld, command_of, routine_commands
 from metrics.cluster_assessor import Assessor
 from metrics.errors import StoreFailedError
 from state.nodes.guards import Guard
 
 if TYPE_CHECKING:
-    from controller.cluster.simulation.checks import Core
+    from controller.simulation.checks import Core
 
 HOUR_S = 3600.0
 RESTART_S = 300.0  # time after which a supervisor restarts a process that has ended
@@ -234,7 +234,7 @@ class _Simulation:
 def _plant(schedule: Schedule, faults: ActiveFaults) -> tuple["Core", Callable[[], Assessor]]:
     if schedule.world == FULL:
         # The QECS cluster is imported only if needed.
-        from controller.cluster.simulation.full_world import FullWorld  # noqa: PLC0415 - as the comment says
+        from controller.simulation.full_world import FullWorld  # noqa: PLC0415 - as the comment says
 
         return FullWorld(schedule, faults), Assessor
     return LightWorld(schedule, faults), lambda: cast("Assessor", LightAssessor())

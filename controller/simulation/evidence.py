@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.cluster.simulation.faults import SimClock
+from controller.simulation.faults import SimClock
 from metrics.findings import Findings
 from metrics.observation import Topology
 from state.machine.event import Event, EventKind

@@ -11,15 +11,15 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
-from controller.cluster.simulation.checks import Oracle
-from controller.cluster.simulation.evidence import TickView
-from controller.cluster.simulation.faults import ActiveFaults, FaultKind
-from controller.cluster.simulation.world import LightObservation
 from controller.loop.executor import ActionExecutor
 from controller.loop.loop import Loop, write_events
 from controller.loop.plant_time import PlantTime
-from controller.loop.plants.plant import Plant
 from controller.loop.publisher import Publisher
+from controller.plant import Plant
+from controller.simulation.checks import Oracle
+from controller.simulation.evidence import TickView
+from controller.simulation.faults import ActiveFaults, FaultKind
+from controller.simulation.world import LightObservation
 from controller.system.clock import Clock
 from metrics.assessment import Assessment
 from metrics.cluster_assessor import Assessor

@@ -12,7 +12,7 @@ from collections.abc import Container, Sequence
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.cluster.simulation.faults import ActiveFaults, Fault, FaultKind
+from controller.simulation.faults import ActiveFaults, Fault, FaultKind
 from metrics.observation import NodeId
 
 

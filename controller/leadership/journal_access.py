@@ -14,8 +14,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from controller.loop.leadership.election import Database, require_driver
-from controller.loop.leadership.shared_journal import SharedJournal
+from controller.leadership.election import Database, require_driver
+from controller.leadership.shared_journal import SharedJournal
 from controller.system.data_dir import SHARED_JOURNAL
 from controller.system.files import json_bytes, network_file_system, write_atomically
 from controller.system.format_version import VERSION_KEY, check_version, read_document

@@ -137,7 +137,7 @@ class Plant(Protocol):
         del isolated
 
     def note_repairs(self, warm_ups_s: Mapping[NodeId, float]) -> None:
-        """Learn which nodes are repaired or on trial after that, and for how long each may warm up; before `observe`."""
+        """Learn which nodes are being repaired or on trial after that, and for how long each may warm up."""
         del warm_ups_s
 
     def expect(self, isolating: frozenset[NodeId], restoring: frozenset[NodeId]) -> None:

@@ -11,15 +11,15 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, NoReturn
 
-from controller.cluster.simulation.faults import ActiveFaults, CrashedError, FaultKind, SimClock
-from controller.cluster.simulation.messages import Message
 from controller.fleet.balancers.kind import HeldByOthersError
-from controller.loop.plants.plant import Plant, PlantInfo
+from controller.plant import Plant, PlantInfo
+from controller.simulation.faults import ActiveFaults, CrashedError, FaultKind, SimClock
+from controller.simulation.messages import Message
 from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError
 from metrics.observation import NodeId, Observation, Parameters
 
 if TYPE_CHECKING:
-    from controller.cluster.simulation.checks import Core, Oracle
+    from controller.simulation.checks import Core, Oracle
 
 
 DEADLINE_S = 2.0  # duration of a call without an answer

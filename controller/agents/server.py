@@ -19,7 +19,7 @@ from mcp.server.mcpserver.tools import Tool
 from mcp.types import ToolAnnotations
 from pydantic import ConfigDict
 
-from controller.views.agents.tools import ActingTools, BacktestSource, Tools, readable_errors
+from controller.agents.tools import ActingTools, BacktestSource, Tools, readable_errors
 from controller.views.api.client import ApiClient
 from metrics.kpi import CATALOGUE, FLEET_CATALOGUE
 from state.machine.event import Phase

@@ -31,7 +31,7 @@ from controller.cluster.proposals.builder import NotProvenError, bare, prove
 from controller.config import loader as configuration
 from controller.config.settings import Config
 from controller.config.tables import nested
-from controller.loop.leadership.journal_access import open_stored
+from controller.leadership.journal_access import open_stored
 from controller.recordings import plant as recorded_plant
 from controller.recordings.notation import Hints
 from controller.recordings.recording import Recording
