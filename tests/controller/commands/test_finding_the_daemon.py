@@ -53,7 +53,7 @@ def test_every_command_finds_the_daemon_and_its_token(server, tmp_path):
 
 @pytest.mark.usefixtures("server")
 def test_an_address_that_is_given_comes_first(tmp_path, monkeypatch):
-    """`--api` and the environment override the directory; one without a daemon leaves the address to the configuration."""
+    """`--api` and the environment override the directory; without a daemon there, the default counts."""
 
     def url(*flags):
         return client_of(_parser().parse_args(["restore", "web1", *map(str, flags)])).url
