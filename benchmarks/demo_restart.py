@@ -19,7 +19,8 @@ def set_fault(port: int, shop: str, server: str, **fault: bool) -> None:
 
 
 if __name__ == "__main__":
-    control_port, shop_name, server_name, address = sys.argv[1:]
+    control_port, shop_name, full_name, address = sys.argv[1:]
+    server_name = full_name.rpartition("/")[2]
     set_fault(int(control_port), shop_name, server_name, down=True)
     time.sleep(START_S)
     set_fault(int(control_port), shop_name, server_name)

@@ -52,7 +52,7 @@ CONNECTED: Mapping[Phase, State] = {
     Phase.PHASE_IV: State(4, 0, "proposals", "#c6dbef"),
     Phase.COHERENT_LOCK: State(5, 0, "exit code 0", "#a8d5ba"),
     Phase.ISOLATING: State(2.5, 1, "takes a node out or in", "#f6c28b"),
-    Phase.HEALING: State(3.5, 1, "tries λ, α or I_eff limit", "#d9c2e9"),
+    Phase.HEALING: State(3.5, 1, "tunes λ or α, or repairs", "#d9c2e9"),
 }
 APART: Mapping[Phase, State] = {
     Phase.SAFE_MODE: State(0.5, 2, "after doubts or a failed action: only observes", "#f4a6a0", 300),

@@ -25,7 +25,7 @@ from metrics.kpi import CATALOGUE, FLEET_CATALOGUE
 from state.machine.event import Phase
 
 HERE = Path(__file__).resolve().parent
-DOCS = HERE.parents[2] / "docs"
+DOCS = HERE.parents[1] / "docs"
 
 
 def glossary() -> str:

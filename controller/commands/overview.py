@@ -21,10 +21,10 @@ MAIN_COMMANDS = {
 # Every other command is in one of these.
 GROUPS = {
     "look closer": ("nodes", "clusters", "anomalies", "watch", "history", "report", "journal", "diagram"),
-    "steer": ("isolate", "repair", "exempt", "approve", "pause", "resume", "safe-mode", "release", "reload"),
-    "pipelines": ("canary", "deploy-started", "deploy-ended"),
+    "steer": ("isolate", "repair", "exempt", "approve", "pause", "resume", "safe-mode", "release"),
+    "automation": ("canary", "deploy-started", "deploy-ended", "mcp", "haproxy"),
     "QECS clusters": ("qecs", "proposals", "simulate"),
-    "administration": ("config", "notify", "alert-rules", "token", "step-down", "influxdb", "haproxy", "mcp"),
+    "administration": ("config", "reload", "notify", "alert-rules", "token", "step-down", "influxdb"),
     "help": ("help", "man", "completion"),
 }
 

@@ -70,6 +70,7 @@ _HEADINGS = {
         "Plant": ("plant",),
         "Schedule": ("schedule",),
         "Isolation": ("gravity", "isolation"),
+        "Repair": ("repair",),
         "Journal and telemetry": ("journal", "store", "influxdb"),
         "Metrics, API and log": ("prometheus", "notify", "api", "log"),
     },

@@ -23,10 +23,10 @@ COMBINED = (
 PROXY_MODULES = ("proxy", "grpc", "fastcgi", "uwsgi", "scgi", "memcached")  # each has a directive MODULE_pass
 
 _FILE = re.compile(r"^# configuration file (.+):\r?$", re.MULTILINE)
-_QUOTED = r""""(?:\\.|[^"\\])*+"|'(?:\\.|[^'\\])*+'"""
+_QUOTED = r""""(?>\\.|[^"\\])*+"|'(?>\\.|[^'\\])*+'"""
 # To nginx, a closing brace within a word is a letter. In a text it ends the word, as templates have such braces.
-_TOKEN = re.compile(rf"#[^\n]*+|{_QUOTED}|[{{}};]|(?:\\.|\$\{{|[^ \t\r\n{{;])++", re.DOTALL)
-_TOKEN_IN_TEXT = re.compile(rf"#[^\n]*+|{_QUOTED}|[{{}};]|(?:\\.|\$\{{\w++\}}|[^\s{{}};])++", re.DOTALL)
+_TOKEN = re.compile(rf"#[^\n]*+|{_QUOTED}|[{{}};]|(?>\\.|\$\{{|[^ \t\r\n{{;])++", re.DOTALL)
+_TOKEN_IN_TEXT = re.compile(rf"#[^\n]*+|{_QUOTED}|[{{}};]|(?>\\.|\$\{{\w++\}}|[^\s{{}};])++", re.DOTALL)
 _LUA_TOKEN = re.compile(rf"(?:--)?\[(=*+)\[.*?(?:\]\1\]|\Z)|--[^\n]*+|{_QUOTED}|\\.|[{{}}]", re.DOTALL)
 _ESCAPE = re.compile(r"""\\(["'\\trn])""")
 _ESCAPED = {"t": "\t", "r": "\r", "n": "\n"}

@@ -171,8 +171,8 @@ def _rows(lines: Texts, separator: str, intake: Intake) -> Iterator[Line]:
     """The cells of each line that is not empty."""
     csv.field_size_limit(1 << 30)  # the length of lines is limited already
     mark = re.escape(separator)
-    opens = re.compile(rf'(?:(?: *"(?:[^"]|"")*"|(?! *"))[^{mark}]*+{mark})*+ *"(?:[^"]|"")*+')
-    closes = re.compile(rf'(?:[^"]|"")*+"(?:{mark}|$)')
+    opens = re.compile(rf'(?>(?: *"(?:[^"]|"")*"|(?! *"))[^{mark}]*+{mark})*+ *"(?>[^"]|"")*+')
+    closes = re.compile(rf'(?>[^"]|"")*+"(?:{mark}|$)')
     ahead: deque[tuple[int, str]] = deque()
     while line := ahead.popleft() if ahead else next(lines, None):
         number, text = line

@@ -97,8 +97,8 @@ def check_json(data: bytes | str, values_max: int = JSON_VALUES_MAX) -> None:
 
 # Comments and the four kinds of strings. One that is not closed ends with its line or the text, so none is read twice.
 _TOML_STRINGS = re.compile(
-    r'''#.*|"""(?:[^"\\]|\\[\s\S]?|"(?!""))*+"{0,5}|"(?:[^"\\\n]|\\.?)*+"?|'''
-    r"""'''(?:[^']|'(?!''))*+'{0,5}|'[^'\n]*+'?"""
+    r'''#.*|"""(?>[^"\\]|\\[\s\S]?|"(?!""))*+"{0,5}|"(?>[^"\\\n]|\\.?)*+"?|'''
+    r"""'''(?>[^']|'(?!''))*+'{0,5}|'[^'\n]*+'?"""
 )
 _LONG_KEY = re.compile(rf"(?:\.[ \t]*+[\w-]++[ \t]*+){{{KEY_PARTS_MAX}}}")
 

@@ -93,7 +93,11 @@ class StatusKeeper:
             if record.status in OUT and server not in servers:
                 finding = Finding(verdict=Verdict.NO_DATA)
                 missing = ServerStatus(
-                    server=server, service=record.service or "", state=_held(record), finding=finding
+                    server=server,
+                    service=record.service or "",
+                    state=_held(record),
+                    finding=finding,
+                    repair=_open_repair(state, server),
                 )
                 servers[server] = _with_record(missing, record)
         return Status(

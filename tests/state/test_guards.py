@@ -32,7 +32,7 @@ SPARE_WORKERS = Service(workers=32, rate=20.0, load=0.1, work="steady", fault="3
 def test_each_row_is_complete(guard):
     """A guard has a text for operators, says when it refuses, and gives a reason for its exemptions."""
     row = guard.row
-    checks = [check for check in (row.isolation, row.budget, row.readmission, row.all_actions) if check]
+    checks = [check for check in (row.isolation, row.budget, row.readmission, row.repair, row.all_actions) if check]
     assert guard in texts()["reasons"], f"add a text for {guard} to [reasons] in texts.toml"
     assert all(check.__doc__ for check in checks)
     assert checks or row.note

@@ -68,7 +68,7 @@ def pause(*, acknowledged):
             {},
             ("parameters_within_bounds", "lambda2 = 1.01 outside 0.01 to 1.0"),
         ),
-        (state(phase=P.HEALING), {}, ("trial_has_its_phase", "HEALING without a trial")),
+        (state(phase=P.HEALING), {}, ("trial_has_its_phase", "HEALING without a trial or a repair")),
         (state(trial=trial()), {}, ("trial_has_its_phase", "a trial is open in GOVERNING")),
         # SAFE_MODE and pauses.
         (state(phase=P.SAFE_MODE), {}, ("safe_mode_has_a_reason", "SAFE_MODE without a reason")),

@@ -6,6 +6,7 @@ import pytest
 from queueing_servers import Fault
 from repaired_fleet import QUIET, RepairedFleet
 
+from controller.views.alerting.notices import Notices
 from state.action import Approve, Exempt, ExemptionKind, Isolate, Pause, Repair, Resume, StartDeployment
 from state.machine.event import EventKind as E, Phase
 
@@ -61,6 +62,20 @@ def test_steps_escalate_and_none_is_repeated(repaired):
     fleet.ticks(20)
     assert fleet.calls == [*RESTARTED, ("reboot", "web2", True)]
     assert fleet.submit(Repair("web2", step=3)).accepted is False
+    problems = [(problem["alert"], problem["subject"]) for problem in fleet.daemon.state()["problems"]]
+    assert ("IaceRepairFailed", "web2") in problems
+    assert (fleet.node("web2")["repair"]["needs_person"], "did not help" in fleet.node("web2")["why"]) == (True, True)
+    steps = fleet.daemon.service_report("shop", 3600.0)["repairs"]
+    assert [(step["program"], step["runs"], step["not_helped"]) for step in steps] == [
+        ("restart", 1, 1),
+        ("reboot", 1, 1),
+    ]
+    notices = Notices(fleet.daemon, {})
+    for now_s in (0.0, 10.0, 20.0):
+        notices.follow(fleet.daemon.state(), now_s)
+    assert [(r.sample.alert, "did not help" in r.sample.description) for r in notices.reports] == [
+        ("IaceRepairFailed", True)
+    ]
 
 
 def test_a_fault_that_has_ended_counts_anew(repaired):
@@ -73,6 +88,18 @@ def test_a_fault_that_has_ended_counts_anew(repaired):
     fleet.until_event(E.REPAIR_FAULT_ENDED)
     fleet.servers.suffer(ERRORS, "web2")
     assert fleet.until_event(E.REPAIR_PROGRAM_INTENDED).data["step"] == 1
+
+
+def test_a_fault_that_keeps_coming_back_becomes_a_proposal(repaired, tmp_path):
+    """The report says for how long each repair has helped."""
+    fleet = repaired(settings={"isolation": {"probation_ticks": 5}})
+    for _ in range(3):
+        fleet.servers.suffer(ERRORS, "web2")
+        assert fleet.until_event(E.REPAIR_JUDGED).data["helped"]
+    (step,) = fleet.daemon.service_report("shop", 3600.0)["repairs"]
+    assert (step["helped"], step["relapses"], 5 < step["lasted_s"] < 60) == (3, 2, True)
+    fleet.daemon.write_report(tmp_path / "report")
+    assert any("web2 needs a repair every" in proposal["title"] for proposal in fleet.daemon.proposals())
 
 
 def test_a_cold_server_has_time_to_warm_up(repaired):
@@ -196,6 +223,7 @@ def test_modes_apply(repaired, mode):
     fleet.servers.suffer(ERRORS, "web2")
     fleet.until_event(E.REPAIR_BLOCKED if mode == "observe" else E.REPAIR_REQUESTED)
     fleet.ticks(15)
+    assert [request["repair_step"] for request in fleet.daemon.approvals()] == [1] * (mode == "approve")
     assert (fleet.calls, fleet.submit(Approve("web2")).accepted) == ([], mode == "approve")
     fleet.ticks(5)
     assert fleet.calls == RESTARTED * (mode == "approve")

@@ -23,7 +23,7 @@ EPOCH_S = 1_900_000_000.0
 class Servers(SimulatedHAProxy):
     """The servers, of which those in `down` fail their health check, and those in `held` are in maintenance."""
 
-    counts_open_requests = True
+    reports_open_requests = True
 
     def __init__(self, service):
         super().__init__(service)

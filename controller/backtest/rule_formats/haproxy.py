@@ -27,7 +27,7 @@ _SECTIONS = {
     *("mailers", "program", "http-errors", "fcgi-app", "log-forward", "crt-store", "traces", "acme"),
 }
 _VARIABLE = re.compile(r"\$\{?(\w+)(?:-([^}\s]{1,80}))?\}?")  # with its default
-_WORD = re.compile(r"""#.*|(?:\\.|"(?:\\.|[^"\\])*+"|'[^']*+'|[^\s#])++""")
+_WORD = re.compile(r"""#.*|(?>\\.|"(?>\\.|[^"\\])*+"|'[^']*+'|[^\s#])++""")
 _VALUES = {
     *("inter", "fastinter", "downinter", "fall", "rise", "observe", "error-limit", "on-error"),
     *("port", "addr", "track", "slowstart"),

@@ -224,7 +224,7 @@ class Actuator(Protocol):
     """
 
     has_cheap_weights: bool = False  # whether a weight changes within a second, without a reload or a remote service
-    counts_open_requests: bool = False  # whether it sets `Member.open_requests`
+    reports_open_requests: bool = False  # whether it sets `Member.open_requests`
     joins_changes: bool = False  # whether it uses `expect`; servers that return together then get their full weight
 
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:

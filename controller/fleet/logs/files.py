@@ -55,7 +55,7 @@ _JSON_DOCUMENT = re.compile(
     rb'\s*(?:(?:\{\s*"\w+"\s*:\s*|\{\s*"took"[^[]{0,1000}"hits"\s*:\s*)?\[\s*(?=\{)|(?=\{\s*\n))'
 )
 _LOKI_ANSWER = re.compile(rb'\s*\{\s*"status"\s*:\s*"success"\s*,\s*"data"\s*:\s*\{\s*"resultType"\s*:\s*"streams"')
-_LOKI_ENTRY = re.compile(rb'\[\s*"(\d{19})"\s*,\s*("(?:[^"\\]++|\\.)*+")')
+_LOKI_ENTRY = re.compile(rb'\[\s*"(\d{19})"\s*,\s*("(?>[^"\\]++|\\.)*+")')
 _HINT_OF_REQUESTS = re.compile(rb"HTTP/|GET|POST|[sS]tatus|_code")
 _LINE_BREAK = re.compile(r"[\r\n]\s*")
 _BETWEEN_RECORDS = re.compile(r"[\s,\[\]]*")

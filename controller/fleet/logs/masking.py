@@ -35,7 +35,7 @@ _SHOWN = {  # if their values look like that
     **dict.fromkeys(("time", "start", "status", "flags", "event"), re.compile(r".*")),
     **dict.fromkeys(
         ("server_status", "server_time", "try_time", "total_time"),
-        re.compile(r"(?:[-+, :]|\d+(?:\.\d+)?+(?!\.)|[nuµm]?s)*+"),
+        re.compile(r"(?>[-+, :]|\d+(?>\.\d+)?+(?!\.)|[nuµm]?s)*+"),
     ),
     **dict.fromkeys(_NUMBERS, re.compile(r"[-+\d/]{1,24}|\d+\.\d+")),
     **dict.fromkeys(("grpc_status", "grpc_trailer"), re.compile(r"\d{1,2}|[A-Za-z_]{2,20}")),
@@ -46,11 +46,11 @@ _STAMP = (
     r"|\d{4}[-/]\d\d[-/]\d\d[T ]\d\d:\d\d:\d\d(?:[.,]\d+)?(?:Z|[-+]\d\d:?\d\d)?"
     r"|(?:Jan|Feb|Ma[ry]|Apr|Ju[nl]|Aug|Sep|Oct|Nov|Dec) +\d\d? \d\d:\d\d:\d\d"
 )
-_TOKEN = re.compile(rf"(?P<stamp>{_STAMP})|(?P<query>\?[^\s\"]*)|(?P<word>(?:[\w%+@~$!]|[.:-]++(?=\w))++)")
+_TOKEN = re.compile(rf"(?P<stamp>{_STAMP})|(?P<query>\?[^\s\"]*)|(?P<word>(?>[\w%+@~$!]|[.:-]++(?=\w))++)")
 _URL = re.compile(r"://(?!unix:|connect_originate/)(?:[^/@]*@)?([^/?]*).*")  # only its host and port are a name
 _UNIX_TIME = re.compile(r"(\d{10})(?:\d{3})*(?:\.\d+)?")  # in seconds, or in a smaller unit
 _SMALL_NUMBER = re.compile(r"[:+-]?\d{1,3}(?:\.\d{1,6})?")
-_PROSE = re.compile(r"(?:[A-Za-z]{1,12}[,.:;!]? +|\d{1,6} +)*+(?:[A-Za-z]{1,12}|\d{1,6})?[.!]? *")
+_PROSE = re.compile(r"(?>[A-Za-z]{1,12}[,.:;!]? +|\d{1,6} +)*+(?:[A-Za-z]{1,12}|\d{1,6})?[.!]? *")
 _PERSONAL = re.compile(r"\d\.\d{1,3}\.\d{1,3}\.\d|::|(?:[\da-f]{1,4}:){7}|/\S*\?|HTTP/|cookie", re.IGNORECASE)
 _ABOUT_PEOPLE = re.compile(
     r"user|log(?:ged|in|out)|pass|token|secret|key|session|cookie|bearer|auth|name", re.IGNORECASE

@@ -22,7 +22,7 @@ _FORMS = {
     "start": _TIME,
     "status": rb"-?\d{0,3}",
     "retries": rb"[-+\d/]++",
-    "captures": rb"\d++/\d++ (?:\{[^}]*+\} )*+",
+    "captures": rb"\d++/\d++ (?>\{[^}]*+\} )*+",
 }
 _QUOTE = rb"""(?:"|_')"""  # `Text` takes a quote behind a client's backslash for an escaped one
 

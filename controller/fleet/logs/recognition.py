@@ -42,7 +42,7 @@ KEY_DEPTH_MAX = 3
 MANY_LINES = 14
 
 _PREFIXES = [(re.compile(prefix["pattern"]), prefix["end"]) for prefix in TABLE["prefixes"]]
-_LIST = r"(?:(?:[-\d.:\[\]a-f]++|unix:[^ ,]++)(?:, | : )(?=[-\d\[]|unix:))*+"
+_LIST = r"(?>(?:[-\d.:\[\]a-f]++|unix:[^ ,]++)(?:, | : )(?=[-\d\[]|unix:))*+"
 _COLON = r"(?:(?<=time)|(?<=addr)|(?<=status)|(?<=stream)|(?<=\brt)|(?<=\burt)):(?! )"  # after a key
 _LABEL = r"(?:[A-Z][a-z][\w-]*+ (?=[-\d]))?"  # as in [Client 192.0.2.1]
 _WORD = re.compile(
@@ -51,7 +51,7 @@ _WORD = re.compile(
     rf"""|(?:(?<=\d\.\d{{3}})|(?<= [1-5]\d\d))/(?=[-\d]))"""
 )
 _CELL = re.compile(r"""( *(?:([A-Za-z_][\w.-]*)(?:=|:(?!//|\d+$)|:(?=\d{1,3}$)) ?)?["\[]?)(.*?)(["\]]? *)""")
-_COMMA = re.compile(r',(?=(?:[^"]*+"[^"]*+")*+[^"]*+$)(?! )')  # outside quotes and nginx' lists
+_COMMA = re.compile(r',(?=(?>[^"]*+"[^"]*+")*+[^"]*+$)(?! )')  # outside quotes and nginx' lists
 _CLIENT_KEYS = re.compile(TABLE["words"]["client_keys"], re.IGNORECASE)
 _W3C_HEADER = "#Fields:"
 

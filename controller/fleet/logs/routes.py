@@ -24,7 +24,7 @@ Bits = NDArray[Any]  # for each path a number with a bit for each byte
 _WORD = re.compile(r"[A-Za-z_.][\w.-]{0,39}", re.ASCII)
 _TOKEN = re.compile(r"(?:\D*\d){3}|(?=.*\d)[a-fA-F\d-]{6,}$|(?:.*?[a-z\d][A-Z]){5}|.*[A-Za-z\d]{25}|(?=.*\d)\w{13}")
 _PART = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])|\d+")
-_SYLLABLES = re.compile(r"[^aeiouy]{0,3}(?:[aeiouy]{1,3}[^aeiouy]{0,4})++|(?:https?|html|xml|pdf|csv|sms|grpc)")
+_SYLLABLES = re.compile(r"[^aeiouy]{0,3}(?>[aeiouy]{1,3}[^aeiouy]{0,4})++|(?:https?|html|xml|pdf|csv|sms|grpc)")
 _BEFORE_NAME = re.compile(
     r"u|~|(?:user|member|profile|account|customer|author|session|token|key|invite)s?(?:name)?|people|"
     r".*(?:reset|verify|confirm|unsubscribe|activate).*",

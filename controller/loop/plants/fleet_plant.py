@@ -352,7 +352,7 @@ class FleetPlant(Plant):
         self._open_requests = {own.name: own.open_requests for own in members if own.open_requests and not own.held}
         self._present |= {
             "addresses": {member.name: member.address for member in in_use if member.address},
-            "open_requests": self._open_requests if self._actuator.counts_open_requests else None,
+            "open_requests": self._open_requests if self._actuator.reports_open_requests else None,
             "failing_check": frozenset(m.name for m in in_use if m.drained and m.passes_check is False),
             "repaired": frozenset(self._warm_ups_s),
         }

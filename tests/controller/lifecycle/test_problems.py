@@ -24,6 +24,7 @@ from state import action as cmd
 from state.action import ExemptionKind
 from state.exit_codes import ExitCode
 from state.journal.records import IsolationRequest, NodeRecord, NodeStatus
+from state.journal.repair_records import RepairRecord, RepairStage
 from state.machine.event import Phase
 from state.nodes.guards import Guard
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
@@ -81,6 +82,7 @@ WRONG = {
     "IaceOutage": {"outage": True},
     "IacePlantDown": {"plant_up": False},
     "IaceReleaseFailing": {"release_failing": True},
+    "IaceRepairFailed": {},
     "IaceSourceMissing": {"sources_missing": 1},
     "IaceRollbackFailed": {"trials": {("lambda1", "rollback_failed"): 1}},
     "IaceSafeMode": {"safe_mode": True},
@@ -145,6 +147,9 @@ def test_a_problem_is_reported_while_it_exists(alert):
     state |= {"requests": {"web-1": request}} if alert == "IaceApprovalWaiting" else {}
     reduced = NodeRecord(NodeStatus.ISOLATED, 5.0, weight_share=0.1)
     state |= {"nodes": {"web-1": reduced}} if alert == "IaceTrafficReduced" else {}
+    if alert == "IaceRepairFailed":
+        repair = RepairRecord("", RepairStage.NOT_HELPED, 5.0, failed_steps=1)
+        state = {"nodes": {"web-1": NodeRecord(NodeStatus.ISOLATED, 5.0)}, "repairs": {"web-1": repair}}
     causes = [{"value": "a", "text": "All 3 bad servers are in the zone a"}] if alert == "IaceCommonCause" else []
     still = alert == "IaceObservationStale"
     assert detector.detect(status_after(0), replace(WELL, stores=stored()), NOON) == ()

@@ -47,6 +47,7 @@ class Scene:
             plant=SimpleNamespace(
                 observe=self.observe,
                 remember=lambda _nodes: None,
+                note_repairs=lambda _nodes: None,
                 share_work=lambda *_: None,
                 info=SimpleNamespace(interval_s=1.0),
             ),

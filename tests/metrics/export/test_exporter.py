@@ -77,6 +77,8 @@ def full_snapshot(**changes):
             anomalies={("coherence", "warning"): 4},
             trials={("lambda1", "kept"): 5},
             trials_ended={"kept": 3},
+            repairs={("1", "helped"): 2},
+            repair_failed=1,
             proposals={"proposed": 6},
             storm=True,
             safe_mode=True,

@@ -99,7 +99,7 @@ class Envoy(Driver):
     """The servers of the governed clusters; `ConfigInvalidError` if an address cannot be one."""
 
     has_cheap_weights = True
-    counts_open_requests = True
+    reports_open_requests = True
 
     def __init__(self, urls: Sequence[str], governed: GovernedBackends, file: Path | None) -> None:
         self._governed = governed

@@ -413,7 +413,7 @@ class HAProxy(Actuator):
     """
 
     has_cheap_weights = True
-    counts_open_requests = True
+    reports_open_requests = True
 
     def __init__(self, sockets: Sequence[str], backends: GovernedBackends | str, readmit_share: float = 1.0) -> None:
         if not sockets:
