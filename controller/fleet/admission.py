@@ -163,12 +163,11 @@ class Admissions:
             if name in replaced or server.served not in (None, member.serving):
                 server.since_s = now_s
             server.served = member.serving
-            server.is_readmitted |= (
-                name in self._ours and not is_isolated and not (server.has_restarted or name in repaired)
-            )
+            server.is_readmitted |= name in self._ours and not is_isolated and not server.has_restarted
             is_paused = member.is_ejected and member.passes_check is not False
             server.is_readmitted |= is_paused
             server.is_readmitted &= name not in replaced and (member.serving or is_isolated or is_paused)
+            server.is_readmitted &= name not in repaired
             measured_from_s = server.check(member, is_isolated=is_isolated, now_s=now_s)
             in_service_s = max(server.since_s, now_s - member.unchanged_s)
             since_s[number] = max(in_service_s, measured_from_s)

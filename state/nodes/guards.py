@@ -302,7 +302,7 @@ def _serves_elsewhere(candidate: RepairCandidate) -> Objection:
 
 
 def _is_in_deployment(candidate: RepairCandidate) -> Objection:
-    """A deployment of the service is announced, or one of its servers was started within the last minute."""
+    """A deployment of the service is announced, or another of its servers was started within the last minute."""
     service = candidate.part.record(candidate.state)
     return (service is not None and service.deployment is not None) or candidate.is_in_rollout()
 

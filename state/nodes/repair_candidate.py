@@ -99,13 +99,13 @@ class RepairCandidate:
         return 0 if record is None else sum(self.draft.now_s - at_s < HOUR_S for at_s in record.runs_s)
 
     def is_in_rollout(self) -> bool:
-        """Whether others have just started one of the service's servers, while most have run for longer."""
+        """Whether others have just started another server of the service, while most have run for longer."""
         up_s = self.view.findings.counts.up_s
         if up_s is None:
             return False
         repaired = [node for node, record in self.state.repairs.items() if self.runs_in_last_hour(record)]
         repaired += [name for node in repaired for name in self.state.repairs[node].also]
-        serving = self.part.of(self.view.active & ~self.view.among(repaired))
+        serving = self.part.of(self.view.active & ~self.view.among([*repaired, self.server]))
         young = np.count_nonzero(serving & (up_s < ROLLOUT_S))
         return bool(0 < young <= np.count_nonzero(serving) / 2)
 

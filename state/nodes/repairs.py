@@ -12,6 +12,8 @@ Source: docs/repair.md.
 from collections.abc import Callable
 from dataclasses import replace
 
+import numpy as np
+
 from metrics.observation import NodeId
 from state.action import Refusal
 from state.governor_inputs import Draft, ServicePart
@@ -58,11 +60,19 @@ class ServiceRepairs:
         if self.policy.repair is None:
             return
         drained, needed = _bad_servers(draft, part)
-        self._gain.count(part.view, needed)
+        self._gain.count(part.view, self._suspects(draft, part))
         self._refused_by = {node: guard for node, guard in self._refused_by.items() if node in state.nodes}
         for node in (*drained, *filter(self._gain.is_worth_a_drain, needed)):
             candidate = self._candidate(draft, part, node, self.policy.repair, stopped_by)
             self._propose(replace(candidate, has_own_drain=node in needed))
+
+    def _suspects(self, draft: Draft, part: ServicePart) -> list[NodeId]:
+        """The servers that look bad or have a fault, whatever the policy has done to them; not those under repair."""
+        view = part.view
+        with_fault = [node for node in (*draft.state.nodes, *draft.state.wells) if _has_fault(draft, node)]
+        is_suspect = part.of(self._evidence.detector.looking_bad | view.among(with_fault))
+        is_suspect &= ~view.among(draft.state.under_repair())
+        return [view.topology.nodes[index] for index in np.flatnonzero(is_suspect).tolist()]
 
     def start_for_operator(
         self, candidate: RepairCandidate, actor: Actor, reason: str, *, is_approval: bool
@@ -184,6 +194,9 @@ def _bad_servers(draft: Draft, part: ServicePart) -> tuple[list[NodeId], list[No
     }
     # One that somebody else has restarted gets its trial first.
     drained = [node for node in isolated if not isolated[node].is_reduced and node not in view.servers.restarted]
-    blocked = {node for node, guard in state.blocked.items() if guard == Guard.CAPACITY and part.has(node)}
-    needed = (blocked - isolated.keys() - state.in_flight()) | {node for node in isolated if isolated[node].is_reduced}
+    blocked = {node for node, guard in state.blocked.items() if guard == Guard.CAPACITY}
+    records = part.nodes(state).items()
+    returned = {node for node, record in records if record.is_needed and record.status is NodeStatus.PROBATION}
+    in_service = {node for node in blocked | returned if part.has(node)} - state.out_of_service() - state.in_flight()
+    needed = in_service | {node for node in isolated if isolated[node].is_reduced}
     return sorted(drained, key=lambda node: (isolated[node].isolated_s, node)), sorted(needed)

@@ -76,6 +76,7 @@ class GovernedQueues:
         """Govern until this time, or to the end."""
         while self.servers.now_s < (until_s or self._length_s):
             self.servers.advance_to(self.servers.now_s + self._tick_s)
+            self._plant.note_repairs(self.governor.repair_warm_ups_s())
             for observation in self._plant.observe(DEADLINE_S):
                 self._latest, self._now_s = self._assessor.assess(observation), observation.plant_time_s
                 self.submit(Assessed(self._latest, None))
