@@ -416,7 +416,8 @@ def _waiting(status: DaemonStatus, proposal: ProposalRecord) -> WaitingFields:
         observed, limit = compared(refusal.rule, guard, refusal.observed, refusal.limit, status.calendar.text)
         text = f"guard {guard}: {observed}, limit {limit}"
     elif phase is not Phase.GOVERNING:
-        guard = {Phase.PAUSED: Guard.PAUSED, Phase.HEALING: Guard.TRIAL_OPEN}.get(phase, Guard.STATE).value
+        guard = Guard.PAUSED if phase is Phase.PAUSED else Guard.STATE
+        guard = (Guard.TRIAL_OPEN if phase is Phase.HEALING and status.durable.trial else guard).value
         text = f"guard {guard}: no trial begins in {phase}"
     return {"proposal": proposal.id, "waits_for": text, "guard": guard}
 
