@@ -52,7 +52,7 @@ class RepairGain:
         if work is None or peers is None or not view.active[index] or not (work.started or work.open):
             return 0.0
         is_failing = work.error_share - peers.error_share >= USELESS_ERRORS
-        required_s = FAILING_S if is_failing else max(SLOW_S, busy_period_s(peers.duration_s))
+        required_s = FAILING_S if is_failing else max(SLOW_S, float(busy_period_s(peers.duration_s)))
         step = min(self._evidence.tick_s / required_s, 1.0 / TICKS_MIN) + ROUNDING
         return step if _is_of_little_use(work, peers) else -SETBACK * step
 
