@@ -45,6 +45,8 @@ class RepairGain:
 
     def _step(self, view: NodeView, index: int) -> float:
         """The part of the required time for which the latest tick counts; negative if it speaks for the server."""
+        if not self._evidence.workload.covers(view):
+            return 0.0
         others = view.active & view.group_of(index) & ~view.reduced & ~self._evidence.detector.looking_bad
         others[index] = False
         work = self._evidence.workload.of(index)

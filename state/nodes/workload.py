@@ -128,6 +128,10 @@ class Workload:
                     row[:, nodes] = np.nan
                 calm.ticks[nodes] = 0
 
+    def covers(self, view: NodeView) -> bool:
+        """Whether the work of these nodes is counted at all; that of a QECS cluster is not."""
+        return view.topology.nodes == self._nodes
+
     def of(self, index: int) -> Work | None:
         """The latest work of the node at this index; None if it is unknown."""
         return _typical(self._latest[:, [index]])
