@@ -17,6 +17,7 @@ import socket
 import ssl
 import threading
 import time
+import traceback
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
@@ -235,6 +236,7 @@ class Transport:
         try:
             yield
         except (OSError, http.client.HTTPException, ValueError) as error:
+            traceback.clear_frames(error.__traceback__)  # in one, Python 3.11.2 leaves a proxy's refusal open
             texts_ = next(texts for kind, *texts in _CAUSES if isinstance(error, kind))
             cause, mend = (text.format(error=error, **self._called) for text in texts_)
             expected = (
