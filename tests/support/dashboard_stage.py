@@ -80,7 +80,10 @@ FLEET = {
     ),
     "held": (("s16", 200),),
 }
+# Repairs are only reported, so their counters exist and the stories stay as told.
+REPAIR = {"command": ["true"], "mode": "observe"}
 FLEET_SETTINGS = {
+    "repair": REPAIR,
     "plant": {"kind": "fleet", "url": "http://127.0.0.1:9"},
     "fleet": {
         "group": ["proxy"],
@@ -204,7 +207,7 @@ def _govern(config, directory, scenario=None, textfile=None):
 def story(directory, influx_url):
     """The lines for Prometheus of the eventful time, and its end; writes the data for InfluxDB."""
     Filmed.film = []
-    settings = {"influxdb": {"url": influx_url, "bucket": DATABASE, "base_time": BASE.isoformat()}}
+    settings = {"influxdb": {"url": influx_url, "bucket": DATABASE, "base_time": BASE.isoformat()}, "repair": REPAIR}
     with mock.patch.object(run, "_Run", Filmed):
         govern(directory, STORY, TICKS, settings=settings)
     return shown(LABELS, BASE.timestamp())
