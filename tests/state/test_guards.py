@@ -21,11 +21,13 @@ from state.nodes import guards
 from state.nodes.candidate import Origin
 from state.nodes.guards import Guard, Row
 from state.nodes.isolation import Mode
+from state.nodes.repair_policy import RepairPolicy
 
 BROKEN = (0.0, 0.8)
 IN_ONE_STEP = {"checks_capacity": False}
 BUSY = {"fault_s": (90.0, 220.0), "length_s": 200.0}
 SPARE_WORKERS = Service(workers=32, rate=20.0, load=0.1, work="steady", fault="30 % errors", **BUSY)
+NO_SPARE_SERVER = Service(servers=4, workers=4, rate=8.0, load=0.8, work="steady", fault="five times as slow", **BUSY)
 
 
 @pytest.mark.parametrize("guard", Guard)
@@ -82,6 +84,12 @@ def by_next_step():
     return GovernedQueues(SPARE_WORKERS).run(110.0)
 
 
+def by_repair():
+    governed = GovernedQueues(NO_SPARE_SERVER)
+    governed.governor.configure(governed.settings.with_isolation(repair=RepairPolicy((("restart",),))))
+    return governed.run(140.0)
+
+
 # For each origin a situation in which it isolates web1, and how many isolations of web1 come before.
 SITUATIONS = {
     Origin.DETECTOR: (by_detector, 0),
@@ -91,6 +99,7 @@ SITUATIONS = {
     Origin.BACKUP: (by_backup, 0),
     Origin.LOWER_WEIGHT: (by_lower_weight, 1),
     Origin.NEXT_STEP: (by_next_step, 1),
+    Origin.REPAIR: (by_repair, 1),
 }
 
 
