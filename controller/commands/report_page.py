@@ -57,7 +57,7 @@ def write_page(options: argparse.Namespace, service: str | None) -> int:
                 printable(f"iace: the records have no service {service}{suggestion(service, services)}") + "\n"
             )
             return NOT_FOUND
-        source = "iace govern" if run == DAEMON else f"iace run {run}"
+        source = "iace govern" if run == DAEMON else f"run {run}"
         page = review_html(review, counts, f"{source}, service {service}" if service and services else source)
     with writing(options.html, "--html"):
         write_atomically(options.html, page.encode())
