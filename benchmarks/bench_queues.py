@@ -12,6 +12,11 @@ fleet counts as worse off if its score with IACE exceeds the score without it by
 standard deviations of eight runs without IACE in which the balancer passes over one turn in fifty. The exit code is 1
 if any is.
 
+The *oracle* knows the bad servers and the time of their fault, and gives them the best of five weights, chosen
+afterwards; without weights it can only drain them. Where it gains more than 2 % and 5 ms, IACE's *share* is the part of
+that gain that it reaches. The figure is the mean over these fleets. *Changes* are those of any weight, in the median
+fleet with a fault; `--reloads` simulates a balancer such as nginx, at which each costs a reload.
+
 A server is *suspect* if its status says so in any tick, and *named* once IACE reports that it is bad or may hang. It is
 *shown* if it is named, or if `iace status` lists it as slower than its peers, which raises no alert. A bad server
 counts only during its fault. The row "clear or no fault" leaves out the fleets whose fault is *slight*: without IACE
@@ -23,6 +28,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import pickle
 import random
 import statistics
 import sys
@@ -54,6 +60,7 @@ from state.machine.event import EventKind
 LOADS = (0.1, 0.3, 0.5, 0.7, 0.85, 0.95)
 TOLERATED, TOLERATED_MIN_S, DEVIATIONS, RERUNS = 0.02, 0.005, 3.0, 8
 SLIGHT_TIMES = 1.55
+ORACLE_WEIGHTS = (0.0, 0.15, 0.4, 0.7)
 RATE_MAX = 60.0  # requests a second of a service, unless its servers would have too few to be judged
 WORK_MAX_S = 1.2  # of the mean request
 FROM_S = 1_767_600_000.0  # Prometheus' time of day at the start of the first fleet
@@ -111,6 +118,21 @@ def is_slight(service: Service) -> bool:
     took_s, answers = np.subtract(totals[1], totals[0]).T
     own_s, peers_s = np.split(took_s / np.where(answers > 0, answers, np.nan), [service.faulty])
     return bool(np.all(own_s <= SLIGHT_TIMES * np.median(peers_s)))
+
+
+def oracle_cost_s(service: Service) -> float:
+    """The best score that a fixed lower weight of the bad servers gives, from the start of their fault to its end."""
+    start = QueueingServers(service)
+    start.advance_to(service.fault_s[0])
+    saved, costs_s = pickle.dumps(start), []
+    for weight in ORACLE_WEIGHTS if service.has_weights else ORACLE_WEIGHTS[:1]:
+        servers = pickle.loads(saved)  # noqa: S301 - written above
+        for until_s, share in ((service.fault_s[1], weight), (service.length_s, 1.0)):
+            for server in servers.servers[: service.faulty]:
+                servers.give_share(server.name, share)
+            servers.advance_to(until_s)
+        costs_s.append(servers.result().cost_s)
+    return min(costs_s)
 
 
 class ScrapingPrometheus(Prometheus):
@@ -199,6 +221,8 @@ class Comparison:
         found: the bad servers that were drained, or got a lower weight, during their fault.
         healthy_drained: how often a server without a fault was drained.
         healthy_lowered: how often one got a lower weight.
+        oracle_s: the oracle's score.
+        changes: how often the weights changed.
     """
 
     service: Service
@@ -212,6 +236,16 @@ class Comparison:
     healthy_drained: int
     healthy_lowered: int
     is_slight: bool
+    oracle_s: float
+    changes: int
+
+    @property
+    def share(self) -> float | None:
+        """The part of the oracle's gain that IACE reaches; None if the oracle gains too little."""
+        before_s = self.without.cost_s
+        if before_s - self.oracle_s <= max(TOLERATED * before_s, TOLERATED_MIN_S):
+            return None
+        return (before_s - self.with_iace.cost_s) / (before_s - self.oracle_s)
 
     @property
     def is_worse(self) -> bool:
@@ -230,21 +264,27 @@ class Comparison:
         ]
         return (
             f"seed {own.seed}: {', '.join(setup)}: failed {before.failed} -> {after.failed}, "
-            f"score {before.cost_s:.3f} -> {after.cost_s:.3f} s, bound {self.bound_s:.3f}; "
+            f"score {before.cost_s:.3f} -> {after.cost_s:.3f} s, bound {self.bound_s:.3f}, oracle {self.oracle_s:.3f}"
+            f"{'' if self.share is None else f', share {self.share:.0%}'}; {self.changes} changes; "
             f"bad servers suspect {self.bad.suspect}, shown {self.bad.shown}, named {self.bad.named}, "
             f"acted on {self.found}; healthy servers drained {self.healthy_drained}, lowered {self.healthy_lowered}, "
             f"named {self.healthy.named}, shown {self.healthy.shown}, suspect {self.healthy.suspect}"
         )
 
 
-def compare(seed: int, number: int, prometheus: WritablePrometheus, *, shows_events: bool = False) -> Comparison:
+def compare(
+    seed: int, number: int, prometheus: WritablePrometheus, *, shows_events: bool = False, reloads: bool = False
+) -> Comparison:
     """Run the fleet of a seed with IACE and without it."""
     service, scrape_s = draw_fleet(seed)
     source = partial(by_prometheus, prometheus, number, scrape_s) if scrape_s else by_counters
     faulty = {f"web{index + 1}" for index in range(service.faulty)} if service.fault else set()
-    with closing(GovernedQueues(service, source, simulate=SimulatedHAProxy)) as governed:
+    with closing(
+        GovernedQueues(service, source, simulate=QueueingServers if reloads else SimulatedHAProxy)
+    ) as governed:
         accused = run_governed(governed, service, faulty)
         with_iace = governed.servers.result()
+        changes = governed.servers.changes
     for event in (event for event in governed.events if shows_events and event.kind in SHOWN):
         facts = {name: event.data.get(name) for name in ("node", "weight_share", "reason", "helped", "guard")}
         print(f"{event.at_s:5.0f} s {event.kind}", *(value for value in facts.values() if value is not None))
@@ -259,7 +299,10 @@ def compare(seed: int, number: int, prometheus: WritablePrometheus, *, shows_eve
     found = {event.data["node"] for event in of_faulty if event.at_s < service.fault_s[1]}
     is_drain = ["weight_share" not in event.data for event in isolations if event not in of_faulty]
     actions = len(found), sum(is_drain), is_drain.count(False)
-    return Comparison(service, scrape_s, without, with_iace, bound_s, *accused, *actions, is_slight(service))
+    oracle_s = min(oracle_cost_s(service), without.cost_s) if service.fault else without.cost_s
+    return Comparison(
+        service, scrape_s, without, with_iace, bound_s, *accused, *actions, is_slight(service), oracle_s, changes
+    )
 
 
 def compare_all(options: argparse.Namespace, seeds: Sequence[int]) -> list[Comparison]:
@@ -267,7 +310,8 @@ def compare_all(options: argparse.Namespace, seeds: Sequence[int]) -> list[Compa
     comparisons = []
     with tempfile.TemporaryDirectory(prefix="iace-queues-") as folder, WritablePrometheus(Path(folder)) as prometheus:
         for number, seed in enumerate(seeds):
-            comparisons.append(own := compare(seed, number, prometheus, shows_events=bool(options.only)))
+            own = compare(seed, number, prometheus, shows_events=bool(options.only), reloads=options.reloads)
+            comparisons.append(own)
             if options.verbose or options.only or own.is_worse or own.healthy_drained:
                 print(f"{'WORSE OFF ' * own.is_worse}{own}", flush=True)
     return comparisons
@@ -311,6 +355,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=0, help="that of the first fleet (default 0)")
     parser.add_argument("--only", type=int, nargs="+", metavar="SEED", help="run these, and list what IACE did")
     parser.add_argument("--verbose", action="store_true", help="list every fleet")
+    parser.add_argument("--reloads", action="store_true", help="a change of weights costs a reload, as at nginx")
     parser.add_argument("--jobs", type=int, default=1, help="processes that share the fleets (default 1)")
     options = parser.parse_args()
     seeds = options.only or range(options.seed, options.seed + options.fleets)

@@ -220,6 +220,14 @@ class ServiceRecord:
 
 
 @dataclass(slots=True)
+class LoadLimit:
+    """The requests a second at each server that overloaded a group, and the plant time of that."""
+
+    rate: float
+    since_s: float
+
+
+@dataclass(slots=True)
 class IsolationRequest:
     """An isolation that waits for an operator's approval.
 
@@ -494,6 +502,7 @@ class DurableState:
         precautions: the nodes that have a lower weight for some seconds without being isolated, by name.
         tuned: the parameters that healing has moved away from their usual values, by name.
         repairs: the repairs of each node that has had one lately, by name.
+        limits: the load that last overloaded each group of servers, by its name.
     """
 
     machine: PhaseMachine
@@ -533,6 +542,7 @@ class DurableState:
     precautions: dict[str, Precaution] = field(default_factory=dict)
     tuned: dict[str, TunedParameter] = field(default_factory=dict)
     repairs: dict[str, RepairRecord] = field(default_factory=dict)
+    limits: dict[str, LoadLimit] = field(default_factory=dict)
 
     @property
     def phase(self) -> Phase:
@@ -556,7 +566,7 @@ class DurableState:
     def as_plain(self) -> dict[str, Any]:
         """The state as JSON values; `restored` is the way back."""
         values = {item.name: plain(getattr(self, item.name)) for item in fields(self)[1:]}
-        for name in ("left_in", "services", "requests", "zones", "precautions", "tuned", "repairs"):
+        for name in ("left_in", "services", "requests", "zones", "precautions", "tuned", "repairs", "limits"):
             if not values[name]:  # added since version 4, and omitted so that older journals give the same bytes
                 del values[name]
         commands = [{"key": key, **command} for key, command in self.commands.items()]

@@ -28,7 +28,6 @@ _EFFECTS: dict[E, Effect] = {
     E.ISOLATION_BLOCKED: lambda state, event: state.blocked.update({event.data["subject"]: str(event.data["guard"])}),
     E.PRECAUTION_ENDED: lambda state, event: state.precautions.pop(event.data["node"]),
     E.ISOLATION_EXPIRED: lambda state, event: _on_probation(state, event.data["node"], event),
-    E.NODE_READMITTED: lambda state, event: _move(state, event.data["node"], NodeStatus.HEALTHY, event),
     E.LEFT_IN_ENDED: lambda state, event: state.left_in.pop(event.data["node"]),
     E.NODE_FORGOTTEN: lambda state, event: state.nodes.pop(event.data["node"]),
     E.ISOLATION_REQUEST_ENDED: lambda state, event: state.requests.pop(event.data["node"]),
@@ -117,6 +116,7 @@ def _action_intended(state: DurableState, event: Event) -> None:
         state.nodes[node].offences = max(0, state.nodes[node].offences - 1)
     if "harm_after_s" in data:
         state.nodes[node].is_needed = True
+    _note_limit(state, event)
     if kind is not IntentKind.ISOLATE:
         return
     is_offence = data["by"] == POLICY and not data.get("is_next_step")
@@ -127,6 +127,18 @@ def _action_intended(state: DurableState, event: Event) -> None:
     state.precautions.pop(node, None)
     bucket = _service(state, event) if "service" in data else state
     bucket.tokens, bucket.tokens_at_s = data["tokens"], event.at_s
+
+
+@_on(E.NODE_READMITTED)
+def _readmitted(state: DurableState, event: Event) -> None:
+    _move(state, event.data["node"], NodeStatus.HEALTHY, event)
+    _note_limit(state, event)
+
+
+def _note_limit(state: DurableState, event: Event) -> None:
+    """Keep the load of an overload that has ended an isolation or a probation."""
+    if "rate_limit" in event.data:
+        state.limits[event.data["cluster"]] = records.LoadLimit(event.data["rate_limit"], event.at_s)
 
 
 _INTENTS = {

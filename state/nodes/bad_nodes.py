@@ -156,6 +156,10 @@ class BadNodeDetector:
         """In this tick, confirm no node that has looked bad for fewer ticks than a busy period lasts; float64[N]."""
         self._may_be_queued = self.nodes.bad < ticks
 
+    def maybe_queued(self) -> NDArray[np.bool_]:
+        """bool[N], nodes that would be confirmed, unless a queue by chance might explain their fault."""
+        return np.asarray(self.nodes.confirmed(self._policy.confirm_ticks) & self._may_be_queued)
+
     @property
     def assessed(self) -> int:
         """How many nodes give trusted evidence in this tick."""

@@ -1,20 +1,13 @@
-"""Applies the rules of `capacity.py` to isolations: takes them in steps, and ends those that overload the others.
+"""Turns the shares of `capacity.py` into candidates, so that an isolation is taken in steps.
 
 The guard `capacity` refuses a candidate without a `safe_step`. Next steps are candidates, and pass all guards again.
 """
 
 from dataclasses import replace
 
-from state.governor_inputs import Draft, ServicePart
-from state.journal.records import POLICY, NodeStatus
-from state.machine.event import EventKind
-from state.nodes import reduction, zones
+from state.nodes import reduction
 from state.nodes.candidate import Candidate, Origin, Situation
-from state.nodes.capacity import CapacityWatch
-from state.nodes.intents import restore
 from state.nodes.reduction import Reduction
-
-CAUGHT_UP = "it is as quick as its peers again: its requests had only queued by chance"
 
 
 def safe_step(candidate: Candidate) -> Candidate | None:
@@ -43,7 +36,7 @@ def awaits_peer(candidate: Candidate) -> bool:
 def next_step(situation: Situation, index: int) -> Candidate | None:
     """The lower weight or the drain that follows a node's latest step; None unless that step has helped."""
     draft, view = situation.draft, situation.part.view
-    target = situation.capacity.next_target(draft, view, index)
+    target = situation.capacity.next_target(view, index)
     if target is None or view.topology.nodes[index] in draft.state.left_in:
         return None
     return step_to(situation, index, target)
@@ -56,19 +49,3 @@ def step_to(situation: Situation, index: int, target: float) -> Candidate | None
         return None
     planned = Reduction(target, *reduction.fault_of(record)) if target else None
     return Candidate(situation, index, Origin.NEXT_STEP, planned)
-
-
-def return_capacity(capacity: CapacityWatch, draft: Draft, part: ServicePart) -> None:
-    """End the isolations and probations that cost users more than they save, and those of unlucky nodes."""
-    for overload in capacity.overloads(draft, part):
-        record = draft.state.nodes[overload.node]
-        if record.status is NodeStatus.PROBATION:
-            draft.record(EventKind.NODE_READMITTED, node=overload.node, reason=reduction.OTHERS_BUSY)
-            continue
-        if record.zone in draft.state.zones:
-            zones.end(draft, record.zone, reduction.OTHERS_BUSY, left_alone_by=POLICY)
-        harms = {"harm_before_s": overload.before_s, "harm_after_s": overload.now_s}
-        restore(draft, overload.node, reduction.OTHERS_BUSY, POLICY, outage=True, is_withdrawn=True, **harms)
-    for node in capacity.caught_up(draft, part):
-        if node not in draft.state.in_flight():
-            restore(draft, node, CAUGHT_UP, POLICY, outage=True, is_withdrawn=True)

@@ -75,7 +75,7 @@ def request_approval(candidate: Candidate) -> None:
 
 
 def restore(draft: Draft, node: str, reason: str, actor: Actor = POLICY, **facts: object) -> None:
-    """Start the restoration of a node; `facts` are journaled: see `BenefitWatch.share` and `end_outage`."""
+    """Start the restoration of a node; `facts` are journaled: see `BenefitWatch.share` and `EarlyReturn`."""
     key = f"restore-{draft.state.actions + 1}"
     facts |= draft.state.nodes[node].reduction
     draft.record(EventKind.RESTORATION_INTENDED, key=key, node=node, reason=reason, by=actor, **facts)

@@ -24,7 +24,6 @@ from state.nodes.doubts import EvidenceDoubts
 from state.nodes.evidence import Evidence
 from state.nodes.guards import AllowedActions, Guard
 from state.nodes.isolation import Mode, ServicePolicies, lasting_ticks
-from state.nodes.readmission import end_outage
 from state.nodes.repair_candidate import RepairCandidate
 from state.nodes.service_governance import ServiceGovernance, allowed_in_service, worst_first
 from state.nodes.statuses import StatusKeeper, observed_status
@@ -97,7 +96,10 @@ class NodeGovernance:
         workload.update(view, tick_s)
         if self._policy.checks_capacity and suspects.any():
             critical, acts = self._policy.gravity_critical, self._policy.judges_benefit
-            self._detector.await_queues(workload.chance_s(view, suspects, critical, acts=acts) / tick_s)
+            chance_s = workload.chance_s(view, suspects, critical, acts=acts)
+            if acts:
+                chance_s = np.maximum(chance_s, workload.untested_s(view, suspects, critical))
+            self._detector.await_queues(chance_s / tick_s)
 
     def restart(self) -> None:
         """Reset the counters, so that every node must be confirmed again."""
@@ -188,6 +190,7 @@ class NodeGovernance:
         nodes = {**state.nodes, **state.left_in, **dict.fromkeys(node for node in state.wells if node in index)}
         services = {view.topology.cluster_service(cluster) for cluster in self._detector.confirmed_clusters().tolist()}
         services |= {int(view.topology.service_of[index[node]]) for node in view.findings.counts.early_signs}
+        services |= set(view.topology.service_of[self._detector.maybe_queued()].tolist())
         simulated = {name for name, service in self._services.items() if service.has_dry_run_isolations}
         shifting = {shift.service for shift in state.zones.values()}
         repairing = {record.service for record in state.repairs.values() if record.is_open}
@@ -228,12 +231,7 @@ class NodeGovernance:
             service = part.record(draft.state)
             if service is not None and service.pause is not None and service.pause.by != POLICY:
                 continue
-            if not np.count_nonzero(part.of(view.active)):
-                end_outage(draft, part)
-                continue
-            _, governance = self._governance(part)
-            governance.return_capacity(draft, part)
-            governance.end_useless_reductions(draft, part)
+            self._governance(part)[1].return_urgently(draft, part)
 
     @property
     def shortest_s(self) -> float:

@@ -4,10 +4,14 @@ A precaution needs less evidence than an isolation, because it costs little: the
 by itself at its time limit. It is no isolation. The node is judged as before, and keeps enough requests for the proof.
 If that follows, the isolation takes the place of the precaution.
 
+A slow node whose queue may be chance gets a precaution too, as a test: an unlucky node catches up, and a bad one stays
+slow. See `Workload.untested_s`.
+
 Source: docs/isolation.md.
 """
 
 import math
+from dataclasses import replace
 
 import numpy as np
 
@@ -17,9 +21,13 @@ from state.journal.records import NodeStatus
 from state.machine.event import EventKind
 from state.nodes import guards
 from state.nodes.candidate import Candidate, Origin, Situation
+from state.nodes.capacity import CAUGHT_UP_S
+from state.nodes.evidence import LAG_TICKS
+from state.nodes.feedback import WORSE
 from state.nodes.guards import Guard
 from state.nodes.isolation import ROUNDING
-from state.nodes.reduction import SHARE_MAX
+from state.nodes.reduction import SHARE_MAX, Reduction, worst_fault
+from state.nodes.workload import MAY_QUEUE
 
 PRECAUTION_S = 12.0
 KEPT_PER_S = 2.0  # requests that a node keeps at least, so that the proof can follow within that time
@@ -31,6 +39,7 @@ class Precautions:
 
     def __init__(self) -> None:
         self._latest: tuple[str, float] = ("", -math.inf)  # the node and the time of the latest one
+        self._tested_s: dict[str, float] = {}  # when the queue of each node was last tested
 
     def propose(self, situation: Situation) -> None:
         """Take a precaution if a single node shows a sign, and the guards would allow its drain."""
@@ -46,11 +55,36 @@ class Precautions:
         if drain.server not in signs or guards.forbid(drain, ignoring={Guard.CAPACITY}):
             return
         if (share := _share(drain)) is not None:
-            node, key = drain.server, f"precaution-{draft.state.actions + 1}"
-            facts = {"weight_share": share, "signal": signs[node], "until_s": draft.now_s + PRECAUTION_S}
-            draft.record(EventKind.PRECAUTION_TAKEN, key=key, node=node, **facts)
-            draft.act(IsolateNode(key, node, PRECAUTION_S, weight_share=share, is_precaution=True))
-            self._latest = node, draft.now_s
+            _take(draft, drain.server, share, signs[drain.server], PRECAUTION_S)
+            self._latest = drain.server, draft.now_s
+
+    def test_queues(self, situation: Situation) -> None:
+        """Halve the weight of the worst slow node whose queue may be chance, if its peers can take the requests."""
+        draft, view, detector = situation.draft, situation.part.view, situation.evidence.detector
+        suspects = np.flatnonzero(situation.part.of(detector.maybe_queued() & view.among(view.servers.adjustable)))
+        if not situation.policy.takes_precautions or not suspects.size:
+            return
+        drain = Candidate(situation, int(suspects[np.argmax(view.findings.score[suspects])]), Origin.DETECTOR)
+        peers = situation.evidence.workload.usual(view.group_of(drain.index) & view.active)
+        fault = worst_fault(view, drain.index)
+        is_busy = any(situation.part.has(node) for node in draft.state.precautions) or situation.part.intents(
+            draft.state
+        )
+        was_tested = draft.now_s - self._tested_s.get(drain.server, -math.inf) < CAUGHT_UP_S
+        if peers is None or peers.open < MAY_QUEUE or fault is None or is_busy or was_tested:
+            return
+        tick_s = situation.evidence.tick_s
+        test_s = max(PRECAUTION_S, situation.evidence.workload.test_s(peers) + LAG_TICKS * tick_s)
+        is_worth_a_reload = view.servers.has_cheap_weights or detector.nodes.bad[drain.index] * tick_s > test_s
+        if view.servers.gets_part(drain.index) or not is_worth_a_reload:
+            return
+        # A lower weight stays within the limits that count drained nodes.
+        if guards.forbid(replace(drain, reduction=Reduction(SHARE_MAX, *fault)), ignoring={Guard.CAPACITY}):
+            return
+        share = situation.capacity.share_to_keep(draft, view, drain.index, SHARE_MAX)
+        if share is not None and share * WORSE**2 <= 1.0:
+            _take(draft, drain.server, share, fault.signal, test_s)
+            self._tested_s[drain.server] = draft.now_s
 
     def _is_due(self, situation: Situation) -> bool:
         """Whether all nodes of the service have their usual weights, and no recent precaution was in vain."""
@@ -59,6 +93,13 @@ class Precautions:
             return False
         was_isolated = node in state.nodes and state.nodes[node].isolated_s >= taken_s
         return was_isolated or situation.draft.now_s - taken_s >= PAUSE_S
+
+
+def _take(draft: Draft, node: str, share: float, signal: str, for_s: float) -> None:
+    key = f"precaution-{draft.state.actions + 1}"
+    facts = {"weight_share": share, "signal": signal, "until_s": draft.now_s + for_s}
+    draft.record(EventKind.PRECAUTION_TAKEN, key=key, node=node, **facts)
+    draft.act(IsolateNode(key, node, for_s, weight_share=share, is_precaution=True))
 
 
 def end_expired(draft: Draft) -> None:
@@ -82,5 +123,5 @@ def _share(drain: Candidate) -> float | None:
     if drain.server not in view.servers.adjustable or usual is None or not usual.started:
         return None
     lowest = max(drain.policy.reduced_share, KEPT_PER_S / usual.started)
-    share = situation.capacity.spare_share(situation.draft, view, drain.index, lowest) if lowest <= SHARE_MAX else None
-    return None if share is None else math.ceil(100.0 * share - ROUNDING) / 100.0
+    share = max(lowest, situation.capacity.spare_share(situation.draft, view, drain.index))
+    return None if share > SHARE_MAX else math.ceil(100.0 * share - ROUNDING) / 100.0

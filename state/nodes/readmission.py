@@ -29,15 +29,16 @@ from state.machine.event import EventKind, Phase
 from state.nodes import guards, isolation, reduction
 from state.nodes.benefit import NOT_EFFECTIVE, BenefitWatch
 from state.nodes.candidate import ReturnCandidate, Turn
+from state.nodes.early_returns import EarlyReturn
 from state.nodes.evidence import Evidence
 from state.nodes.guards import AllowedActions, Guard
 from state.nodes.intents import restore
 from state.nodes.isolation import PROBATION_TICKS, RENEW_BEFORE_S, IsolationPolicy, ServicePolicies
+from state.nodes.return_causes import ReturnCause
 
 PROBATIONS_MAX = 2.0  # longest time on partial load, as a multiple of the shortest probation
 EARNED_SHARES = {TrialResult.RARELY_BAD: 0.5, TrialResult.MOSTLY_GOOD: 0.5, TrialResult.PASSED: 1.0}
 REPAIRED = "its repair has ended"
-NO_OTHER = "no other node is in service"
 
 
 class ReadmissionCandidate(NamedTuple):
@@ -370,8 +371,8 @@ def _latest_return_s(draft: Draft, part: ServicePart) -> float | None:
     return max(on_the_way + on_probation, default=None)
 
 
-def end_outage(draft: Draft, part: ServicePart) -> None:
-    """Start the restoration of isolated nodes of a service that has no node in service.
+def returns_in_outage(draft: Draft, part: ServicePart) -> list[EarlyReturn]:
+    """The isolated nodes that return to a service that has no node in service.
 
     Slow servers are better than none, so back-off, rate limit and doubts about the evidence do not apply. The best node
     returns immediately. It may be down, so if there is still no node in service at the next tick, all others follow.
@@ -381,15 +382,14 @@ def end_outage(draft: Draft, part: ServicePart) -> None:
     records = part.nodes(state)
     returning = [intent for intent in part.intents(state) if intent.kind is IntentKind.RESTORE]
     if any(intent.reply is None for intent in returning):
-        return  # the balancer has not answered yet
+        return []  # the balancer has not answered yet
     isolated = sorted(
-        ReadmissionCandidate(_gravity(view, index[node]), record.offences, record.isolated_s, node, NO_OTHER, POLICY)
+        (_gravity(view, index[node]), record.offences, record.isolated_s, node)
         for node, record in state.settled_isolations().items()
         if part.has(node) and (record.by == POLICY or record.flapping) and not view.is_drained(node)
     )
     others_follow = returning or any(record.status is NodeStatus.PROBATION for record in records.values())
-    for ready in isolated if others_follow else isolated[:1]:
-        restore(draft, ready.node, ready.reason, outage=True)
+    return [EarlyReturn(node, ReturnCause.OUTAGE) for *_, node in (isolated if others_follow else isolated[:1])]
 
 
 def _gravity(view: NodeView, node: int) -> float:

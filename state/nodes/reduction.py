@@ -24,6 +24,7 @@ from state.nodes import isolation
 from state.nodes.benefit_verdict import LIKELY_NATS_MIN, beyond_chance
 from state.nodes.evidence import LAG_TICKS, Evidence
 from state.nodes.isolation import BudgetState, IsolationPolicy
+from state.nodes.return_causes import ReturnCause
 
 SHARE_MAX = 0.5  # of its requests; a node that would have to keep more is left as it is
 REQUESTS_MIN = 5.0  # that show a node's health: it keeps so many in the middle window
@@ -33,13 +34,6 @@ LOAD_MARGIN = 0.05  # below the limit of the load, so that a small rise does not
 BAD_TOO = 1 / 2  # from which another node is bad as well
 CLEARLY_BETTER = 1 / 3  # up to which the others may take its requests
 RECOVERED = 1 / 4  # by which it may still exceed the others
-
-OTHERS_BAD = "too few of the other servers are healthy"
-OTHERS_BUSY = "the other servers are too busy"
-NO_EFFECT = (
-    "its lower weight has no effect: clients keep their server, or the balancer ignores weights, as `leastconn` does "
-    "while servers are idle"
-)
 
 
 class Fault(NamedTuple):
@@ -107,19 +101,19 @@ class ReductionWatch:
         """Whether the measurements show the whole effect of a node's reduction."""
         return draft.now_s - draft.state.nodes[node].since_s >= settling_s(view, self._evidence.tick_s)
 
-    def reason_to_end(self, draft: Draft, part: ServicePart, node: NodeId) -> str | None:
+    def cause_to_end(self, draft: Draft, part: ServicePart, node: NodeId) -> ReturnCause | None:
         """Why a reduced node must get all of its requests now; None if it need not, or if nothing is known."""
         view = part.view
-        if reason := self._others_problem(draft, part, node):
+        if cause := self._others_problem(draft, part, node):
             # Until the windows have filled again, the node may seem to be the only bad one.
             self._not_before_s[node] = draft.now_s + settling_s(view, self._evidence.tick_s)
         elif self.has_settled(draft, view, node) and view.is_reduced(node) and _is_large(draft.state.nodes[node]):
             before = self._parts_before.pop(node, math.nan)
             if _part_of_requests(view, view.topology.index[node]) >= UNCHANGED * before:
-                reason, self._not_before_s[node] = NO_EFFECT, draft.now_s + self.policy.backoff_max_s
-        return reason
+                cause, self._not_before_s[node] = ReturnCause.NO_EFFECT, draft.now_s + self.policy.backoff_max_s
+        return cause
 
-    def _others_problem(self, draft: Draft, part: ServicePart, node: NodeId) -> str | None:
+    def _others_problem(self, draft: Draft, part: ServicePart, node: NodeId) -> ReturnCause | None:
         view, record = part.view, draft.state.nodes[node]
         in_service, is_bad = part.of(view.active), bad_too(view, fault_of(record))
         reduced = view.among(draft.state.reduced())
@@ -130,10 +124,10 @@ class ReductionWatch:
         else:
             not_healthy = reduced | is_bad | self._evidence.in_bad_cluster(view)
         if np.count_nonzero(in_service & ~not_healthy & ~is_bad) < np.count_nonzero(in_service & not_healthy):
-            return OTHERS_BAD
+            return ReturnCause.OTHERS_BAD
         load = view.findings.load()
         loads = np.zeros(0) if load is None else load[in_service & ~reduced & np.isfinite(load)]
-        return OTHERS_BUSY if loads.size and loads.mean() > (self.policy.load_max or math.inf) else None
+        return ReturnCause.LOAD if loads.size and loads.mean() > (self.policy.load_max or math.inf) else None
 
 
 def find_fault(view: NodeView, nodes: Bools, peers: Bools) -> Fault | None:

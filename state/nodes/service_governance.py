@@ -19,21 +19,22 @@ from state.action import Refusal
 from state.governor_inputs import Draft, ServicePart, known
 from state.journal.records import POLICY, IntentKind, NodeStatus, ServiceRecord
 from state.machine.event import EventKind
-from state.nodes import capacity_steps, guards, intents, isolation, reduction, zones
+from state.nodes import capacity_steps, early_returns, guards, intents, isolation, reduction, zones
 from state.nodes.benefit import BenefitWatch
 from state.nodes.candidate import Candidate, Change, IsolationOrder, Origin, Situation
 from state.nodes.capacity import CapacityWatch
+from state.nodes.early_returns import EarlyReturn
 from state.nodes.evidence import Evidence
 from state.nodes.guards import BUDGET_GUARDS, LIMIT_GUARDS, SAFETY_GUARDS, WATCHING_GUARDS, AllowedActions, Guard
 from state.nodes.isolation import BudgetState, IsolationPolicy, Mode
 from state.nodes.precautions import Precautions
-from state.nodes.readmission import Readmission
+from state.nodes.readmission import Readmission, returns_in_outage
 from state.nodes.reduction import ReductionWatch
 from state.nodes.repairs import ServiceRepairs
+from state.nodes.return_causes import ReturnCause
 
 FAR_WORSE = 6.0  # times the harm; nodes that are about equally bad never take turns
 TRIAL_S = 60.0  # for which a readmitted node keeps its place among the isolated ones, in case it fails again
-BACKUP_BAD = "its backup is bad too"
 # The guard `capacity` keeps its estimates for a while, so it is asked only when an isolation is about to start.
 _NOT_YET = frozenset({Guard.CAPACITY})
 
@@ -90,6 +91,8 @@ class ServiceGovernance:
                 self._propose_backups(draft, part)
             if part.view.findings.counts.early_signs and self.policy.judges_benefit:
                 self._precautions.propose(self._situation(draft, part))
+            if self._capacity.applies and np.count_nonzero(part.of(self._detector.maybe_queued())):
+                self._precautions.test_queues(self._situation(draft, part))
 
     def isolate_for_operator(
         self, draft: Draft, part: ServicePart, index: int, allowed: AllowedActions, order: IsolationOrder
@@ -133,25 +136,29 @@ class ServiceGovernance:
         """What decides on the zones of the service."""
         return zones.ZoneShifts(self.policy, draft, part, self._evidence, self.current_budget(draft, part))
 
-    def return_capacity(self, draft: Draft, part: ServicePart) -> None:
-        """End the isolations that the service cannot afford."""
-        capacity_steps.return_capacity(self._capacity, draft, part)
+    def return_urgently(self, draft: Draft, part: ServicePart) -> None:
+        """End the isolations that the service cannot afford, and those that are of no use."""
+        has_servers = np.count_nonzero(part.of(part.view.active))
+        returns = self._urgent_returns(draft, part) if has_servers else returns_in_outage(draft, part)
+        early_returns.carry_out(draft, returns)
 
-    def end_useless_reductions(self, draft: Draft, part: ServicePart) -> None:
-        """Give reduced nodes their full weight now if the others cannot take their requests, or do not get them."""
-        view = part.view
-        reasons = {node: self._reductions.reason_to_end(draft, part, node) for node in _reduced(draft, part)}
-        for node, reason in reasons.items():
-            zone = draft.state.nodes[node].zone
-            if reason is None:
+    def _urgent_returns(self, draft: Draft, part: ServicePart) -> list[EarlyReturn]:
+        view, returns = part.view, []
+        for node, cluster, before_s, now_s, rate in self._capacity.overloads(draft, part):
+            facts = {"harm_before_s": before_s, "harm_after_s": now_s, "cluster": cluster, "rate_limit": rate}
+            returns.append(EarlyReturn(node, ReturnCause.OVERLOAD, facts))
+        in_flight = draft.state.in_flight()
+        caught_up = [node for node in self._capacity.caught_up(draft, part) if node not in in_flight]
+        returns += [EarlyReturn(node, ReturnCause.CAUGHT_UP) for node in caught_up]
+        for node in sorted(set(_reduced(draft, part)) - {early.server for early in returns}):
+            cause = self._reductions.cause_to_end(draft, part, node)
+            if cause is None:
                 continue
-            if zone in draft.state.zones:
-                zones.end(draft, zone, reason, left_alone_by=POLICY)
             has_others = np.count_nonzero(part.of(view.active & ~view.reduced))
-            if reason == reduction.OTHERS_BAD and has_others and not self._reductions.has_settled(draft, view, node):
+            if cause is ReturnCause.OTHERS_BAD and has_others and not self._reductions.has_settled(draft, view, node):
                 self._benefit.notice_others_bad(draft, part, node)
-            still_bad = reduction.remaining_fault(draft, view, node)
-            intents.restore(draft, node, reason, POLICY, outage=True, **known(still_bad=still_bad))
+            returns.append(EarlyReturn(node, cause, known(still_bad=reduction.remaining_fault(draft, view, node))))
+        return returns
 
     def readmit(self, draft: Draft, part: ServicePart, allowed: AllowedActions) -> None:
         """Restore isolated nodes, renew the isolation of others, and end probations."""
@@ -264,7 +271,8 @@ class ServiceGovernance:
             budget = situation.budget.exchanged(returning=[view.topology.index[node]])
             afterwards = Candidate(replace(situation, budget=budget), drain.index, drain.origin)
             if guards.forbid(afterwards, ignoring=_NOT_YET) is None:
-                intents.restore(situation.draft, node, f"{drain.server} is worse, and only one of them may be out")
+                exchange = EarlyReturn(node, ReturnCause.WORSE_PEER, {"worse": drain.server})
+                early_returns.carry_out(situation.draft, [exchange])
                 return True
         return False
 
@@ -312,8 +320,8 @@ class ServiceGovernance:
             if record.to_backup and record.by == POLICY and has_settled and np.count_nonzero(is_bad & view.active):
                 if node in draft.state.held_for_repair():
                     continue
-                intents.restore(draft, node, BACKUP_BAD)
-                zones.leave_alone(draft, node, BACKUP_BAD)
+                early_returns.carry_out(draft, [EarlyReturn(node, ReturnCause.BACKUP_BAD)])
+                zones.leave_alone(draft, node, ReturnCause.BACKUP_BAD.row.text)
         for index in np.flatnonzero(is_bad & view.among(view.servers.has_backup)).tolist():
             candidate = Candidate(self._situation(draft, part), index, Origin.BACKUP)
             refusal = self._propose(candidate)

@@ -44,6 +44,8 @@ SURGE, SURGE_DEVIATIONS = 1.15, 2.0  # times the usual requests, and standard de
 ERROR_DEVIATIONS = 1.5  # standard deviations by which the latest share of errors may be too high
 ERRORS_EXPECTED = 3.0  # of which chance leaves none in one of twenty cases
 SEEN_MIN = 0.25  # part of a node's errors that a balancer counts if it can see them, although the windows differ
+FEWER = 0.8  # share of a peer's answers, below which a node is not merely busy
+UNTESTED_MAX_S = 300.0  # after which slowness among peers that queue is confirmed without a test
 _STARTED, _ENDED, _ERRORS, _OPEN = range(4)
 
 
@@ -77,9 +79,10 @@ class Workload:
     def __init__(self) -> None:
         self._nodes: tuple[NodeId, ...] = ()
         self._latest = self._usual = np.zeros((len(Work._fields), 0))  # NaN where unknown
-        # [2, N]: for how long each node has been measured, and its shortest usual duration lately.
-        self._quiet = np.zeros((2, 0))
-        self._history: deque[NDArray[np.float32]] = deque(maxlen=HISTORY_TICKS)  # [2, N]: started and open requests
+        # [3, N]: for how long each node has been measured, its shortest usual duration lately, and the highest rate of
+        # good answers that it has lately had without a queue.
+        self._quiet = np.zeros((3, 0))
+        self._history: deque[NDArray[np.float32]] = deque(maxlen=HISTORY_TICKS)  # [3, N]: started, open, ended
         self._calm = CalmPeriods(len(Work._fields))
         self._has_instants = False  # whether those open requests are of single instants, and no means
         self._missed = 0  # ticks in a row without a measurement
@@ -103,14 +106,19 @@ class Workload:
         latest, self._has_instants = self._latest, waiting is not None
         if view.findings.counts.traffic is not None:
             self._window_s = view.findings.counts.traffic.window_s
-        self._history.append(np.array([latest[_STARTED], latest[_OPEN] if waiting is None else waiting], np.float32))
+        is_open = latest[_OPEN] if waiting is None else waiting
+        self._history.append(np.array([latest[_STARTED], is_open, latest[_ENDED] - latest[_ERRORS]], np.float32))
         age_s, quiet_s = np.nan_to_num(self._quiet[0]) + tick_s * np.isfinite(latest[_OPEN]), self._quiet[1]
         learned = self._usual + tick_s / np.clip(age_s, tick_s, max(USUAL_S, tick_s)) * (latest - self._usual)
         self._usual = np.where(np.isnan(learned), np.fmax(latest, self._usual), learned)
         usual_s = np.where((age_s >= USUAL_S) & (self._usual[_ENDED] > 0.0), _duration_s(self._usual), np.nan)
         good_s = usual_s / np.maximum(1.0 - _error_share(self._usual), 1e-9)  # quick errors are no quiet level
         quiet_s = np.where(np.isnan(quiet_s), usual_s, quiet_s + (usual_s - quiet_s) * min(1.0, tick_s / QUIET_S))
-        self._quiet = np.array([age_s, np.fmin(good_s, quiet_s)])
+        carried = np.where(
+            usual_s <= (1.0 + queueing.NO_QUEUE_MAX) * quiet_s, self._usual[_ENDED] - self._usual[_ERRORS], np.nan
+        )
+        carried = np.fmax(carried, self._quiet[2] * math.exp(-tick_s / QUIET_S))
+        self._quiet = np.array([age_s, np.fmin(good_s, quiet_s), carried])
         self._forget_disturbances(view.topology.cluster_of)
 
     def _forget_disturbances(self, group_of: NDArray[np.int32]) -> None:
@@ -122,7 +130,7 @@ class Workload:
         for group in calm.have_lasted(_duration_s(calm.work), group_of, self._tick_s):
             nodes = np.flatnonzero(group_of == group)
             ticks, work = min(int(calm.ticks[nodes].max()), len(self._history)), calm.work[:, nodes]
-            if not has_fewer_requests(np.array([rate[nodes] for rate, _ in self._history]), ticks, self._tick_s):
+            if not has_fewer_requests(np.array([row[0, nodes] for row in self._history]), ticks, self._tick_s):
                 self._usual[:, nodes] = np.where(np.isnan(work), self._usual[:, nodes], work)
                 for row in islice(self._history, len(self._history) - ticks):
                     row[:, nodes] = np.nan
@@ -155,6 +163,28 @@ class Workload:
     def demand(self, nodes: Bools) -> float:
         """The requests a second of these nodes together, in the last minute."""
         return float(np.nansum(self._usual[_STARTED, nodes]))
+
+    @property
+    def window_s(self) -> float:
+        """The window of the latest work."""
+        return self._window_s
+
+    def carried(self, nodes: Bools) -> float:
+        """The most requests a second that a typical one of these nodes has lately answered without a queue."""
+        return float(np.median(np.nan_to_num(self._quiet[2, nodes]))) if nodes.any() else 0.0
+
+    def rates(self, group: Bools, peers: Bools, index: int, share: float) -> Floats:
+        """float64[N], the requests a second of a group: its recent demand, divided as in the latest window.
+
+        A source that counts only answers misses those that pile up at the node at `index`, which has this `share`.
+        """
+        latest = np.nan_to_num(self._latest[_STARTED]) * group
+        total = float(latest.sum())
+        demand = max(self.demand(group), total if self.is_surging(group) else (self.demand(group) + total) / 2.0)
+        rates = latest * demand / max(total, 1e-9)
+        if not self._has_instants and peers.any():
+            rates[index] = max(rates[index], share * rates[peers].mean())
+        return np.asarray(rates)
 
     def is_surging(self, nodes: Bools) -> bool:
         """Whether these nodes together get more requests than usual, beyond chance, and work off no backlog.
@@ -226,9 +256,36 @@ class Workload:
                 chance_s = np.maximum(chance_s, waits * np.maximum(stopped_s, catching_up_s))
         return np.asarray(np.maximum(chance_s, CATCHING_UP_S * (suspects & self._is_catching_up())))
 
+    def untested_s(self, view: NodeView, suspects: Bools, critical: float) -> Floats:
+        """float64[N], `UNTESTED_MAX_S` for the slow `suspects` whose peers queue, until they have failed a test.
+
+        A healthy node with a long queue answers as many requests as its peers, or more, until it has caught up. A bad
+        one stays slow while it answers fewer, because it cannot do more, or because it gets fewer.
+        """
+        untested_s = np.zeros(len(suspects))
+        slow = suspects & ~self.fails(view, critical) & ~hanging(view)
+        if view.servers.partly is not None:
+            slow &= ~view.servers.partly
+        for group in set(view.topology.cluster_of[slow].tolist()):
+            members = view.active & (view.topology.cluster_of == group)
+            peers = members & ~suspects & ~view.reduced
+            usual = self.usual(peers)
+            if usual is None or usual.open < MAY_QUEUE or self.sensitivity(peers).value < queueing.NO_QUEUE_MAX:
+                continue
+            recent = islice(reversed(self._history), math.ceil(self.test_s(usual) / self._tick_s))
+            answers = np.nan_to_num(np.array([row[2] for row in recent])).mean(axis=0)
+            answers_fewer = answers < FEWER * np.median(answers[peers])
+            is_slower = FEWER * _duration_s(self._latest) > usual.duration_s
+            untested_s[members & slow & ~(answers_fewer & is_slower)] = UNTESTED_MAX_S
+        return untested_s
+
+    def test_s(self, peers: Work) -> float:
+        """For how long a slow node must answer fewer requests than these peers to show that it is not merely busy."""
+        return max(2.0 * self._window_s, float(busy_period_s(2.0 * peers.duration_s)))
+
     def _is_catching_up(self) -> Bools:
         """bool[N], the nodes that have just worked off most of a backlog, which one that stays slow cannot."""
-        recent = np.array([open_requests for _, open_requests in islice(reversed(self._history), BACKLOG_TICKS)])
+        recent = np.array([row[1] for row in islice(reversed(self._history), BACKLOG_TICKS)])
         return np.asarray(self._has_instants & (recent.max(axis=0) - recent[0] >= np.maximum(recent[0], BACKLOG_MIN)))
 
     def fails(self, view: NodeView, critical: float) -> Bools:
@@ -236,7 +293,7 @@ class Workload:
         return np.asarray(has_errors(view, critical) & ~(_duration_s(self._latest) >= PATIENCE_S / 2.0))
 
     def _sensitivity_by_history(self, nodes: Bools) -> Sensitivity:
-        history = np.array([row[:, nodes] for row in self._history], np.float64)
+        history = np.array([row[:2, nodes] for row in self._history], np.float64)
         is_known = np.isfinite(history).all(axis=1) & (history[:, 0] > 0.0)
         ticks = is_known.sum(axis=1) > np.count_nonzero(nodes) / 2
         if np.count_nonzero(ticks) < HISTORY_MIN:

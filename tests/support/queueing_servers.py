@@ -156,6 +156,7 @@ class QueueingServers(Actuator, ServerCounters):
     Attributes:
         now_s: simulated time since the start.
         servers: all of them.
+        changes: how often their weights have changed, drains included.
     """
 
     name = "a balancer"
@@ -163,6 +164,7 @@ class QueueingServers(Actuator, ServerCounters):
 
     def __init__(self, service: Service, shuffle: int = 0) -> None:
         self.now_s = 0.0
+        self.changes = 0
         self.servers = [_Server(f"web{number + 1}") for number in range(service.servers)]
         self._service, self._shuffle = service, random.Random(shuffle) if shuffle else None
         self._named = {server.name: server for server in self.servers}
@@ -181,11 +183,13 @@ class QueueingServers(Actuator, ServerCounters):
 
     def advance_to(self, until_s: float) -> None:
         """Simulate the time until then."""
-        self._weights = [
+        weights = [
             (server, self._table[server.name].value * (PROBATION_SHARE if server.on_probation else 1.0))
             for server in self.servers
             if not server.drained
         ]
+        self.changes += bool(self._weights) and weights != self._weights
+        self._weights = weights
         self._send_queued()
         while True:
             arrival_s = self._arrivals[0][0] if self._arrivals else math.inf
@@ -211,6 +215,11 @@ class QueueingServers(Actuator, ServerCounters):
         """Let all requests end, and return what users got."""
         self.advance_to(math.inf)
         return UserResult(self._requests, self._failed, self._waited_s)
+
+    def give_share(self, name: str, share: float) -> None:
+        """Set the weight of a server as an operator would; 0 drains it."""
+        self._named[name].drained = not share
+        self._table[name] = Weight(round(100 * share) or 100)
 
     # Users
 
