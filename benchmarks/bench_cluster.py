@@ -5,10 +5,10 @@ governing are also run without a controller, and those of nodes with three other
 its own copy of the cluster with the same seed. The exit code is 1 if a run has ended wrongly.
 
     python benchmarks/bench_cluster.py                    # one round: each kind of fault, weak and strong
-    python benchmarks/bench_cluster.py --rounds 30 --first-seed 20000 --results FILE    # the whole matrix
+    python benchmarks/bench_cluster.py --rounds 30 --first-seed 40000 --results FILE    # the whole matrix
 
-Finished cases are in FILE, and are not repeated, so that an interrupted benchmark continues. Seeds from 9000 on are
-reserved for measuring: nothing is tuned on them.
+Finished cases are in FILE, and are not repeated, so that an interrupted benchmark continues. With --save, only
+those of the same commit count. Seeds from 40000 on are reserved for measuring: nothing is tuned on them.
 """
 
 from __future__ import annotations
@@ -18,13 +18,14 @@ import json
 import os
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import figures
 import numpy as np
 from cluster_faults import KINDS, NO_FAULT, Case, Part, Time, matrix
 from cluster_runs import History, run_case
@@ -111,9 +112,9 @@ def _course(history: History) -> Course:
     return Course(ticks, unhealthy_ticks(history, began), len(history.targets), delays, len(isolated) - len(delays))
 
 
-def finish_all(cases: Sequence[Case], jobs: int, file: Path | None) -> list[Finished]:
+def finish_all(cases: Sequence[Case], jobs: int, file: Path | None, commit: str | None) -> list[Finished]:
     """All cases: from the file, and for those that it lacks from new runs, which are added to it."""
-    finished = {item.case: item for item in _stored(file)}
+    finished = {item.case: item for item in _stored(file, commit)}
     missing = [case for case in cases if case not in finished]
     with ProcessPoolExecutor(jobs) as pool:
         for count, item in enumerate(pool.map(finish, missing), start=1):
@@ -122,19 +123,21 @@ def finish_all(cases: Sequence[Case], jobs: int, file: Path | None) -> list[Fini
                 courses = {name: asdict(course) for name, course in item.courses.items()}
                 with file.open("a", encoding="utf-8") as opened:
                     entry = {"case": asdict(item.case), "result": asdict(item.result), "courses": courses}
-                    opened.write(json.dumps(entry) + "\n")
+                    opened.write(json.dumps({**entry, "commit": commit}) + "\n")
             print(f"{count}/{len(missing)}: {item.case}: {ending(item.case, item.result)}", file=sys.stderr, flush=True)
     return [finished[case] for case in cases]
 
 
-def _stored(file: Path | None) -> Iterator[Finished]:
+def _stored(file: Path | None, commit: str | None) -> Iterator[Finished]:
+    """The cases in the file; with a commit, only those that were run on it."""
     for line in file.read_text(encoding="utf-8").splitlines() if file is not None and file.exists() else ():
         try:
             entry = json.loads(line)
         except ValueError:  # cut off by an interruption
             continue
         courses = {name: Course(**course) for name, course in entry["courses"].items()}
-        yield Finished(Case(**entry["case"]), Result(**entry["result"]), courses)
+        if commit in (None, entry.get("commit")):
+            yield Finished(Case(**entry["case"]), Result(**entry["result"]), courses)
 
 
 def endings_table(finished: Sequence[Finished]) -> Iterator[Sequence[object]]:
@@ -182,11 +185,12 @@ def _unhealthy_share(courses: Sequence[Course]) -> str:
     return f"{100 * sum(course.unhealthy_ticks for course in courses) / ticks:.1f} %" if ticks else "–"
 
 
-def print_table(rows: Iterable[Sequence[object]]) -> None:
-    """Print a table as Markdown; its first row is the header."""
-    for number, row in enumerate(rows):
-        print(f"| {' | '.join(map(str, row))} |" + ("" if number else "\n|" + "---|" * len(row)))
-    print()
+def wrong_table(finished: Sequence[Finished]) -> Iterator[Sequence[object]]:
+    """The runs that have ended wrongly."""
+    yield "wrong run", "what was wrong"
+    for case, result, _ in finished:
+        if found := [*mistakes(case, result)]:
+            yield case, "; ".join(found)
 
 
 def main() -> int:
@@ -197,14 +201,13 @@ def main() -> int:
     parser.add_argument("--kind", nargs="+", choices=(NO_FAULT, *KINDS), metavar="NAME", help="default: all")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes")
     parser.add_argument("--results", type=Path, metavar="FILE", help="keeps the figures of every finished case")
+    figures.add_save_option(parser)
     options = parser.parse_args()
     cases = [case for case in matrix(options.first_seed, options.rounds) if case.kind in (options.kind or [case.kind])]
-    finished = finish_all(cases, options.jobs, options.results)
-    for table in (endings_table, isolation_table, healing_table):
-        print_table(table(finished))
-    wrong = [f"{case}: {mistake}" for case, result, _ in finished for mistake in mistakes(case, result)]
-    print("\n".join(wrong) or f"all {len(finished)} runs have ended rightly")
-    return int(bool(wrong))
+    finished = finish_all(cases, options.jobs, options.results, options.save.commit if options.save else None)
+    tables = {"endings": endings_table, "isolation": isolation_table, "healing": healing_table, "wrong": wrong_table}
+    figures.publish("cluster", {title: table(finished) for title, table in tables.items()}, options.save)
+    return int(any(ending(item.case, item.result) is Ending.WRONG for item in finished))
 
 
 if __name__ == "__main__":
