@@ -1,4 +1,4 @@
-"""Measures the verdicts of `iace canary` on simulated releases, beside Kayenta's rule and a fixed threshold.
+"""Measures the verdicts of `iace canary` on simulated releases, compared with Kayenta's rule and a fixed threshold.
 
     python benchmarks/bench_canary.py --releases 390 --seed 9000    # never tune with seeds from 9000 on
     python benchmarks/bench_canary.py --releases 1000 --seed 12000 --file-minutes 60    # iace canary --from
@@ -22,6 +22,7 @@ fault: without probes, with failed gRPC calls as errors, and with the shares of 
 With `--file-minutes`, all releases are good, and IACE alone judges a recording of that length: once as a whole, and
 once as `iace canary --from` does, which also compares the last 15 minutes alone.
 
+A cell has the releases that passed / were called worse / got no verdict, and the median time to the right verdict.
 The exit code is 1 if IACE exceeds one of its stated error rates. That of wrong passes is stated for problems that have
 begun by the time of the verdict; the table counts the later ones as well.
 """
@@ -37,6 +38,7 @@ from statistics import NormalDist, median
 
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # before numpy is imported
 
+import figures
 import numpy as np
 
 from controller.backtest.canary import FALSE_ALARMS, FALSE_PASSES, LOOKS, Bools, Kind, Result, Versions, is_final, judge
@@ -266,7 +268,7 @@ def groups_of(release: Release) -> Iterable[str]:
     return {truth, f"{truth}, {low} to {high} requests/s", f"worse: {release.kind}" if truth != GOOD else truth}
 
 
-def judge_files(first_seed: int, number: int, minutes: int) -> int:
+def judge_files(first_seed: int, number: int, minutes: int, origin: figures.Origin | None) -> int:
     """Print the verdicts on recordings of good releases; returns the exit code."""
     rows = round(60 * minutes / WITHIN_S) * ROWS
     table: dict[str, list[tuple[Result, Result]]] = defaultdict(list)
@@ -277,12 +279,11 @@ def judge_files(first_seed: int, number: int, minutes: int) -> int:
         results = judge(versions).result, judge_file(versions, WITHIN_S).result
         for group in groups_of(release):
             table[group].append(results)
-    lines = ["passed / called worse / no verdict", "", "| releases | number | the whole file | also its end |"]
-    lines.append("|---" * 4 + "|")
+    lines: list[Sequence[object]] = [("releases", "number", "the whole file", "also its end")]
     for group, pairs in sorted(table.items()):
         cells = [" / ".join(str(own.count(result)) for result in Result) for own in zip(*pairs, strict=True)]
-        lines.append(f"| {group} | {len(pairs)} | {' | '.join(cells)} |")
-    sys.stdout.write("\n".join(lines) + "\n")
+        lines.append((group, len(pairs), *cells))
+    figures.publish("canary_files", {"verdicts": lines}, origin)
     return int(sum(result is Result.WORSE for _, result in table[GOOD]) > FALSE_ALARMS * number)
 
 
@@ -292,9 +293,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--releases", type=int, default=390)
     parser.add_argument("--seed", type=int, default=0, help="of the first release")
     parser.add_argument("--file-minutes", type=int, choices=range(30, 241, 15), metavar="N", help="30, 45, ... 240")
+    figures.add_save_option(parser)
     options = parser.parse_args(arguments)
     if options.file_minutes:
-        return judge_files(options.seed, options.releases, options.file_minutes)
+        return judge_files(options.seed, options.releases, options.file_minutes, options.save)
     table: dict[str, dict[str, list[Decision]]] = defaultdict(lambda: defaultdict(list))
     too_late = 0  # bad releases that IACE passed before their problem began
     for seed in range(options.seed, options.seed + options.releases):
@@ -304,18 +306,21 @@ def main(arguments: Sequence[str] | None = None) -> int:
             too_late += rule is iace and decision[0] is Result.GOOD and decision[1] <= release.begin_s
             for group in groups_of(release):
                 table[group][name].append(decision)
-    lines = ["passed / called worse / no verdict, and the median time to the right verdict", ""]
-    lines += [f"| releases | number | {' | '.join(RULES)} |", "|---" * (2 + len(RULES)) + "|"]
+    by_traffic: list[Sequence[object]] = [("releases", "number", *RULES)]
+    by_fault = by_traffic.copy()
     for group, by_rule in sorted(table.items()):
         cells = [cell(own, Result.GOOD if group.startswith(GOOD) else Result.WORSE) for own in by_rule.values()]
-        lines.append(f"| {group} | {len(by_rule['IACE'])} | {' | '.join(cells)} |")
+        (by_fault if group.startswith("worse: ") else by_traffic).append((group, len(by_rule["IACE"]), *cells))
     good, worse = table[GOOD]["IACE"], table["worse"]["IACE"]
     alarms = number_of(Result.WORSE, good) / len(good)
     passes = (number_of(Result.GOOD, worse) - too_late) / (len(worse) - too_late)
-    lines += ["", f"IACE's wrong alarms: {alarms:.1%} (stated: {FALSE_ALARMS:.0%} at most)"]
-    lines.append(f"IACE's wrong passes: {passes:.1%} (stated: {FALSE_PASSES:.0%} at most)")
-    lines.append(f"IACE also passed {too_late} releases before their problem began")
-    sys.stdout.write("\n".join(lines) + "\n")
+    rates = [
+        ("IACE's mistakes", "measured", "stated limit"),
+        ("good releases called worse", f"{100 * alarms:.1f} %", f"{100 * FALSE_ALARMS:.0f} %"),
+        ("bad releases passed after their problem began", f"{100 * passes:.1f} %", f"{100 * FALSE_PASSES:.0f} %"),
+        ("bad releases passed before their problem began", too_late, "none stated"),
+    ]
+    figures.publish("canary", {"traffic": by_traffic, "faults": by_fault, "rates": rates}, options.save)
     return int(alarms > FALSE_ALARMS or passes > FALSE_PASSES)
 
 

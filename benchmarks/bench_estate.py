@@ -28,6 +28,7 @@ from os import getpid, sysconf
 from pathlib import Path
 from threading import Lock
 
+import figures
 import numpy as np
 from numpy.typing import NDArray
 
@@ -43,6 +44,7 @@ BUCKETS = {"0.1": 0.9, "0.25": 0.99, "1": 1.0, "+Inf": 1.0}  # share of requests
 MEAN_S = 0.05  # duration of a request, for the histogram's sum
 USUAL_ERRORS, BAD_ERRORS = 0.001, 0.3
 READY_S = 600.0
+LOST_MESSAGE = "no measurements, so IACE judges no server"
 
 
 class Estate:
@@ -51,13 +53,14 @@ class Estate:
     Args:
         services: number of services.
         servers: servers of each.
+        seed: of the requests.
 
     Attributes:
         names: the servers' names, service by service.
         bad: indices of those that begin to fail with `fail`.
     """
 
-    def __init__(self, services: int, servers: int) -> None:
+    def __init__(self, services: int, servers: int, seed: int = 1) -> None:
         self.names = [f"s{service:04}-{server:04}" for service in range(services) for server in range(servers)]
         self.bad = np.arange(0, len(self.names), 20 * servers if services > 1 else 200)
         labels = [f'service="{name.partition("-")[0]}",node="{name}"' for name in self.names]
@@ -69,7 +72,7 @@ class Estate:
         self._errors = np.full(len(labels), USUAL_ERRORS)
         self._counters: NDArray[np.int64] = np.zeros((3 + len(BUCKETS), len(labels)), dtype=np.int64)
         self._took_s = np.zeros(len(labels))
-        self._rng, self._lock, self._advanced_s = np.random.default_rng(1), Lock(), time.time()
+        self._rng, self._lock, self._advanced_s = np.random.default_rng(seed), Lock(), time.time()
 
     def fail(self) -> None:
         """Let the bad servers answer errors from now on."""
@@ -156,8 +159,8 @@ def memory_mb(pid: int) -> float:
     return int(status["VmHWM"].split()[0]) * 1024 / 1e6
 
 
-def report(estate: Estate, changes: Sequence[str], begin_s: float) -> None:
-    """Print when the bad servers were isolated, and which others were."""
+def drains(estate: Estate, changes: Sequence[str], begin_s: float) -> dict[str, object]:
+    """When the bad servers were drained, and which others were."""
     first_s: dict[str, float] = {}
     for at_s, change, name, *_ in map(str.split, changes):
         if change == "isolate":
@@ -165,8 +168,10 @@ def report(estate: Estate, changes: Sequence[str], begin_s: float) -> None:
     bad = {estate.names[server] for server in estate.bad}
     times_s = sorted(first_s[name] for name in bad & first_s.keys())
     after = f", after {times_s[0]:.0f} to {times_s[-1]:.0f} s" if times_s else ""
-    print(f"bad servers isolated: {len(times_s)} of {len(bad)}{after}")
-    print(f"healthy servers isolated: {', '.join(sorted(first_s.keys() - bad)) or 'none'}")
+    return {
+        "bad servers drained": f"{len(times_s)} of {len(bad)}{after}",
+        "healthy servers drained": ", ".join(sorted(first_s.keys() - bad)) or "none",
+    }
 
 
 @contextmanager
@@ -189,8 +194,10 @@ def main() -> None:
     parser.add_argument("--servers", type=int, default=10, help="of each service")
     parser.add_argument("--seconds", type=float, default=60.0, help="from the moment at which servers begin to fail")
     parser.add_argument("--busy", type=int, default=0, help="other processes that use all the CPU they get")
+    parser.add_argument("--seed", type=int, default=1, help="of the requests")
+    figures.add_save_option(parser)
     options = parser.parse_args()
-    estate = Estate(options.services, options.servers)
+    estate = Estate(options.services, options.servers, options.seed)
     for package in ("controller", "metrics", "state"):
         compileall.compile_dir(ROOT / package, quiet=1)  # as pip does when it installs IACE
     with ExitStack() as stack:
@@ -208,22 +215,27 @@ def main() -> None:
         stack.callback(iace.stop)
         begin_s = time.monotonic()
         iace.start(READY_S)
-        print(f"{len(estate.names)} servers are connected after {time.monotonic() - begin_s:.0f} s,", end=" ")
+        rows: dict[str, object] = {"connected after": f"{time.monotonic() - begin_s:.0f} s"}
         while not iace_answers(config, GOVERNS):
             iace.check()
             time.sleep(0.1)
-        print(f"and governed after {time.monotonic() - begin_s:.0f} s")
+        rows["governing after"] = f"{time.monotonic() - begin_s:.0f} s"
         pids = find_process("-m controller govern"), find_process("--storage.tsdb.path")
         begin_s, before_s = time.time(), [cpu_s(pid) for pid in pids]
         estate.fail()
         time.sleep(options.seconds)
         minutes = (time.time() - begin_s) / 60.0
         (own, called), (peer, _) = ((cpu_s(pid) - was) / minutes for pid, was in zip(pids, before_s, strict=True))
-        print(f"CPU a minute: IACE {own:.1f} s, {own / peer:.2f} times that of Prometheus ({peer:.1f} s)")
-        print(f"and {called:.1f} s for the balancer's program; memory of IACE: at most {memory_mb(pids[0]):.0f} MB")
-        report(estate, (folder / "changes").read_text().splitlines(), begin_s)
-        lost = (folder / "iace" / "output").read_text().count("the plant is lost")
-        print(f"connection to Prometheus lost: {lost} times")
+        rows |= {
+            "CPU time a minute: IACE": f"{own:.1f} s",
+            "CPU time a minute: the balancer's program": f"{called:.1f} s",
+            "CPU time a minute: Prometheus": f"{peer:.1f} s",
+            "IACE's memory, at most": f"{memory_mb(pids[0]):.0f} MB",
+            **drains(estate, (folder / "changes").read_text().splitlines(), begin_s),
+            "connections to Prometheus lost": (folder / "iace" / "output").read_text().count(LOST_MESSAGE),
+        }
+    header = (f"{options.services:,} services of {options.servers:,} servers", "measured")
+    figures.publish("estate", {"cost": [header, *rows.items()]}, options.save)
 
 
 if __name__ == "__main__":

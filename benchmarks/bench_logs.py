@@ -1,4 +1,4 @@
-"""What a verdict on an access log costs: CPU time beside GoAccess and halog on the same file, and memory.
+"""What a verdict on an access log costs: CPU time compared with GoAccess and halog, and memory.
 
     python benchmarks/bench_logs.py [--lines 1000000] [--memory-lines 10000000] [--formats haproxy nginx_json]
     python benchmarks/bench_logs.py --log haproxy FILE [--log FORMAT FILE ...]
@@ -23,6 +23,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).parents[1] / "tests" / "support"))
 
+import figures
 from log_lines import ZERO_S, log_text, stamp, traffic
 
 PART_LINES = 30_000  # five minutes, which are repeated with later times
@@ -90,8 +91,8 @@ def cost(command: Iterable[str], feed: Iterable[bytes] = (), source: Path | None
     return usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1000
 
 
-def compare(name: str, path: Path, folder: Path) -> None:
-    """Print a row of the table."""
+def compare(name: str, path: Path, folder: Path) -> list[str]:
+    """A row of the table."""
     runs, rivals_s = [cost((*IACE, str(path)))], []
     if shutil.which("goaccess"):
         log_format, times = GOACCESS[name]
@@ -105,14 +106,10 @@ def compare(name: str, path: Path, folder: Path) -> None:
             runs.append(cost((*IACE, str(path))))
     times_s, megabytes = sorted(own for own, _ in runs), max(own for _, own in runs)
     iace_s = statistics.median(times_s)
-    row = f"{name:15}{path.stat().st_size / 1e6:6.0f} MB"
-    row += f"  IACE {iace_s:5.1f} s ({times_s[0]:.1f} to {times_s[-1]:.1f}), {megabytes:.0f} MB"
-    if rivals_s:
-        row += f"  GoAccess takes {rivals_s[0] / iace_s:.1f} times as long"
-        row += f", at its quickest {rivals_s[1] / iace_s:.1f}"
-    if name == "haproxy" and shutil.which("halog"):
-        row += f"  IACE takes {iace_s / cost(('halog', '-srv'), source=path)[0]:.0f} times as long as halog -srv"
-    print(row, flush=True)
+    row = [name, f"{path.stat().st_size / 1e6:.0f} MB", f"{iace_s:.1f} s ({times_s[0]:.1f} to {times_s[-1]:.1f})"]
+    row += [f"{megabytes:.0f} MB", *([f"{time_s:.1f} s" for time_s in rivals_s] or ["–", "–"])]
+    has_halog = name == "haproxy" and shutil.which("halog")
+    return [*row, f"{cost(('halog', '-srv'), source=path)[0]:.1f} s" if has_halog else "–"]
 
 
 def main() -> None:
@@ -122,19 +119,26 @@ def main() -> None:
     parser.add_argument("--memory-lines", type=int, default=1_000_000)
     parser.add_argument("--formats", nargs="*", choices=GOACCESS, default=list(GOACCESS))
     parser.add_argument("--log", nargs=2, action="append", default=[], metavar=("FORMAT", "FILE"), help="only this log")
+    figures.add_save_option(parser)
     options = parser.parse_args()
     if any(name not in GOACCESS for name, _ in options.log):
         parser.error(f"--log: expected one of the formats {', '.join(GOACCESS)}")
+    rows = [["log", "size", "IACE, median and range", "its memory", "GoAccess", "GoAccess, tuned", "halog -srv"]]
+    tables = {"formats": rows}
     with tempfile.TemporaryDirectory() as folder:
         for name, own in options.log:
-            compare(name, Path(own), Path(folder))
+            rows.append(compare(name, Path(own), Path(folder)))
         for name in () if options.log else options.formats:
             with (path := Path(folder, "access.log")).open("wb") as file:
                 file.writelines(parts(name, options.lines))
-            compare(name, path, Path(folder))
+            rows.append(compare(name, path, Path(folder)))
     if options.memory_lines and not options.log:
         cpu_s, megabytes = cost((*IACE, "-"), ever_new(parts("haproxy", options.memory_lines)))
-        print(f"{options.memory_lines:,} lines with ever new paths and clients: {megabytes:.0f} MB, {cpu_s:.0f} s")
+        tables["memory"] = [
+            ["lines with ever new paths and clients", "CPU time", "memory"],
+            [f"{options.memory_lines:,}", f"{cpu_s:.0f} s", f"{megabytes:.0f} MB"],
+        ]
+    figures.publish("logs", tables, options.save)
 
 
 if __name__ == "__main__":

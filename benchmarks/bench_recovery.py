@@ -15,6 +15,7 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
+import figures
 from bench_queues import SimulatedHAProxy, by_prometheus
 from past_prometheus import WritablePrometheus
 
@@ -31,9 +32,10 @@ def main() -> None:
     """Print a table of the times from the drain."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seed", type=int, default=1)
-    seed = parser.parse_args().seed
-    service = Service(seed=seed, servers=6, workers=200, load=0.001, rate=8.0, work="steady", length_s=LENGTH_S)
-    print("| evidence | returns after | has its full weight after |\n|---|---|---|")
+    figures.add_save_option(parser)
+    options = parser.parse_args()
+    service = Service(seed=options.seed, servers=6, workers=200, load=0.001, rate=8.0, work="steady", length_s=LENGTH_S)
+    rows = [["evidence", "returns after", "has its full weight after"]]
     with tempfile.TemporaryDirectory(prefix="iace-recovery-") as folder, WritablePrometheus(Path(folder)) as prometheus:
         sources: dict[str, MakeSource] = {
             "counters": by_counters,
@@ -41,7 +43,8 @@ def main() -> None:
             "a scrape a minute": partial(by_prometheus, prometheus, 2, 60.0),
         }
         for title, source in sources.items():
-            print("| {} | {:.0f} s | {:.0f} s |".format(title, *recovery_s(service, source)))
+            rows.append([title, *(f"{time_s:.0f} s" for time_s in recovery_s(service, source))])
+    figures.publish("recovery", {"times": rows}, options.save)
 
 
 def recovery_s(service: Service, source: MakeSource) -> tuple[float, float]:

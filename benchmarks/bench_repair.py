@@ -5,6 +5,8 @@
 Each fault hits one of four replicas, in four equal services that get the same requests: with HAProxy alone, with monit,
 with IACE, and with IACE and a repair. monit and IACE run the same restart program. A request is bad if it fails, or
 takes over three times the usual time. Each load takes twelve minutes. It needs haproxy and monit.
+
+The first table has the failed + slow requests, and the second the restarts of the faulty replica + of healthy ones.
 """
 
 import argparse
@@ -21,7 +23,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import NamedTuple
 
+import figures
 import numpy as np
 import repair_replica as replica
 
@@ -85,8 +89,22 @@ class Service:
         return f"127.0.0.1:{self.ports[server]}"
 
 
-def measure(directory: Path, load: float, seconds: float, seed: int) -> None:
-    """Run all faults and setups at this load, and print a row for each."""
+class Outcome(NamedTuple):
+    """What a service's users got from the fault on, and what was restarted."""
+
+    load: str
+    fault: str
+    setup: str
+    requests: int
+    failed: int
+    slow: int
+    restarts: int
+    healthy_restarts: int
+    recovery: str
+
+
+def measure(directory: Path, load: float, seconds: float, seed: int) -> list[Outcome]:
+    """Run all faults and setups at this load."""
     cells = [(fault, setup) for fault in replica.FAULTS for setup in SETUPS]
     services = [Service(f"shop{number}", fault, setup) for number, (fault, setup) in enumerate(cells)]
     life_s = WARM_UP_S + seconds + 120.0
@@ -98,8 +116,7 @@ def measure(directory: Path, load: float, seconds: float, seed: int) -> None:
                 stack.enter_context(_running(_monit(directory, service), directory / f"monit-{service.name}", life_s))
         stack.enter_context(_running(_iace(directory, services), directory / "iace", life_s))
         fault_s = asyncio.run(_traffic(services, load, seconds, seed))
-    for service in services:
-        print(_row(directory, service, load, fault_s), flush=True)
+    return [_outcome(directory, service, load, fault_s) for service in services]
 
 
 def _start_replicas(stack: ExitStack, directory: Path, services: Sequence[Service]) -> None:
@@ -198,7 +215,7 @@ async def _get(port: int, path: str) -> bool:
     return False
 
 
-def _row(directory: Path, service: Service, load: float, fault_s: float) -> str:
+def _outcome(directory: Path, service: Service, load: float, fault_s: float) -> Outcome:
     at_s, took_s, is_good = np.array(service.answers).T
     counted = at_s >= fault_s
     failed = np.count_nonzero(counted & (is_good == 0))
@@ -207,7 +224,7 @@ def _row(directory: Path, service: Service, load: float, fault_s: float) -> str:
     faulty = [restart for restart in restarts if restart[0] == FAULTY and restart[1] >= fault_s]
     recovery = _recovery(directory, service, faulty[0][2] - faulty[0][1]) if service.setup == REPAIR and faulty else ""
     cells = (np.count_nonzero(counted), failed, slow, len(faulty), len(restarts) - len(faulty), recovery)
-    return f"| {100 * load:.0f} % | {service.fault} | {service.setup} | {' | '.join(map(str, cells))} |"
+    return Outcome(f"{100 * load:.0f} %", service.fault, service.setup, *cells)
 
 
 def _restarts(directory: Path, service: Service) -> list[tuple[str, float, float]]:
@@ -219,7 +236,7 @@ def _restarts(directory: Path, service: Service) -> list[tuple[str, float, float
 
 
 def _recovery(directory: Path, service: Service, restart_s: float) -> str:
-    """The time from the proof to the server's full weight, without the restart's own time."""
+    """The time from the confirmation to the server's full weight, without the restart's own time."""
     with closing(Journal(directory / "iace" / "data" / "govern" / "journal.db", read_only=True)) as journal:
         events = [entry.event for entry in journal.entries()]
     events = [
@@ -228,19 +245,34 @@ def _recovery(directory: Path, service: Service, restart_s: float) -> str:
     verdict = next((event for event in events if event.kind is EventKind.REPAIR_JUDGED), None)
     if verdict is None or not verdict.data["helped"]:
         return "no verdict" if verdict is None else "did not help"
-    proof_s = next(event.at_s for event in events if event.kind is EventKind.GRAVITY_WELL_CONFIRMED)
-    trial_s = next(event.at_s for event in events if event.kind is EventKind.REPAIR_TRIAL_BEGAN)
+    confirmed_s = next(event.at_s for event in events if event.kind is EventKind.GRAVITY_WELL_CONFIRMED)
+    returned_s = next(event.at_s for event in events if event.kind is EventKind.REPAIR_TRIAL_BEGAN)
     full = (event for event in events if event.kind is EventKind.NODE_READMITTED or event.data.get("earned_share") == 1)
-    return f"{next(event.at_s for event in full if event.at_s >= trial_s) - proof_s - restart_s:.0f} s"
+    return f"{next(event.at_s for event in full if event.at_s >= returned_s) - confirmed_s - restart_s:.0f} s"
+
+
+def tables(outcomes: Sequence[Outcome]) -> dict[str, figures.Rows]:
+    """The bad requests and the restarts, with a row for each load and fault, and a column for each setup."""
+    rows: dict[tuple[str, str], dict[str, Outcome]] = {}
+    for outcome in outcomes:
+        rows.setdefault((outcome.load, outcome.fault), {})[outcome.setup] = outcome
+    bad: list[Sequence[object]] = [("load", "fault", "requests", *SETUPS)]
+    restarts: list[Sequence[object]] = [("load", "fault", MONIT, REPAIR, "from confirmation to full weight")]
+    for titles, cells in rows.items():
+        bad.append((*titles, cells[ALONE].requests, *(f"{cells[name].failed} + {cells[name].slow}" for name in SETUPS)))
+        counts = (f"{cells[name].restarts} + {cells[name].healthy_restarts}" for name in (MONIT, REPAIR))
+        restarts.append((*titles, *counts, cells[REPAIR].recovery or "no repair"))
+    return {"requests": bad, "restarts": restarts}
 
 
 def main() -> int:
-    """Print the table; 1 if a program is missing."""
+    """Print the tables; 1 if a program is missing."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--load", type=float, action="append", help="share of the capacity (default: 0.3 and 0.7)")
     parser.add_argument("--seconds", type=float, default=600.0, help="how long to count after the fault")
     parser.add_argument("--seed", type=int, default=1, help="of the requests")
     parser.add_argument("--keep", action="store_true", help="keep the folders with logs and journals")
+    figures.add_save_option(parser)
     options = parser.parse_args()
     if missing := [program for program in ("haproxy", "monit") if not shutil.which(program)]:
         print(f"This benchmark needs programs that are not on PATH. On Debian: apt install {' '.join(missing)}")
@@ -248,18 +280,18 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     child_process.mark()
-    print("| load | fault | setup | requests | failed | slow | restarts | of healthy servers | proof to full weight |")
-    print("|---|---|---|---|---|---|---|---|---|")
+    outcomes = []
     for load in options.load or (0.3, 0.7):
         directory = Path(tempfile.mkdtemp(prefix="iace-repair-"))
         try:
-            measure(directory, load, options.seconds, options.seed)
+            outcomes += measure(directory, load, options.seconds, options.seed)
         finally:
             child_process.end()
             if options.keep:
                 print(f"kept: {directory}")
             else:
                 shutil.rmtree(directory)
+    figures.publish("repair", tables(outcomes), options.save)
     return 0
 
 

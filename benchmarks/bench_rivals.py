@@ -1,20 +1,21 @@
-"""Compares what users get from real balancers at their best, alone and with IACE, while one of six servers is bad.
+"""Compares what users get from real, tuned balancers, alone and with IACE, while one of six servers is bad.
 
-    python benchmarks/bench_rivals.py --seeds 9001 9002 9003 --save a.json    # never tune with seeds from 9000 on
-    python benchmarks/bench_rivals.py --rates 50 --workers 0 2 --faults slower hangs --rows 1 --save b.json
+    python benchmarks/bench_rivals.py --seeds 9001 9002 9003 --results a.json    # never tune with seeds from 9000 on
+    python benchmarks/bench_rivals.py --rates 50 --workers 0 2 --faults slower hangs --rows 1 --results b.json
     python benchmarks/bench_rivals.py --seconds 400 --setups nginx nginx+iace
     python benchmarks/bench_rivals.py --load a.json b.json --check            # only the tables of earlier runs
 
 A row is one combination of fault, rate, length, workers and seed. All setups get its requests at the same time, each
 with its own servers. A batch of rows takes about 90 s more than its fault. Keep the processors less than two thirds
 busy: a run in which the benchmark's own loop lagged is listed as spoilt, and a later file of --load replaces it.
+With --save nothing is saved if a run is spoilt.
 
 With --check the exit code is 1 if a run is spoilt, or a line of the table misses a goal:
 
-- HAProxy at its best with IACE is within 0.2 points of the best balancer alone.
+- Tuned HAProxy with IACE is within 0.2 points of the best balancer alone.
 - No balancer is worse with IACE than alone, by more than chance.
-- If a server answers only 404, ten times fewer requests fail with IACE than with the same balancer alone. For HAProxy
-  at its best that is any balancer alone.
+- If a server answers only 404, ten times fewer requests fail with IACE than with the same balancer alone. For tuned
+  HAProxy that is any balancer alone.
 - IACE names the bad server in every run in which it gives more than one bad answer, and no other.
 
 It needs Linux, and the programs of `.ci/packages` and `.ci/conda-packages`.
@@ -41,6 +42,7 @@ from typing import NamedTuple
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "support"))
 import child_process
+import figures
 import rivals_report as report
 from rivals_setups import SETUPS, Balancer, iace_beside, journal_of
 from rivals_traffic import FAULTS, SLOW_S, Load, Loop, OverloadError, Requests, Row, Service
@@ -70,18 +72,18 @@ def main() -> int:
         with ProcessPoolExecutor(options.jobs) as pool:
             for batch in pool.map(run, _batches(options)):
                 results += batch
-                if options.save:
-                    report.save(results, options.save)
+                if options.results:
+                    report.save(results, options.results)
         cpu_s, took_s = sum(os.times()[:4]), time.monotonic() - started_at
         print(f"{cpu_s:.0f} s of CPU time in {took_s:.0f} s, {cpu_s * len(options.setups) / len(results):.0f} s a row")
     results = report.merged(results)
     print(f"The loop was at most {1000 * max(result.lag_max_s for result in results):.0f} ms late.")
     ended = [result for result in results if result.requests]
-    print(*report.tables(ended), sep="\n")
     flaws, misses = report.flaws(results), report.missed_goals(ended)
+    figures.publish("rivals", report.tables(ended), None if flaws else options.save)
     for title, lines in (("Spoilt runs", flaws), ("Missed goals", misses)):
         print(f"\n{title}:", *(f"\n- {line}" for line in lines), *([] if lines else ["none"]))
-    return int(options.check and bool(flaws or misses))
+    return int(bool(options.check and (flaws or misses)) or bool(options.save and flaws))
 
 
 def run_batch(rows: Sequence[Row], setups: Sequence[str], keep: Path | None = None) -> list[report.Result]:
@@ -172,11 +174,14 @@ def _parse_options() -> argparse.Namespace:
     parser.add_argument("--seeds", nargs="+", type=int, default=[1])
     parser.add_argument("--rows", type=int, default=5, help="in a batch, which share each HAProxy and Envoy")
     parser.add_argument("--jobs", type=int, default=1, help="batches at a time, each in its own process")
-    parser.add_argument("--save", type=Path, metavar="FILE", help="write the results as JSON, after each batch")
+    parser.add_argument("--results", type=Path, metavar="FILE", help="write the results as JSON, after each batch")
     parser.add_argument("--load", nargs="+", type=Path, default=[], metavar="FILE", help="merge these; run nothing")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="an existing folder for the logs and journals")
     parser.add_argument("--check", action="store_true", help="exit with 1 if a goal is missed or a run is spoilt")
+    figures.add_save_option(parser)
     options = parser.parse_args()
+    if options.save and options.load:
+        parser.error("--save needs a new run, since the files of --load do not name their commit")
     options.setups = [*dict.fromkeys(options.setups)]
     if not all(1 <= rate <= RATE_MAX for rate in options.rates):
         parser.error(f"expected rates from 1 to {RATE_MAX:.0f}")

@@ -22,7 +22,7 @@ import sys
 import tempfile
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -30,6 +30,7 @@ from typing import Any, cast
 
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # before numpy is imported
 
+import figures
 import numpy as np
 from competitors import HANGS_S, Isolation, ejections
 from ordinary_fleets import FAULTS, LEAD_S, LIFE_S, Counts, Event, Fleet, count
@@ -153,17 +154,16 @@ def explanations(fleet: Fleet, isolation: Isolation) -> list[Event]:
     return sorted(events, key=lambda event: (not event.is_bad, -event.start_s))
 
 
-def table(scores: Mapping[str, Score], server_hours: float) -> Iterable[str]:
-    """The figures of every contestant, as lines."""
-    columns = "{:<30}{:>12}{:>16}{:>13}{:>12}{:>10}{:>7}{:>30}"
-    yield columns.format("", "bad servers", "", "with", "only", "median", "wrong", "")
-    yield columns.format("", "found", "% (interval)", "errors", "slow", "delay, s", "", "in 1,000 h (interval)")
+def rules_table(scores: Mapping[str, Score], server_hours: float) -> Iterator[Sequence[object]]:
+    """The figures of every contestant."""
+    found = ("bad servers found", "% (interval)", "with errors", "only slow", "median delay, s")
+    yield "rule", *found, "healthy servers drained", "in 1,000 server-hours (interval)"
     for name, score in scores.items():
         delays_s = np.array([delay_s for delays_s in score.delays_s.values() for delay_s in delays_s] or [np.nan])
         found_s, slow, wrong = delays_s[np.isfinite(delays_s)], score.only_slow, score.wrong.total()
         low, high = share_interval(len(found_s), len(delays_s))
         least, most = (1000 * limit / server_hours for limit in count_interval(wrong))
-        yield columns.format(
+        yield (
             name,
             f"{len(found_s)} of {len(delays_s)}",
             f"{100 * len(found_s) / len(delays_s):.0f} ({100 * low:.0f} to {100 * high:.0f})",
@@ -173,13 +173,14 @@ def table(scores: Mapping[str, Score], server_hours: float) -> Iterable[str]:
             wrong,
             f"{1000 * wrong / server_hours:.1f} ({least:.1f} to {most:.1f})",
         )
-    yield "\nBad servers found, by the kind of fault:"
-    by_kind = "{:<30}" + "{:>12}" * len(FAULTS)
-    for line in zip(*(kind.split(maxsplit=1) for kind in FAULTS), strict=True):
-        yield by_kind.format("", *line)
+
+
+def faults_table(scores: Mapping[str, Score]) -> Iterator[Sequence[object]]:
+    """The bad servers that every contestant found, by the kind of fault."""
+    yield "rule", *FAULTS
     for name, score in scores.items():
         by_fault = [score.delays_s[kind] for kind in FAULTS]
-        yield by_kind.format(name, *(f"{np.isfinite(delays).sum()} of {len(delays)}" for delays in by_fault))
+        yield name, *(f"{np.isfinite(delays).sum()} of {len(delays)}" for delays in by_fault)
 
 
 def share_interval(successes: int, trials: int) -> tuple[float, float]:
@@ -208,6 +209,7 @@ def main() -> int:
     contestants.add_argument("--iace-only", action="store_true", help="leave HAProxy's and Envoy's rules out")
     contestants.add_argument("--rivals-only", action="store_true", help="leave IACE out, which takes most of the time")
     parser.add_argument("--verbose", action="store_true", help="list every wrong verdict, with IACE's reason")
+    figures.add_save_option(parser)
     options = parser.parse_args()
     seeds = options.only or range(options.seed, options.seed + options.fleets)
     scores: defaultdict[str, Score] = defaultdict(Score)
@@ -226,11 +228,13 @@ def main() -> int:
         if options.verbose:
             print(*lines, sep="\n", end="\n" if lines else "")
             sys.stdout.flush()
-    print(*table(scores, server_hours), sep="\n")
+    size = {"fleets": len(seeds), "server-hours": f"{server_hours:,.0f}"}
     if not options.rivals_only:
         causes = ", ".join(f"{cause} {number}" for cause, number in scores[IACE].wrong.most_common())
-        print(f"\nIACE's wrong isolations by cause: {causes or 'none'}")
-    print(f"{len(seeds)} fleets, {server_hours:,.0f} server-hours, judged in {time.monotonic() - began_s:.0f} s")
+        size["IACE's wrong drains, by cause"] = causes or "none"
+    tables = {"rules": rules_table(scores, server_hours), "faults": faults_table(scores)}
+    figures.publish("verdicts", {**tables, "size": zip(*size.items(), strict=True)}, options.save)
+    print(f"judged in {time.monotonic() - began_s:.0f} s")
     return 0
 
 

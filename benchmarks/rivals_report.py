@@ -21,13 +21,13 @@ from state.machine.event import Event
 WITH_IACE = "+iace"
 TITLES = {
     "round-robin": "HAProxy, round robin",
-    "haproxy": "HAProxy at its best",
-    "nginx": "nginx at its best",
-    "envoy": "Envoy at its best",
-    "traefik": "Traefik at its best",
+    "haproxy": "HAProxy, tuned",
+    "nginx": "nginx, tuned",
+    "envoy": "Envoy, tuned",
+    "traefik": "Traefik, tuned",
 }
-PLACES = ("before the first action", "at a lower weight", "in trials", "elsewhere")
-BEHIND_MAX = 0.2  # points that HAProxy with IACE may lose beside the best balancer alone
+PLACES = ("before the first action", "at a lower weight", "on probation", "elsewhere")
+BEHIND_MAX = 0.2  # points that HAProxy with IACE may lose, compared with the best balancer alone
 FEWER_404_MIN = 10.0
 TICK_S = 1.0  # an event has the time at which its tick was due, and the counters are read later
 LATE_SHARE_MAX = 0.001  # of the requests, which is half of `BEHIND_MAX`
@@ -50,7 +50,7 @@ class Result:
 
     Attributes:
         setup: a key of `TITLES`, perhaps followed by `WITH_IACE`.
-        row: the trial.
+        row: the fault, the load and the seed.
         requests: how many were sent; 0 if the run was broken off.
         failed: those without status 200.
         lost: those that failed or were slow, for each of `PLACES`.
@@ -176,23 +176,23 @@ def merged(results: Iterable[Result]) -> list[Result]:
 Cells = Mapping[str, Sequence[Result]]  # a line of a table: the results of all seeds, by setup
 
 
-def tables(results: Sequence[Result]) -> Iterator[str]:
-    """The lines of Markdown with the lost requests, the named servers, and the places of the losses."""
+def tables(results: Sequence[Result]) -> dict[str, Iterable[Sequence[object]]]:
+    """For each variant its load, the lost requests, the named servers, and the places of the losses."""
     variants: defaultdict[str, dict[str, Cells]] = defaultdict(dict)
     for row, cells in _lines(results).items():
         variants[_variant(row)][FAULTS[row.fault].title] = cells
-    for variant, lines in variants.items():
+    by_name: dict[str, Iterable[Sequence[object]]] = {}
+    for number, (variant, lines) in enumerate(variants.items()):
         present = {setup for cells in lines.values() for setup in cells}
         setups = [name + suffix for name in TITLES for suffix in ("", WITH_IACE) if name + suffix in present]
         seeds = sorted({result.row.seed for cells in lines.values() for own in cells.values() for result in own})
-        yield f"\n### {variant}; seeds {', '.join(map(str, seeds))}\n"
-        yield "Per cent of requests that failed or took over 150 ms: the mean of the seeds, with its 95 % interval.\n"
-        yield from _table(lines, setups, _lost)
+        suffix = str(number + 1) if number else ""
+        by_name[f"load{suffix}"] = [("load", "seeds"), (variant, ", ".join(map(str, seeds)))]
+        by_name[f"lost{suffix}"] = _table("failed or slow requests, %", lines, setups, _lost)
         if governed := [setup for setup in setups if setup.endswith(WITH_IACE)]:
-            yield "\nRuns in which IACE named the bad server, and the median time to its first action.\n"
-            yield from _table(lines, governed, _named)
-            yield f"\nRequests lost in a run: {' / '.join(PLACES)} (they never reached the bad server).\n"
-            yield from _table(lines, governed, _places)
+            by_name[f"named{suffix}"] = _table("runs with the server named, first action", lines, governed, _named)
+            by_name[f"places{suffix}"] = _table(f"requests lost {' / '.join(PLACES)}", lines, governed, _places)
+    return by_name
 
 
 def interval(values: Sequence[float]) -> float:
@@ -256,16 +256,17 @@ def _title(row: Row) -> str:
     return f"{FAULTS[row.fault].title} ({_variant(row)})"
 
 
-def _table(lines: Mapping[str, Cells], setups: Sequence[str], cell: Callable[[Sequence[Result]], str]) -> Iterator[str]:
+def _table(
+    heading: str, lines: Mapping[str, Cells], setups: Sequence[str], cell: Callable[[Sequence[Result]], str]
+) -> Iterator[Sequence[str]]:
     titles = []
     for setup in setups:
         balancer = setup.removesuffix(WITH_IACE)
         own = "with IACE" if balancer in setups else f"{TITLES[balancer]}, with IACE"
         titles.append(TITLES.get(setup, own))
-    yield f"| fault | {' | '.join(titles)} |"
-    yield f"|{'---|' * (len(setups) + 1)}"
+    yield heading, *titles
     for fault, cells in lines.items():
-        yield f"| {fault} | {' | '.join(cell(cells[setup]) if setup in cells else '' for setup in setups)} |"
+        yield fault, *(cell(cells[setup]) if setup in cells else "" for setup in setups)
 
 
 def _mean(results: Sequence[Result]) -> float:

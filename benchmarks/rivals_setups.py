@@ -1,6 +1,6 @@
 """Configures the real balancers of `bench_rivals.py`, and the IACE beside each.
 
-At its best a balancer prefers servers that answer soon, tries a failed GET up to three times, and pauses servers that
+A tuned balancer prefers servers that answer soon, tries a failed GET up to three times, and pauses servers that
 fail. None repeats a POST. It has the same settings with IACE and without it.
 """
 

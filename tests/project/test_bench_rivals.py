@@ -124,7 +124,7 @@ def test_saved_runs_are_merged(tmp_path):
     earlier = [result("nginx+iace", lost, [DRAIN], seed=seed) for seed, lost in enumerate((100, 200, 900))]
     report.save(earlier, tmp_path / "a.json")
     assert report.load(tmp_path / "a.json") == earlier
-    lines = [*report.tables(report.merged([*earlier, result("nginx+iace", 300, seed=2)]))]
-    assert "| 150 ms slower | 2.0 ± 2.5 |" in lines
-    assert "| 150 ms slower | 2 of 3, 3.0 s |" in lines
-    assert "| 150 ms slower | 200 / 0 / 0 / 0 |" in lines
+    tables = report.tables(report.merged([*earlier, result("nginx+iace", 300, seed=2)]))
+    assert [*tables["lost"]][1:] == [("150 ms slower", "2.0 ± 2.5")]
+    assert [*tables["named"]][1:] == [("150 ms slower", "2 of 3, 3.0 s")]
+    assert [*tables["places"]][1:] == [("150 ms slower", "200 / 0 / 0 / 0")]
