@@ -4,7 +4,7 @@ The real governor with the real isolation and healing policies processes the rec
 from the first row on, as a recording gives the phases nothing to check. Without recorded phases there is no cluster
 field and no sensor cross-check either; the report says that both are left out.
 
-Source: docs/backtest.md.
+Source: docs/logs.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Declares the JSON documents of `iace backtest` and `iace canary`; docs/backtest.md and docs/logs.md explain them."""
+"""Declares the JSON documents of `iace backtest` and `iace canary`."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, NotRequired, TypedDict
@@ -202,7 +202,7 @@ class RequestFigures(TypedDict):
 
 
 class LogServer(RequestFigures):
-    """A server beside its peers."""
+    """A server compared with its peers."""
 
     server: str
     service: str
@@ -237,15 +237,15 @@ class Remedy(TypedDict):
 class LogFields(TypedDict):
     """What only the backtest of an access log has."""
 
-    answer: str
-    no_verdict: str | None
+    answer: str  # "server", "route", "client", "everything" or "nothing"; "unknown" if the log cannot tell
+    no_verdict: str | None  # why the servers cannot be judged
     requests: int
     judged_servers: int
-    findings: list[LogFinding]
+    findings: list[LogFinding]  # the one that cost most requests comes first
     servers: list[LogServer]
     formats: list[str]
-    read_as: dict[str, str | None]
-    advice: list[str]
+    read_as: dict[str, str | None]  # the log's field for each of "server", "service", "time" and "duration"
+    advice: list[str]  # what the log cannot show
     lines: LineTotals
     unread_lines: list[UnreadLineFields]
     remedies: list[Remedy]

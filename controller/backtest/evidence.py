@@ -8,7 +8,7 @@ above its own habit. On a day of a real system of ten nodes, faults left out, 1 
 is critical at twelve deviations. A node is trusted after `WARM_UP_ROWS` of its rows.
 
 The pass depends on no configuration. It can be interrupted, and continues from its checkpoint to the same result.
-Source: docs/backtest.md "What it claims".
+Source: docs/logs.md.
 """
 
 from __future__ import annotations

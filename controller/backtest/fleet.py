@@ -4,7 +4,7 @@ The real governor with the real policy processes the observations tick by tick. 
 drained until it is restored, while its recorded values continue unchanged. The document has the format of
 every backtest (`backtest.py`), so that it is printed and compared alike.
 
-Source: docs/backtest.md.
+Source: docs/logs.md.
 """
 
 import math

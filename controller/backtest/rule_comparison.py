@@ -1,6 +1,12 @@
 """Measures IACE and other rules on the same past: which bad servers each takes out, and what that gains and costs.
 
-Source: docs/backtest.md.
+A rule *spares* the bad requests above the peers' share while their server is out; one that is slow and fails counts
+twice. An ejection is of a *healthy* server if it neither meets a bad period nor begins within `WINDOW_S` after one. The
+delay is the median over the periods that the rule finds. *Out after recovery* is the time beyond the bad periods.
+
+IACE is replayed like a daemon that reads Prometheus: it acts `ACTION_LAG_TICKS` scrapes late. The replay neither judges
+whether an isolation helped, nor uses a balancer's quicker counters. It assumes one proxy. Counts from Prometheus are
+means over about two scrapes, so a short burst of errors looks weaker than it was.
 """
 
 import tomllib

@@ -3,8 +3,16 @@
 A past has the number of requests and errors in each step, but neither their order nor the results of health checks.
 So a rule is replayed in the likely case, and in the worst and the best case for it. Random draws have a fixed seed.
 
+| product | what is not replayed |
+|---|---|
+| HAProxy | backups, agent checks, `downinter`, retries, `slowstart`, unusual `http-check expect`, `.if` |
+| nginx | retries at the next server, active checks; without a `zone` each worker counts alone, and one is assumed |
+| Envoy, Istio | active health checks, panic mode, rules of subsets and ports, `enforcing_…` other than 0 and 100 |
+| probes | restarts, startup probes |
+| alerts | means, Apdex, `offset`, subqueries, `bool`, `group_left`, `unless`, selectors of a route or a single status |
+
 Sources: HAProxy 2.6's configuration manual and its `health_adjust`; Envoy's `config.cluster.v3.OutlierDetection` and
-its `outlier_detection_impl.cc`; nginx' `ngx_http_upstream_round_robin.c`; docs/backtest.md.
+its `outlier_detection_impl.cc`; nginx's `ngx_http_upstream_round_robin.c`.
 """
 
 import heapq

@@ -133,7 +133,7 @@ def _init(options: argparse.Namespace) -> int:
     """Propose a configuration from the metrics in a Prometheus, or for HAProxy alone.
 
     Find the request metrics of your servers in a Prometheus, and print a complete iace.toml to standard output. Its
-    comments list the findings and the alternatives. Nothing is changed anywhere. See docs/fleet.md.
+    comments list the findings and the alternatives. Nothing is changed anywhere. See docs/servers.md.
 
     Examples:
       iace init --haproxy /run/haproxy/admin.sock >iace.toml
@@ -168,8 +168,7 @@ def _doctor(options: argparse.Namespace) -> int:
 def _backtest(options: argparse.Namespace) -> int:
     """Replay an access log, a recording or the past in Prometheus, and show what IACE would have done.
 
-    Show which servers IACE would have isolated in the past, when, and why. Nothing is changed. See
-    docs/backtest.md, and docs/logs.md for access logs.
+    Show which servers IACE would have isolated in the past, when, and why. Nothing is changed. See docs/logs.md.
 
     Examples:
       iace backtest --from /var/log/nginx/access.log*  # is it a server, a route, a client or everything?
@@ -207,7 +206,7 @@ def _notify(options: argparse.Namespace) -> int:
 
     config = load(options.config, {"notify": {"url": options.url}})
     if not config.notify.is_configured:
-        raise ConfigInvalidError("notify.url", ["is not set, so there are no messages: see docs/alerting.md"])
+        raise ConfigInvalidError("notify.url", ["is not set, so there are no messages: see docs/monitoring.md"])
     delivery = deliver(config.notify, TEST)
     if not delivery.delivered:
         check_url(config.notify)

@@ -180,7 +180,7 @@ If your servers count their requests under another name, write this into iace.to
   bad = 'my_requests_total{{result="failed"}}'
   of = 'my_requests_total'
 
-`iace doctor` then checks whether the selectors match. See docs/fleet.md."""
+`iace doctor` then checks whether the selectors match. See docs/servers.md."""
 
 
 def _summary(proposal: Proposal) -> str:

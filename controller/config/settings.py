@@ -223,7 +223,7 @@ class PlantSettings(Section):
     url: str | None = None
     """Base address of the `http` server, or of the `fleet`'s Prometheus, which HAProxy does without."""
     recording: str | None = Field(default=None, min_length=1)
-    """What `replay` observes: a [recorded file](backtest.md#recordings), a telemetry store, `influxdb` or
+    """What `replay` observes: a [recorded file](reference/formats.md), a telemetry store, `influxdb` or
     `influxdb:PLANT`."""
     recording_as: tuple[str, ...] = Field(default=(), strict=False)
     """How to read an ambiguous file, with the values of `--as`: `node=pod`, `dates=day-first`."""
@@ -377,7 +377,7 @@ class HealingSettings(Section):
 class JournalSettings(Section):
     """The journal of `iace govern`; that of a run is never truncated.
 
-    With a `url`, several controllers share it: one leads, the others [stand by](high-availability.md).
+    With a `url`, several controllers share it: one leads, the others [stand by](operation.md#high-availability).
     """
 
     url: str = ""
@@ -416,7 +416,7 @@ class StoreSettings(Section):
 
 
 class InfluxdbSettings(Section):
-    """The copy of the telemetry in InfluxDB or VictoriaMetrics; see [influxdb.md](influxdb.md)."""
+    """The copy of the telemetry in InfluxDB or VictoriaMetrics; see [InfluxDB](monitoring.md#influxdb)."""
 
     url: str | None = None
     """Base address of the InfluxDB or VictoriaMetrics that gets the telemetry. Not set: nothing is sent."""
@@ -454,7 +454,7 @@ class PrometheusSettings(Section):
 
 
 class NotifySettings(Section):
-    """Messages to a chat, a pager, a webhook or by mail; see [alerting.md](alerting.md#without-a-prometheus)."""
+    """Messages to a chat, a pager, a webhook or by mail; see [messages](monitoring.md#messages)."""
 
     url: SecretStr | None = None
     """Webhook that gets the messages, or a URL of Apprise such as `mailto://...`. IACE never shows it."""

@@ -8,7 +8,7 @@ namespace: ""
 # How a pod is isolated: with `replace` its Deployment starts another one, see docs/balancers/kubernetes.md.
 isolate: replace
 
-# With the namespace of your ingress controller, IACE follows its access log: see docs/live-logs.md. That is enough to
+# With the namespace of your ingress controller, IACE follows its access log: see docs/logs.md. That is enough to
 # judge the pods behind it. To do without Prometheus, set `prometheus` to "", and remove the signals from `config`.
 ingress:
   namespace: ""

@@ -1,4 +1,4 @@
-"""States the model by which servers are judged from every source; docs/detection.md explains it.
+"""States the model by which servers are judged from every source.
 
 A server is compared with its peers. The evidence is a log-likelihood ratio in *nats*, of "it has a fault" against "it
 is as good as its peers, within a tolerance". There are two kinds of observations, and neither has a unit of time:
@@ -17,6 +17,15 @@ reaches x nats in at most one of eˣ attempts, so a limit is the logarithm of a 
 | mean durations | `mean_durations.py` | `INTERVAL_NATS` |
 | single requests | `requests/` | `REQUEST_NATS` |
 | a server that was proven bad, and returns | `trials.py` | `TRIAL_NATS` |
+
+That bound is Ville's inequality. Real traffic breaks its assumptions, so the limits are no guarantee:
+
+| assumption | broken by | remedy |
+|---|---|---|
+| observations are independent | bursts, queues, retries | a burst counts as a few requests; a fault must last |
+| the peers' share is known | few peers, a shared fault | the peers must be clearly better in the same seconds |
+| most peers are healthy | a bad release | shares are compared with the best quarter |
+| servers do the same work | routes, sticky clients, cold caches | comparison by route, and with the server's past |
 """
 
 import math

@@ -8,6 +8,10 @@ and in many seconds they look slow. So the mean of the whole window, which is ac
 
 If all servers slow down to near the limit, a millisecond decides which of them exceed it. So servers whose means are
 alike count as equally slow. A server that answers with other statuses is no measure for its peers: see `statuses.py`.
+
+Counters have whole milliseconds, so differences below 5 ms do not show. Nor do those within HAProxy's rounding of about
+200 ms in a period's sum, which is 10 ms at four requests a second. A server with less than one request a second is
+rarely found slow.
 """
 
 from typing import NamedTuple

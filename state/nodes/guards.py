@@ -150,7 +150,7 @@ def _exemption(candidate: Candidate) -> ExemptionKind | None:
 
 
 def _is_being_deployed(candidate: Candidate) -> Objection:
-    """An announced [deployment](services.md#deployments) has started the server."""
+    """An announced [deployment](servers.md#deployments) has started the server."""
     service = candidate.situation.part.record(candidate.state)
     if service is None or service.deployment is None:
         return None
@@ -199,12 +199,12 @@ def _follows_peer(candidate: Candidate) -> Objection:
 
 
 def _is_only_observed(candidate: Candidate) -> Objection:
-    """The server or its service is [only observed](services.md#trust-in-steps)."""
+    """The server or its service is [only observed](servers.md#trust-in-steps)."""
     return candidate.mode is Mode.OBSERVE
 
 
 def _needs_approval(candidate: Candidate) -> Objection:
-    """The isolation waits for [approval](services.md#trust-in-steps)."""
+    """The isolation waits for [approval](servers.md#trust-in-steps)."""
     earlier = candidate.state.nodes.get(candidate.server)
     if candidate.origin is Origin.BACKUP and earlier is not None and earlier.to_backup and earlier.by == POLICY:
         # The approval of a switch to the backup lasts until the server has passed its probation.

@@ -1,9 +1,10 @@
-"""The path of docs/balancers/nginx.md, with a real nginx and no configuration of IACE."""
+"""The path of docs/balancers/nginx.md, with a real nginx."""
 
 import json
 import os
 import re
 import signal
+import sys
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -39,3 +40,30 @@ def test_a_slow_server_is_drained_and_returns_after_a_crash(tmp_path):
         controller = Path(f"/proc/{iace.pid}/task/{iace.pid}/children").read_text()
         os.kill(int(controller), signal.SIGKILL)
         until(lambda: nginx.upstreams.read_text() == before)
+
+
+@pytest.mark.proof
+def test_the_configuration_of_the_page_repairs_a_slow_server(tmp_path):
+    """The page's `iace.toml` needs no flag, and a program gets the placeholders that docs/repair.md lists for nginx."""
+    with ExitStack() as running:
+        fleet = NginxFleet(tmp_path, running, build="debian", servers=6, rate=60, seconds=600)
+        page = (ROOT / "docs" / "balancers" / "nginx.md").read_text(encoding="utf-8")
+        (settings,) = re.findall(r"```toml\n(.*?)```", page, re.DOTALL)
+        called = tmp_path / "called"
+        program = [
+            sys.executable,
+            "-c",
+            "import sys; open(sys.argv[1], 'w').write(' '.join(sys.argv[2:]))",
+            str(called),
+        ]
+        command = json.dumps([*program, "{{name}}", "{{service}}", "{{server}}", "{{host}}:{{port}}"])
+        (tmp_path / "iace").mkdir()
+        settings = settings.replace("/etc/nginx/nginx.conf", str(fleet.nginx.config))
+        (tmp_path / "iace" / "iace.toml").write_text(f"{settings}[repair]\ncommand = {command}\n")
+        fleet.flags = []
+
+        iace = fleet.govern()
+        fleet.suffer("s3", SLOW)
+        address = fleet.addresses["s3"]
+        words = until(lambda: called.exists() and called.read_text().split(), iace.output)
+        assert words == [f"shop/{address}", "shop", address, address]

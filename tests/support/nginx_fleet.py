@@ -34,12 +34,12 @@ class NginxFleet:
         lines = "".join(f"    server {address};\n" for address in self.addresses.values())
         self.nginx = NginxServer(directory / "nginx", f"upstream shop {{\n{lines}}}\n", build=build)
         running.enter_context(self.nginx)
-        self.flag = f"--nginx={self.nginx.config}"
+        self.flags = [f"--nginx={self.nginx.config}"]  # none if an iace.toml names it
         self._start("fleet_load.py", f"--record={directory / 'load.txt'}", f"shop=127.0.0.1:{self.nginx.port}={rate}")
 
     def govern(self, name: str = "iace", settings: Mapping[str, object] | None = None) -> ChildProcess:
         """Start an IACE in a folder of this name, and wait until it governs."""
-        command = [sys.executable, "-m", "controller", "govern", self.flag, "--no-api"]
+        command = [sys.executable, "-m", "controller", "govern", *self.flags, "--no-api"]
         environment = iace_environment(settings or {})
         output = self.directory / name / "output"
         iace = ChildProcess(
@@ -52,7 +52,7 @@ class NginxFleet:
 
     def iace(self, *arguments: str, folder: str = "") -> subprocess.CompletedProcess[str]:
         """Run another command for this nginx."""
-        command = [sys.executable, "-m", "controller", *arguments, self.flag]
+        command = [sys.executable, "-m", "controller", *arguments, *self.flags]
         options = {"cwd": self.directory / folder, "env": iace_environment({}), "stdin": subprocess.DEVNULL}
         return subprocess.run(command, capture_output=True, text=True, check=False, timeout=self._seconds, **options)
 

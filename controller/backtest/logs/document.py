@@ -1,4 +1,4 @@
-"""Turns what was kept of a log into the JSON document of a backtest; docs/logs.md describes its field `log`."""
+"""Turns what was kept of a log into the JSON document of a backtest; `LogFields` describes its field `log`."""
 
 from __future__ import annotations
 

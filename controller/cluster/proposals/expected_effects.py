@@ -2,7 +2,7 @@
 
 There are three methods, never mixed: the gray box, which predicts the KPIs under other couplings (docs/qecs/model.md
 section 6); trials of this run in the same direction; and backtests of this run's own telemetry, for settings
-(docs/backtest.md). A KPI that the method does not cover is marked as not estimated.
+(docs/logs.md). A KPI that the method does not cover is marked as not estimated.
 
 The intervals assume that errors are normal, and that KPIs, which are smoothed over 15 ticks, count as one sample in
 that time. The model's recent error may vanish with the change, persist, or anything between: for a plant out of lock
@@ -143,8 +143,6 @@ class SettingsReplay:
     The last ticks of |g|, KPIs and parameters are replayed from the run's own store through the real policy, with the
     current settings and with each change. The amount depends only on the size of the plant, not on a clock, so that
     equal runs give equal proposals. If too few ticks would fit, there is no replay, and the proposal says so.
-
-    Source: docs/backtest.md; docs/proposals.md section 3 has the bounds.
 
     Args:
         open_recording: returns the recording of the last seconds of the run, given their number.

@@ -18,9 +18,9 @@ _GRPC_REMEDIES = {
     "--accesslog.fields.headers.names.Trailer:Grpc-Status=keep",
     "table": "add the column grpc_status",
 }
-_OTHER_GRPC = "let IACE read a counter such as grpc_server_handled_total from Prometheus: see docs/counters.md"
+_OTHER_GRPC = "let IACE read a counter such as grpc_server_handled_total from Prometheus: see docs/servers.md"
 
-# As the audit with these programs shows, see docs/balancers/audit.md.
+# As the audit with these programs shows, see tests/controller/fleet/logs/test_audit.py.
 _NGINX_LIMITS = "broken-off answers, unless they have a Content-Length and the log has the recommended fields"
 _ENVOY_LIMITS = "which server failed before a retry, or filled the cache, or the route before an internal redirect"
 _LIMITS = {

@@ -30,7 +30,7 @@ SAMPLE_MAX = 300  # characters of a line
 
 _OLD = f"lines count only within {LATE_S:g} s. If there are requests now, check the path, `buffer=` and the clocks"
 _FLUSH = "start Envoy with `--file-flush-interval-msec 1000`"
-_SEND = "send some requests through the balancer, and check that it logs them there: see docs/live-logs.md"
+_SEND = "send some requests through the balancer, and check that it logs them there: see docs/logs.md"
 
 
 def check_log(doctor: Doctor) -> str:

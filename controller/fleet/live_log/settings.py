@@ -64,7 +64,7 @@ def parse_source(text: str) -> LogSource:
 
 
 class AccessLogSettings(Section):
-    """The balancer's access log as [live evidence](live-logs.md), so that no Prometheus is needed."""
+    """The balancer's access log as [live evidence](logs.md#follow-a-live-log), so that no Prometheus is needed."""
 
     sources: tuple[str, ...] = Field(
         default=(),

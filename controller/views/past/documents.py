@@ -17,14 +17,14 @@ class EventFields(TypedDict):
 
 
 class Explanation(TypedDict):
-    """What IACE did with a server at a past time; docs/past-drains.md explains the fields."""
+    """What IACE did with a server at a past time."""
 
     server: str
     at: str | None
     time: str
     system: str
-    decision: str
-    is_at_that_time: bool
+    decision: str  # "drain", "lower_weight", "kept_in_service" or "none"
+    is_at_that_time: bool  # false if nothing was wrong then, and a problem within 15 minutes is explained instead
     not_governing: EventFields | None
     event: EventFields | None
     by: str | None

@@ -1,1 +1,1 @@
-"""Judges servers by their requests, with one sequential test; `model.py` is the entry, and docs/logs.md explains it."""
+"""Judges servers by their requests, with one sequential test; `model.py` is the entry."""
