@@ -122,7 +122,10 @@ class ClusterHost:
             raise NotReadyError(f"the cluster has stopped: {self.failure}")
 
     def ledger_summary(self) -> dict[str, Any]:
-        """Return the state of the ledger for clients; call under the lock."""
+        """Return the latest block and the supply.
+
+        Call this under the lock.
+        """
         ledger = self.cluster.ledger
         return {
             "tip": asdict(ledger.tip),

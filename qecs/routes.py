@@ -1,4 +1,4 @@
-"""Serves the QECS HTTP API, by which a governor controls the cluster (docs/interfaces.md).
+"""Serves the QECS HTTP API, by which a governor controls the cluster (docs/reference/routes.md).
 
 A route is a function of the `ClusterHost` that returns JSON values. Every error is JSON (`{"status": "error",
 "message": ...}`) and says what to do; none shows a traceback. `/field/curvature_metrics` and `/system/status` keep the

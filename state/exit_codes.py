@@ -1,7 +1,7 @@
 """Derives the exit code from what happened in a run, by one fixed precedence.
 
 Exit codes are permanent contracts with scripts and pipelines. `decide` is a pure function that returns the first cause
-in the order of docs/exit-codes.md: a bug precedes a failed store, which precedes a broken configuration, and so on down
+in the order of `PRECEDENCE`: a bug precedes a failed store, which precedes a broken configuration, and so on down
 to the findings about the governed system itself.
 """
 
@@ -122,28 +122,60 @@ _NO_CHECKS = CheckResult("none", CheckStatus.INCONCLUSIVE, "the phase made no ch
 
 
 class ExitCode(IntEnum):
-    """The permanent exit codes of `iace run` and, when it ends, `iace govern`."""
+    """The permanent exit codes of `iace run` and, when it ends, `iace govern`; the manual prints their docstrings."""
 
     COHERENT_LOCK = 0
+    """Every phase passed, and no KPI stayed outside its limits. A run can name a bad server and still end so, unless
+    you add `--fail-on-isolation`."""
     FINDING = 1
+    """`iace doctor`, `backtest`, `canary` or `simulate` found a problem, or the daemon refused a command or does not
+    know its subject. `iace run` and `iace govern` never end so."""
     USAGE = 2
+    """The command line is wrong. Flags cannot be abbreviated."""
     PHASE_I_FAILED = 10
+    """Core initialisation failed: a module is offline, the stream has gaps, telemetry cannot be read back, or
+    coherence, GAS or RSI is outside its limits. Fix what the failed check names."""
     PHASE_II_FAILED = 20
+    """Ledger integrity and entropy burn failed: the ledger was changed, forked or inflated, contains wash trades, or
+    answers wrongly. Do not trust it, and compare it with an earlier copy."""
     PHASE_III_FAILED = 30
+    """Field security failed: coherence is unstable, the gravity field is abnormal, or a test fault was not isolated and
+    undone. Do not use the cluster until the phase passes."""
     PHASE_IV_FAILED = 40
+    """Proposals and self-healing failed: a proposal or a correction could not be carried out. Check the disk space and
+    the permission to write."""
     CRITICAL_DISSONANCE = 50
+    """KPIs are outside their limits at the end. There are too many problems, healing needs more time, or IACE was not
+    allowed to act. With 5 or 10 nodes, noise in the action cost can also cause it."""
     ISOLATION_BLOCKED = 51
+    """A confirmed bad server is still in service, because a guard prevented its isolation, or because of
+    `--fail-on-isolation`. Repair the named servers."""
     SAFE_MODE = 60
+    """The run ended in SAFE_MODE: the sensors contradict the service, most servers look bad at the same time, or an
+    action failed. Check them in this order."""
     INCONCLUSIVE = 61
+    """There is too little evidence for a verdict, for example because of the deadline, missing permission for probes,
+    missing measurements, or too few requests. Provide what the message names."""
     BAD_DATA = 65
+    """A scenario, recording, journal or ledger cannot be read. Repair the named file."""
     PLANT_UNAVAILABLE = 69
+    """The governed system does not answer, or its answer is invalid. Start it, or correct its address or the named
+    selector."""
     INTERNAL_ERROR = 70
+    """IACE has a bug. Report it with the named crash file."""
     STORE_FAILED = 74
+    """The journal, the telemetry or the report cannot be written. Free disk space."""
     NOT_LEADER = 75
+    """Another controller governs the same system, or uses the same directory. Stop it, or use another `--data-dir` and
+    `--report`."""
     NOT_PERMITTED = 77
+    """IACE lacks the permission for a file or directory."""
     CONFIG_INVALID = 78
+    """The configuration is invalid. `iace config check` lists all mistakes."""
     INTERRUPTED = 130
+    """Ctrl-C stopped IACE, which has cleaned up."""
     TERMINATED = 143
+    """SIGTERM stopped IACE, which has cleaned up."""
 
 
 # In the order of precedence. The first matching class counts, so a subclass precedes its base.

@@ -1,19 +1,34 @@
 """Brings the generated parts of the manual up to date; `make docs` runs this.
 
-A page asks for a block with `<!-- figures: KEY -->` (see `manual_figures.py`) on a line of its own, and ends it with
-`<!-- end -->`. The exit code is 1 if a block cannot be generated; all others are written anyway.
+A page asks for a block with `<!-- figures: KEY -->` (see `manual_figures.py`) or `<!-- generated: KEY -->` (see
+`manual_reference.py`) on a line of its own, and ends it with `<!-- end -->`. The settings, the guards and the index of
+runbooks have their generators in the package. The exit code is 1 if a result is missing; all else is written anyway.
 """
 
 import re
 import sys
+from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 
 import manual_figures
+import manual_reference
 from manual_figures import MissingBlockError
 
+from controller.config import reference
+from controller.fleet.balancers.settings import KINDS
+from controller.views.alerting.__main__ import with_table
+from controller.views.alerting.alerts import by_name
+from controller.views.report.guard_reference import with_guards
+
 ROOT = Path(__file__).resolve().parents[1]
-BLOCK = re.compile(r"^<!-- (figures): (\S+) -->\n.*?^<!-- end -->$", re.MULTILINE | re.DOTALL)
+BLOCK = re.compile(r"^<!-- (figures|generated): (\S+) -->\n.*?^<!-- end -->$", re.MULTILINE | re.DOTALL)
+PAGE_GENERATORS: Mapping[str, Callable[[str], str]] = {
+    "docs/configuration.md": lambda _: reference.reference(),
+    "docs/reference/guards.md": with_guards,
+    "docs/runbooks/README.md": lambda text: with_table(text, by_name().values()),
+    **{f"docs/balancers/{kind}.md": partial(reference.with_settings, kind=kind) for kind in KINDS},
+}
 
 
 def pages(root: Path) -> list[Path]:
@@ -23,7 +38,7 @@ def pages(root: Path) -> list[Path]:
 
 def current(root: Path, page: Path) -> tuple[str, list[str]]:
     """The text of a page with current blocks, and a message for each block that had to stay as it was."""
-    sources = {"figures": partial(manual_figures.block, root)}
+    sources = {"figures": partial(manual_figures.block, root), "generated": lambda key: manual_reference.BLOCKS[key]()}
     problems = []
 
     def fill(match: re.Match[str]) -> str:
@@ -34,7 +49,8 @@ def current(root: Path, page: Path) -> tuple[str, list[str]]:
             problems.append(f"{page.relative_to(root)} asks for {key}, but {error}")
             return match[0]
 
-    return BLOCK.sub(fill, page.read_text(encoding="utf-8")), problems
+    generate = PAGE_GENERATORS.get(page.relative_to(root).as_posix(), partial(BLOCK.sub, fill))
+    return generate(page.read_text(encoding="utf-8")), problems
 
 
 def main(root: Path = ROOT) -> int:

@@ -1,10 +1,11 @@
 """Generates `docs/configuration.md` and the settings in `docs/balancers/` from the settings' models.
 
-After a change run `python -m controller.config.reference > docs/configuration.md`, and for the settings of a balancer
-`python -m controller.config.reference docs/balancers/KIND.md`; a test compares them.
+After a change run `make docs`; a test compares them. As a program this prints the page, or updates the pages of
+balancers that its arguments name.
 """
 
 import ast
+import json
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
@@ -214,6 +215,8 @@ def _shown(default: object) -> str:
         return f"`{str(default).lower()}`"
     if default in ((), "", {}):
         return "none"
+    if isinstance(default, tuple):
+        return f"`{json.dumps(default)}`"  # which is TOML too
     return f"`{default:.4g}`" if isinstance(default, float) and default < 1 else f"`{default}`"
 
 

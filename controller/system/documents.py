@@ -2,7 +2,7 @@
 
 The parsers themselves have none: a few YAML aliases stand for billions of values, a TOML key takes memory by the square
 of its parts, and deep nesting ends in a RecursionError wherever the document is walked. So the text is measured before
-it is parsed. `text.py` limits gzip and streams of lines, and docs/limits.md lists all limits.
+it is parsed. `text.py` limits gzip and streams of lines, and docs/reference/limits.md lists all limits.
 """
 
 import csv

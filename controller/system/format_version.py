@@ -1,4 +1,4 @@
-"""Refuses stored JSON documents that a newer release has written. docs/interfaces.md lists all formats."""
+"""Refuses stored JSON documents that a newer release has written. docs/reference/formats.md lists them."""
 
 from pathlib import Path
 from typing import Any

@@ -260,7 +260,7 @@ def _breaks_quorum(removal: Removal) -> Objection:
 
 
 def _has_too_few_to_compare(removal: Removal) -> Objection:
-    """Fewer than 5 servers can be judged; a [small service](#why-not) needs fewer."""
+    """Fewer than 5 servers can be judged; a [small service](#limits) needs fewer."""
     limit = removal.policy.evidence_nodes_min
     return removal.assessed < limit and Figures(removal.assessed, limit)
 
@@ -555,7 +555,7 @@ class Guard(StrEnum):
         "common_drift",
         note="A QECS node is only out of phase while [all nodes drift apart](qecs/model.md#3-the-gravity-field), and "
         "has looked bad for fewer than 90 ticks, or most nodes are out of phase: "
-        "[healing](qecs/healing.md) comes first.",
+        "[healing](qecs/governing.md#healing) comes first.",
     )
 
 

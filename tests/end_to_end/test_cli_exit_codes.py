@@ -218,7 +218,7 @@ def test_a_virtual_run_stops_in_order(start_iace, number, code):
 
 ROWS = [
     [cell.strip() for cell in line.strip("|").split("|")]
-    for line in (DOCS / "qecs" / "scenarios.md").read_text(encoding="utf-8").splitlines()
+    for line in (DOCS / "reference" / "scenarios.md").read_text(encoding="utf-8").splitlines()
     if re.match(r"\| [a-z-]+ \| .* \| \d+(:|\s)", line)
 ]
 
@@ -266,7 +266,7 @@ def test_a_scenario_ends_as_the_page_says(name, end, tmp_path):
 
 def test_every_row_is_checked():
     """The page's table is read whole."""
-    table = (DOCS / "qecs" / "scenarios.md").read_text(encoding="utf-8").partition("## Your own")[0]
+    table = (DOCS / "reference" / "scenarios.md").read_text(encoding="utf-8").partition("## Kinds of fault")[0]
     assert len(ROWS) == table.count("\n| ") - 1  # without its header
 
 

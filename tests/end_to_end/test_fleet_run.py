@@ -1,4 +1,4 @@
-"""`iace run` on a fleet ends with the exit codes of docs/exit-codes.md, with a real Prometheus and HAProxy."""
+"""`iace run` on a fleet ends with the documented exit codes, with a real Prometheus and HAProxy."""
 
 import pytest
 from fleet_servers import MANY_ERRORS, ONLY_ERRORS

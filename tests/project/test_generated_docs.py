@@ -3,12 +3,17 @@
 import importlib
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
+import tomllib
 
 import pytest
 from repository import ROOT
+
+from controller.config.reference import with_settings
+from controller.fleet.balancers.settings import KINDS
 
 with pytest.MonkeyPatch.context() as patch:
     patch.syspath_prepend(ROOT / "tools")
@@ -30,6 +35,23 @@ def test_a_page_is_current(page):
     text, problems = generate_docs.current(ROOT, page)
     assert text == page.read_text(encoding="utf-8"), "run: make docs"
     assert not problems
+
+
+def test_every_block_of_the_reference_is_on_a_page():
+    """A generator that no page asks for would go unchecked."""
+    blocks = [
+        block for page in generate_docs.pages(ROOT) for block in generate_docs.BLOCK.findall(page.read_text("utf-8"))
+    ]
+    assert {key for kind, key in blocks if kind == "generated"} == set(generate_docs.manual_reference.BLOCKS)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_defaults_that_are_lists_are_toml(kind):
+    """A reader can copy them into a configuration."""
+    rows = re.findall(r"^\| `fleet\.actuator\.(\w+)` \| `(.+?)` \|.*\| list of", with_settings("", kind), re.MULTILINE)
+    defaults = {name: field.default for name, field in KINDS[kind].model_fields.items()}
+    expected = {name: [*default] for name, default in defaults.items() if isinstance(default, tuple) and default}
+    assert tomllib.loads("\n".join(f"{name} = {default}" for name, default in rows)) == expected
 
 
 @pytest.fixture

@@ -102,7 +102,7 @@ def test_the_dashboards_get_the_address_of_the_runbooks(tmp_path):
     ("module", "page"),
     [
         ("controller.config.reference", "balancers/traefik.md"),
-        ("controller.views.report.guard_reference", "isolation.md"),
+        ("controller.views.report.guard_reference", "reference/guards.md"),
     ],
 )
 def test_generated_tables_are_written_into_a_page(module, page, tmp_path):

@@ -1,4 +1,4 @@
-"""Every stored format has the version that docs/interfaces.md names, and newer data is refused and left as it is."""
+"""Every stored format has the version that the manual names, and newer data is refused and left as it is."""
 
 import json
 import sqlite3
@@ -26,8 +26,8 @@ from state.journal.journal import Journal
 
 
 def documented(name):
-    """The version in the row of docs/interfaces.md that names this file."""
-    section = (ROOT / "docs" / "interfaces.md").read_text(encoding="utf-8").partition("## Versions")[2]
+    """The version in the row of docs/reference/formats.md that names this file."""
+    section = (ROOT / "docs" / "reference" / "formats.md").read_text(encoding="utf-8").partition("## Versions")[2]
     (row,) = (line.split("|") for line in section.splitlines() if line.startswith("|") and f"`{name}`" in line)
     return int(row[2])
 

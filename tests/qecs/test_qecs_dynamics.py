@@ -224,7 +224,7 @@ def test_objective_weighs_what_is_out_of_limits():
     assert objective(figures | {"coherence": 0.95, "gas": 0.97}) == pytest.approx(0.037)
 
 
-SHIPPED = tuple(shipped())  # docs/qecs/scenarios.md has a row for each
+SHIPPED = tuple(shipped())  # docs/reference/scenarios.md has a row for each
 
 
 def test_shipped_scenarios():

@@ -73,7 +73,7 @@ class AccessLogSettings(Section):
         "`unix:PATH` or `udp:HOST:PORT`; or the pods of an ingress controller, `pods:NAMESPACE/SELECTOR`.",
     )
     format: str = Field(
-        default="", description="The name of the format, or the text of nginx' `log_format`. Not set: recognised."
+        default="", description="The name of the format, or the text of nginx's `log_format`. Not set: recognised."
     )
     container: str = Field(
         default="", description="With `pods:`, the container that writes the log. Not set: the pod's default one."

@@ -1,7 +1,7 @@
 """Searches, compares and converts one field of all lines of a block at once, with numpy on the block's bytes.
 
 A regular expression takes several times as long for a line as all of this together. Python sees a value only the first
-time that it occurs (`Cache`). docs/measurements.md has the figures.
+time that it occurs (`Cache`). docs/results.md has the figures.
 """
 
 import hashlib

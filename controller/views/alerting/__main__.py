@@ -9,7 +9,7 @@ from controller.views.alerting.rule_files import write_rules
 from metrics.errors import IaceError
 
 WRITTEN, INDEX = Path("prometheus/rules"), Path("docs/runbooks/README.md")
-_HEAD = "| alert | severity | what is wrong | what IACE does | what you do |\n|---|---|---|---|---|\n"
+_HEAD = "| alert | severity | what is wrong |\n|---|---|---|\n"
 
 
 def main() -> None:
@@ -40,14 +40,9 @@ def with_table(page: str, alerts: Iterable[Alert]) -> str:
 
 def _row(alert: Alert, reader: Reader) -> str:
     alert = alert.in_system(is_fleet=reader is not Reader.QECS)
-    does = " ".join(_sentence(text) for text in (alert.does, alert.does_not) if text)
     name = f"[{alert.name}]({alert.name}.md)"
-    cells = (name, alert.severity.value, alert.summary, does, _sentence(alert.to_do))
+    cells = (name, alert.severity.value, alert.summary)
     return "| " + " | ".join(cell.replace("|", r"\|") for cell in cells) + " |\n"
-
-
-def _sentence(text: str) -> str:
-    return f"{text[0].upper()}{text[1:].rstrip('.')}."
 
 
 if __name__ == "__main__":

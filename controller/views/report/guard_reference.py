@@ -1,6 +1,6 @@
-"""Generates the tables of guards in `docs/isolation.md` from the rows in `state/nodes/guards.py`.
+"""Generates the tables of guards in `docs/reference/guards.md` from the rows in `state/nodes/guards.py`.
 
-After a change run `python -m controller.views.report.guard_reference docs/isolation.md`; a test compares them.
+After a change run `make docs`; a test compares them.
 """
 
 import sys
@@ -46,7 +46,8 @@ def _table_row(row: Row) -> str:
     summaries = [(getdoc(check) or "").partition("\n\n")[0] for _, check in checks if check]
     when = " ".join(" ".join([*summaries, row.note]).split()).removesuffix(".")
     exempt = f"{', '.join(row.exempt)}: {row.because}" if row.exempt else ""
-    return f"| `{row.name}` | {row.kind} | {forbids} | {when} | {exempt} |"
+    line = f"| `{row.name}` | {row.kind} | {forbids} | {when} | {exempt} |"
+    return line.replace("](#", "](isolation.md#").replace("](", "](../")  # the rows link as if from docs/isolation.md
 
 
 if __name__ == "__main__":

@@ -230,12 +230,12 @@ def test_every_alert_has_a_runbook():
     """Pages and alerts refer to each other, and the index has them all, by reader and severity."""
     assert {path.stem for path in RUNBOOKS.iterdir()} - {"README"} == set(ALERTS)
     index = (RUNBOOKS / "README.md").read_text(encoding="utf-8")
-    assert with_table(index, ALERTS.values()) == index, "run: python -m controller.views.alerting"
+    assert with_table(index, ALERTS.values()) == index, "run: make docs"
     alerts = sorted(ALERTS.values(), key=lambda alert: list(Severity).index(alert.severity))
     assert all(alert.readers for alert in alerts)
     for reader, section in zip(Reader, index.split("\n## ")[1:], strict=True):
         assert section.startswith(f"{reader}\n")
-        rows = re.findall(r"^\| \[(\w+)\]\((\w+)\.md\) \| (\w+) \| (.+?) \| \S.+? \| \S.+? \|$", section, re.MULTILINE)
+        rows = re.findall(r"^\| \[(\w+)\]\((\w+)\.md\) \| (\w+) \| (.+?) \|$", section, re.MULTILINE)
         own = [alert for alert in alerts if reader in alert.readers]
         assert rows == [(alert.name, alert.name, alert.severity.value, alert.summary) for alert in own]
     assert ALERTS["IaceCoherenceCritical"].readers == (Reader.QECS,)

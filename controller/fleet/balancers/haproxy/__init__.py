@@ -51,7 +51,7 @@ class HAProxyKind(BalancerKind):
 
     counters: bool = Field(
         default=True,
-        description="Whether HAProxy's own counters are evidence of errors, hangs and slowness, beside a Prometheus "
+        description="Whether HAProxy's own counters are evidence of errors, hangs and slowness, with a Prometheus "
         "or without one.",
     )
 

@@ -438,8 +438,8 @@ def test_a_line_without_an_end_does_not_fill_the_memory():
 
 
 def test_the_manual_names_every_format():
-    """docs/log-formats.md lists the names that `--as format=` takes, and the recommended format."""
-    page = (Path(formats.__file__).parents[3] / "docs" / "log-formats.md").read_text(encoding="utf-8")
+    """docs/reference/formats.md lists the names that `--as format=` takes, and the recommended format."""
+    page = (Path(formats.__file__).parents[3] / "docs" / "reference" / "formats.md").read_text(encoding="utf-8")
     assert [name for name in formats.DIALECTS if f"`{name}`" not in page] == []
     assert [line for own in formats.DIALECTS.values() for line in own.lines_to_add if line not in page] == []
 
