@@ -138,13 +138,13 @@ class Phase(StrEnum):
     meaning: str
 
     IDLE = "IDLE", 0, "nothing governed yet"
-    PHASE_I = "PHASE_I", 1, "core system initialisation"
-    PHASE_II = "PHASE_II", 2, "transaction security"
+    PHASE_I = "PHASE_I", 1, "core initialisation"
+    PHASE_II = "PHASE_II", 2, "ledger integrity and entropy burn"
     PHASE_III = "PHASE_III", 3, "field security"
     GOVERNING = "GOVERNING", 4, "gravity-well daemon"
     ISOLATING = "ISOLATING", 5, "an isolation or re-admission is not yet verified"
     HEALING = "HEALING", 6, "a parameter trial or a repair is under way"
-    PHASE_IV = "PHASE_IV", 7, "improvement proposal and corrections"
+    PHASE_IV = "PHASE_IV", 7, "proposals and self-healing"
     SAFE_MODE = "SAFE_MODE", 8, "observes and alerts, but changes nothing"
     PAUSED = "PAUSED", 9, "held by an operator"
     COHERENT_LOCK = "COHERENT_LOCK", 200, "all phases passed, KPIs within limits"

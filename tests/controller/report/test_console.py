@@ -88,7 +88,7 @@ def test_a_pipe_gets_one_line_for_each_milestone(eventful_run):
     output = stream.getvalue()
     assert "\x1b" not in output
     lines = output.splitlines()
-    assert lines[0] == "PHASE_I: core system initialisation, 10 ticks"
+    assert lines[0] == "PHASE_I: core initialisation, 10 ticks"
     assert lines[1] == "PHASE_I passed: 2 of 2 checks passed"
     assert "[331 s] n07 is isolated (verified)" in lines
     assert "[470 s] trial 1 is kept: objective 0.05, violation 0.005" in lines
@@ -124,7 +124,7 @@ def test_a_terminal_gets_a_live_view(eventful_run):
     output = stream.getvalue()
     assert output.count("\x1b[?25l") == output.count("\x1b[?25h") == 1
     assert "\x1b[32m" in output
-    assert "PHASE_I: core system initialisation, 10 ticks" not in output
+    assert "PHASE_I: core initialisation, 10 ticks" not in output
 
 
 def test_the_live_view_is_redrawn_at_most_eight_times_a_second(healthy_run):
@@ -189,7 +189,7 @@ def test_the_live_view_shows_the_status(eventful_run):
     output = text(live_view(status))
     assert "✔ PHASE_I    2 of 2 checks passed" in output
     assert "▶ GOVERNING  ━━━━━━━━━━━━━━━━━━━━━━━━ tick 150 of 300 · gravity-well daemon" in output
-    assert "· PHASE_IV   improvement proposal and corrections" in output
+    assert "· PHASE_IV   proposals and self-healing" in output
     assert "coherence    0.977   ≥ 0.9" in output
     assert "ISOLATING  isolated 1: n07" in output
     assert "[331 s] n07 is isolated" in output
