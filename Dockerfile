@@ -1,5 +1,5 @@
 # `iace` in an image: what is installed is the wheel of this tree with the versions of constraints.txt, and what builds
-# it stays behind. How it is run: docker-compose.yml and docs/deploy.md.
+# it stays behind. How it is run: docker-compose.yml and docs/operation.md.
 FROM python:3.11.15-slim-bookworm AS builder
 ENV PIP_CONSTRAINT=/src/constraints.txt \
     PIP_BUILD_CONSTRAINT=/src/constraints.txt \

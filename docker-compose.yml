@@ -1,4 +1,4 @@
-# The whole stack: `make stack`, docs/deploy.md. The controller governs a reference cluster (qecs), and tells Prometheus and
+# The whole stack: `make stack`, docs/operation.md. The controller governs a reference cluster (qecs), and tells Prometheus and
 # InfluxDB; Alertmanager and Grafana tell people. Secrets come from .env (see .env.example). Ports are published on
 # loopback only. To govern a cluster of yours, change plant.url in deploy/compose/iace.toml and leave qecs out.
 

@@ -4,7 +4,7 @@ A module that has moved can still be imported by its old path, and so can a rena
 DeprecationWarning names the new path. That also holds for a package that has taken an old module's name. An internal
 class or function without a successor has an empty path: it can be imported, and raises an error when it is called.
 
-The decorators keep the arguments and fields of the public API working (docs/python.md).
+The decorators keep the arguments and fields of the public API working (docs/api.md).
 """
 
 import inspect
@@ -126,7 +126,7 @@ def _removed(module: str, name: str) -> type:
     """A class in place of a removed name, so that a program which only imports it still starts."""
 
     def refuse(*_arguments: object, **_keywords: object) -> NoReturn:
-        raise ImportError(f"{module}.{name} was internal, and has been removed: docs/python.md lists the public API")
+        raise ImportError(f"{module}.{name} was internal, and has been removed: docs/api.md lists the public API")
 
     bases = (Exception,) if name.endswith("Error") else ()  # an `except` may name it
     return type(name, bases, {"__module__": module, "__new__": refuse, "__doc__": "Removed."})

@@ -1,4 +1,4 @@
-# Alertmanager for IACE: docs/alerting.md. The receivers are webhooks on loopback: put your own in their place.
+# Alertmanager for IACE: docs/monitoring.md. The receivers are webhooks on loopback: put your own in their place.
 global:
   resolve_timeout: 1m
 

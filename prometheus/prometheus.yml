@@ -1,4 +1,4 @@
-# Prometheus for IACE: docs/alerting.md. What stands where is a matter of targets/*.yml, so that this file is the same
+# Prometheus for IACE: docs/monitoring.md. What stands where is a matter of targets/*.yml, so that this file is the same
 # everywhere; relative paths are relative to this file.
 global:
   scrape_interval: 15s

@@ -6,7 +6,7 @@ Three kinds of block, heights from 0 without a gap:
 - *tick*: the flows of one tick, aggregated per node;
 - *commit*: one single transaction from `POST /ledger/commit`.
 
-docs/qecs/ledger.md defines the bytes over which they are hashed.
+docs/qecs/model.md section 7 defines the bytes over which they are hashed.
 """
 
 import json
@@ -219,7 +219,7 @@ def verified(blocks: Iterable[Block]) -> Iterator[Block]:
     """Yield the blocks of a chain, each verified. Raises LedgerCorruptError, which names the height of a false one.
 
     This needs no knowledge of the protocol. Whether emission and burn follow its laws is for an external auditor to
-    recompute, see docs/qecs/ledger.md. If the body is no longer held, only the header is checked.
+    recompute, see docs/qecs/model.md. If the body is no longer held, only the header is checked.
     """
     previous = None
     for block in blocks:

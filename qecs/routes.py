@@ -214,7 +214,7 @@ def ledger_blocks(host: ClusterHost) -> dict[str, Any]:
 
 
 def ledger_proof(host: ClusterHost, height: int) -> dict[str, Any]:
-    """The proof that a leaf is part of a block."""
+    """The inclusion proof for a leaf of a block."""
     return asdict(host.cluster.ledger.block(height).proof(_query("leaf", 0)))
 
 

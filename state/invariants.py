@@ -1,8 +1,84 @@
 """Checks the invariants of the durable state; each function returns None, or what is wrong.
 
 A breach is a bug in the controller, not a finding about the plant: a run ends with an internal error, and a daemon
-enters SAFE_MODE. The numbers are those of docs/simulation.md.
+enters SAFE_MODE. The comment below lists all invariants, also those that other modules enforce.
 """
+
+# The invariants. Code and tests cite their numbers, and `iace simulate` reports the names after "Simulated as".
+#
+#  1. Isolated, pending and unknown servers together never exceed the absolute budget, the share of all servers, or the
+#     share of their group. Enforced by `budgets_hold`. Simulated as `budgets_hold`.
+#  2. The remaining servers meet the quorum of each group. Enforced by `quorum_holds`.
+#  3. Every action is recorded durably before it is sent; there is one action for each idempotency key. Enforced by
+#     `intents_match_nodes`; `controller/loop/loop.py` writes the journal first. Simulated as `one_intent_per_key`,
+#     `one_effect_per_key`, `intents_precede_requests`.
+#  4. Acknowledged events survive `kill -9` and a power failure. Enforced by `state/journal/journal.py`: SQLite,
+#     `synchronous=FULL`.
+#  5. Replaying the journal gives the same state, byte for byte. Enforced by `state/journal/replay.py`. Simulated as
+#     `replay_gives_the_state`.
+#  6. The journal has no gaps and an intact hash chain; otherwise the broken event is named. Enforced by
+#     `state/journal/journal.py`, `iace journal verify`.
+#  7. Every transition is in the table; others are refused. Enforced by `state/machine/state_machine.py`.
+#  8. NaN, infinite, old or missing measurements never count towards an isolation. Enforced by
+#     `metrics/gravity/node_comparison.py` (trusted), `state/nodes/bad_nodes.py`. Simulated as
+#     `isolations_need_evidence`.
+#  9. An empty set of targets never means "all". Enforced by `state/nodes/node_governance.py`.
+# 10. During an operator's pause nothing new starts, and only time limits are renewed. Enforced by `pause_is_kept`,
+#     `state/operator_commands.py`. Simulated as `pause_is_kept`.
+# 11. An action is cancelled if its measurements are too old when it would be sent. Enforced by
+#     `state/nodes/bad_nodes.py`, `controller/loop/loop.py`. Simulated as `evidence_is_fresh`.
+# 12. Parameters stay within their bounds; the last good values are recorded before a trial starts; each trial has its
+#     phase. Enforced by `parameters_within_bounds`, `trial_has_its_phase`. Simulated as `parameters_within_bounds`,
+#     `steps_are_small`, `last_good_is_known`, `last_good_is_restored`.
+# 13. If at least 55 % of the servers look bad at the same time, only operators' commands are carried out, and this tick
+#     counts neither for nor against any server. If it lasts, SAFE_MODE follows, and then every server must be confirmed
+#     again. Enforced by `state/nodes/doubts.py`. Simulated as `storms_are_no_evidence`.
+# 14. No timer of the rules uses the wall clock. Enforced by `tests/project/test_layers.py`. Simulated as
+#     `timers_ignore_clock_steps`, `time_is_monotonic`.
+# 15. Rate limits and back-off survive a restart. Enforced by `state/journal/records.py`. Simulated as `rate_is_kept`,
+#     `backoff_is_kept`, `offences_are_kept`.
+# 16. Control routes need a valid token with the right role; refused requests change nothing and are counted. Enforced
+#     by `controller/views/api/auth.py`.
+# 17. The printed configuration, errors and the journal contain no secrets. Enforced by `controller/config/secrets.py`:
+#     tokens are read from files.
+# 18. Published points = written + dropped + buffered; a failing store never delays a decision. Enforced by
+#     `metrics/store/writer.py`.
+# 19. An action with an unknown result stays unknown until the governed system has been observed again. Enforced by
+#     `state/nodes/verification.py`.
+# 20. No event has a lower epoch than an earlier one. Enforced by `state/journal/journal.py`. Simulated as
+#     `stale_epochs_are_fenced`, `epochs_never_decrease`.
+# 21. When faults stop, every action is settled within a time limit, and every isolation ends, is renewed with new
+#     measurements, or causes an alert. Enforced by `state/nodes/verification.py`. Simulated as `intents_are_settled`,
+#     `everything_settles`.
+# 22. SAFE_MODE always has a reason and a way out. Enforced by `safe_mode_has_a_reason`,
+#     `state/machine/state_machine.py`. Simulated as `safe_mode_can_end`.
+# 23. A data directory has one controller, and so has a governed system that supports leases; a second controller is
+#     refused, with the name of the first. Enforced by `controller/leadership/`.
+# 24. SIGTERM ends the process in time, with the journal closed and the governed system unchanged. Enforced by
+#     `controller/loop/lifecycle/daemon.py`.
+# 25. A server that was drained by others is neither isolated, renewed nor readmitted by IACE. Enforced by
+#     `state/nodes/verification.py`, `controller/fleet/`. Simulated as `operator_drains_are_respected`.
+# 26. Manual changes at a load balancer and failed health checks never lead to SAFE_MODE. Enforced by
+#     `state/nodes/verification.py`, `controller/loop/loop.py`. Simulated as `operator_actions_are_no_failures`.
+# 27. Budgets and quorum refer to the servers that could serve now, without those that others have drained or that fail
+#     their health check. Enforced by `state/nodes/isolation.py`. Simulated as `unavailable_nodes_count`.
+# 28. Models do not learn from untrusted measurements, and no trial uses a model that does not match the present.
+#     Enforced by `state/governor.py` (`evidence_doubted`), `state/tuner.py`. Simulated as
+#     `doubted_evidence_is_not_learned`, `trials_use_a_current_model`.
+# 29. In a tick, no more servers are readmitted automatically than may be isolated in that time, and at least one. If no
+#     server is in service, neither this limit nor a back-off applies. Enforced by `state/nodes/readmission.py`.
+#     Simulated as `readmissions_are_limited`.
+# 30. Events in a shared journal always have the epoch of the current lease. Enforced by
+#     `controller/leadership/election.py`.
+# 31. With a shared journal, only the lease assigns epochs to controllers. Enforced by
+#     `controller/leadership/election.py`.
+# 32. If a write to the journal gets no answer, its result is determined before the next decision. Enforced by
+#     `controller/loop/lifecycle/shared_leadership.py`.
+# 33. A takeover ends no pause or back-off early, and extends none by more than a renewal plus the time without a
+#     leader. Enforced by `controller/leadership/election.py`.
+# 34. When faults stop, exactly one controller leads. Enforced by `controller/leadership/election.py`.
+# 35. No server is isolated again for a problem that isolating it has just failed to solve. Enforced by
+#     `ineffective_isolations_end`, `state/nodes/benefit.py`.
 
 from collections import Counter
 from collections.abc import Collection

@@ -48,7 +48,7 @@ class ProposalGovernance:
     Changed settings are applied by a reload. They count as verified after some time without problems, which proves only
     that they do no obvious harm. They count as rolled back if a reload or a restart loads other values.
 
-    Volatile: the latest observation. Source: docs/proposals.md "Life".
+    Volatile: the latest observation.
     """
 
     def __init__(self, trials: Trials) -> None:
@@ -395,7 +395,7 @@ class OperatorCommands:
         record = draft.state.repairs[node]
         stays_out = draft.state.nodes[node].by != POLICY and not record.has_own_drain
         first = "drained and " if record.has_own_drain else ""
-        then = "stays isolated" if stays_out else "returns on trial"
+        then = "stays isolated" if stays_out else "returns on probation"
         program = candidate.repair.steps[step - 1][0]
         return _accepted(f"{node} will be {first}repaired by {program}; it then {then}")
 

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from qecs.host import ClusterHost
 
 FIRST = (
-    "Once there is a token, reading needs one as well: dashboards, other accounts and a Prometheus on another machine "
+    "Once there is a token, reading needs one as well: dashboards, other accounts and monitoring on another machine "
     "are refused without it. The commands of the account that runs IACE need none. To keep reading open to everyone, "
     "set api.anonymous_read = true."
 )
@@ -85,7 +85,7 @@ def _simulate(options: argparse.Namespace) -> int:
 
     Run the real controller against simulated failures of servers, networks, disks and operators, drawn from a seed, and
     check its invariants after every step. A violation is reduced to the faults that cause it, and the exit code is 1.
-    See docs/simulation.md.
+    See CONTRIBUTING.md.
 
     Examples:
       iace simulate
@@ -282,7 +282,7 @@ def _mcp(options: argparse.Namespace) -> int:
     """Serve agents over MCP on standard input and output.
 
     Serve the Model Context Protocol on standard input and output, so that an agent can query a running daemon and, with
-    --allow-act, control it. See docs/agents.md.
+    --allow-act, control it. See docs/api.md.
 
     Examples:
       iace mcp --data-dir .iace                       # an agent that reads and backtests

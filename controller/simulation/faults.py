@@ -275,7 +275,7 @@ def _hash(seed: int, names: tuple[object, ...]) -> int:
 HOUR_S = 3600.0
 CALM_S = {LIGHT: 5 * HOUR_S, FULL: 2 * HOUR_S}
 SHARE_ON = 0.6
-LATE_S_MAX = 8.0  # a request of a live sender arrives before its timeout, or never: see docs/simulation.md
+LATE_S_MAX = 8.0  # a request of a live sender arrives before its timeout, or never: see `runner.py`
 # Faults at the load balancer, which only fleets have.
 FLEET_ONLY = frozenset({FaultKind.HAND, FaultKind.HEALTH_CHECK})
 # Without sick nodes the controller does nothing that could go wrong, and some faults rarely find a matching event.

@@ -5,6 +5,10 @@
 
 While the schedule's faults happen, the safety invariants must hold after every step. Then the faults stop, and the
 plant must settle. A simulated operator regularly ends states that need one.
+
+The invariants are checked by the contents of disk, network and plant, not by the controller's reports. Left out:
+stores, streams, the API, threads and competing controllers. A request of a running controller arrives at most 8 s late.
+A real plant would still carry out one that arrives minutes after it was given up, and several can exceed a budget.
 """
 
 from collections import Counter

@@ -1,5 +1,5 @@
 # prometheus/prometheus.yml with a token for the controller, and the second one where there is one, as docker-compose.yml
-# mounts it: docs/deploy.md.
+# mounts it: docs/operation.md.
 global:
   scrape_interval: 15s
   evaluation_interval: 2s

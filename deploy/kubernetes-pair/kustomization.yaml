@@ -1,5 +1,5 @@
 # `kubectl apply -k deploy/kubernetes-pair` runs two controllers that share a journal, of which one leads:
-# docs/high-availability.md. The PostgreSQL is yours; the Secret has the password of its user:
+# docs/operation.md. The PostgreSQL is yours; the Secret has the password of its user:
 #   kubectl --namespace shop create secret generic iace-journal --from-literal 'pgpass=*:*:*:*:PASSWORD'
 # A changed one counts from the next connection on.
 apiVersion: kustomize.config.k8s.io/v1beta1

@@ -18,7 +18,11 @@ Assumptions: rows come in time order, at any spacing; values, limits and forgett
 A missing value (NaN, infinite or larger than ``VALUE_MAX``) is not learned and scores 0. Relations between series are
 left to :mod:`metrics.anomaly.watch`.
 
-Source: docs/anomaly.md.
+Limits: a series has no evidence for `WARMUP_ROWS`, more false alarms in its first 1000 rows, and no daily habit in its
+first days; the habit follows UTC. If `MEMORY_ROWS` are less than a day, a nightly job can alarm every night. A slow
+drift is followed, and a sensor that freezes at a usual value raises no alarm.
+
+The limits and excesses follow SPOT (Siffer et al., KDD 2017).
 """
 
 import math

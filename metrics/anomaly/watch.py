@@ -542,8 +542,6 @@ class IncidentDetector:
 
     Assumptions: rows come in time order; the normal range is known after `WARM_UP_ROWS`. Leaves out: whether a value is
     allowed, which the KPI catalogue defines.
-
-    Source: docs/anomaly.md "Live".
     """
 
     def __init__(self, size: int) -> None:

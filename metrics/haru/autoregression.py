@@ -11,8 +11,6 @@ gap, and for up to three outliers, a series keeps its last value, from which not
 
 Assumptions: one row per tick, in order; a jump in the tick number is a gap. Left out: relations between series, and the
 plant's equations (`environment.py` uses those). A restarted plant needs a new instance.
-
-Source: docs/qecs/haru.md.
 """
 
 import copy

@@ -2,6 +2,8 @@
 
 `InfluxStore` queues points and counts what happened to them, `InfluxClient` sends them, and `InfluxHistory` reads them.
 
+An event has the time at which it happened, a tick that of its arrival, and no point is in the future.
+
 Left out: roll-ups, which the server does (continuous queries, tasks), and creating databases.
 """
 

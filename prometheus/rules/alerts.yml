@@ -1,4 +1,4 @@
-# Each alert has an entry in controller/views/alerting with its texts for `iace status`; docs/alerting.md says how to add one.
+# Each alert has an entry in controller/views/alerting with its texts for `iace status`; CONTRIBUTING.md says how to add one.
 #
 # An alert reports a state that needs action, not an event. To avoid flapping, each has a minimum time before it fires and
 # one for which it keeps firing, and fluctuating values are averaged first. The numbers are durations, not limits of the
@@ -289,7 +289,7 @@ groups:
           description: '{{ $labels.kpi }} at {{ $labels.instance }}: {{ $value | printf "%.0f" }} critical anomalies began within the last 5 minutes.'
           command: 'iace explain IaceAnomalyCritical'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceAnomalyCritical.md'
-  # The controller decides when a problem of servers or services begins and ends, and words it: docs/alerting.md. An
+  # The controller decides when a problem of servers or services begins and ends, and words it: docs/monitoring.md. An
   # empty label is removed. The texts become annotations, and the alert stays the same if a standby takes over.
   - name: iace-problems
     rules:

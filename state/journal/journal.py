@@ -5,8 +5,8 @@ SHA-256 over the previous hash, sequence, epoch and the event's canonical bytes;
 hashed, so that equal runs give equal chains. The journal alone cannot show that its last events were cut off, so the
 latest hash is also written to the report.
 
-Source: docs/architecture.md "Persistence". The durability settings differ after power cuts, not kills: with
-`synchronous=NORMAL` nothing is lost by `kill -9`, but acknowledged events by a power cut.
+The durability settings differ after power cuts, not kills: with `synchronous=NORMAL` nothing is lost by `kill -9`, but
+acknowledged events by a power cut.
 """
 
 from __future__ import annotations

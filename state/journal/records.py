@@ -358,8 +358,6 @@ class ProposalRecord:
     A proposal without parameters and settings is carried out manually, so its last known status is approved. A proposal
     whose trial was kept without proof of its effect stays applied.
 
-    Source: docs/proposals.md "Life".
-
     Attributes:
         id: its id, which also names its document.
         status: its status.

@@ -93,7 +93,7 @@ def test_the_files_are_formatted_as_grafana_exports_them():
     """Keys are sorted and each value has its own line, so that a diff shows only the change."""
     for path, board in zip(FILES, BOARDS, strict=True):
         formatted = json.dumps(board, indent=2, sort_keys=True, ensure_ascii=False) + "\n"
-        assert path.read_text(encoding="utf-8") == formatted, "format it by the command of docs/dashboards.md"
+        assert path.read_text(encoding="utf-8") == formatted, "format it by the command of CONTRIBUTING.md"
 
 
 @EVERY_BOARD

@@ -160,7 +160,7 @@ def test_governing_continues_after_every_failure(start_qecs, postgresql, tmp_pat
 
 def test_protection_is_back_after_every_event(tmp_path, monkeypatch):
     """After each event a bad node is isolated in time; no node stays out, and no acknowledged event is lost."""
-    assert f"**IACE protects your service again within {PROTECTED_S} s**" in (DOCS / "govern.md").read_text(
+    assert f"**IACE protects your service again within {PROTECTED_S} s**" in (DOCS / "operation.md").read_text(
         encoding="utf-8"
     )
     monkeypatch.chdir(tmp_path)

@@ -1,4 +1,4 @@
-"""Two pairs of `iace govern` share an HAProxy, a VictoriaMetrics and a PostgreSQL, as in docs/high-availability.md."""
+"""Two pairs of `iace govern` share an HAProxy, a VictoriaMetrics and a PostgreSQL, as in docs/operation.md."""
 
 import json
 import re
@@ -24,7 +24,7 @@ OUT_S = 600  # a bad server stays out until the end
 
 def documented(addresses):
     """The configuration of each pair in the documentation, with these addresses."""
-    section = (DOCS / "high-availability.md").read_text(encoding="utf-8").partition("## Divide a large number")[2]
+    section = (DOCS / "operation.md").read_text(encoding="utf-8").partition("## Divide a large number")[2]
     first, changes = re.findall(r"^```toml\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
     for address, ours in addresses.items():
         assert address in first

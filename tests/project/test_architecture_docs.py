@@ -1,10 +1,10 @@
-"""docs/architecture.md shows the tree as it is."""
+"""CONTRIBUTING.md shows the tree as it is."""
 
 import re
 
 from repository import ROOT
 
-PAGE = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
 PACKAGES = ("controller", "metrics", "qecs", "state")
 
 

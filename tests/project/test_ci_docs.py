@@ -298,13 +298,10 @@ def test_both_services_deploy_and_go_on_or_back(status, calls, need_programs, tm
     assert "| errors | 0 % |" in (tmp_path / "summary").read_text()
 
 
-def test_the_short_job_and_the_deployment_keep_their_reports():
-    """The page's job follows GitHub's schema, and has a valid command line."""
-    jobs = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", PAGE, re.DOTALL)[-1])
-    assert schema("github-workflow").is_valid({"on": "push", "jobs": jobs})
-    assert _parser().parse_args(jobs["simulated"]["steps"][-2]["run"].split()[1:]).report == Path("reports")
-    for job in (jobs["simulated"], yaml.safe_load(DEPLOYMENTS[0])["jobs"]["deploy"]):
-        assert (job["steps"][-1]["if"], job["steps"][-1]["with"]["path"]) == ("always()", "reports/")
+def test_the_deployment_keeps_its_report():
+    """GitHub uploads it also if the release was stopped."""
+    *_, step = yaml.safe_load(DEPLOYMENTS[0])["jobs"]["deploy"]["steps"]
+    assert (step["if"], step["with"]["path"]) == ("always()", "reports/")
 
 
 def test_gitlab_can_refuse_an_outdated_deployment():

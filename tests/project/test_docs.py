@@ -1,4 +1,4 @@
-"""The documentation is correct: links work, tables and diagrams match the code, and commands exist."""
+"""The manual is short and correct: links work, tables and diagrams match the code, and commands exist."""
 
 import argparse
 import doctest
@@ -9,6 +9,7 @@ import re
 import shlex
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -17,7 +18,6 @@ from repository import ROOT
 from waiting import until
 
 from controller.cli import _parser
-from controller.views.report.guard_reference import with_guards
 from state.exit_codes import PRECEDENCE, ExitCode
 from state.machine.event import Phase
 from state.machine.state_machine import mermaid
@@ -25,6 +25,7 @@ from state.nodes.guards import Guard
 
 DOCS = ROOT / "docs"
 PARSER = _parser()
+EXIT_CODES = "docs/reference/exit-codes.md"
 PAGES = sorted([*ROOT.glob("*.md"), *DOCS.glob("**/*.md")])
 SOURCES = sorted(
     path for package in ("controller", "metrics", "qecs", "state") for path in ROOT.glob(f"{package}/**/*.py")
@@ -35,12 +36,69 @@ LINK = re.compile(r"\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 CODE_ROW = re.compile(r"^\| (\d+) \| ([A-Z_]+) \|", re.MULTILINE)
 FILE = re.compile(r"`((?:benchmarks|controller|deploy|metrics|qecs|state|tests)/[\w./-]*)`")
-CITED = re.compile(r"docs/((?:qecs/)?[a-z0-9-]+\.(?:md|schema\.json))(?: section (\d+))?")
+CITED = re.compile(r"docs/((?:[a-z]+/)?[a-z0-9-]+\.(?:md|schema\.json))(?: section (\d+))?")
 SHELL = re.compile(r"```sh\n(.*?)```", re.DOTALL)
+GENERATED = re.compile(r"<!-- (?:figures|generated): .*?<!-- end -->|<!-- Generated .*", re.DOTALL)
+NOT_PROSE = re.compile(r"```.*?```|`[^`]+`|\]\([^)]+\)", re.DOTALL)
+
+# Words as `wc -w` counts them, with code and without generated parts. To add a topic to a full page, drop another.
+WORDS_MAX = 25_000
+BUDGETS = {
+    "README.md": 850,
+    "CHANGELOG.md": 600,
+    "CONTRIBUTING.md": 1_900,
+    "docs/README.md": 200,
+    "docs/api.md": 800,
+    **{f"docs/balancers/{name}.md": 500 for name in ("command", "envoy", "haproxy", "kubernetes", "nginx", "traefik")},
+    "docs/capacity.md": 500,
+    "docs/ci.md": 1_100,
+    "docs/detection.md": 900,
+    "docs/glossary.md": 400,
+    "docs/isolation.md": 800,
+    "docs/logs.md": 1_500,
+    "docs/meshes.md": 600,
+    "docs/monitoring.md": 900,
+    "docs/operation.md": 1_700,
+    "docs/qecs/README.md": 700,
+    "docs/qecs/governing.md": 1_600,
+    "docs/qecs/model.md": 2_000,
+    "docs/repair.md": 600,
+    "docs/results.md": 1_600,
+    "docs/servers.md": 1_000,
+}
+REFERENCE = ("docs/configuration.md", "docs/reference/", "docs/runbooks/")  # has no budget
+
+# One word for one thing: each pattern, and what to write instead.
+BANNED = {
+    r"\bbeside\b": "compared with, or next to",
+    r"\bat (?:its|their) best\b": "tuned",
+    r"\bnginx'(?!s)": "nginx's",
+    r"(?<!inclusion )\bproofs?\b": "confirmation, or slow test",
+    r"\bserver's trial|\btrial of a server": "probation",
+    r"\btransaction security": "ledger integrity and entropy burn",
+    r"\bcore system initialisation": "core initialisation",
+}
+BANNED_FOR_SERVERS = {r"\btrials?\b": "probation; a trial is a change of a QECS cluster's parameters"}
+SERVER_PAGES = re.compile(r"docs/(?:balancers/\w+|capacity|detection|isolation|logs|meshes|repair|servers)\.md")
 
 
 def text(page):
     return (ROOT / page).read_text(encoding="utf-8")
+
+
+def name_of(page):
+    return page.relative_to(ROOT).as_posix()
+
+
+def written_words(page):
+    return len(GENERATED.sub("", text(page)).split())
+
+
+def banned_words(page, content):
+    """Each banned word in the prose of a page, with what to write instead."""
+    prose = " ".join(NOT_PROSE.sub(" ", content).split())
+    rules = BANNED | BANNED_FOR_SERVERS if SERVER_PAGES.fullmatch(page) else BANNED
+    return {word: better for pattern, better in rules.items() for word in re.findall(pattern, prose, re.IGNORECASE)}
 
 
 def anchors(page):
@@ -66,7 +124,7 @@ def commands():
                     )
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", PAGES, ids=name_of)
 def test_relative_links_lead_somewhere(page):
     """Each relative link names a file that is there, and its anchor a heading in it."""
     for link in LINK.findall(page.read_text(encoding="utf-8")):
@@ -78,7 +136,7 @@ def test_relative_links_lead_somewhere(page):
         assert not anchor or anchor in anchors(target), link
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", PAGES, ids=name_of)
 def test_files_that_are_named_exist(page):
     """Each path within the tree that a page names in backquotes is there."""
     assert not [name for name in FILE.findall(page.read_text(encoding="utf-8")) if not (ROOT / name).exists()]
@@ -91,23 +149,53 @@ def test_the_index_names_every_page():
     assert {path.relative_to(ROOT).as_posix() for path in pages} <= linked
 
 
-def test_the_readme_is_short_and_puts_qecs_first():
-    """It has at most 900 words, and at least as many on QECS as on balancers."""
+@pytest.mark.parametrize("page", BUDGETS)
+def test_a_page_keeps_its_budget(page):
+    """It has at most as many written words as its row allows."""
+    assert written_words(page) <= BUDGETS[page]
+
+
+def test_the_manual_keeps_its_budget():
+    """Every written page has a budget, and these add up to no more than that of the manual."""
+    assert {name for name in map(name_of, PAGES) if not name.startswith(REFERENCE)} == BUDGETS.keys()
+    assert sum(BUDGETS.values()) <= WORDS_MAX
+
+
+def test_no_page_has_a_banned_word():
+    """The reference and the runbooks use the same words as the written pages."""
+    assert {name: words for name in map(name_of, PAGES) if (words := banned_words(name, text(name)))} == {}
+
+
+@pytest.mark.parametrize(
+    ("page", "content", "words"),
+    [
+        ("docs/servers.md", "A Trial, nginx' log and nginx's log", {"Trial", "nginx'"}),
+        ("docs/qecs/model.md", "A trial, beside HAProxy at\nits best", {"beside", "at its best"}),
+        ("CONTRIBUTING.md", "`make proof` and [a link](proof.md)", set()),
+    ],
+)
+def test_banned_words_are_found_in_prose_only(page, content, words):
+    """Line breaks do not hide them, and commands and addresses may have them."""
+    assert banned_words(page, content).keys() == words
+
+
+def test_the_readme_puts_qecs_first():
+    """Its section on QECS comes before that on balancers, and is at least as long."""
     sections = re.split(r"^## ", text("README.md"), flags=re.MULTILINE)
-    qecs, servers = (next(part for part in sections if part.startswith(title)) for title in ("QECS", "Servers"))
-    assert len(text("README.md").split()) <= 900
+    qecs, servers = (part for part in sections if part.startswith(("QECS", "Servers")))
+    assert qecs.startswith("QECS")
     assert len(qecs.split()) >= len(servers.split())
 
 
 def test_the_exit_codes_are_those_of_the_code():
     """Numbers and names in the table are the enumeration's, all of them and in order, and stand on one page."""
-    assert CODE_ROW.findall(text("docs/exit-codes.md")) == [(str(int(code)), code.name) for code in ExitCode]
-    assert [page.name for page in PAGES if CODE_ROW.search(page.read_text(encoding="utf-8"))] == ["exit-codes.md"]
+    assert CODE_ROW.findall(text(EXIT_CODES)) == [(str(int(code)), code.name) for code in ExitCode]
+    assert [name for name in map(name_of, PAGES) if CODE_ROW.search(text(name))] == [EXIT_CODES]
 
 
 def test_the_precedence_is_that_of_the_code():
     """The page lists the causes in the same order of precedence as the code."""
-    assert " > ".join(str(int(code)) for code in PRECEDENCE) + " > 0" in text("docs/exit-codes.md")
+    assert " > ".join(str(int(code)) for code in PRECEDENCE) + " > 0" in text(EXIT_CODES)
 
 
 def test_the_diagram_is_that_of_the_table():
@@ -123,30 +211,22 @@ def test_the_picture_of_the_states_is_that_of_the_table(monkeypatch):
     assert {*picture.CONNECTED, *picture.APART} == set(Phase) - {Phase.IDLE}
 
 
-def test_the_states_keep_their_numbers():
-    """docs/architecture.md lists each state with its permanent number."""
-    rows = re.findall(r"^\| ([A-Z_]+) \| (\d+) \|", text("docs/architecture.md"), re.MULTILINE)
-    assert rows == [(phase.value, str(phase.number)) for phase in Phase]
-
-
-def test_every_guard_of_an_isolation_is_explained():
-    """The table in docs/isolation.md is the one that the rows of the guards generate."""
-    page = text("docs/isolation.md")
-    assert page == with_guards(page), "run: python -m controller.views.report.guard_reference docs/isolation.md"
+def test_every_guard_is_explained():
+    """The reference names each of them."""
+    page = text("docs/reference/guards.md")
     assert not {guard for guard in Guard if f"`{guard}`" not in page}
 
 
 def test_every_shipped_scenario_is_described():
-    """The table of docs/qecs/scenarios.md has a row for each shipped scenario and for nothing else."""
-    table = text("docs/qecs/scenarios.md").partition("| name |")[2].partition("\n\n")[0]
-    assert set(re.findall(r"^\| ([a-z-]+) \|", table, re.MULTILINE)) == SCENARIOS
+    """The reference has a row for each shipped scenario and for nothing else."""
+    table = text("docs/reference/scenarios.md").partition("| name |")[2].partition("\n\n")[0]
+    assert set(re.findall(r"^\| `?([a-z-]+)`? \|", table, re.MULTILINE)) == SCENARIOS
 
 
 def test_every_command_is_documented():
-    """docs/interfaces.md has each command in a row, and no other."""
-    cells = re.findall(r"^\| (`iace [^|]+) \|", text("docs/interfaces.md"), re.MULTILINE)
-    rows = [command for cell in cells for command in re.findall(r"`(iace [a-z -]+)`", cell)]
-    assert sorted(rows) == sorted(_leaves(PARSER, "iace"))
+    """The reference has a section for each command, and for no other."""
+    sections = re.findall(r"^## (iace .+)$", text("docs/reference/commands.md"), re.MULTILINE)
+    assert sorted(sections) == sorted(_leaves(PARSER, "iace"))
 
 
 @pytest.mark.parametrize("arguments", list(commands()))
@@ -210,23 +290,25 @@ def test_the_readme_shows_each_feature(tmp_path, feature, code, shown_text):
 def test_the_readme_leads_to_a_governed_fleet(need_programs, tmp_path):
     """With servers behind a real HAProxy its commands propose a complete configuration, and change no server."""
     need_programs("haproxy", "prometheus")
-    with FleetStack(tmp_path, {"shop": KEEPS_STATE}, servers=6, rate=120.0, seconds=900) as stack:
+    with FleetStack(tmp_path, {"shop": KEEPS_STATE}, servers=6, rate=60.0, seconds=900) as stack:
         # A server is called slow by its own past, which takes a hundred requests.
         answered = "sum by (instance) (increase(http_request_duration_seconds_count[1h])) > 150"
         until(lambda: len(stack.query(answered)) == 6)
         (tmp_path / "haproxy" / "state").write_text(stack.ask_haproxy("show servers state"), encoding="utf-8")
         counters_alone = _iace_lines("--dry-run --haproxy")[-2]
-        governing = _iace_lines("tee iace.toml", "docs/fleet.md")
+        governing = _iace_lines("tee iace.toml", "docs/servers.md")
         block = "\n".join([counters_alone.replace("iace run", "iace run --ticks 60"), *governing])
         block = block.replace("--ticks 60", "--ticks 20")
         block = block.replace("http://127.0.0.1:9090", stack.prometheus_url)
         *lines, last = block.replace("/run/haproxy/admin.sock", stack.socket).splitlines()
         assert last.startswith("iace govern ")  # never ends; `iace run` has the same phases
-        for line in lines:
-            result = _bash(line, tmp_path)
-            # A machine that gets busy slows all servers down, and a run is right to report that.
-            are_all_slow = line.startswith("iace run") and result.returncode == ExitCode.CRITICAL_DISSONANCE
-            assert result.returncode == 0 or are_all_slow, f"{line}\n{result.stdout}\n{result.stderr}"
+        # The README's command needs no iace.toml, so it runs meanwhile in a directory that has none.
+        (tmp_path / "alone").mkdir()
+        with ThreadPoolExecutor() as pool:
+            alone = pool.submit(_succeed, lines[0], tmp_path / "alone")
+            for line in lines[1:]:
+                _succeed(line, tmp_path)
+            alone.result()
         assert set(stack.admin_states("shop").values()) == {0}
 
 
@@ -268,6 +350,12 @@ def _bash(line, directory):
         timeout=600,
         check=False,
     )
+
+
+def _succeed(line, directory):
+    """Run a line, and check that it exits with 0."""
+    result = _bash(line, directory)
+    assert result.returncode == 0, f"{line}\n{result.stdout}\n{result.stderr}"
 
 
 def _leaves(parser, name):

@@ -1,4 +1,4 @@
-"""Allowed imports: the layers of docs/architecture.md, and the few modules that may use each library."""
+"""Allowed imports: the layers of CONTRIBUTING.md, and the few modules that may use each library."""
 
 import ast
 import subprocess

@@ -66,8 +66,8 @@ def test_the_comparison_notices_a_break(current, is_compatible):
 
 
 def test_the_page_lists_the_whole_api():
-    """docs/python.md names every class and function of the latest release, and none that is missing."""
-    rows = re.findall(r"^\| `(metrics\.[\w.]+)` \|(.*)", (ROOT / "docs" / "python.md").read_text("utf-8"), re.MULTILINE)
+    """docs/api.md names every class and function of the latest release, and none that is missing."""
+    rows = re.findall(r"^\| `(metrics\.[\w.]+)` \|(.*)", (ROOT / "docs" / "api.md").read_text("utf-8"), re.MULTILINE)
     listed = {f"{module}.{name}" for module, row in rows for name in re.findall(r"`(\w+)`", row)}
     assert [*RELEASES.values()][-1].keys() & public_api().keys() <= listed <= public_api().keys()
 

@@ -81,7 +81,7 @@ def test_docker_compose_accepts_the_file(need_programs, tmp_path):
 def test_a_pair_is_two_lines_in_env(need_programs, tmp_path):
     """The documented lines add a second controller and PostgreSQL, where both controllers store their journal."""
     need_programs("docker-compose")
-    text = (ROOT / "docs" / "deploy.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs" / "operation.md").read_text(encoding="utf-8")
     added = dict(line.split("=", 1) for line in re.findall(r"'((?:COMPOSE_PROFILES|JOURNAL_URL)=[^']+)'", text))
     profiles = {name: service["profiles"] for name, service in SERVICES.items() if "profiles" in service}
     assert profiles == {name: [added["COMPOSE_PROFILES"]] for name in ("controller-2", "postgresql")}
@@ -537,7 +537,7 @@ def test_the_unit_exposes_little(unit, need_programs):
     need_programs("systemd-analyze")
     result = analyze("security", "--offline=true", "--threshold=15", unit)
     assert result.returncode == 0, result.stdout[-400:]
-    documented = re.search(r"exposure ([\d.]+) of 10", (ROOT / "docs" / "deploy.md").read_text(encoding="utf-8"))[1]
+    documented = re.search(r"exposure ([\d.]+) of 10", (ROOT / "docs" / "operation.md").read_text(encoding="utf-8"))[1]
     assert f"exposure level for iace.service: {documented} OK" in result.stdout
 
 
@@ -545,7 +545,7 @@ def test_the_documented_credential_fits_the_unit(unit, need_programs, tmp_path):
     """The drop-in that hands a token file over is understood."""
     need_programs("systemd-analyze")
     (addition,) = re.findall(
-        r"```ini\n(\[Service\]\n.*?)```", (ROOT / "docs" / "deploy.md").read_text(encoding="utf-8"), re.DOTALL
+        r"```ini\n(\[Service\]\n.*?)```", (ROOT / "docs" / "operation.md").read_text(encoding="utf-8"), re.DOTALL
     )
     unit.write_text(f"{unit.read_text()}\n{addition}")
     assert analyze("verify", unit).stderr == ""
@@ -555,7 +555,7 @@ def test_the_documented_credential_fits_the_unit(unit, need_programs, tmp_path):
 
 def test_the_documented_backup_of_a_journal_is_whole(tmp_path):
     """Night after night the copy of a journal that is being written has the same events, and can be gone on from."""
-    text = (ROOT / "docs" / "deploy.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs" / "operation.md").read_text(encoding="utf-8")
     (command,) = re.findall(r"^(python3 -c .*)$", text, re.MULTILINE)
     journal = Journal(tmp_path / ".iace" / "govern" / "journal.db")
     try:

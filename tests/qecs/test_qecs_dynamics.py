@@ -31,7 +31,7 @@ def pooled(nodes, seeds, ticks):
     return {name: np.concatenate([figures[name] for figures in runs]) for name in runs[0]}
 
 
-# Nodes: seeds, ticks, mean and band of each KPI, and the 99.9 % quantile of |ΔH|: docs/qecs/model.md section 4.
+# Nodes: seeds, ticks, mean and band of each KPI, and the 99.9 % quantile of |ΔH|, of a healthy cluster.
 KPIS = ("coherence", "gas", "rsi", "action_cost", "delta_lambda")
 HEALTHY = {
     5: (range(1, 7), 300, (0.974, 0.974, 0.887, 0.026, 0.0019), (0.005, 0.005, 0.03, 0.006, 0.0006), 0.0045),

@@ -36,7 +36,7 @@ def course(nodes, seed, *, settle=40, ticks=120, **fault):
     return {name: np.array([figures[name] for figures in snapshots[settle:]]) for name in snapshots[0]}
 
 
-# Mean coherence without isolation, N = 5 with 1 node and N = 50 with 5 nodes: docs/qecs/model.md section 5.
+# Mean coherence without isolation, N = 5 with 1 node and N = 50 with 5 nodes.
 NODE_FAULTS = [
     ("detuned", {}, 0.87, 0.89),
     ("detuned", {"magnitude": 0.6}, 0.80, 0.86),
@@ -57,7 +57,7 @@ def test_bad_nodes_cost_coherence(kind, options, small, large):
     assert np.mean(coherences) == pytest.approx(large, abs=0.025)
 
 
-# Mean I_eff at N = 50 with 5 bad nodes, not isolated: docs/qecs/model.md section 5, within the spread between seeds.
+# Mean I_eff at N = 50 with 5 bad nodes, not isolated, within the spread between seeds.
 @pytest.mark.parametrize(
     ("kind", "cost", "band"), [("silent", 0.15, 0.02), ("slow", 0.17, 0.04), ("byzantine", 0.27, 0.06)]
 )

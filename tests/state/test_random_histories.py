@@ -1,7 +1,7 @@
 """Random histories of small plants: whatever plant, evidence, operators and crashes do, the governor keeps its rules.
 
 `Stage` checks the invariants and the replay after every step. The rules below need a record of what has really
-happened; their numbers are those of docs/simulation.md. At the end of each history the plant recovers, and every node
+happened; their numbers are those of state/invariants.py. At the end of each history the plant recovers, and every node
 must return to service.
 """
 

@@ -34,7 +34,7 @@ from state.action import Pause
 from state.exit_codes import ExitCode
 from state.machine.event import Phase
 
-PROTECTED_S = 60  # after each event a bad node is isolated within this time: docs/govern.md promises it
+PROTECTED_S = 60  # after each event a bad node is isolated within this time: docs/operation.md promises it
 RETURNED_S = 1200  # in which every healthy node is back
 NODES = 40
 REPLY_S = 60.0  # of real time, in place of the deadlines, which are too short for a busy machine

@@ -319,8 +319,12 @@ def prove(document: Mapping[str, Any], journal: Journal) -> Proven:
     anchor's hash; and a later event must record a document with this id and hash. To forge a proposal one has to forge
     the journal up to its end, which contradicts reports and every copy of a hash.
 
-    A document from the API also has a status, which is removed first; the file's bytes follow from its content. Source:
-    docs/proposals.md section 5.
+    A document from the API also has a status, which is removed first; the file's bytes follow from its content.
+
+    To check a file by hand, compare its SHA-256 with `sha256` in the journal's event PROPOSAL_WRITTEN. The file is JSON
+    in UTF-8 with sorted keys, an indentation of two spaces and a final newline. Its id is `p-` and the first 12 hex
+    digits of the SHA-256 of the document without `id` and `commands`, as JSON without spaces. No proposal can be
+    verified after the journal has deleted its event.
 
     Raises:
         NotProvenError: it was not; the message names the contradiction.

@@ -171,7 +171,7 @@ class SettingsReplay:
             raise NotReplayedError("a replay treats all nodes as one cluster")
         if self._config.plant.kind == "fleet":
             # The recording has only |g| of the nodes, but a fleet is judged by its requests.
-            raise NotReplayedError("a run does not record a fleet's requests; use iace backtest --from prometheus")
+            raise NotReplayedError("a run does not record a fleet's requests; use iace backtest")
         if self._left == 0:
             raise NotReplayedError(f"{CHANGES_MAX} other changes were replayed, and more would take too long")
         judge, now, basis = self._ready = self._ready or self._prepare()

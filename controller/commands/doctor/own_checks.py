@@ -88,7 +88,7 @@ def shared_journal(config: Config) -> str:
         raise NotApplicableError("journal.url is not set, so the journal is a local file")
     with remedy(INSTALL, ConfigInvalidError, text="journal.url needs the package psycopg"):
         require_driver()
-    with remedy("correct it: docs/high-availability.md has an example", ConfigInvalidError, text="journal.url: {}"):
+    with remedy("correct it: docs/operation.md has an example", ConfigInvalidError, text="journal.url: {}"):
         database = Database(settings.url, settings.deadline_s)
     away = (
         "start PostgreSQL, or correct journal.url; a password belongs into libpq's password file, ~/.pgpass of the "

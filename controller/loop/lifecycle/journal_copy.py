@@ -50,7 +50,7 @@ def copy_to_file(config: Config, data_dir: Path) -> Copied:
 def _database(config: Config, data_dir: Path, stack: ExitStack) -> Database:
     """The configured database, with the data directory locked."""
     if not config.journal.url:
-        raise errors.ConfigInvalidError("journal.url", ["names no database: see docs/high-availability.md"])
+        raise errors.ConfigInvalidError("journal.url", ["names no database: see docs/operation.md"])
     require_driver()
     database = stack.enter_context(closing(Database(config.journal.url, config.journal.deadline_s)))
     stack.enter_context(DirectoryLease(data_dir))

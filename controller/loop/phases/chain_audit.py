@@ -10,7 +10,7 @@ the format that QECS publishes for `GET /ledger/blocks`, and does not depend on 
 - a tick's commit pays 1000 and burns 5; a single transaction burns half of its hundredth;
 - emission is at most 0.0103·R·S0 + carry, R = α·max(0, ln(C_30/GT))/φ, and the unused rest is the next carry.
 
-Source: docs/qecs/model.md section 1.
+Source: docs/qecs/model.md section 7.
 """
 
 import hashlib

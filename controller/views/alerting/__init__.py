@@ -1,1 +1,1 @@
-"""Alerts and messages. `python -m controller.views.alerting` writes the rules for Prometheus (docs/alerting.md)."""
+"""Alerts and messages. `python -m controller.views.alerting` writes the rules for Prometheus (docs/monitoring.md)."""

@@ -51,7 +51,7 @@ def test_nodes_without_money_shed():
 
 
 def test_healthy_values_are_those_of_the_specification():
-    """At N = 1000 the model says what docs/qecs/model.md section 4 measured: GAS .970, C .963, I_eff .0215."""
+    """At N = 1000 the model predicts the values of the reference cluster: GAS .970, C .963, I_eff .0215."""
     prediction = predict(HEALTHY_1000, Parameters())
     assert float(prediction.gas) == pytest.approx(0.9703, abs=0.001)
     assert float(prediction.coherence) == pytest.approx(0.963, abs=0.003)
