@@ -150,7 +150,7 @@ class Demo:
         if move.out:
             self._say(f"IACE drains {move.server}: HAProxy sends it no new requests.")
         else:
-            self._say(f"IACE readmits {move.server} on trial, with a part of its requests.")
+            self._say(f"IACE readmits {move.server} on probation, with a part of its requests.")
         if move.server == FAULTY and move.out:
             self.out_s, self.back_s = self.out_s or at_s, None
         elif move.server == FAULTY:

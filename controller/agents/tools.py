@@ -123,7 +123,7 @@ def _refusal(refusal: ApiRefusedError) -> str:
     if refusal.status == HTTPStatus.CONFLICT:
         guard = f"refused by guard {answer['guard']}" if answer.get("guard") else "refused"
         seq = f" It is journal event {answer['seq']}." if answer.get("seq") is not None else ""
-        return f"{guard}: {message}. Nothing was done.{seq}"
+        return f"{guard}: {printable(str(answer.get('because') or message))}. Nothing was done.{seq}"
     if refusal.status in _BAD:
         problems = "".join(f"; {printable(str(problem))}" for problem in answer.get("problems", []))
         return f"bad arguments: {message}{problems}"

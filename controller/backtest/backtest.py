@@ -38,7 +38,7 @@ from controller.backtest.governor_replay import GovernorReplay, applied
 from controller.backtest.moments import Incidents, LastEvidence, Moment, Suspects
 from controller.backtest.settings import ReplaySettings
 from controller.recordings.samples import Loss
-from controller.views.report.event_text import compared, named, reduced, texts, times, visible, with_time
+from controller.views.report.event_text import because, named, reduced, refused_action, texts, times, visible, with_time
 from controller.views.report.isolation_history import IsolationHistory
 from metrics.assessment import Anomaly, Assessment
 from metrics.number_text import UNIX_FROM_S, counted, moment as as_text
@@ -512,10 +512,9 @@ def _other_findings(result: Outcome, as_time: FormatTime) -> Iterator[str]:
 
 
 def _withheld(refusal: Withheld, as_time: FormatTime) -> str:
-    """An action that a guard prevented, and for how long."""
-    observed, limit = compared(refusal["rule"], refusal["guard"], refusal["observed"], refusal["limit"], as_time)
-    action = f"{refusal['rule']} {refusal['subject']} by {refusal['guard']} ({observed}, limit {limit})"
-    return f"  not done, from {as_time(refusal['first_s'])}: {action}"
+    """An action that a guard prevented, from when, and why."""
+    reason = because(refusal["guard"], refusal["observed"], refusal["limit"], refusal["servers"])
+    return f"  {refused_action(refusal['rule'], [refusal['subject']])}, from {as_time(refusal['first_s'])}: {reason}"
 
 
 def _isolated(result: Outcome, recording: RecordingFields, as_time: FormatTime, *, conclusive: bool) -> Iterator[str]:

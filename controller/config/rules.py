@@ -117,7 +117,7 @@ def _shared_journal(config: Config) -> str:
     if config.plant.kind not in ("http", "fleet"):
         return f"controllers can share only a plant of kind http or fleet, not {config.plant.kind}"
     if config.plant.kind == "fleet" and not config.journal.name:
-        return "needs journal.name for a fleet, as several of them can have the same Prometheus"
+        return "needs journal.name for a fleet, as several of them can have the same source of measurements"
     # The address is printed and logged, so it must not contain a secret.
     if _PASSWORD.search(config.journal.url):
         return "must hold no password; that belongs in libpq's password file (~/.pgpass, or passfile=FILE)"

@@ -82,8 +82,8 @@ def from_stored_counts(
     stored = list(store.read(end_s - SPAN_S, end_s))
     if not stored or server not in stored[-1].servers:
         raise BadDataError(
-            f"no counts of a server {server} are stored for the ten minutes before {date_time(end_s)}. Those of "
-            "Prometheus are kept when IACE finds a server bad, and a balancer's counters are written once a minute"
+            f"no counts of a server {server} are stored for the ten minutes before {date_time(end_s)}. IACE keeps "
+            "them when it finds a server bad, and writes a balancer's counters once a minute"
         )
     names = tuple(name for name in stored[-1].servers if name.rpartition("/")[0] == service)
     topology = Topology(names, (service or "all",), np.zeros(len(names), np.int32), (service,))

@@ -23,8 +23,8 @@ OVERTAKEN = Excused(
 )
 ONE_CLIENT = Excused(
     Excuse.ONE_CLIENT,
-    "clients stay with their server, and only some of its requests are bad, which one client may cause; the access "
-    "log shows whether they are of one client or route, and a histogram by route in Prometheus lets IACE decide",
+    "clients stay with their server, and only some of its requests are bad, which one client may cause; IACE can "
+    "decide that from the access log (--log), or from metrics by route",
 )
 
 

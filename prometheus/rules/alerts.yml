@@ -201,7 +201,7 @@ groups:
           severity: 'critical'
           scope: 'plant'
         annotations:
-          summary: 'Prometheus, or the governed cluster, does not answer the controller.'
+          summary: 'The governed cluster, or the source of the measurements, does not answer the controller.'
           description: '{{ $labels.instance }} got no measurements for most of the last 30 seconds.'
           command: 'iace explain IacePlantDown'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IacePlantDown.md'
@@ -228,7 +228,7 @@ groups:
           severity: 'warning'
           scope: 'plant'
         annotations:
-          summary: 'IACE gets no measurements from Prometheus or from the load balancer. It still has the other source.'
+          summary: 'IACE gets no measurements from one of its sources. It still has another.'
           description: '{{ $labels.instance }} gets no measurements from {{ $value }} of its sources.'
           command: 'iace explain IaceSourceMissing'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceSourceMissing.md'

@@ -40,8 +40,17 @@ NOT_APPLIED = (
     "A log cannot show how the other servers would have reacted to an isolation.",
     "The limit on isolations in all services together is not applied.",
 )
-ALONE, TOO_FEW = "the only server of its service", f"fewer than {REQUESTS_MIN} requests beside as many of its peers"
+ALONE = "the only server of its service"
+TOO_FEW = f"fewer than {REQUESTS_MIN} requests to compare with its peers'"
 _AT_DETECTION = ", at the time of detection"  # a slow tail's figures are; others are those of the whole fault
+_BY_UPSTREAMS = "add --as nginx=FILE with their upstreams"
+# How to tell the services of a log apart, by the name of its format.
+_NAMING_SERVICES = {
+    "nginx": f". If they form several, {_BY_UPSTREAMS}",
+    "nginx-stream": f". If they form several, {_BY_UPSTREAMS}",
+    "common": f". If they form several and nginx wrote the log, {_BY_UPSTREAMS}",
+    "table": ". If they form several, add --as service=COLUMN",
+}
 _SYMPTOMS = {Sum.FAILED: FaultKind.ERRORS, Sum.REJECTED: FaultKind.REJECTED, Sum.LOG_MS: FaultKind.SLOW}
 
 
@@ -149,8 +158,7 @@ def reading_text(sources: Mapping[str, str | None]) -> str:
 def _advice_on_services(services: Sequence[str], formats: Sequence[Format]) -> Iterator[str]:
     """Say so if servers, each of which has an entry in `services`, were compared although the log names no service."""
     if (count := services.count("")) > 1:
-        flag = "--as nginx=FILE with their upstreams" if formats[0].name.startswith("nginx") else "--as service=COLUMN"
-        remedy = f". If they form several, add {flag}" if formats[0].name in {"nginx", "nginx-stream", "table"} else ""
+        remedy = _NAMING_SERVICES.get(formats[0].name, "")
         yield f"The log names no service for {count:,} servers, so they are compared as one service{remedy}"
 
 
@@ -167,7 +175,7 @@ def _no_verdict(past: LogPast, recording: RecordingFields, judged: int, *, has_f
         return f"{percent(late)} of the requests are out of order: sort the log by time"
     if not judged and np.bincount(past.service_of()[past.used_servers()]).max() == 1:
         return "no service has two servers that could be compared"
-    return None if judged else f"too little traffic: no server has {REQUESTS_MIN} requests beside as many of its peers"
+    return None if judged else f"too little traffic: no server has {REQUESTS_MIN} requests to compare with its peers'"
 
 
 def _unjudged(past: LogPast) -> dict[str, str]:

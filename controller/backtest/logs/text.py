@@ -12,7 +12,7 @@ from controller.backtest.logs.document import UNREAD_MAX, reading_text
 from controller.backtest.logs.incidents import Scope
 from controller.fleet.logs.masking import HIDDEN
 from controller.system.terminal import terminal_width
-from controller.views.report.event_text import compared, named, times, visible
+from controller.views.report.event_text import because, named, times, visible
 from metrics.fleet.requests.faults import FaultKind, milliseconds
 from metrics.number_text import counted, moment, percent
 from metrics.time_text import duration
@@ -186,14 +186,12 @@ def _reaction(finding: LogFinding, document: Results) -> str:
         drained = f"IACE would have drained it after {duration(round(starts_s[0] - finding['since_s']))}"
         if retries := len(starts_s) - 1:
             again = "each time" if retries > 1 else "again"
-            return f"{drained}, readmitted it on trial {times(retries)}, and drained it {again}."
+            return f"{drained}, readmitted it on probation {times(retries)}, and drained it {again}."
         return f"{drained}."
     for refusal in outcome["withheld"]:
         if refusal["subject"] == server and refusal["rule"] == "isolate":
-            observed, limit = compared(refusal["rule"], refusal["guard"], refusal["observed"], refusal["limit"])
-            return (
-                f"IACE would not have drained it, because of the guard {refusal['guard']} ({observed}, limit {limit})."
-            )
+            reason = because(refusal["guard"], refusal["observed"], refusal["limit"], refusal["servers"])
+            return f"IACE would not have drained it: {reason}."
     return "IACE would not have drained it for this: it was warming up or out already, or the settings allow it."
 
 

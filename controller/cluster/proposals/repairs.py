@@ -78,7 +78,8 @@ def _budget(
     observed = [item.observed for item in blocked] + [item.worst for item in refusals]
     subjects = sorted({item.subject for item in blocked} | {item.latest.subject for item in refusals})
     names = listed(subjects)
-    reason = f"{path} ({quantity(limit)}) kept {names} from being isolated; the guard saw {span(observed)}."
+    needed = f"which would have needed a setting of {span(observed)}"
+    reason = f"{path} ({quantity(limit)}) kept {names} from being isolated, {needed}."
     repair = Finding(
         kind="budget",
         title=f"Repair {names}, which {path} keeps in service",

@@ -35,9 +35,22 @@ def examine(options: argparse.Namespace) -> int:
     configuration.check_plant_kind(config, str(configuration.chosen(options.config) or "configuration"))
     with Doctor(config, client, options) as doctor:
         results = run_checks(doctor)
-    is_fleet = config.plant.kind == "fleet"  # which has checks of other names
-    show(options, results, "tables.findings", [item for item in results if not (is_fleet and item["name"] == "plant")])
+    irrelevant = _irrelevant_checks(doctor)
+    show(options, results, "tables.findings", [item for item in results if item["name"] not in irrelevant])
     return int(any(result["standing"] == "finding" for result in results))
+
+
+def _irrelevant_checks(doctor: Doctor) -> set[str]:
+    """The checks that the text leaves out, since they are about something that this installation does not have."""
+    plant = doctor.config.plant
+    if plant.kind != "fleet":
+        return set()
+    names = {"plant"}  # a fleet has checks of other names
+    if doctor.options.prometheus is None:
+        names.add("prometheus")
+    if plant.url is None:
+        names |= {name for name, (_, *needs) in CHECKS.items() if "fleet.prometheus" in (name, *needs)}
+    return names
 
 
 def run_checks(doctor: Doctor) -> list[dict[str, str]]:

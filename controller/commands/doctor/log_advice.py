@@ -18,7 +18,7 @@ _GRPC_REMEDIES = {
     "--accesslog.fields.headers.names.Trailer:Grpc-Status=keep",
     "table": "add the column grpc_status",
 }
-_OTHER_GRPC = "let IACE read a counter such as grpc_server_handled_total from Prometheus: see docs/servers.md"
+_OTHER_GRPC = "let IACE read a counter such as grpc_server_handled_total from the servers' metrics: see docs/servers.md"
 
 # As the audit with these programs shows, see tests/controller/fleet/logs/test_audit.py.
 _NGINX_LIMITS = "broken-off answers, unless they have a Content-Length and the log has the recommended fields"

@@ -28,7 +28,7 @@ ENOUGH_LINES = 50  # new ones, after which it stops listening
 EARLIER_BYTES, EARLIER_LINES = 1 << 18, 500
 SAMPLE_MAX = 300  # characters of a line
 
-_OLD = f"lines count only within {LATE_S:g} s. If there are requests now, check the path, `buffer=` and the clocks"
+_OLD = f"lines count only within {LATE_S:g} s. If there are requests now, check the path, the buffering and the clocks"
 _FLUSH = "start Envoy with `--file-flush-interval-msec 1000`"
 _SEND = "send some requests through the balancer, and check that it logs them there: see docs/logs.md"
 
@@ -118,7 +118,7 @@ def _check_lines(log: LiveLog, requests: Sequence[Requests]) -> str:
     if unread_share >= BLINDING_SHARE:
         sample = f", such as: {counts.unread_samples[0].text[:SAMPLE_MAX]}" if counts.unread_samples else ""
         text = f"{log.name}: {percent(unread_share)} of its lines are in no known format{sample}"
-        raise CheckFailedError(text, "set fleet.log.format to the name of the format, or to nginx' log_format")
+        raise CheckFailedError(text, "set fleet.log.format to the name of the format, or to a template of its lines")
     main = _main_format(log)
     if not main.names_servers or not main.has_durations:
         lacks = "the time that a request took" if main.names_servers else "the server that answered"

@@ -131,7 +131,7 @@ def _out(node: OutFields, *, is_fleet: bool) -> Iterator[RenderableType]:
     if repair := node.get("repair"):
         yield line(repair["text"], indent=4)
     if repair and repair["stage"] in OUT_OF_SERVICE:
-        yield line("it returns on trial after its repair", indent=4)
+        yield line("it returns on probation after its repair", indent=4)
     elif node.get("by") != POLICY:
         yield line(f"returns {when(node, 'until')}", indent=4)
     elif node.get("flapping"):

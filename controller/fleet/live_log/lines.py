@@ -31,10 +31,11 @@ LATEST_S = 2.5  # in which missing lines make a gap
 STREAMS_MAX = 1024
 LINES_MAX = 60_000  # in one reading; short lines in no known format cost far more than their bytes
 
-_LATE = (
-    "Let nginx log without `buffer=`, or with `flush=1s`, and start Envoy with `--file-flush-interval-msec 1000`. "
-    "Synchronise the clocks of IACE and the balancer"
-)
+_FLUSH_ENVOY = "Start Envoy with `--file-flush-interval-msec 1000`"
+# How the writer of each format stops holding lines back.
+_FLUSH = {"nginx": "Let nginx log without `buffer=`, or with `flush=1s`", "envoy": _FLUSH_ENVOY, "istio": _FLUSH_ENVOY}
+_FLUSH_ANY = "Let the balancer write its log at least once a second"
+_SYNCHRONISE = "Synchronise the clocks of IACE and the balancer"
 _UNREAD = "Set fleet.log.format; `iace doctor` shows such lines"
 _QUIET = "Nothing, if there are no requests. Otherwise check that the balancer still writes this log"
 
@@ -184,7 +185,9 @@ class LiveLog:
         if unread >= enough:
             return LogProblem(f"{percent(unread / total)} of its lines are in no known format", _UNREAD)
         if late >= enough:
-            return LogProblem(f"{percent(late / total)} of its lines arrive {duration(self._late_s)} late", _LATE)
+            flush = next((_FLUSH[own.name] for own in formats if own.name in _FLUSH), _FLUSH_ANY)
+            text = f"{percent(late / total)} of its lines arrive {duration(self._late_s)} late"
+            return LogProblem(text, f"{flush}. {_SYNCHRONISE}")
         if self._lost is not None and now_s - self._lost[0] < REMEMBERED_S:
             return self._lost[1]
         if self._line_s is None:

@@ -156,10 +156,15 @@ class Recognised:
         )
 
 
+def is_template(text: str) -> bool:
+    """Whether a format is written with IACE's own fields, and not with the variables of nginx."""
+    return any((match[1] or match[3]) in {"time", "start"} for match in VARIABLE.finditer(text))
+
+
 def variables_in(text: str) -> dict[str, str]:
     """The best variable for each field, by the field's name, in nginx' `log_format` or in a template."""
     variables = [match[1] or match[3] for match in VARIABLE.finditer(text)]
-    if {"time", "start"} & set(variables):
+    if is_template(text):
         return {Field.parse(variable).name: f"${variable}" for variable in variables}
     best: dict[str, str] = {}
     for variable, meaning in TABLE["nginx_variables"].items():
@@ -172,7 +177,7 @@ def template_of(text: str) -> str:
     """The template for nginx' `log_format`, whose variables become fields; a template stays as it is."""
     meanings: Mapping[str, str] = TABLE["nginx_variables"]
     text = text.rstrip()  # a line break at its end only adds blank lines
-    if any((match[1] or match[3]) in {"time", "start"} for match in VARIABLE.finditer(text)):
+    if is_template(text):
         return text
     if _BARE_REQUEST.search(text):
         return template_of(_BARE_REQUEST.sub("$request_method $request_uri $server_protocol", text))
@@ -195,7 +200,7 @@ def format_problem(options: LogOptions) -> str:
     if len(options.format) > TEMPLATE_MAX:
         return f"a format may have {TEMPLATE_MAX:,} characters"
     if "$" not in options.format:
-        return f"expected one of {', '.join(options.dialects)}, the text of nginx' log_format, or a template"
+        return f"expected one of {', '.join(options.dialects)}, the text of nginx's log_format, or a template"
     names = {own.name for own in TextLayout.parse(template_of(options.format)).fields}
     if names.isdisjoint({"time", "start"}):
         return "the format has no time: add $msec, $time_iso8601 or $time_local"

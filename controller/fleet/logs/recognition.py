@@ -19,6 +19,7 @@ from controller.fleet.logs.formats import (
     Dialect,
     LogOptions,
     Recognised,
+    is_template,
     template_of,
     variables_in,
 )
@@ -54,6 +55,13 @@ _CELL = re.compile(r"""( *(?:([A-Za-z_][\w.-]*)(?:=|:(?!//|\d+$)|:(?=\d{1,3}$)) 
 _COMMA = re.compile(r',(?=(?>[^"]*+"[^"]*+")*+[^"]*+$)(?! )')  # outside quotes and nginx' lists
 _CLIENT_KEYS = re.compile(TABLE["words"]["client_keys"], re.IGNORECASE)
 _W3C_HEADER = "#Fields:"
+_COMMON_LOG = re.compile(r'\[\$time\] .*"\$request" ')  # in a template
+# How to correct a guessed format, by the name of its dialect.
+_CORRECTIONS = {
+    "nginx": "name the nginx.conf with --as nginx=FILE",
+    "common": "describe a line with --as format=TEMPLATE, or, if nginx wrote it, add --as nginx=FILE",
+    "custom": "describe a line with --as format=TEMPLATE",
+}
 
 _STATUS = re.compile(r"(?<![\w.])[1-5]\d\d(?![\w.])")
 
@@ -79,7 +87,7 @@ def recognise(lines: Sequence[str], options: LogOptions, alike_min: int) -> Reco
         return recognised
     if lines[0].endswith("}") and record_in(lines[0]):
         return _by_keys(lines, options)
-    known = [_Template(dialect, line, {}) for dialect in _allowed(options) for line in dialect.lines]
+    known = list(_built_in_templates(options))
     if recognised := _by_templates(lines, prefixes, options, known):
         return recognised
     # Behind any other words. Not for a format without a server, since one of the words may be that.
@@ -122,7 +130,23 @@ def _allowed(options: LogOptions) -> list[Dialect]:
 
 def _own_templates(options: LogOptions) -> list[_Template]:
     texts = [*([options.format] if "$" in options.format else []), *options.nginx_formats]
-    return [_Template(options.dialects["nginx"], template_of(text), variables_in(text)) for text in texts]
+    nginx, custom = options.dialects["nginx"], _of_unknown_writer("custom", options)
+    return [_Template(custom if is_template(text) else nginx, template_of(text), variables_in(text)) for text in texts]
+
+
+def _built_in_templates(options: LogOptions) -> Iterator[_Template]:
+    for dialect in _allowed(options):
+        for line in dialect.lines:
+            is_shared = dialect.name == "nginx" and "$server" not in line
+            yield _Template(_of_unknown_writer("common", options) if is_shared else dialect, line, {})
+
+
+def _of_unknown_writer(kind: str, options: LogOptions) -> Dialect:
+    """The dialect for text that any program may have written; that of nginx if the options say that it is nginx's."""
+    nginx = options.dialects["nginx"]
+    if options.format == "nginx" or options.nginx_formats or options.services:
+        return nginx
+    return replace(nginx, name=kind, labels={}, **TABLE["unknown_writers"][kind])
 
 
 def _prefixes(line: str) -> list[tuple[int, tuple[Step, ...]]]:
@@ -299,10 +323,10 @@ def _by_words(lines: Sequence[str], prefix: tuple[Step, ...], options: LogOption
         ("$any" if step.field.name == "list" else f"${'_'.join(filter(None, step.field))}") + step.literal.decode()
         for step in steps
     )
-    note = f"the format is taken to be '{template}'; if that is wrong, name the nginx.conf with --as nginx=FILE"
-    return Recognised(
-        options.dialects["nginx"], layout, (note, *meanings.notes), is_guessed=True, sources=meanings.sources()
-    )
+    dialect = _of_unknown_writer("common" if _COMMON_LOG.search(template) else "custom", options)
+    dialect = options.dialects["nginx"] if columns.has_nginx_names(samples) else dialect
+    note = f"the format is taken to be '{template}'; if that is wrong, {_CORRECTIONS[dialect.name]}"
+    return Recognised(dialect, layout, (note, *meanings.notes), is_guessed=True, sources=meanings.sources())
 
 
 def _referrer_and_agent(names: Sequence[str], words: Sequence[_Word]) -> Sequence[str]:

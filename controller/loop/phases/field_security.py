@@ -12,6 +12,7 @@ import numpy as np
 
 from controller.loop.loop import ProcessedTick
 from controller.loop.phases.session import Session, Ticking, caught_up, judged, ticks, until
+from controller.views.report.event_text import plain_reason
 from metrics.averages import median
 from metrics.errors import PlantError
 from metrics.kpi import KpiStatus
@@ -209,7 +210,7 @@ def _judge(
     problems = []
     if isolated_after is None:
         guards = sorted({str(r.guard) for _, r in session.record.refusals if r.subject == node})
-        refused = f" (refused by {', '.join(guards)})" if guards else ""
+        refused = f": {', and '.join(map(plain_reason, guards))}" if guards else ""
         problems.append(f"{node} was not isolated within {DETECT_TICKS} ticks{refused}")
     if not undone:
         problems.append(f"{node} was not restored")

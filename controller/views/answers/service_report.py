@@ -78,7 +78,7 @@ class RepairStepFields(TypedDict):
     step: Annotated[int, "From 1 on.", 1]
     program: Annotated[str, "Its program.", "/etc/iace/restart"]
     runs: Annotated[int, "How often it ran against a fault.", 4]
-    helped: Annotated[int, "Runs after which the server passed its trial.", 3]
+    helped: Annotated[int, "Runs after which the server passed its probation.", 3]
     not_helped: Annotated[int, "Runs after which it did not; the others have no verdict.", 1]
     relapses: Annotated[int, "Runs that helped, after which the server became bad again.", 2]
     lasted_s: Annotated[float | None, "The median time until that; null without a relapse.", 10800.0]

@@ -22,7 +22,7 @@ SERVICES_DRAWN, SERVERS_DRAWN = 50, 8
 LIMITS = """History does not show the order of errors within {step}, whether health checks failed, how soon a \
 person reacts to an alert, or how few requests a server on IACE's probation gets: the range has the worst and the best \
 case. Failures that your present rules have already prevented are not in the history, so the shares come on top of \
-them. IACE's delay grows with the scrape interval; with a balancer's own counters it is some seconds.
+them. IACE's delay grows with the time between measurements; with a balancer's counters it is some seconds.
 It also cannot show how the other servers react. IACE isolates up to {iace} of a service at a time{others}. If the \
 rest cannot carry that load, or the errors move with the requests, nothing is spared."""
 _PRODUCTS = {"probe": "readiness probes", "alert": "alerts"}

@@ -436,7 +436,7 @@ def _unseen(record: RunRecord) -> Iterator[str]:
         return
     yield from ("## Unseen nodes", "")
     forbidden = any(refused.latest.guard == Guard.EVIDENCE_NODES for refused in record.refusals.values())
-    reason = f" Too few others were left to compare with (guard `{Guard.EVIDENCE_NODES}`)." if forbidden else ""
+    reason = " Too few others were left to compare with." if forbidden else ""
     yield f"No evidence at the end of the run, so their state is unknown: {inline(named(record.unseen))}.{reason}"
 
 

@@ -20,7 +20,7 @@ from controller.views.alerting.alerts import SafeMode, safe_mode_exit
 from controller.views.answers.events import ChangeFields, EntryFields
 from controller.views.answers.status import ControllerFields, SafeModeFields, WaitingFields
 from controller.views.api.port import AmbiguousNameError
-from controller.views.report.event_text import compared, vocabulary
+from controller.views.report.event_text import vocabulary, why_refused
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import Recorded, Refused, RunRecord
 from controller.views.status.records import (
@@ -413,12 +413,11 @@ def _waiting(status: DaemonStatus, proposal: ProposalRecord) -> WaitingFields:
     elif refused := status.refused(status.now_s, proposal.id):
         refusal = refused[0].latest
         guard = str(refusal.guard)
-        observed, limit = compared(refusal.rule, guard, refusal.observed, refusal.limit, status.calendar.text)
-        text = f"guard {guard}: {observed}, limit {limit}"
+        text = f"its trial: {why_refused(refusal)}"
     elif phase is not Phase.GOVERNING:
         guard = Guard.PAUSED if phase is Phase.PAUSED else Guard.STATE
         guard = (Guard.TRIAL_OPEN if phase is Phase.HEALING and status.durable.trial else guard).value
-        text = f"guard {guard}: no trial begins in {phase}"
+        text = f"its trial, which cannot begin in {phase}"
     return {"proposal": proposal.id, "waits_for": text, "guard": guard}
 
 

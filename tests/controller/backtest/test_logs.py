@@ -184,7 +184,7 @@ def test_figures_say_which_time_they_are_from(iace):
     usual = with_fault(lambda r: r.number % 200 == 0, from_s=0, until_s=np.inf)
     text = " ".join(iace(with_fault(requests=usual), "--at", str(ONSET_S + 50))[1].split())
     assert re.search(r"100 % of requests failed, peers 0\.[456] %\. .* peers 0\.[456] %, from 2026-12-03 08:01:4", text)
-    assert "readmitted it on trial once" in text
+    assert "readmitted it on probation once" in text
     requests = with_fault(requests=with_fault(ms=400), until_s=ONSET_S + 20, ms=900)
     text = " ".join(iace(requests, "--at", str(ONSET_S + 50))[1].split())
     assert re.search(r"time 400 ms, peers 20 ms\. .* suspects at .* 20 ms, from 2026-12-03 08:01:4", text)

@@ -86,7 +86,7 @@ EXEMPTION = {"node": "n1", "kind": "veto", "owner": "ada", "reason": "mine", "fr
 @pytest.mark.parametrize(
     ("fields", "expected"),
     [
-        ({"waiting": [{"proposal": "p-1", "waits_for": "guard holdoff: 30"}]}, "p-1 waits for guard holdoff: 30"),
+        ({"waiting": [{"proposal": "p-1", "waits_for": "the trials before it"}]}, "p-1 waits for the trials before it"),
         ({"exemptions": [EXEMPTION]}, "n1 (veto, 60 s to 90 s) by ada: mine"),
         ({"connected": False}, "IACE judges no server and changes nothing"),
         ({"dry_run": True}, "dry run"),

@@ -51,7 +51,9 @@ def test_envoys_default_format_gets_advice_on_retries(tmp_path, monkeypatch):
     assert ("server from %UPSTREAM_HOST%" in text, "upstream_try_ms" in text, "gRPC" in text) == (True, True, False)
 
 
-@pytest.mark.parametrize(("line", "remedy"), [(envoy_line, "%GRPC_STATUS_NUMBER%"), (haproxy_line, "Prometheus")])
+@pytest.mark.parametrize(
+    ("line", "remedy"), [(envoy_line, "%GRPC_STATUS_NUMBER%"), (haproxy_line, "grpc_server_handled_total")]
+)
 def test_calls_of_grpc_without_their_status_get_advice(tmp_path, monkeypatch, line, remedy):
     """HAProxy cannot log it."""
     call = "POST /shop.Cart/Get"

@@ -11,7 +11,7 @@ from statuses import durable_state, status_of
 
 from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.views.alerting.alerts import SafeMode, by_name
-from controller.views.report.event_text import because
+from controller.views.report.event_text import because, plain_reason
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.status.problems import ProblemDetector
 from metrics.errors import PlantUnavailableError
@@ -301,7 +301,7 @@ def test_a_critical_limit_that_only_the_configuration_has_is_reported():
 @pytest.mark.parametrize("guard", Guard)
 def test_every_guard_has_its_reason_in_words(guard):
     """A refusal is explained with a sentence, not only with the guard's name."""
-    assert "guard" not in because(guard, 0.5, 0.25)
+    assert "guard" not in because(guard, 0.5, 0.25) + plain_reason(guard)
 
 
 @pytest.fixture

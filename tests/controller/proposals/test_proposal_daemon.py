@@ -96,7 +96,7 @@ def test_an_approved_proposal_heals_the_plant(governed, capsys):
     assert {item["rule"] for item in refusals} == {"heal"}
     (waiting,) = governed.daemon.state()["waiting"]
     assert (waiting["proposal"], waiting["guard"]) == (document["id"], refusals[0]["guard"])
-    assert waiting["waits_for"].startswith(f"guard {waiting['guard']}: ")
+    assert waiting["waits_for"] == f"its trial: {refusals[0]['because']}"
     jsonschema.validate(governed.proposal(document["id"]), SCHEMA)
     governed.until(lambda: governed.proposal(document["id"])["status"] == "verified", 300)
     proposed = {name: change["to"] for name, change in document["change"]["parameters"].items()}
@@ -230,7 +230,7 @@ def test_an_approved_proposal_shows_what_delays_it(governed):
     assert governed.decide("p-2").accepted
     governed.ticks(2)
     (waiting,) = governed.daemon.state()["waiting"]
-    assert waiting == {"proposal": "p-1", "waits_for": "guard paused: no trial begins in PAUSED", "guard": "paused"}
+    assert waiting == {"proposal": "p-1", "waits_for": "its trial, which cannot begin in PAUSED", "guard": "paused"}
     events = governed.daemon.explain("p-1")["events"]
     assert [event["kind"] for event in events] == ["PROPOSAL_WRITTEN", "PROPOSAL_DECIDED"]
 

@@ -301,7 +301,7 @@ def test_only_the_worst_servers_have_separate_series(config):
 def test_settings_of_a_fleet_are_not_replayed(config):
     """A run records no requests, so there is nothing to replay: the proposal has the reason, and the run continues."""
     rehearsal = SettingsReplay(lambda _: pytest.fail("nothing is read"), config, nodes=8, tick_s=1.0)
-    with pytest.raises(NotReplayedError, match="iace backtest --from prometheus"):
+    with pytest.raises(NotReplayedError, match="use iace backtest"):
         rehearsal.compare({"isolation.quorum": 2})
 
 

@@ -54,7 +54,7 @@ LIGHT_SHARE = 1 / 3  # of the peers' requests; a server with fewer, as on probat
 
 _NO_HTTP = BalancerNote(
     "its requests, as Envoy has seen no HTTP answer in this cluster",
-    "If it is behind a TCP proxy, let IACE read the servers' own metrics from Prometheus: see docs/servers.md",
+    "If it is behind a TCP proxy, let IACE read the servers' own metrics: see docs/servers.md",
 )
 
 

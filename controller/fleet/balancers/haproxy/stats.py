@@ -51,7 +51,7 @@ _CONTENT = "HAProxy selects the server by the content of requests, so each gets 
 _CLIENT = "HAProxy selects the server by the client, so each gets others"
 _NOT_NAMED = "HAProxy only sees its connections (mode tcp), so IACE drains it only if `backends` names the backend"
 _FAILED = "refused, reset or closed without an answer"
-_ADD_SIGNAL = "To judge this as well, let IACE read {} from Prometheus: see docs/servers.md"
+_ADD_SIGNAL = "To judge this as well, let IACE read {} from the servers' metrics: see docs/servers.md"
 _NOT_JUDGED = BalancerNote(
     "errors in answers with HTTP status 200, as from GraphQL, SOAP or JSON-RPC, which HAProxy counts as successful",
     _ADD_SIGNAL.format("a counter of these errors"),
@@ -62,7 +62,7 @@ _NOT_JUDGED_HTTP2 = BalancerNote(
 )
 _NOT_JUDGED_TCP = BalancerNote(
     "what happens within a connection, as HAProxy sees no requests there (mode tcp)",
-    _ADD_SIGNAL.format("the servers' own counter of errors"),
+    _ADD_SIGNAL.format("a counter of errors"),
 )
 # Methods of `balance`. In TCP mode, a server of few clients may look bad because of one of them.
 _BY_CONTENT = frozenset({"uri", "url_param", "hdr", "hash"})

@@ -109,7 +109,7 @@ class _Reader:
     def __init__(self, configuration: Configuration, prefix: Path, default: str) -> None:
         self._configuration, self._prefix = configuration, prefix
         self._formats = {section: configuration.log_formats(section) for section in ("http", "stream")}
-        self._default = _Log("", AccessLog(""), f"nginx' default log {prefix / default} does not name the server")
+        self._default = _Log("", AccessLog(""), f"nginx's default log {prefix / default} does not name the server")
         self._logs: dict[tuple[str, int], _Log] = {}
         self._mapped_from: Mapping[str, str] = {
             item.arguments[-1].removeprefix("$"): " ".join(

@@ -56,7 +56,7 @@ def check_reload(nginx: Nginx, deadline_s: float) -> str:
     """What a reload does to drains and to clients."""
     with remedy(_PAGE, PlantError):
         state = nginx.read(deadline_s)
-    lines = ["drained servers stay drained after a reload or restart, because nginx' configuration stores them"]
+    lines = ["drained servers stay drained after a reload or restart, because nginx's configuration stores them"]
     directives = state.disk.configuration.directives if state.disk else ()
     if timeouts := [" ".join(item.arguments) for item in directives if item.name == "worker_shutdown_timeout"]:
         lines.append(
@@ -148,7 +148,7 @@ def _check_files(nginx: Nginx, state: State) -> None:
         for server in upstream.servers
         for file in (state.disk.upstreams.files_of((upstream.name, server.address)) if state.disk else ())
     }
-    to_do = "run IACE as the user of nginx' master process; under systemd, add the folder to `ReadWritePaths`"
+    to_do = "run IACE as the user of nginx's master process; under systemd, add the folder to `ReadWritePaths`"
     folder = state.master.config.resolve().parent
     require(os.access(folder, os.W_OK), f"IACE may not write to {folder}, where it keeps its lease", to_do)
     for file in map(Path, sorted(files)):

@@ -40,7 +40,7 @@ WEIGHT_MAX = 1000  # up to which weights are multiplied
 PROBATION_RELOADS = 4  # of a return with a lower weight, its two steps, and a drain
 RETRY_S = 10.0  # after a change has failed that IACE repeats by itself
 _RETURN = Edit(sets_state=True)
-_HELD = "it is marked `down` in nginx' configuration, not by this IACE; to readmit it, remove that and reload"
+_HELD = "it is marked `down` in nginx's configuration, not by this IACE; to readmit it, remove that and reload"
 
 _log = logging.getLogger(f"iace.{__name__}")
 

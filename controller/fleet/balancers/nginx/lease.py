@@ -40,7 +40,7 @@ class NginxLeaseKeeper(LeaseKeeper):
         except PermissionError as error:
             if not self._has_warned:
                 self._has_warned = True
-                _log.warning("%s, so IACE can drain no server: run it as the user of nginx' master process", error)
+                _log.warning("%s, so IACE can drain no server: run it as the user of nginx's master process", error)
         except OSError as error:
             raise PlantUnavailableError(f"the lease cannot be stored: {error}; let IACE write there") from error
         self._held = claim.holder, claim.epoch

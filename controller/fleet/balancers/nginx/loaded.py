@@ -150,7 +150,7 @@ class LoadedConfiguration:
             self._master = Master.find(self._config)
             process = self._master.process
         if process.state == "T":
-            raise PlantUnavailableError(f"nginx' master is suspended: continue it with `kill -CONT {process.pid}`")
+            raise PlantUnavailableError(f"nginx's master is suspended: continue it with `kill -CONT {process.pid}`")
         return self._master
 
     def _read_disk(self, master: Master) -> tuple[Disk | None, str]:
@@ -160,7 +160,7 @@ class LoadedConfiguration:
                 self._disk = None
                 self._disk = Disk(master.config)
         except PermissionError as error:
-            return None, f"this user may not read {error.filename}: run IACE as the user of nginx' master process"
+            return None, f"this user may not read {error.filename}: run IACE as the user of nginx's master process"
         except (OSError, ValueError) as error:
             remedy = "" if isinstance(error, DocumentError) else ": check it with `nginx -t`"
             return None, f"its configuration has an unfinished edit, or cannot be read: {error}{remedy}"

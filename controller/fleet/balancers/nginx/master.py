@@ -102,7 +102,7 @@ class Master:
             config.stat()
         except OSError as error:
             raise PlantUnavailableError(
-                f"{config} cannot be read ({error.strerror}): expected nginx' main file, which `nginx -t` names"
+                f"{config} cannot be read ({error.strerror}): expected nginx's main file, which `nginx -t` names"
             ) from error
         processes = {process.pid: process for process in _processes() if process.title.startswith(_MASTER)}
         masters = [cls._of(process) for process in processes.values() if process.parent not in processes]
@@ -168,7 +168,7 @@ class Master:
             os.kill(self.process.pid, 0)
         except PermissionError:
             return (
-                f"this user may not reload nginx (process {self.process.pid}): run IACE as the user of nginx' master "
+                f"this user may not reload nginx (process {self.process.pid}): run IACE as the user of nginx's master "
                 "process, which is usually root"
             )
         except OSError:
@@ -214,7 +214,7 @@ class Master:
                 return (
                     "IACE runs this test with other mounts than nginx has. If the test passes beside nginx, let IACE "
                     "write to the folders of all logs and caches (under systemd: `ReadWritePaths`), and in a container "
-                    "give it nginx' user and group"
+                    "give it nginx's user and group"
                 )
         return "correct that, as each drain needs a reload"
 

@@ -11,7 +11,7 @@ from metrics.observation import BalancerNote
 
 LAST_SERVER = "it is the last server of its upstream that is not `down`, so nginx would answer all requests with 502"
 _HELD = BalancerNote(
-    "marked `down` in nginx' configuration, not by IACE",
+    "marked `down` in nginx's configuration, not by IACE",
     "If the work on it is finished: remove `down` from its line, and reload nginx",
 )
 _LEFT = BalancerNote(

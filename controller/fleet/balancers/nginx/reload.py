@@ -75,9 +75,9 @@ class Reloads:
             raise PlantUnavailableError("nginx has just ended: start it") from error
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
-                reason = state.problem or f"{error}: free some space on the disk of nginx' configuration"
+                reason = state.problem or f"{error}: free some space on the disk of nginx's configuration"
                 raise DrainsBlockedError(request, reason) from error
-            remedy = "IACE must be able to replace the files with the upstreams, and to write beside nginx' main file"
+            remedy = "IACE must be able to replace the files with the upstreams, and to write beside nginx's main file"
             raise BalancerRefusedError(request, f"{error}; {remedy}") from error
 
     def apply(self, request: str, state: State, texts: Mapping[str, str], ends_s: float) -> None:
