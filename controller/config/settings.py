@@ -87,7 +87,7 @@ class IsolationSettings(Section):
     """Whether IACE judges from open requests how much the other servers can take. It then waits out queues, lowers
     weights in steps, and undoes an isolation that overloads them. Turn it off only where servers never queue."""
     takes_precautions: bool = True
-    """Whether a server gets a lower weight for some seconds at the first clear sign of a fault, before the proof."""
+    """Whether a server gets a lower weight for some seconds at the first clear sign of an unconfirmed fault."""
     zone_mode: Literal["observe", "approve", "act"] = "approve"
     """What IACE does about a group of `fleet.group` that is bad as a whole: nothing, or it moves the requests to the
     other groups of the service, after `iace approve` or automatically."""
@@ -237,7 +237,7 @@ class PlantSettings(Section):
     """Whether Phases II and III may commit probe transactions. Not set: yes on `embedded`, no elsewhere, because they
     move real tokens."""
     allow_fault_injection: bool | None = None
-    """Whether Phase III may inject a fault to test that bad nodes are detected. Not set: yes on `embedded`, no
+    """Whether phase III may inject a fault to test that bad nodes are detected. Not set: yes on `embedded`, no
     elsewhere, because it disturbs a real cluster for a while."""
     deadline_s: float = _number(2.0, "s", gt=0, le=3600)
     """Total time for one request to the plant, including a slow answer. An observation may take three of the plant's
