@@ -1,4 +1,4 @@
-# Each alert has an entry in controller/views/alerting with its texts for `iace status`; docs/alerting.md says how to add one.
+# Each alert has an entry in controller/views/alerting with its texts for `iace status`; CONTRIBUTING.md says how to add one.
 #
 # An alert reports a state that needs action, not an event. To avoid flapping, each has a minimum time before it fires and
 # one for which it keeps firing, and fluctuating values are averaged first. The numbers are durations, not limits of the
@@ -201,7 +201,7 @@ groups:
           severity: 'critical'
           scope: 'plant'
         annotations:
-          summary: 'Prometheus, or the governed cluster, does not answer the controller.'
+          summary: 'The governed cluster, or the source of the measurements, does not answer the controller.'
           description: '{{ $labels.instance }} got no measurements for most of the last 30 seconds.'
           command: 'iace explain IacePlantDown'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IacePlantDown.md'
@@ -228,7 +228,7 @@ groups:
           severity: 'warning'
           scope: 'plant'
         annotations:
-          summary: 'IACE gets no measurements from Prometheus or from the load balancer. It still has the other source.'
+          summary: 'IACE gets no measurements from one of its sources. It still has another.'
           description: '{{ $labels.instance }} gets no measurements from {{ $value }} of its sources.'
           command: 'iace explain IaceSourceMissing'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceSourceMissing.md'
@@ -289,7 +289,7 @@ groups:
           description: '{{ $labels.kpi }} at {{ $labels.instance }}: {{ $value | printf "%.0f" }} critical anomalies began within the last 5 minutes.'
           command: 'iace explain IaceAnomalyCritical'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceAnomalyCritical.md'
-  # The controller decides when a problem of servers or services begins and ends, and words it: docs/alerting.md. An
+  # The controller decides when a problem of servers or services begins and ends, and words it: docs/monitoring.md. An
   # empty label is removed. The texts become annotations, and the alert stays the same if a standby takes over.
   - name: iace-problems
     rules:

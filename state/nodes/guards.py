@@ -150,7 +150,7 @@ def _exemption(candidate: Candidate) -> ExemptionKind | None:
 
 
 def _is_being_deployed(candidate: Candidate) -> Objection:
-    """An announced [deployment](services.md#deployments) has started the server."""
+    """An announced [deployment](servers.md#deployments) has started the server."""
     service = candidate.situation.part.record(candidate.state)
     if service is None or service.deployment is None:
         return None
@@ -199,12 +199,12 @@ def _follows_peer(candidate: Candidate) -> Objection:
 
 
 def _is_only_observed(candidate: Candidate) -> Objection:
-    """The server or its service is [only observed](services.md#trust-in-steps)."""
+    """The server or its service is [only observed](servers.md#trust-in-steps)."""
     return candidate.mode is Mode.OBSERVE
 
 
 def _needs_approval(candidate: Candidate) -> Objection:
-    """The isolation waits for [approval](services.md#trust-in-steps)."""
+    """The isolation waits for [approval](servers.md#trust-in-steps)."""
     earlier = candidate.state.nodes.get(candidate.server)
     if candidate.origin is Origin.BACKUP and earlier is not None and earlier.to_backup and earlier.by == POLICY:
         # The approval of a switch to the backup lasts until the server has passed its probation.
@@ -260,7 +260,7 @@ def _breaks_quorum(removal: Removal) -> Objection:
 
 
 def _has_too_few_to_compare(removal: Removal) -> Objection:
-    """Fewer than 5 servers can be judged; a [small service](#why-not) needs fewer."""
+    """Fewer than 5 servers can be judged; a [small service](#limits) needs fewer."""
     limit = removal.policy.evidence_nodes_min
     return removal.assessed < limit and Figures(removal.assessed, limit)
 
@@ -555,7 +555,7 @@ class Guard(StrEnum):
         "common_drift",
         note="A QECS node is only out of phase while [all nodes drift apart](qecs/model.md#3-the-gravity-field), and "
         "has looked bad for fewer than 90 ticks, or most nodes are out of phase: "
-        "[healing](qecs/healing.md) comes first.",
+        "[healing](qecs/governing.md#healing) comes first.",
     )
 
 
