@@ -19,7 +19,7 @@ fleet with a fault; `--reloads` simulates a balancer such as nginx, at which eac
 
 A server is *suspect* if its status says so in any tick, and *named* once IACE reports that it is bad or may hang. It is
 *shown* if it is named, or if `iace status` lists it as slower than its peers, which raises no alert. A bad server
-counts only during its fault. The row "clear or no fault" leaves out the fleets whose fault is *slight*: without IACE
+counts only during its fault. The row "with a clear fault" leaves out the fleets whose fault is *slight*: without IACE
 it fails no request, and makes its servers at most 1.55 times as slow as their peers. Healthy disks in production do
 that for minutes, and stuck workers may make no difference at all.
 """
@@ -43,6 +43,7 @@ from typing import NamedTuple
 
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # before numpy is imported
 
+import figures
 import numpy as np
 from past_prometheus import WritablePrometheus, encode_series  # which also finds tests/support
 
@@ -317,35 +318,52 @@ def compare_all(options: argparse.Namespace, seeds: Sequence[int]) -> list[Compa
     return comparisons
 
 
-def table(comparisons: Sequence[Comparison]) -> Iterator[str]:
-    """The figures by load, fault, balancer and source, as lines; means are over fleets."""
+def mean_share(comparisons: Sequence[Comparison]) -> str:
+    """IACE's mean share of the oracle's gain, in the fleets where the oracle gains."""
+    shares = [fleet.share for fleet in comparisons if fleet.share is not None]
+    return f"{100 * statistics.mean(shares):.0f} %" if shares else "no gain"
+
+
+def gains(comparisons: Sequence[Comparison]) -> Iterator[Sequence[object]]:
+    """What users get by load, source and weights; means are over fleets."""
     parts: dict[str, Callable[[Comparison], bool]] = {
-        **{f"{load:.0%} busy": lambda own, load=load: own.service.load == load for load in LOADS},
-        "no fault": lambda own: not own.service.fault,
-        **{fault: lambda own, fault=fault: own.service.fault == fault for fault in FAULTS},
-        **{name: lambda own, name=name: own.service.balance == name for name in ("roundrobin", "leastconn", "tuned")},
-        "counters": lambda own: not own.scrape_s,
-        "Prometheus": lambda own: bool(own.scrape_s),
-        "clear or no fault": lambda own: not own.is_slight,
+        **{f"{load:.0%} busy": lambda fleet, load=load: fleet.service.load == load for load in LOADS},
+        "50 to 85 % busy": lambda fleet: 0.5 <= fleet.service.load <= 0.85,
+        "by counters": lambda fleet: not fleet.scrape_s,
+        "by Prometheus": lambda fleet: bool(fleet.scrape_s),
+        "with weights": lambda fleet: fleet.service.has_weights,
+        "without weights": lambda fleet: not fleet.service.has_weights,
         "all": lambda _: True,
     }
-    columns = "{:<20}{:>7}{:>15}{:>15}{:>7}" + "{:>9}" * 11
-    yield columns.format("", "", "failed, %", "waited, s", "worse", "bad", *[""] * 3, "acted", "healthy", *[""] * 5)
-    said = ("servers", "suspect", "shown", "named")
-    yield columns.format("", "fleets", *["without / with"] * 2, "off", *said, "on", *said, "lowered", "drained")
+    yield "services", "number", "score without / with IACE, s", "worse off", "the oracle gains in", "share of its gain"
     for name, selects in parts.items():
-        if not (part := list(filter(selects, comparisons))):
-            continue
-        results = np.array([(own.without, own.with_iace) for own in part])
-        failed, waited_s = (np.mean(results[..., column] / results[..., 0], axis=0) for column in (1, 2))
-        yield columns.format(
-            name,
-            len(part),
-            "{:.2f} / {:.2f}".format(*100 * failed),
-            "{:.2f} / {:.2f}".format(*waited_s),
-            sum(own.is_worse for own in part),
-            *np.sum([(*own.bad, own.found, *own.healthy, own.healthy_lowered, own.healthy_drained) for own in part], 0),
-        )
+        if part := list(filter(selects, comparisons)):
+            scores_s = np.mean([(fleet.without.cost_s, fleet.with_iace.cost_s) for fleet in part], axis=0)
+            worse, gaining = sum(fleet.is_worse for fleet in part), sum(fleet.share is not None for fleet in part)
+            yield name, len(part), "{:.2f} / {:.2f}".format(*scores_s), worse, gaining, mean_share(part)
+
+
+def verdicts(comparisons: Sequence[Comparison]) -> Iterator[Sequence[object]]:
+    """What IACE has said of bad and of healthy servers, and done to them."""
+    clear = [fleet for fleet in comparisons if not fleet.is_slight]
+    yield "servers", "number", "suspect", "shown", "named", "isolated"
+    for name, part in (("bad", comparisons), ("bad, with a clear fault", clear)):
+        yield name, *np.sum([(*fleet.bad, fleet.found) for fleet in part] or [[0] * 5], axis=0)
+    drained = sum(fleet.healthy_drained for fleet in comparisons)
+    lowered = sum(fleet.healthy_lowered for fleet in comparisons)
+    yield (
+        "healthy",
+        *np.sum([fleet.healthy for fleet in comparisons], axis=0),
+        f"{drained} drains, {lowered} lower weights",
+    )
+
+
+def changes(comparisons: Sequence[Comparison]) -> Iterator[Sequence[object]]:
+    """How often the weights have changed."""
+    yield "changes of weights", "median", "most"
+    for name, has_fault in (("in a service with a fault", True), ("in a healthy service", False)):
+        if counts := [fleet.changes for fleet in comparisons if bool(fleet.service.fault) == has_fault]:
+            yield name, f"{statistics.median(counts):g}", max(counts)
 
 
 def main() -> int:
@@ -357,13 +375,16 @@ def main() -> int:
     parser.add_argument("--verbose", action="store_true", help="list every fleet")
     parser.add_argument("--reloads", action="store_true", help="a change of weights costs a reload, as at nginx")
     parser.add_argument("--jobs", type=int, default=1, help="processes that share the fleets (default 1)")
+    figures.add_save_option(parser)
     options = parser.parse_args()
     seeds = options.only or range(options.seed, options.seed + options.fleets)
     with ProcessPoolExecutor(options.jobs) as pool:
         parts = pool.map(partial(compare_all, options), [seeds[job :: options.jobs] for job in range(options.jobs)])
         comparisons = [comparison for part in parts for comparison in part]
     if not options.only:
-        print(*table(comparisons), sep="\n")
+        tables = {"gains": gains(comparisons), "verdicts": verdicts(comparisons), "changes": changes(comparisons)}
+        figures.publish("queues", tables, options.save)
+        print(f"{mean_share(comparisons)} of the oracle's gain")
     return int(any(own.is_worse for own in comparisons))
 
 
