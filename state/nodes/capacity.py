@@ -18,8 +18,8 @@ from state.journal.records import POLICY, NodeRecord, NodeStatus
 from state.nodes import feedback
 from state.nodes.evidence import Evidence
 from state.nodes.isolation import ROUNDING, IsolationPolicy
-from state.nodes.request_cost import RequestCost, cost_at, failed_share
-from state.nodes.workload import IDLE_MAX, MAY_QUEUE, PATIENCE_S, USUAL_S, Work, busy_period_s
+from state.nodes.request_cost import FAR_MORE, USELESS_ERRORS, RequestCost, cost_at, failed_share
+from state.nodes.workload import IDLE_MAX, MAY_QUEUE, PATIENCE_S, Work, busy_period_s
 
 SHARE_MIN = 0.1  # of its requests; a smaller share is a drain, and a smaller step is not worth taking
 COSTLY_STEP_MIN = 0.35  # the smallest step where a change of weights costs a reload
@@ -73,7 +73,6 @@ class CapacityWatch:
         self._evidence, self._workload = evidence, evidence.workload
         self._isolations: dict[NodeId, _Isolation] = {}
         self._caught_up_s: dict[NodeId, float] = {}
-        self._sensitivities: dict[str, tuple[float, float]] = {}  # by group: the value, and when it was measured
 
     @property
     def applies(self) -> bool:
@@ -97,9 +96,11 @@ class CapacityWatch:
         if not self.applies or node in view.servers.has_backup:
             return target
         is_adjustable = node in view.servers.adjustable and self.policy.reduced_share < 1.0 - SHARE_MIN
+        is_adjustable = is_adjustable and not self._draws_requests(view, index)
         share = self._lowest_share(draft, view, index)
         # Without weights there is no step between, so a drain may go as far beyond the rule as a costly step would.
-        if share <= target + (SHARE_MIN / 2.0 if is_adjustable else COSTLY_STEP_MIN):
+        is_within_limit = not self._share_for(draft, view, index, self._limit(draft, view, index))
+        if share <= target + (COSTLY_STEP_MIN if is_within_limit and not is_adjustable else SHARE_MIN / 2.0):
             return target
         present = _share(draft, view, index)
         is_step = share <= present - (SHARE_MIN if view.servers.has_cheap_weights else COSTLY_STEP_MIN)
@@ -111,7 +112,7 @@ class CapacityWatch:
         """The share of its requests that a node must keep before a fault is confirmed, so that no peer notices."""
         if not self.applies:
             return 0.0
-        peers = self._peers(draft, view, index)
+        peers = self._peers(view, index)
         if (
             peers is None
             or self._workload.rise(_peers(view, index)) > 1.0
@@ -120,13 +121,13 @@ class CapacityWatch:
             return 1.0
         rate = MAY_QUEUE / max(peers.wait_s, 1e-6)
         if not self._workload.sensitivity(_peers(view, index)).may_queue:
-            rate = max(rate, feedback.next_rate(peers, feedback.CAUTION * peers.cost_s))
+            rate = max(rate, feedback.spare_rate(peers))
         return self._share_for(draft, view, index, rate)
 
     def _lowest_share(self, draft: Draft, view: NodeView, index: int) -> float:
         """The share of its requests that the rule leaves a node; the present one if none should move."""
         present, limit = _share(draft, view, index), self._limit(draft, view, index)
-        peers = self._peers(draft, view, index)
+        peers = self._peers(view, index)
         cost = None if peers is None else self._cost(view, index, peers.wait_s)
         if self.policy.load_max is not None:  # the guard `load` knows more
             return 0.0 if cost is None else self._share_for(draft, view, index, limit)
@@ -137,21 +138,34 @@ class CapacityWatch:
         if not cost.is_total and self.is_settling(draft, view, index):
             return present
         share = self._share_for(draft, view, index, min(feedback.next_rate(peers, cost.total_s), limit))
-        is_first = present == 1.0 and view.topology.nodes[index] in view.servers.adjustable
+        node = view.topology.nodes[index]
+        is_first = node in view.servers.adjustable and node not in draft.state.reduced() and present > SHARE_MIN
         may_be_unlucky = not cost.is_errors and peers.rate * peers.wait_s >= MAY_QUEUE
         return min(present, max(share, SHARE_MIN) if is_first and may_be_unlucky else share)
+
+    def _draws_requests(self, view: NodeView, index: int) -> bool:
+        """Whether a node gets far more requests than its peers, as from `leastconn` if it fails them at once.
+
+        A lower weight would not stop that.
+        """
+        work, peers = self._workload.of(index), self._workload.typical(_peers(view, index))
+        if work is None or peers is None:
+            return False
+        return work.error_share >= USELESS_ERRORS and work.started > FAR_MORE * peers.started
 
     def _share_for(self, draft: Draft, view: NodeView, index: int, rate: float) -> float:
         """The share of its requests that a node keeps if each peer gets `rate` a second.
 
         It follows from the requests that the node gets now, since a balancer need not follow weights.
         """
+        if rate == math.inf:
+            return 0.0
         present, peers = _share(draft, view, index), _peers(view, index)
         rates = self._workload.rates(view.group_of(index) & view.active, peers, index, present)
         kept = float(rates[index] + rates[peers].sum()) - rate * _count(peers)
         return present * max(0.0, kept) / max(float(rates[index]), 1e-9)
 
-    def _peers(self, draft: Draft, view: NodeView, index: int) -> feedback.Peers | None:
+    def _peers(self, view: NodeView, index: int) -> feedback.Peers | None:
         """A typical peer of a node; None if its work is unknown."""
         peers = _peers(view, index)
         usual, latest = self._workload.usual(peers), self._workload.typical(peers)
@@ -160,15 +174,8 @@ class CapacityWatch:
         worse = latest if latest.open > IDLE_MAX and latest.harm_s > feedback.WORSE * usual.harm_s else usual
         rate = max(usual.started, latest.started, self._workload.carried(peers))
         delay_s = self._evidence.tick_s + self._workload.window_s / 2.0
-        return feedback.Peers(rate, worse.duration_s, worse.harm_s, self._sensitivity(draft, view, index), delay_s)
-
-    def _sensitivity(self, draft: Draft, view: NodeView, index: int) -> float:
-        """That of a node's healthy peers. A high value fades slowly, or a low one would come sooner or later."""
-        latest = self._workload.sensitivity(_peers(view, index) & ~self._evidence.detector.looking_bad).value
-        earlier, measured_s = self._sensitivities.get(_group(view, index), (0.0, draft.now_s))
-        value = max(latest, earlier * math.exp(-abs(draft.now_s - measured_s) / USUAL_S))
-        self._sensitivities[_group(view, index)] = value, draft.now_s
-        return value
+        sensitivity = self._workload.lasting_sensitivity(view, index, peers & ~self._evidence.detector.looking_bad)
+        return feedback.Peers(rate, worse.duration_s, worse.harm_s, sensitivity, delay_s)
 
     def _limit(self, draft: Draft, view: NodeView, index: int) -> float:
         """The requests a second that a node's peers may get after an overload; infinite without a recent one."""
@@ -245,7 +252,8 @@ class CapacityWatch:
             isolation = self._isolations.setdefault(node, _after_restart(record, peers, view, index))
             self._follow_cost(draft, view, index, isolation, peers)
             if self._add_loss(draft, view, index, isolation, peers):
-                overloads.append(Overload(node, _group(view, index), isolation.before_s, peers.harm_s, peers.ended))
+                rate = min(peers.ended, self._workload.demand(view.group_of(index)) / _count(_peers(view, index)))
+                overloads.append(Overload(node, _group(view, index), isolation.before_s, peers.harm_s, rate))
                 del self._isolations[node]
         return overloads
 

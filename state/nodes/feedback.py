@@ -14,16 +14,16 @@ from typing import NamedTuple
 from state.nodes.workload import IDLE_MAX
 
 WORSE = 1.25  # ratio of two costs that counts as a difference
-CAUTION = 2.0  # times the measured sensitivity, which rises with every step and is often measured too low
 # Servers with L requests open that show no queue have about so many times √L workers to spare (square-root staffing).
-SPARE_WORKERS = 0.6
+SPARE_WORKERS = 0.5
 STAKE_RISKED = 0.2  # part of the saving on a request that a step may risk as a queue, until its effect is seen
 QUEUE_MAX_S = 1.0  # a longer queue at the peers is the start of a collapse, whatever it saves
+COUNTED = 0.5  # part of the saving that may be paid for with queues: a fault may end by itself, and users try again
 NOISE, NOISE_MIN_S = 0.1, 0.02  # by which the peers' cost varies without a cause
 # Requests move back once the net loss, summed over time, exceeds the first plus the earlier cost for so many seconds.
 DEBT_MIN, DEBT_USUAL_S = 0.6, 1.5
 BLIND_STEP = 0.12  # by which the peers' requests may grow if nothing is known of their load
-LIMIT_S = 120.0  # after an overload, the peers may get `BLIND_STEP` less than was too much, and all of it after so long
+LIMIT_S = 120.0  # after an overload, the peers may get a little less than was too much, and all of it after so long
 
 
 class Peers(NamedTuple):
@@ -46,7 +46,7 @@ class Peers(NamedTuple):
 def next_rate(peers: Peers, own_s: float) -> float:
     """The requests a second that each peer may get next, if one costs `own_s` at the bad server; 0 for no more."""
     idle_rate = IDLE_MAX / max(peers.wait_s, 1e-6)
-    amplified = 1.0 + CAUTION * peers.sensitivity
+    amplified = (1.0 + peers.sensitivity) ** 2  # squared, as it rises with every step, and is often measured too low
     moved_s = peers.cost_s + (amplified - 1.0) * peers.wait_s
     if own_s <= WORSE * moved_s:
         return 0.0
@@ -54,6 +54,11 @@ def next_rate(peers: Peers, own_s: float) -> float:
     spare = SPARE_WORKERS * math.sqrt(gain / max(peers.rate * peers.wait_s, 1e-6))
     risked = min(STAKE_RISKED * (own_s - moved_s), QUEUE_MAX_S) / peers.delay_s
     return max(peers.rate * (1.0 + (spare + risked) / amplified), idle_rate / math.sqrt(amplified))
+
+
+def spare_rate(peers: Peers) -> float:
+    """The requests a second that a peer without a queue may get before a fault is confirmed: a step for no stake."""
+    return peers.rate * (1.0 + (1.0 - 1.0 / WORSE) * SPARE_WORKERS / math.sqrt(max(peers.rate * peers.wait_s, 1e-6)))
 
 
 def net_loss_s(before_s: float, now_s: float, own_s: float, moved: float) -> float:
@@ -65,7 +70,7 @@ def net_loss_s(before_s: float, now_s: float, own_s: float, moved: float) -> flo
         own_s: the cost at the bad server.
         moved: the share of the group's requests that have moved.
     """
-    saved_s = min(moved * max(0.0, own_s - before_s), max(QUEUE_MAX_S, before_s))
+    saved_s = min(COUNTED * moved * max(0.0, own_s - before_s), max(QUEUE_MAX_S, before_s))
     return now_s - (1.0 + NOISE) * before_s - NOISE_MIN_S - saved_s
 
 

@@ -12,7 +12,7 @@ from state.governor_inputs import NodeView
 from state.nodes.workload import ERRORS_EXPECTED, PATIENCE_S, Work, Workload, hanging, least_share, noticed_share
 
 USELESS_ERRORS = 0.5  # share of errors from which a node does almost no useful work
-FAR_SLOWER = 3.0  # times the wait at its peers; a smaller difference at a failing node is chance
+FAR_MORE = 3.0  # times the wait or the requests of its peers; a smaller difference at a failing node is chance
 RECENT_REQUESTS = 6.0  # by which the wait at a node with a lower weight is measured
 
 
@@ -59,7 +59,7 @@ def cost_at(workload: Workload, view: NodeView, index: int, peers_wait_s: float,
     longest_s = peers_wait_s + 2.0 * PATIENCE_S  # users give up, which is a failure too
     if workload.fails(view, critical)[index]:
         failed = noticed_share(view, index) * max(workload.least_error_share(work), _judged_error_share(view, index))
-        wait_s = work.duration_s if work.duration_s >= FAR_SLOWER * peers_wait_s else peers_wait_s
+        wait_s = work.duration_s if work.duration_s >= FAR_MORE * peers_wait_s else peers_wait_s
         return RequestCost(wait_s, failed, is_errors=True)
     return RequestCost(longest_s if hanging(view)[index] else min(work.harm_s, longest_s), 0.0, is_errors=False)
 

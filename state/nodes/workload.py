@@ -19,7 +19,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import ANSWER_S, Bools, Floats, NodeId, PerNode, RequestCounts, columns_of
+from metrics.observation import ANSWER_S, Bools, Floats, NodeId, PerNode, RequestCounts, Topology, columns_of
 from state.governor_inputs import NodeView
 from state.nodes import queueing
 from state.nodes.calm_periods import BETTER_TIMES, CalmPeriods, has_fewer_requests
@@ -89,10 +89,13 @@ class Workload:
         self._window_s = 1.0  # of the started ones
         self._tick_s = 1.0
         self._estimates: dict[bytes, Sensitivity] = {}  # of this tick, by the mask of their nodes
+        self._sensitivities: dict[str, tuple[float, float]] = {}  # by group: the latest, and its time
+        self._now_s = 0.0  # the sum of all ticks
 
     def update(self, view: NodeView, tick_s: float) -> None:
         """Take in a tick. A few without any measurement leave the latest one in force."""
         self._tick_s, self._estimates = tick_s, {}
+        self._now_s += tick_s
         self._missed = self._missed + 1 if view.findings.counts.traffic is None else 0
         if 0 < self._missed <= MISSED_MAX and view.topology.nodes == self._nodes:
             return
@@ -119,11 +122,11 @@ class Workload:
         )
         carried = np.fmax(carried, self._quiet[2] * math.exp(-tick_s / QUIET_S))
         self._quiet = np.array([age_s, np.fmin(good_s, quiet_s), carried])
-        self._forget_disturbances(view.topology.cluster_of)
+        self._forget_disturbances(view.topology)
 
-    def _forget_disturbances(self, group_of: NDArray[np.int32]) -> None:
+    def _forget_disturbances(self, topology: Topology) -> None:
         """Keep only the work since the end of a disturbance that a group shared; see `calm_periods.py`."""
-        calm, usual = self._calm, self._usual.copy()
+        calm, usual, group_of = self._calm, self._usual.copy(), topology.cluster_of
         usual[_ERRORS] = np.maximum(usual[_ERRORS] - 1.0 / self._window_s, 0.0)  # a window may lack one by chance
         is_better = BETTER_TIMES * _harm_s(self._latest) < _harm_s(usual)
         calm.add(self._latest, is_better, self._latest[_STARTED] > 0.0, group_of)
@@ -135,6 +138,7 @@ class Workload:
                 for row in islice(self._history, len(self._history) - ticks):
                     row[:, nodes] = np.nan
                 calm.ticks[nodes] = 0
+                self._sensitivities.pop(topology.clusters[group], None)
 
     def covers(self, view: NodeView) -> bool:
         """Whether the work of these nodes is counted at all; that of a QECS cluster is not."""
@@ -203,6 +207,14 @@ class Workload:
             self._estimates[key] = estimate._replace(value=max(estimate.value, self.rise(nodes) - 1.0))
         return self._estimates[key]
 
+    def lasting_sensitivity(self, view: NodeView, index: int, nodes: Bools) -> float:
+        """That of these nodes, of the group of the node at `index`. A high one fades slowly: a lull is no capacity."""
+        group = view.topology.clusters[int(view.topology.cluster_of[index])]
+        earlier, measured_s = self._sensitivities.get(group, (0.0, 0.0))
+        value = max(self.sensitivity(nodes).value, earlier * math.exp((measured_s - self._now_s) / (2.0 * USUAL_S)))
+        self._sensitivities[group] = min(value, 1.0), self._now_s  # a higher one is that of a passing overload
+        return value
+
     def rise(self, nodes: Bools) -> float:
         """The factor by which these nodes' response time exceeds their quiet level and chance; else at most 1.
 
@@ -270,7 +282,9 @@ class Workload:
             members = view.active & (view.topology.cluster_of == group)
             peers = members & ~suspects & ~view.reduced
             usual = self.usual(peers)
-            if usual is None or usual.open < MAY_QUEUE or self.sensitivity(peers).value < queueing.NO_QUEUE_MAX:
+            if usual is None or usual.open < MAY_QUEUE:
+                continue
+            if self.lasting_sensitivity(view, int(members.argmax()), peers) < queueing.NO_QUEUE_MAX:
                 continue
             recent = islice(reversed(self._history), math.ceil(self.test_s(usual) / self._tick_s))
             answers = np.nan_to_num(np.array([row[2] for row in recent])).mean(axis=0)

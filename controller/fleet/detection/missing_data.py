@@ -49,7 +49,8 @@ def silent_periods(requests: Floats, server: int) -> int | None:
     """
     own, peers = np.nan_to_num(requests[:, server]), np.nan_to_num(np.delete(requests, server, axis=1))
     peers[np.isnan(requests[:, server])] = 0.0  # then nothing is known of the server
-    usual = np.median(peers, axis=1)
+    # The lower median: one of two peers may answer far more, because it fails at once or works off a backlog.
+    usual = np.quantile(peers, 0.5, axis=1, method="lower")
     last = max(np.flatnonzero(own > FEW * usual).tolist(), default=0)  # it stopped during this period
     before = slice(max(0, last - BEFORE), last)
     if not own[before].any():
