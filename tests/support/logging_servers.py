@@ -22,6 +22,7 @@ from controller.fleet.live_log.lines import LiveLog, LiveLogs
 from controller.fleet.services import Services
 
 START_S = 1_800_000_000.0  # the time of day at which a simulation starts
+ONE_CLIENT = "203.0.113.7"  # the address of a `Client`
 BY_LOG = {
     "plant": {"kind": "fleet"},
     "fleet": {"actuator": {"kind": "command", "command": ["/none"]}, "log": {"sources": ["/none.log"]}},
@@ -39,25 +40,28 @@ class LoggingServers(QueueingServers):
 
     Attributes:
         lines: that have not been read yet.
-        status: returns the status of a good answer of a server.
+        status: returns another status for the good answers of a server; None for the simulated one.
         changes: by server, other fields of its `Member`.
         unused: servers to which the balancer sends nothing, although it lists them as serving.
         deliver: returns what a reader gets of the new lines.
     """
 
     tells_method = True
+    upstream = "shop"
 
     def __init__(self, service):
         super().__init__(service)
         self.lines, self.changes, self.unused = [], {}, set()
-        self.status = lambda _server: 200
+        self.status = lambda _server: None
         self.deliver = lambda lines: NewLines({"log": "".join(lines).encode()})
         self._server_of, self._draw = {}, random.Random(service.seed)
 
     def log(self, server, status, took_s, client=None, path="/"):
         """Add a line, by default of one of many clients."""
-        client = client or f"198.51.100.{self._draw.randrange(250)}"
-        self.lines.append(log_line(START_S + self.now_s, f"{server}:80", status, took_s, client, path))
+        if client is None and self._service.is_sticky:
+            client = f"198.{server[3:]}.{self._draw.randrange(250)}.1"
+        client, address = client or f"198.51.100.{self._draw.randrange(250)}", f"{server}{self.domain}:80"
+        self.lines.append(log_line(START_S + self.now_s, address, status, took_s, client, path, self.upstream))
 
     def nodes(self, *details):
         return [replace(member, **self.changes.get(member.name, {})) for member in super().nodes(*details)]
@@ -70,7 +74,9 @@ class LoggingServers(QueueingServers):
 
     def _answer(self, request, server, is_error):
         if self._server_of.pop(request, None):
-            self.log(server.name, 500 if is_error else self.status(server.name), self.now_s - request.sent_s)
+            status = (502 if server.fault.refuses else 500) if is_error else self.status(server.name) or request.status
+            sender = {"client": ONE_CLIENT} if request.client else {}
+            self.log(server.name, status, self.now_s - request.sent_s, **sender)
         super()._answer(request, server, is_error)
 
     def _end(self, request, *, is_good):

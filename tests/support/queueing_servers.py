@@ -10,7 +10,7 @@ import heapq
 import math
 import random
 from bisect import bisect_left
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
@@ -27,6 +27,8 @@ TRIES_AGAIN = 0.3  # share of the users who repeat a failed request once
 WORK_MAX_S = 8.0  # so that a request that need not wait is answered in time
 QUIET_LOAD, RAMP_S = 0.3, 30.0  # part of its load with which a service may begin, and how long the rise takes
 PROBATION_SHARE = 0.1
+WRONG_S = 0.002  # the work of a wrong answer
+PAGE_BYTES, SHORT_BYTES = 120_000, 12_000  # of a usual answer, and of any other
 BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 
 
@@ -38,6 +40,28 @@ class Fault(NamedTuple):
     late_s: float = 0.0  # by which answers are late, without keeping a worker busy
     stuck: float = 0.0  # share of its workers that take no request
     late_share: float = 1.0  # of its answers, which are late
+    slow_share: float = 1.0  # of its requests, to which `times` applies
+    wrong: float = 0.0  # share of the requests that it answers at once with a short page
+    status: int = 404  # of that page
+    refuses: bool = False  # all connections, although it passes its health check
+    is_down: bool = False  # it fails its health check, and gets no requests
+
+
+class Client(NamedTuple):
+    """A single client with unusual requests, in addition to those of the users."""
+
+    rate: float  # requests a second
+    work_s: float = WRONG_S
+    status: int = 200
+    server: str = ""  # with which it stays, or with the next one in service; "" if it goes to all
+
+
+class Mix(NamedTuple):
+    """A share of the requests with other work, which is evenly distributed between two durations."""
+
+    share: float
+    shortest_s: float
+    longest_s: float
 
 
 HEALTHY = Fault()
@@ -65,6 +89,11 @@ class Service:
         quiet_s: until when it has only `QUIET_LOAD` of its requests.
         fault: a name in `FAULTS`, which the first `faulty` servers have from `fault_s[0]` until `fault_s[1]`.
         surge: the factor by which requests increase halfway through the time of the fault, until its end.
+        mix: further kinds of requests; `load` does not include their work.
+        status: of a usual answer.
+        counts_statuses: whether the balancer counts 3xx and 4xx for each server; Envoy may not.
+        is_sticky: whether clients stay with their server, as by a cookie. There are so many that shares are even.
+        patience_s: after which a user gives up; timeouts and the longest work grow with it.
     """
 
     seed: int = 0
@@ -81,6 +110,11 @@ class Service:
     fault_s: tuple[float, float] = (150.0, 350.0)
     surge: float = 1.0
     length_s: float = 420.0
+    mix: tuple[Mix, ...] = ()
+    status: int = 200
+    counts_statuses: bool = True
+    is_sticky: bool = False
+    patience_s: float = PATIENCE_S
 
     @property
     def work_s(self) -> float:
@@ -98,7 +132,10 @@ class Service:
         if self.work == "reports":
             work *= np.where(draw.random(len(at_s)) < 0.4, 30.0, 1.0)
         for _ in range(3):
-            work = np.minimum(work * self.work_s / work.mean(), WORK_MAX_S)
+            work = np.minimum(work * self.work_s / work.mean(), WORK_MAX_S * self.patience_s / PATIENCE_S)
+        for kind in self.mix:
+            other = draw.uniform(kind.shortest_s, kind.longest_s, len(at_s))
+            work = np.where(draw.random(len(at_s)) < kind.share, other, work)
         return list(zip(at_s.tolist(), work.tolist(), draw.random(len(at_s)).tolist(), strict=True))
 
 
@@ -125,6 +162,9 @@ class _Request:
     retried_from: _Server | None = None
     has_user: bool = True
     is_open: bool = True  # at the balancer
+    client: Client | None = None
+    status: int = 200  # of its answer, unless that is an error
+    is_short: bool = False  # its answer
 
 
 @dataclass(slots=True, eq=False)
@@ -144,6 +184,9 @@ class _Server:
     errors: int = 0
     took_s: float = 0.0
     by_bucket: list[int] = field(default_factory=lambda: [0] * (len(BUCKETS_S) + 1))
+    by_status: Counter[int] = field(default_factory=Counter)
+    started_s: float = -86_400.0
+    sent_bytes: int = 0
 
 
 class QueueingServers(Actuator, ServerCounters):
@@ -156,15 +199,18 @@ class QueueingServers(Actuator, ServerCounters):
     Attributes:
         now_s: simulated time since the start.
         servers: all of them.
+        domain: follows a server's name in its address.
     """
 
     name = "a balancer"
     watched_only: Mapping[str, str] = {}
+    domain = ""
 
     def __init__(self, service: Service, shuffle: int = 0) -> None:
         self.now_s = 0.0
         self.servers = [_Server(f"web{number + 1}") for number in range(service.servers)]
         self._service, self._shuffle = service, random.Random(shuffle) if shuffle else None
+        self._timeout_s = TIMEOUT_S * service.patience_s / PATIENCE_S
         self._named = {server.name: server for server in self.servers}
         self._table = {server.name: Weight(100) for server in self.servers}
         self._weights: list[tuple[_Server, float]] = []
@@ -184,13 +230,13 @@ class QueueingServers(Actuator, ServerCounters):
         self._weights = [
             (server, self._table[server.name].value * (PROBATION_SHARE if server.on_probation else 1.0))
             for server in self.servers
-            if not server.drained
+            if not server.drained and not server.fault.is_down
         ]
         self._send_queued()
         while True:
             arrival_s = self._arrivals[0][0] if self._arrivals else math.inf
             event_s = self._events[0][0] if self._events else math.inf
-            give_up_s = self._unanswered[0].at_s + PATIENCE_S if self._unanswered else math.inf
+            give_up_s = self._unanswered[0].at_s + self._service.patience_s if self._unanswered else math.inf
             timeout_s = self._sent[0][2] if self._sent else math.inf
             next_s = min(arrival_s, event_s, give_up_s, timeout_s)
             if next_s > until_s or next_s == math.inf:
@@ -211,6 +257,32 @@ class QueueingServers(Actuator, ServerCounters):
         """Let all requests end, and return what users got."""
         self.advance_to(math.inf)
         return UserResult(self._requests, self._failed, self._waited_s)
+
+    def suffer(self, fault: Fault | str, *names: str) -> None:
+        """Give servers a fault, or one of `FAULTS` by its name. One that was down or refusing starts anew."""
+        for name in names:
+            server = self._named[name]
+            if server.fault.is_down or server.fault.refuses:
+                server.started_s = self.now_s
+            server.fault = FAULTS[fault] if isinstance(fault, str) else fault
+            self._work(server)
+
+    def schedule(self, at_s: float, fault: Fault, *names: str) -> None:
+        """Give servers a fault at this time."""
+        self._at(at_s, self.suffer, fault, *names)
+
+    def add_client(self, client: Client, from_s: float, until_s: float) -> None:
+        """Let a client send its requests in this time; it repeats none."""
+        draw = random.Random(self._service.seed)
+        for _ in range(round(client.rate * (until_s - from_s))):
+            request = _Request(draw.uniform(from_s, until_s), client.work_s, draw.random(), True, client=client)  # noqa: FBT003
+            self._at(request.at_s, self._ask, request)
+            self._requests += 1
+
+    def end_traffic(self) -> None:
+        """Let no further user arrive."""
+        self._requests -= len(self._arrivals)
+        self._arrivals.clear()
 
     # Users
 
@@ -236,14 +308,14 @@ class QueueingServers(Actuator, ServerCounters):
     def _send_queued(self) -> None:
         while self._queue:
             request = self._queue[0]
-            if self.now_s - request.at_s < TIMEOUT_S:
+            if self.now_s - request.at_s < self._timeout_s:
                 server = self._choose(request)
                 if server is None:
                     return
                 request.sent_s = self.now_s
                 server.open += 1
                 server.counts[Count.STARTED] += 1
-                self._sent.append((request, server, self.now_s + TIMEOUT_S))
+                self._sent.append((request, server, self.now_s + self._timeout_s))
                 server.queue.append(request)
                 self._work(server)
             else:
@@ -252,6 +324,8 @@ class QueueingServers(Actuator, ServerCounters):
 
     def _choose(self, request: _Request) -> _Server | None:
         choices, balance = self._weights, self._service.balance
+        if request.client and request.client.server and choices:
+            return next((server for server, _ in choices if server.name >= request.client.server), choices[0][0])
         if balance == "tuned":
             choices = [choice for choice in choices if choice[0].open < self._service.workers]
             choices = [choice for choice in choices if choice[0] is not request.retried_from] or choices
@@ -270,9 +344,12 @@ class QueueingServers(Actuator, ServerCounters):
 
     def _answer(self, request: _Request, server: _Server, is_error: bool) -> None:  # noqa: FBT001 - an event's argument
         took_s = self.now_s - request.sent_s
-        server.errors += is_error
-        server.took_s += took_s
-        server.by_bucket[bisect_left(BUCKETS_S, took_s)] += 1
+        is_refused = is_error and server.fault.refuses
+        if not is_refused:
+            server.errors += is_error
+            server.took_s += took_s
+            server.by_bucket[bisect_left(BUCKETS_S, took_s)] += 1
+            server.by_status[500 if is_error else request.status] += 1
         if not request.is_open:
             return
         request.is_open, counts = False, server.counts
@@ -281,8 +358,16 @@ class QueueingServers(Actuator, ServerCounters):
         counts[Count.ERRORS] += is_error
         if is_error and self._service.balance == "tuned" and request.retried_from is None and request.has_user:
             self._retry(request, server)
+        elif is_refused:
+            counts[Count.NOT_CONNECTED] += 1
+            self._count_for_service(is_failed=True)
+            self._end(request, is_good=False)
         else:
             counts[Count.ANSWERED] += 1
+            if request.status >= 300 and not is_error:
+                row = Count.REJECTED if request.status >= 400 else Count.REDIRECTED
+                counts[row if self._service.counts_statuses else Count.SERVICE_REJECTED] += 1
+            server.sent_bytes += SHORT_BYTES if is_error or request.is_short else PAGE_BYTES
             self._count_for_service(is_failed=is_error)  # HAProxy does not notice that a user has left
             server.answered += 1
             faded = -(-server.sum_ms // int(SAMPLES)) if server.answered > SAMPLES else 0
@@ -293,7 +378,7 @@ class QueueingServers(Actuator, ServerCounters):
     def _retry(self, request: _Request, server: _Server) -> None:
         request.has_user = False
         again = replace(request, luck=request.luck * 991 % 1, retried_from=server, has_user=True, is_open=True)
-        self._at(request.at_s + PATIENCE_S, lambda: self._end(again, is_good=False))
+        self._at(request.at_s + self._service.patience_s, lambda: self._end(again, is_good=False))
         self._queue.appendleft(again)
 
     def _time_out(self, request: _Request, server: _Server) -> None:
@@ -315,9 +400,15 @@ class QueueingServers(Actuator, ServerCounters):
         fault = server.fault
         while server.queue and server.busy < math.ceil(self._service.workers * (1.0 - fault.stuck)):
             request = server.queue.popleft()
-            is_error = request.luck < fault.errors
+            request.status = request.client.status if request.client else self._service.status
+            is_error = request.luck < fault.errors or fault.refuses or request.status >= 500
             server.busy += 1
-            work_s = 0.001 if is_error else request.work_s * fault.times
+            work_s = request.work_s * (fault.times if request.luck * 971 % 1 < fault.slow_share else 1.0)
+            request.is_short = request.luck * 977 % 1 < fault.wrong
+            if is_error:
+                work_s = 0.001
+            elif request.is_short:
+                request.status, work_s = fault.status, WRONG_S
             self._at(self.now_s + work_s, self._finish, request, server, is_error)
 
     def _finish(self, request: _Request, server: _Server, is_error: bool) -> None:  # noqa: FBT001 - the same
@@ -353,20 +444,26 @@ class QueueingServers(Actuator, ServerCounters):
         length_s, self._read_s, self._read = self.now_s - self._read_s, self.now_s, np.array([answered, average_ms])
         return Activity(at_s, length_s, tuple(servers), counts.astype(np.float32))
 
+    @property
+    def with_own_clients(self) -> frozenset[str]:
+        """All servers, if their clients stay with them."""
+        return frozenset(self._named if self._service.is_sticky else ())
+
     def nodes(self, *_) -> Sequence[Member]:
         """All servers."""
         return [
             Member(
                 server.name,
-                f"{server.name}:80",
+                f"{server.name}{self.domain}:80",
                 None,
                 admitted=not server.drained,
-                serving=not server.drained,
+                serving=not server.drained and not server.fault.is_down,
                 held=False,
                 drained=server.drained,
                 partly=server.on_probation,
-                passes_check=True,
+                passes_check=not server.fault.is_down,
                 has_weight=self._service.has_weights,
+                keeps_clients=self._service.is_sticky,
             )
             for server in self.servers
         ]

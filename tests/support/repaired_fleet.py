@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from child_process import Governing
 from governed_queues import BY_COUNTERS, DEADLINE_S
-from queueing_servers import FAULTS, HEALTHY, Fault, Service, SimulatedHAProxy
+from queueing_servers import HEALTHY, Service, SimulatedHAProxy
 
 from controller.config import loader
 from controller.fleet.detection.by_counters import BalancerEvidence
@@ -28,12 +28,6 @@ class Servers(SimulatedHAProxy):
     def __init__(self, service):
         super().__init__(service)
         self.down, self.held, self.streams, self.addresses = set(), set(), {}, {}
-
-    def suffer(self, fault, *names):
-        """Give servers a fault, or one by its name."""
-        for name in names:
-            self._named[name].fault = fault if isinstance(fault, Fault) else FAULTS[fault]
-            self._work(self._named[name])
 
     def nodes(self, *_):
         return [
