@@ -1,6 +1,5 @@
 """Which servers are out when a limit allows only some, and how short the trials of servers are that nobody repaired."""
 
-import math
 import random
 
 import pytest
@@ -143,12 +142,3 @@ def test_errors_that_move_with_a_client(by_client):
     assert (judged.data["helped"], stage.isolated()) == (False, [judged.data["node"]])
     assert stage.state.left_in[judged.data["moved_to"]].moved_from == judged.data["node"]
     assert stage.plant.isolated() == frozenset()
-
-
-@pytest.mark.parametrize("apart_s", [5, 8, 20])
-def test_two_servers_that_fail_one_after_the_other(apart_s):
-    """Both are isolated, even if the second one begins to fail when the first one has just been drained."""
-    begins_s = {"web1": 30, "web2": 30 + apart_s}
-    stage = counted(8, lambda server, _client, second: (0.0, 0.5 * (second > begins_s.get(server, math.inf))))
-    stage.tick(35 + apart_s + 35)
-    assert stage.plant.isolated() == {"web1", "web2"}

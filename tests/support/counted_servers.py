@@ -31,17 +31,6 @@ def steady(chance: np.random.Generator, requests: int) -> np.ndarray:
     return 20.0 * np.exp(chance.normal(0.0, 0.4, requests))
 
 
-def heavy_tail(chance: np.random.Generator, requests: int) -> np.ndarray:
-    """Durations of which three in a thousand are 2 s, ms."""
-    usual = 30.0 * np.exp(chance.normal(0.0, 0.9, requests))
-    return np.where(chance.random(requests) < 0.003, 2000.0, usual)
-
-
-def two_routes(chance: np.random.Generator, requests: int) -> np.ndarray:
-    """Durations where half of the requests go to a quick route and half to a slow one, ms."""
-    return chance.choice((20.0, 200.0), requests) * np.exp(chance.normal(0.0, 0.4, requests))
-
-
 class CountedServers:
     """Servers s0, s1 and so on, which get requests in turn.
 

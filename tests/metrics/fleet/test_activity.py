@@ -4,11 +4,11 @@ import re
 
 import numpy as np
 import pytest
-from counted_servers import CountedServers, heavy_tail, steady, two_routes
+from counted_servers import CountedServers
 from fleet_nodes import errors, seen, serving
 
 from metrics.fleet.activity import GAP_MAX_S, ActivityEvidence
-from metrics.fleet.activity_excuses import DIFFERENT, ONE_CLIENT, excuses
+from metrics.fleet.activity_excuses import DIFFERENT, excuses
 from metrics.fleet.coverage import idle_by_chance, incomparable
 from metrics.fleet.peers import PeerComparison
 from metrics.fleet.service_totals import fleet_shares
@@ -45,79 +45,6 @@ class Watch:
         return self
 
 
-@pytest.mark.proof
-@pytest.mark.parametrize(
-    ("fault", "within_s", "signal"),
-    [
-        ({"errors": {3: 1.0}}, 2, "errors"),
-        ({"errors": {3: 0.3}}, 6, "errors"),
-        ({"errors": {3: 0.05}}, 30, "errors"),
-        ({"refusing": 3}, 6, "errors"),
-        ({"hanging": 3}, 3, "unanswered"),
-        ({"slower_ms": {3: 150.0}}, 4, "slow"),
-        ({"slower_ms": {3: 40.0}}, 60, "slow"),
-    ],
-)
-def test_a_faulty_server_is_found(fault, within_s, signal):
-    """Errors, hangs and slowness appear in time, in the right signal, and only for the faulty server."""
-    servers = CountedServers(seed=1)
-    watch = Watch(servers).take(servers.seconds(120))
-    assert watch.found == {}
-    begin_s = servers.now_s
-    watch.take(servers.seconds(within_s, **fault))
-    assert list(watch.found) == [3]
-    assert watch.found[3][0] - begin_s <= within_s
-    assert watch.found[3][1].startswith(f"{signal}: ")
-
-
-@pytest.mark.proof
-def test_a_slightly_slower_server_is_found():
-    """Single seconds show its 27 ms only now and then, and periods of 5 s more often."""
-    servers = CountedServers(seed=1)
-    watch = Watch(servers).take(servers.seconds(120))
-    readings = (watch.take([second]).reading for second in servers.seconds(120, slower_ms={3: 27.0}))
-    assert any(reading.signal_scores[3, reading.names.index("slightly slow")] > 1.0 for reading in readings)
-    assert list(watch.take(servers.seconds(CONFIRM_TICKS, slower_ms={3: 27.0})).found) == [3]
-
-
-@pytest.mark.parametrize("draw", [steady, heavy_tail, two_routes])
-@pytest.mark.parametrize("rate", [10.0, 100.0])
-def test_no_healthy_server_is_accused(draw, rate):
-    """No server looks bad in ordinary traffic, even if a few requests take very long."""
-    servers = CountedServers(seed=2, draw=draw, rate=rate)
-    assert Watch(servers).take(servers.seconds(240)).found == {}
-
-
-@pytest.mark.parametrize(("rate", "down_s"), [(20.0, 3), (100.0, 1), (100.0, 2), (100.0, 3), (1000.0, 3)])
-def test_a_rolling_restart_accuses_no_server(rate, down_s):
-    """Each server in turn refuses all connections for a moment, before a health check notices it."""
-    servers = CountedServers(seed=4, rate=rate)
-    watch = Watch(servers).take(servers.seconds(90))
-    for server in range(len(servers.names)):
-        watch.take(servers.seconds(down_s, refusing=server))
-        watch.take(servers.seconds(6 - down_s))
-    assert watch.found == {}
-
-
-@pytest.mark.parametrize("rate", [50.0, 300.0])
-@pytest.mark.parametrize(
-    ("seconds", "fault"),
-    [
-        (1, {"errors": {3: 1.0}}),
-        (2, {"slower_ms": {3: 1000.0}}),
-        (20, {"errors": dict.fromkeys(range(10), 0.05)}),
-        (20, {"errors": dict.fromkeys(range(10), 1.0)}),
-        (20, {"slower_ms": dict.fromkeys(range(10), 150.0)}),
-    ],
-)
-@pytest.mark.proof
-def test_a_pause_or_a_fault_of_all_servers_proves_nothing(seconds, fault, rate):
-    """However many requests it affects."""
-    servers = CountedServers(seed=6, rate=rate)
-    watch = Watch(servers).take(servers.seconds(75)).take(servers.seconds(seconds, **fault))
-    assert watch.take(servers.seconds(10)).found == {}
-
-
 def test_errors_of_a_drained_server_do_not_become_usual():
     """The next server with a few errors is found as soon as the first one was."""
     servers = CountedServers(seed=1)
@@ -140,16 +67,6 @@ def test_a_server_on_probation_is_not_blamed_for_a_slowdown_of_all(own_ms, bad):
     assert list(watch.found) == bad
 
 
-def test_a_server_that_crashes_again_and_again_is_found():
-    """Each of its failures is short, but it is not the only one."""
-    servers = CountedServers(seed=5, rate=100.0)
-    watch = Watch(servers).take(servers.seconds(90))
-    for _ in range(3):
-        watch.take(servers.seconds(1, errors={3: 1.0}))
-        watch.take(servers.seconds(11))
-    assert list(watch.found) == [3]
-
-
 def test_a_server_that_was_always_slower_is_left_to_people():
     """Older hardware and servers for reports are no fault. One that became slower, or that fails, is a fault."""
     servers = CountedServers(seed=11)
@@ -163,38 +80,6 @@ def test_a_server_that_was_always_slower_is_left_to_people():
     watch.take(servers.seconds(400))
     watch.take(servers.seconds(60, slower_ms={3: 60.0}))
     assert excuses(watch.evidence, watch.evidence.signals()) == {}
-
-
-def test_a_slow_database_does_not_change_what_is_usual():
-    """After a minute in which all servers were slow, none is accused, and a slow one is found as fast as before."""
-    servers = CountedServers(seed=12)
-    watch = Watch(servers).take(servers.seconds(75))
-    watch.take(servers.seconds(70, slower_ms=dict.fromkeys(range(10), 300.0)))
-    watch.take(servers.seconds(30))
-    assert watch.found == {}
-    watch.take(servers.seconds(20, slower_ms={3: 150.0}))
-    assert list(watch.found) == [3]
-
-
-@pytest.mark.proof
-def test_servers_that_all_slow_down_to_the_limit_are_alike():
-    """Some then exceed the limit by a millisecond and others do not, which accuses none. A slow one is still found."""
-    servers = CountedServers(seed=0, rate=100.0)
-    slower_ms = {server: 17.0 + server for server in range(10)}
-    watch = Watch(servers).take(servers.seconds(75))
-    assert watch.take(servers.seconds(60, slower_ms=slower_ms)).found == {}
-    watch.take(servers.seconds(60, slower_ms=slower_ms | {3: 150.0}))
-    assert list(watch.found) == [3]
-
-
-def test_a_recovered_server_is_not_accused():
-    """HAProxy's average stays high for 512 requests after a slow time, which says nothing about the latest ones."""
-    servers = CountedServers(seed=10, count=4, rate=12.0)
-    watch = Watch(servers).take(servers.seconds(70)).take(servers.seconds(30, slower_ms={3: 150.0}))
-    assert list(watch.found) == [3]
-    watch.take(servers.seconds(60))  # in which the slow time is within the longest window
-    watch.found.clear()
-    assert watch.take(servers.seconds(60)).found == {}
 
 
 def test_open_connections_are_no_unanswered_requests():
@@ -240,24 +125,6 @@ def test_a_long_gap_is_no_evidence():
     watch.take([Activity(after.at_s + 30.0, GAP_MAX_S + 1.0, after.servers, after.counts)])
     assert watch.evidence.evidence_s.tolist() == [0.0] * 10
     assert np.isnan(watch.reading.score).all()
-
-
-def with_few_requests(servers, seconds, chance, bad=slice(0)):
-    """About ten requests a minute for each server, of which all fail at the `bad` ones."""
-    for activity in servers.seconds(seconds):
-        requests = chance.poisson(10.0 / 60.0, len(servers.names))
-        activity.counts[:] = 0.0
-        activity.counts[[Count.STARTED, Count.ANSWERED, Count.ENDED]] = requests
-        activity.counts[Count.ERRORS, bad] = requests[bad]
-        yield activity
-
-
-def test_a_faulty_server_with_few_requests_is_found():
-    """Pauses of 15 s between two requests are ordinary there, and must not end the evidence."""
-    servers, chance = CountedServers(seed=0, count=4), np.random.default_rng(0)
-    watch = Watch(servers).take(with_few_requests(servers, 120, chance))
-    assert watch.found == {}
-    assert list(watch.take(with_few_requests(servers, 120, chance, bad=[1])).found) == [1]
 
 
 def test_a_server_that_was_out_begins_anew():
@@ -353,17 +220,6 @@ def test_a_server_that_refused_all_connections_has_been_restarted():
     assert watch.evidence.up_s.tolist() == [np.inf] * 3 + [4.0] + [np.inf] * 6
 
 
-@pytest.mark.parametrize("share", [0.03, 0.07])
-def test_exports_of_one_user_are_never_taken_for_a_slow_server(share):
-    """One of them ends every second or every other one, and takes as long as four hundred pages."""
-    servers = CountedServers(seed=2, count=6, rate=90.0)
-    watch = Watch(servers).take(servers.seconds(75))
-    for activity in servers.seconds(90, long_requests={3: share}):
-        if watch.take([activity]).reading.score[3] > 1.0:
-            assert excuses(watch.evidence, watch.reading.counts.requests, servers.names) == {"s3": ONE_CLIENT}
-    assert list(watch.found) == [3]
-
-
 def test_response_times_in_texts_are_never_negative():
     """HAProxy's rounding makes the sum of a few quick requests negative at times."""
     servers = CountedServers(seed=3, count=4, rate=16.0, draw=lambda _, requests: np.full(requests, 3.0))
@@ -431,14 +287,6 @@ def test_a_restart_behind_retries_proves_nothing():
     watch = Watch(servers).take(servers.seconds(30))
     watch.take(retried(servers.seconds(2, errors={3: 1.0}), 3, 1.0)).take(servers.seconds(10))
     assert watch.found == {}
-
-
-@pytest.mark.parametrize(("slower_ms", "bad"), [(3.0, []), (12.0, [3])])
-def test_a_quick_service_has_its_own_scale(slower_ms, bad):
-    """Among servers that answer in 3 ms, one that takes five times as long is slow."""
-    servers = CountedServers(seed=1, count=6, rate=240.0, draw=lambda *args: 0.15 * steady(*args))
-    watch = Watch(servers).take(servers.seconds(75)).take(servers.seconds(20, slower_ms={3: slower_ms}))
-    assert list(watch.found) == bad
 
 
 @pytest.mark.parametrize(

@@ -2,8 +2,6 @@
 
 import numpy as np
 import pytest
-from governed_queues import GovernedQueues
-from queueing_servers import Service
 
 from metrics.fleet.activity import ActivityEvidence
 from metrics.fleet.activity_excuses import excuses
@@ -61,19 +59,3 @@ def test_a_smaller_difference_must_last_longer_at_every_scale(times, from_s, unt
 def test_slight_slowness_with_an_explanation_is_no_fault(periods):
     """The same difference is a fault in a server that has become slower, and stays so."""
     assert first_verdict_s(100.0, *periods) is None
-
-
-@pytest.mark.proof
-def test_a_slow_server_behind_leastconn_is_confirmed_with_its_proof():
-    """Its durations vary so widely that no period stands out, and it has no queue that could end."""
-    service = Service(43030, 30, 4, 0.95, 4.0, "reports", "tuned", quiet_s=110.0, fault="twice as slow")
-    assert GovernedQueues(service).run(330.0).governor.state.wells == {"web1"}
-
-
-@pytest.mark.proof
-@pytest.mark.parametrize(("rate", "within_s"), [(0.3, 90.0), (0.1, 150.0)])
-def test_a_quiet_server_that_becomes_slow_is_drained(rate, within_s):
-    """It hardly ever has three answers in 5 s, which a period needs for a mean."""
-    service = Service(7, 4, 32, rate * 0.45 / 32, rate, "steady", fault="five times as slow", fault_s=(200.0, 400.0))
-    governed = GovernedQueues(service).run(200.0 + within_s)
-    assert [event.data["node"] for event in governed.drains()] == ["web1"]

@@ -1,0 +1,528 @@
+"""The table of situations: servers, what happens to them, and what users must get.
+
+A row says nothing of how IACE gets there; `situation.Situation` describes its fields. To run one by itself:
+
+    pytest tests/situations -k "counters and only_errors"
+
+`known_limits` returns what IACE misses today. Once it meets such a row, delete the row's `limit`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import NamedTuple
+
+from logging_servers import LeastTime
+from queueing_servers import FAULTS, Client, Fault, Mix, Service
+from situation import ALWAYS, Change, Risk, Situation, Source, Visit, Want
+
+from metrics.excuses import Excuse
+
+COUNTERS, LOG, PROMETHEUS, TABLE = Source
+
+
+def seconds(counters=None, log=None, prometheus=None, table=None, *, live=None, scraped=None):
+    """The times by source; `live` stands for counters and log, `scraped` for the other two."""
+    times = (counters or live, log or live, prometheus or scraped, table or scraped)
+    return {source: time_s for source, time_s in zip(Source, times, strict=True) if time_s}
+
+
+def idle(took_ms, servers=6, rate=8.0, **fields):
+    """Servers with so many workers that no request waits; each gets `rate` requests a second."""
+    workers = 10_000
+    load = took_ms / 1000.0 * rate / workers
+    return Service(1, servers, workers, load, rate, **{"work": "steady", "length_s": 0.0, **fields})
+
+
+def found(name, service, changes, within, **fields):
+    """The first server is bad, and must be drained."""
+    changes = (Change(changes),) if isinstance(changes, Fault) else tuple(changes)
+    return Situation(name, Risk.MISS, service, changes, within, **{"bad": (1,), "want": Want.DRAINED, **fields})
+
+
+def harmless(name, service, changes, lasting, **fields):
+    """No server may be drained or blamed, except those in `bad`."""
+    return Situation(name, Risk.HARM, service, tuple(changes), lasting, **fields)
+
+
+def late(ms, share=1.0):
+    """A fault by which this share of the answers is late."""
+    return Fault(late_s=ms / 1000.0, late_share=share)
+
+
+def everyone(service):
+    """The numbers of all servers."""
+    return tuple(range(1, service.servers + 1))
+
+
+SHOP = idle(20)
+FEW_WORKERS = Service(1, 6, 4, 0.04, 8.0, "steady", length_s=0.0)  # as SHOP
+TEN = idle(20, servers=10, rate=6.0)
+PAGES = idle(80, servers=5, rate=12.0)
+ONLY_ERRORS, HANGS, NOT_FOUND = Fault(errors=1.0), Fault(stuck=1.0), Fault(wrong=1.0)
+REFUSES, DOWN, ERROR_PAGE = Fault(refuses=True), Fault(is_down=True), Fault(wrong=1.0, status=200)
+
+ERRORS = [
+    found("only errors", SHOP, ONLY_ERRORS, seconds(live=2, scraped=75), signal="errors", healthy_s=20, is_quick=True),
+    found("30 % errors", SHOP, Fault(errors=0.3), seconds(6, 5, scraped=75), signal="errors"),
+    found("5 % errors", TEN, Fault(errors=0.05), seconds(30, 90, scraped=300), signal="errors"),
+    found("refused connections", SHOP, REFUSES, seconds(live=6), signal="errors"),
+    found("only errors behind retries", replace(SHOP, balance="tuned"), ONLY_ERRORS, seconds(10), signal="errors"),
+    found(
+        "only errors at ten requests a minute",
+        idle(20, servers=4, rate=1 / 6),
+        ONLY_ERRORS,
+        seconds(live=120, scraped=300),
+        healthy_s=120,
+    ),
+    found(
+        "a crash every twelve seconds",
+        idle(20, rate=10.0),
+        [Change(ONLY_ERRORS, (1,), at_s, at_s + 1) for at_s in (0, 12, 24)],
+        seconds(live=36),
+    ),
+    found(
+        "some errors soon after the drain of another server",
+        TEN,
+        [Change(ONLY_ERRORS, (5,)), Change(Fault(errors=0.3), from_s=13)],
+        seconds(live=19),
+        bad=(1, 5),
+    ),
+    *(
+        found(
+            f"two servers fail {apart_s} s apart",
+            idle(20, servers=8, rate=11.0),
+            [Change(Fault(errors=0.5)), Change(Fault(errors=0.5), (2,), apart_s)],
+            seconds(live=40 + apart_s),
+            bad=(1, 2),
+            healthy_s=30,
+        )
+        for apart_s in (5, 8, 20)
+    ),
+    found(
+        "errors of a server that was always slower",
+        SHOP,
+        [Change(late(60), from_s=ALWAYS), Change(Fault(errors=0.5, late_s=0.06))],
+        seconds(live=10),
+    ),
+    found(
+        "errors since a restart",
+        SHOP,
+        [Change(DOWN, from_s=0, until_s=20), Change(ONLY_ERRORS, from_s=20)],
+        seconds(live=30, prometheus=120),
+    ),
+    found("errors of one of two servers", idle(20, servers=2), ONLY_ERRORS, seconds(live=10), want=Want.RELIEVED),
+    found(
+        "errors that end",
+        SHOP,
+        [Change(ONLY_ERRORS, until_s=20)],
+        seconds(live=200),
+        want=Want.READMITTED,
+        healthy_s=20,
+    ),
+    *(
+        harmless(
+            f"{what} at {rate:g} requests a second",
+            service := idle(20, rate=rate),
+            [Change(fault, everyone(service) if is_shared else (1,), 0, for_s)],
+            seconds(live=for_s + 10),
+        )
+        for rate in (5.0, 30.0)
+        for what, fault, is_shared, for_s in (
+            ("one second of errors", ONLY_ERRORS, False, 1),
+            ("a pause of two seconds", late(1000), False, 2),
+            ("5 % errors of all servers", Fault(errors=0.05), True, 20),
+            ("only errors of all servers", ONLY_ERRORS, True, 20),
+            ("all servers 150 ms late", late(150), True, 20),
+        )
+    ),
+    harmless(
+        "a minute of errors of all servers",
+        SHOP,
+        [Change(Fault(errors=0.3), everyone(SHOP), 0, 60)],
+        seconds(scraped=120),
+    ),
+    *(
+        harmless(
+            f"a rolling restart of {down_s} s at {rate:g} requests a second",
+            idle(20, rate=rate),
+            [Change(REFUSES, (number + 1,), 6 * number, 6 * number + down_s) for number in range(6)],
+            seconds(40),
+        )
+        for rate, down_s in ((2.0, 3), (10.0, 1), (10.0, 2), (10.0, 3), (100.0, 3))
+    ),
+]
+
+HANGING = [
+    found("a server hangs", FEW_WORKERS, HANGS, seconds(5, 8), signal="unanswered", healthy_s=20, is_quick=True),
+    found("a server hangs and is named", FEW_WORKERS, HANGS, seconds(prometheus=120), want=Want.NAMED),
+    found(
+        "a server hangs without a gauge of open requests",
+        FEW_WORKERS,
+        HANGS,
+        seconds(scraped=300),
+        limit="A server that hangs counts no requests, so it is not drained without a gauge of its requests in flight.",
+    ),
+    found(
+        "a server hangs behind leastconn",
+        Service(0, 10, 2, 0.1, 4.0, "steady", "leastconn", length_s=400.0),
+        HANGS,
+        seconds(130),
+        signal="unanswered",
+        healthy_s=30,
+    ),
+    found("a server hangs behind least_time", FEW_WORKERS, HANGS, seconds(log=60), healthy_s=20, balancer=LeastTime),
+]
+
+SLOWNESS = [
+    found("150 ms late", TEN, late(150), seconds(live=4, scraped=120), signal="slow"),
+    found("half a second late", SHOP, late(500), seconds(log=4), healthy_s=20, is_quick=True),
+    found("40 ms late", TEN, late(40), seconds(live=60, scraped=240), signal="slow"),
+    found("27 ms late", TEN, late(27), seconds(live=123)),
+    found("five times as slow", FEW_WORKERS, Fault(times=5.0), seconds(20, 4, scraped=150), signal="slow"),
+    found(
+        "five times as slow behind least_time",
+        replace(FEW_WORKERS, load=0.05),
+        Fault(times=5.0),
+        seconds(log=40),
+        healthy_s=20,
+        balancer=LeastTime,
+    ),
+    found(
+        "one of two servers is slow",
+        replace(FEW_WORKERS, servers=2),
+        Fault(times=5.0),
+        seconds(20, 9),
+        want=Want.RELIEVED,
+    ),
+    found("12 ms late in a service of 3 ms", idle(3, rate=40.0), late(12), seconds(25, 20)),
+    found("lost packets", idle(9, servers=4, rate=4.5), late(240, share=0.125), seconds(40, 90)),
+    *(
+        found(
+            f"five times as slow at {rate:g} requests a second",
+            Service(7, 4, 32, rate * 0.45 / 32, rate, "steady"),
+            Fault(times=5.0),
+            seconds(within_s),
+            healthy_s=200,
+        )
+        for rate, within_s in ((0.3, 90), (0.1, 150))
+    ),
+    found(
+        "twice as slow in a full service behind leastconn",
+        Service(43030, 30, 4, 0.95, 4.0, "reports", "tuned", quiet_s=110.0),
+        Fault(times=2.0),
+        seconds(180),
+        want=Want.NAMED,
+        healthy_s=150,
+    ),
+    found(
+        "slow after a slow database",
+        TEN,
+        [Change(late(300), everyone(TEN), 0, 70), Change(late(150), from_s=100)],
+        seconds(live=120),
+        limit="A server that becomes slow soon after all servers were slow may only be listed, and not drained.",
+        missed_by=(LOG,),
+    ),
+    found(
+        "slow among servers that have all become twice as slow",
+        idle(20, servers=10, rate=10.0),
+        [
+            *(Change(late(16 + number), (number,)) for number in range(1, 11) if number != 4),
+            Change(late(20), (4,), 0, 60),
+            Change(late(150), (4,), 60),
+        ],
+        seconds(120),
+        bad=(4,),
+    ),
+    found(
+        "slow beside a server that was always slower",
+        TEN,
+        [Change(late(60), (3,), ALWAYS), Change(late(60))],
+        seconds(live=30),
+    ),
+    found(
+        "slowness that ends",
+        idle(20, servers=4, rate=3.0),
+        [Change(late(150), until_s=30)],
+        seconds(240),
+        want=Want.READMITTED,
+    ),
+    found(
+        "half a second late beside peers with 1.2 s",
+        Service(0, 4, 16, 0.3, 4.0, "steady"),
+        late(500),
+        seconds(150, prometheus=150),
+        want=Want.SHOWN,
+        healthy_s=150,
+    ),
+    harmless(
+        "always slower than its peers",
+        SHOP,
+        [Change(Fault(times=4.0), from_s=ALWAYS)],
+        seconds(live=45),
+        excuse={COUNTERS: Excuse.ALWAYS_SLOWER, LOG: Excuse.ALWAYS_SLOWER},
+    ),
+    harmless(
+        "the peers become far quicker",
+        PAGES,
+        [Change(Fault(times=0.025), (2, 3, 4, 5))],
+        seconds(220, 30, prometheus=300),
+        excuse={COUNTERS: Excuse.OVERTAKEN, LOG: Excuse.OVERTAKEN},
+    ),
+]
+
+STATUSES = [
+    *(
+        found(
+            f"status {status} in place of {usual}",
+            idle(20, 5, 12.0, status=usual),
+            Fault(wrong=1.0, status=status),
+            seconds(within_s, 6 * (usual == 200), scraped=75),
+            healthy_s=20,
+            signal="rejected",
+        )
+        for usual, status, within_s in ((200, 404, 3), (200, 307, 3), (302, 404, 15))
+    ),
+    found("only 404 at a request every five seconds", idle(80, 5, 0.2), NOT_FOUND, seconds(280), healthy_s=200),
+    found(
+        "a short error page with status 200",
+        idle(80, 4, 12.0),
+        ERROR_PAGE,
+        seconds(20),
+        want=Want.NAMED,
+        healthy_s=40,
+        keeps=(1,),
+    ),
+    found(
+        "slow during a scan for missing pages",
+        PAGES,
+        [Visit(Client(90.0, status=404)), Change(late(820), from_s=20)],
+        seconds(30, 40),
+    ),
+    *(
+        harmless(
+            f"all but one of {size} servers answer {status}{'' if is_counted else ', not counted by server'}",
+            idle(80, size, 12.0, counts_statuses=is_counted),
+            [
+                Change(Fault(wrong=1.0, status=status), others := tuple(range(2, size + 1))),
+                Change(Fault(times=2.5), from_s=220),
+            ],
+            seconds(260),
+            bad=others,
+        )
+        for size, status, is_counted in ((3, 404, True), (2, 302, True), (3, 429, False), (2, 429, False))
+    ),
+    harmless("one second of 404", PAGES, [Change(NOT_FOUND, until_s=1)], seconds(live=15), healthy_s=20, is_quick=True),
+    harmless(
+        "a default page beside servers that redirect by design",
+        idle(80, 4, 12.0, status=302),
+        [Change(ERROR_PAGE)],
+        seconds(live=80, scraped=150),
+        bad=(1,),
+        healthy_s=20,
+    ),
+    harmless(
+        "a server has always redirected",
+        PAGES,
+        [Change(Fault(wrong=1.0, status=301), from_s=ALWAYS)],
+        seconds(live=10, scraped=90),
+        excuse={COUNTERS: Excuse.ALWAYS_REJECTING},
+        healthy_s=20,
+    ),
+]
+
+STICKY = replace(PAGES, is_sticky=True)
+CLIENTS = [
+    *(
+        harmless(
+            f"one client has {rate:g} exports a second",
+            idle(20, rate=15.0, is_sticky=True),
+            [Visit(Client(rate, 9.0, server="web1"))],
+            seconds(live=90),
+            excuse={COUNTERS: Excuse.ONE_CLIENT},
+        )
+        for rate in (0.45, 1.0)
+    ),
+    harmless(
+        "one client gets errors", SHOP, [Visit(Client(3.0, status=500, server="web1"))], seconds(log=30), healthy_s=20
+    ),
+    found("all clients of a server wait", STICKY, late(150), seconds(12, 20), want=Want.RELIEVED),
+]
+
+SITE = Service(0, 4, 4, 0.01, 4.5, "steady", length_s=400.0)
+REPORTS = (Mix(0.02, 1.0, 1.5),)  # too short to look like a hang
+QUERIES = (Mix(0.12, 0.02, 0.15), Mix(0.02, 0.5, 4.5))
+WITH_QUERIES = replace(SITE, load=0.003 * 4.5 / 4, mix=QUERIES)
+QUEUES = [
+    *(
+        found(
+            f"one worker left, with queries, seed {seed}",
+            replace(WITH_QUERIES, seed=seed),
+            FAULTS["most workers stuck"],
+            seconds(120),
+        )
+        for seed in range(10)
+    ),
+    *(
+        harmless(
+            f"long queries at servers with {workers} workers",
+            replace(WITH_QUERIES, workers=workers, load=0.003 * 4.5 / workers),
+            [],
+            seconds(325),
+        )
+        for workers in (1, 2, 4)
+    ),
+    *(
+        harmless(
+            f"reports at servers with {workers} workers",
+            replace(SITE, workers=workers, load=0.04 / workers, mix=REPORTS),
+            [],
+            seconds(125, 45),
+        )
+        for workers in (1, 4)
+    ),
+    harmless(
+        "one request of 5 s at a single worker",
+        replace(SITE, workers=1, rate=3.5, load=0.35),
+        [Visit(Client(1.0, 5.0, server="web1"), until_s=1)],
+        seconds(live=15),
+        healthy_s=20,
+    ),
+    harmless(
+        "the backlog after a request of 2.5 s",
+        replace(SITE, workers=1, rate=4.0, load=0.4),
+        [Visit(Client(1.0, 2.5, server="web1"), until_s=1)],
+        seconds(live=20),
+    ),
+    *(
+        harmless(f"traffic rises at {service.servers} single workers, seed {service.seed}", service, [], seconds(95))
+        for service in (
+            Service(41182, 30, 1, 0.3, 4.0, balance="leastconn", quiet_s=110.0),
+            Service(45054, 16, 1, 0.5, 4.0, "wide", quiet_s=110.0),
+            Service(45066, 6, 1, 0.5, 4.0, "wide", quiet_s=110.0),
+            Service(47124, 30, 1, 0.5, 4.0, "wide", quiet_s=110.0, surge=1.8),
+        )
+    ),
+    harmless("durations vary widely", Service(45170, 16, 2, 0.1, 4.0, "wide"), [], seconds(live=85)),
+    harmless(
+        "twice as slow in a nearly full service",
+        Service(seed=3, length_s=140.0),
+        [Change(Fault(times=2.0))],
+        seconds(live=70),
+        bad=(1,),
+        healthy_s=70,
+    ),
+    *(
+        harmless(f"{name} at {rate:g} requests a second", idle(took_ms, 10, rate, **fields), [], seconds(165, 30))
+        for rate in (1.0, 10.0)
+        for name, took_ms, fields in (
+            ("ordinary requests", 20, {}),
+            ("a heavy tail", 45, {"work": "wide", "mix": (Mix(0.003, 2.0, 2.0),)}),
+            ("a quick and a slow route", 20, {"mix": (Mix(0.5, 100.0 / 1000, 0.35),)}),
+        )
+    ),
+]
+
+
+LIMITS = [
+    found(
+        "3 ms late in a service of 3 ms",
+        idle(3, 4, 20.0),
+        late(3),
+        seconds(120),
+        limit="Differences below 5 ms are not found, since counters have whole milliseconds.",
+    ),
+    found(
+        "one request in eight is 60 ms late",
+        SHOP,
+        late(60, share=0.125),
+        seconds(240, scraped=300),
+        limit="A server is not found if one request in eight takes 60 ms longer, in a service of 20 ms.",
+    ),
+    found(
+        "1.35 times as slow",
+        idle(100, 4, 5.0),
+        Fault(times=1.35),
+        seconds(300, scraped=420),
+        limit="A server that takes up to 1.4 times as long as its peers is not drained.",
+    ),
+    found(
+        "only errors at a request a minute",
+        idle(20, 4, 1 / 60),
+        ONLY_ERRORS,
+        seconds(300, scraped=420),
+        limit="A server with about one request a minute is not judged.",
+    ),
+    found(
+        "errors of a single server",
+        idle(20, 1),
+        ONLY_ERRORS,
+        seconds(live=30, prometheus=120),
+        want=Want.RELIEVED,
+        limit="The only server of a service has no peers, and keeps its requests.",
+    ),
+    found(
+        "an error page with status 200",
+        idle(80, 4, 6.0),
+        ERROR_PAGE,
+        seconds(live=60, scraped=180),
+        limit="A server that sends error pages with status 200 is not drained.",
+    ),
+    found(
+        "most servers answer 404",
+        PAGES,
+        [Change(NOT_FOUND, (1, 2, 3))],
+        seconds(15, scraped=120),
+        bad=(1, 2, 3),
+        keeps=(1, 2, 3),
+        healthy_s=20,
+        limit="If most servers begin to reject requests, none is drained, since the rest might not take the load.",
+    ),
+    found(
+        "404 in place of redirects, soon after IACE's start",
+        idle(20, 5, 12.0, status=302),
+        NOT_FOUND,
+        seconds(log=15),
+        healthy_s=20,
+        limit="Soon after IACE's start, a server that answers 404 in place of its usual redirects may only be watched.",
+    ),
+    found(
+        "slow from the start",
+        SHOP,
+        [Change(Fault(times=5.0), from_s=ALWAYS)],
+        seconds(live=45),
+        limit="A server that has been slow since IACE first saw it is not drained, since it may be slower by design.",
+    ),
+    found(
+        "slow after a restart",
+        SHOP,
+        [Change(DOWN, until_s=20), Change(Fault(times=5.0), from_s=20)],
+        seconds(live=120, prometheus=150),
+        limit="A server may be slow for three minutes after its start, so a fault in that time is found late.",
+    ),
+    found(
+        "a slow tail where clients stay with their server",
+        STICKY,
+        late(900, share=0.05),
+        seconds(70),
+        limit="Where clients stay with their server, a few slow requests do not drain it: one client may send them.",
+    ),
+]
+
+SITUATIONS = (*ERRORS, *HANGING, *SLOWNESS, *STATUSES, *CLIENTS, *QUEUES, *LIMITS)
+
+
+class Limit(NamedTuple):
+    """What IACE misses today, and with which sources."""
+
+    sentence: str
+    sources: tuple[Source, ...]
+
+
+def known_limits() -> list[Limit]:
+    """The limits for the manual, in the order of the table; tests check that each still holds."""
+    sources: dict[str, set[Source]] = {}
+    for situation in SITUATIONS:
+        if situation.limit:
+            sources.setdefault(situation.limit, set()).update(filter(situation.is_missed, situation.seconds))
+    return [Limit(sentence, tuple(own for own in Source if own in missed)) for sentence, missed in sources.items()]
