@@ -9,7 +9,7 @@ BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt
 NEEDED := it takes Python 3.11 or newer with venv (Debian: apt install python3 python3-venv), or name one with PYTHON=
 # Each worker reads all test files; what pytest makes of them is kept, also where Python is told to keep nothing.
-PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest --dist loadgroup
+PYTEST := PYTHONDONTWRITEBYTECODE= OPENBLAS_NUM_THREADS=1 $(BIN)/python -m pytest --dist loadgroup
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
@@ -27,11 +27,11 @@ stack:  ## start docker-compose.yml: a cluster, IACE, Prometheus, Alertmanager, 
 demo-fleet: has-haproxy $(VENV)/installed  ## in two minutes: a web server behind HAProxy fails, and IACE restarts it
 	@$(BIN)/python benchmarks/demo_fleet.py
 
-test: compiled  ## what a change may break, in two to three minutes
+test: compiled  ## what a change may break, in two minutes
 	@$(PYTEST) -n 2 -m 'quick or not proof'
 
 proof: compiled  ## what takes longer: real servers end to end, crashes, simulated lives, planted bugs
-	@$(PYTEST) -n 4 --no-loadscope-reorder -m 'proof and not quick'  # tests/support/proofs.py says who runs beside whom
+	@$(PYTEST) -n 4 --no-loadscope-reorder -m 'proof and not quick and not night'  # tests/support/proofs.py says who runs beside whom
 
 slow-tests: compiled  ## move the slowest tests from make test to make proof
 	@$(PYTEST) -n 2 -m 'quick or not proof' -p slow_tests
@@ -53,14 +53,15 @@ deb: $(VENV)/installed-test  ## build the Debian package for machines with HAPro
 deb-test:  ## install, upgrade and remove that package in a copy of this machine; needs root
 	@/usr/bin/python3 .ci/deb.py
 
-versions: $(VENV)/installed  ## some tests with Python 3.14, and with the oldest dependencies; ARGS: --all
-	@$(BIN)/python .ci/versions.py $(ARGS)
+versions:  ## some tests with Python 3.14, and with the oldest dependencies; ARGS: --all
+	@$(PYTHON) .ci/versions.py $(ARGS)
 
 check:  ## everything that CI runs, with the time of each stage
 	@$(PYTHON) .ci/stages.py
 
 night: explore crashes simulate  ## long repetitions of what CI samples, and every version of Python
-	@$(BIN)/python .ci/versions.py --all
+	@$(PYTEST) -n 2 -m night
+	@$(PYTHON) .ci/versions.py --all
 
 bench: $(VENV)/installed  ## what it costs, as ratios
 	@failed=0; for bench in benchmarks/bench_*.py; do \
@@ -75,10 +76,10 @@ failovers: $(VENV)/installed-test  ## 300 faults against two controllers that sh
 soak: $(VENV)/installed-test  ## an hour of what operations do to a daemon, in virtual time; ARGS: --hours N --seed N
 	@$(BIN)/python tests/support/operations_campaign.py $(ARGS)
 
-explore: compiled  ## 5,000 random histories of the governor, instead of 60
+explore: compiled  ## 5,000 random histories of the governor, instead of 40
 	@HISTORIES=5000 $(PYTEST) --timeout 0 tests/state/test_random_histories.py
 
-simulate: $(VENV)/installed  ## 10,000 simulated hours and 100 with the full plant, instead of 100 and 2; ARGS: --seed N
+simulate: $(VENV)/installed  ## 10,000 simulated hours and 100 with the full plant, instead of 100 and 1; ARGS: --seed N
 	@$(BIN)/iace simulate --hours 10000 $(ARGS)
 	@$(BIN)/iace simulate --full --hours 100 $(ARGS)
 

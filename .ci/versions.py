@@ -76,7 +76,8 @@ def _test(directory: Path, interpreter: Path, dependencies: str) -> str:
     _run(directory, (*pip, "hatchling", "editables"))
     _run(directory, (*pip, "--no-build-isolation", "-c", pins, "-e", f"{ROOT}[postgresql]", *TOOLS))
     _run(directory, (programs / "iace", "run", "--nodes", "10"))
-    pytest = (python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", SELECTED)
+    # Other stages build packages in the checkout meanwhile. `make test` runs the same tests with the guard.
+    pytest = (python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "no:checkout_guard", "-m", SELECTED)
     return _run(ROOT, (*pytest, "--deselect", NEEDS_MORE_TOOLS, *TESTS)).splitlines()[-1]
 
 

@@ -5,6 +5,7 @@ records of runs, without randomness: `healthy_run` and `eventful_run`. Processes
 end), `start_iace` (running), `governing` (a daemon) and `serve_qecs` (the reference server).
 """
 
+import gc
 import json
 import math
 import os
@@ -19,7 +20,7 @@ import hypothesis
 import pytest
 import real_servers
 from checkout_guard import CheckoutGuard, scratch_directory  # noqa: F401 - a fixture that pytest finds here
-from disturbed_runs import REPEATED_AT_LOAD, pytest_runtest_protocol  # noqa: F401 - a hook that pytest finds here
+from disturbed_runs import REPEATED_AT_DELAY, pytest_runtest_protocol  # noqa: F401 - a hook that pytest finds here
 from fake_qecs_v15 import FakeQecsV15
 from hypothesis.internal.conjecture import providers
 from proofs import (  # noqa: F401 - hooks that pytest finds here
@@ -32,6 +33,7 @@ from served import served_qecs
 from waiting import until
 
 from controller.loop.phases.chain_audit import ChainAudit
+from controller.system.memory import GARBAGE_OBJECTS
 from controller.views.report.run_record import Recorded, RunRecord
 from metrics.assessment import Anomaly
 from metrics.kpi import CATALOGUE
@@ -395,7 +397,19 @@ def victoria_metrics(need_programs, tmp_path_factory):
 def pytest_configure(config):
     """Watch the checkout, once for all workers."""
     if not hasattr(config, "workerinput"):
-        config.pluginmanager.register(CheckoutGuard(config.rootpath))
+        config.pluginmanager.register(CheckoutGuard(config.rootpath), "checkout_guard")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Keep the garbage collector away from the modules and tests, which stay until the end."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.set_threshold(GARBAGE_OBJECTS)
+        gc.enable()
 
 
 def pytest_sessionfinish():
@@ -412,8 +426,10 @@ def pytest_terminal_summary(terminalreporter):
                 hours[name] += value
             elif name == "planted":
                 terminalreporter.write_line(f"planted bug found: {value}")
-            elif name == REPEATED_AT_LOAD:
-                terminalreporter.write_line(f"passed only when repeated, at a load of {value:.1f}: {report.nodeid}")
+            elif name == REPEATED_AT_DELAY:
+                terminalreporter.write_line(
+                    f"passed only when repeated, after a delay of {value:.2f} s: {report.nodeid}"
+                )
     for name, value in hours.items():
         if value:
             terminalreporter.write_line(f"{name.replace('_', ' ')}: {value:,.0f}")

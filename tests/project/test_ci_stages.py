@@ -5,6 +5,7 @@ import runpy
 import shutil
 import subprocess
 import sys
+import threading
 from types import SimpleNamespace
 
 from repository import ROOT
@@ -18,23 +19,47 @@ def test_every_stage_is_a_target_of_make():
     assert STAGES["BUDGETS_MIN"].keys() <= set(targets)
 
 
+def run_stages(monkeypatch, requested, make):
+    """Run stages with this function in the place of make; it gets a stage, and returns an exit code."""
+    monkeypatch.setitem(STAGES["main"].__globals__, "_make", lambda stage: (make(stage), ""))
+    return STAGES["main"](requested)
+
+
 def test_each_stage_prints_its_time_beside_its_budget(monkeypatch, capsys):
     """A slow stage is marked, and one that fails ends the run with its code."""
-    results = {"lint": (150.0, 0), "wheel": (20.0, 2)}
+    results = {"compiled": (150.0, 0), "wheel": (20.0, 2)}
     now_s = 0.0
 
-    def make(command, **_options):
+    def make(stage):
         nonlocal now_s
-        took_s, code = results[command[-1]]
+        took_s, code = results[stage]
         now_s += took_s
-        return SimpleNamespace(returncode=code)
+        return code
 
-    monkeypatch.setitem(STAGES["main"].__globals__, "subprocess", SimpleNamespace(run=make))
     monkeypatch.setitem(STAGES["main"].__globals__, "time", SimpleNamespace(monotonic=lambda: now_s))
-    assert STAGES["main"](["lint", "wheel", "test"]) == 2
+    assert run_stages(monkeypatch, ["wheel", "test"], make) == 2
     output = capsys.readouterr().out
-    assert "lint took 150 s of 120 s (OVER BUDGET)" in output
-    assert "wheel failed after 20 s of 180 s; so far 170 s of 300 s\n" in output
+    assert "compiled took 150 s of 90 s (OVER BUDGET)" in output
+    assert "wheel failed after 20 s of 180 s; so far 170 s of 270 s\n" in output
+
+
+def test_stages_overlap_before_the_tests(monkeypatch, capsys):
+    """Four run at once, each after those that it needs. The tests run alone, and end within 30 minutes."""
+    together, ended, ended_before = threading.Barrier(4), [], {}
+
+    def make(stage):
+        ended_before[stage] = set(ended)
+        if stage in {"versions", "lint", "wheel", "deb"}:
+            together.wait(120)
+        ended.append(stage)
+        return 0
+
+    assert run_stages(monkeypatch, list(STAGES["BUDGETS_MIN"]), make) == 0
+    assert ended_before["lint"] == ended_before["wheel"] == ended_before["deb"] == {"compiled"}
+    assert "deb" in ended_before["deb-test"]
+    assert ended_before["test"] == STAGES["BUDGETS_MIN"].keys() - {"test", "proof"}
+    assert "test" in ended_before["proof"]
+    assert capsys.readouterr().out.endswith(" s of 1800 s\n")
 
 
 def test_former_names_are_kept_if_the_samples_are_missing(tmp_path):

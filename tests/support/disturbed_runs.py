@@ -1,4 +1,4 @@
-"""Repeats a test with real servers once if it fails while the machine is overloaded. tests/conftest.py imports this.
+"""Repeats a test with real servers once if it fails while the machine delays it. tests/conftest.py imports this.
 
 Servers that wait for a processor are slow, and IACE is right to say so. The second run must pass like any other, and
 the summary lists each repetition.
@@ -6,15 +6,20 @@ the summary lists each repetition.
 
 from __future__ import annotations
 
-import os
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from time import monotonic
 
 import pytest
 from _pytest.runner import runtestprotocol
 from proofs import is_punctual
 
-LOAD_MAX = 2.0  # processes that want to run, for each processor; from here on each waits longer than it runs
+DELAY_MAX_S = 0.02  # as long as a healthy web server of the tests takes for an answer
+PROBE_EVERY_S = 0.05
 IS_REPEATED = pytest.StashKey[bool]()
-REPEATED_AT_LOAD = "repeated_at_load"
+DELAYS_S = pytest.StashKey[list[float]]()
+REPEATED_AT_DELAY = "repeated_at_delay_s"
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -23,12 +28,13 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
     if not is_punctual(item) and "need_programs" not in item.fixturenames:
         return None
     item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
-    load = _load()
-    reports = runtestprotocol(item, log=False, nextitem=nextitem)
-    load = max(load, _load())
-    if load > LOAD_MAX and [report.when for report in reports if report.failed] == ["call"]:
+    # The punctual tests of a module run side by side, so a delay during one of them concerns the later ones too.
+    delays_s = (item.parent if is_punctual(item) else item).stash.setdefault(DELAYS_S, [0.0])
+    with measuring(delays_s):
+        reports = runtestprotocol(item, log=False, nextitem=nextitem)
+    if max(delays_s) > DELAY_MAX_S and [report.when for report in reports if report.failed] == ["call"]:
         item.stash[IS_REPEATED] = True
-        item.user_properties.append((REPEATED_AT_LOAD, load))
+        item.user_properties.append((REPEATED_AT_DELAY, max(delays_s)))
         reports = runtestprotocol(item, log=False, nextitem=nextitem)
     for report in reports:
         item.ihook.pytest_runtest_logreport(report=report)
@@ -36,6 +42,21 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
     return True
 
 
-def _load() -> float:
-    """The mean of the last minute."""
-    return os.getloadavg()[0] / (os.cpu_count() or 1)
+@contextmanager
+def measuring(delays_s: list[float]) -> Iterator[None]:
+    """Within `with`, add how late a sleeping thread wakes up; unlike the load, this ignores work of lower priority."""
+    ended = threading.Event()
+
+    def probe() -> None:
+        due_s = monotonic() + PROBE_EVERY_S
+        while not ended.wait(PROBE_EVERY_S):
+            delays_s.append(monotonic() - due_s)
+            due_s = monotonic() + PROBE_EVERY_S
+
+    thread = threading.Thread(target=probe, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()

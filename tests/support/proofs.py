@@ -35,7 +35,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     All tests are sorted, and tests that share a fixture stay together.
     """
     for item in items:
-        if "need_programs" in item.fixturenames or _place(item).startswith(PROOFS):
+        if "need_programs" in item.fixturenames or _place(item).startswith(PROOFS) or item.get_closest_marker("night"):
             item.add_marker(pytest.mark.proof)
         elif function_name(item) in SLOW:
             item.add_marker(pytest.mark.proof)
