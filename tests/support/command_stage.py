@@ -220,7 +220,8 @@ class ConsulStage(CommandStage):
         port, *others = (real_servers.free_port() for _ in range(4))
         self._url = f"https://127.0.0.1:{port}/v1"
         certificate, key = self.directory / "agent.crt", self.directory / "agent.key"
-        request = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=client.dc1.consul"]
+        request = ["openssl", "req", "-x509", "-nodes", "-subj", "/CN=client.dc1.consul"]
+        request += ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1"]  # far cheaper than RSA
         subprocess.run([*request, "-keyout", key, "-out", certificate], check=True, capture_output=True)
         self._trust = ssl.create_default_context(cafile=str(certificate))
         self._trust.check_hostname = False

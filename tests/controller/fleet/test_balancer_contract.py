@@ -78,8 +78,13 @@ def stage(request, tmp_path):
 
 def flags(stage, node, isolated=NO_NODES):
     """The state flags that a new actuator reports for a node."""
-    members = {member.name: member for member in stage.actuator().nodes(frozenset(isolated), DEADLINE_S)}
-    return {flag for flag in ("admitted", "serving", "held", "drained") if getattr(members[node], flag)}
+    return flags_by_node(stage.actuator().nodes(frozenset(isolated), DEADLINE_S))[node]
+
+
+def flags_by_node(members):
+    """The state flags of each of these members."""
+    names = ("admitted", "serving", "held", "drained")
+    return {member.name: {flag for flag in names if getattr(member, flag)} for member in members}
 
 
 def test_nodes_are_listed_in_a_stable_order(stage):
@@ -89,7 +94,7 @@ def test_nodes_are_listed_in_a_stable_order(stage):
     assert names == [member.name for member in again]
     assert set(names) == set(stage.nodes)
     assert len({member.address for member in members} - {None}) == len(stage.nodes)
-    assert all(flags(stage, node) == {"admitted", "serving"} and stage.serves(node) for node in stage.nodes)
+    assert all(own == {"admitted", "serving"} and stage.serves(node) for node, own in flags_by_node(again).items())
 
 
 def test_isolated_node_gets_no_requests_until_it_is_restored(stage):
@@ -169,7 +174,8 @@ def test_unknown_node_is_refused(stage):
         with pytest.raises(PlantRefusedError) as refused:
             call(name, mark, DEADLINE_S)
         assert not isinstance(refused.value, HeldByOthersError)
-    assert all(flags(stage, node) == {"admitted", "serving"} for node in stage.nodes)
+    after = flags_by_node(stage.actuator().nodes(NO_NODES, DEADLINE_S))
+    assert all(after[node] == {"admitted", "serving"} for node in stage.nodes)
 
 
 def test_refused_change_changes_nothing(stage):
@@ -372,6 +378,7 @@ def requests_of_users(stage):
                 next(done)
             except OSError as error:
                 failed.append(str(error))
+            ended.wait(0.002)  # without it the clients would use a whole processor
 
     threads = [threading.Thread(target=send) for _ in range(2)]
     for thread in threads:
