@@ -1,5 +1,6 @@
 """The journal after crashes of processes that write to it."""
 
+import os
 import random
 import signal
 import subprocess
@@ -14,52 +15,66 @@ from state.journal.journal import Journal
 pytestmark = pytest.mark.proof
 
 WRITER = ROOT / "tests" / "support" / "journal_writer.py"
-KILLS = 200
+JOURNALS = 10  # each start reads the whole journal, so one for all kills would take minutes
+KILLS = 20  # for each of them
 KILL_AFTER_S = 0.06  # at most, from the moment that it writes
 EARLY_SHARE = 0.2  # of the kills come while the journal is opened and recovered
-EARLY_AFTER_S = 0.3
+EARLY_AFTER_S = 0.02
 SEED = 20
 SYNCHRONOUS_FULL = 2
 
 
 class Writer:
-    """A running `journal_writer.py`, and its output."""
+    """A process that `journal_writer.py` has started, and its output."""
 
-    def __init__(self, path, number, hashes):
-        command = [sys.executable, WRITER, path, str(number), str(hashes)]
-        # Unbuffered: what `readline` had read ahead would be missing from what `communicate` reads.
-        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, bufsize=0)
+    def __init__(self, starter, path, seed, known_seq):
+        self._output = starter.stdout
+        print(seed, known_seq, path, file=starter.stdin, flush=True)
+        self._pid = int(self._output.readline().removeprefix("pid "))
         self.opened, self.acknowledged = None, None
 
     def await_open(self):
-        self._take(self.process.stdout.readline())
+        self._take(self._output.readline())
 
     def kill(self):
-        """Kill the process, then read its output to the end; an incomplete line is ignored."""
-        self.process.kill()
-        output, errors = self.process.communicate(timeout=120)
-        assert self.process.returncode == -signal.SIGKILL, errors.decode()
-        assert errors == b""
-        for line in output.splitlines(keepends=True):
+        """Kill the process, then read its output to the end."""
+        os.kill(self._pid, signal.SIGKILL)
+        while not (line := self._output.readline()).startswith("ended "):
             self._take(line)
+        assert line == f"ended {-signal.SIGKILL}\n"
 
     def _take(self, line):
-        if line.endswith(b"\n"):
-            kind, seq, *hashes = line.decode().split()
-            if kind == "open":
-                self.opened = (int(seq), *hashes)
-            self.acknowledged = (int(seq), hashes[0])
+        kind, seq, *hashes = line.split()
+        assert kind in {"open", "ack"}, line
+        if kind == "open":
+            self.opened = (int(seq), *hashes)
+        self.acknowledged = (int(seq), hashes[0])
 
 
-@pytest.mark.proof
+@pytest.fixture
+def starter(capfd):
+    """A running `journal_writer.py`; neither it nor its writers may print an error."""
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    environment = {**os.environ, "OPENBLAS_NUM_THREADS": "1"}  # a process with threads must not fork
+    with subprocess.Popen([sys.executable, WRITER], env=environment, text=True, **pipes) as process:
+        yield process
+    assert (process.returncode, capfd.readouterr().err) == (0, "")
+
+
 @pytest.mark.process
-@pytest.mark.timeout(900)  # 200 starts of Python take two minutes even if no other test is running
-def test_nothing_acknowledged_is_lost_by_kill_9(tmp_path):
+def test_nothing_acknowledged_is_lost_by_kill_9(starter, tmp_path):
     """After each of 200 kills at random times, every acknowledged event is there, and the chain is intact."""
-    path, rng = tmp_path / "journal.db", random.Random(SEED)
+    rng = random.Random(SEED)
+    counts = [kill_writers(starter, tmp_path / f"journal{number}.db", rng) for number in range(JOURNALS)]
+    assert sum(early for early, _ in counts) < JOURNALS * KILLS / 2
+    assert sum(events for _, events in counts) > JOURNALS * KILLS
+
+
+def kill_writers(starter, path, rng):
+    """Kill writers of a new journal, and check it; returns the number of early kills and of acknowledged events."""
     acknowledged, early = (0, "none"), 0
-    for number in range(KILLS):
-        writer = Writer(path, number, acknowledged[0])
+    for _ in range(KILLS):
+        writer = Writer(starter, path, rng.getrandbits(32), acknowledged[0])
         if rng.random() < EARLY_SHARE:
             time.sleep(rng.uniform(0.0, EARLY_AFTER_S))
         else:
@@ -73,15 +88,15 @@ def test_nothing_acknowledged_is_lost_by_kill_9(tmp_path):
         # A batch may be durable without an acknowledgement; an acknowledged one must be there.
         assert seq >= acknowledged[0]
         assert hashes == acknowledged[1]
-        acknowledged = writer.acknowledged
-    assert early < KILLS / 2
-    assert acknowledged[0] > KILLS
+        if writer.acknowledged[0]:  # an empty journal has no event to look for
+            acknowledged = writer.acknowledged
     journal = Journal(path)
     entries = list(journal.entries())
     assert [entry.seq for entry in entries] == list(range(1, journal.tip.seq + 1))
     assert [entry.event.data["n"] for entry in entries] == list(range(journal.tip.seq))
-    assert entries[acknowledged[0] - 1].hash == acknowledged[1]
+    assert ["none", *(entry.hash for entry in entries)][acknowledged[0]] == acknowledged[1]
     journal.close()
+    return early, acknowledged[0]
 
 
 def test_every_append_is_synchronised(tmp_path):

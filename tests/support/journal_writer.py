@@ -1,8 +1,10 @@
-"""A process that fills a journal as fast as it can, for the crash tests: `python journal_writer.py FILE SEED KNOWN`.
+"""Starts processes that fill a journal as fast as they can, for the crash tests.
 
-It opens the journal as a restarted controller does, checks the whole chain, and prints the position: "open <tip> <hash>
-<hash of event KNOWN>". Then it appends batches until it is killed and acknowledges each one: "ack <tip> <hash>". Every
-line is a single write, so the reader of the pipe gets it even if the process is killed immediately afterwards.
+For each line "SEED KNOWN FILE" of its input it forks a writer, which saves the time for imports. It prints "ended <exit
+code>" once that one has ended. A writer prints "pid <id>", opens the journal as a restarted controller does, checks the
+whole chain, and prints the position: "open <tip> <hash> <hash of event KNOWN>". Then it appends batches until it is
+killed and acknowledges each one: "ack <tip> <hash>". Every line is a single write, so the reader of the pipe gets it
+even if the process is killed immediately afterwards.
 """
 
 import os
@@ -21,8 +23,8 @@ def say(*fields):
     os.write(sys.stdout.fileno(), (" ".join(map(str, fields)) + "\n").encode())
 
 
-def main():
-    path, seed, known_seq = Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
+def write(path, seed, known_seq):
+    say("pid", os.getpid())
     rng = random.Random(seed)
     journal = Journal(path)
     hashes = {entry.seq: entry.hash for entry in journal.entries()}  # raises where the chain is not whole
@@ -38,6 +40,14 @@ def main():
         ]
         journal.append(batch, epoch=1, wall_time="2030-01-01T00:00:00Z")
         say("ack", journal.tip.seq, journal.tip.hash)
+
+
+def main():
+    for line in sys.stdin:
+        seed, known_seq, path = line.rstrip("\n").split(" ", 2)
+        if not (pid := os.fork()):
+            write(Path(path), int(seed), int(known_seq))
+        say("ended", os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
 
 
 if __name__ == "__main__":
