@@ -76,7 +76,7 @@ failovers: $(VENV)/installed-test  ## 300 faults against two controllers that sh
 soak: $(VENV)/installed-test  ## an hour of what operations do to a daemon, in virtual time; ARGS: --hours N --seed N
 	@$(BIN)/python tests/support/operations_campaign.py $(ARGS)
 
-explore: compiled  ## 5,000 random histories of the governor, instead of 40
+explore: compiled  ## 5,000 random histories of the governor, instead of 60
 	@HISTORIES=5000 $(PYTEST) --timeout 0 tests/state/test_random_histories.py
 
 simulate: $(VENV)/installed  ## 10,000 simulated hours and 100 with the full plant, instead of 100 and 1; ARGS: --seed N

@@ -73,8 +73,8 @@ def test_a_healthy_cluster_ends_in_coherent_lock(iace):
         "kpis.png",
     }
     assert governed(result.report) == []
-    assert journal(result)[-1]["kind"] == "RUN_ENDED"
-    assert journal(result)[-1]["hash"] == result.report["journal_tip"]["hash"]
+    last = journal(result)[-1]
+    assert (last["kind"], last["hash"]) == ("RUN_ENDED", result.report["journal_tip"]["hash"])
 
 
 def test_usage(iace):
@@ -212,8 +212,8 @@ def test_a_virtual_run_stops_in_order(start_iace, number, code):
     running.send_signal(number)
     result = running.finish()
     is_consistent(result, code)
-    assert journal(result)[-1]["kind"] == "RUN_ENDED"
-    assert journal(result)[-1]["data"]["exit_code"] == code
+    last = journal(result)[-1]
+    assert (last["kind"], last["data"]["exit_code"]) == ("RUN_ENDED", code)
 
 
 ROWS = [
@@ -282,7 +282,12 @@ def traces(iace):
 
 
 @pytest.mark.parametrize(
-    ("scenario", "nodes", "seed"), [("byzantine-node", 20, 3), ("frequency-drift", 10, 1), ("cluster-fault", 20, 2)]
+    ("scenario", "nodes", "seed"),
+    [
+        pytest.param("byzantine-node", 20, 3, marks=pytest.mark.night),
+        ("frequency-drift", 10, 1),
+        pytest.param("cluster-fault", 20, 2, marks=pytest.mark.night),  # the next test repeats this run as well
+    ],
 )
 def test_equal_runs_leave_equal_traces(iace, traces, tmp_path, scenario, nodes, seed):
     """Two equal runs differ only in the run's id and in wall-clock fields."""

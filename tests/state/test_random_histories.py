@@ -301,8 +301,14 @@ def test_no_history_breaks_a_rule():
     play(max_examples=HISTORIES, stateful_step_count=30)
 
 
+# Its search takes twice as long as all others together. CI plants the same bug in test_simulation.py.
+RARELY_MET = "a failed health check is a failure"
+
+
 @pytest.mark.proof
-@pytest.mark.parametrize("name", BUGS)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=pytest.mark.night if name == RARELY_MET else ()) for name in BUGS]
+)
 def test_planted_bugs_are_found(name, monkeypatch):
     """Each bug breaks a rule within so many histories."""
     plant(name, monkeypatch)

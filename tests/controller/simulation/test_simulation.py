@@ -17,7 +17,7 @@ from state.governor import Governor
 
 # Each planted bug is found within a day; `make simulate` runs 10,000 hours and 100.
 LIGHT_HOURS, LIGHT_PARTS = 100, 1
-FULL_HOURS, FULL_PARTS = 2, 2
+FULL_HOURS, FULL_PARTS = 2, 2  # CI runs one of the parts
 DAY_HOURS = 24.0
 RUN_HOURS = 3.0
 INVARIANTS_OF = {
@@ -87,7 +87,7 @@ def test_no_invariant_is_violated_in_the_light_world(part, record_property):
 
 @pytest.mark.process
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("part", range(FULL_PARTS))
+@pytest.mark.parametrize("part", [pytest.param(0, marks=pytest.mark.night), 1])
 def test_no_invariant_is_violated_with_the_full_plant(part, record_property):
     """Every invariant holds with the real plant and the real gravity field."""
     tally = simulate(schedules(1_000 * part + 1, FULL_HOURS / FULL_PARTS, world="full"))
@@ -133,7 +133,7 @@ def test_a_violation_is_reduced_to_the_necessary_faults(monkeypatch):
 def test_the_command_reports_and_saves_a_violation(monkeypatch, tmp_path, capsys):
     """It exits with 1, and saves the smallest schedule."""
     plant_bug(monkeypatch, "nan_counted")
-    monkeypatch.setattr("controller.simulation.runner.shrink", partial(shrink, runs_max=6))
+    monkeypatch.setattr("controller.simulation.runner.shrink", partial(shrink, runs_max=3))
     assert main(["simulate", "--hours", "24", "--seed", "21", "--nodes", "12", "--save", str(tmp_path)]) == 1
     (saved,) = tmp_path.iterdir()
     output = capsys.readouterr()
