@@ -125,8 +125,10 @@ class ExitCode(IntEnum):
     """The permanent exit codes of `iace run` and, when it ends, `iace govern`; the manual prints their docstrings."""
 
     COHERENT_LOCK = 0
-    """Every phase passed, and no KPI stayed outside its limits. A run can name a bad server and still end so, unless
-    you add `--fail-on-isolation`."""
+    """Success. For `iace canary`, the new version is as good as the old one.
+
+    In a run, every phase passed, and no KPI stayed outside its limits. A run can name a bad server and still end so,
+    unless you add `--fail-on-isolation`."""
     FINDING = 1
     """`iace doctor`, `backtest`, `canary` or `simulate` found a problem, or the daemon refused a command or does not
     know its subject. `iace run` and `iace govern` never end so."""
@@ -159,7 +161,9 @@ class ExitCode(IntEnum):
     BAD_DATA = 65
     """A scenario, recording, journal or ledger cannot be read. Repair the named file."""
     PLANT_UNAVAILABLE = 69
-    """The governed system does not answer, or its answer is invalid. Start it, or correct its address or the named
+    """The governed system or the source of data does not answer, or its answer is invalid.
+
+    Start it, or correct its address or the named
     selector."""
     INTERNAL_ERROR = 70
     """IACE has a bug. Report it with the named crash file."""

@@ -2,8 +2,10 @@
 
 import argparse
 import ast
+import importlib
 import inspect
 import re
+import sys
 import tempfile
 import tomllib
 from collections.abc import Callable, Iterator, Mapping
@@ -29,6 +31,7 @@ from qecs.scenario import load_scenario, shipped
 from state.exit_codes import PRECEDENCE, ExitCode
 
 TOOLS = Path(__file__).resolve().parent
+TESTS = TOOLS.parent / "tests"
 
 
 def commands() -> str:
@@ -173,10 +176,21 @@ def _one_line(text: str | None) -> str:
     return " ".join((text or "").split())
 
 
+def detection_limits() -> str:
+    """The known limits of detection, from the table of situations that the tests run."""
+    sys.path += [str(TESTS / "support"), str(TESTS / "situations")]
+    table = importlib.import_module("table")
+    lines = []
+    for sentence, sources in table.known_limits():
+        is_general = len(sources) > 1
+        lines.append(f"- {sentence}" if is_general else f"- {sentence} (Tested with: {sources[0].value}.)")
+    return "\n".join(lines)
+
+
 BLOCKS: Mapping[str, Callable[[], str]] = {
     block.__name__: block
     for block in (
-        *(commands, exit_codes, scenarios, faults, log_formats, log_additions),
+        *(commands, exit_codes, scenarios, faults, log_formats, log_additions, detection_limits),
         *(daemon_routes, cluster_routes, agent_tools, *manual_limits.BLOCKS),
     )
 }

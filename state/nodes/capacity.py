@@ -96,11 +96,13 @@ class CapacityWatch:
         if not self.applies or node in view.servers.has_backup:
             return target
         is_adjustable = node in view.servers.adjustable and self.policy.reduced_share < 1.0 - SHARE_MIN
-        is_adjustable = is_adjustable and not self._draws_requests(view, index)
+        draws_requests = self._draws_requests(view, index)
+        is_adjustable = is_adjustable and not draws_requests
         share = self._lowest_share(draft, view, index)
         # Without weights there is no step between, so a drain may go as far beyond the rule as a costly step would.
         is_within_limit = not self._share_for(draft, view, index, self._limit(draft, view, index))
-        if share <= target + (COSTLY_STEP_MIN if is_within_limit and not is_adjustable else SHARE_MIN / 2.0):
+        tolerated = USELESS_ERRORS if draws_requests else COSTLY_STEP_MIN
+        if share <= target + (tolerated if is_within_limit and not is_adjustable else SHARE_MIN / 2.0):
             return target
         present = _share(draft, view, index)
         is_step = share <= present - (SHARE_MIN if view.servers.has_cheap_weights else COSTLY_STEP_MIN)
@@ -163,7 +165,10 @@ class CapacityWatch:
         present, peers = _share(draft, view, index), _peers(view, index)
         rates = self._workload.rates(view.group_of(index) & view.active, peers, index, present)
         kept = float(rates[index] + rates[peers].sum()) - rate * _count(peers)
-        return present * max(0.0, kept) / max(float(rates[index]), 1e-9)
+        share = present * kept / max(float(rates[index]), 1e-9)
+        if present < 1.0:  # its requests may not show the latest step yet
+            share = max(share, kept * (_count(peers) + 1) / max(float(rates[index] + rates[peers].sum()), 1e-9))
+        return max(0.0, share)
 
     def _peers(self, view: NodeView, index: int) -> feedback.Peers | None:
         """A typical peer of a node; None if its work is unknown."""
@@ -172,9 +177,11 @@ class CapacityWatch:
         if usual is None or latest is None:
             return None
         worse = latest if latest.open > IDLE_MAX and latest.harm_s > feedback.WORSE * usual.harm_s else usual
-        rate = max(usual.started, latest.started, self._workload.carried(peers))
+        rates = self._workload.rates(view.group_of(index) & view.active, peers, index, 0.0)
+        rate = max(float(rates[peers].mean()), self._workload.carried(peers))
+        healthy = peers & ~self._evidence.detector.looking_bad
         delay_s = self._evidence.tick_s + self._workload.window_s / 2.0
-        sensitivity = self._workload.lasting_sensitivity(view, index, peers & ~self._evidence.detector.looking_bad)
+        sensitivity = self._workload.lasting_sensitivity(view, int(view.topology.cluster_of[index]), healthy)
         return feedback.Peers(rate, worse.duration_s, worse.harm_s, sensitivity, delay_s)
 
     def _limit(self, draft: Draft, view: NodeView, index: int) -> float:
@@ -250,6 +257,7 @@ class CapacityWatch:
             if peers is None or not is_withheld or node in in_flight or view.is_drained(node) or record.to_backup:
                 continue
             isolation = self._isolations.setdefault(node, _after_restart(record, peers, view, index))
+            self._workload.note_withheld(_group(view, index))
             self._follow_cost(draft, view, index, isolation, peers)
             if self._add_loss(draft, view, index, isolation, peers):
                 rate = min(peers.ended, self._workload.demand(view.group_of(index)) / _count(_peers(view, index)))
@@ -292,7 +300,8 @@ class CapacityWatch:
         """Add a tick to an isolation; returns whether it has cost more than it saves, beyond chance."""
         moved = isolation.part * (1.0 - _share(draft, view, index))
         debt_max = feedback.debt_max(isolation.before_s)
-        if self._workload.is_surging(view.group_of(index)):  # no gain outweighs a queue that keeps growing
+        is_total = isolation.cost is not None and isolation.cost.is_total  # then users' retries look like a surge
+        if not is_total and self._workload.is_surging(view.group_of(index)):  # no gain outweighs a growing queue
             moved, debt_max = 0.0, debt_max / 2.0
         if view.reduced[index] and _count(_peers(view, index)) == 1:
             peers = peers._replace(errors=0.0)  # they may be its own fault: `reduction.py` decides on these

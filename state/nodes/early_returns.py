@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from metrics.observation import NodeId
-from state.governor_inputs import Draft
+from state.governor_inputs import Draft, known
 from state.journal.records import POLICY, NodeStatus
 from state.machine.event import EventKind
 from state.nodes import zones
@@ -37,5 +37,5 @@ def carry_out(draft: Draft, returns: Iterable[EarlyReturn]) -> None:
             continue
         if cause.row.ends_zone_shift and record.zone in draft.state.zones:
             zones.end(draft, record.zone, reason, left_alone_by=POLICY)
-        flags = {"outage": cause.row.is_urgent, "is_withdrawn": cause.row.is_withdrawn}
-        restore(draft, server, reason, cause=cause.value, **{name: True for name in flags if flags[name]}, **facts)
+        flags = known(outage=cause.row.is_urgent or None, is_withdrawn=cause.row.is_withdrawn or None)
+        restore(draft, server, reason, POLICY, cause=cause.value, **flags, **facts)

@@ -46,14 +46,15 @@ class Peers(NamedTuple):
 def next_rate(peers: Peers, own_s: float) -> float:
     """The requests a second that each peer may get next, if one costs `own_s` at the bad server; 0 for no more."""
     idle_rate = IDLE_MAX / max(peers.wait_s, 1e-6)
-    amplified = (1.0 + peers.sensitivity) ** 2  # squared, as it rises with every step, and is often measured too low
-    moved_s = peers.cost_s + (amplified - 1.0) * peers.wait_s
+    amplified = 1.0 + peers.sensitivity
+    # Squared, as the sensitivity rises with every step, and is often measured too low.
+    moved_s = peers.cost_s + (amplified**2 - 1.0) * peers.wait_s
     if own_s <= WORSE * moved_s:
         return 0.0
     gain = (own_s - moved_s) / (own_s + moved_s)
     spare = SPARE_WORKERS * math.sqrt(gain / max(peers.rate * peers.wait_s, 1e-6))
     risked = min(STAKE_RISKED * (own_s - moved_s), QUEUE_MAX_S) / peers.delay_s
-    return max(peers.rate * (1.0 + (spare + risked) / amplified), idle_rate / math.sqrt(amplified))
+    return max(peers.rate * (1.0 + (spare + risked) / amplified**2), idle_rate / amplified)
 
 
 def spare_rate(peers: Peers) -> float:

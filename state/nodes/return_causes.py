@@ -1,10 +1,12 @@
 """The table of causes for which an isolated server returns early; `early_returns.py` applies it."""
 
+from dataclasses import dataclass
 from enum import StrEnum
-from typing import NamedTuple, Self
+from typing import Self
 
 
-class Row(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Row:
     """One cause.
 
     Attributes:
@@ -27,9 +29,8 @@ class ReturnCause(StrEnum):
 
     row: Row
 
-    def __new__(cls, *fields: str | bool) -> Self:
-        """Make the member for a row, which an enum passes as its fields."""
-        row = Row._make(fields)
+    def __new__(cls, row: Row) -> Self:
+        """Make the member for a row."""
         cause = str.__new__(cls, row.code)
         cause._value_, cause.row = row.code, row
         return cause

@@ -44,6 +44,7 @@ SURGE, SURGE_DEVIATIONS = 1.15, 2.0  # times the usual requests, and standard de
 ERROR_DEVIATIONS = 1.5  # standard deviations by which the latest share of errors may be too high
 ERRORS_EXPECTED = 3.0  # of which chance leaves none in one of twenty cases
 SEEN_MIN = 0.25  # part of a node's errors that a balancer counts if it can see them, although the windows differ
+SENSITIVITY_MAX = 3.0  # that is remembered; a higher one is that of a passing overload
 FEWER = 0.8  # share of a peer's answers, below which a node is not merely busy
 UNTESTED_MAX_S = 300.0  # after which slowness among peers that queue is confirmed without a test
 _STARTED, _ENDED, _ERRORS, _OPEN = range(4)
@@ -90,6 +91,7 @@ class Workload:
         self._tick_s = 1.0
         self._estimates: dict[bytes, Sensitivity] = {}  # of this tick, by the mask of their nodes
         self._sensitivities: dict[str, tuple[float, float]] = {}  # by group: the latest, and its time
+        self._withheld_s: dict[str, float] = {}  # by group, when IACE last withheld one of its nodes
         self._now_s = 0.0  # the sum of all ticks
 
     def update(self, view: NodeView, tick_s: float) -> None:
@@ -207,12 +209,22 @@ class Workload:
             self._estimates[key] = estimate._replace(value=max(estimate.value, self.rise(nodes) - 1.0))
         return self._estimates[key]
 
-    def lasting_sensitivity(self, view: NodeView, index: int, nodes: Bools) -> float:
-        """That of these nodes, of the group of the node at `index`. A high one fades slowly: a lull is no capacity."""
-        group = view.topology.clusters[int(view.topology.cluster_of[index])]
-        earlier, measured_s = self._sensitivities.get(group, (0.0, 0.0))
-        value = max(self.sensitivity(nodes).value, earlier * math.exp((measured_s - self._now_s) / (2.0 * USUAL_S)))
-        self._sensitivities[group] = min(value, 1.0), self._now_s  # a higher one is that of a passing overload
+    def note_withheld(self, group: str) -> None:
+        """Note that IACE withholds a node of this group in this tick, so that the others have more to do."""
+        self._withheld_s[group] = self._now_s
+
+    def lasting_sensitivity(self, view: NodeView, group: int, nodes: Bools) -> float:
+        """The sensitivity of these nodes of a group. A high one fades slowly, as a lull is no capacity.
+
+        While their history may show an overload that IACE has caused, only their present queue is added.
+        """
+        name = view.topology.clusters[group]
+        earlier, measured_s = self._sensitivities.get(name, (0.0, 0.0))
+        earlier *= math.exp((measured_s - self._now_s) / QUIET_S * 2.0)
+        if self._now_s - self._withheld_s.get(name, -math.inf) < HISTORY_TICKS * self._tick_s:
+            return max(earlier, self.rise(nodes) - 1.0)
+        value = max(self.sensitivity(nodes).value, earlier)
+        self._sensitivities[name] = min(value, SENSITIVITY_MAX), self._now_s
         return value
 
     def rise(self, nodes: Bools) -> float:
@@ -284,7 +296,7 @@ class Workload:
             usual = self.usual(peers)
             if usual is None or usual.open < MAY_QUEUE:
                 continue
-            if self.lasting_sensitivity(view, int(members.argmax()), peers) < queueing.NO_QUEUE_MAX:
+            if max(self.lasting_sensitivity(view, group, peers), self.sensitivity(peers).value) < queueing.NO_QUEUE_MAX:
                 continue
             recent = islice(reversed(self._history), math.ceil(self.test_s(usual) / self._tick_s))
             answers = np.nan_to_num(np.array([row[2] for row in recent])).mean(axis=0)

@@ -161,7 +161,7 @@ HANGING = [
         FEW_WORKERS,
         HANGS,
         seconds(scraped=300),
-        limit="A server that hangs counts no requests, so it is not drained without a gauge of its requests in flight.",
+        limit="A hung server counts no requests, so it is not drained without a gauge of its open requests.",
     ),
     found(
         "a server hangs behind leastconn",
@@ -476,7 +476,7 @@ LIMITS = [
         bad=(1, 2, 3),
         keeps=(1, 2, 3),
         healthy_s=20,
-        limit="If most servers begin to reject requests, none is drained, since the rest might not take the load.",
+        limit="If most servers begin to reject requests, they may all stay, since the rest might not take the load.",
     ),
     found(
         "404 in place of redirects, soon after IACE's start",

@@ -9,7 +9,6 @@ from controller.fleet.balancers.kind import Weight, WeightTable
 from controller.fleet.balancers.plan import planned_weights
 from state.action import Approve, Exempt, ExemptionKind, Pause, Restore, Resume, StartDeployment
 from state.machine.event import EventKind as E
-from state.nodes import reduction
 from state.nodes.guards import Guard
 from state.nodes.isolation import Mode
 
@@ -68,7 +67,7 @@ def test_both_bad_share_equally_at_once(fault, other):
     stage = WeightedStage(2, IN_ONE_STEP, healthy_s=LEARNED_S if fault is SLOW else 15)
     stage.suffer(30, web2=fault)
     stage.suffer(8, web1=other, web2=fault)
-    assert (stage.plant.values(), return_reasons(stage)) == ([1, 1], [reduction.OTHERS_BAD])
+    assert (stage.plant.values(), return_reasons(stage)) == ([1, 1], [ReturnCause.OTHERS_BAD.row.text])
     stage.suffer(40, web1=other, web2=fault)
     assert set(stage.isolated()[1:]) <= ({"web1"} if fault is not other else set())
 
@@ -203,7 +202,7 @@ def test_a_weight_without_effect_is_restored():
     stage = WeightedStage(2)
     stage.plant.ignores_weights = True
     stage.suffer(50, web2=FAILING)
-    assert (stage.isolated(), return_reasons(stage)) == (["web2"], [reduction.NO_EFFECT])
+    assert (stage.isolated(), return_reasons(stage)) == (["web2"], [ReturnCause.NO_EFFECT.row.text])
 
 
 def test_operators_approve_and_end_a_reduction():
