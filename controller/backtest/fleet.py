@@ -34,16 +34,18 @@ from metrics.fleet.routes import may_fail_on_a_route
 from metrics.observation import (
     Bools,
     Fleet,
+    Floats,
     NodeId,
     Observation,
     PerNode,
+    RequestCounts,
     RouteCounts,
     ServiceId,
     ServiceRequests,
     Topology,
     fleet_of,
 )
-from state.nodes.isolation import ROUNDING
+from state.nodes.isolation import ROUNDING, TICK_MAX_S
 
 NOT_APPLIED = (
     "The past cannot show how the other servers would have reacted to an isolation.",
@@ -320,12 +322,30 @@ class _Candidate:
                 for own in fleet.counts.requests
             )
             fleet = fleet.with_counts(requests=tuple(fewer)).with_servers(reduced=frozenset(shares))
+        if self._tick_s > TICK_MAX_S:
+            served_s = np.where(is_in, math.inf, 0.0)
+            for node in (returned.keys() - self.governor.isolated.keys()) & topology.index.keys():
+                served_s[topology.index[node]] = now_s - self.governor.readmitted_s[node]
+            served_s -= ACTION_LAG_TICKS * self._tick_s
+            fleet = fleet.with_counts(requests=tuple(_since_return(own, served_s) for own in fleet.counts.requests))
         evidence_s = fleet.counts.evidence_s.copy()
         for node in returned.keys() & topology.index.keys():
             index = topology.index[node]
             evidence_s[index] = min(evidence_s[index], max(0.0, now_s - returned[node]))
         in_service = fleet.with_servers(admitted=fleet.servers.admitted & is_in, serving=fleet.servers.serving & is_in)
         return in_service.with_counts(evidence_s=evidence_s)
+
+
+def _since_return(counts: RequestCounts, served_s: Floats) -> RequestCounts:
+    """The counts with an empty shortest window for nodes that have served for less time; `served_s` is float64[N].
+
+    A trial reads that window from the first tick on, and recorded requests of the time out of service must not fail it.
+    """
+    if not counts.counts_requests:
+        return counts
+    is_stale = np.zeros(counts.of.shape, np.bool_)
+    is_stale[0] = served_s < counts.windows_s[0]
+    return replace(counts, of=np.where(is_stale, 0.0, counts.of), bad=np.where(is_stale, 0.0, counts.bad))
 
 
 def select_service(observation: Observation, service: str | None) -> Observation:
