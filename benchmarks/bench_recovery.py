@@ -1,9 +1,10 @@
-"""Measures how soon a drained server that has recovered is fully back, for each pace of evidence.
+"""Measures how soon an isolated server that has recovered is fully back, for each pace of evidence.
 
     python benchmarks/bench_recovery.py [--seed 1]
 
-Servers, balancer and users are simulated; IACE and Prometheus are real, and run in virtual time. One of six idle
-servers fails 30 % of its requests, and is repaired at the moment of its drain.
+Servers, balancer and users are simulated; IACE and Prometheus are real, and run in virtual time. One idle server
+fails 30 % of its requests or answers 0.5 s late, and is repaired at the moment of its isolation. One of six is drained,
+and one of two gets a lower weight.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import argparse
 import tempfile
 from collections.abc import Callable
 from contextlib import closing
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -20,47 +22,56 @@ from past_prometheus import WritablePrometheus
 
 # isort: split
 from governed_queues import GovernedQueues, MakeSource, by_counters
-from queueing_servers import HEALTHY, Fault, Service
+from queueing_servers import FAULTS, HEALTHY, Fault, Service
 
 from state.machine.event import Event, EventKind
 
 FAULT_S, LENGTH_S = 400.0, 3600.0
+# The seconds between scrapes, or 0 for the balancer's counters; the number of servers; a name in `FAULTS`.
+CASES = (
+    (0.0, 6, "30 % errors"),
+    (15.0, 6, "30 % errors"),
+    (60.0, 6, "30 % errors"),
+    (60.0, 6, "0.5 s late"),
+    (60.0, 2, "30 % errors"),
+    (60.0, 2, "0.5 s late"),
+)
 
 
 def main() -> None:
-    """Print a table of the times from the drain."""
+    """Print a table of the times from the isolation."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seed", type=int, default=1)
     seed = parser.parse_args().seed
-    service = Service(seed=seed, servers=6, workers=200, load=0.001, rate=8.0, work="steady", length_s=LENGTH_S)
-    print("| evidence | returns after | has its full weight after |\n|---|---|---|")
+    service = Service(seed=seed, workers=200, load=0.001, rate=8.0, work="steady", length_s=LENGTH_S)
+    print("| evidence | servers | fault | returns after | has its full weight after |\n|---|---|---|---|---|")
     with tempfile.TemporaryDirectory(prefix="iace-recovery-") as folder, WritablePrometheus(Path(folder)) as prometheus:
-        sources: dict[str, MakeSource] = {
-            "counters": by_counters,
-            "a scrape every 15 s": partial(by_prometheus, prometheus, 0, 15.0),
-            "a scrape a minute": partial(by_prometheus, prometheus, 2, 60.0),
-        }
-        for title, source in sources.items():
-            print("| {} | {:.0f} s | {:.0f} s |".format(title, *recovery_s(service, source)))
+        for number, (scrape_s, servers, fault) in enumerate(CASES):
+            source = partial(by_prometheus, prometheus, 2 * number, scrape_s) if scrape_s else by_counters
+            returned_s, full_s = recovery_s(replace(service, servers=servers), source, FAULTS[fault])
+            evidence = f"a scrape every {scrape_s:g} s" if scrape_s else "counters"
+            print(f"| {evidence} | {servers} | {fault} | {returned_s:.0f} s | {full_s:.0f} s |")
 
 
-def recovery_s(service: Service, source: MakeSource) -> tuple[float, float]:
-    """The times from a server's drain to its return, and to its full weight."""
+def recovery_s(service: Service, source: MakeSource, fault: Fault) -> tuple[float, float]:
+    """The times from a server's isolation to its return, and to its full weight."""
     with closing(GovernedQueues(service, source, simulate=SimulatedHAProxy)) as governed:
         server = governed.run(FAULT_S).servers.servers[0]
-        server.fault = Fault(errors=0.3)
-        drained_s = _time_of(governed, lambda event: event.kind is EventKind.ISOLATION_INTENDED)
+        server.fault = fault
+        isolated_s = _time_of(governed, lambda event: event.kind is EventKind.ISOLATION_INTENDED)
         server.fault = HEALTHY
         returned_s = _time_of(governed, lambda event: event.kind is EventKind.RESTORATION_INTENDED)
+        if not governed.drains():  # a lower weight ends in one step
+            return returned_s - isolated_s, returned_s - isolated_s
         full_s = _time_of(governed, lambda event: event.data.get("earned_share") == 1.0)
-    return returned_s - drained_s, full_s - drained_s
+    return returned_s - isolated_s, full_s - isolated_s
 
 
 def _time_of(governed: GovernedQueues, is_wanted: Callable[[Event], bool]) -> float:
     """Govern until such an event has happened."""
     while not any(map(is_wanted, governed.events)):
         if governed.servers.now_s >= LENGTH_S:
-            raise SystemExit("the server was not drained and readmitted within an hour")
+            raise SystemExit("the server was not isolated and readmitted within an hour")
         governed.run(governed.servers.now_s + 1.0)
     return next(filter(is_wanted, governed.events)).at_s
 

@@ -24,7 +24,7 @@ from state.journal.records import POLICY, IneffectiveIsolation, IntentKind, Node
 from state.machine.event import EventKind
 from state.nodes.benefit_verdict import ENOUGH, ExpectedEffect, Share, Verdict, by_node, healthy_share, is_cause, judge
 from state.nodes.evidence import LAG_TICKS, Evidence
-from state.nodes.isolation import IsolationPolicy
+from state.nodes.isolation import TICK_MAX_S, IsolationPolicy
 from state.nodes.moved_errors import MovedErrors
 
 NOT_EFFECTIVE = "isolating it did not help"
@@ -136,9 +136,13 @@ class BenefitWatch:
                 self._record_verdict(draft, view, _ineffective(node, record), view.topology.index[node], signal, after)
 
     def min_isolation_s(self, record: NodeRecord, isolated_for_s: float) -> float:
-        """Shortest isolation: the back-off, or slightly longer if the benefit is about to be judged."""
+        """Shortest isolation: the back-off, or slightly longer if the benefit is about to be judged.
+
+        With long ticks a verdict takes many minutes, so only a repeated isolation waits for it.
+        """
         quiet_s = self._changes.quiet_s(self._service)
-        if not record.signals or quiet_s >= self._wait_s:
+        awaits_verdict = record.offences > 1 or self._evidence.tick_s <= TICK_MAX_S
+        if not record.signals or not awaits_verdict or quiet_s >= self._wait_s:
             return record.backoff_s
         judged_s = isolated_for_s + self._wait_s - quiet_s
         return max(record.backoff_s, min(judged_s, record.backoff_s + 2 * self._wait_s))

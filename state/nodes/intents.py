@@ -28,7 +28,8 @@ def isolate(candidate: Candidate, benefit: BenefitWatch) -> None:
     offence = record.offences if record else 0
     if order.actor == POLICY and not is_next_step:
         offence += 1
-    backoff_s = candidate.policy.backoff_s(node, offence, _window_s(candidate) if planned is None else 0.0)
+    window_s = _window_s(candidate) if planned is None else 0.0
+    backoff_s = candidate.policy.backoff_s(node, offence, window_s, situation.evidence.tick_s)
     ttl_s = candidate.policy.time_limit_s(backoff_s) if order.for_s is None else order.for_s
     score = candidate.score if math.isfinite(candidate.score) else 0.0  # the journal holds finite numbers only
     key, reason = f"isolate-{draft.state.actions + 1}", order.reason or _fault_text(candidate)

@@ -27,7 +27,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.findings import Findings
-from metrics.fleet.windows import USUAL_WINDOWS_S
+from metrics.fleet.windows import USUAL_WINDOWS_S, WINDOW_SCRAPES
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Floats, ServiceId, Topology
 from state.governor_inputs import ServicePart
@@ -127,17 +127,24 @@ class IsolationPolicy:
         scaled = self.rate_share * nodes
         return max(self.rate_per_minute, scaled) / 60.0, max(self.burst, scaled)
 
-    def backoff_s(self, node: str, offences: int, window_s: float = 0.0) -> float:
+    def backoff_s(self, node: str, offences: int, window_s: float = 0.0, tick_s: float = 0.0) -> float:
         """Shortest isolation after the given number of offences: base × offences plus a jitter, capped.
 
         `window_s` is the longest window of the evidence against a drained node. If it is long, so is the time in which
         a node that is still bad serves after its return, and it takes the place of the base. A base below
         the longest of `USUAL_WINDOWS_S` was lowered on purpose, and stays.
+
+        With long ticks that window would keep a recovered node out for long. So the first isolation lasts only for the
+        window's `lasting_ticks`, and each further one at most twice as long as the one before.
         """
+        count = max(1, offences)
+        if tick_s > TICK_MAX_S:
+            first_s = lasting_ticks(round(WINDOW_SCRAPES[-1]), tick_s) * tick_s
+            window_s = first_s * min(window_s * count / first_s, 2 ** (count - 1)) / count
         is_slow = min(window_s - ROUNDING, self.backoff_base_s) >= USUAL_WINDOWS_S[-1]
         base_s = max(self.backoff_base_s, window_s) if is_slow else self.backoff_base_s
         random_share = int.from_bytes(hashlib.sha256(f"{node}/{offences}".encode()).digest()[:8], "big") / 2**64
-        return min(self.backoff_max_s, base_s * max(1, offences) * (1 + self.backoff_jitter * random_share))
+        return min(self.backoff_max_s, base_s * count * (1 + self.backoff_jitter * random_share))
 
     def time_limit_s(self, backoff_s: float) -> float:
         """The time limit of an isolation, which always outlasts its back-off."""

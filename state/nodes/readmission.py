@@ -9,6 +9,10 @@ prove good: see `metrics/fleet/trials.py`. Until it has all of them it counts as
 full load where they would not allow one more isolated node. It also gets its full load if its trial stays undecided for
 long. The probation continues either way.
 
+A long tick holds many requests, so with such ticks the requests decide, not the number of ticks: a probation ends once
+the node is clean with its full load, and a reduced node returns as soon as the middle window shows its recovery beyond
+doubt.
+
 Source: docs/isolation.md.
 """
 
@@ -28,11 +32,12 @@ from state.journal.repair_records import RepairStage
 from state.machine.event import EventKind, Phase
 from state.nodes import guards, isolation, reduction
 from state.nodes.benefit import NOT_EFFECTIVE, BenefitWatch
+from state.nodes.benefit_verdict import beyond_chance
 from state.nodes.candidate import ReturnCandidate, Turn
 from state.nodes.evidence import Evidence
 from state.nodes.guards import AllowedActions, Guard
 from state.nodes.intents import restore
-from state.nodes.isolation import PROBATION_TICKS, RENEW_BEFORE_S, IsolationPolicy, ServicePolicies
+from state.nodes.isolation import PROBATION_TICKS, RENEW_BEFORE_S, TICK_MAX_S, IsolationPolicy, ServicePolicies
 
 PROBATIONS_MAX = 2.0  # longest time on partial load, as a multiple of the shortest probation
 EARNED_SHARES = {TrialResult.RARELY_BAD: 0.5, TrialResult.MOSTLY_GOOD: 0.5, TrialResult.PASSED: 1.0}
@@ -143,7 +148,8 @@ class Readmission:
         record, index = draft.state.nodes[node], view.topology.index[node]
         trial = view.findings.trial(index) if self.policy.probation_ticks == PROBATION_TICKS else None
         may_be_bad = trial is not None and trial.result in (TrialResult.DOUBTFUL, TrialResult.RARELY_BAD)
-        if clean >= self._probation_ticks and not may_be_bad:
+        has_served = clean >= self._probation_ticks or (clean > 0 and self._may_end_early(draft, view, node))
+        if has_served and not may_be_bad:
             draft.record(EventKind.NODE_READMITTED, node=node)
         elif node in draft.state.left_in:  # it stays in service although it is bad
             draft.record(EventKind.NODE_READMITTED, node=node, reason=NOT_EFFECTIVE)
@@ -152,6 +158,15 @@ class Readmission:
             if share > (record.earned_share or 0.0):
                 requests = round(trial.requests)
                 draft.record(EventKind.PROBATION_ADVANCED, node=node, earned_share=share, requests=requests)
+
+    def _may_end_early(self, draft: Draft, view: NodeView, node: str) -> bool:
+        """Whether ticks are long, and a node has been back for some of them, counts as recovered and has its load."""
+        record, index, tick_s = draft.state.nodes[node], view.topology.index[node], self._evidence.tick_s
+        if tick_s <= TICK_MAX_S or self.policy.probation_ticks != PROBATION_TICKS or node in draft.state.wells:
+            return False
+        is_judged_by_requests = record.weight_share is not None or view.findings.trial(index) is not None
+        is_settled = draft.now_s - record.since_s >= isolation.TICKS_MIN * tick_s - isolation.ROUNDING
+        return is_judged_by_requests and is_settled and not view.servers.gets_part(index)
 
     def _return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
         """Why an isolated node may return; None if it stays isolated, which is recorded and renewed if necessary."""
@@ -219,14 +234,13 @@ class Readmission:
     def _reduced_return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
         """The same for a reduced node. Without evidence it is not renewed, and returns at its time limit."""
         record, candidate = draft.state.nodes[node], self._return_of(draft, node, allowed)
-        fault = reduction.fault_of(record)
-        recovery = reduction.recovery(view, view.among([node]), view.group_of(view.topology.index[node]), fault)
+        recovery, window_s = self._recovery(view, view.topology.index[node], reduction.fault_of(record))
         if not recovery.has_evidence and draft.now_s >= record.until_s:
             reason = "its time limit has passed"
         elif record.zone is not None and record.zone not in draft.state.zones:
             reason = f"requests return to {record.zone}"
         else:
-            reason, isolated_min_s = "it has recovered", max(record.backoff_s, reduction.window_s(view, fault))
+            reason, isolated_min_s = "it has recovered", max(record.backoff_s, window_s)
             candidate = replace(candidate, recovery=recovery, isolated_min_s=isolated_min_s)
         refusal = guards.forbid_return(candidate)
         if refusal is None:
@@ -234,6 +248,18 @@ class Readmission:
         draft.refuse(refusal)
         self._renew_if_due(draft, node, allowed, trusted=recovery.has_evidence)
         return None
+
+    def _recovery(self, view: NodeView, index: int, fault: reduction.Fault) -> tuple[reduction.Recovery, float]:
+        """How far a reduced node has recovered, and the length of the window that shows it."""
+        longest = reduction.recovery(view, view.among([view.topology.nodes[index]]), view.group_of(index), fault)
+        counts = view.findings.counts.named(fault.signal)
+        if counts is not None and self._evidence.tick_s > TICK_MAX_S and view.active[index]:
+            bad, requests = (float(values[index]) for values in view.findings.requests(fault.signal))
+            middle = longest._replace(requests=requests, share=bad / requests if requests else 0.0)
+            is_below_fault = middle.is_proven and middle.share < fault.share
+            if is_below_fault and beyond_chance(middle.share, requests, expected=fault.share):
+                return middle, counts.windows_s[counts.middle]
+        return longest, reduction.window_s(view, fault)
 
     def _clean_ticks(self, index: int, waited_s: float) -> int:
         """For how many ticks a node has been clean; after the longest back-off it is enough that it does not look bad.

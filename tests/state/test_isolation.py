@@ -103,6 +103,17 @@ def test_rate_is_five_a_minute_and_scales_with_the_nodes():
     assert tokens == pytest.approx([5.0, 1.0, 5.0, 2.0])
 
 
+@pytest.mark.parametrize(
+    ("tick_s", "minutes"),
+    [(15.0, [3, 6, 9, 12, 15]), (30.0, [3, 6, 12, 24, 30]), (60.0, [3, 6, 12, 24, 48]), (300.0, [15, 30, 60, 60, 60])],
+)
+def test_back_off_with_long_ticks_begins_short_and_doubles(tick_s, minutes):
+    """It lasts for three ticks at least, and never for more windows of twelve ticks than there are offences."""
+    policy = IsolationPolicy(backoff_jitter=0.0)
+    backoffs_s = [policy.backoff_s("n0", offences, 12 * tick_s, tick_s) for offences in range(1, 6)]
+    assert backoffs_s == pytest.approx([60.0 * own for own in minutes])
+
+
 def test_back_off_grows_by_offence_up_to_its_cap():
     """60 s times the offences, at most an hour, plus a jitter of up to a tenth that depends on node and offence."""
     exact, policy = IsolationPolicy(backoff_jitter=0.0), IsolationPolicy()

@@ -155,8 +155,8 @@ def test_nginx_gets_advice_that_it_accepts(backtest, tmp_path):
 
 
 @pytest.mark.proof
-@pytest.mark.parametrize(("step_s", "window_s"), [(5, 60), (15, 180), (60, 720)])
-def test_a_drain_lasts_longer_where_evidence_comes_slowly(backtest, tmp_path, step_s, window_s):
+@pytest.mark.parametrize(("step_s", "first_s"), [(5, 60), (15, 180), (60, 180)])
+def test_a_drain_lasts_longer_where_evidence_comes_slowly(backtest, tmp_path, step_s, first_s):
     """A server that stays bad is out for most of the time at any scrape interval; time out after recovery is shown."""
     rows = [
         f"{START_S + step * step_s},web-{server},300,{90 * (server == 0 and 20 <= step < 85)}"
@@ -165,7 +165,7 @@ def test_a_drain_lasts_longer_where_evidence_comes_slowly(backtest, tmp_path, st
     (tmp_path / "past.csv").write_text("\n".join(["time,node,requests,errors", *rows]), encoding="utf-8")
     iace = json.loads(backtest("--against", "rules", "--format", "json")[1])["against"]["rules"][0]
     first, *_, last = iace["servers"][0]["periods"]
-    assert window_s <= first[1] - first[0] <= 1.1 * window_s + step_s
+    assert first_s <= first[1] - first[0] <= 1.1 * first_s + step_s
     assert iace["spared"] > 0.65
     assert iace["recovered_s"] == pytest.approx(last[1] - (START_S + 84 * step_s), abs=0.1)
 
