@@ -12,9 +12,14 @@ fleet counts as worse off if its score with IACE exceeds the score without it by
 standard deviations of eight runs without IACE in which the balancer passes over one turn in fifty. The exit code is 1
 if any is.
 
+The *oracle* knows the bad servers and the time of their fault, and gives them the best of five weights, chosen
+afterwards; without weights it can only drain them. Where it gains more than 2 % and 5 ms, IACE's *share* is the part of
+that gain that it reaches. The figure is the mean over these fleets. *Changes* are those of any weight, in the median
+fleet with a fault; `--reloads` simulates a balancer such as nginx, at which each costs a reload.
+
 A server is *suspect* if its status says so in any tick, and *named* once IACE reports that it is bad or may hang. It is
 *shown* if it is named, or if `iace status` lists it as slower than its peers, which raises no alert. A bad server
-counts only during its fault. The row "clear or no fault" leaves out the fleets whose fault is *slight*: without IACE
+counts only during its fault. The row "with a clear fault" leaves out the fleets whose fault is *slight*: without IACE
 it fails no request, and makes its servers at most 1.55 times as slow as their peers. Healthy disks in production do
 that for minutes, and stuck workers may make no difference at all.
 """
@@ -23,6 +28,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import pickle
 import random
 import statistics
 import sys
@@ -37,6 +43,7 @@ from typing import NamedTuple
 
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # before numpy is imported
 
+import figures
 import numpy as np
 from past_prometheus import WritablePrometheus, encode_series  # which also finds tests/support
 
@@ -54,6 +61,7 @@ from state.machine.event import EventKind
 LOADS = (0.1, 0.3, 0.5, 0.7, 0.85, 0.95)
 TOLERATED, TOLERATED_MIN_S, DEVIATIONS, RERUNS = 0.02, 0.005, 3.0, 8
 SLIGHT_TIMES = 1.55
+ORACLE_WEIGHTS = (0.0, 0.15, 0.4, 0.7)
 RATE_MAX = 60.0  # requests a second of a service, unless its servers would have too few to be judged
 WORK_MAX_S = 1.2  # of the mean request
 FROM_S = 1_767_600_000.0  # Prometheus' time of day at the start of the first fleet
@@ -111,6 +119,21 @@ def is_slight(service: Service) -> bool:
     took_s, answers = np.subtract(totals[1], totals[0]).T
     own_s, peers_s = np.split(took_s / np.where(answers > 0, answers, np.nan), [service.faulty])
     return bool(np.all(own_s <= SLIGHT_TIMES * np.median(peers_s)))
+
+
+def oracle_cost_s(service: Service) -> float:
+    """The best score that a fixed lower weight of the bad servers gives, from the start of their fault to its end."""
+    start = QueueingServers(service)
+    start.advance_to(service.fault_s[0])
+    saved, costs_s = pickle.dumps(start), []
+    for weight in ORACLE_WEIGHTS if service.has_weights else ORACLE_WEIGHTS[:1]:
+        servers = pickle.loads(saved)  # noqa: S301 - written above
+        for until_s, share in ((service.fault_s[1], weight), (service.length_s, 1.0)):
+            for server in servers.servers[: service.faulty]:
+                servers.give_share(server.name, share)
+            servers.advance_to(until_s)
+        costs_s.append(servers.result().cost_s)
+    return min(costs_s)
 
 
 class ScrapingPrometheus(Prometheus):
@@ -199,6 +222,8 @@ class Comparison:
         found: the bad servers that were drained, or got a lower weight, during their fault.
         healthy_drained: how often a server without a fault was drained.
         healthy_lowered: how often one got a lower weight.
+        oracle_s: the oracle's score.
+        changes: how often the weights changed.
     """
 
     service: Service
@@ -212,6 +237,16 @@ class Comparison:
     healthy_drained: int
     healthy_lowered: int
     is_slight: bool
+    oracle_s: float
+    changes: int
+
+    @property
+    def share(self) -> float | None:
+        """The part of the oracle's gain that IACE reaches; None if the oracle gains too little."""
+        before_s = self.without.cost_s
+        if before_s - self.oracle_s <= max(TOLERATED * before_s, TOLERATED_MIN_S):
+            return None
+        return (before_s - self.with_iace.cost_s) / (before_s - self.oracle_s)
 
     @property
     def is_worse(self) -> bool:
@@ -230,21 +265,27 @@ class Comparison:
         ]
         return (
             f"seed {own.seed}: {', '.join(setup)}: failed {before.failed} -> {after.failed}, "
-            f"score {before.cost_s:.3f} -> {after.cost_s:.3f} s, bound {self.bound_s:.3f}; "
+            f"score {before.cost_s:.3f} -> {after.cost_s:.3f} s, bound {self.bound_s:.3f}, oracle {self.oracle_s:.3f}"
+            f"{'' if self.share is None else f', share {self.share:.0%}'}; {self.changes} changes; "
             f"bad servers suspect {self.bad.suspect}, shown {self.bad.shown}, named {self.bad.named}, "
             f"acted on {self.found}; healthy servers drained {self.healthy_drained}, lowered {self.healthy_lowered}, "
             f"named {self.healthy.named}, shown {self.healthy.shown}, suspect {self.healthy.suspect}"
         )
 
 
-def compare(seed: int, number: int, prometheus: WritablePrometheus, *, shows_events: bool = False) -> Comparison:
+def compare(
+    seed: int, number: int, prometheus: WritablePrometheus, *, shows_events: bool = False, reloads: bool = False
+) -> Comparison:
     """Run the fleet of a seed with IACE and without it."""
     service, scrape_s = draw_fleet(seed)
     source = partial(by_prometheus, prometheus, number, scrape_s) if scrape_s else by_counters
     faulty = {f"web{index + 1}" for index in range(service.faulty)} if service.fault else set()
-    with closing(GovernedQueues(service, source, simulate=SimulatedHAProxy)) as governed:
+    with closing(
+        GovernedQueues(service, source, simulate=QueueingServers if reloads else SimulatedHAProxy)
+    ) as governed:
         accused = run_governed(governed, service, faulty)
         with_iace = governed.servers.result()
+        changes = governed.servers.changes
     for event in (event for event in governed.events if shows_events and event.kind in SHOWN):
         facts = {name: event.data.get(name) for name in ("node", "weight_share", "reason", "helped", "guard")}
         print(f"{event.at_s:5.0f} s {event.kind}", *(value for value in facts.values() if value is not None))
@@ -259,7 +300,10 @@ def compare(seed: int, number: int, prometheus: WritablePrometheus, *, shows_eve
     found = {event.data["node"] for event in of_faulty if event.at_s < service.fault_s[1]}
     is_drain = ["weight_share" not in event.data for event in isolations if event not in of_faulty]
     actions = len(found), sum(is_drain), is_drain.count(False)
-    return Comparison(service, scrape_s, without, with_iace, bound_s, *accused, *actions, is_slight(service))
+    oracle_s = min(oracle_cost_s(service), without.cost_s) if service.fault else without.cost_s
+    return Comparison(
+        service, scrape_s, without, with_iace, bound_s, *accused, *actions, is_slight(service), oracle_s, changes
+    )
 
 
 def compare_all(options: argparse.Namespace, seeds: Sequence[int]) -> list[Comparison]:
@@ -267,41 +311,59 @@ def compare_all(options: argparse.Namespace, seeds: Sequence[int]) -> list[Compa
     comparisons = []
     with tempfile.TemporaryDirectory(prefix="iace-queues-") as folder, WritablePrometheus(Path(folder)) as prometheus:
         for number, seed in enumerate(seeds):
-            comparisons.append(own := compare(seed, number, prometheus, shows_events=bool(options.only)))
+            own = compare(seed, number, prometheus, shows_events=bool(options.only), reloads=options.reloads)
+            comparisons.append(own)
             if options.verbose or options.only or own.is_worse or own.healthy_drained:
                 print(f"{'WORSE OFF ' * own.is_worse}{own}", flush=True)
     return comparisons
 
 
-def table(comparisons: Sequence[Comparison]) -> Iterator[str]:
-    """The figures by load, fault, balancer and source, as lines; means are over fleets."""
+def mean_share(comparisons: Sequence[Comparison]) -> str:
+    """IACE's mean share of the oracle's gain, in the fleets where the oracle gains."""
+    shares = [fleet.share for fleet in comparisons if fleet.share is not None]
+    return f"{100 * statistics.mean(shares):.0f} %" if shares else "no gain"
+
+
+def gains(comparisons: Sequence[Comparison]) -> Iterator[Sequence[object]]:
+    """What users get by load, source and weights; means are over fleets."""
     parts: dict[str, Callable[[Comparison], bool]] = {
-        **{f"{load:.0%} busy": lambda own, load=load: own.service.load == load for load in LOADS},
-        "no fault": lambda own: not own.service.fault,
-        **{fault: lambda own, fault=fault: own.service.fault == fault for fault in FAULTS},
-        **{name: lambda own, name=name: own.service.balance == name for name in ("roundrobin", "leastconn", "tuned")},
-        "counters": lambda own: not own.scrape_s,
-        "Prometheus": lambda own: bool(own.scrape_s),
-        "clear or no fault": lambda own: not own.is_slight,
+        **{f"{load:.0%} busy": lambda fleet, load=load: fleet.service.load == load for load in LOADS},
+        "50 to 85 % busy": lambda fleet: 0.5 <= fleet.service.load <= 0.85,
+        "by counters": lambda fleet: not fleet.scrape_s,
+        "by Prometheus": lambda fleet: bool(fleet.scrape_s),
+        "with weights": lambda fleet: fleet.service.has_weights,
+        "without weights": lambda fleet: not fleet.service.has_weights,
         "all": lambda _: True,
     }
-    columns = "{:<20}{:>7}{:>15}{:>15}{:>7}" + "{:>9}" * 11
-    yield columns.format("", "", "failed, %", "waited, s", "worse", "bad", *[""] * 3, "acted", "healthy", *[""] * 5)
-    said = ("servers", "suspect", "shown", "named")
-    yield columns.format("", "fleets", *["without / with"] * 2, "off", *said, "on", *said, "lowered", "drained")
+    yield "services", "number", "score without / with IACE, s", "worse off", "the oracle gains in", "share of its gain"
     for name, selects in parts.items():
-        if not (part := list(filter(selects, comparisons))):
-            continue
-        results = np.array([(own.without, own.with_iace) for own in part])
-        failed, waited_s = (np.mean(results[..., column] / results[..., 0], axis=0) for column in (1, 2))
-        yield columns.format(
-            name,
-            len(part),
-            "{:.2f} / {:.2f}".format(*100 * failed),
-            "{:.2f} / {:.2f}".format(*waited_s),
-            sum(own.is_worse for own in part),
-            *np.sum([(*own.bad, own.found, *own.healthy, own.healthy_lowered, own.healthy_drained) for own in part], 0),
-        )
+        if part := list(filter(selects, comparisons)):
+            scores_s = np.mean([(fleet.without.cost_s, fleet.with_iace.cost_s) for fleet in part], axis=0)
+            worse, gaining = sum(fleet.is_worse for fleet in part), sum(fleet.share is not None for fleet in part)
+            yield name, len(part), "{:.2f} / {:.2f}".format(*scores_s), worse, gaining, mean_share(part)
+
+
+def verdicts(comparisons: Sequence[Comparison]) -> Iterator[Sequence[object]]:
+    """What IACE has said of bad and of healthy servers, and done to them."""
+    clear = [fleet for fleet in comparisons if not fleet.is_slight]
+    yield "servers", "number", "suspect", "shown", "named", "isolated"
+    for name, part in (("bad", comparisons), ("bad, with a clear fault", clear)):
+        yield name, *np.sum([(*fleet.bad, fleet.found) for fleet in part] or [[0] * 5], axis=0)
+    drained = sum(fleet.healthy_drained for fleet in comparisons)
+    lowered = sum(fleet.healthy_lowered for fleet in comparisons)
+    yield (
+        "healthy",
+        *np.sum([fleet.healthy for fleet in comparisons], axis=0),
+        f"{drained} drains, {lowered} lower weights",
+    )
+
+
+def changes(comparisons: Sequence[Comparison]) -> Iterator[Sequence[object]]:
+    """How often the weights have changed."""
+    yield "changes of weights", "median", "most"
+    for name, has_fault in (("in a service with a fault", True), ("in a healthy service", False)):
+        if counts := [fleet.changes for fleet in comparisons if bool(fleet.service.fault) == has_fault]:
+            yield name, f"{statistics.median(counts):g}", max(counts)
 
 
 def main() -> int:
@@ -311,14 +373,18 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=0, help="that of the first fleet (default 0)")
     parser.add_argument("--only", type=int, nargs="+", metavar="SEED", help="run these, and list what IACE did")
     parser.add_argument("--verbose", action="store_true", help="list every fleet")
+    parser.add_argument("--reloads", action="store_true", help="a change of weights costs a reload, as at nginx")
     parser.add_argument("--jobs", type=int, default=1, help="processes that share the fleets (default 1)")
+    figures.add_save_option(parser)
     options = parser.parse_args()
     seeds = options.only or range(options.seed, options.seed + options.fleets)
     with ProcessPoolExecutor(options.jobs) as pool:
         parts = pool.map(partial(compare_all, options), [seeds[job :: options.jobs] for job in range(options.jobs)])
         comparisons = [comparison for part in parts for comparison in part]
     if not options.only:
-        print(*table(comparisons), sep="\n")
+        tables = {"gains": gains(comparisons), "verdicts": verdicts(comparisons), "changes": changes(comparisons)}
+        figures.publish("queues", tables, options.save)
+        print(f"{mean_share(comparisons)} of the oracle's gain")
     return int(any(own.is_worse for own in comparisons))
 
 

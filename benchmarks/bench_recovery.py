@@ -17,6 +17,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+import figures
 from bench_queues import SimulatedHAProxy, by_prometheus
 from past_prometheus import WritablePrometheus
 
@@ -42,15 +43,17 @@ def main() -> None:
     """Print a table of the times from the isolation."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seed", type=int, default=1)
-    seed = parser.parse_args().seed
-    service = Service(seed=seed, workers=200, load=0.001, rate=8.0, work="steady", length_s=LENGTH_S)
-    print("| evidence | servers | fault | returns after | has its full weight after |\n|---|---|---|---|---|")
+    figures.add_save_option(parser)
+    options = parser.parse_args()
+    service = Service(seed=options.seed, workers=200, load=0.001, rate=8.0, work="steady", length_s=LENGTH_S)
+    rows = [["evidence", "servers", "fault", "returns after", "has its full weight after"]]
     with tempfile.TemporaryDirectory(prefix="iace-recovery-") as folder, WritablePrometheus(Path(folder)) as prometheus:
         for number, (scrape_s, servers, fault) in enumerate(CASES):
             source = partial(by_prometheus, prometheus, 2 * number, scrape_s) if scrape_s else by_counters
-            returned_s, full_s = recovery_s(replace(service, servers=servers), source, FAULTS[fault])
+            times_s = recovery_s(replace(service, servers=servers), source, FAULTS[fault])
             evidence = f"a scrape every {scrape_s:g} s" if scrape_s else "counters"
-            print(f"| {evidence} | {servers} | {fault} | {returned_s:.0f} s | {full_s:.0f} s |")
+            rows.append([evidence, str(servers), fault, *(f"{time_s:.0f} s" for time_s in times_s)])
+    figures.publish("recovery", {"times": rows}, options.save)
 
 
 def recovery_s(service: Service, source: MakeSource, fault: Fault) -> tuple[float, float]:

@@ -2,7 +2,7 @@
 
 There are three methods, never mixed: the gray box, which predicts the KPIs under other couplings (docs/qecs/model.md
 section 6); trials of this run in the same direction; and backtests of this run's own telemetry, for settings
-(docs/backtest.md). A KPI that the method does not cover is marked as not estimated.
+(docs/logs.md). A KPI that the method does not cover is marked as not estimated.
 
 The intervals assume that errors are normal, and that KPIs, which are smoothed over 15 ticks, count as one sample in
 that time. The model's recent error may vanish with the change, persist, or anything between: for a plant out of lock
@@ -144,8 +144,6 @@ class SettingsReplay:
     current settings and with each change. The amount depends only on the size of the plant, not on a clock, so that
     equal runs give equal proposals. If too few ticks would fit, there is no replay, and the proposal says so.
 
-    Source: docs/backtest.md; docs/proposals.md section 3 has the bounds.
-
     Args:
         open_recording: returns the recording of the last seconds of the run, given their number.
         config: the current settings.
@@ -173,7 +171,7 @@ class SettingsReplay:
             raise NotReplayedError("a replay treats all nodes as one cluster")
         if self._config.plant.kind == "fleet":
             # The recording has only |g| of the nodes, but a fleet is judged by its requests.
-            raise NotReplayedError("a run does not record a fleet's requests; use iace backtest --from prometheus")
+            raise NotReplayedError("a run does not record a fleet's requests; use iace backtest")
         if self._left == 0:
             raise NotReplayedError(f"{CHANGES_MAX} other changes were replayed, and more would take too long")
         judge, now, basis = self._ready = self._ready or self._prepare()
