@@ -11,6 +11,7 @@ from state.action import Approve, Exempt, ExemptionKind, Pause, Restore, Resume,
 from state.machine.event import EventKind as E
 from state.nodes.guards import Guard
 from state.nodes.isolation import Mode
+from state.nodes.return_causes import ReturnCause
 
 pytestmark = pytest.mark.proof
 
