@@ -285,7 +285,7 @@ def compare(
     ) as governed:
         accused = run_governed(governed, service, faulty)
         with_iace = governed.servers.result()
-        changes = governed.servers.changes
+        changes = governed.servers.weight_changes
     for event in (event for event in governed.events if shows_events and event.kind in SHOWN):
         facts = {name: event.data.get(name) for name in ("node", "weight_share", "reason", "helped", "guard")}
         print(f"{event.at_s:5.0f} s {event.kind}", *(value for value in facts.values() if value is not None))

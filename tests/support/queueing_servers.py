@@ -199,7 +199,7 @@ class QueueingServers(Actuator, ServerCounters):
     Attributes:
         now_s: simulated time since the start.
         servers: all of them.
-        changes: how often their weights have changed, drains included.
+        weight_changes: how often their weights have changed, drains included.
         domain: follows a server's name in its address.
     """
 
@@ -209,7 +209,7 @@ class QueueingServers(Actuator, ServerCounters):
 
     def __init__(self, service: Service, shuffle: int = 0) -> None:
         self.now_s = 0.0
-        self.changes = 0
+        self.weight_changes = 0
         self.servers = [_Server(f"web{number + 1}") for number in range(service.servers)]
         self._service, self._shuffle = service, random.Random(shuffle) if shuffle else None
         self._timeout_s = TIMEOUT_S * service.patience_s / PATIENCE_S
@@ -234,7 +234,7 @@ class QueueingServers(Actuator, ServerCounters):
             for server in self.servers
             if not server.drained and not server.fault.is_down
         ]
-        self.changes += bool(self._weights) and weights != self._weights
+        self.weight_changes += bool(self._weights) and weights != self._weights
         self._weights = weights
         self._send_queued()
         while True:
