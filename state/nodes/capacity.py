@@ -18,6 +18,7 @@ from state.journal.records import POLICY, NodeRecord, NodeStatus
 from state.nodes import feedback
 from state.nodes.evidence import Evidence
 from state.nodes.isolation import ROUNDING, IsolationPolicy
+from state.nodes.queueing import NO_QUEUE_MAX
 from state.nodes.request_cost import FAR_MORE, USELESS_ERRORS, RequestCost, cost_at, failed_share
 from state.nodes.workload import IDLE_MAX, MAY_QUEUE, PATIENCE_S, Work, busy_period_s
 
@@ -142,7 +143,8 @@ class CapacityWatch:
         share = self._share_for(draft, view, index, min(feedback.next_rate(peers, cost.total_s), limit))
         node = view.topology.nodes[index]
         is_first = node in view.servers.adjustable and node not in draft.state.reduced() and present > SHARE_MIN
-        may_be_unlucky = not cost.is_errors and peers.rate * peers.wait_s >= MAY_QUEUE
+        is_clear = cost.total_s >= FAR_MORE * peers.cost_s and not cost.is_total and peers.sensitivity < NO_QUEUE_MAX
+        may_be_unlucky = not cost.is_errors and not is_clear and peers.rate * peers.wait_s >= MAY_QUEUE
         return min(present, max(share, SHARE_MIN) if is_first and may_be_unlucky else share)
 
     def _draws_requests(self, view: NodeView, index: int) -> bool:
@@ -180,7 +182,7 @@ class CapacityWatch:
         rates = self._workload.rates(view.group_of(index) & view.active, peers, index, 0.0)
         rate = max(float(rates[peers].mean()), self._workload.carried(peers))
         healthy = peers & ~self._evidence.detector.looking_bad
-        delay_s = self._evidence.tick_s + self._workload.window_s / 2.0
+        delay_s = self._evidence.tick_s + self._workload.window_s
         sensitivity = self._workload.lasting_sensitivity(view, int(view.topology.cluster_of[index]), healthy)
         return feedback.Peers(rate, worse.duration_s, worse.harm_s, sensitivity, delay_s)
 
