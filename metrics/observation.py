@@ -517,7 +517,6 @@ class Servers:
         open_requests: of the nodes that this controller has drained and that have any; None if that is unknown.
         failing_check: nodes that this controller has drained, and whose latest health check has failed.
         repaired: nodes that this controller is repairing, or has on trial after that.
-        has_cheap_weights: whether the balancer changes a weight without a reload.
     """
 
     admitted: Bools
@@ -543,7 +542,6 @@ class Servers:
     open_requests: Mapping[NodeId, int] | None = None
     failing_check: frozenset[NodeId] = frozenset()
     repaired: frozenset[NodeId] = frozenset()
-    has_cheap_weights: bool = False
 
     @classmethod
     def all_serving(cls, count: int) -> Servers:

@@ -221,9 +221,10 @@ class ServiceRecord:
 
 @dataclass(slots=True)
 class LoadLimit:
-    """The requests a second at each server that overloaded a group, and the plant time of that."""
+    """The requests a second at each server that overloaded a group, a request's harm before, and the plant time."""
 
     rate: float
+    harm_s: float
     since_s: float
 
 

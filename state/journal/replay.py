@@ -138,7 +138,8 @@ def _readmitted(state: DurableState, event: Event) -> None:
 def _note_limit(state: DurableState, event: Event) -> None:
     """Keep the load of an overload that has ended an isolation or a probation."""
     if "rate_limit" in event.data:
-        state.limits[event.data["cluster"]] = records.LoadLimit(event.data["rate_limit"], event.at_s)
+        data = event.data
+        state.limits[data["cluster"]] = records.LoadLimit(data["rate_limit"], data["harm_before_s"], event.at_s)
 
 
 _INTENTS = {

@@ -1,4 +1,14 @@
-"""Applies the rule of `feedback.py` to one service: measures what requests cost, and how many a bad node keeps.
+"""Keeps isolations from overloading the remaining nodes of a service.
+
+Before an action: the others must be able to take the work. That is certain if they have hardly any requests open. In
+doubt the node's weight is lowered in steps, each of which gives the others about a tenth more. A node that does almost
+no useful work takes larger ones. One that was only unlucky catches up after the first step, and gets its weight back.
+
+After an action: it is undone as soon as it costs the users of the other nodes more than it saves those of the isolated
+one. No back-off and no doubt about the evidence delays that. For a while, the service then stays below that load.
+
+Both compare `Work.harm_s`, what a request costs its user. Without a measurement of durations, the others get
+only the requests that the node fails, and one step more.
 
 Source: docs/capacity.md.
 """
@@ -6,25 +16,99 @@ Source: docs/capacity.md.
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import numpy as np
 
-from metrics.observation import Bools, NodeId
+from metrics.kpi import ERROR_RATIO
+from metrics.observation import Bools, Floats, NodeId
 from state.governor_inputs import Draft, NodeView, ServicePart
-from state.journal.records import POLICY, NodeRecord, NodeStatus
-from state.nodes import feedback
+from state.journal.records import POLICY, LoadLimit, NodeRecord, NodeStatus
 from state.nodes.evidence import Evidence
 from state.nodes.isolation import ROUNDING, IsolationPolicy
-from state.nodes.queueing import NO_QUEUE_MAX
-from state.nodes.request_cost import FAR_MORE, USELESS_ERRORS, RequestCost, cost_at, failed_share
-from state.nodes.workload import IDLE_MAX, MAY_QUEUE, PATIENCE_S, Work, busy_period_s
+from state.nodes.queueing import NO_QUEUE_MAX, Queue, Sensitivity
+from state.nodes.reduction import fault_of, recovery
+from state.nodes.workload import (
+    BACKLOG_TICKS,
+    HANGING,
+    IDLE_MAX,
+    MAY_QUEUE,
+    PATIENCE_S,
+    Work,
+    busy_period_s,
+    hanging,
+    least_share,
+    noticed_share,
+)
 
-SHARE_MIN = 0.1  # of its requests; a smaller share is a drain, and a smaller step is not worth taking
-COSTLY_STEP_MIN = 0.35  # the smallest step where a change of weights costs a reload
+STEP = 1.12  # the factor by which one step may raise the requests of the others
+URGENT_STEP = 4 / 3  # the same if the node does almost no useful work: the drain of one node of four
+FIRST_SHARE = 0.5  # of its requests, which a node keeps at first if a queue may explain its fault
+SHARE_MIN = 0.1  # below which the next step is the drain
+STEP_MIN = 0.05  # of its requests; a smaller step is not worth taking
+USELESS_ERRORS = 0.5  # share of errors from which a node does almost no useful work
+SHARES_TRIED = 21
+PERIODS_MAX = 30
+LONG_WAIT_S = 1.5  # peers that take so long, partly in a queue, get no more requests: their users would give up
+GAIN_MAX_S = 1.0  # a longer queue at the others is the start of a collapse, whatever the isolation saves
+SETTLING_DURATIONS = 5.0  # response times after which a step shows its effect, besides the window
+WORSE = 1.15  # ratio of two response times that counts as a difference
+NOISE = 0.1  # share by which the others' harm varies without a cause
+NOISE_MIN_S = 0.02
+# An action is undone once its net cost, summed over time, exceeds the first plus the usual harm for so many seconds.
+DEBT_MIN, DEBT_USUAL_S = 0.6, 1.5
+NOTICED_MIN = 0.5  # share of the errors that reach users; with fewer, retries hide the fault
+FAR_SLOWER = 3.0  # times the response time of its peers; a quicker node still adds capacity that they may need
+LARGE_FLEET = 1.05  # the factor by which a drain raises the requests of the others there at most
+DOUBT_MAX = 0.3  # the most that is added to the sensitivity if there are no steps, and no queue explains a fault
+MILD_LASTS = 0.5  # part of a fault's harm that counts as saved if it is mild, or its peers queue: it may end by itself
+COSTLY = 0.5  # the sensitivity from which more requests cost the users of the peers noticeably
+CEILING_S = 300.0  # for which a service stays below a load that was too much, at most
+SENSITIVITY_TICKS = 60  # for which an estimate, or a sign of queues, is kept
 CAUGHT_UP_S = 120.0  # a node that looks bad again so soon after it has caught up was not only unlucky
+
+
+class _Estimate(NamedTuple):
+    value: float
+    until_s: float
+
+
+class _Fault(NamedTuple):
+    """What a bad node does to its users."""
+
+    harm_s: float  # of one of its requests
+    is_errors: bool  # which no queue explains
+    is_total: bool  # it does almost no useful work
+    is_hidden: bool = False  # the balancer retries most of its errors
+
+    @property
+    def may_be_a_queue(self) -> bool:
+        """Whether a healthy node with a long queue looks the same; its capacity would then be missed."""
+        return not self.is_errors and not self.is_total
+
+
+@dataclass(slots=True)
+class _Isolation:
+    """What an isolation is judged by.
+
+    Attributes:
+        before_s: the harm of a request at the other nodes before it.
+        gain_s: the harm that a drain saves, spread over all requests of the group.
+        fault: that of the node; None if the beginning was not observed.
+        target: the share of its requests that the node is to keep in the end, if steps lead there; else None.
+        debt: the seconds by which the cost has exceeded the gain, summed over time.
+        periods: the work of the node and of its peers in the latest ticks that show the effect of the latest step.
+    """
+
+    before_s: float
+    gain_s: float
+    fault: _Fault | None = None
+    target: float | None = None
+    debt: float = 0.0
+    periods: deque[tuple[Work, Work]] = field(default_factory=lambda: deque(maxlen=PERIODS_MAX))
 
 
 class Overload(NamedTuple):
@@ -32,8 +116,8 @@ class Overload(NamedTuple):
 
     Attributes:
         node, cluster: the isolated node, and its group.
-        before_s, now_s: the cost of a request at its peers before it, and now.
-        rate: the requests a second that each of them could answer.
+        before_s, now_s: the harm of a request at the other nodes before it, and now.
+        rate: the requests a second that each of them got.
     """
 
     node: NodeId
@@ -43,29 +127,6 @@ class Overload(NamedTuple):
     rate: float
 
 
-@dataclass(slots=True)
-class _Isolation:
-    """What an isolation is judged by.
-
-    Attributes:
-        before_s: the cost of a request at the peers before it.
-        part: the share of its group's requests that the node got then.
-        cost: of a request at the node; None if the beginning was not observed.
-        worst_s: the highest such cost so far, which would return with its full weight.
-        target: the share of its requests that the node is to keep in the end, if steps lead there; else None.
-        debt: the users' net loss, summed over time.
-        bad_s: for how long the node has been bad since the latest step showed its effect.
-    """
-
-    before_s: float
-    part: float
-    cost: RequestCost | None
-    worst_s: float
-    target: float | None = None
-    debt: float = 0.0
-    bad_s: float = 0.0
-
-
 class CapacityWatch:
     """The spare capacity of one service; its attributes are volatile, and its limits are in the durable state."""
 
@@ -73,6 +134,8 @@ class CapacityWatch:
         self.policy = policy
         self._evidence, self._workload = evidence, evidence.workload
         self._isolations: dict[NodeId, _Isolation] = {}
+        self._sensitivities: dict[str, _Estimate] = {}  # by group
+        self._queued_s: dict[str, float] = {}  # by group, when it last showed queues
         self._caught_up_s: dict[NodeId, float] = {}
 
     @property
@@ -81,135 +144,141 @@ class CapacityWatch:
         return self.policy.judges_benefit and self.policy.checks_capacity
 
     @property
+    def _memory_s(self) -> float:
+        return min(SENSITIVITY_TICKS * self._evidence.tick_s, CEILING_S)
+
+    @property
     def is_in_debt(self) -> bool:
         """Whether some isolation has lately cost more than it saves."""
         return any(isolation.debt > 0.0 for isolation in self._isolations.values())
 
-    def is_in_steps(self, node: NodeId) -> bool:
-        """Whether the weight of a node is being lowered in steps."""
-        return node in self._isolations and self._isolations[node].target is not None
-
-    # Before a step.
-
     def share_to_keep(self, draft: Draft, view: NodeView, index: int, target: float) -> float | None:
         """The share of its requests that a node keeps for now, if it is to keep `target`; None if no step is safe."""
-        node = view.topology.nodes[index]
-        if not self.applies or node in view.servers.has_backup:
-            return target
-        is_adjustable = node in view.servers.adjustable and self.policy.reduced_share < 1.0 - SHARE_MIN
-        draws_requests = self._draws_requests(view, index)
-        is_adjustable = is_adjustable and not draws_requests
-        share = self._lowest_share(draft, view, index)
-        # Without weights there is no step between, so a drain may go as far beyond the rule as a costly step would.
-        is_within_limit = not self._share_for(draft, view, index, self._limit(draft, view, index))
-        tolerated = USELESS_ERRORS if draws_requests else COSTLY_STEP_MIN
-        if share <= target + (tolerated if is_within_limit and not is_adjustable else SHARE_MIN / 2.0):
-            return target
-        present = _share(draft, view, index)
-        is_step = share <= present - (SHARE_MIN if view.servers.has_cheap_weights else COSTLY_STEP_MIN)
-        if node in draft.state.precautions and share <= present + SHARE_MIN:  # which becomes the first step
-            share, is_step = min(share, present), True
-        return math.ceil(100.0 * max(share, SHARE_MIN) - ROUNDING) / 100.0 if is_adjustable and is_step else None
-
-    def spare_share(self, draft: Draft, view: NodeView, index: int) -> float:
-        """The share of its requests that a node must keep before a fault is confirmed, so that no peer notices."""
         if not self.applies:
-            return 0.0
-        peers = self._peers(view, index)
-        if (
-            peers is None
-            or self._workload.rise(_peers(view, index)) > 1.0
-            or self._limit(draft, view, index) < math.inf
-        ):
-            return 1.0
-        rate = MAY_QUEUE / max(peers.wait_s, 1e-6)
-        if not self._workload.sensitivity(_peers(view, index)).may_queue:
-            rate = max(rate, feedback.spare_rate(peers))
-        return self._share_for(draft, view, index, rate)
+            return target
+        precaution = draft.state.precautions.get(view.topology.nodes[index])
+        if precaution is not None and precaution.weight_share >= target:
+            present = precaution.weight_share
+            if self.spare_share(draft, view, index, present) == present:  # so it is the first step
+                share = self._step_from(draft, view, index, present, target)
+                return present if share is None else share
+        return self._step_from(draft, view, index, _share(draft, view, index), target)
 
-    def _lowest_share(self, draft: Draft, view: NodeView, index: int) -> float:
-        """The share of its requests that the rule leaves a node; the present one if none should move."""
-        present, limit = _share(draft, view, index), self._limit(draft, view, index)
-        peers = self._peers(view, index)
-        cost = None if peers is None else self._cost(view, index, peers.wait_s)
-        if self.policy.load_max is not None:  # the guard `load` knows more
-            return 0.0 if cost is None else self._share_for(draft, view, index, limit)
-        if peers is None or cost is None:  # the others can take over what it fails to do, and a little more
-            return 1.0 - failed_share(view, index) - feedback.BLIND_STEP * np.count_nonzero(_peers(view, index))
-        if self._workload.demand(view.group_of(index)) * peers.wait_s < MAY_QUEUE * _count(_peers(view, index)):
-            return self._share_for(draft, view, index, limit)  # they stay idle, whatever the fault costs
-        if not cost.is_total and self.is_settling(draft, view, index):
-            return present
-        share = self._share_for(draft, view, index, min(feedback.next_rate(peers, cost.total_s), limit))
-        node = view.topology.nodes[index]
-        is_first = node in view.servers.adjustable and node not in draft.state.reduced() and present > SHARE_MIN
-        is_clear = cost.total_s >= FAR_MORE * peers.cost_s and not cost.is_total and peers.sensitivity < NO_QUEUE_MAX
-        may_be_unlucky = not cost.is_errors and not is_clear and peers.rate * peers.wait_s >= MAY_QUEUE
-        return min(present, max(share, SHARE_MIN) if is_first and may_be_unlucky else share)
+    def spare_share(self, draft: Draft, view: NodeView, index: int, lowest: float) -> float | None:
+        """The share of its requests, from `lowest` to a half, that a node keeps so that its peers hardly notice.
 
-    def _draws_requests(self, view: NodeView, index: int) -> bool:
-        """Whether a node gets far more requests than its peers, as from `leastconn` if it fails them at once.
-
-        A lower weight would not stop that.
+        None if there is no such share, or if the group has shown any sign of queues.
         """
-        work, peers = self._workload.of(index), self._workload.typical(_peers(view, index))
-        if work is None or peers is None:
-            return False
-        return work.error_share >= USELESS_ERRORS and work.started > FAR_MORE * peers.started
-
-    def _share_for(self, draft: Draft, view: NodeView, index: int, rate: float) -> float:
-        """The share of its requests that a node keeps if each peer gets `rate` a second.
-
-        It follows from the requests that the node gets now, since a balancer need not follow weights.
-        """
-        if rate == math.inf:
-            return 0.0
-        present, peers = _share(draft, view, index), _peers(view, index)
-        rates = self._workload.rates(view.group_of(index) & view.active, peers, index, present)
-        kept = float(rates[index] + rates[peers].sum()) - rate * _count(peers)
-        share = present * kept / max(float(rates[index]), 1e-9)
-        if present < 1.0:  # its requests may not show the latest step yet
-            share = max(share, kept * (_count(peers) + 1) / max(float(rates[index] + rates[peers].sum()), 1e-9))
-        return max(0.0, share)
-
-    def _peers(self, view: NodeView, index: int) -> feedback.Peers | None:
-        """A typical peer of a node; None if its work is unknown."""
-        peers = _peers(view, index)
-        usual, latest = self._workload.usual(peers), self._workload.typical(peers)
-        if usual is None or latest is None:
+        if not self.applies:
+            return lowest
+        peers, group = _peers(view, index), _group(view, index)
+        usual, was_overloaded = self._workload.usual(peers), self._limit(draft, group) is not None
+        has_queues = self._workload.rise(peers) > 1.0 or self._queued_lately(draft, group, has_queues=False)
+        if usual is None or was_overloaded or has_queues:
             return None
-        worse = latest if latest.open > IDLE_MAX and latest.harm_s > feedback.WORSE * usual.harm_s else usual
-        rates = self._workload.rates(view.group_of(index) & view.active, peers, index, 0.0)
-        rate = max(float(rates[peers].mean()), self._workload.carried(peers))
-        healthy = peers & ~self._evidence.detector.looking_bad
-        delay_s = self._evidence.tick_s + self._workload.window_s
-        sensitivity = self._workload.lasting_sensitivity(view, int(view.topology.cluster_of[index]), healthy)
-        return feedback.Peers(rate, worse.duration_s, worse.harm_s, sensitivity, delay_s)
+        load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
+        shares = np.append(np.linspace(lowest, FIRST_SHARE, SHARES_TRIED), 1.0)
+        if usual.open * load.more(shares)[0] < MAY_QUEUE:
+            return lowest
+        sensitivity = self._workload.sensitivity(peers)
+        queue = Queue(load.peers * usual.open, sum(sensitivity), self._workload.above_quiet(peers), usual.open)
+        spare = shares[:-1][queue.slowdown(load.more(shares)[:-1]) <= WORSE**2]
+        return float(spare[0]) if spare.size and not sensitivity.may_queue else None
 
-    def _limit(self, draft: Draft, view: NodeView, index: int) -> float:
-        """The requests a second that a node's peers may get after an overload; infinite without a recent one."""
-        limit = draft.state.limits.get(_group(view, index))
-        if limit is None or not 0.0 <= draft.now_s - limit.since_s < self.policy.forgive_s:
-            return math.inf
-        return feedback.rate_max(limit.rate, draft.now_s - limit.since_s)
+    def _step_from(self, draft: Draft, view: NodeView, index: int, present: float, target: float) -> float | None:
+        """The result of `share_to_keep` for a node that has the share `present` now."""
+        node, servers, usual = view.topology.nodes[index], view.servers, self._workload.usual(_peers(view, index))
+        fault = None if usual is None else self._fault(view, index, usual)
+        is_adjustable = node in servers.adjustable and self.policy.reduced_share <= FIRST_SHARE
+        if node in servers.has_backup:
+            return target
+        if usual is None or fault is None:
+            share = target if self.policy.load_max is not None else _blind_share(view, index)
+            return _step(share, present, target, is_adjustable=is_adjustable)
+        load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
+        # If retries hide its errors, users gain so little that even short queues at the others may outweigh it.
+        open_max = MAY_QUEUE if fault.is_hidden else IDLE_MAX
+        limits, is_in_doubt = [target], usual.open * load.at(target) > open_max * load.at(present)
+        if is_adjustable and present == 1.0 and usual.open >= MAY_QUEUE and not fault.is_errors:
+            is_far_slower = fault.harm_s >= FAR_SLOWER * usual.harm_s
+            if is_in_doubt or not is_far_slower or self._sensitivity(draft, view, index).may_queue:
+                limits.append(SHARE_MIN if fault.is_total else FIRST_SHARE)
+        if is_in_doubt:
+            shares = np.linspace(target, present, SHARES_TRIED if is_adjustable else 2)
+            limits += self._limits_in_doubt(draft, view, index, _Choice(load, fault, usual, shares))
+        return _step(max(limits), present, target, is_adjustable=is_adjustable)
 
-    def _cost(self, view: NodeView, index: int, peers_wait_s: float) -> RequestCost | None:
-        """What a request costs at a node now; None if its work is unknown."""
+    def _limit(self, draft: Draft, group: str) -> LoadLimit | None:
+        """The load that has lately overloaded a group; None once the step that led there may be tried again."""
+        limit, lasts_s = draft.state.limits.get(group), min(2.0 * self._memory_s, CEILING_S)
+        return limit if limit is not None and 0.0 <= draft.now_s - limit.since_s < lasts_s else None
+
+    def _limits_in_doubt(self, draft: Draft, view: NodeView, index: int, choice: _Choice) -> Iterator[float]:
+        """The shares that a node must keep if its peers may lack capacity."""
+        load, fault, peers, shares = choice
+        limit = self._limit(draft, _group(view, index))
+        if limit is not None:
+            has_recovered = peers.harm_s <= WORSE * limit.harm_s + NOISE_MIN_S
+            yield load.share_for(limit.rate / STEP) if has_recovered else 1.0
+        if self.policy.load_max is not None:  # a gauge says more
+            return
+        sensitivity, has_steps = self._sensitivity(draft, view, index), len(shares) == SHARES_TRIED
+        if (not fault.is_total or sensitivity.value >= COSTLY) and self.is_settling(draft, view, index):
+            yield 1.0
+        healthy = self._healthy_peers(view, index)
+        has_risen = self._workload.rise(healthy) > 1.0
+        if (has_risen or sensitivity.value >= 1.0) and peers.duration_s > LONG_WAIT_S:
+            yield 1.0
+        has_queues = has_risen or sensitivity.value >= max(1.0, sensitivity.doubt)  # beyond chance
+        has_queues = self._queued_lately(draft, _group(view, index), has_queues=has_queues)
+        is_mild = (fault.is_hidden or not fault.is_errors) and fault.harm_s < FAR_SLOWER * peers.harm_s
+        rise = self._workload.above_quiet(healthy)
+        if has_steps or is_mild or has_queues or fault.may_be_a_queue:
+            # At worst the peers share one queue, which shows its limit the latest.
+            least = NO_QUEUE_MAX if is_mild and not has_steps else 0.0  # so short a queue may not show
+            queue = Queue(load.peers * peers.open, max(sum(sensitivity), least), rise, peers.open)
+        else:  # the alternative is to leave a serious fault in service
+            queue = Queue(peers.open, sensitivity.value + min(sensitivity.doubt, DOUBT_MAX), rise, peers.open)
+        is_costly = not fault.is_total and (has_queues or sensitivity.value >= COSTLY)
+        saved = MILD_LASTS if is_mild or is_costly else 1.0
+        if has_queues:
+            saved *= self._requests_left(index, peers, float(shares[-1]))
+        yield choice.best_share(queue, saved, 1.0 if fault.is_total else self._beyond_weight(view, index, shares[-1]))
+        if has_steps:
+            is_urgent = fault.is_total and limit is None
+            yield load.share_for((URGENT_STEP if is_urgent else STEP) * load.at(float(shares[-1])))
+        if has_steps and is_mild and load.at(0.0) > LARGE_FLEET * load.at(1.0):
+            yield FIRST_SHARE
+
+    def _queued_lately(self, draft: Draft, group: str, *, has_queues: bool) -> bool:
+        """Whether a group shows queues, or has for a while. A quiet moment of a busy service is no spare capacity."""
+        if has_queues:
+            self._queued_s[group] = draft.now_s
+        return draft.now_s - self._queued_s.get(group, -math.inf) < self._memory_s
+
+    def _requests_left(self, index: int, peers: Work, share: float = 1.0) -> float:
+        """The part of its `share` of a peer's requests that a node gets, at most 1; `leastconn` spares a slow one."""
+        work, due = self._workload.of(index), share * peers.started
+        return work.started / due if work is not None and work.started < due else 1.0
+
+    def _beyond_weight(self, view: NodeView, index: int, share: float) -> float:
+        """The multiple of its `share` that a reduced node still gets, at least 1.
+
+        Where the others are full, a balancer sends it requests whatever its weight is. A drain moves all of them.
+        """
         isolation = self._isolations.get(view.topology.nodes[index])
-        if isolation is not None and isolation.cost is not None and view.reduced[index]:
-            return isolation.cost
-        return cost_at(self._workload, view, index, peers_wait_s, self.policy.gravity_critical)
+        if isolation is None or not isolation.periods or not view.reduced[index] or not share:
+            return 1.0
+        own, peers = (Work(*means).started for means in np.mean(isolation.periods, axis=0).tolist())
+        return max(1.0, own / max(own, peers, 1e-9) / share)
 
-    def is_settling(self, draft: Draft, view: NodeView, index: int) -> bool:
-        """Whether the latest action against another node of this one's group has not shown its effect yet."""
-        group, position = view.group_of(index), view.topology.index
-        return any(
-            group[position[node]] and not self._has_settled(draft, draft.state.nodes[node].isolated_s)
-            for node in (draft.state.out_of_service() & position.keys()) - {view.topology.nodes[index]}
-        )
-
-    def _has_settled(self, draft: Draft, changed_s: float) -> bool:
-        return draft.now_s - changed_s >= self._workload.window_s + self._evidence.tick_s
+    def _sensitivity(self, draft: Draft, view: NodeView, index: int) -> Sensitivity:
+        """That of a node's healthy peers. Its value is kept for a while, or a low one would come sooner or later."""
+        known = self._sensitivities.get(group := _group(view, index))
+        latest = self._workload.sensitivity(self._healthy_peers(view, index))
+        if known is None or draft.now_s >= known.until_s or latest.value - latest.doubt > known.value:
+            known = self._sensitivities[group] = _Estimate(latest.value, draft.now_s + self._memory_s)
+        return latest._replace(value=float(np.clip(known.value, latest.value, latest.value + latest.doubt)))
 
     def begin(self, draft: Draft, view: NodeView, index: int, target: float | None) -> None:
         """Note how the service is before an isolation, or a further step of it; `target` as in `_Isolation`."""
@@ -217,27 +286,17 @@ class CapacityWatch:
             return
         node, peers = view.topology.nodes[index], _peers(view, index)
         usual = self._workload.usual(peers)
-        cost = None if usual is None else self._cost(view, index, usual.duration_s)
+        fault = None if usual is None else self._fault(view, index, usual)
         if node in draft.state.reduced() and node in self._isolations:
             self._isolations[node].target = target
-            self._isolations[node].bad_s = 0.0
-        elif usual is None or cost is None:
+            self._isolations[node].periods.clear()
+        elif usual is None or fault is None:
             self._isolations.pop(node, None)
         else:
-            present = _share(draft, view, index)
-            rates = self._workload.rates(view.group_of(index) & view.active, peers, index, present)
-            part = float(rates[index] / max(rates.sum(), 1e-9)) / max(present, SHARE_MIN)
-            self._isolations[node] = _Isolation(usual.harm_s, min(part, 1.0), cost, cost.total_s, target)
-
-    # After a step.
-
-    def next_target(self, view: NodeView, index: int) -> float | None:
-        """The share that a node is to keep in the end, if it is still bad after its latest step; else None."""
-        isolation, peers = self._isolations[view.topology.nodes[index]], self._workload.usual(_peers(view, index))
-        if isolation.cost is None or peers is None or isolation.debt > 0.0:
-            return None
-        lasting_s = peers.duration_s if isolation.cost.is_errors else float(busy_period_s(peers.duration_s)) / 2.0
-        return isolation.target if isolation.bad_s > lasting_s else None
+            gain_s = max(0.0, fault.harm_s - usual.harm_s) / (int(np.count_nonzero(peers)) + 1)
+            if not fault.is_total:
+                gain_s *= self._requests_left(index, usual)
+            self._isolations[node] = _Isolation(usual.harm_s, min(gain_s, max(GAIN_MAX_S, usual.harm_s)), fault, target)
 
     def overloads(self, draft: Draft, part: ServicePart) -> list[Overload]:
         """Count a tick, and return the isolations and probations that must end now."""
@@ -250,7 +309,7 @@ class CapacityWatch:
             for node, record in part.nodes(draft.state).items()
             if part.has(node) and record.by == POLICY and record.status is not NodeStatus.HEALTHY
         }
-        self._isolations = {node: isolation for node, isolation in self._isolations.items() if node in records}
+        self._isolations = {node: own for node, own in self._isolations.items() if node in records}
         overloads = []
         for node, record in sorted(records.items()):
             index = view.topology.index[node]
@@ -259,64 +318,188 @@ class CapacityWatch:
             if peers is None or not is_withheld or node in in_flight or view.is_drained(node) or record.to_backup:
                 continue
             isolation = self._isolations.setdefault(node, _after_restart(record, peers, view, index))
-            self._workload.note_withheld(_group(view, index))
-            self._follow_cost(draft, view, index, isolation, peers)
-            if self._add_loss(draft, view, index, isolation, peers):
-                rate = min(peers.ended, self._workload.demand(view.group_of(index)) / _count(_peers(view, index)))
+            if self._count(draft, view, index, isolation, peers):
+                load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
+                rate = load.at(_share(draft, view, index))
                 overloads.append(Overload(node, _group(view, index), isolation.before_s, peers.harm_s, rate))
                 del self._isolations[node]
         return overloads
 
+    def is_settling(self, draft: Draft, view: NodeView, index: int) -> bool:
+        """Whether the latest action against another node of this one's group has not shown its effect yet."""
+        traffic, group, own = view.findings.counts.traffic, view.group_of(index), view.topology.nodes[index]
+        settling_s = (traffic.window_s if traffic else 0.0) + self._evidence.tick_s
+        return any(
+            group[view.topology.index[node]] and draft.now_s - draft.state.nodes[node].isolated_s < settling_s
+            for node in (draft.state.out_of_service() & view.topology.index.keys()) - {own}
+        )
+
+    def is_in_steps(self, node: NodeId) -> bool:
+        """Whether the weight of a node is being lowered in steps."""
+        return node in self._isolations and self._isolations[node].target is not None
+
+    def next_target(self, draft: Draft, view: NodeView, index: int) -> float | None:
+        """The share that a node is to keep in the end, if it is still bad after its latest step; else None."""
+        node = view.topology.nodes[index]
+        isolation, record = self._isolations[node], draft.state.nodes[node]
+        if not isolation.periods or isolation.debt > 0.0 or isolation.fault is None:
+            return None
+        if isolation.fault.is_errors:  # they may be rare, and need the longest window
+            has_recovered = recovery(view, view.among([node]), view.group_of(index), fault_of(record)).is_proven
+            share = (isolation.fault.harm_s - isolation.before_s) / PATIENCE_S
+            has_stopped = self._workload.lacks_errors(isolation.periods[-1][0], share)
+            return None if has_recovered or has_stopped else isolation.target
+        own, peers = (Work(*means) for means in np.mean(isolation.periods, axis=0).tolist())
+        (first, _), (latest, _) = isolation.periods[0], isolation.periods[-1]
+        is_catching_up = latest.open < first.open / WORSE - 1.0
+        # The first answers after a hang are late, and make a node look slow that has just recovered.
+        has_answered = [work.ended > work.errors for work, _ in isolation.periods][-BACKLOG_TICKS - 1 :]
+        is_catching_up |= has_answered[-1] and not all(has_answered)
+        has_lasted = len(isolation.periods) * self._evidence.tick_s >= min(busy_period_s(peers.duration_s), PERIODS_MAX)
+        is_slower = min(own.duration_s, latest.duration_s) > WORSE**2 * peers.duration_s and own.ended < peers.ended
+        return isolation.target if has_lasted and is_slower and not is_catching_up else None
+
     def caught_up(self, draft: Draft, part: ServicePart) -> Iterator[NodeId]:
         """The nodes that are as quick as their peers since a step, so that a queue by chance explains their fault."""
-        view = part.view
         for node, isolation in sorted(self._isolations.items()):
-            if isolation.cost is None or isolation.cost.is_errors or isolation.target is None:
+            is_waiting = isolation.fault is not None and not isolation.fault.is_errors
+            if isolation.target is None or not is_waiting or not isolation.periods or not part.view.is_reduced(node):
                 continue
-            index = view.topology.index[node]
-            peers, work = self._workload.usual(_peers(view, index)), self._workload.of(index)
+            own, peers = isolation.periods[-1]
             was_unlucky = draft.now_s - self._caught_up_s.get(node, -math.inf) > CAUGHT_UP_S
-            if peers is None or work is None or not view.reduced[index] or not was_unlucky:
-                continue
-            if work.ended and max(work.harm_s, isolation.cost.total_s) < peers.harm_s:
+            if own.ended and own.harm_s < (peers.harm_s if was_unlucky else peers.harm_s / WORSE**2):
                 self._caught_up_s[node] = draft.now_s
                 yield node
 
-    def _follow_cost(self, draft: Draft, view: NodeView, index: int, isolation: _Isolation, peers: Work) -> None:
-        """Take in the requests of a node with a lower weight."""
-        work, tick_s = self._workload.of(index), self._evidence.tick_s
-        if isolation.cost is None or work is None or not view.reduced[index]:
-            return
-        isolation.cost = isolation.cost.after(work, tick_s, view, index)
-        isolation.worst_s = max(isolation.worst_s, isolation.cost.total_s)
-        if isolation.cost.is_errors:
-            is_bad = not self._workload.lacks_errors(work, isolation.cost.failed)
-        else:  # late answers from its backlog do not show how quick it is now
-            is_catching_up = work.ended - work.errors > feedback.WORSE * work.started
-            is_quick = bool(work.started) and work.harm_s <= feedback.WORSE * peers.harm_s
-            is_bad = not is_catching_up and not is_quick
-        has_settled = self._has_settled(draft, draft.state.nodes[view.topology.nodes[index]].isolated_s)
-        isolation.bad_s = isolation.bad_s + tick_s if is_bad and has_settled else 0.0
+    def _healthy_peers(self, view: NodeView, index: int) -> Bools:
+        return _peers(view, index) & ~self._evidence.detector.looking_bad
 
-    def _add_loss(self, draft: Draft, view: NodeView, index: int, isolation: _Isolation, peers: Work) -> bool:
+    def _count(self, draft: Draft, view: NodeView, index: int, isolation: _Isolation, peers: Work) -> bool:
         """Add a tick to an isolation; returns whether it has cost more than it saves, beyond chance."""
-        moved = isolation.part * (1.0 - _share(draft, view, index))
-        debt_max = feedback.debt_max(isolation.before_s)
-        is_total = isolation.cost is not None and isolation.cost.is_total  # then users' retries look like a surge
-        if not is_total and self._workload.is_surging(view.group_of(index)):  # no gain outweighs a growing queue
-            moved, debt_max = 0.0, debt_max / 2.0
-        if view.reduced[index] and _count(_peers(view, index)) == 1:
+        tick_s, traffic, own = self._evidence.tick_s, view.findings.counts.traffic, self._workload.of(index)
+        gain_s = isolation.gain_s * (1.0 - _share(draft, view, index))
+        debt_max = DEBT_MIN + DEBT_USUAL_S * isolation.before_s
+        if self._workload.is_surging(view.group_of(index)):  # no gain outweighs a queue that keeps growing
+            gain_s, debt_max = 0.0, debt_max / 2.0
+        tolerated_s = (1.0 + NOISE) * isolation.before_s + NOISE_MIN_S + gain_s
+        if view.reduced[index] and np.count_nonzero(_peers(view, index)) == 1:
             peers = peers._replace(errors=0.0)  # they may be its own fault: `reduction.py` decides on these
-        now_s = peers.harm_s if peers.open > IDLE_MAX else 0.0
-        loss_s = feedback.net_loss_s(isolation.before_s, now_s, isolation.worst_s, moved)
-        isolation.debt = max(0.0, isolation.debt + self._evidence.tick_s * loss_s)
+        excess_s = (peers.harm_s if peers.open > IDLE_MAX else 0.0) - tolerated_s
+        isolation.debt = max(0.0, isolation.debt + tick_s * excess_s)
+        settling_s = (traffic.window_s if traffic else 0.0) + SETTLING_DURATIONS * min(peers.duration_s, PATIENCE_S)
+        if own is not None and draft.now_s - draft.state.nodes[view.topology.nodes[index]].since_s >= settling_s:
+            isolation.periods.append((own, peers))
         return isolation.debt > debt_max
+
+    def _fault(self, view: NodeView, index: int, peers: Work) -> _Fault | None:
+        """What the node at this index does to its users now; None if its work is unknown."""
+        work, isolation = self._workload.of(index), self._isolations.get(view.topology.nodes[index])
+        if work is None:
+            return None
+        noticed = noticed_share(view, index)
+        if isolation is not None and isolation.fault is not None and view.reduced[index]:
+            if not isolation.periods:
+                return isolation.fault
+            own = Work(*np.mean(isolation.periods, axis=0)[0].tolist())  # without the queue that it had at first
+            if isolation.fault.is_errors:  # a new fault was diluted by the good requests before it
+                failed = own.error_share * noticed
+                is_total = isolation.fault.is_total or failed >= USELESS_ERRORS
+                harm_s = max(isolation.fault.harm_s, _harm_of_errors_s(own, peers, failed))
+                return _Fault(harm_s, is_errors=True, is_total=is_total, is_hidden=noticed < NOTICED_MIN)
+            is_total = isolation.fault.is_total and own.ended < (1.0 - HANGING) * own.started
+            return isolation.fault if is_total else _Fault(own.harm_s, is_errors=False, is_total=False)
+        failed = noticed * max(self._workload.least_error_share(work), _judged_error_share(view, index))
+        can_cope = peers.harm_s < PATIENCE_S / 2.0  # else all of them may be overloaded
+        if self._workload.fails(view, self.policy.gravity_critical)[index]:
+            harm_s, is_total = _harm_of_errors_s(work, peers, failed), failed >= USELESS_ERRORS and can_cope
+            return _Fault(harm_s, is_errors=True, is_total=is_total, is_hidden=noticed < NOTICED_MIN)
+        is_hanging = bool(hanging(view)[index])
+        harm_s = 2.0 * PATIENCE_S if is_hanging else work.harm_s
+        return _Fault(harm_s, is_errors=False, is_total=is_hanging and can_cope)
+
+
+class _GroupLoad:
+    """How the requests a second of a node's peers depend on the share of its requests that it keeps."""
+
+    def __init__(self, draft: Draft, view: NodeView, index: int, demand: float) -> None:
+        serving, peers = view.active & view.group_of(index), _peers(view, index)
+        serving[index] = False
+        reduced = sum(_share(draft, view, other) for other in np.flatnonzero(serving & ~peers).tolist())
+        count = np.count_nonzero(serving) + 1
+        self._of_peers = float(count - reduced)  # usual shares that they get if the node keeps none
+        self.peers = max(1, int(np.count_nonzero(peers)))
+        self._of_share = max(demand, 1e-9) / count / self.peers
+
+    def at(self, share: float) -> float:
+        """The requests a second of each peer."""
+        return float(self._of_share * (self._of_peers - share))
+
+    def share_for(self, rate: float) -> float:
+        """The share at which each peer gets so many requests a second."""
+        return float(self._of_peers - rate / self._of_share)
+
+    def more(self, shares: Floats) -> Floats:
+        """The factors on the requests of each peer at these shares, of which the last is the present one."""
+        return np.asarray((self._of_peers - shares) / (self._of_peers - shares[-1]))
+
+    def harm_s(self, shares: Floats, own_s: float, peers_s: Floats) -> Floats:
+        """The mean harm of a request at these shares, from that at the node and at its peers."""
+        return np.asarray((shares * own_s + (self._of_peers - shares) * peers_s) / self._of_peers)
+
+
+class _Choice(NamedTuple):
+    """The shares of its requests that a bad node may keep, of which the last is the present one."""
+
+    load: _GroupLoad
+    fault: _Fault
+    peers: Work
+    shares: Floats
+
+    def best_share(self, queue: Queue, lasts: float, beyond_weight: float) -> float:
+        """The one with which users fare best, if the peers are this queue, and this part of the fault's harm lasts.
+
+        The node gets `beyond_weight` times the requests of its share.
+        """
+        load, fault, peers, _ = self
+        shares = beyond_weight * self.shares
+        own_s = peers.harm_s + lasts * (fault.harm_s - peers.harm_s)
+        peers_s = peers.duration_s * queue.slowdown(load.more(shares)) + PATIENCE_S * peers.error_share
+        return float(self.shares[np.argmin(load.harm_s(shares, own_s, peers_s))])
+
+
+def _step(share: float, present: float, target: float, *, is_adjustable: bool) -> float | None:
+    """The share that a node gets next if it must keep `share`; None if that is no step worth taking."""
+    if share < target + STEP_MIN:
+        return target
+    return math.ceil(100.0 * share - ROUNDING) / 100.0 if is_adjustable and share < present - STEP_MIN else None
+
+
+def _blind_share(view: NodeView, index: int) -> float:
+    """The share that a node keeps if nothing is known of the load; one that does almost no useful work keeps none."""
+    failed = 1.0 if hanging(view)[index] else _judged_error_share(view, index)
+    if failed >= USELESS_ERRORS:
+        return 0.0
+    return 1.0 - failed - (STEP - 1.0) * np.count_nonzero(_peers(view, index))
+
+
+def _judged_error_share(view: NodeView, index: int) -> float:
+    """The share of errors by which a node was judged, since a new fault fills only a part of the latest window."""
+    shares = {figure.signal: figure.own for figure in view.findings.figures(index)}
+    errors = [counts for counts in view.findings.counts.requests if counts.kpi == ERROR_RATIO and not counts.is_waiting]
+    judged = [least_share(shares[counts.name], counts.bad[-1, index]) for counts in errors if counts.name in shares]
+    return max([0.0, *judged])
+
+
+def _harm_of_errors_s(own: Work, peers: Work, failed: float) -> float:
+    """What a request costs at a node that fails this share; a small difference in its latest durations is chance."""
+    is_slower = own.duration_s >= FAR_SLOWER * peers.duration_s
+    return (own if is_slower else peers).duration_s + PATIENCE_S * failed
 
 
 def _after_restart(record: NodeRecord, peers: Work, view: NodeView, index: int) -> _Isolation:
     """An isolation whose beginning was not observed: it is judged from now on, by the harm in its record."""
-    part = 1.0 / (_count(_peers(view, index)) + 1)
-    return _Isolation(peers.harm_s, part, None, peers.harm_s + PATIENCE_S * (record.harm or 0.0))
+    gain_s = PATIENCE_S * (record.harm or 0.0) / (int(np.count_nonzero(_peers(view, index))) + 1)
+    return _Isolation(peers.harm_s, min(gain_s, GAIN_MAX_S))
 
 
 def _peers(view: NodeView, index: int) -> Bools:
@@ -327,18 +510,11 @@ def _peers(view: NodeView, index: int) -> Bools:
     return np.asarray(peers)
 
 
-def _count(nodes: Bools) -> int:
-    return max(1, int(np.count_nonzero(nodes)))
-
-
 def _share(draft: Draft, view: NodeView, index: int) -> float:
     """The share of its usual requests that the node at this index gets now."""
-    node = view.topology.nodes[index]
-    record = draft.state.nodes.get(node)
+    record = draft.state.nodes.get(view.topology.nodes[index])
     if record is not None and record.is_reduced:
         return record.weight_share or 0.0
-    if node in draft.state.precautions:
-        return draft.state.precautions[node].weight_share
     if view.active[index] and view.servers.gets_part(index):
         return (record and record.earned_share) or SHARE_MIN
     return 1.0 if view.active[index] else 0.0

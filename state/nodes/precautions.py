@@ -23,11 +23,10 @@ from state.nodes import guards
 from state.nodes.candidate import Candidate, Origin, Situation
 from state.nodes.capacity import CAUGHT_UP_S
 from state.nodes.evidence import LAG_TICKS
-from state.nodes.feedback import WORSE
 from state.nodes.guards import Guard
 from state.nodes.isolation import ROUNDING
 from state.nodes.reduction import SHARE_MAX, Reduction, worst_fault
-from state.nodes.workload import MAY_QUEUE
+from state.nodes.workload import FEWER, MAY_QUEUE
 
 PRECAUTION_S = 12.0
 KEPT_PER_S = 2.0  # requests that a node keeps at least, so that the proof can follow within that time
@@ -75,14 +74,14 @@ class Precautions:
             return
         tick_s = situation.evidence.tick_s
         test_s = max(PRECAUTION_S, situation.evidence.workload.test_s(peers) + LAG_TICKS * tick_s)
-        is_worth_a_reload = view.servers.has_cheap_weights or detector.nodes.bad[drain.index] * tick_s > test_s
-        if view.servers.gets_part(drain.index) or not is_worth_a_reload:
+        has_lasted = detector.nodes.bad[drain.index] * tick_s > test_s / 2.0  # most queues end sooner by themselves
+        if view.servers.gets_part(drain.index) or not has_lasted:
             return
         # A lower weight stays within the limits that count drained nodes.
         if guards.forbid(replace(drain, reduction=Reduction(SHARE_MAX, *fault)), ignoring={Guard.CAPACITY}):
             return
         share = situation.capacity.share_to_keep(draft, view, drain.index, SHARE_MAX)
-        if share is not None and share * WORSE**2 <= 1.0:
+        if share is not None and share < FEWER:
             _take(draft, drain.server, share, fault.signal, test_s)
             self._tested_s[drain.server] = draft.now_s
 
@@ -123,5 +122,5 @@ def _share(drain: Candidate) -> float | None:
     if drain.server not in view.servers.adjustable or usual is None or not usual.started:
         return None
     lowest = max(drain.policy.reduced_share, KEPT_PER_S / usual.started)
-    share = max(lowest, situation.capacity.spare_share(situation.draft, view, drain.index))
-    return None if share > SHARE_MAX else math.ceil(100.0 * share - ROUNDING) / 100.0
+    share = situation.capacity.spare_share(situation.draft, view, drain.index, lowest) if lowest <= SHARE_MAX else None
+    return None if share is None else math.ceil(100.0 * share - ROUNDING) / 100.0

@@ -13,9 +13,9 @@ from collections.abc import Iterable
 
 from metrics.observation import NodeId
 from state.governor_inputs import NodeView
+from state.nodes.capacity import USELESS_ERRORS
 from state.nodes.evidence import Evidence
 from state.nodes.isolation import ROUNDING, TICKS_MIN
-from state.nodes.request_cost import USELESS_ERRORS
 from state.nodes.workload import Work, busy_period_s
 
 SLOW_S = 12.0  # in which a healthy server with half of its requests works off a queue of several seconds

@@ -44,7 +44,6 @@ SURGE, SURGE_DEVIATIONS = 1.15, 2.0  # times the usual requests, and standard de
 ERROR_DEVIATIONS = 1.5  # standard deviations by which the latest share of errors may be too high
 ERRORS_EXPECTED = 3.0  # of which chance leaves none in one of twenty cases
 SEEN_MIN = 0.25  # part of a node's errors that a balancer counts if it can see them, although the windows differ
-SENSITIVITY_MAX = 3.0  # that is remembered; a higher one is that of a passing overload
 FEWER = 0.8  # share of a peer's answers, below which a node is not merely busy
 UNTESTED_MAX_S = 300.0  # after which slowness among peers that queue is confirmed without a test
 _STARTED, _ENDED, _ERRORS, _OPEN = range(4)
@@ -80,9 +79,8 @@ class Workload:
     def __init__(self) -> None:
         self._nodes: tuple[NodeId, ...] = ()
         self._latest = self._usual = np.zeros((len(Work._fields), 0))  # NaN where unknown
-        # [3, N]: for how long each node has been measured, its shortest usual duration lately, and the highest rate of
-        # good answers that it has lately had without a queue.
-        self._quiet = np.zeros((3, 0))
+        # [2, N]: for how long each node has been measured, and its shortest usual duration lately.
+        self._quiet = np.zeros((2, 0))
         self._history: deque[NDArray[np.float32]] = deque(maxlen=HISTORY_TICKS)  # [3, N]: started, open, ended
         self._calm = CalmPeriods(len(Work._fields))
         self._has_instants = False  # whether those open requests are of single instants, and no means
@@ -90,8 +88,7 @@ class Workload:
         self._window_s = 1.0  # of the started ones
         self._tick_s = 1.0
         self._estimates: dict[bytes, Sensitivity] = {}  # of this tick, by the mask of their nodes
-        self._sensitivities: dict[str, tuple[float, float]] = {}  # by group: the latest, and its time
-        self._withheld_s: dict[str, float] = {}  # by group, when IACE last withheld one of its nodes
+        self._queued_s: dict[str, float] = {}  # by group, when the peers of a slow node last showed queues
         self._now_s = 0.0  # the sum of all ticks
 
     def update(self, view: NodeView, tick_s: float) -> None:
@@ -119,11 +116,7 @@ class Workload:
         usual_s = np.where((age_s >= USUAL_S) & (self._usual[_ENDED] > 0.0), _duration_s(self._usual), np.nan)
         good_s = usual_s / np.maximum(1.0 - _error_share(self._usual), 1e-9)  # quick errors are no quiet level
         quiet_s = np.where(np.isnan(quiet_s), usual_s, quiet_s + (usual_s - quiet_s) * min(1.0, tick_s / QUIET_S))
-        carried = np.where(
-            usual_s <= (1.0 + queueing.NO_QUEUE_MAX) * quiet_s, self._usual[_ENDED] - self._usual[_ERRORS], np.nan
-        )
-        carried = np.fmax(carried, self._quiet[2] * math.exp(-tick_s / QUIET_S))
-        self._quiet = np.array([age_s, np.fmin(good_s, quiet_s), carried])
+        self._quiet = np.array([age_s, np.fmin(good_s, quiet_s)])
         self._forget_disturbances(view.topology)
 
     def _forget_disturbances(self, topology: Topology) -> None:
@@ -140,7 +133,7 @@ class Workload:
                 for row in islice(self._history, len(self._history) - ticks):
                     row[:, nodes] = np.nan
                 calm.ticks[nodes] = 0
-                self._sensitivities.pop(topology.clusters[group], None)
+                self._queued_s.pop(topology.clusters[group], None)
 
     def covers(self, view: NodeView) -> bool:
         """Whether the work of these nodes is counted at all; that of a QECS cluster is not."""
@@ -170,28 +163,6 @@ class Workload:
         """The requests a second of these nodes together, in the last minute."""
         return float(np.nansum(self._usual[_STARTED, nodes]))
 
-    @property
-    def window_s(self) -> float:
-        """The window of the latest work."""
-        return self._window_s
-
-    def carried(self, nodes: Bools) -> float:
-        """The most requests a second that a typical one of these nodes has lately answered without a queue."""
-        return float(np.median(np.nan_to_num(self._quiet[2, nodes]))) if nodes.any() else 0.0
-
-    def rates(self, group: Bools, peers: Bools, index: int, share: float) -> Floats:
-        """float64[N], the requests a second of a group: its recent demand, divided as in the latest window.
-
-        A source that counts only answers misses those that pile up at the node at `index`, which has this `share`.
-        """
-        latest = np.nan_to_num(self._latest[_STARTED]) * group
-        total = float(latest.sum())
-        demand = max(self.demand(group), total if self.is_surging(group) else (self.demand(group) + total) / 2.0)
-        rates = latest * demand / max(total, 1e-9)
-        if not self._has_instants and peers.any():
-            rates[index] = max(rates[index], share * rates[peers].mean())
-        return np.asarray(rates)
-
     def is_surging(self, nodes: Bools) -> bool:
         """Whether these nodes together get more requests than usual, beyond chance, and work off no backlog.
 
@@ -208,24 +179,6 @@ class Workload:
             estimate = self._sensitivity_by_history(nodes)
             self._estimates[key] = estimate._replace(value=max(estimate.value, self.rise(nodes) - 1.0))
         return self._estimates[key]
-
-    def note_withheld(self, group: str) -> None:
-        """Note that IACE withholds a node of this group in this tick, so that the others have more to do."""
-        self._withheld_s[group] = self._now_s
-
-    def lasting_sensitivity(self, view: NodeView, group: int, nodes: Bools) -> float:
-        """The sensitivity of these nodes of a group. A high one fades slowly, as a lull is no capacity.
-
-        While their history may show an overload that IACE has caused, only their present queue is added.
-        """
-        name = view.topology.clusters[group]
-        earlier, measured_s = self._sensitivities.get(name, (0.0, 0.0))
-        earlier *= math.exp((measured_s - self._now_s) / QUIET_S * 2.0)
-        if self._now_s - self._withheld_s.get(name, -math.inf) < HISTORY_TICKS * self._tick_s:
-            return max(earlier, self.rise(nodes) - 1.0)
-        value = max(self.sensitivity(nodes).value, earlier)
-        self._sensitivities[name] = min(value, SENSITIVITY_MAX), self._now_s
-        return value
 
     def rise(self, nodes: Bools) -> float:
         """The factor by which these nodes' response time exceeds their quiet level and chance; else at most 1.
@@ -296,7 +249,10 @@ class Workload:
             usual = self.usual(peers)
             if usual is None or usual.open < MAY_QUEUE:
                 continue
-            if max(self.lasting_sensitivity(view, group, peers), self.sensitivity(peers).value) < queueing.NO_QUEUE_MAX:
+            name = view.topology.clusters[group]
+            if self.sensitivity(peers).value >= queueing.NO_QUEUE_MAX:
+                self._queued_s[name] = self._now_s
+            if self._now_s - self._queued_s.get(name, -math.inf) > USUAL_S:  # a lull does not end their queues
                 continue
             recent = islice(reversed(self._history), math.ceil(self.test_s(usual) / self._tick_s))
             answers = np.nan_to_num(np.array([row[2] for row in recent])).mean(axis=0)

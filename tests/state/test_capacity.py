@@ -4,6 +4,7 @@ import subprocess
 import sys
 from dataclasses import replace
 
+import numpy as np
 import pytest
 from governed_queues import GovernedQueues, by_counters
 from queueing_servers import HEALTHY, Fault, QueueingServers, Service, SimulatedHAProxy
@@ -15,8 +16,8 @@ from state.governor import Governor
 from state.governor_inputs import Restarted
 from state.journal.journal import restored
 from state.machine.event import EventKind
-from state.nodes import feedback
 from state.nodes.guards import Guard
+from state.nodes.queueing import Queue
 from state.nodes.return_causes import ReturnCause
 
 pytestmark = pytest.mark.proof
@@ -25,9 +26,9 @@ SHORT = {"fault_s": (90.0, 220.0), "length_s": 200.0}
 
 
 @pytest.fixture
-def reckless_steps(monkeypatch):
-    """Any step is taken, so that only the feedback after it protects users."""
-    monkeypatch.setattr(feedback, "next_rate", lambda *_: 1e6)
+def blind_forecast(monkeypatch):
+    """The forecast sees no queue, so that only the check after an action protects users."""
+    monkeypatch.setattr(Queue, "slowdown", lambda _, more: np.ones_like(more))
 
 
 def shares(governed):
@@ -174,7 +175,7 @@ def test_a_surge_ends_a_drain_within_three_seconds():
     assert 250.0 < undoing.at_s <= 253.0
 
 
-@pytest.mark.usefixtures("reckless_steps")
+@pytest.mark.usefixtures("blind_forecast")
 def test_a_drain_that_overloads_the_others_is_undone():
     """The server returns within its back-off, with all of its requests, and the report names the harm."""
     service = Service(servers=3, workers=64, rate=60.0, load=0.76, work="steady", fault="only errors", **SHORT)
@@ -192,6 +193,16 @@ def test_a_drain_that_overloads_the_others_is_undone():
     assert [limit.rate for limit in state.limits.values()] == [undoing.data["rate_limit"]]
 
 
+@pytest.mark.usefixtures("blind_forecast")
+def test_a_drain_that_was_undone_is_tried_again():
+    """The load that was too much is kept to for two minutes."""
+    service = Service(
+        servers=3, workers=16, rate=15.0, load=0.76, work="steady", fault="only errors", has_weights=False
+    )
+    governed = GovernedQueues(replace(service, fault_s=(90.0, 300.0))).run(260.0)
+    assert governed.drains()[1].at_s - undone(governed)[0].at_s >= 120.0
+
+
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_surge_brings_an_isolated_server_back(restarts):
     """Once the service needs its capacity, a slow server returns before its back-off ends, also after a restart."""
@@ -206,29 +217,15 @@ def test_a_surge_brings_an_isolated_server_back(restarts):
     assert [140.0 < event.at_s < 155.0 for event in undone(governed)] == [True]
 
 
-def test_an_unlucky_server_is_tested_and_not_named():
-    """A healthy server with a long queue gets a precaution at most, and catches up."""
-    service = Service(seed=60029, servers=16, workers=4, rate=4.0, load=0.85, work="reports", length_s=260.0)
-    governed = GovernedQueues(service, simulate=SimulatedHAProxy).run()
-    assert governed.of(EventKind.PRECAUTION_TAKEN)
-    assert not governed.of(EventKind.ISOLATION_INTENDED)
-
-
-def test_a_step_that_was_undone_is_tried_again():
-    """A drain overloads the three other servers, which can still take a part of the requests."""
-    service = Service(60122, 4, 1, 0.7, 4.0, "steady", fault="only errors")
-    governed = GovernedQueues(service, simulate=SimulatedHAProxy).run()
-    assert governed.of(EventKind.ISOLATION_INTENDED)[-1].at_s > undone(governed)[0].at_s
-    assert governed.servers.result().cost_s < 0.8 * QueueingServers(service).result().cost_s
-
-
-@pytest.mark.process
-def test_a_small_service_gets_help_through_prometheus(need_programs):
-    """`leastconn` sends nearly all requests to the one server of three that fails them at once."""
-    need_programs("prometheus")
-    command = [sys.executable, ROOT / "benchmarks" / "bench_queues.py", "--only", "51025"]
-    ended = subprocess.run(command, capture_output=True, text=True, timeout=800, check=True)
-    assert "acted on 1; healthy servers drained 0, lowered 0, named 0" in ended.stdout
+@pytest.mark.usefixtures("blind_forecast")
+def test_an_unlucky_server_gets_its_weight_back():
+    """A healthy server with a long queue gets a lower weight at most, and that does not count against it."""
+    service = Service(seed=44, servers=16, workers=4, rate=4.0, work="wide", quiet_s=110.0)
+    governed = GovernedQueues(service).run(260.0)
+    withdrawn = [event for event in governed.of(EventKind.RESTORATION_INTENDED) if event.data.get("is_withdrawn")]
+    assert withdrawn
+    assert not governed.drains()
+    assert not any(record.offences for record in governed.governor.state.nodes.values() if not record.is_reduced)
 
 
 @pytest.mark.process

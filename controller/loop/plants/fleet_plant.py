@@ -344,7 +344,6 @@ class FleetPlant(Plant):
             "rollbacks": {own.name: own.rollback for own in members if own.rollback},
             "disposable": frozenset(own.name for own in members if own.is_disposable),
             "chosen_by_times": frozenset(own.name for own in members if own.goes_by_times),
-            "has_cheap_weights": self._actuator is not None and self._actuator.has_cheap_weights,
             "adjustable": frozenset(own.name for own in members if own.has_weight) - self._weighted().refused(),
         }
         has_backup = frozenset(own.name for own in in_use if own.has_backup and not own.drain_problem)
