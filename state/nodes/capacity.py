@@ -7,8 +7,7 @@ no useful work takes larger ones. One that was only unlucky catches up after the
 After an action: it is undone as soon as it costs the users of the other nodes more than it saves those of the isolated
 one. No back-off and no doubt about the evidence delays that. For a while, the service then stays below that load.
 
-Both compare `Work.harm_s`, what a request costs its user. Without a measurement of durations, the others get
-only the requests that the node fails, and one step more.
+Both compare `Work.harm_s`, what a request costs its user. Without a measurement of durations neither rule applies.
 
 Source: docs/capacity.md.
 """
@@ -190,11 +189,8 @@ class CapacityWatch:
         node, servers, usual = view.topology.nodes[index], view.servers, self._workload.usual(_peers(view, index))
         fault = None if usual is None else self._fault(view, index, usual)
         is_adjustable = node in servers.adjustable and self.policy.reduced_share <= FIRST_SHARE
-        if node in servers.has_backup:
+        if usual is None or fault is None or node in servers.has_backup:
             return target
-        if usual is None or fault is None:
-            share = target if self.policy.load_max is not None else _blind_share(view, index)
-            return _step(share, present, target, is_adjustable=is_adjustable)
         load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
         # If retries hide its errors, users gain so little that even short queues at the others may outweigh it.
         open_max = MAY_QUEUE if fault.is_hidden else IDLE_MAX
@@ -472,14 +468,6 @@ def _step(share: float, present: float, target: float, *, is_adjustable: bool) -
     if share < target + STEP_MIN:
         return target
     return math.ceil(100.0 * share - ROUNDING) / 100.0 if is_adjustable and share < present - STEP_MIN else None
-
-
-def _blind_share(view: NodeView, index: int) -> float:
-    """The share that a node keeps if nothing is known of the load; one that does almost no useful work keeps none."""
-    failed = 1.0 if hanging(view)[index] else _judged_error_share(view, index)
-    if failed >= USELESS_ERRORS:
-        return 0.0
-    return 1.0 - failed - (STEP - 1.0) * np.count_nonzero(_peers(view, index))
 
 
 def _judged_error_share(view: NodeView, index: int) -> float:
