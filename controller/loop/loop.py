@@ -121,6 +121,10 @@ class Loop:
             self.submit(report)
         for observation, lag_s in self._new_ticks():
             yield self._process_tick(observation, lag_s)
+        state = self.governor.state
+        if any(state.nodes[node].is_needed for node in state.in_flight() & state.nodes.keys()):
+            # Its peers are overloaded, so it must not wait on probation until the next tick.
+            self.plant.share_work(self._nodes_with_partial_load(), self.deadline_s / 2)
 
     def observe_only(self) -> None:
         """Assess and publish the plant's ticks since the last call, without decisions.

@@ -218,14 +218,22 @@ def test_a_surge_brings_an_isolated_server_back(restarts):
 
 
 @pytest.mark.usefixtures("blind_forecast")
-def test_an_unlucky_server_gets_its_weight_back():
-    """A healthy server with a long queue gets a lower weight at most, and that does not count against it."""
+def test_an_unlucky_server_is_suspect_and_not_named():
+    """A healthy server with a long queue gets a precaution at most, which nobody hears of."""
     service = Service(seed=44, servers=16, workers=4, rate=4.0, work="wide", quiet_s=110.0)
     governed = GovernedQueues(service).run(260.0)
-    withdrawn = [event for event in governed.of(EventKind.RESTORATION_INTENDED) if event.data.get("is_withdrawn")]
-    assert withdrawn
-    assert not governed.drains()
-    assert not any(record.offences for record in governed.governor.state.nodes.values() if not record.is_reduced)
+    assert governed.of(EventKind.PRECAUTION_TAKEN)
+    assert not governed.of(EventKind.ISOLATION_INTENDED)
+    assert not [event for event in governed.of(EventKind.GRAVITY_WELL_CONFIRMED) if event.data["subject"] != "all"]
+
+
+@pytest.mark.process
+def test_a_small_service_gets_help_through_prometheus(need_programs):
+    """`leastconn` sends nearly all requests to the one server of three that fails them at once."""
+    need_programs("prometheus")
+    command = [sys.executable, ROOT / "benchmarks" / "bench_queues.py", "--only", "51025"]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=800, check=True)
+    assert "acted on 1; healthy servers drained 0, lowered 0, named 0" in ended.stdout
 
 
 @pytest.mark.process
