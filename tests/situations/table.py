@@ -161,7 +161,7 @@ HANGING = [
         FEW_WORKERS,
         HANGS,
         seconds(scraped=300),
-        limit="A hung server counts no requests, so it is not drained without a gauge of its open requests.",
+        limit="With Prometheus alone, a hung server is drained only if a gauge shows its open requests.",
     ),
     found(
         "a server hangs behind leastconn",
@@ -437,7 +437,7 @@ LIMITS = [
         SHOP,
         late(60, share=0.125),
         seconds(240, scraped=300),
-        limit="A server is not found if one request in eight takes 60 ms longer, in a service of 20 ms.",
+        limit="Occasional small delays are missed, such as 80 ms instead of 20 ms on one request in eight.",
     ),
     found(
         "1.35 times as slow",
