@@ -20,7 +20,8 @@ from pathlib import Path
 
 import numpy as np
 from numpy.typing import NDArray
-from past_prometheus import WritablePrometheus, _field
+from past_prometheus import WritablePrometheus  # which also finds tests/support
+from writable_prometheus import _field
 
 PART_S = 1800  # of one write
 FAULTS = (("errors", 1.0), ("errors", 0.3), ("slow", 0.8), ("errors", 0.08), ("errors", 0.6))
