@@ -1,4 +1,4 @@
-"""Lists the causes for which an isolated server returns before it has recovered, and carries out such returns.
+"""Returns isolated servers before they have recovered, for the causes in `return_causes.py`.
 
 They pass no guard for returns: the service needs the server, or its isolation is of no use. If several causes apply to
 a server, the first in the table is recorded.

@@ -77,7 +77,7 @@ class Precautions:
         has_lasted = detector.nodes.bad[drain.index] * tick_s > test_s / 2.0  # most queues end sooner by themselves
         if view.servers.gets_part(drain.index) or not has_lasted:
             return
-        # A lower weight stays within the limits that count drained nodes.
+        # As a lower weight, the test does not count against the budgets of drains.
         if guards.forbid(replace(drain, reduction=Reduction(SHARE_MAX, *fault)), ignoring={Guard.CAPACITY}):
             return
         share = situation.capacity.share_to_keep(draft, view, drain.index, SHARE_MAX)

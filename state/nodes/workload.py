@@ -81,7 +81,8 @@ class Workload:
         self._latest = self._usual = np.zeros((len(Work._fields), 0))  # NaN where unknown
         # [2, N]: for how long each node has been measured, and its shortest usual duration lately.
         self._quiet = np.zeros((2, 0))
-        self._history: deque[NDArray[np.float32]] = deque(maxlen=HISTORY_TICKS)  # [3, N]: started, open, ended
+        # [3, N] a tick: started requests, open ones, and good answers.
+        self._history: deque[NDArray[np.float32]] = deque(maxlen=HISTORY_TICKS)
         self._calm = CalmPeriods(len(Work._fields))
         self._has_instants = False  # whether those open requests are of single instants, and no means
         self._missed = 0  # ticks in a row without a measurement
