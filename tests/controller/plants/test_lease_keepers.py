@@ -94,7 +94,8 @@ def test_a_takeover_ends_the_other_lease(first, second):
 
 def test_a_server_without_leases_uses_epochs(start_qecs, monkeypatch):
     """There is no waiting time; a controller that was replaced under a higher epoch gets an error."""
-    monkeypatch.delitem(routes._CHANGES, ("PUT", "/controller"))
+    without_leases = {route: change for route, change in routes._CHANGES.items() if route != ("PUT", "/controller")}
+    monkeypatch.setattr(routes, "_CHANGES", without_leases)
     server = start_qecs(10)
     daemon, run = HttpLeaseKeeper(server.url, None), HttpLeaseKeeper(server.url, None)
     daemon.hold(DAEMON, DEADLINE_S)
