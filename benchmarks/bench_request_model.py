@@ -1,4 +1,4 @@
-"""How soon the test on requests proves faults, what it does among healthy queues, and how fast it is; all simulated.
+"""How soon the detector proves faults in a log, what it does among healthy queues, and how fast it is; all simulated.
 
     python benchmarks/bench_request_model.py [--seeds 101 110]
 
@@ -58,7 +58,7 @@ def print_speed(seed: int) -> None:
     requests = healthy(seed, servers=8, rate=1.0, length_s=100_000, routes=20)
     requests = changed(requests, hit(requests, share=0.02, server=range(8), from_s=0), status=404)
     started_s = time.process_time()
-    faults_in(requests, batch_s=6000)
+    faults_in(requests)
     print(f"{len(requests) / (time.process_time() - started_s) / 1e6:.1f} million requests for each second of CPU time")
 
 

@@ -13,6 +13,7 @@ class Excuse(StrEnum):
     OVERTAKEN = "overtaken"  # it is as fast as before, and its peers have become quicker
     ALWAYS_REJECTING = "always_rejecting"  # it has always answered with other statuses
     OTHER_STATUSES = "other_statuses"  # it is only slower than peers that redirect or reject requests
+    SHARED = "shared"  # most servers have begun to answer with the same other status
     ONE_CLIENT = "one_client"  # a single client may cause its bad requests
     DRIFT = "drift"  # it is only out of phase, while all nodes of a QECS cluster drift apart
 
@@ -22,3 +23,20 @@ class Excused(NamedTuple):
 
     excuse: Excuse
     text: str
+
+
+# What IACE says where it knows no more than the excuse.
+EXCUSED = {
+    excuse: Excused(excuse, text)
+    for excuse, text in {
+        Excuse.ALWAYS_SLOWER: "it has been slower than the others since IACE first saw it, which may be normal for it",
+        Excuse.OVERTAKEN: (
+            "it is as fast as before, and the others have become quicker; "
+            "check whether they reject requests or send error pages"
+        ),
+        Excuse.ALWAYS_REJECTING: (
+            "it has answered with other statuses since IACE first saw it, which may be normal for it"
+        ),
+        Excuse.SHARED: "most of its peers answer like that too, and the others might not take their load",
+    }.items()
+}

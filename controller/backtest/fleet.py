@@ -226,7 +226,8 @@ def _over_limits(fleet: Fleet, part: PerNode) -> Iterator[Bools]:
         is_over = counts.bad >= part * np.maximum(counts.worse_by * counts.of, fleet.counts.bad_min)
         yield is_over & (fleet.counts.evidence_s >= np.array(counts.windows_s)[:, None])
     for gauge in fleet.counts.gauges:
-        yield np.array([gauge.value - np.nanmin(gauge.value, initial=0.0) >= part * gauge.worse_by])
+        is_proven = gauge.lasting is not None and gauge.lasting.excess > 1.0
+        yield np.array([(gauge.value - np.nanmin(gauge.value, initial=0.0) >= part * gauge.worse_by) | is_proven])
 
 
 def would_be_isolated(outcome: Decided) -> dict[NodeId, str]:

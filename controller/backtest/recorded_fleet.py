@@ -1,8 +1,7 @@
 """Backtests a recording of servers that do the same work, with the policy and the comparison of a live fleet.
 
-The name of a metric shows which side of it is bad. A server's errors are compared as a share of its requests where both
-were recorded, in the windows of a live fleet. Durations get the same sequential test as Prometheus' means, and count at
-once only if they are far longer. Anything else is compared as a gauge: its latest value, and its mean over the longest
+The name of a metric shows which side of it is bad. The detector judges durations, and errors and statuses where
+requests were recorded as well. Anything else is compared as a gauge: its latest value, and its mean over the longest
 window, which shows a small difference that lasts. Servers are compared within their service.
 """
 
@@ -28,22 +27,27 @@ from controller.backtest.recorded_signals import (
     sum_of_known,
     summed,
 )
-from controller.backtest.recorded_statuses import status_columns, with_statuses
+from controller.backtest.recorded_statuses import status_columns
+from controller.backtest.recorded_verdicts import AnswerJudge, DurationJudge
 from controller.backtest.traffic import TrafficLog
 from controller.config import loader as configuration
 from controller.config.settings import Config
 from controller.config.sizes import SMALL, for_size
 from controller.fleet.promql import windows_s
 from controller.fleet.roles import ALIKE_TIMES, Levels, find_roles, name_pattern, usual_levels
+from controller.fleet.services import WARM_UP_S
 from controller.recordings.notation import Hints
 from controller.recordings.recording import Recording
 from controller.recordings.tables import HAPROXY_STATUSES
 from controller.views.report.event_text import named
 from controller.views.telemetry.counters import heaviest
+from metrics.excuses import Excused
+from metrics.fleet.detector.interval import Symptom
+from metrics.fleet.detector.signals import unusual_rejections
 from metrics.fleet.evidence import LONGER_MAX
-from metrics.fleet.mean_durations import MeanDurations
 from metrics.fleet.model import limit_nats
 from metrics.fleet.statistics import group_median
+from metrics.fleet.statuses import rejected_signal
 from metrics.kpi import ERROR_RATIO
 from metrics.number_text import moment
 from metrics.observation import (
@@ -63,7 +67,6 @@ from metrics.time_text import duration
 
 LASTING_ROWS = 5  # a mean counts only if most of these latest rows are as high
 ROUNDED_DIGITS_MAX = 6
-FAR_SLOWER = 3.0  # multiple of the peers' duration from which the latest rows decide alone
 POSITIVE_MIN = 0.9  # share of the values without a name that must be above 0, for them to be compared like durations
 
 
@@ -154,6 +157,9 @@ ERRORS_WORSE_BY = 0.02  # as the live signal of errors has it
 GAP_ROWS = 10  # without data of a server, from which on the gap is reported
 GAPS_SHOWN = 5
 
+_Reader = Callable[[Sequence[int], int], Sequence[RequestCounts | GaugeValues]]
+"""Takes in the next row, given the first row of each window and their common end; returns its signals."""
+
 
 def members_by_service(recording: Recording) -> dict[str, NDArray[np.intp]]:
     """The indices of the servers of each service; all under "" where they do the same work."""
@@ -180,39 +186,30 @@ class RecordedFleet:
         self._windows_s = windows_s(self._step_s)
         self._signals = signals_in(recording.metrics, worse)
         self._service_of = self._topology.cluster_of.astype(np.intp)
-        self._levels: list[UsualLevel] = []  # of each signal
-        self._durations: dict[int, MeanDurations] = {}  # by the index of the signal
-        self._rounding = np.zeros((len(self._signals), len(recording.nodes)))
-        for index, signal in enumerate(self._signals):
-            if _is_duration(signal, recording.values):
-                self._durations[index] = MeanDurations(len(recording.nodes))
-            if signal.meaning is not Meaning.ERRORS and not signal.per:
-                values = recording.values[:, :, signal.bad]
-                for servers in self.members:
-                    self._rounding[index, servers] = rounding_unit(values[:, servers])
-            times = FAR_SLOWER if index in self._durations else signal.meaning.value
-            self._levels.append(UsualLevel(self._service_of, self._rounding[index], times))
         self._has_data: NDArray[np.bool_] = np.any(np.isfinite(recording.values), axis=2)
+        self._first_s = recording.times_s[self._has_data.argmax(axis=0)]
+        self._joins = self._first_s > self._first_s.min() + self._windows_s[-1]
 
     def observations(self) -> Iterator[Observation]:
         """The rows of the recording, oldest first."""
-        times_s, all_nodes = self._recording.times_s, np.ones(len(self._topology.nodes), np.bool_)
-        columns = list(map(self._columns, self._signals))
+        times_s, nodes = self._recording.times_s, self._topology.nodes
+        all_nodes, statuses = np.ones(len(nodes), np.bool_), self._statuses()
+        rejections = None if statuses is None else self._rejections(statuses)
+        readers = [self._reader(signal, statuses) for signal in self._signals]
         for end, now_s in enumerate(times_s.tolist(), start=1):
             begins = times_s.searchsorted(now_s - np.array(self._windows_s), side="right").tolist()
-            counts, gauges = list[RequestCounts](), list[GaugeValues]()
-            for index, (signal, (values, *events)) in enumerate(zip(self._signals, columns, strict=True)):
-                sums = [np.stack([sum_of_known(own[begin:end]) for begin in begins]) for own in events]
-                if sums and not np.nansum(sums[0][-1]) > np.nansum(sums[1][-1]):  # otherwise their units differ
-                    kind = signal.name, "answered with an error", ERROR_RATIO, self._windows_s
-                    counts.append(RequestCounts(*kind, sums[0], sums[1], ERRORS_WORSE_BY))
-                else:
-                    gauges += self._gauges(index, values[begins[-1] : end], begins[0] - begins[-1])
+            signals = [signal for read in readers for signal in read(begins, end)]
+            rejected, excuses = rejections(begins, end) if rejections else ([], {})
             if not self._signals:
                 is_known = self._has_data[begins[0] : end].any(axis=0)
-                gauges.append(GaugeValues("rows", np.where(is_known, 0.0, np.nan), 1.0, 1.0))
-            evidence_s = np.full(len(all_nodes), max(now_s - times_s[0] + self._step_s, self._windows_s[0]))
-            fleet = Fleet(Servers(all_nodes, all_nodes, ~all_nodes), Counts(tuple(counts), tuple(gauges), evidence_s))
+                signals.append(GaugeValues("rows", np.where(is_known, 0.0, np.nan), 1.0, 1.0))
+            counts = [signal for signal in signals if isinstance(signal, RequestCounts)]
+            for own in (own.proven for own in counts if own.proven is not None):  # errors outweigh any excuse
+                excuses = {node: text for node, text in excuses.items() if not own.excess[self._topology.index[node]]}
+            gauges = tuple(signal for signal in signals if isinstance(signal, GaugeValues))
+            evidence_s = np.full(len(nodes), max(now_s - times_s[0] + self._step_s, self._windows_s[0]))
+            measured = Counts((*counts, *rejected), gauges, evidence_s)
+            fleet = Fleet(Servers(all_nodes, all_nodes, ~all_nodes), measured, excuses)
             yield Observation(end, now_s, now_s, {}, self._topology, fleet=fleet)
 
     def requests_and_errors(self) -> tuple[Floats, Floats]:
@@ -249,15 +246,81 @@ class RecordedFleet:
         counted = (signal.bad, signal.requests) if signal.requests else ()
         return [values, *(counts_in(recording, columns, like=signal.bad) for columns in counted)]
 
-    def _gauges(self, index: int, rows: Floats, recent: int) -> list[GaugeValues]:
-        """The latest values of a signal and their means, each with the usual level in the server's service."""
-        signal = self._signals[index]
-        values, by_chance = self._levels[index].gauges(rows, recent)
-        if (durations := self._durations.get(index)) is not None:
-            durations.add(self._step_s, rows[-1], self._service_of, self._rounding[index])
-            return [GaugeValues(signal.name, values[0], by_chance[0], FAR_SLOWER, durations.result())]
+    def _statuses(self) -> Floats | None:
+        """float64[4, T, N], the sums of the `StatusColumns`; None unless 3xx or 4xx were recorded."""
+        if (columns := status_columns(self._recording.metrics)) is None:
+            return None
+        none = np.zeros(self._has_data.shape)
+        counts = [counts_in(self._recording, own, like=columns.answers) if own else none for own in columns]
+        return np.asarray(np.minimum(np.fmax(counts, 0.0), np.fmax(counts[-1], 0.0)))
+
+    def _reader(self, signal: RecordedSignal, statuses: Floats | None) -> _Reader:
+        """What compares the servers by a signal."""
+        values, *events = self._columns(signal)
+        if events and not np.nansum(events[0]) > np.nansum(events[1]):  # otherwise their units differ
+            return self._errors(signal.name, *events)
+        rounding = np.zeros(len(self._service_of))
+        if signal.meaning is not Meaning.ERRORS and not signal.per:
+            for servers in self.members:
+                rounding[servers] = rounding_unit(self._recording.values[:, servers][:, :, signal.bad])
+        if _is_duration(signal, self._recording.values):
+            return self._durations(signal.name, values, rounding, statuses)
+        level = UsualLevel(self._service_of, rounding, signal.meaning.value)
         names = (signal.name, f"{signal.name} over {duration(self._windows_s[-1])}")
-        return [GaugeValues(name, values[i], by_chance[i], signal.meaning.value) for i, name in enumerate(names)]
+
+        def read(begins: Sequence[int], end: int) -> list[GaugeValues]:
+            latest, by_chance = level.gauges(values[begins[-1] : end], begins[0] - begins[-1])
+            return [GaugeValues(name, latest[i], by_chance[i], signal.meaning.value) for i, name in enumerate(names)]
+
+        return read
+
+    def _errors(self, name: str, errors: Floats, requests: Floats) -> _Reader:
+        judge = AnswerJudge([Symptom.ERRORS], self._service_of, self._step_s, self._joins)
+
+        def read(begins: Sequence[int], end: int) -> list[RequestCounts]:
+            judge.add(requests[end - 1], {Symptom.ERRORS: errors[end - 1]})
+            kind = name, "answered with an error", ERROR_RATIO, self._windows_s
+            bad, total = (_in_windows(own, begins, end) for own in (errors, requests))
+            return [judge.judged(RequestCounts(*kind, bad, total, ERRORS_WORSE_BY))]
+
+        return read
+
+    def _durations(self, name: str, values: Floats, rounding: Floats, statuses: Floats | None) -> _Reader:
+        judge, times_s = DurationJudge(self._service_of, self._step_s, self._joins, rounding), self._recording.times_s
+        requests, bad = self.requests_and_errors() if statuses is None else (statuses[-1], statuses[:-1].sum(axis=0))
+        requests = np.where(np.nansum(requests, axis=0) > 0.0, requests, np.nan)
+        bad_share = np.fmin(np.fmax(bad / np.where(requests > 0.0, requests, np.nan), 0.0), 1.0)
+
+        def read(begins: Sequence[int], end: int) -> list[GaugeValues]:
+            judge.add(values[end - 1], requests[end - 1], bad_share[end - 1])
+            is_warming_up = self._joins & (times_s[end - 1] < self._first_s + WARM_UP_S)
+            return [judge.gauge(name, latest_values(values[begins[0] : end]), is_warming_up)]
+
+        return read
+
+    def _rejections(
+        self, statuses: Floats
+    ) -> Callable[[Sequence[int], int], tuple[list[RequestCounts], dict[str, Excused]]]:
+        """Like a `_Reader`, with excuses. The signal is there from the first server on that is found to reject."""
+        judge = AnswerJudge([Symptom.REDIRECTS, Symptom.REJECTED], self._service_of, self._step_s, self._joins)
+        (redirects, rejections, _, answers), has_rejected = statuses, np.zeros(len(self._service_of), np.bool_)
+
+        def read(begins: Sequence[int], end: int) -> tuple[list[RequestCounts], dict[str, Excused]]:
+            judge.add(answers[end - 1], {Symptom.REDIRECTS: redirects[end - 1], Symptom.REJECTED: rejections[end - 1]})
+            has_rejected[judge.has_fault()] = True
+            if not has_rejected.any():
+                return [], {}
+            total = _in_windows(answers, begins, end)
+            by_kind = (_in_windows(own, begins, end) for own in (redirects, rejections))
+            bad = np.add(*(unusual_rejections(own, total, self._service_of) for own in by_kind)) * judge.has_fault()
+            signal = rejected_signal(self._windows_s, bad, np.zeros_like(bad), total)
+            return [judge.judged(signal)], judge.excuses(self._topology.nodes)
+
+        return read
+
+
+def _in_windows(rows: Floats, begins: Sequence[int], end: int) -> Floats:
+    return np.stack([sum_of_known(rows[begin:end]) for begin in begins])
 
 
 def _is_duration(signal: RecordedSignal, values: Floats) -> bool:
@@ -372,7 +435,7 @@ def judge(
     fitted = [_of_fleet(config, smallest) for config in configs.values()]
     replay = FleetReplay(fitted, BadNodes(reference_g), at_s=at_s, skips_quiet=traffic is not None)
     rows, step_s = zip(*fleet.requests_and_errors() if traffic else (), strict=True), recording.step_s
-    for observation in with_statuses(fleet.observations(), recording):
+    for observation in fleet.observations():
         reading = replay.take(observation)
         if traffic:
             traffic.add(observation, reading, (step_s, np.array(next(rows))))

@@ -1,26 +1,18 @@
-"""Compares the statuses in a recording of servers, by the rule of `metrics/fleet/statuses.py`."""
+"""Finds the columns of a recording that count the answers of servers by their status."""
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import replace
+from collections.abc import Sequence
 from typing import NamedTuple
 
-import numpy as np
-
-from controller.backtest.recorded_signals import Meaning, columns_by_name, counts_in, is_share, labels_of, meaning_of
-from controller.fleet.promql import windows_s
+from controller.backtest.recorded_signals import Meaning, columns_by_name, is_share, labels_of, meaning_of
 from controller.fleet.request_labels import Answer, answer_of
-from controller.recordings.recording import Recording
-from metrics.fleet.activity_excuses import always_rejecting
-from metrics.fleet.statuses import ALL, Statuses, rejected_signal
-from metrics.observation import Observation, fleet_of
 
 _STATUS_IN_NAME = re.compile(r"(?:^|(?<=[\W_])|(?<=http)|(?<=status))([1-5](?:xx|[0-2]\d))(?![a-z\d])", re.IGNORECASE)
 _MAY_COUNT = frozenset({Meaning.REQUESTS, Meaning.ERRORS, Meaning.UNNAMED, Meaning.UNKNOWN})
 
 
 class StatusColumns(NamedTuple):
-    """The columns whose sums are the rows of answers in `metrics/fleet/statuses.py`."""
+    """The columns whose sums are the answers of each kind, and all answers."""
 
     redirects: list[int]
     rejections: list[int]
@@ -52,33 +44,3 @@ def _by_kind(kinds: dict[int, Answer | None], every: list[int]) -> StatusColumns
         for kind in (Answer.REDIRECT, Answer.REJECTION, Answer.ERROR)
     )
     return StatusColumns(redirects, rejections, errors, every) if redirects or rejections else None
-
-
-def with_statuses(observations: Iterable[Observation], recording: Recording) -> Iterator[Observation]:
-    """The observations of all rows of a recording, with the signal "rejected" once a server has rejected requests."""
-    columns = status_columns(recording.metrics)
-    if columns is None:
-        yield from observations
-        return
-    times_s, lengths_s, nodes = recording.times_s, windows_s(recording.step_s), len(recording.nodes)
-    sums = np.zeros((len(times_s) + 1, len(columns), nodes))  # of the answers before each row
-    for row, own in enumerate(columns):
-        if own:
-            sums[1:, row] = np.fmax(counts_in(recording, own, like=columns.answers), 0.0).cumsum(axis=0)
-    first_s = times_s[np.isfinite(recording.values[:, :, columns.answers]).any(axis=2).argmax(axis=0)]
-    statuses, has_rejected = Statuses(), False
-    statuses.rearrange(np.full(nodes, -1))
-    statuses.rearrange(np.where(first_s > first_s.min() + lengths_s[-1], -1, np.arange(nodes)))  # these are newcomers
-    for end, observation in enumerate(observations, start=1):
-        fleet, topology = fleet_of(observation)
-        begins = times_s.searchsorted(times_s[end - 1] - np.array(lengths_s), side="right")
-        answers = sums[end] - sums[[end - 1, *begins]]
-        latest, *windows = np.minimum(answers, answers[:, [ALL]])
-        statuses.add(recording.step_s, latest, windows, topology.service_of)
-        has_rejected |= bool(statuses.is_rejecting.any())
-        if has_rejected:
-            signal = rejected_signal(lengths_s, *statuses.rejected(windows, topology.service_of), answers[1:, ALL])
-            fleet = fleet.with_counts(requests=(*fleet.counts.requests, signal))
-            excuses = always_rejecting(statuses.has_always_rejected(), fleet.counts.requests, topology.nodes)
-            fleet = fleet.with_excuses(excuses)
-        yield replace(observation, fleet=fleet)

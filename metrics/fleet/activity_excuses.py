@@ -4,7 +4,7 @@ from collections.abc import Collection, Sequence
 
 import numpy as np
 
-from metrics.excuses import Excuse, Excused
+from metrics.excuses import EXCUSED, Excuse, Excused
 from metrics.fleet.activity import UNANSWERED, ActivityEvidence
 from metrics.fleet.statuses import ALWAYS_REJECTING, REJECTED
 from metrics.kpi import ERROR_RATIO
@@ -13,14 +13,7 @@ from metrics.observation import Bools, NodeId, RequestCounts
 FAILURES_MIN = 5.0  # in a window, from which a server counts as failing
 MOST_UNANSWERED, NEARLY_ALL = 0.5, 0.9  # shares of unanswered and of rejected requests that no single client explains
 
-DIFFERENT = Excused(
-    Excuse.ALWAYS_SLOWER, "it has been slower than the others since IACE first saw it, which may be normal for it"
-)
-OVERTAKEN = Excused(
-    Excuse.OVERTAKEN,
-    "it is as fast as before, and the others have become quicker; "
-    "check whether they reject requests or send error pages",
-)
+DIFFERENT, OVERTAKEN = EXCUSED[Excuse.ALWAYS_SLOWER], EXCUSED[Excuse.OVERTAKEN]
 ONE_CLIENT = Excused(
     Excuse.ONE_CLIENT,
     "clients stay with their server, and only some of its requests are bad, which one client may cause; IACE can "

@@ -1,8 +1,8 @@
 """Finds the servers that stay slower than their peers, from the mean duration of their requests in each interval.
 
-A row of a table, a scrape of a histogram and a balancer's counters all give such a mean, so one test serves them. It
-has no unit of time: a server's *lag* is the logarithm of its mean divided by the median of its peers' means in the same
-interval, so what all servers share cancels out. Two sums follow each server, and neither falls below 0:
+A scrape of a histogram and a balancer's counters both give such a mean, so one test serves them. It has no unit of
+time: a server's *lag* is the logarithm of its mean divided by the median of its peers' means in the same interval, so
+what all servers share cancels out. Two sums follow each server, and neither falls below 0:
 
 - The *loss* adds up the lag beyond `TOLERATED`, times its seconds. So a small difference must last longer than a large
   one.

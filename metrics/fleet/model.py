@@ -12,10 +12,10 @@ reaches x nats in at most one of eˣ attempts, so a limit is the logarithm of a 
 
 | source | applies it in | limit |
 |---|---|---|
-| counts in windows | `evidence.py` | `NATS_MIN`, for each server of the group |
+| access logs and recordings | `detector/` | `PROOF_NATS` |
+| Prometheus, in windows | `evidence.py` | `NATS_MIN`, for each server of the group |
 | a balancer's counters | `sequential.py` | the attempts in 1,000 hours |
-| mean durations | `mean_durations.py` | `INTERVAL_NATS` |
-| single requests | `requests/` | `REQUEST_NATS` |
+| their mean durations, and Prometheus' | `mean_durations.py` | `INTERVAL_NATS` |
 | a server that was proven bad, and returns | `trials.py` | `TRIAL_NATS` |
 
 That bound is Ville's inequality. Real traffic breaks its assumptions, so the limits are no guarantee:
@@ -31,14 +31,13 @@ That bound is Ville's inequality. Real traffic breaks its assumptions, so the li
 import math
 
 import numpy as np
-from numpy.typing import ArrayLike, NDArray
+from numpy.typing import ArrayLike
 
 from metrics.fleet.statistics import TINY
 from metrics.observation import Floats, PerNode
 
 NATS_MIN = 10.0  # one of 22,000 windows
 INTERVAL_NATS = 12.0  # one of 160,000 intervals
-REQUEST_NATS = 14  # one of 1.2 million requests
 TRIAL_NATS = 7.0  # one of 1,100 trials
 OUTLIERS = 0.1  # share of a slow server's values that may be as low as ever
 
@@ -96,20 +95,6 @@ def independence(near: PerNode, far: PerNode, least: float = 0.0) -> Floats:
 def accumulated(scores: Floats, nats: Floats, most: float) -> Floats:
     """A step of Page's test (CUSUM). A score begins again at 0, and stops at `most` to fall soon after its fault."""
     return np.clip(scores + nats, 0.0, most)
-
-
-def accumulated_steps(
-    nats: NDArray[np.int64], firsts: NDArray[np.intp], before: NDArray[np.int64]
-) -> NDArray[np.int64]:
-    """The score after each of many steps, for servers that begin at the steps `firsts` with the scores `before`."""
-    sums = nats.copy()
-    # Each server begins lower than the last one has ever been, which restarts the running minimum.
-    sums[firsts[1:]] -= np.add.reduceat(np.abs(nats), firsts)[:-1] + np.abs(nats[firsts[1:]]) + before[:-1]
-    np.cumsum(sums, out=sums)
-    lowest = sums.copy()
-    lowest[firsts] -= np.maximum(before + nats[firsts], 0)
-    sums -= np.minimum.accumulate(lowest, out=lowest)
-    return sums
 
 
 def limit_nats(attempts: ArrayLike, nats: ArrayLike = NATS_MIN) -> Floats:

@@ -17,7 +17,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.excuses import Excuse, Excused
+from metrics.excuses import EXCUSED, Excuse
 from metrics.fleet.positions import rearranged
 from metrics.fleet.statistics import group_quantile, sum_of_others
 from metrics.kpi import ERROR_RATIO
@@ -33,9 +33,7 @@ DEVIATIONS = 3.0  # by which a share may differ by chance
 MISSING_MIN = 10.0  # good answers, whose lack in a few seconds is no chance
 QUICKER = 0.6  # of the usual duration; a quicker server may be the one that rejects, where that is not counted
 
-ALWAYS_REJECTING = Excused(
-    Excuse.ALWAYS_REJECTING, "it has answered with other statuses since IACE first saw it, which may be normal for it"
-)
+ALWAYS_REJECTING = EXCUSED[Excuse.ALWAYS_REJECTING]
 
 # The rows of answers.
 REJECTIONS = slice(2)  # 3xx and 4xx

@@ -87,7 +87,7 @@ class Life:
 
 
 # What the console says besides events: of phases and their checks, of the plant, and of the API.
-SAID = re.compile(r"\[[^]]+\] ( |[A-Z_]+[: ]|governing |the API answers |a tick is due )")
+SAID = re.compile(r"\[[^]]+\] ( |[A-Z_]+[:, ]|governing |the API answers |a tick is due )")
 
 
 def lines(entries):

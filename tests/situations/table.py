@@ -80,6 +80,8 @@ ERRORS = [
         idle(20, rate=10.0),
         [Change(ONLY_ERRORS, (1,), at_s, at_s + 1) for at_s in (0, 12, 24)],
         seconds(live=36),
+        limit="A server that fails for a second now and then may only be reported.",
+        missed_by=(LOG,),
     ),
     found(
         "some errors soon after the drain of another server",
@@ -147,7 +149,7 @@ ERRORS = [
             f"a rolling restart of {down_s} s at {rate:g} requests a second",
             idle(20, rate=rate),
             [Change(REFUSES, (number + 1,), 6 * number, 6 * number + down_s) for number in range(6)],
-            seconds(40),
+            seconds(live=40),
         )
         for rate, down_s in ((2.0, 3), (10.0, 1), (10.0, 2), (10.0, 3), (100.0, 3))
     ),
@@ -220,8 +222,6 @@ SLOWNESS = [
         TEN,
         [Change(late(300), everyone(TEN), 0, 70), Change(late(150), from_s=100)],
         seconds(live=120),
-        limit="A server that becomes slow soon after all servers were slow may only be listed, and not drained.",
-        missed_by=(LOG,),
     ),
     found(
         "slow among servers that have all become twice as slow",
@@ -452,6 +452,7 @@ LIMITS = [
         ONLY_ERRORS,
         seconds(300, scraped=420),
         limit="A server with about one request a minute is not judged.",
+        missed_by=(COUNTERS, PROMETHEUS),
     ),
     found(
         "errors of a single server",
@@ -472,7 +473,7 @@ LIMITS = [
         "most servers answer 404",
         PAGES,
         [Change(NOT_FOUND, (1, 2, 3))],
-        seconds(15, scraped=120),
+        seconds(live=15, scraped=120),
         bad=(1, 2, 3),
         keeps=(1, 2, 3),
         healthy_s=20,
@@ -484,7 +485,6 @@ LIMITS = [
         NOT_FOUND,
         seconds(log=15),
         healthy_s=20,
-        limit="Soon after IACE's start, a server that answers 404 in place of its usual redirects may only be watched.",
     ),
     found(
         "slow from the start",

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from controller.backtest.logs.pacing import PacedModel
 from metrics.fleet.requests.model import RequestModel
 from metrics.fleet.requests.table import Requests
 
@@ -55,10 +56,22 @@ def queued(seed, *, busy, workers=1, servers=4, length_s=600.0, work_ms=50.0, sp
     return result[result.in_order()]
 
 
-def faults_in(requests, *, batch_s=1000.0, service_of=None):
-    """All faults that the model proves, the first one first."""
-    model, faults = RequestModel(), []
+def each_second(requests, model=None, service_of=None, until_s=None):
+    """Give the requests to a model as the daemon does; returns it, and the faults that have ended."""
+    model, ended = model or RequestModel(), []
+    model.follow(np.zeros(requests.server.max() + 1, int) if service_of is None else service_of)
+    seconds = range(int(requests.at_s[0]), int(until_s or requests.at_s[-1] + 1))
+    for second in seconds:
+        ended += model.add(second, second + 1.0, requests[slice(*requests.at_s.searchsorted([second, second + 1]))])
+    return model, ended
+
+
+def faults_in(requests, *, is_live=False, service_of=None):
+    """All faults that a backtest proves, or the daemon; the first one first."""
     service_of = np.zeros(requests.server.max() + 1, int) if service_of is None else service_of
-    for batch in np.split(np.arange(len(requests)), np.flatnonzero(np.diff(requests.at_s // batch_s)) + 1):
-        faults += model.add(requests[batch], service_of)
-    return sorted([*faults, *model.open_faults()], key=lambda fault: (fault.proven_s, fault.since_s, fault.until_s))
+    if is_live:
+        model, ended = each_second(requests, service_of=service_of)
+    else:
+        paced = PacedModel()
+        ended, model = paced.add(requests, service_of)[0], paced.model
+    return sorted([*ended, *model.open_faults()], key=lambda fault: (fault.proven_s, fault.since_s, fault.until_s))

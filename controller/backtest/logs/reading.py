@@ -5,18 +5,17 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
-from itertools import pairwise
 
 import numpy as np
 
-from controller.backtest.logs.ordering import BATCH, Batch, Tries, in_order
+from controller.backtest.logs.ordering import Batch, Tries, in_order
+from controller.backtest.logs.pacing import PacedModel
 from controller.backtest.logs.sums import BUCKETS, LogSums, ServerSums, buckets_of, quantile_ms, spread
 from controller.backtest.logs.timeline import Timeline
 from controller.backtest.logs.unknown_tries import UnknownTries
 from controller.fleet.logs.requests import NO_SERVER, Names, Requests as LoggedRequests
-from metrics.fleet.requests.batch import BAD_MIN
+from metrics.excuses import Excuse
 from metrics.fleet.requests.faults import ALL_ROUTES, BAD_ANSWERS, Fault, FaultKind
-from metrics.fleet.requests.model import RequestModel
 from metrics.fleet.requests.table import NO_ROUTE, Answer, Bools, Indices, Integers, Requests, answers_of
 from metrics.observation import Floats
 
@@ -88,7 +87,7 @@ def read_log(blocks: Iterable[LoggedRequests], names: Names, *, for_rules: bool 
 
 class _Reader:
     def __init__(self, past: LogPast) -> None:
-        self._past, self._model = past, RequestModel()
+        self._past, self._paced = past, PacedModel()
         self._service_of: Indices = np.zeros(0, np.intp)
         self._judged_s = -math.inf
         self._ended: list[Fault] = []  # in this pass over the time of the log
@@ -102,7 +101,7 @@ class _Reader:
         past.sums.add(batch)
         if batch.is_rewound:  # the requests of each balancer are a sample of their own
             self._end_pass()
-            self._model, self._judged_s = RequestModel(), -math.inf
+            self._paced, self._judged_s = PacedModel(), -math.inf
         if not (has_server := tries.server != NO_SERVER).all():
             tries = tries[np.flatnonzero(has_server)]
         self._service_of = past.service_of()
@@ -119,18 +118,23 @@ class _Reader:
         self._end_pass()
         past.faults = [self._merged(own, own) for own in _overlapping(past.faults)]
         past.faults.sort(key=lambda fault: fault.since_s)
-        past.silent = [own.server for own in self._model.silent() if past.servers.last_s[own.server] <= own.since_s]
+        silences = self._paced.model.silent()
+        past.silent = [own.server for own in silences if past.servers.last_s[own.server] <= own.since_s]
         return past
 
     def _end_pass(self) -> None:
-        faults, self._ended = [*self._ended, *self._model.open_faults()], []
-        for group in map(_without_wider, _overlapping(faults)):
-            self._past.faults.append(self._merged(group, _with_other_requests(group)))
+        faults, self._ended = [*self._ended, *self._paced.model.open_faults()], []
+        # A server that differs from the start may have had its fault before the log began.
+        for group in _overlapping(own for own in faults if own.excuse is not Excuse.OVERTAKEN):
+            kind = min(group, key=lambda own: own.proven_s).kind  # each kind counts other requests as bad
+            self._past.faults.append(
+                self._merged(group, _with_other_requests(own for own in group if own.kind is kind))
+            )
 
     def _merged(self, faults: list[Fault], counted: list[Fault]) -> Fault:
         """One fault as it was first proven, with the requests of those that are `counted`."""
         first, proofs = min(faults, key=lambda fault: (fault.proven_s, fault.kind)), self._past.proofs
-        since_s, until_s = _start_s(faults, first), max(fault.until_s for fault in faults)
+        since_s, until_s = min(fault.since_s for fault in faults), max(fault.until_s for fault in faults)
         lines = (proofs.get((fault.server, fault.kind, fault.since_s)) for fault in (first, *faults))
         proofs[first.server, first.kind, since_s] = next(filter(None, lines), [])
         requests, bad = sum(fault.requests for fault in counted), sum(fault.bad for fault in counted)
@@ -141,11 +145,7 @@ class _Reader:
             first = replace(first, share=float(own_bad / own), peers_share=float(peers_bad / peers))
         first = self._with_medians(first, faults)
         share = bad / requests if requests and first.route == ALL_ROUTES else first.share
-        hypotheses = (fault.hypothesis for fault in counted if fault.hypothesis)
-        widest = min(hypotheses, key=lambda own: (own.kind is FaultKind.SLOW_TAIL, own.slower), default=None)
-        return replace(
-            first, since_s=since_s, until_s=until_s, requests=requests, bad=bad, share=share, hypothesis=widest
-        )
+        return replace(first, since_s=since_s, until_s=until_s, requests=requests, bad=bad, share=share)
 
     def _with_medians(self, first: Fault, faults: list[Fault]) -> Fault:
         """A slow server's fault with the medians of its whole time; the few requests of a proof overstate them."""
@@ -158,8 +158,7 @@ class _Reader:
         return first if took_ms is None or peers_ms is None else replace(first, took_ms=took_ms, peers_ms=peers_ms)
 
     def _add_durations(self, faults: Iterable[Fault], tries: Tries) -> None:
-        by_end = sorted((fault for fault in faults if fault.kind is FaultKind.SLOW), key=lambda fault: fault.until_s)
-        slow = {(fault.server, fault.since_s, fault.route): fault for fault in by_end}  # several tests prove the same
+        slow = {(own.server, own.since_s, own.route): own for own in faults if own.kind is FaultKind.SLOW}
         if slow and len(self._durations) < PROOFS_MAX:
             is_timed = (answers_of(tries.status) < Answer.GIVEN_UP) & (tries.logged_ms >= 0.0)
             buckets = np.where(is_timed, buckets_of(tries), BUCKETS)
@@ -168,17 +167,13 @@ class _Reader:
                 self._durations[key] = self._durations.get(key, 0.0) + counts
 
     def _judge(self, tries: Tries, batch: Batch) -> None:
-        past, service_of, model = self._past, self._service_of, self._model
-        ended, was_slow = list[Fault](), np.empty(len(tries), np.bool_)
-        for rows in _parts(tries.at_s):
-            part = tries[rows]
-            route = np.where(part.route == past.names.unknown_route, np.int32(NO_ROUTE), part.route)
-            columns = part.at_s, part.server, route, part.status, part.took_ms, part.client
-            ended += model.add(Requests(*columns, part.resolution_ms()), service_of)  # type: ignore[arg-type]  # float32
-            was_slow[rows] = model.was_slow
+        past, service_of = self._past, self._service_of
+        route = np.where(tries.route == past.names.unknown_route, np.int32(NO_ROUTE), tries.route)
+        columns = tries.at_s, tries.server, route, tries.status, tries.took_ms, tries.client
+        ended, was_slow = self._paced.add(Requests(*columns, tries.resolution_ms()), service_of)  # type: ignore[arg-type]  # float32
         self._judged_s = float(tries.at_s[-1])
         self._ended += ended
-        faults = [*ended, *model.open_faults()]
+        faults = [*ended, *self._paced.model.open_faults()]
         self._add_durations(faults, tries)
         for fault in faults:
             key = fault.server, fault.kind, fault.since_s
@@ -194,13 +189,6 @@ class _Reader:
             (cells,) = past.for_rules.cells(tries.at_s, [tries.server])
             for measure, rows in enumerate((slice(None), answers_of(tries.status) == Answer.ERROR, was_slow)):
                 past.for_rules.add(0, measure, cells[rows])
-
-
-def _parts(at_s: Floats) -> list[slice]:
-    """Parts of about the usual size of a batch, which end at whole seconds. The last batch of a log is much larger."""
-    count = max(len(at_s) // BATCH, 1)
-    ends = at_s.searchsorted(np.ceil(at_s[np.arange(1, count) * len(at_s) // count])).tolist()
-    return [slice(*pair) for pair in pairwise(sorted({0, *ends, len(at_s)}))]
 
 
 def _rows_during(fault: Fault, tries: Tries, service_of: Indices) -> Indices:
@@ -244,7 +232,7 @@ def _proof_rows(fault: Fault, tries: Tries, was_slow: Bools) -> list[int]:
 
 
 def _overlapping(faults: Iterable[Fault]) -> list[list[Fault]]:
-    """The faults in groups that are one: several hypotheses prove the same fault, and slowness is one kind."""
+    """The faults in groups that are one: several symptoms may be of one kind, and so is all slowness."""
     groups: list[list[Fault]] = []
     latest: dict[tuple[int, FaultKind], tuple[list[Fault], float]] = {}
     for fault in sorted(faults, key=lambda fault: fault.since_s):
@@ -257,25 +245,7 @@ def _overlapping(faults: Iterable[Fault]) -> list[list[Fault]]:
     return groups
 
 
-def _without_wider(faults: list[Fault]) -> list[Fault]:
-    """Without those that only stretch the first proven fault to a few stray errors, as a test for rare ones does."""
-    first = min(faults, key=lambda fault: fault.proven_s)
-
-    def is_wider(fault: Fault) -> bool:
-        covers = fault is not first and fault.since_s <= first.since_s and fault.until_s >= first.until_s
-        return covers and fault.kind in _ANSWERS and fault.bad - first.bad < BAD_MIN
-
-    return [fault for fault in faults if not is_wider(fault)]
-
-
-def _start_s(faults: list[Fault], first: Fault) -> float:
-    """When a fault began. The test that proved it first knows best, unless another had seen it for much longer."""
-    earliest = min(faults, key=lambda fault: fault.since_s)
-    is_older = first.since_s - earliest.since_s > (earliest.proven_s - earliest.since_s) / 2
-    return earliest.since_s if is_older else first.since_s
-
-
-def _with_other_requests(faults: list[Fault]) -> list[Fault]:
+def _with_other_requests(faults: Iterable[Fault]) -> list[Fault]:
     """The fault with most bad requests, and others at other times, so that no request counts twice."""
     counted: list[Fault] = []
     for fault in sorted(faults, key=lambda fault: -fault.bad):

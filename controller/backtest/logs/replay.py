@@ -22,6 +22,7 @@ from controller.backtest.logs.reading import LogPast
 from controller.backtest.moments import Moment, Suspects
 from controller.backtest.settings import ReplaySettings
 from metrics.assessment import UNKNOWN, Assessment
+from metrics.excuses import Excuse
 from metrics.fleet.requests.faults import Fault, FaultKind
 from metrics.observation import Floats, NodeId, Servers, Topology
 from state.journal.records import NodeStatus
@@ -50,7 +51,8 @@ def replay(past: LogPast, settings: ReplaySettings, services: Container[str] | N
         service = int(service_of[fault.server])
         if services is not None and past.names.services[service] not in services:
             continue
-        if fault.kind is FaultKind.SILENT or fault.bad >= settings.bad_min(past.names.services[service]):
+        has_enough = fault.kind is FaultKind.SILENT or fault.bad >= settings.bad_min(past.names.services[service])
+        if has_enough and fault.excuse is not Excuse.SHARED:
             by_service[service].append(fault)
     outcomes = [_ServiceReplay(past, service, faults, settings).run() for service, faults in by_service.items()]
     decisions = sorted((decision for part in outcomes for decision in part["decisions"]), key=itemgetter("at_s"))

@@ -192,7 +192,10 @@ def _reaction(finding: LogFinding, document: Results) -> str:
         if refusal["subject"] == server and refusal["rule"] == "isolate":
             reason = because(refusal["guard"], refusal["observed"], refusal["limit"], refusal["servers"])
             return f"IACE would not have drained it: {reason}."
-    return "IACE would not have drained it for this: it was warming up or out already, or the settings allow it."
+    return (
+        "IACE would not have drained it for this: it was warming up or out already, most servers answered like that, "
+        "or the settings allow it."
+    )
 
 
 _ANY_SERVER = "This log cannot show whether one server caused it."

@@ -2,7 +2,7 @@
 
 Alone, the log is counted as a balancer would count, which gives the windows, the stored history and the requests of
 whole services. Beside counters, these come from the counters, which also see requests that are still open. In both
-cases the model of single requests decides which server is bad, wherever the log has the requests in question.
+cases the detector decides by the log which server is bad, wherever the log has the requests in question.
 """
 
 import logging
@@ -28,14 +28,13 @@ from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
 from controller.system.clock import SteadyClock
 from metrics.errors import ConfigInvalidError
-from metrics.excuses import Excuse
+from metrics.excuses import EXCUSED, Excuse
 from metrics.fleet.activity import UNANSWERED, WINDOWS_S
-from metrics.fleet.activity_excuses import DIFFERENT, OVERTAKEN
 from metrics.fleet.logged.judge import ERRORS, LogJudge
 from metrics.fleet.logged.recent import Tally
 from metrics.fleet.logged.servers import LoggedServers
 from metrics.fleet.requests.table import Bools
-from metrics.fleet.statuses import ALWAYS_REJECTING, REJECTED
+from metrics.fleet.statuses import REJECTED
 from metrics.fleet.usual_durations import MEMORY_S
 from metrics.observation import (
     Activity,
@@ -64,7 +63,6 @@ _INCOMPLETE = LogProblem(
     "it lacks many of the requests that the balancer counts, so the counters alone decide",
     "Log all requests, without `option dontlog-normal` or sampling",
 )
-_EXCUSES = {excused.excuse: excused for excused in (ALWAYS_REJECTING, DIFFERENT, OVERTAKEN)}
 _MAY_HANG = "Check whether it hangs, or whether the balancer sends it no requests. `iace isolate` takes it out"
 
 
@@ -274,7 +272,7 @@ class LogEvidence(EvidenceSource):
         # Servers without data are not reported during the start, which a log that has never worked would prolong.
         is_missing = not is_blind or self._known_s == -math.inf
         excuses = {node: own for node, own in fleet.excuses.items() if not is_covered[topology.index[node]]}
-        excuses |= {topology.nodes[at]: _EXCUSES[own] for at, own in judge.excuses().items() if by_model[ERRORS][at]}
+        excuses |= {topology.nodes[at]: EXCUSED[own] for at, own in judge.excuses().items() if by_model[ERRORS][at]}
         missing = [MissingSource.because(name, own.text) for name, own in problems.items()]
         suspects = self._suspects.of(
             {topology.nodes[at]: own for at, own in judge.suspects().items() if is_covered[at]}

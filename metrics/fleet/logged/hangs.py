@@ -24,7 +24,7 @@ from metrics.fleet.logged.shares import EvenShares
 from metrics.fleet.model import share_nats
 from metrics.fleet.positions import rearranged
 from metrics.fleet.requests.faults import Fault, FaultKind
-from metrics.fleet.requests.silence import KNOWN_REQUESTS
+from metrics.fleet.requests.latest import KNOWN_REQUESTS
 from metrics.fleet.requests.table import Indices, Integers, Requests
 from metrics.fleet.statistics import sum_of_others
 from metrics.observation import Floats

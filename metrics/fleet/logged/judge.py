@@ -1,38 +1,34 @@
 """Judges the requests of a live log, reading by reading.
 
-Only the model of `requests/` can make a server bad, so a backtest of the same log gives the same verdict. Windows of
+Only the detector can make a server bad, so a backtest of the same log gives the same verdict. Windows of
 counts are kept beside it: they show that a server is healthy, and whether an action has helped.
 """
 
 import math
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import replace
-from itertools import count, filterfalse
+from itertools import count
 
 import numpy as np
 
 from metrics.excuses import Excuse
 from metrics.fleet.activity import UNANSWERED, WINDOWS_S
+from metrics.fleet.detector.signals import PROVEN_MIN, UNPROVEN_MAX, unusual_rejections
 from metrics.fleet.logged.affinity import Affinity
-from metrics.fleet.logged.hangs import Hangs
-from metrics.fleet.logged.pasts import OwnPasts
+from metrics.fleet.logged.hangs import PART, Hangs
 from metrics.fleet.logged.recent import OpenRequests, RecentCounts, Tally, tally
 from metrics.fleet.logged.servers import LoggedServers
-from metrics.fleet.logged.suspects import Suspect, Suspects
+from metrics.fleet.logged.suspects import Suspect, suspects
 from metrics.fleet.positions import previous_positions, rearranged
 from metrics.fleet.requests.faults import ALL_ROUTES, Fault, FaultKind
 from metrics.fleet.requests.model import RequestModel
 from metrics.fleet.requests.table import Bools, Indices, Integers, Requests
-from metrics.fleet.statistics import best_quarter
 from metrics.fleet.statuses import REJECTED, rejected_signal
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Floats, PerNode, ProvenFaults, RequestCounts, Traffic
 
 ERRORS, SLOW_REQUESTS = "errors", "slow requests"  # names of signals
 SLOW_WORSE_BY, UNANSWERED_WORSE_BY = 0.1, 0.02
-RESTART_S = 3.0  # for which refused connections may be a restart
-UNPROVEN_MAX = 0.99  # of the critical excess
-PROVEN_MIN = 1.5  # excess
 TAKEN_OVER = 0.75  # share of a group's requests
 
 _SIGNALS = {
@@ -72,8 +68,7 @@ class LogJudge:
         self.recent, self.hangs = RecentCounts(), Hangs()
         self.latest = np.zeros((len(Tally), 0))
         self.slower_by_ms: PerNode = 0.0
-        self._model, self._pasts, self._open, self._affinity = RequestModel(), OwnPasts(), OpenRequests(), Affinity()
-        self._suspects = Suspects()
+        self._model, self._open, self._affinity = RequestModel(), OpenRequests(), Affinity()
         nothing, no_numbers = np.zeros(0, np.bool_), np.zeros(0, np.intp)
         self._servers = LoggedServers((), no_numbers, (), nothing, nothing, nothing, nothing, np.zeros(0))
         self._server_numbers, self._group_numbers = _Numbers(), _Numbers()
@@ -81,6 +76,7 @@ class LogJudge:
         self._index_of: dict[int, int] = {}  # the inverse
         self._rejected_s = np.zeros(0)  # when each was last proven to reject requests, or was out or on trial for that
         self._faults: list[Fault] = []
+        self._suspects: Mapping[int, Suspect] = {}
         self._streams_s: dict[int, float] = {}
         self._is_displaced = nothing
         self._at_s = -math.inf
@@ -97,14 +93,15 @@ class LogJudge:
             streams: the number of the file, socket or pod of each try.
             is_whole: False if lines may be missing.
         """
-        length_s, self._at_s = min(at_s - self._at_s, WINDOWS_S[0]) if self._at_s > -math.inf else 1.0, at_s
+        length_s, self._at_s = min(at_s - self._at_s, WINDOWS_S[0]) if -math.inf < self._at_s < at_s else 1.0, at_s
         self._follow(servers)
-        group_of = np.zeros(self._numbers.max(initial=0) + 1, np.intp)
-        group_of[self._numbers] = self._group_numbers.of(servers.group_names)[servers.group]
-        tolerated_ms = np.zeros(group_of.max() + 1)
-        tolerated_ms[group_of[self._numbers]] = self.slower_by_ms
-        self._model.add(replace(requests, server=self._numbers[requests.server]), group_of, tolerated_ms)
-        self.latest = counts = tally(requests, self._model.was_slow, len(servers.keys))
+        tolerated_ms, weights = np.zeros((2, self._numbers.max(initial=0) + 1))
+        tolerated_ms[self._numbers] = self.slower_by_ms
+        weights[self._numbers] = servers.weight * servers.serving * np.where(servers.partly, PART, 1.0)
+        in_order = requests[requests.in_order()]
+        by_number = replace(in_order, server=self._numbers[in_order.server])
+        self._model.add(at_s - length_s, at_s, by_number, tolerated_ms, weights)
+        self.latest = counts = tally(in_order, self._model.was_slow, len(servers.keys))
         self._open.add(at_s, requests)
         self._affinity.add(length_s, requests, servers.group)
         servers = servers._replace(keeps_clients=servers.keeps_clients | self._affinity.keeps_clients(servers.group))
@@ -120,12 +117,8 @@ class LogJudge:
             self.hangs.interrupt()
         counts[Tally.MISSING] = self.hangs.missing(at_s, servers, counts[Tally.TRIES])
         self.recent.add(at_s - length_s, at_s, counts)
-        self._pasts.add(length_s, servers, counts, self.recent.windows)
-        self._suspects.add(length_s, servers, requests, self._model.was_far_slower, self.recent.windows)
-        self._faults = [
-            *self.hangs.faults.values(),
-            *filterfalse(self._may_restart, self._by_index(self._model.faults())),
-        ]
+        self._suspects = suspects(self._model, self._numbers.tolist(), servers, self.recent.windows)
+        self._faults = [*self.hangs.faults.values(), *self._by_index(self._model.faults())]
         self._rejected_s[[fault.server for fault in self._faults if fault.kind not in _SIGNALS]] = at_s
         self._rejected_s[(servers.isolated | servers.partly) & self._has_rejected()] = at_s  # its trial needs them
         self._is_displaced = self._displaced()
@@ -158,9 +151,7 @@ class LogJudge:
         if not (self._rejected_s > -math.inf).any():
             return None
         rejected, tries = (self.recent.windows[:, row] for row in (Tally.REJECTED, Tally.TRIES))
-        group, shares = self._servers.group.astype(np.intp), rejected / np.where(tries > 0.0, tries, np.nan)
-        usual = np.nan_to_num([best_quarter(share, group)[group] for share in shares])
-        bad = np.maximum(rejected - usual * tries, 0.0) * self._has_rejected()
+        bad = unusual_rejections(rejected, tries, self._servers.group.astype(np.intp)) * self._has_rejected()
         return rejected_signal(WINDOWS_S, bad, np.zeros_like(bad), tries)
 
     def traffic(self, evidence_s: Floats) -> Traffic:
@@ -199,7 +190,7 @@ class LogJudge:
                 proven[:, server] = excess, fault.bad, fault.share, fault.peers_share, age_s
                 texts[server] = fault.text("" if fault.route == ALL_ROUTES else route_name(fault.route))
         # A server with a part of its requests must show that it is healthy, which takes more than a lack of proof.
-        suspicion = np.where(self._servers.partly, 1.0, self._model.suspicion()[self._numbers])
+        suspicion = np.where(self._servers.partly, 1.0, self._model.detector.suspicion()[self._numbers])
         return replace(
             _with_older_requests(counts, self._is_displaced),
             proven=ProvenFaults(*proven) if proven.any() else None,
@@ -210,36 +201,36 @@ class LogJudge:
     def suspects(self) -> Mapping[int, Suspect]:
         """The servers that may be bad, and have no proven fault."""
         proven = {fault.server for fault in self._faults}
-        return {server: own for server, own in self._suspects.by_index.items() if server not in proven}
+        return {server: own for server, own in self._suspects.items() if server not in proven}
 
     def excuses(self) -> Mapping[int, Excuse]:
         """Why some servers may have no fault, although the model has proven one."""
         excuses: dict[int, list[Excuse | None]] = {}
-        overtaken = self._pasts.overtaken(self._servers, self.recent.windows) if self._faults else ()
         for fault in self._faults:
-            excuse = None
-            if fault.kind not in _SIGNALS and not self._pasts.was_usual[Tally.REJECTED][fault.server]:
-                excuse = Excuse.ALWAYS_REJECTING
-            elif fault.kind.is_slowness and not self._pasts.was_usual[Tally.SLOW][fault.server]:
-                excuse = Excuse.ALWAYS_SLOWER
-            elif fault.kind.is_slowness and overtaken[fault.server]:
-                excuse = Excuse.OVERTAKEN
-            excuses.setdefault(fault.server, []).append(excuse)
+            excuses.setdefault(fault.server, []).append(fault.excuse)
         return {server: own[0] for server, own in excuses.items() if own[0] is not None and None not in own}
 
     def _follow(self, servers: LoggedServers) -> None:
         """Follow servers that came, went, or were taken out of service."""
         was_serving = self._servers.serving
+        has_joined = np.zeros(len(servers.keys), np.bool_)
         if servers.keys != self._servers.keys:
             positions = previous_positions(self._servers.keys, servers.keys)
-            self._model.forget(np.delete(self._numbers, positions[positions >= 0]).tolist())
+            self._model.forget(np.delete(self._numbers, positions[positions >= 0]))
             self._numbers = self._server_numbers.of(servers.keys)
             self._index_of = {number: index for index, number in enumerate(self._numbers.tolist())}
-            for part in (self.recent, self.hangs, self._pasts, self._open, self._affinity, self._suspects):
+            for part in (self.recent, self.hangs, self._open, self._affinity):
                 part.rearrange(positions)
             self._rejected_s = rearranged(self._rejected_s, positions, -math.inf)
             was_serving = rearranged(was_serving, positions, new=False)
-        self._model.forget(self._numbers[was_serving != servers.serving].tolist())
+            has_joined = (positions < 0) & bool(self._servers.keys)
+        group_of = np.zeros(self._numbers.max(initial=0) + 1, np.intp)
+        group_of[self._numbers] = self._group_numbers.of(servers.group_names)[servers.group]
+        self._model.follow(group_of)
+        # What was found to be a fault is no excuse, also if it began before this process did.
+        self._model.detector.expect_alike(self._numbers[servers.isolated | servers.partly])
+        self._model.forget(self._numbers[has_joined])
+        self._model.acquit(self._numbers[was_serving != servers.serving])
         self._servers = servers
 
     def _has_rejected(self) -> Bools:
@@ -255,14 +246,6 @@ class LogJudge:
 
     def _by_index(self, faults: Sequence[Fault]) -> list[Fault]:
         return [replace(fault, server=self._index_of[fault.server]) for fault in faults]
-
-    def _may_restart(self, fault: Fault) -> bool:
-        """Whether a fault consists of refused connections, and is still as short as a restart."""
-        failed, errors = self.recent.windows[0, [Tally.FAILED, Tally.ERRORS], fault.server]
-        is_refusing = fault.kind is FaultKind.ERRORS and 2.0 * failed > errors
-        return bool(
-            is_refusing and fault.until_s - fault.since_s < RESTART_S and not self._servers.partly[fault.server]
-        )
 
 
 def _with_older_requests(counts: RequestCounts, servers: Bools) -> RequestCounts:

@@ -24,16 +24,13 @@ class Tally(IntEnum):
     GIVEN_UP = 3
     REJECTED = 4  # redirects and 4xx
     SLOW = 5  # clearly slower than the peers' on the same route
-    TIMED = 6  # good answers with a duration
-    LOG_MS = 7  # the sum of the logarithms of their durations
-    BUSY_S = 8  # the sum of all durations, but for those of WebSockets
-    MISSING = 9  # the estimated requests that a silent server has got
+    BUSY_S = 6  # the sum of all durations, but for those of WebSockets
+    MISSING = 7  # the estimated requests that a silent server has got
 
 
 def tally(requests: Requests, was_slow: Bools, servers: int) -> Floats:
     """float64[len(Tally), servers], the counts of these requests."""
     answer, took_ms = answers_of(requests.status), np.fmax(requests.took_ms, 0.0)
-    is_timed = (answer <= Answer.NOT_MODIFIED) & np.isfinite(requests.took_ms)
     weights = {
         Tally.TRIES: None,
         Tally.ERRORS: answer == Answer.ERROR,
@@ -41,8 +38,6 @@ def tally(requests: Requests, was_slow: Bools, servers: int) -> Floats:
         Tally.GIVEN_UP: answer == Answer.GIVEN_UP,
         Tally.REJECTED: (answer >= Answer.REDIRECT) & (answer <= Answer.REJECTED),
         Tally.SLOW: was_slow,
-        Tally.TIMED: is_timed,
-        Tally.LOG_MS: np.log1p(took_ms) * is_timed,
         Tally.BUSY_S: took_ms / 1000.0 * (answer != Answer.UPGRADED),
     }
     counts = np.zeros((len(Tally), servers))

@@ -10,7 +10,7 @@ from enum import IntEnum
 import numpy as np
 
 from metrics.fleet.positions import rearranged
-from metrics.fleet.requests.silence import KNOWN_REQUESTS
+from metrics.fleet.requests.latest import KNOWN_REQUESTS
 from metrics.fleet.requests.table import Bools, Indices, Integers
 from metrics.observation import Floats
 

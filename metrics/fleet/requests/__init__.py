@@ -1,1 +1,1 @@
-"""Judges servers by their requests, with one sequential test; `model.py` is the entry."""
+"""Turns single requests into the intervals of the detector, and describes its faults by them; see `model.py`."""

@@ -1,4 +1,4 @@
-"""Lists the faults that the model looks for, and describes one that it has proven."""
+"""Describes a proven fault of a server by its requests."""
 
 from __future__ import annotations
 
@@ -6,11 +6,14 @@ import math
 from dataclasses import dataclass
 from enum import StrEnum
 
+from metrics.excuses import Excuse
+from metrics.fleet.detector.interval import NO_ROUTE, Symptom
 from metrics.fleet.requests.table import Answer
 from metrics.number_text import percent, quantity
 from metrics.time_text import duration
 
-ALL_ROUTES = -1
+ALL_ROUTES = NO_ROUTE
+SLOW_TIMES, LATE_TIMES = 1.25, 4.0  # the usual duration on its route, from which a request has each symptom
 
 
 class FaultKind(StrEnum):
@@ -50,6 +53,11 @@ _MEANINGS = {
     FaultKind.SLOW_TAIL: "were far slower than usual",
     FaultKind.SILENT: "got no answer",
 }
+KINDS = {
+    **{symptom: FaultKind[symptom.name] for symptom in Symptom if symptom.name in FaultKind.__members__},
+    Symptom.REFUSED: FaultKind.ERRORS,
+    Symptom.LATE: FaultKind.SLOW_TAIL,
+}
 BAD_ANSWERS = {
     Answer.ERROR: FaultKind.ERRORS,
     Answer.NOT_FOUND: FaultKind.NOT_FOUND,
@@ -59,69 +67,6 @@ BAD_ANSWERS = {
     Answer.REDIRECT: FaultKind.REDIRECTS,
     Answer.GIVEN_UP: FaultKind.GIVEN_UP,
 }
-TIMES = (1.25, 1.6, 2.5, 5.0)  # a duration is divided by each of these before it is ranked among the peers'
-
-
-@dataclass(frozen=True, slots=True)
-class MoreBad:
-    """The hypothesis that a server has more bad requests than its peers.
-
-    Attributes:
-        kind: the fault.
-        added: the share of its otherwise good requests that the fault makes bad.
-        lasts_s: for how long the fault must last.
-        times, more: a healthy server has at most `times` its peers' share of bad requests, plus `more`.
-        answer: the class of a bad request; None if that is a slow one.
-        slower: a request is slow if it takes this multiple of the peers' median, and for a slow tail of what nine in
-            ten take; one of `TIMES`.
-    """
-
-    kind: FaultKind
-    added: float
-    lasts_s: float
-    times: float
-    more: float
-    answer: Answer | None = None
-    slower: float = 0.0
-
-
-@dataclass(frozen=True, slots=True)
-class Slower:
-    """The hypothesis that a server's requests rank higher among its peers' than chance explains.
-
-    Attributes:
-        slower: a healthy server takes at most this multiple of its peers' time; one of `TIMES`.
-        power: with the fault, a request is like the slowest of so many requests of such a server.
-        lasts_s: for how long the fault must last.
-    """
-
-    slower: float
-    power: float
-    lasts_s: float
-    kind: FaultKind = FaultKind.SLOW
-
-
-Hypothesis = MoreBad | Slower
-
-# The smaller a difference, the longer it must last.
-HYPOTHESES: tuple[Hypothesis, ...] = (
-    MoreBad(FaultKind.ERRORS, added=0.3, lasts_s=1.25, times=1.25, more=0.01, answer=Answer.ERROR),
-    MoreBad(FaultKind.ERRORS, added=0.04, lasts_s=15.0, times=1.25, more=0.006, answer=Answer.ERROR),
-    *(
-        MoreBad(kind, added=0.4, lasts_s=3.0, times=1.5, more=0.03, answer=answer)
-        for answer, kind in BAD_ANSWERS.items()
-        if answer is not Answer.ERROR
-    ),
-    Slower(2.5, power=5.0, lasts_s=3.0),
-    # A balancer that goes by response times leaves a slow server so few requests that each must count for more.
-    MoreBad(FaultKind.SLOW, added=0.9, lasts_s=15.0, times=1.3, more=0.01, slower=2.5),
-    Slower(1.6, power=2.5, lasts_s=30.0),
-    Slower(1.25, power=2.0, lasts_s=200.0),
-    # Where durations differ widely, or some routes are too quick to matter, ranks hardly rise above the middle.
-    MoreBad(FaultKind.SLOW, added=0.25, lasts_s=200.0, times=1.3, more=0.06, slower=1.6),
-    MoreBad(FaultKind.SLOW_TAIL, added=0.06, lasts_s=30.0, times=2.0, more=0.008, slower=5.0),
-    MoreBad(FaultKind.SLOW_TAIL, added=0.15, lasts_s=120.0, times=2.0, more=0.02, slower=1.6),
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,7 +81,7 @@ class Fault:
         share, peers_share: of bad requests.
         took_ms, peers_ms: the median duration, for a slow tail that of the slow requests; NaN if it is unknown.
         route: the route that has nearly all bad requests, to which shares and durations then refer; or `ALL_ROUTES`.
-        hypothesis: the one by which requests were counted as `bad`; None for a silence.
+        excuse: why the server differs from its peers although it has not changed; None if it has.
     """
 
     server: int
@@ -151,14 +96,12 @@ class Fault:
     took_ms: float = math.nan
     peers_ms: float = math.nan
     route: int = ALL_ROUTES
-    hypothesis: Hypothesis | None = None
+    excuse: Excuse | None = None
 
     def slow_above(self) -> str | None:
         """What the bad requests took longer than; None if the fault is no slowness."""
-        if self.hypothesis is None or not self.kind.is_slowness:
-            return None
-        statistic = "90th percentile" if self.hypothesis.kind is FaultKind.SLOW_TAIL else "median"
-        return f"{self.hypothesis.slower:g} times the peers' {statistic}"
+        times = LATE_TIMES if self.kind is FaultKind.SLOW_TAIL else SLOW_TIMES
+        return f"{times:g} times the peers' usual time" if self.kind.is_slowness else None
 
     def text(self, route_name: str = "") -> str:
         """The server beside its peers, as a sentence without a full stop; `route_name` is that of `route`."""

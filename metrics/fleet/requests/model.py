@@ -1,106 +1,216 @@
-"""Finds the servers whose requests go worse than their peers', batch by batch.
-
-Each request is compared with the peers' latest ones (`ranks.py`, `comparison.py`). For each hypothesis (`faults.py`)
-that gives a log-likelihood ratio (`batch.py`), and a sequential test adds these up (`scores.py`). The requests of a
-short step of time count as a few at most, so a burst is one piece of evidence. Nothing depends on other services, or on
-a duration in milliseconds.
-"""
+"""Judges servers by their single requests: adds them up to intervals, and follows the faults in these."""
 
 from __future__ import annotations
 
-import math
-from collections.abc import Iterable
+import copy
+from dataclasses import replace
+from typing import NamedTuple
 
 import numpy as np
 
-from metrics.fleet.requests.batch import Batch
-from metrics.fleet.requests.comparison import Comparison, Rows
-from metrics.fleet.requests.faults import HYPOTHESES, TIMES, Fault, FaultKind
-from metrics.fleet.requests.scores import Scores
-from metrics.fleet.requests.silence import ended_silences, lasting_silences
-from metrics.fleet.requests.table import Bools, Integers, Requests
-from metrics.observation import Floats
+from metrics.fleet.detector.detector import Detector
+from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
+from metrics.fleet.requests.clients import RepeatedClients
+from metrics.fleet.requests.faults import KINDS, LATE_TIMES, SLOW_TIMES, Fault, FaultKind
+from metrics.fleet.requests.latest import LatestRequests
+from metrics.fleet.requests.table import NO_ANSWER, Answer, Bools, Indices, Integers, Requests, answers_of
+from metrics.observation import Floats, PerNode
 
-SLOW_TIMES, FAR_SLOWER_TIMES = TIMES[1], TIMES[-1]  # for `was_slow` and `was_far_slower`
+CLEARLY_SLOW_TIMES = 2.5  # the peers' usual duration, which few of their own requests exceed
+REFUSED_MS = 1000.0  # a try that fails sooner without an answer found no process
+BAD_GATEWAY = 502  # some logs have that in its place
+WAITED = 0.5  # part of a silence for which the next request must have waited, or the server just got none
+# Requests still show a fault if their share of bad ones exceeds this multiple of the peers', plus that.
+SHOWING_TIMES, SHOWING_MORE = 1.4, 0.025
+
+_GOOD = -1
+_SYMPTOMS = np.full(len(Answer), _GOOD, np.int8)
+_SYMPTOMS[Answer.REDIRECT : Answer.REJECTED + 1] = range(Symptom.REDIRECTS, Symptom.REJECTED + 1)
+_SYMPTOMS[[Answer.GIVEN_UP, Answer.ERROR]] = Symptom.GIVEN_UP, Symptom.ERRORS
+
+
+class _OpenFault(NamedTuple):
+    """A fault that is not over."""
+
+    fault: Fault  # it has an excuse if it has had one throughout
+    later: int = 0  # requests of the server after its `until_s`
+    later_bad: int = 0
 
 
 class RequestModel:
     """The evidence against each server. Servers have the caller's numbers, from 0.
 
     Attributes:
-        was_slow: for each row of the latest batch, whether it took clearly longer than nine in ten of the peers'.
-        was_far_slower: the same for several times as long.
+        at_s: the end of the latest interval; 0 before the first.
+        detector: has the scores.
+        group: intp[N], equal for peers.
+        latest: a sample of each server's requests.
+        was_slow: for each request of the latest interval, whether it took clearly longer than the peers' do.
     """
 
     def __init__(self) -> None:
+        self.detector, self.latest = Detector(), LatestRequests()
         self.was_slow: Bools = np.zeros(0, np.bool_)
-        self.was_far_slower: Bools = np.zeros(0, np.bool_)
-        nothing = np.zeros(0, np.int32)
-        self._rows = Rows.of(Requests(np.zeros(0), nothing, nothing, nothing, np.zeros(0), nothing))
-        self._service_of: Integers = nothing
-        self._scores = [Scores(hypothesis) for hypothesis in HYPOTHESES]
-        self._over_s: dict[tuple[int, FaultKind], float] = {}  # the end of the latest fault of a server and kind
+        self._clients = RepeatedClients()
+        self.group: Indices = np.zeros(0, np.intp)
+        self.at_s = 0.0
+        self._open: dict[tuple[int, Symptom], _OpenFault] = {}
 
-    def add(self, requests: Requests, service_of: Integers, tolerated_ms: Floats | None = None) -> list[Fault]:
-        """Take in the next requests; returns the faults that have ended, one for each hypothesis that proved them.
+    def copy(self) -> RequestModel:
+        """A model that goes on from here by itself."""
+        other = copy.copy(self)
+        vars(other).update({name: vars(self)[name].copy() for name in ("detector", "latest", "_clients", "_open")})
+        return other
 
-        `service_of` has the service of each server, from 0; servers of one service are peers. `tolerated_ms` has
-        for each service a difference in duration that never counts, or NaN.
+    def follow(self, group: Integers) -> None:
+        """Set the group of each server; those with equal numbers are peers. One that has moved is forgotten."""
+        if len(group) != len(self.group):
+            self._open = {key: own for key, own in self._open.items() if key[0] < len(group)}
+            for part in (self.detector, self.latest, self._clients):
+                part.resize(len(group))
+        moved = np.flatnonzero(self.group[: len(group)] != group[: len(self.group)])
+        self.group = np.array(group, np.intp)
+        self.forget(moved)
 
-        Batches that end at a multiple of 0.25 s give the same result, whatever their size. The work of a call grows
-        with its requests, and by that of about a thousand for each service that has any.
+    def add(
+        self, from_s: float, to_s: float, requests: Requests, tolerated_ms: PerNode = 0.0, weights: PerNode = 1.0
+    ) -> list[Fault]:
+        """Take in the requests of the next interval, the oldest first; returns the faults that have ended.
+
+        `tolerated_ms` is a difference in duration that never counts, and `weights` are those at the balancer.
         """
-        moved = np.flatnonzero(self._service_of[: len(service_of)] != service_of[: len(self._service_of)])
-        self.forget([*moved.tolist(), *range(len(service_of), len(self._service_of))])
-        self._service_of = service_of = np.array(service_of)
-        self.was_slow, order = np.zeros(len(requests), np.bool_), requests.in_order()
-        self.was_far_slower = self.was_slow.copy()
-        if not len(new := Rows.of(requests[order])):
-            return []
-        has_new = np.bincount(service_of[new.server], minlength=service_of.max() + 1) > 0
-        is_needed = has_new[service_of[self._rows.server]]
-        comparison = Comparison(self._rows[is_needed], new, service_of, tolerated_ms)
-        self._rows = self._rows[~is_needed].followed_by(comparison.kept())
-        batch, ended = Batch(comparison), list(ended_silences(comparison))
-        for was_slow, times in ((self.was_slow, SLOW_TIMES), (self.was_far_slower, FAR_SLOWER_TIMES)):
-            slow = comparison.source[comparison.position[batch.is_in_tail(times) & comparison.is_new]]
-            was_slow[slow if isinstance(order, slice) else order[slow]] = True
-        for scores in self._scores:
-            is_bad = batch.is_bad(scores.hypothesis)
-            if scores.hypothesis.kind is FaultKind.SLOW or is_bad.any() or not scores.is_zero():
-                ended += scores.add(batch.evidence(scores.hypothesis, is_bad))
-        for fault in ended:
-            key = fault.server, fault.kind
-            self._over_s[key] = max(fault.until_s, self._over_s.get(key, -math.inf))
-        return ended
+        pairs, pair = np.unique(
+            (requests.server.astype(np.int64) << 32) + requests.route - NO_ROUTE, return_inverse=True
+        )
+        server, route = pairs >> 32, pairs % (1 << 32) + NO_ROUTE
+        symptom, took_ms = _symptoms_and_durations(requests)
+        peers_ms, usual_ms = self.detector.usual_durations(self.group, server, route)
+        peers_ms, usual_ms = peers_ms[pair], usual_ms[pair]
+        beyond_ms = took_ms - (tolerated_ms[requests.server] if isinstance(tolerated_ms, np.ndarray) else tolerated_ms)
+        is_slow, is_late = took_ms > SLOW_TIMES * peers_ms, (took_ms > LATE_TIMES * usual_ms) & (beyond_ms > usual_ms)
+        self.was_slow = (took_ms > CLEARLY_SLOW_TIMES * peers_ms) & (beyond_ms > peers_ms)
+        symptom[is_slow] = Symptom.SLOW
+        symptom[is_late] = Symptom.LATE
+        symptoms = (1 << symptom.astype(np.int16) + 1) >> 1 | is_slow << np.int16(Symptom.SLOW)  # a bit for each
+        self.at_s = to_s
+        self.latest.add(requests, symptoms)
+
+        # A client's very long requests must not hide among the many that are a little slow.
+        by_peers = np.where(took_ms > LATE_TIMES * peers_ms, np.int8(Symptom.LATE), symptom)
+        repeated = np.flatnonzero(self._clients.among(requests, by_peers, self.group, self.latest))
+        sums = _sums(pair, symptom, took_ms, len(pairs))
+        evidence = sums - _sums(pair[repeated], symptom[repeated], took_ms[repeated], len(pairs))
+        weights = np.where(self.latest.count > 0, weights, 0.0)
+        is_silent = (np.bincount(server, minlength=len(self.group)) == 0) & (weights > 0.0)
+        is_overdue = self.latest.overdue(to_s, is_silent, self.group)
+        interval = Interval(to_s - from_s, self.group, server, route, sums, evidence, knows_clients=True)
+        self.detector.add(
+            interval._replace(unit_s=0.001, tolerated=tolerated_ms, weights=weights, is_overdue=is_overdue)
+        )
+        return self._follow_faults(requests, symptoms)
 
     def faults(self) -> list[Fault]:
-        """The faults that are proven and last; of each server and kind the one that was proven first."""
-        first: dict[tuple[int, FaultKind], Fault] = {}
-        for fault in sorted(self.open_faults(), key=lambda fault: fault.proven_s):
-            # The test for a small fault is slow to see the end of a large one.
-            if fault.until_s > self._over_s.get((fault.server, fault.kind), -math.inf):
-                first.setdefault((fault.server, fault.kind), fault)
-        return list(first.values())
+        """The faults that the latest requests still show, the one that was proven first in front."""
+        is_showing, symptoms = self.detector.is_showing(), self.detector.hypotheses.symptom
+        return [
+            replace(own.fault, excuse=self.detector.excuse(server, symptom))
+            for (server, symptom), own in self._open.items()
+            if symptom is not Symptom.SILENT and is_showing[symptoms == symptom, server].any()
+        ]
 
     def open_faults(self) -> list[Fault]:
-        """The faults that `add` has not returned yet, one for each hypothesis that proved them."""
-        return [fault for scores in self._scores for fault in scores.faults()]
+        """The faults that `add` has not returned yet, apart from silences."""
+        return [own.fault for own in self._open.values() if own.fault.kind is not FaultKind.SILENT]
 
     def silent(self) -> list[Fault]:
         """The servers that answer nothing while their peers go on: they hang, or get no requests any more."""
-        return list(lasting_silences(self._rows, self._service_of))
+        return [own.fault for own in self._open.values() if own.fault.kind is FaultKind.SILENT]
 
-    def suspicion(self) -> Floats:
-        """float64[N], how far the evidence against each server is on the way to a proof, from 0 to 1."""
-        return np.asarray(np.max([scores.parts_of_limit(len(self._service_of)) for scores in self._scores], axis=0))
+    def attempt(self, server: int, hypothesis: int) -> Fault:
+        """The fault that the current attempt of the hypothesis at this index shows, as if it were proven now."""
+        scores, symptom = self.detector.scores, Symptom(self.detector.hypotheses.symptom[hypothesis])
+        if symptom is Symptom.SILENT:
+            return Fault(server, KINDS[symptom], float(self.latest.last_s[server]), self.at_s, self.at_s)
+        since_s = self.at_s - float(scores.age_s[0, hypothesis, server])
+        requests, bad = scores.counts[:2, 0, hypothesis, server].tolist()
+        fault = self.latest.described(server, symptom, since_s, self.group)
+        return replace(fault, requests=round(requests), bad=round(bad), excuse=self.detector.excuse(server, symptom))
 
-    def forget(self, servers: Iterable[int]) -> None:
-        """Drop all that is known of these servers, for example after a drain."""
-        if not (numbers := set(servers)):
-            return
-        forgotten = np.array(list(numbers), np.intp)
-        self._rows = self._rows[~np.isin(self._rows.server, forgotten)]
-        self._over_s = {key: at_s for key, at_s in self._over_s.items() if key[0] not in numbers}
-        for scores in self._scores:
-            scores.forget(forgotten)
+    def forget(self, servers: Indices) -> None:
+        """Drop all that is known of these servers. From now on they should be like their peers."""
+        if servers.size:
+            self.acquit(servers)
+            self.detector.forget(servers)
+
+    def acquit(self, servers: Indices) -> None:
+        """Drop the evidence against these servers, for example after a drain, and keep what is usual for them."""
+        if servers.size:
+            self._open = {key: own for key, own in self._open.items() if key[0] not in servers}
+            self.detector.acquit(servers)
+            self.latest.forget(servers)
+            self._clients.forget(servers)
+
+    def _follow_faults(self, requests: Requests, symptoms: Integers) -> list[Fault]:
+        """Begin, extend and end faults by the requests of the latest interval."""
+        detector, ended = self.detector, list[Fault]()
+        proven = {
+            (server, Symptom(detector.hypotheses.symptom[row])): row
+            for row, server in np.argwhere(detector.is_proven).tolist()[::-1]  # the largest of a symptom counts
+        }
+        for key in [*self._open, *sorted(proven.keys() - self._open.keys())]:
+            server, symptom = key
+            own = np.flatnonzero(requests.server == server)
+            if key not in self._open:
+                state = _OpenFault(self.attempt(server, proven[key]))
+            elif symptom is Symptom.SILENT:
+                until_s = float(requests.at_s[own[0]]) if own.size else self.at_s
+                state = _OpenFault(replace(self._open[key].fault, until_s=until_s))
+            else:
+                state = _extended(self._open[key], requests.at_s[own], symptoms[own] >> symptom & 1)
+            if key in proven:
+                excuse = detector.excuse(server, symptom) if state.fault.excuse else None
+                self._open[key] = state._replace(fault=replace(state.fault, excuse=excuse))
+                continue
+            del self._open[key]
+            waited_s = requests.took_ms[own[0]] / 1000.0 if own.size else 0.0
+            if symptom is not Symptom.SILENT or waited_s >= WAITED * (state.fault.until_s - state.fault.since_s):
+                ended.append(state.fault)
+        return ended
+
+
+def _symptoms_and_durations(requests: Requests) -> tuple[Integers, Floats]:
+    """The symptom that each status shows, and the duration of each good answer; NaN if it cannot be compared."""
+    answer = answers_of(requests.status)
+    symptom = _SYMPTOMS.take(answer)
+    has_no_answer = (requests.status == NO_ANSWER) | (requests.status == BAD_GATEWAY)
+    symptom[has_no_answer & ~(requests.took_ms >= REFUSED_MS)] = Symptom.REFUSED
+    is_timed = (answer == Answer.GOOD) & (requests.route != NO_ROUTE) & (requests.took_ms >= 0.0)
+    return symptom, np.where(is_timed & (requests.took_ms < np.inf), requests.took_ms + requests.resolution_ms, np.nan)
+
+
+def _sums(pair: Indices, symptom: Integers, took_ms: Floats, pairs: int) -> Floats:
+    """float64[ROWS, pairs], as in `Interval.sums`."""
+    counts = np.bincount((symptom.astype(np.intp) - _GOOD) * pairs + pair, minlength=(ROWS + 1) * pairs)
+    counts, is_timed = counts.reshape(ROWS + 1, pairs), took_ms > 0.0
+    sums = counts[1:].astype(np.float64)
+    sums[Sum.REQUESTS] = counts.sum(axis=0)
+    sums[Symptom.SLOW] += sums[Symptom.LATE]
+    sums[Sum.TIMED] = np.bincount(pair, is_timed, pairs)
+    sums[Sum.LOG_DURATION] = np.bincount(pair, np.log(np.where(is_timed, took_ms, 1.0)), pairs)
+    return sums
+
+
+def _extended(state: _OpenFault, at_s: Floats, is_bad: Integers) -> _OpenFault:
+    """A fault after further requests of its server. It lasts until the one up to which most speaks for it."""
+    fault = state.fault
+    if not at_s.size:
+        return state
+    requests, bad = state.later + np.arange(1, len(at_s) + 1), state.later_bad + is_bad.cumsum()
+    share = min(SHOWING_TIMES * fault.peers_share + SHOWING_MORE, (fault.peers_share + fault.share) / 2.0)
+    surplus = bad - (share if fault.route == NO_ROUTE else SHOWING_MORE) * requests
+    last = int(surplus.argmax())
+    if surplus[last] <= 0.0:
+        return _OpenFault(fault, int(requests[-1]), int(bad[-1]))
+    counts = {"requests": fault.requests + int(requests[last]), "bad": fault.bad + int(bad[last])}
+    later = int(requests[-1] - requests[last]), int(bad[-1] - bad[last])
+    return _OpenFault(replace(fault, until_s=float(at_s[last]), **counts), *later)  # type: ignore[arg-type] # two fields

@@ -1,4 +1,4 @@
-"""Defines the input of the model: requests by time, server, route, status and duration."""
+"""Defines single requests by time, server, route, status and duration."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Any, Self
 import numpy as np
 from numpy.typing import NDArray
 
+from metrics.fleet.detector.interval import NO_ROUTE as NO_ROUTE  # noqa: PLC0414 - a value of `Requests.route`
 from metrics.observation import Floats
 
 Integers = NDArray[np.integer[Any]]
@@ -20,7 +21,6 @@ CLIENT_GAVE_UP = 499  # as nginx logs it
 UPGRADED = 101  # also stands for any other long-lived request that did not fail
 UNKNOWN_CLIENT = 0
 NETWORK_BITS = -1 << 32  # of a client's number, which are equal within its network; 0 if that is unknown
-NO_ROUTE = -1  # the source does not say what the client asked for
 
 
 class Answer(IntEnum):
@@ -85,15 +85,14 @@ class Requests(Columns):
     """Requests that have ended, in any order. A request that was tried at two servers has two rows.
 
     Attributes:
-        at_s: when the request ended, or the interval in which it was counted.
+        at_s: when the request ended.
         server: the server's number, from 0.
         route: the route's number, from 0, or `NO_ROUTE`.
         status: the HTTP status, `NO_ANSWER` or `CLIENT_GAVE_UP`.
-        took_ms: the duration, or the middle of its bucket; NaN if it is unknown.
+        took_ms: the duration; NaN if it is unknown.
         client: equal numbers for requests of the same client; `UNKNOWN_CLIENT` if the source does not say.
             See `NETWORK_BITS`.
-        resolution_ms: the unit to which durations are rounded, or the width of each row's bucket.
-        count: how many requests each row stands for; None for one.
+        resolution_ms: the unit to which durations are rounded.
     """
 
     at_s: Floats
@@ -103,21 +102,14 @@ class Requests(Columns):
     took_ms: NDArray[np.floating[Any]]
     client: Integers
     resolution_ms: float | Floats = 1.0
-    count: Integers | None = None
 
     def __len__(self) -> int:
         return len(self.at_s)
 
     def in_order(self) -> Indices | slice:
-        """The row of each request, the oldest first. Requests that were counted together are mixed evenly."""
-        if self.count is None:
-            is_sorted = bool((self.at_s[1:] >= self.at_s[:-1]).all())
-            return slice(None) if is_sorted else np.argsort(self.at_s, kind="stable")
-        rows = np.repeat(np.arange(len(self)), self.count)
-        number = np.arange(len(rows)) - (np.cumsum(self.count) - self.count)[rows]
-        # Each row starts at another point of its first step, or all rows of one request would meet in the middle.
-        offset = (rows * (np.sqrt(5.0) - 1.0) / 2.0) % 1.0
-        return rows[np.lexsort(((number + offset) / self.count[rows], self.at_s[rows]))]
+        """The row of each request, the oldest first."""
+        is_sorted = bool((self.at_s[1:] >= self.at_s[:-1]).all())
+        return slice(None) if is_sorted else np.argsort(self.at_s, kind="stable")
 
 
 def stable_order(numbers: Integers) -> Indices:
@@ -133,9 +125,3 @@ def run_starts(*columns: NDArray[Any]) -> Indices:
     for column in columns:
         is_first[1:] |= column[1:] != column[:-1]
     return np.flatnonzero(is_first)
-
-
-def spans(firsts: Indices, ends: Indices) -> Indices:
-    """The rows from each of `firsts` to before its end, one span after the other."""
-    lengths = ends - firsts
-    return np.asarray(np.arange(lengths.sum()) + np.repeat(firsts - (np.cumsum(lengths) - lengths), lengths))

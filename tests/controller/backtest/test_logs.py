@@ -107,7 +107,7 @@ def test_the_first_screen_answers(iace):
     assert lines[1].startswith("Read as: server from upstream_addr, service from host, time from time, duration from ")
     assert lines[3].startswith(f"It is a server, {BAD}: median response time 400 ms, peers ")
     assert lines[4].startswith("  Since 2026-12-03 08:01:4")
-    assert re.search(r"requests did not fail, but took over [\d.]+ times the peers' median", " ".join(text.split()))
+    assert re.search(r"requests did not fail, but took over [\d.]+ times the peers' usual time", " ".join(text.split()))
     table = lines.index("", 3) + 1
     assert lines[table - 2].startswith("  IACE would have drained it after ")
     assert " ".join(lines[table].split()) == "server requests errors peers 4xx peers median peers p99 peers"

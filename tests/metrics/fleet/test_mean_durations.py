@@ -1,4 +1,4 @@
-"""The sequential test of mean durations, which Prometheus and recorded tables share."""
+"""The sequential test of mean durations, which Prometheus and counters share."""
 
 import numpy as np
 import pytest

@@ -32,15 +32,6 @@ def test_chance_reaches_a_limit_at_most_once_in_so_many_requests():
     assert 0 < alarms < is_bad.size / 400
 
 
-def test_many_steps_at_once_give_the_same_scores():
-    """Each of three servers has ten steps, and a score from before."""
-    nats, scores = np.random.default_rng(1).integers(-9, 9, (3, 10)), [np.array([0, 30, 4])]
-    for step in nats.T:
-        scores.append(model.accumulated(scores[-1], step, np.inf))
-    at_once = model.accumulated_steps(nats.ravel(), np.array([0, 10, 20]), scores[0])
-    assert at_once.tolist() == np.transpose(scores[1:]).ravel().tolist()
-
-
 def test_the_median_of_the_peers_leaves_a_server_out():
     """That holds for equal values too, and a server that is no peer is compared with all of them."""
     dice = np.random.default_rng(1)

@@ -1,16 +1,13 @@
-"""The sequential test on requests: what it proves, how soon, and what it leaves alone."""
+"""The detector on single requests: what it proves, how soon, and what it leaves alone."""
 
 from dataclasses import astuple, replace
 
 import numpy as np
 import pytest
-from request_traffic import ONSET_S, changed, faults_in, healthy, hit, queued
+from request_traffic import ONSET_S, changed, each_second, faults_in, healthy, hit, queued
 
+from metrics.excuses import Excuse
 from metrics.fleet.requests.faults import ALL_ROUTES, FaultKind
-from metrics.fleet.requests.model import RequestModel
-from metrics.fleet.requests.table import Requests
-
-ONE_SERVICE = np.zeros(6, int)
 
 
 @pytest.mark.parametrize("seed", [11, 12, 13])
@@ -18,7 +15,7 @@ ONE_SERVICE = np.zeros(6, int)
     ("share", "change", "kind", "within_s"),
     [
         (1.0, {"status": 500}, FaultKind.ERRORS, 2),
-        (1.0, {"status": 0}, FaultKind.ERRORS, 2),
+        (1.0, {"status": 0}, FaultKind.ERRORS, 5),
         (0.4, {"status": 500}, FaultKind.ERRORS, 4),
         (0.05, {"status": 503}, FaultKind.ERRORS, 120),
         (1.0, {"status": 404, "times": 0.05}, FaultKind.NOT_FOUND, 4),
@@ -45,7 +42,7 @@ def test_a_few_requests_prove_that_a_starved_server_is_far_slower():
     requests = healthy(length_s=ONSET_S + 30)
     own = np.flatnonzero(hit(requests))
     starved = requests[np.setdiff1d(np.arange(len(requests)), np.setdiff1d(own, own[:: len(own) // 6][:6]))]
-    assert [(fault.server, fault.bad) for fault in faults_in(changed(starved, hit(starved), plus_ms=150))] == [(0, 6)]
+    assert {(fault.server, fault.bad) for fault in faults_in(changed(starved, hit(starved), plus_ms=150))} == {(0, 6)}
 
 
 @pytest.mark.parametrize("change", [{"times": 6}, {"status": 500}])
@@ -68,7 +65,7 @@ def test_a_service_has_its_own_scale():
 
 @pytest.mark.parametrize(
     ("change", "lasts_s"),
-    [({"times": 1.2}, 1000), ({"times": 1.55}, 100), ({"plus_ms": 150}, 2), ({"status": 502}, 1)],
+    [({"times": 1.2}, 1000), ({"times": 1.55}, 100), ({"plus_ms": 150}, 2), ({"status": 500}, 1), ({"status": 502}, 3)],
 )
 def test_a_small_or_short_difference_is_no_fault(change, lasts_s):
     """A small difference must last longer than a large one."""
@@ -123,18 +120,18 @@ def test_quick_wrong_answers_are_no_measure():
     assert 2 not in {fault.server for fault in faults}
 
 
-@pytest.mark.parametrize("batch_s", [1.0, 1000.0])
+@pytest.mark.parametrize("is_live", [True, False])
 @pytest.mark.parametrize(
     ("usual", "change", "is_fault"),
     [({}, {}, True), ({"client": 7}, {}, True), ({}, {"client": 999}, False), ({}, {"route": 9}, False)],
     ids=["many clients", "a proxy", "one client", "its own route"],
 )
-def test_a_server_that_gets_all_requests_is_compared_with_the_last_of_its_peers(usual, change, is_fault, batch_s):
+def test_a_server_that_gets_all_requests_is_compared_with_the_last_of_its_peers(usual, change, is_fault, is_live):
     """A balancer may leave the peers nothing, for much longer than the window, once a server answers 404 at once."""
     requests = healthy(rate=150.0, length_s=10.0)
     requests = changed(requests, requests.at_s >= 0.0, **usual)
     requests = changed(requests, requests.at_s > 5.1, server=0)
-    faults = faults_in(changed(requests, hit(requests, from_s=5.0), status=404, **change), batch_s=batch_s)
+    faults = faults_in(changed(requests, hit(requests, from_s=5.0), status=404, **change), is_live=is_live)
     assert [(fault.server, round(fault.proven_s), round(fault.until_s)) for fault in faults] == [(0, 8, 10)] * is_fault
 
 
@@ -169,8 +166,7 @@ def test_a_server_that_hangs_is_silent():
     """A server that answers nothing is silent within seconds, but not if all are."""
     requests = healthy(length_s=ONSET_S + 6)
     for servers, expected in (([0], [0]), (range(6), [])):
-        model = RequestModel()
-        model.add(requests[~hit(requests, server=servers)], ONE_SERVICE)
+        model, _ = each_second(requests[~hit(requests, server=servers)], until_s=ONSET_S + 6)
         assert [fault.server for fault in model.silent()] == expected
 
 
@@ -196,11 +192,11 @@ def test_stray_bad_requests_do_not_prolong_a_fault():
 @pytest.mark.parametrize("change", [{"status": 500}, {"plus_ms": 150}])
 def test_a_fault_ends(change):
     """The model says when a fault began and ended, and drops it within seconds."""
-    requests, model = healthy(), RequestModel()
+    requests = healthy()
     requests = changed(requests, hit(requests, until_s=160), **change)
-    model.add(requests[requests.at_s < 160], ONE_SERVICE)
+    model, _ = each_second(requests[(requests.at_s >= 80) & (requests.at_s < 160)])
     assert {fault.server for fault in model.faults()} == {0}
-    (fault, *_) = model.add(requests[(requests.at_s >= 160) & (requests.at_s < 165)], ONE_SERVICE)
+    _, (fault, *_) = each_second(requests[(requests.at_s >= 160) & (requests.at_s < 190)], model)
     assert (fault.since_s, fault.until_s) == pytest.approx((ONSET_S, 160), abs=1)
     assert FaultKind.ERRORS not in {fault.kind for fault in model.faults()}
     assert FaultKind.SLOW not in {fault.kind for fault in model.faults()}
@@ -208,40 +204,66 @@ def test_a_fault_ends(change):
 
 def test_a_forgotten_server_starts_again():
     """After `forget` nothing speaks against a server."""
-    requests, model = healthy(length_s=120), RequestModel()
-    model.add(changed(requests, hit(requests), status=500), ONE_SERVICE)
-    assert model.suspicion()[0] == 1
-    model.forget([0])
-    assert (model.faults(), model.suspicion()[0]) == ([], 0)
+    requests = healthy(length_s=20)
+    model, _ = each_second(changed(requests, hit(requests, from_s=10), status=500))
+    assert model.detector.suspicion()[0] == 1
+    model.forget(np.array([0]))
+    assert (model.faults(), model.detector.suspicion()[0]) == ([], 0)
 
 
-def test_neither_batches_nor_other_services_matter():
-    """The faults are the same for any size of batches, and beside another service."""
-    requests = healthy(length_s=300, rate=4)
-    requests = changed(requests, hit(requests, share=0.2, until_s=200), status=500)
-    requests = changed(requests, hit(requests, server=1, until_s=250), times=3)
-    other = healthy(2, servers=20, length_s=300, median_ms=900)
+def test_a_backtest_has_the_faults_of_the_daemon_whatever_else_the_log_holds():
+    """Its longer intervals move a proof by seconds. Second by second, another service changes nothing at all."""
+    requests = healthy(length_s=160)
+    requests = changed(requests, hit(requests, share=0.3, until_s=130), status=500)
+    requests = changed(requests, hit(requests, server=1, until_s=140), times=9)
+    other = healthy(2, servers=20, length_s=160, median_ms=900)
     both = requests.followed_by(replace(other, server=other.server + 6))
-    expected = [astuple(fault) for fault in faults_in(requests)]
-    assert len(expected) > 2
-    np.testing.assert_equal([astuple(fault) for fault in faults_in(requests, batch_s=1.5)], expected)
-    mixed = faults_in(both[both.in_order()], batch_s=7, service_of=np.repeat([1, 0], [6, 20]))
-    np.testing.assert_equal([astuple(fault) for fault in mixed], expected)
+    both, service_of = both[both.in_order()], np.repeat([1, 0], [6, 20])
+    live = faults_in(requests, is_live=True)
+    assert {fault.server for fault in live} == {0, 1}
+    np.testing.assert_equal(
+        [*map(astuple, faults_in(both, is_live=True, service_of=service_of))], [*map(astuple, live)]
+    )
+    past = {(fault.server, fault.kind): fault for fault in faults_in(both, service_of=service_of)}
+    for fault in live:
+        own = past.pop((fault.server, fault.kind))
+        assert (own.since_s, own.proven_s, own.until_s) == pytest.approx(astuple(fault)[2:5], abs=3)
+    assert not past
 
 
-def test_counts_in_buckets_are_judged_too():
-    """Counts by interval of 15 s and bucket show the same slow server and the same errors."""
-    requests = healthy()
-    requests = changed(requests, hit(requests), times=8)
-    requests = changed(requests, hit(requests, server=1, share=0.3), status=500)
-    edges_ms = np.array([0, 5, 10, 25, 50, 100, 250, 500, 1000, 2500])
-    cells = [
-        15 * np.ceil(requests.at_s / 15),
-        requests.server,
-        requests.status,
-        edges_ms.searchsorted(requests.took_ms),
-    ]
-    (at_s, server, status, bucket), count = np.unique(np.array(cells, int), axis=1, return_counts=True)
-    low, high, none = edges_ms[bucket - 1], edges_ms[bucket], np.zeros_like(server)
-    counts = Requests(1.0 * at_s, server, none, status, (low + high) / 2, none, 1.0 * (high - low), count)
-    assert {(fault.server, fault.kind.is_slowness) for fault in faults_in(counts)} == {(0, True), (1, False)}
+@pytest.mark.parametrize("spread", [0.05, 0.5])
+def test_a_server_that_stays_almost_twice_as_slow_is_found(spread):
+    """That takes minutes, with steady durations and with varying ones."""
+    requests = healthy(length_s=450.0, spread=spread)
+    assert {fault.server for fault in faults_in(changed(requests, hit(requests), times=1.8))} == {0}
+
+
+def test_a_backlog_that_shrinks_after_a_pause_is_no_fault():
+    """The server stands still for 4 s, and then works twice as fast as requests come."""
+    requests = healthy(length_s=150.0)
+    late_ms = 1000.0 * (4.0 - (requests.at_s - ONSET_S) / 2.0)
+    assert faults_in(changed(requests, hit(requests) & (late_ms > 0.0), plus_ms=late_ms)) == []
+
+
+def test_a_trivial_route_may_take_a_millisecond_longer():
+    """That is ten times as long, but users do not notice it among pages of 200 ms."""
+    requests = replace(healthy(length_s=400.0, median_ms=200.0), resolution_ms=0.01)
+    requests = changed(requests, requests.route == 0, times=0.0005)
+    assert faults_in(changed(requests, hit(requests) & (requests.route == 0), plus_ms=1.0)) == []
+
+
+@pytest.mark.parametrize(
+    ("servers", "from_s", "times", "excuse"),
+    [(0, 0.0, 5.0, Excuse.ALWAYS_SLOWER), ([1, 2, 3, 4, 5], ONSET_S, 0.1, Excuse.OVERTAKEN), (0, ONSET_S, 5.0, None)],
+)
+def test_a_server_that_has_not_changed_has_an_excuse(servers, from_s, times, excuse):
+    """It is slower than its peers in all three cases."""
+    requests = healthy(length_s=130.0)
+    model, _ = each_second(changed(requests, hit(requests, server=servers, from_s=from_s), times=times))
+    assert {(fault.server, fault.excuse) for fault in model.faults()} == {(0, excuse)}
+
+
+def test_a_single_quick_server_makes_no_other_one_slow():
+    """It may answer from a cache, or send error pages with status 200."""
+    requests = healthy(servers=3, length_s=400.0)
+    assert faults_in(changed(requests, hit(requests, from_s=0.0), times=0.01)) == []

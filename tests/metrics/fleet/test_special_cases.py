@@ -1,18 +1,15 @@
 """Each special case of the detector that no other test needs has a scenario here that goes wrong without it."""
 
 import math
-from dataclasses import replace
 
 import numpy as np
 import pytest
 from fleet_nodes import WINDOWS_S, errors, in_flight, seen, slow
-from request_traffic import ONSET_S, changed, faults_in, healthy, hit
 
 from metrics.fleet.activity import SOME_ERRORS
 from metrics.fleet.histograms import slow_requests
 from metrics.fleet.mean_durations import MeanDurations
 from metrics.fleet.peers import PeerComparison
-from metrics.fleet.requests.faults import HYPOTHESES
 from metrics.fleet.sequential import SequentialTest
 from metrics.observation import RouteCounts
 
@@ -47,10 +44,6 @@ def proven_by_means(means):
         test.add(15.0, row, np.arange(len(row)) // 8)
         found.update(np.flatnonzero(test.result().excess).tolist())
     return sorted(found)
-
-
-def proven_by_requests(requests):
-    return sorted({fault.server for fault in faults_in(requests)})
 
 
 def a_slight_fault_has_faded():
@@ -128,41 +121,6 @@ def an_older_machine_has_one_very_long_request():
     return proven_by_means(means)
 
 
-def a_steady_server_is_half_as_slow_again(spread=0.05):
-    requests = healthy(length_s=400.0, spread=spread)
-    return proven_by_requests(changed(requests, hit(requests), times=1.5))
-
-
-def the_same_with_varying_durations():
-    """Its ranks hardly rise above the middle."""
-    return a_steady_server_is_half_as_slow_again(spread=0.5)
-
-
-def a_fifth_of_the_requests_take_four_times_as_long():
-    requests = healthy(length_s=300.0)
-    return proven_by_requests(changed(requests, hit(requests, share=0.2), times=4.0))
-
-
-def a_backlog_shrinks_after_a_pause():
-    """The server stands still for 4 s, and then works twice as fast as requests come."""
-    requests = healthy(length_s=150.0)
-    late_ms = 1000.0 * (4.0 - (requests.at_s - ONSET_S) / 2.0)
-    return proven_by_requests(changed(requests, hit(requests) & (late_ms > 0.0), plus_ms=late_ms))
-
-
-def a_trivial_route_takes_a_millisecond_longer():
-    requests = replace(healthy(length_s=200.0, median_ms=200.0), resolution_ms=0.01)
-    requests = changed(requests, requests.route == 0, times=0.0005)
-    return proven_by_requests(changed(requests, hit(requests) & (requests.route == 0), plus_ms=1.0))
-
-
-def without(slower, lasts_s, added=None):
-    """All hypotheses of single requests but one."""
-    return [
-        own for own in HYPOTHESES if (own.slower, own.lasts_s, getattr(own, "added", None)) != (slower, lasts_s, added)
-    ]
-
-
 CASES = [  # the scenario, its right result, and the name and value that turn the rule off
     (a_slight_fault_has_faded, [], "evidence.LONGER_MAX", 1e9),
     (most_servers_fail_on_their_routes, [0, 1, 2, 3], "routes.PASSES", 1),
@@ -175,11 +133,6 @@ CASES = [  # the scenario, its right result, and the name and value that turn th
     (all_fail_after_one_server_was_idle, [], "sequential.STALE_S", math.inf),
     (busy_periods_last_for_a_minute, False, "mean_durations.WEIGHT_MIN", 1.0),
     (an_older_machine_has_one_very_long_request, [], "mean_durations.LAG_MAX", 30.0),
-    (a_steady_server_is_half_as_slow_again, [0], "requests.model.HYPOTHESES", without(1.25, 200.0)),
-    (the_same_with_varying_durations, [0], "requests.model.HYPOTHESES", without(1.6, 200.0, 0.25)),
-    (a_fifth_of_the_requests_take_four_times_as_long, [0], "requests.model.HYPOTHESES", without(1.6, 120.0, 0.15)),
-    (a_backlog_shrinks_after_a_pause, [], "requests.batch.BACKLOG", 0.0),
-    (a_trivial_route_takes_a_millisecond_longer, [], "requests.ranks.SLACK", 0.0),
 ]
 
 

@@ -9,7 +9,8 @@ from queueing_servers import Service
 
 from metrics.fleet.logged.recent import RecentCounts, tally
 from metrics.fleet.logged.servers import LoggedServers
-from metrics.fleet.logged.suspects import Suspects
+from metrics.fleet.logged.suspects import suspects
+from metrics.fleet.requests.model import RequestModel
 from metrics.fleet.requests.table import Requests
 from state.machine.event import EventKind
 
@@ -22,18 +23,17 @@ def suspects_of(own, peers_bad=0.0, *, keeps_clients=False, seconds=90, clients=
     servers = LoggedServers(
         range(6), np.zeros(6, np.intp), ["shop"], ~none, none, none, none | keeps_clients, np.ones(6)
     )
-    suspects, recent, found = Suspects(), RecentCounts(), []
-    for part in (suspects, recent):
-        part.rearrange(np.full(6, -1))
+    model, recent, found = RequestModel(), RecentCounts(), []
+    model.follow(servers.group)
+    recent.rearrange(np.full(6, -1))
     for second in range(seconds):
         rows = [(0, *request) for request in own(second)]
         rows += [(1 + number % 5, *(SLOW if draw.random() < peers_bad else GOOD)) for number in range(40)]
         server, status, took_ms = (np.array(column) for column in zip(*rows, strict=True))
         requests = Requests(np.full(len(rows), second + 0.5), server, server * 0, status, took_ms, clients(server))
-        is_slow = took_ms == SLOW[1]
-        recent.add(second, second + 1.0, tally(requests, is_slow, 6))
-        suspects.add(1.0, servers, requests, is_slow, recent.windows)
-        found.append(suspects.by_index)
+        model.add(second, second + 1.0, requests)
+        recent.add(second, second + 1.0, tally(requests, model.was_slow, 6))
+        found.append(suspects(model, [*range(6)], servers, recent.windows))
     return found
 
 

@@ -1,0 +1,122 @@
+"""Gives the rows of a recording to the detector, and adds its verdicts to the signals of each row."""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from metrics.excuses import EXCUSED, Excuse, Excused
+from metrics.fleet.detector.detector import Detector
+from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
+from metrics.fleet.detector.references import PRESENT_REQUESTS
+from metrics.fleet.detector.signals import PROVEN_MIN, UNPROVEN_MAX
+from metrics.fleet.statistics import group_quantile
+from metrics.observation import (
+    Bools,
+    ComparedCounts,
+    Floats,
+    GaugeValues,
+    Indices,
+    ProvenFaults,
+    RequestCounts,
+    SlowerServers,
+)
+
+
+class _RowJudge:
+    """A detector for servers without routes. `group` has their services, and those that `join` come later."""
+
+    def __init__(self, symptoms: Collection[Symptom], group: Indices, step_s: float, joins: Bools) -> None:
+        self._detector, nothing = Detector(symptoms), np.zeros((ROWS, len(group)))
+        self._detector.resize(len(group))
+        self._detector.expect_alike(joins)
+        self._empty = Interval(step_s, group, np.arange(len(group)), np.full(len(group), NO_ROUTE), nothing, nothing)
+
+    def _shown(self) -> tuple[Indices, Indices]:
+        """The servers that show a fault, and for each the hypothesis of its largest one."""
+        is_showing = self._detector.is_showing()
+        servers = np.flatnonzero(is_showing.any(axis=0))
+        return servers, is_showing[:, servers].argmax(axis=0)
+
+
+class AnswerJudge(_RowJudge):
+    """Judges the bad answers of some kinds."""
+
+    def add(self, requests: Floats, bad: Mapping[Symptom, Floats]) -> None:
+        """Take in the counts of a row, float64[N] each; NaN is none."""
+        sums = self._empty.sums.copy()
+        sums[Sum.REQUESTS] = np.fmax(requests, 0.0)
+        for symptom, counts in bad.items():
+            sums[symptom] = np.minimum(np.fmax(counts, 0.0), sums[Sum.REQUESTS])
+        self._detector.add(self._empty._replace(sums=sums, evidence=sums))
+
+    def has_fault(self) -> Bools:
+        """bool[N], the servers with a proven fault that is not over."""
+        return np.asarray(self._detector.is_proven.any(axis=0))
+
+    def judged(self, counts: RequestCounts) -> RequestCounts:
+        """A signal of these answers, by which only the servers with a proven fault are bad."""
+        detector, (servers, hypotheses) = self._detector, self._shown()
+        counts = replace(counts, excess_max=UNPROVEN_MAX * detector.suspicion())
+        if not servers.size:
+            return counts
+        figures = np.zeros((5, len(self._empty.group)))
+        figures[:4, servers] = detector.scores.counts[:, 0, hypotheses, servers]
+        figures[4, servers] = detector.scores.age_s[0, hypotheses, servers]
+        requests, bad, explained, peers_requests, age_s = figures
+        share, peers_share = np.divide([bad, explained], requests, out=np.zeros((2, len(bad))), where=requests > 0.0)
+        excess = np.where(requests > 0.0, np.maximum((share - peers_share) / counts.worse_by, PROVEN_MIN), 0.0)
+        compared = ComparedCounts(bad, requests, peers_share * peers_requests, np.maximum(peers_requests, 1.0))
+        return replace(counts, proven=ProvenFaults(excess, bad, share, peers_share, age_s, compared))
+
+    def excuses(self, nodes: Sequence[str]) -> dict[str, Excused]:
+        """Those of the servers that show a fault."""
+        symptoms = self._detector.hypotheses.symptom
+        pairs = zip(*(own.tolist() for own in self._shown()), strict=True)
+        excuses = {nodes[server]: self._detector.excuse(server, Symptom(symptoms[row])) for server, row in pairs}
+        return {node: EXCUSED[excuse] for node, excuse in excuses.items() if excuse is not None}
+
+
+class DurationJudge(_RowJudge):
+    """Judges a duration in any unit, such as a mean or a quantile."""
+
+    def __init__(self, group: Indices, step_s: float, joins: Bools, rounding: Floats) -> None:
+        super().__init__([Symptom.SLOW], group, step_s, joins)
+        self._empty = self._empty._replace(tolerated=rounding)
+
+    def add(self, durations: Floats, requests: Floats, bad_share: Floats) -> None:
+        """Take in a row, float64[N] each. `requests` are NaN where they were not recorded.
+
+        Bad answers may be quick or not. In doubt, those beyond the best server's took no time at a peer, and as long
+        as the others at the server that is judged.
+        """
+        group, durations = self._empty.group, durations + self._empty.tolerated / 2.0
+        is_timed = (durations > 0.0) & (durations < np.inf) & ~(requests <= 0.0)
+        good = np.ones(len(group))
+        if bad_share.any():
+            least = group_quantile(np.where(is_timed, bad_share, np.nan), group, 0.0)[group]
+            good = np.fmin((1.01 - bad_share) / (1.01 - least), 1.0)
+        sums = self._empty.sums.copy()
+        # The noise of a row does not fall for ever with its requests, least of all that of a quantile.
+        sums[Sum.REQUESTS] = sums[Sum.TIMED] = np.fmin(requests, 4.0 * PRESENT_REQUESTS) * good * is_timed
+        evidence, levels = sums.copy(), np.log(np.where(is_timed, durations, 1.0))
+        evidence[Sum.LOG_DURATION] = sums[Sum.TIMED] * levels
+        sums[Sum.LOG_DURATION] = sums[Sum.TIMED] * (levels - np.log(good))
+        self._detector.add(self._empty._replace(sums=sums, evidence=evidence))
+
+    def gauge(self, name: str, durations: Floats, may_be_slow: Bools) -> GaugeValues:
+        """The latest `durations` as a signal, by which only a server with a proven fault is bad.
+
+        One that differs from the start may have had its fault before the recording began, so that is no excuse.
+        """
+        detector, lasting = self._detector, None
+        for server, hypothesis in zip(*(own.tolist() for own in self._shown()), strict=True):
+            own, peers = durations[server], detector.peers_duration[server]
+            is_overtaken = detector.excuse(server, Symptom.SLOW) is Excuse.OVERTAKEN
+            if own > peers and not is_overtaken and not may_be_slow[server]:
+                lasting = lasting or SlowerServers(*np.zeros((4, len(durations))))
+                lasting.excess[server] = max((own / peers - 1.0) / 2.0, PROVEN_MIN)
+                lasting.age_s[server] = detector.scores.age_s[0, hypothesis, server]
+                lasting.own[server], lasting.peers[server] = own, peers
+        tolerated = np.fmax(np.abs(durations), 1e-9) / np.maximum(UNPROVEN_MAX * detector.suspicion(), 0.01)
+        return GaugeValues(name, durations, tolerated, 1.0, lasting)

@@ -1,0 +1,86 @@
+"""Weighs the counts of answers: too many bad ones by a binomial test, and too few by a Poisson test."""
+
+import numpy as np
+
+from metrics.fleet.detector.hypotheses import Hypotheses
+from metrics.fleet.detector.interval import BY_SYMPTOM, Interval, Sum, Symptom
+from metrics.fleet.detector.references import PRESENT_REQUESTS, Comparison
+from metrics.fleet.detector.scores import REQUEST_NATS_MAX
+from metrics.fleet.detector.server_state import ServerState, sums_of_peers
+from metrics.fleet.statistics import TINY
+from metrics.observation import Bools, Floats
+
+INDEPENDENT_PER_S = 16.0  # requests of a server that count as evidence: those of a burst may have one cause
+ALIKE_SHARE = 0.05  # by which a server may exceed its peers, and still count as one that has been like them
+UNEVEN = 0.9  # the part of its usual answers that a server may get without a fault
+
+_IS_REJECTION = np.array([symptom.is_rejection for symptom in Symptom])
+_MAY_BE_USUAL = np.array([[symptom.is_rejection or symptom.is_slowness] for symptom in Symptom])
+
+
+class BadAnswers(ServerState):
+    """Tests the share of requests with a symptom.
+
+    Attributes:
+        was_alike: bool[len(Symptom), N], whether a server has ever been seen with as few as its peers.
+    """
+
+    def __init__(self) -> None:
+        self.was_alike = np.zeros((len(Symptom), 0), np.bool_)
+        self._surplus = np.zeros((len(Symptom), 0))  # the bad requests of its past beyond the peers' share
+        self._requests = np.zeros(0)
+
+    def evidence(self, hypotheses: Hypotheses, compared: Comparison, seconds: float, is_new: Bools) -> Floats:
+        """float64[2, H, N], in nats: against the peers alone, and against these and the server's own past."""
+        surplus = np.maximum(self._surplus, 0.0)
+        habit = (surplus + np.sqrt(surplus) + 0.5) / (self._requests + 0.5)  # in doubt, it has always had them
+        self.was_alike |= (habit <= ALIKE_SHARE) & (self._requests >= PRESENT_REQUESTS)
+        usual = np.array(
+            [compared.peers_share, compared.peers_share + habit * (_MAY_BE_USUAL & ~self.was_alike & ~is_new)]
+        )
+        healthy = np.minimum(hypotheses.times * usual[:, hypotheses.symptom] + hypotheses.more, 1.0)
+        of_bad = np.minimum(np.log1p(hypotheses.size * (1.0 / healthy - 1.0)), REQUEST_NATS_MAX)
+        bad = compared.bad[hypotheses.symptom]
+        nats = bad * of_bad + (compared.requests - bad) * np.log1p(-hypotheses.size)
+        return np.asarray(nats / np.maximum(compared.requests / (INDEPENDENT_PER_S * seconds), 1.0))
+
+    def learn(self, compared: Comparison, learning: Floats, kept: Floats) -> None:
+        """Add the part `learning` of an interval to each server's past, of which the part `kept` stays."""
+        self._surplus = self._surplus * kept + (compared.bad - compared.peers_share * compared.requests) * learning
+        self._requests = self._requests * kept + compared.requests * learning
+
+
+class MissingAnswers(ServerState):
+    """Tests whether a server lacks answers without a symptom. A server that hangs lacks all."""
+
+    def __init__(self) -> None:
+        self._answers = np.zeros((len(Symptom), 0))  # of its past, without those with each symptom
+        self._offered_s = np.zeros(0)  # the time of that past, times the server's weight
+
+    def limit(self, hypotheses: Hypotheses, interval: Interval, totals: Floats, trust: Floats) -> Floats:
+        """float64[H, N], the most evidence that these counts allow, in nats; for a silence, all of its evidence.
+
+        A server rightly rejects what a client sends in addition. So where clients are unknown, a rejection only counts
+        in place of another answer.
+        """
+        is_silence = hypotheses.symptom == Symptom.SILENT
+        is_tested = is_silence | (_IS_REJECTION[hypotheses.symptom] & (not interval.knows_clients))
+        limits = np.full((len(is_tested), len(trust)), np.inf)
+        if not is_tested.any():
+            return limits
+        symptom, size, group = hypotheses.symptom[is_tested], hypotheses.size[is_tested], interval.group
+        answers, past = totals[Sum.REQUESTS] - totals[symptom], self._answers[symptom]
+        # A server that had more requests than its peers may have had a client of its own.
+        peers = sums_of_peers(np.array([self._offered_s, *past]) * trust, group)
+        rate = np.minimum(past / (self._offered_s + TINY), peers[1:] / (peers[0] + TINY))
+        usual = rate * (interval.weights * interval.seconds)
+        peers_now, peers_usual = np.split(sums_of_peers(np.concatenate([answers, usual]) * trust, group), 2)
+        expected = UNEVEN * usual * np.minimum(peers_now, peers_usual) / (peers_usual + TINY)
+        expected[is_silence[is_tested]] *= interval.is_overdue
+        limits[is_tested] = size * expected + answers * np.log1p(-size)
+        return limits
+
+    def learn(self, interval: Interval, totals: Floats, learning: Floats, kept: Floats) -> None:
+        """Add the part `learning` of an interval to each server's past, of which the part `kept` stays."""
+        self._answers = self._answers * kept + (totals[Sum.REQUESTS] - totals[BY_SYMPTOM]) * learning
+        self._offered_s = self._offered_s * kept + interval.weights * interval.seconds * learning

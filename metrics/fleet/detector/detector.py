@@ -1,0 +1,193 @@
+"""Finds the servers that are worse than their peers, interval by interval. It has no clock, and knows no source.
+
+1. Reference. Each server is compared with its peers on the same routes (`references.py`).
+2. Evidence. Each interval speaks for or against each hypothesis (`hypotheses.py`, `answers.py`, `durations.py`).
+3. Proof. A sequential test adds that up (`scores.py`). A low score makes a server suspect, a high one proves its
+   fault, and a falling one ends it.
+4. Change. The same test runs against the server's own past. A server that is worse than its peers, but as good as it
+   has been, has an excuse.
+5. Trust. The more suspect a server is, the less it counts as a peer, and the less its past learns.
+
+Slowness must outlast a busy period, which takes a multiple of the time that its requests wait. A share of bad requests
+must also be clearly above the peers' over the whole attempt. Else a fault of all servers would accuse the first one.
+"""
+
+from collections.abc import Iterable
+
+import numpy as np
+
+from metrics.excuses import Excuse
+from metrics.fleet.detector.answers import BadAnswers, MissingAnswers
+from metrics.fleet.detector.durations import Durations, slow_evidence
+from metrics.fleet.detector.hypotheses import Hypotheses
+from metrics.fleet.detector.interval import Interval, Sum, Symptom
+from metrics.fleet.detector.references import PRESENT_REQUESTS, Comparison, References
+from metrics.fleet.detector.scores import MARGIN_NATS, PROOF_NATS, REQUEST_NATS_MAX, SIGN_NATS, SUSPECT_NATS, Scores
+from metrics.fleet.detector.server_state import ServerState
+from metrics.fleet.model import nats_between
+from metrics.fleet.statistics import group_sizes, sum_of_others
+from metrics.observation import Bools, Floats, Indices
+
+PAST_S, PAST_REQUESTS = 600.0, 100.0  # the past of a server has at least this time, and so many requests
+LEARNING_NATS = 3.5  # the score at which the past of a server learns half as fast
+TRUST_MIN = 1e-3  # if all peers are suspect, they are still the reference
+SAME_TIME_NATS = 8.0
+BACKLOG, BUSY_PERIOD = 3.0, 20.0  # how long each may last, in multiples of its requests' duration
+BUSY_MAX_S = 300.0
+
+
+class Detector(ServerState):
+    """The evidence against N servers, which have the caller's numbers from 0 on.
+
+    Args:
+        symptoms: those that the source can show.
+
+    Attributes:
+        hypotheses: the H that are tested.
+        scores: their attempts.
+        evidence: float64[H, N], in the latest interval, in nats.
+        is_proven: bool[H, N], from the proof that a server is worse than its peers until that is over.
+        is_suspect: bool[H, N], from when it has probably become worse than them until the end of that attempt.
+        peers_duration: float64[N], on each server's routes in its latest interval with durations.
+    """
+
+    def __init__(self, symptoms: Iterable[Symptom] = Symptom) -> None:
+        self.hypotheses = Hypotheses.of(symptoms)
+        self.scores = Scores(self.hypotheses)
+        self.evidence = np.zeros((len(self.hypotheses.symptom), 0))
+        self.is_proven, self.is_suspect = np.zeros((2, *self.evidence.shape), np.bool_)
+        self._group = np.zeros(0, np.intp)
+        self.peers_duration = np.zeros(0)
+        self._is_new = np.zeros(0, np.bool_)  # it has joined a running service, and should be like its peers
+        self._references = References()
+        self._bad, self._missing, self._durations = BadAnswers(), MissingAnswers(), Durations()
+
+    @property
+    def _parts(self) -> tuple[ServerState, ...]:
+        return self.scores, self._bad, self._missing, self._durations
+
+    def resize(self, servers: int) -> None:
+        """Make room for so many servers, or drop the last ones."""
+        if servers != len(self._is_new):
+            self._references.forget(np.arange(servers, len(self._is_new)))
+            super().resize(servers)
+            for part in self._parts:
+                part.resize(servers)
+
+    def forget(self, servers: Indices | Bools) -> None:
+        """Drop all that is known of these servers, and expect them to be like their peers."""
+        self._references.forget(np.arange(len(self._is_new))[servers])
+        super().forget(servers)
+        for part in self._parts:
+            part.forget(servers)
+        self.expect_alike(servers)
+
+    def expect_alike(self, servers: Indices | Bools) -> None:
+        """Accept no difference of these servers as one that they have always had."""
+        self._is_new[servers] = True
+
+    def acquit(self, servers: Indices | Bools) -> None:
+        """Drop the evidence against these servers, and keep their past."""
+        self.scores.forget(servers)
+        self.is_proven[:, servers] = self.is_suspect[:, servers] = False
+
+    def usual_durations(self, group: Indices, server: Indices, route: Indices) -> Floats:
+        """float64[2, n], on these routes: at the peers, and at least as in the server's past; NaN if unknown."""
+        return np.exp(self._references.usual_levels(group, server, route, self._trust()))
+
+    def add(self, interval: Interval) -> None:
+        """Take in the next interval; `resize` must have made room for its servers."""
+        trust, symptom = self._trust(), self.hypotheses.symptom
+        compared = self._references.compare(interval, trust, has_past=self._durations.was_alike | ~self._is_new)
+        evidence, first_s, needed_s = self._weigh(interval, compared, trust)
+        requests = np.broadcast_to(compared.totals[Sum.REQUESTS], evidence.shape[1:])
+        peers_requests = np.broadcast_to(sum_of_others(requests[0], interval.group), requests.shape)
+        counts = np.array(
+            [requests, compared.totals[symptom], requests * compared.peers_share[symptom], peers_requests]
+        )
+        is_due = self.scores.add(interval.seconds, evidence, counts, first_s, needed_s)
+        self.scores.is_proven |= self._exceeds_peers(is_due)
+        # A server is only excused once it is clear that it has not changed.
+        differs, has_changed = self.scores.is_proven
+        self.is_proven = differs & (self.is_proven | has_changed | (self.scores.nats[1] < SIGN_NATS))
+        self.is_suspect &= self.scores.nats[1] > 0.0
+        self.is_suspect |= self._exceeds_peers((self.scores.nats >= SUSPECT_NATS) & ~self.is_suspect)[1]
+        self.evidence, self._group = evidence[0], interval.group.copy()
+        self._learn(interval, compared)
+
+    def is_showing(self) -> Bools:
+        """bool[H, N], the proven faults that the latest intervals have not begun to refute."""
+        return np.asarray(self.is_proven & (self.scores.nats[0] > PROOF_NATS - MARGIN_NATS))
+
+    def suspicion(self) -> Floats:
+        """float64[N], how far the evidence against each server is on the way to a proof, from 0 to 1."""
+        return np.asarray(np.minimum(self.scores.nats[0].max(axis=0) / PROOF_NATS, 1.0))
+
+    def excuse(self, server: int, symptom: Symptom) -> Excuse | None:
+        """Why a proven difference may be no fault of the server; None if it is one."""
+        hypotheses = self.hypotheses.symptom == symptom
+        has_sign = (self.scores.nats[1, hypotheses][:, self._group == self._group[server]] >= SIGN_NATS).any(axis=0)
+        if symptom.is_rejection and 2 * np.count_nonzero(has_sign) > len(has_sign):
+            return Excuse.SHARED
+        if self.scores.is_proven[1, hypotheses, server].any():
+            return None
+        if not symptom.is_slowness:
+            return Excuse.ALWAYS_REJECTING if symptom.is_rejection else None
+        was_alike = symptom is Symptom.SLOW and (self._durations.was_alike[server] or self._is_new[server])
+        return Excuse.OVERTAKEN if was_alike else Excuse.ALWAYS_SLOWER
+
+    def _trust(self) -> Floats:
+        return np.maximum(_odds_below(SUSPECT_NATS, self.scores.nats[0]), TRUST_MIN)
+
+    def _weigh(self, interval: Interval, compared: Comparison, trust: Floats) -> tuple[Floats, Floats, Floats]:
+        """The evidence in an interval, and the times for `Scores.add`."""
+        hypotheses = self.hypotheses
+        is_slow, is_silent = hypotheses.symptom == Symptom.SLOW, hypotheses.symptom == Symptom.SILENT
+        by_share = ~is_slow & ~is_silent
+        evidence, (first_s, needed_s) = np.full(self.scores.nats.shape, np.inf), np.zeros(self.scores.nats.shape)
+        if by_share.any():
+            shares = Hypotheses(*(column[by_share] for column in hypotheses))
+            evidence[:, by_share] = self._bad.evidence(shares, compared, interval.seconds, self._is_new)
+            np.minimum(evidence, self._missing.limit(hypotheses, interval, compared.totals, trust), out=evidence)
+        if is_slow.any():
+            lags, peers = self._durations.lags(compared, interval, self._is_new), np.exp(compared.peers_level)
+            nats = slow_evidence(hypotheses.size[is_slow], lags, np.log1p(interval.tolerated / peers))
+            evidence[:, is_slow] = np.minimum(nats, REQUEST_NATS_MAX * compared.timed)
+            self.peers_duration = np.where(compared.timed > 0.0, peers, self.peers_duration)
+            timed, log_duration = compared.totals[Sum.TIMED :]
+            own_s = interval.unit_s * np.exp(log_duration / np.maximum(timed, 1.0)) * (timed > 0.0)
+            may_queue = is_slow | (hypotheses.symptom == Symptom.LATE)
+            first_s[may_queue] = np.minimum(BACKLOG * own_s, BUSY_MAX_S)
+            needed_s[may_queue] = (BUSY_PERIOD * np.minimum(own_s, interval.unit_s * lags.by_chance)).clip(
+                max=BUSY_MAX_S
+            )
+        return evidence, first_s, needed_s
+
+    def _exceeds_peers(self, attempts: Bools) -> Bools:
+        """These attempts, bool[2, H, N], without those whose share of bad requests is not clearly above the peers'."""
+        tested = np.nonzero(attempts & (self.hypotheses.symptom < Symptom.SLOW)[:, None])
+        if tested[0].size:
+            requests, bad, explained, peers_requests = self.scores.counts[:, tested[0], tested[1], tested[2]]
+            peers_requests += PRESENT_REQUESTS  # they may get none while a server attracts all with quick errors
+            nats = nats_between(bad, requests, peers_requests * explained / requests, peers_requests)
+            attempts[tested] = (bad > explained) & (nats >= SAME_TIME_NATS)
+        return attempts
+
+    def _learn(self, interval: Interval, compared: Comparison) -> None:
+        """Add the interval to each server's past, unless it may have a fault. Else that would become its habit."""
+        was_alike = self._bad.was_alike.copy()
+        was_alike[Symptom.SLOW] = self._durations.was_alike
+        differs, has_changed = self.scores.nats
+        learning = _odds_below(LEARNING_NATS, np.where(was_alike[self.hypotheses.symptom], differs, has_changed))
+        usual_requests = np.bincount(interval.group, compared.totals[Sum.REQUESTS])[interval.group]
+        passed = np.minimum(interval.seconds / PAST_S, usual_requests / group_sizes(interval.group) / PAST_REQUESTS)
+        kept = np.exp(-passed * learning)
+        self._references.learn(learning, kept)
+        self._bad.learn(compared, learning, kept)
+        self._missing.learn(interval, compared.totals, learning, kept)
+        self._durations.learn(compared, learning, kept)
+
+
+def _odds_below(limit: float, nats: Floats) -> Floats:
+    """float64[N], near 1 for a server whose scores, float64[H, N], are all below the limit; else near 0."""
+    return np.asarray(1.0 / (1.0 + np.exp(nats.max(axis=0) - limit)))

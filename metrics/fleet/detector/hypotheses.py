@@ -1,0 +1,75 @@
+"""Lists the faults that the detector looks for. The smaller a fault, the longer it must last."""
+
+import math
+from collections.abc import Iterable
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.fleet.detector.interval import Symptom
+from metrics.observation import Floats, Indices
+
+
+class Hypothesis(NamedTuple):
+    """A fault that a server may have.
+
+    Attributes:
+        symptom: how it shows.
+        size: the share of the other answers that it replaces. For `Symptom.SLOW` it is a factor, and durations speak
+            for it from the root of that factor on.
+        lasts_s: for how long intervals must speak for it. If that is infinite, it is only ever a suspicion.
+        intervals: the fewest that can prove it. A pause or a burst spoils two at most.
+        times, more: a healthy server has at most `times` its peers' share of such requests, plus `more`.
+    """
+
+    symptom: Symptom
+    size: float
+    lasts_s: float
+    intervals: int = 4
+    times: float = 1.25
+    more: float = 0.006
+
+
+# Within a symptom, the largest comes first.
+HYPOTHESES = (
+    Hypothesis(Symptom.ERRORS, 0.99, lasts_s=1.5, intervals=1),
+    Hypothesis(Symptom.ERRORS, 0.3, lasts_s=2.5, intervals=3),
+    Hypothesis(Symptom.ERRORS, 0.05, lasts_s=2.5),
+    Hypothesis(Symptom.ERRORS, 0.012, lasts_s=math.inf, more=0.0),  # retries may leave no more
+    # A restart of up to three seconds is no fault.
+    Hypothesis(Symptom.REFUSED, 0.5, lasts_s=4.5, intervals=3),
+    Hypothesis(Symptom.REFUSED, 0.05, lasts_s=4.5),
+    *(
+        hypothesis
+        for symptom in Symptom
+        if symptom.is_rejection or symptom is Symptom.GIVEN_UP
+        for hypothesis in (
+            Hypothesis(symptom, 0.99, lasts_s=2.5, intervals=1, more=0.03),
+            Hypothesis(symptom, 0.25, lasts_s=4.5, times=1.5, more=0.06),
+        )
+    ),
+    Hypothesis(Symptom.LATE, 0.5, lasts_s=15.0, times=2.0, more=0.01),  # a balancer may leave it few requests
+    Hypothesis(Symptom.LATE, 0.06, lasts_s=12.0, times=2.0, more=0.01),
+    Hypothesis(Symptom.SLOW, 6.0, lasts_s=2.5, intervals=3),
+    Hypothesis(Symptom.SLOW, 3.0, lasts_s=30.0),
+    Hypothesis(Symptom.SLOW, 2.0, lasts_s=190.0),  # a nightly job or a busy neighbour does as much for minutes
+    Hypothesis(Symptom.SILENT, 1.0 - 1e-9, lasts_s=2.5, intervals=1),  # a single answer ends it
+)
+
+
+class Hypotheses(NamedTuple):
+    """H hypotheses as arrays: `symptom` is intp[H], and the other fields of `Hypothesis` are float64[H, 1]."""
+
+    symptom: Indices
+    size: Floats
+    lasts_s: Floats
+    intervals: Floats
+    times: Floats
+    more: Floats
+
+    @classmethod
+    def of(cls, symptoms: Iterable[Symptom]) -> "Hypotheses":
+        """Those with these symptoms, in the order of `HYPOTHESES`."""
+        chosen = set(symptoms)
+        table = np.array([own for own in HYPOTHESES if own.symptom in chosen]).reshape(-1, len(cls._fields))
+        return cls(table[:, 0].astype(np.intp), *table.T[1:, :, None])

@@ -1,0 +1,159 @@
+"""Compares each server's requests with those of its peers and of its own past, route by route.
+
+There are two memories of each server and route, which fade: the *present* and the *past*. The requests of a server on
+all routes together are remembered as those of `NO_ROUTE`. A peer counts as far as it is trusted to be healthy.
+"""
+
+import copy
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.fleet.detector.interval import BY_SYMPTOM, NO_ROUTE, ROWS, Interval, Sum
+from metrics.fleet.detector.server_state import sums_by
+from metrics.fleet.statistics import TINY
+from metrics.observation import Bools, Floats, Indices
+
+PRESENT_REQUESTS = 32.0  # of a route: enough for a mean, and few enough to follow a change of all servers
+OWN_ROUTE_REQUESTS = 3.0  # from which a route that no peer serves is the server's own, and no evidence
+SLACK = 0.1  # of the service's typical duration, which is added to all so that trivial routes do not count
+LAG_MAX = np.log(25.0)  # one timeout must not outweigh many ordinary answers
+WEIGHT_MIN = 1e-4  # of requests, below which a memory has faded
+_BITS = 21  # of a key, for each of the group, the route and the server
+_DURATIONS = slice(Sum.TIMED, None)
+
+
+class Comparison(NamedTuple):
+    """The N servers in one interval. A *level* is the mean logarithm of durations, and a *lag* a difference of levels.
+
+    Attributes:
+        totals: float64[ROWS, N], the sums of the interval on all routes.
+        requests, bad: the requests that are evidence, and float64[len(Symptom), N], those with each symptom.
+        peers_share: of each symptom, on the same routes: the higher one of the present and the past.
+        timed: the durations that are evidence.
+        peers_level: on their routes, at present.
+        lag, past_lag: behind that level, and behind the one of the past.
+    """
+
+    totals: Floats
+    requests: Floats
+    bad: Floats
+    peers_share: Floats
+    timed: Floats
+    peers_level: Floats
+    lag: Floats
+    past_lag: Floats
+
+
+class References:
+    """The memories of all servers. A *cell* is a server's route; those of peers on one route lie side by side."""
+
+    def __init__(self) -> None:
+        self._keys = np.zeros(0, np.int64)
+        self._memories = np.zeros((2, ROWS, 0))  # the present and the past
+        self._latest = np.zeros((ROWS, 0))  # the sums of the latest interval
+        self._server = self._route = self._route_starts = np.zeros(0, np.intp)
+
+    def copy(self) -> "References":
+        """A copy with memories of its own."""
+        other = copy.copy(self)
+        other._memories = self._memories.copy()  # noqa: SLF001 - the same class
+        return other
+
+    def forget(self, servers: Indices) -> None:
+        """Drop the memories of these servers."""
+        is_kept = ~np.isin(self._server, servers)
+        self._arrange(self._keys[is_kept], self._memories[..., is_kept])
+
+    def usual_levels(self, group: Indices, server: Indices, route: Indices, trust: Floats) -> tuple[Floats, Floats]:
+        """The level of the peers on these routes, and the higher one of that and the own past; NaN if it is unknown."""
+        cells, wholes = self._cells(group, server, route)
+        peers = np.fmax(*_levels(self._of_peers(self._memories[:, _DURATIONS] * trust[self._server])))
+        slack, own = (peers[wholes] + np.log(SLACK))[server], _levels(self._memories[1, _DURATIONS][:, cells])
+        return _with_slack(peers[cells], slack), _with_slack(np.where(own > peers[cells], own, peers[cells]), slack)
+
+    def compare(self, interval: Interval, trust: Floats, has_past: Bools) -> Comparison:
+        """Add an interval to the present, and compare it. Servers without `has_past` get the past of their peers."""
+        server, group = interval.server, interval.group
+        cells, wholes = self._cells(group, server, interval.route)
+        totals = sums_by(server, interval.sums, len(group))
+        self._latest = np.zeros(self._memories.shape[1:])
+        self._latest[:, cells] = interval.sums
+        self._latest[:, wholes] = totals
+        self._add_to_present(totals[Sum.REQUESTS], group)
+        needed = np.concatenate([cells, wholes])
+        peers = self._of_peers(self._memories * trust[self._server], needed)
+        own_requests = self._memories[:, Sum.REQUESTS].max(axis=0)
+        peers_requests = self._of_peers(own_requests, needed)
+        routes, whole = slice(len(cells)), slice(len(cells), None)
+
+        shares = (peers[:, BY_SYMPTOM] / np.maximum(peers[:, Sum.REQUESTS, None], WEIGHT_MIN)).max(axis=0)
+        has_route = interval.route != NO_ROUTE
+        is_own_route = has_route & (peers_requests[routes] < 0.5) & (own_requests[cells] >= OWN_ROUTE_REQUESTS)  # noqa: PLR2004 - less than one
+        counts = interval.evidence[: Sum.REQUESTS + 1] * ~is_own_route
+        expected = sums_by(server, shares[:, routes] * (counts[Sum.REQUESTS] * has_route), len(group))
+        counts = sums_by(server, counts, len(group))
+        on_all_routes = shares[:, whole] + 1.0 / (peers_requests[whole] + 2.0)  # Laplace's rule of succession
+        peers_share = np.maximum(expected / (counts[Sum.REQUESTS] + TINY), on_all_routes).clip(max=1.0)
+
+        present, past = _levels(peers[:, _DURATIONS])
+        present, past = np.where(np.isnan(present), past, present), np.where(np.isnan(past), present, past)
+        slack = (past[whole] + np.log(SLACK))[server]
+        own_past = _levels(self._memories[1, _DURATIONS][:, cells])
+        past = np.where(has_past[server] & np.isfinite(own_past), own_past, past[routes])
+        own, *others = _with_slack(np.array([_levels(interval.evidence[_DURATIONS]), present[routes], past]), slack)
+        lags = np.clip(own - others, -LAG_MAX, LAG_MAX)
+        weighted = np.array([np.ones(len(own)), others[0], *lags]) * interval.evidence[Sum.TIMED]
+        timed, *means = sums_by(server, np.where(np.isnan(lags[0]), 0.0, weighted), len(group))
+        means /= timed + TINY
+        return Comparison(totals, counts[Sum.REQUESTS], counts[BY_SYMPTOM], peers_share, timed, *means)
+
+    def learn(self, learning: Floats, kept: Floats) -> None:
+        """Add the part `learning` of the latest interval to each server's past, of which the part `kept` stays."""
+        self._memories[1] = self._memories[1] * kept[self._server] + self._latest * learning[self._server]
+
+    def _add_to_present(self, requests: Floats, group: Indices) -> None:
+        """The present of a rare route also fades with the requests of all others."""
+        group_requests = np.bincount(group, requests)[group]
+        route_requests = np.add.reduceat(self._latest[Sum.REQUESTS], self._route_starts)[self._route]
+        passed = (route_requests + group_requests[self._server] / PRESENT_REQUESTS) / PRESENT_REQUESTS
+        self._memories[0] = self._memories[0] * np.exp(-passed) + self._latest
+
+    def _of_peers(self, values: Floats, cells: Indices | None = None) -> Floats:
+        """For these cells or all, the sums of the values of the other servers on the same route."""
+        cells = np.arange(len(self._keys)) if cells is None else cells
+        totals = np.add.reduceat(values, self._route_starts, axis=-1)
+        return np.asarray(totals.take(self._route[cells], axis=-1) - values.take(cells, axis=-1))
+
+    def _cells(self, group: Indices, server: Indices, route: Indices) -> tuple[Indices, Indices]:
+        """The cells of these pairs, and those of all servers on `NO_ROUTE`. Missing ones are added."""
+        wholes = (group.astype(np.int64) << 2 * _BITS) + np.arange(len(group))
+        keys = np.concatenate([wholes[server] + ((route - NO_ROUTE) << _BITS), wholes])
+        cells = self._keys.searchsorted(keys)
+        if (is_new := np.append(self._keys, -1)[cells] != keys).any():
+            is_kept = self._memories[:, Sum.REQUESTS].max(axis=0) > WEIGHT_MIN
+            is_kept[cells[~is_new]] = True
+            new, known = np.unique(keys[is_new]), self._keys[is_kept]
+            places = known.searchsorted(new)
+            self._arrange(np.insert(known, places, new), np.insert(self._memories[..., is_kept], places, 0.0, axis=-1))
+            cells = self._keys.searchsorted(keys)
+        return cells[: len(server)], cells[len(server) :]
+
+    def _arrange(self, keys: Indices, memories: Floats) -> None:
+        is_first = np.diff(keys >> _BITS, prepend=-1) > 0
+        self._keys, self._memories = keys, np.ascontiguousarray(memories)
+        self._server, self._route, self._route_starts = (
+            keys % (1 << _BITS),
+            is_first.cumsum() - 1,
+            is_first.nonzero()[0],
+        )
+
+
+def _levels(durations: Floats) -> Floats:
+    """The levels from the rows `Sum.TIMED` and `Sum.LOG_DURATION`, on the second last axis; NaN without durations."""
+    timed = durations[..., 0, :]
+    return np.asarray(durations[..., 1, :] / np.where(timed > WEIGHT_MIN, timed, np.nan))
+
+
+def _with_slack(levels: Floats, slack: Floats) -> Floats:
+    return np.asarray(np.log(np.exp(levels) + np.exp(slack)))

@@ -1,0 +1,42 @@
+"""Keeps arrays that have an entry for each server, and adds them up by server or over peers."""
+
+import copy
+from typing import Self
+
+import numpy as np
+
+from metrics.observation import Bools, Floats, Indices
+
+
+class ServerState:
+    """A base for objects whose arrays all have the servers on their last axis, and are 0 for an unknown server."""
+
+    def copy(self) -> Self:
+        """A copy with arrays and parts of its own; `copy.deepcopy` takes ten times as long."""
+        other = copy.copy(self)
+        vars(other).update({name: own.copy() for name, own in vars(self).items() if hasattr(own, "copy")})
+        return other
+
+    def resize(self, servers: int) -> None:
+        """Make room for so many servers, or drop the last ones."""
+        for name, values in vars(self).items():
+            if isinstance(values, np.ndarray):
+                added = np.zeros((*values.shape[:-1], max(servers - values.shape[-1], 0)), values.dtype)
+                setattr(self, name, np.concatenate([values[..., :servers], added], axis=-1))
+
+    def forget(self, servers: Indices | Bools) -> None:
+        """Drop what is known of these servers."""
+        for values in vars(self).values():
+            if isinstance(values, np.ndarray):
+                values[..., servers] = 0
+
+
+def sums_by(key: Indices, values: Floats, keys: int) -> Floats:
+    """float64[rows, keys], the sums of the columns of float64[rows, n] that have each key."""
+    cells = key + keys * np.arange(len(values))[:, None]
+    return np.bincount(cells.ravel(), values.ravel(), keys * len(values)).reshape(-1, keys).astype(float, copy=False)
+
+
+def sums_of_peers(values: Floats, group: Indices) -> Floats:
+    """float64[rows, N], for each server the sums of the values of the others in its group."""
+    return np.maximum(sums_by(group, values, int(group.max()) + 1).take(group, axis=1) - values, 0.0)

@@ -1,0 +1,99 @@
+"""Keeps the latest requests of each server, as a sample for the questions that sums cannot answer."""
+
+import math
+
+import numpy as np
+
+from metrics.fleet.detector.interval import Symptom
+from metrics.fleet.detector.server_state import ServerState
+from metrics.fleet.requests.faults import ALL_ROUTES, KINDS, Fault
+from metrics.fleet.requests.table import Bools, Indices, Integers, Requests, stable_order
+from metrics.observation import Floats
+
+KEPT = 64  # requests of each server
+KNOWN_REQUESTS = 32  # of a server, which show how often it gets one
+CLIENTS_MIN = 3  # a fault must hit so many clients
+OVERDUE_TIMES = 4.0  # its longest pause and its longest request, after which the answer of a server is overdue
+ROUTE_BAD_SHARE, ROUTE_SHARE_MAX = 0.8, 0.6  # a route is named if it has most bad requests, but not most of all
+
+
+class LatestRequests(ServerState):
+    """Up to `KEPT` requests of each of N servers; the arrays are [KEPT, N], in no order.
+
+    Attributes:
+        count: intp[N], of all requests so far.
+        last_s: float64[N], the time of the latest one.
+        client: that of each request.
+    """
+
+    def __init__(self) -> None:
+        self.count, self.last_s = np.zeros(0, np.intp), np.zeros(0)
+        self.client, self._route, self._symptoms = np.zeros((3, KEPT, 0), np.int64)
+        self._at_s, self._took_ms = np.zeros((2, KEPT, 0))
+
+    def add(self, requests: Requests, symptoms: Integers) -> None:
+        """Take in requests, the oldest first. `symptoms` has a bit for each `Symptom` of a request."""
+        counts, order = np.bincount(requests.server, minlength=len(self.count)), stable_order(requests.server)
+        server = requests.server[order]
+        later = counts.cumsum()[server] - 1 - np.arange(len(order))  # of the same server
+        self.count = self.count + counts
+        is_kept = later < KEPT
+        rows, server, later = order[is_kept], server[is_kept], later[is_kept]
+        cells = (self.count[server] - 1 - later) % KEPT, server
+        self.client[cells], self._route[cells] = requests.client[rows], requests.route[rows]
+        self._at_s[cells], self._took_ms[cells] = requests.at_s[rows], requests.took_ms[rows]
+        self._symptoms[cells] = symptoms[rows]
+        self.last_s[server[later == 0]] = requests.at_s[rows[later == 0]]
+
+    def overdue(self, at_s: float, servers: Bools, group: Indices) -> Bools:
+        """Which of these servers have not answered for much longer than ever lately, bool[N]."""
+        is_overdue = servers & (self.count > KNOWN_REQUESTS) & (at_s - self.last_s >= 1.0)
+        if not (silent := np.flatnonzero(is_overdue)).size:
+            return is_overdue
+        times_s = np.sort(np.where(self._is_filled()[:, silent], self._at_s[:, silent], np.nan), axis=0)
+        longest_s = np.fmax.reduce([*np.diff(times_s, axis=0), *self._took_ms[:, silent] / 1000.0])
+        is_overdue[silent] = at_s - self.last_s[silent] > OVERDUE_TIMES * longest_s
+        for server in np.flatnonzero(is_overdue).tolist():
+            # A few clients that stay with one server may just have left.
+            if len(clients := np.unique(self.client[: self.count[server], server])) < CLIENTS_MIN:
+                is_later = (group == group[server]) & (self._at_s > self.last_s[server])
+                is_overdue[server] = np.isin(self.client[is_later], clients).any()
+        return is_overdue
+
+    def described(self, server: int, symptom: Symptom, since_s: float, group: Indices) -> Fault:
+        """A fault that shows in the latest requests of a server, compared with those of its peers in that time."""
+        is_filled, is_bad = self._is_filled(), self._symptoms >> symptom & 1 == 1
+        is_own = is_filled & (np.arange(len(group)) == server)
+        is_peers = is_filled & (group == group[server]) & ~is_own
+        is_own, is_peers = (_within(rows, self._at_s >= since_s) for rows in (is_own, is_peers))
+        route = _main_route(self._route[is_own], is_bad[is_own])
+        if route != ALL_ROUTES:
+            is_own, is_peers = (_within(rows, self._route == route) for rows in (is_own, is_peers))
+        share, peers_share = (float(is_bad[rows].sum() / max(rows.sum(), 1)) for rows in (is_own, is_peers))
+        is_good = self._symptoms % (1 << Symptom.LATE) == 0
+        took_ms = _median(self._took_ms[is_own & (is_bad if symptom is Symptom.LATE else is_good)])
+        peers_ms, at_s = _median(self._took_ms[is_peers & is_good]), float(self.last_s[server])
+        return Fault(server, KINDS[symptom], since_s, at_s, at_s, 0, 0, share, peers_share, took_ms, peers_ms, route)
+
+    def _is_filled(self) -> Bools:
+        return np.asarray(np.arange(KEPT)[:, None] < self.count)
+
+
+def _within(rows: Bools, part: Bools) -> Bools:
+    """The rows in that part, or all of them if it has none."""
+    return rows & part if (rows & part).any() else rows
+
+
+def _median(values: Floats) -> float:
+    known = np.sort(values[values >= 0.0])
+    return float(known[len(known) // 2]) if known.size else math.nan
+
+
+def _main_route(route: Integers, is_bad: Bools) -> int:
+    """The route with nearly all bad requests, unless it has most of all requests."""
+    if not is_bad.any():
+        return ALL_ROUTES
+    routes, counts = np.unique(route[is_bad], return_counts=True)
+    main = int(routes[counts.argmax()])
+    is_main = counts.max() >= ROUTE_BAD_SHARE * counts.sum() and np.mean(route == main) <= ROUTE_SHARE_MAX
+    return main if is_main and counts.max() > CLIENTS_MIN else ALL_ROUTES
