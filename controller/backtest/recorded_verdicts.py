@@ -98,7 +98,7 @@ class DurationJudge(_RowJudge):
             good = np.fmin((1.01 - bad_share) / (1.01 - least), 1.0)
         sums = self._empty.sums.copy()
         # The noise of a row does not fall for ever with its requests, least of all that of a quantile.
-        sums[Sum.REQUESTS] = sums[Sum.TIMED] = np.fmin(requests, 4.0 * PRESENT_REQUESTS) * good * is_timed
+        sums[Sum.REQUESTS] = sums[Sum.TIMED] = np.fmin(requests, 4.0 * PRESENT_REQUESTS).clip(min=1.0) * good * is_timed
         evidence, levels = sums.copy(), np.log(np.where(is_timed, durations, 1.0))
         evidence[Sum.LOG_DURATION] = sums[Sum.TIMED] * levels
         sums[Sum.LOG_DURATION] = sums[Sum.TIMED] * (levels - np.log(good))

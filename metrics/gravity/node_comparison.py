@@ -45,6 +45,8 @@ PRIOR_NODES = 20.0  # weight of that prior in nodes: the raw MAD of 5 nodes is u
 REFERENCE_SPREAD = 0.18  # spread of q up to which the unit g0 stays at its base
 SHORTFALL_SHARE = 2.0 / 3.0  # of S, counted as k: keeps healthy nodes as far below the critical |g| as without S
 FAILING_MIN = 0.3  # S or k from which a node is left out of the common spread
+# A node that serves this share more of its work than its peers is in step, and they are not. Its |g| is limited.
+BETTER_MIN, BETTER_GRAVITY_MAX = 0.15, 1.35
 SETTLED_SPREAD_MAX = 0.16  # spread of q above which the environment may be drifting: healthy in 99 ticks of 100
 USUAL_CONTRACTION = 0.5  # λ_opt at the couplings for which g0 is calibrated, 1/s; q falls in proportion as it rises
 STRENGTH_MAX = 3.2  # times that, at the upper bounds of both couplings; a larger λ_opt is invalid
@@ -205,7 +207,8 @@ class GravityField:
 
         # A cluster without any service stands out, although its nodes are all alike.
         (served, work), (others_served, others_work) = self._sums(included, commits, arrivals)
-        deficit = np.maximum(_deficit(commits, arrivals, others_served, others_work), 0.0)
+        deficit = _deficit(commits, arrivals, others_served, others_work)
+        is_better, deficit = deficit < -BETTER_MIN, np.maximum(deficit, 0.0)
         elsewhere = np.add.reduce(served) - served, np.add.reduce(work) - work
         cluster_deficit = np.maximum(_deficit(served, work, *elsewhere), 0.0)
         new = samples < self._evidence_ticks
@@ -214,6 +217,8 @@ class GravityField:
         spread = math.sqrt((counted * measured**2 + PRIOR_NODES * PRIOR_SPREAD**2) / (counted + PRIOR_NODES))
         unit = self._g0 * max(1.0, spread / REFERENCE_SPREAD)
         components = np.array([np.maximum(h, 0.0), q * _coupling_factor(observation, measured), deficit]) / unit
+        if np.count_nonzero(is_better):
+            components[:, is_better] /= np.maximum(_lengths(components[:, is_better]) / BETTER_GRAVITY_MAX, 1.0)
         gravity = _lengths(components)
         sudden = shortfall * (SHORTFALL_SHARE / unit)
         if spread > SETTLED_SPREAD_MAX:

@@ -16,6 +16,8 @@ from qecs.parameters import BOUNDS
 
 # Each kind once, weak and strong in turn.
 SAMPLE = [case for row, case in enumerate(matrix(1000, 1)) if row % 4 in (0, 3)]
+# Three of five nodes of a cluster slip, so that the two in step look like its wells.
+SAMPLE.append(Case("frequencies of nodes", "strong", Time.PHASE_II.value, 10, "govern", 70023))
 DEFAULTS = {"lambda1": 0.3, "lambda2": 0.35, "alpha": 1.0, "action_cost_limit": 0.05}
 NOTHING = {name: [] for name in ("causes", "raised", "broken", "outside", "failing", "warned", "delays")}
 NOTHING |= {"others_failing": [], "others_serving": [], "problems": {}, "trials": 0, "unhealthy_ticks": 0}

@@ -33,6 +33,9 @@ class PacedModel:
 
     def __init__(self) -> None:
         self.model = RequestModel()
+        self._judged: list[_Judged] = []  # of the current batch
+        self._earlier: RequestModel | None = None  # the model before the latest of these, if that can be divided
+        self._stood_out = set[tuple[int, int]]()  # the symptoms and servers that did so in the latest long interval
 
     def add(self, requests: Requests, service_of: Integers) -> tuple[list[Fault], Bools]:
         """Take in the requests of some whole seconds, in the order of time.
@@ -40,23 +43,37 @@ class PacedModel:
         Returns the faults that have ended, and whether each request was clearly slow.
         """
         self.model.follow(service_of)
-        waiting, judged = list(_intervals(requests))[::-1], list[_Judged]()
-        earlier: RequestModel | None = None  # the model before the latest of `judged`, if that can be divided
-        while waiting:
-            edges = waiting.pop()
-            part, before = requests[edges[0] : edges[-1]], self.model.copy() if edges[2:].size else None
-            from_s, to_s = self.model.at_s or math.floor(part.at_s[0]), math.floor(part.at_s[-1]) + 1.0
-            ended = self.model.add(from_s, to_s, part)
-            if before is None or not _may_have_new_fault(before, self.model, PARTS * (to_s - from_s)):
-                judged.append(_Judged(edges, ended, self.model.was_slow))
-                earlier = before
-                continue
-            waiting += _parts(edges)[::-1]
-            if earlier is not None and before.at_s - earlier.at_s > (to_s - from_s) / 2.0:  # it may have begun there
-                waiting += _parts(judged.pop().edges)[::-1]
-                before = earlier
-            self.model, earlier = before, None
-        return [fault for own in judged for fault in own.ended], np.concatenate([own.was_slow for own in judged])
+        self._judged, self._earlier = [], None
+        for edges in _intervals(requests):
+            self._judge(requests, edges, is_long=True)
+        ended = [fault for own in self._judged for fault in own.ended]
+        return ended, np.concatenate([own.was_slow for own in self._judged])
+
+    def _judge(self, requests: Requests, edges: Indices, *, is_long: bool = False) -> None:
+        """Judge an interval. If a fault may begin in it, judge it again in parts."""
+        part, before = requests[edges[0] : edges[-1]], self.model.copy() if edges[2:].size else None
+        first_s, to_s = float(math.floor(part.at_s[0])), math.floor(part.at_s[-1]) + 1.0
+        from_s, ended = min(self.model.at_s or first_s, first_s), list[Fault]()
+        if first_s - from_s > INTERVAL_S:  # no fault begins with a pause of the whole log
+            ended, from_s = self.model.add(from_s, first_s, part[:0]), first_s
+        ended += self.model.add(from_s, to_s, part)
+        has_burst = is_long and self._has_burst()
+        if before is None or not (has_burst or _may_have_new_fault(before, self.model, PARTS * (to_s - from_s))):
+            self._judged.append(_Judged(edges, ended, self.model.was_slow))
+            self._earlier = before
+            return
+        parts, earlier = _parts(edges), self._earlier
+        if earlier is not None and before.at_s - earlier.at_s > (to_s - from_s) / 2.0:  # it may have begun there
+            parts, before = _parts(self._judged.pop().edges) + parts, earlier
+        self.model, self._earlier = before, None
+        for own in parts:
+            self._judge(requests, own)
+
+    def _has_burst(self) -> bool:
+        """Whether a server has begun to stand out. Its fault may be too short to show in a whole long interval."""
+        symptoms, servers = self.model.detector.stands_out.nonzero()
+        stood_out, self._stood_out = self._stood_out, set(zip(symptoms.tolist(), servers.tolist(), strict=True))
+        return not self._stood_out <= stood_out
 
 
 def _intervals(requests: Requests) -> Iterator[Indices]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from itertools import pairwise
 from textwrap import fill
@@ -13,6 +14,7 @@ from controller.backtest.logs.incidents import Scope
 from controller.fleet.logs.masking import HIDDEN
 from controller.system.terminal import terminal_width
 from controller.views.report.event_text import because, named, times, visible
+from metrics.fleet.detector.hypotheses import HYPOTHESES
 from metrics.fleet.requests.faults import FaultKind, milliseconds
 from metrics.number_text import counted, moment, percent
 from metrics.time_text import duration
@@ -21,7 +23,7 @@ WIDTH = 120
 FINDINGS_SHOWN, SERVERS_SHOWN, NOTES_SHOWN, UNREAD_SHOWN = 3, 12, 5, 3
 SERVERS_ON_PAGE = 200
 NAME_MAX = 40
-SMALL_FAULT_S = 200.0  # the time that a small difference must last
+SMALL_FAULT_S = max(own.lasts_s for own in HYPOTHESES if math.isfinite(own.lasts_s))
 
 
 class _Verbatim(str):

@@ -48,6 +48,7 @@ class Detector(ServerState):
         evidence: float64[H, N], in the latest interval, in nats.
         is_proven: bool[H, N], from the proof that a server is worse than its peers until that is over.
         is_suspect: bool[H, N], from when it has probably become worse than them until the end of that attempt.
+        stands_out: bool[len(Symptom), N], far more requests with a symptom than the peers in the latest interval.
         peers_duration: float64[N], on each server's routes in its latest interval with durations.
     """
 
@@ -56,6 +57,7 @@ class Detector(ServerState):
         self.scores = Scores(self.hypotheses)
         self.evidence = np.zeros((len(self.hypotheses.symptom), 0))
         self.is_proven, self.is_suspect = np.zeros((2, *self.evidence.shape), np.bool_)
+        self.stands_out = np.zeros((len(Symptom), 0), np.bool_)
         self._group = np.zeros(0, np.intp)
         self.peers_duration = np.zeros(0)
         self._is_new = np.zeros(0, np.bool_)  # it has joined a running service, and should be like its peers
@@ -113,6 +115,7 @@ class Detector(ServerState):
         self.is_suspect &= self.scores.nats[1] > 0.0
         self.is_suspect |= self._exceeds_peers((self.scores.nats >= SUSPECT_NATS) & ~self.is_suspect)[1]
         self.evidence, self._group = evidence[0], interval.group.copy()
+        self.stands_out = compared.bad > 2.0 * compared.peers_share * compared.requests + PROOF_NATS / REQUEST_NATS_MAX
         self._learn(interval, compared)
 
     def is_showing(self) -> Bools:

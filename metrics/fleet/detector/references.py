@@ -15,7 +15,8 @@ from metrics.fleet.statistics import TINY
 from metrics.observation import Bools, Floats, Indices
 
 PRESENT_REQUESTS = 32.0  # of a route: enough for a mean, and few enough to follow a change of all servers
-OWN_ROUTE_REQUESTS = 3.0  # from which a route that no peer serves is the server's own, and no evidence
+# A route on which a server has had so many requests only counts in full if its peers have had this part of them.
+OWN_ROUTE_REQUESTS, PEERS_PART = 3.0, 0.1
 SLACK = 0.1  # of the service's typical duration, which is added to all so that trivial routes do not count
 LAG_MAX = np.log(25.0)  # one timeout must not outweigh many ordinary answers
 WEIGHT_MIN = 1e-4  # of requests, below which a memory has faded
@@ -89,8 +90,9 @@ class References:
 
         shares = (peers[:, BY_SYMPTOM] / np.maximum(peers[:, Sum.REQUESTS, None], WEIGHT_MIN)).max(axis=0)
         has_route = interval.route != NO_ROUTE
-        is_own_route = has_route & (peers_requests[routes] < 0.5) & (own_requests[cells] >= OWN_ROUTE_REQUESTS)  # noqa: PLR2004 - less than one
-        counts = interval.evidence[: Sum.REQUESTS + 1] * ~is_own_route
+        shared = np.minimum(peers_requests[routes] / (PEERS_PART * own_requests[cells] + TINY), 1.0)
+        evidence = interval.evidence * np.where(has_route & (own_requests[cells] >= OWN_ROUTE_REQUESTS), shared, 1.0)
+        counts = evidence[: Sum.REQUESTS + 1]
         expected = sums_by(server, shares[:, routes] * (counts[Sum.REQUESTS] * has_route), len(group))
         counts = sums_by(server, counts, len(group))
         on_all_routes = shares[:, whole] + 1.0 / (peers_requests[whole] + 2.0)  # Laplace's rule of succession
@@ -103,7 +105,7 @@ class References:
         past = np.where(has_past[server] & np.isfinite(own_past), own_past, past[routes])
         own, *others = _with_slack(np.array([_levels(interval.evidence[_DURATIONS]), present[routes], past]), slack)
         lags = np.clip(own - others, -LAG_MAX, LAG_MAX)
-        weighted = np.array([np.ones(len(own)), others[0], *lags]) * interval.evidence[Sum.TIMED]
+        weighted = np.array([np.ones(len(own)), others[0], *lags]) * evidence[Sum.TIMED]
         timed, *means = sums_by(server, np.where(np.isnan(lags[0]), 0.0, weighted), len(group))
         means /= timed + TINY
         return Comparison(totals, counts[Sum.REQUESTS], counts[BY_SYMPTOM], peers_share, timed, *means)

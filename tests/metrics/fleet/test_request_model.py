@@ -267,3 +267,28 @@ def test_a_single_quick_server_makes_no_other_one_slow():
     """It may answer from a cache, or send error pages with status 200."""
     requests = healthy(servers=3, length_s=400.0)
     assert faults_in(changed(requests, hit(requests, from_s=0.0), times=0.01)) == []
+
+
+def test_a_few_lucky_requests_of_peers_are_no_measure_for_a_route():
+    """A hash sends the route to one server. Its peers once got two of its requests, which were quick."""
+    requests = healthy(length_s=400.0)
+    lucky = np.isin(np.arange(len(requests)), np.flatnonzero(requests.server > 0)[:2])
+    requests = changed(requests, lucky | hit(requests, share=0.7, from_s=0.0), route=9)
+    assert faults_in(changed(requests, hit(requests, from_s=0.0) & (requests.route == 9), times=8)) == []
+
+
+def test_a_pause_of_the_whole_log_does_not_prolong_what_follows_it():
+    """One second of errors is no fault after it, and a real fault begins with its first request."""
+    requests = healthy(length_s=150.0)
+    requests = replace(requests, at_s=requests.at_s + 7200.0 * (requests.at_s >= ONSET_S))
+    burst, lasting = (hit(requests, until_s=7200.0 + ONSET_S + lasts_s) for lasts_s in (1.0, 30.0))
+    assert faults_in(changed(requests, burst, status=500)) == []
+    assert faults_in(changed(requests, lasting, status=500))[0].since_s == pytest.approx(7200.0 + ONSET_S, abs=1.0)
+
+
+@pytest.mark.parametrize(("servers", "excuse"), [([0, 1, 2], Excuse.SHARED), ([0, 1], None)])
+def test_rejections_of_most_servers_are_only_reported(servers, excuse):
+    """The two others might not take the load of five."""
+    requests = healthy(servers=5, length_s=ONSET_S + 10.0)
+    faults = faults_in(changed(requests, hit(requests, server=servers), status=404))
+    assert sorted((fault.server, fault.excuse) for fault in faults) == [(server, excuse) for server in servers]
