@@ -83,6 +83,9 @@ class DurationJudge(_RowJudge):
     def __init__(self, group: Indices, step_s: float, joins: Bools, rounding: Floats) -> None:
         super().__init__([Symptom.SLOW], group, step_s, joins)
         self._empty = self._empty._replace(tolerated=rounding)
+        self._slow_row = np.ones(
+            (2, len(group))
+        )  # the latest that spoke against each server: its value, and the peers'
 
     def add(self, durations: Floats, requests: Floats, bad_share: Floats) -> None:
         """Take in a row, float64[N] each. `requests` are NaN where they were not recorded.
@@ -103,6 +106,8 @@ class DurationJudge(_RowJudge):
         evidence[Sum.LOG_DURATION] = sums[Sum.TIMED] * levels
         sums[Sum.LOG_DURATION] = sums[Sum.TIMED] * (levels - np.log(good))
         self._detector.add(self._empty._replace(sums=sums, evidence=evidence))
+        row = np.array([durations, self._detector.peers_duration]) - self._empty.tolerated / 2.0
+        np.copyto(self._slow_row, row, where=(self._detector.evidence > 0.0).any(axis=0))
 
     def gauge(self, name: str, durations: Floats, may_be_slow: Bools) -> GaugeValues:
         """The latest `durations` as a signal, by which only a server with a proven fault is bad.
@@ -111,11 +116,11 @@ class DurationJudge(_RowJudge):
         """
         detector, lasting = self._detector, None
         for server, hypothesis in zip(*(own.tolist() for own in self._shown()), strict=True):
-            own, peers = durations[server], detector.peers_duration[server]
+            own, peers = self._slow_row[:, server]
             is_overtaken = detector.excuse(server, Symptom.SLOW) is Excuse.OVERTAKEN
-            if own > peers and not is_overtaken and not may_be_slow[server]:
+            if not is_overtaken and not may_be_slow[server]:
                 lasting = lasting or SlowerServers(*np.zeros((4, len(durations))))
-                lasting.excess[server] = max((own / peers - 1.0) / 2.0, PROVEN_MIN)
+                lasting.excess[server] = max((own - peers) / (2.0 * detector.peers_duration[server]), PROVEN_MIN)
                 lasting.age_s[server] = detector.scores.age_s[0, hypothesis, server]
                 lasting.own[server], lasting.peers[server] = own, peers
         tolerated = np.fmax(np.abs(durations), 1e-9) / np.maximum(UNPROVEN_MAX * detector.suspicion(), 0.01)

@@ -35,9 +35,8 @@ class BadAnswers(ServerState):
         surplus = np.maximum(self._surplus, 0.0)
         habit = (surplus + np.sqrt(surplus) + 0.5) / (self._requests + 0.5)  # in doubt, it has always had them
         self.was_alike |= (habit <= ALIKE_SHARE) & (self._requests >= PRESENT_REQUESTS)
-        usual = np.array(
-            [compared.peers_share, compared.peers_share + habit * (_MAY_BE_USUAL & ~self.was_alike & ~is_new)]
-        )
+        of_peers = compared.peers_share + compared.share_doubt
+        usual = np.array([of_peers, of_peers + habit * (_MAY_BE_USUAL & ~self.was_alike & ~is_new)])
         healthy = np.minimum(hypotheses.times * usual[:, hypotheses.symptom] + hypotheses.more, 1.0)
         of_bad = np.minimum(np.log1p(hypotheses.size * (1.0 / healthy - 1.0)), REQUEST_NATS_MAX)
         bad = compared.bad[hypotheses.symptom]

@@ -18,18 +18,18 @@ import numpy as np
 
 from metrics.excuses import Excuse
 from metrics.fleet.detector.answers import BadAnswers, MissingAnswers
-from metrics.fleet.detector.durations import Durations, slow_evidence
+from metrics.fleet.detector.durations import Durations
 from metrics.fleet.detector.hypotheses import Hypotheses
 from metrics.fleet.detector.interval import Interval, Sum, Symptom
 from metrics.fleet.detector.references import PRESENT_REQUESTS, Comparison, References
-from metrics.fleet.detector.scores import MARGIN_NATS, PROOF_NATS, REQUEST_NATS_MAX, SIGN_NATS, SUSPECT_NATS, Scores
+from metrics.fleet.detector.scores import PROOF_NATS, REQUEST_NATS_MAX, SHOWING_NATS, SIGN_NATS, SUSPECT_NATS, Scores
 from metrics.fleet.detector.server_state import ServerState
 from metrics.fleet.model import nats_between
 from metrics.fleet.statistics import group_sizes, sum_of_others
 from metrics.observation import Bools, Floats, Indices
 
 PAST_S, PAST_REQUESTS = 600.0, 100.0  # the past of a server has at least this time, and so many requests
-LEARNING_NATS = 3.5  # the score at which the past of a server learns half as fast
+LEARNING_NATS = 2.0  # the score at which the past of a server learns half as fast
 TRUST_MIN = 1e-3  # if all peers are suspect, they are still the reference
 SAME_TIME_NATS = 8.0
 BACKLOG, BUSY_PERIOD = 3.0, 20.0  # how long each may last, in multiples of its requests' duration
@@ -62,7 +62,8 @@ class Detector(ServerState):
         self.peers_duration = np.zeros(0)
         self._is_new = np.zeros(0, np.bool_)  # it has joined a running service, and should be like its peers
         self._references = References()
-        self._bad, self._missing, self._durations = BadAnswers(), MissingAnswers(), Durations()
+        self._bad, self._missing = BadAnswers(), MissingAnswers()
+        self._durations = Durations(int(np.count_nonzero(self.hypotheses.symptom == Symptom.SLOW)))
 
     @property
     def _parts(self) -> tuple[ServerState, ...]:
@@ -119,8 +120,8 @@ class Detector(ServerState):
         self._learn(interval, compared)
 
     def is_showing(self) -> Bools:
-        """bool[H, N], the proven faults that the latest intervals have not begun to refute."""
-        return np.asarray(self.is_proven & (self.scores.nats[0] > PROOF_NATS - MARGIN_NATS))
+        """bool[H, N], the proven faults that the latest intervals have not clearly spoken against."""
+        return np.asarray(self.is_proven & (self.scores.nats[0] > SHOWING_NATS))
 
     def suspicion(self) -> Floats:
         """float64[N], how far the evidence against each server is on the way to a proof, from 0 to 1."""
@@ -153,15 +154,14 @@ class Detector(ServerState):
             evidence[:, by_share] = self._bad.evidence(shares, compared, interval.seconds, self._is_new)
             np.minimum(evidence, self._missing.limit(hypotheses, interval, compared.totals, trust), out=evidence)
         if is_slow.any():
-            lags, peers = self._durations.lags(compared, interval, self._is_new), np.exp(compared.peers_level)
-            nats = slow_evidence(hypotheses.size[is_slow], lags, np.log1p(interval.tolerated / peers))
-            evidence[:, is_slow] = np.minimum(nats, REQUEST_NATS_MAX * compared.timed)
+            factor, peers = hypotheses.size[is_slow], np.exp(compared.peers_level)
+            evidence[:, is_slow] = self._durations.evidence(factor, compared, interval, trust, self._is_new)
             self.peers_duration = np.where(compared.timed > 0.0, peers, self.peers_duration)
             timed, log_duration = compared.totals[Sum.TIMED :]
             own_s = interval.unit_s * np.exp(log_duration / np.maximum(timed, 1.0)) * (timed > 0.0)
             may_queue = is_slow | (hypotheses.symptom == Symptom.LATE)
             first_s[may_queue] = np.minimum(BACKLOG * own_s, BUSY_MAX_S)
-            needed_s[may_queue] = (BUSY_PERIOD * np.minimum(own_s, interval.unit_s * lags.by_chance)).clip(
+            needed_s[may_queue] = (BUSY_PERIOD * np.minimum(own_s, interval.unit_s * self._durations.by_chance)).clip(
                 max=BUSY_MAX_S
             )
         return evidence, first_s, needed_s

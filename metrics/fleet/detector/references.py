@@ -17,7 +17,7 @@ from metrics.observation import Bools, Floats, Indices
 PRESENT_REQUESTS = 32.0  # of a route: enough for a mean, and few enough to follow a change of all servers
 # A route on which a server has had so many requests only counts in full if its peers have had this part of them.
 OWN_ROUTE_REQUESTS, PEERS_PART = 3.0, 0.1
-SLACK = 0.1  # of the service's typical duration, which is added to all so that trivial routes do not count
+SLACK = 0.05  # of the service's typical duration, which is added to all so that trivial routes do not count
 LAG_MAX = np.log(25.0)  # one timeout must not outweigh many ordinary answers
 WEIGHT_MIN = 1e-4  # of requests, below which a memory has faded
 _BITS = 21  # of a key, for each of the group, the route and the server
@@ -31,6 +31,7 @@ class Comparison(NamedTuple):
         totals: float64[ROWS, N], the sums of the interval on all routes.
         requests, bad: the requests that are evidence, and float64[len(Symptom), N], those with each symptom.
         peers_share: of each symptom, on the same routes: the higher one of the present and the past.
+        share_doubt: by how much that may be too low, as the peers have had only so many requests.
         timed: the durations that are evidence.
         peers_level: on their routes, at present.
         lag, past_lag: behind that level, and behind the one of the past.
@@ -40,6 +41,7 @@ class Comparison(NamedTuple):
     requests: Floats
     bad: Floats
     peers_share: Floats
+    share_doubt: Floats
     timed: Floats
     peers_level: Floats
     lag: Floats
@@ -95,8 +97,8 @@ class References:
         counts = evidence[: Sum.REQUESTS + 1]
         expected = sums_by(server, shares[:, routes] * (counts[Sum.REQUESTS] * has_route), len(group))
         counts = sums_by(server, counts, len(group))
-        on_all_routes = shares[:, whole] + 1.0 / (peers_requests[whole] + 2.0)  # Laplace's rule of succession
-        peers_share = np.maximum(expected / (counts[Sum.REQUESTS] + TINY), on_all_routes).clip(max=1.0)
+        peers_share = np.maximum(expected / (counts[Sum.REQUESTS] + TINY), shares[:, whole]).clip(0.0, 1.0)
+        share_doubt = 1.0 / (peers_requests[whole] + 2.0)  # Laplace's rule of succession
 
         present, past = _levels(peers[:, _DURATIONS])
         present, past = np.where(np.isnan(present), past, present), np.where(np.isnan(past), present, past)
@@ -108,7 +110,7 @@ class References:
         weighted = np.array([np.ones(len(own)), others[0], *lags]) * evidence[Sum.TIMED]
         timed, *means = sums_by(server, np.where(np.isnan(lags[0]), 0.0, weighted), len(group))
         means /= timed + TINY
-        return Comparison(totals, counts[Sum.REQUESTS], counts[BY_SYMPTOM], peers_share, timed, *means)
+        return Comparison(totals, counts[Sum.REQUESTS], counts[BY_SYMPTOM], peers_share, share_doubt, timed, *means)
 
     def learn(self, learning: Floats, kept: Floats) -> None:
         """Add the part `learning` of the latest interval to each server's past, of which the part `kept` stays."""

@@ -12,11 +12,12 @@ from metrics.fleet.detector.server_state import ServerState
 from metrics.fleet.model import accumulated
 from metrics.observation import Bools, Floats
 
+SCORE_MAX = 16.0  # so that a score falls soon after its fault
 PROOF_NATS = 14.0  # one of 1.2 million attempts
+SHOWING_NATS = 11.0  # above which a proven fault is acted on; a single good interval is not enough to doubt it
 SUSPECT_NATS = 7.0  # from which a server may be reported, and counts half as a peer
 SIGN_NATS = 6.0  # from which a fault is possible. A proven one is over when its score has fallen back to this
 REQUEST_NATS_MAX = 3.1  # so that a proof takes five requests
-MARGIN_NATS = 2.0  # by which a score may exceed the proof, and fall below it while the fault still shows
 
 
 class Scores(ServerState):
@@ -47,7 +48,7 @@ class Scores(ServerState):
         """
         goes_on, rises = self.nats > 0.0, evidence > 0.0
         step_max = PROOF_NATS / (self._hypotheses.intervals - 0.5)  # so many suffice, and one fewer does not
-        self.nats = accumulated(self.nats, np.clip(evidence, -step_max, step_max), PROOF_NATS + MARGIN_NATS)
+        self.nats = accumulated(self.nats, np.clip(evidence, -step_max, step_max), SCORE_MAX)
         self.counts = self.counts * goes_on + counts[:, None]
         self.age_s = self.age_s * goes_on + seconds
         self._idle_s = self._idle_s * goes_on + seconds  # an interval without requests counts like the next one
