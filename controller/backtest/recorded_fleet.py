@@ -43,11 +43,10 @@ from controller.views.report.event_text import named
 from controller.views.telemetry.counters import heaviest
 from metrics.excuses import Excused
 from metrics.fleet.detector.interval import Symptom
-from metrics.fleet.detector.signals import unusual_rejections
+from metrics.fleet.detector.signals import rejected_signal, unusual_rejections
 from metrics.fleet.evidence import LONGER_MAX
 from metrics.fleet.model import limit_nats
 from metrics.fleet.statistics import group_median
-from metrics.fleet.statuses import rejected_signal
 from metrics.kpi import ERROR_RATIO
 from metrics.number_text import moment
 from metrics.observation import (

@@ -18,13 +18,14 @@ from dataclasses import replace
 import numpy as np
 from numpy.typing import NDArray
 
+from metrics.fleet.detector.signals import REJECTED, rejected_signal
 from metrics.fleet.positions import previous_positions, rearranged
 from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.sequential import SIGN_EVERY_S, Hypothesis, SequentialTest, clearest
 from metrics.fleet.short_faults import ended_faults
 from metrics.fleet.slow_periods import BAD_SECONDS, PATIENCE_TIMES, SLOW, SlowPeriods
 from metrics.fleet.statistics import group_quantile, group_sizes, sum_of_others
-from metrics.fleet.statuses import REJECTED, Statuses, answered_errors, by_status, rejected_signal
+from metrics.fleet.statuses import Statuses, answered_errors, by_status
 from metrics.fleet.usual_durations import REQUESTS_MIN
 from metrics.fleet.warm_up import SETTLE_S, YOUNGER
 from metrics.fleet.windows import USUAL_WINDOWS_S

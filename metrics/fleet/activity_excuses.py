@@ -6,7 +6,8 @@ import numpy as np
 
 from metrics.excuses import EXCUSED, Excuse, Excused
 from metrics.fleet.activity import UNANSWERED, ActivityEvidence
-from metrics.fleet.statuses import ALWAYS_REJECTING, REJECTED
+from metrics.fleet.detector.signals import REJECTED
+from metrics.fleet.statuses import ALWAYS_REJECTING
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Bools, NodeId, RequestCounts
 

@@ -18,13 +18,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.excuses import EXCUSED, Excuse
+from metrics.fleet.detector.signals import REJECTED_WORSE_BY
 from metrics.fleet.positions import rearranged
 from metrics.fleet.statistics import group_quantile, sum_of_others
-from metrics.kpi import ERROR_RATIO
-from metrics.observation import Bools, Count, Floats, RequestCounts
+from metrics.observation import Bools, Count, Floats
 
-REJECTED = "rejected"  # name of the signal
-REJECTED_WORSE_BY = 0.1  # of its answers may be rejections beyond the usual ones
 MEMORY_S = 600.0  # time constant of a server's past
 PAST_MIN = 20.0  # answers, from which on its past is known
 ANSWERS_MIN = 5.0  # in a window, for a statement about their mix
@@ -161,15 +159,6 @@ class Statuses:
     def _own_past(self) -> Floats:
         """float64[3, N], each server's share of 3xx, 4xx and 5xx in its past; NaN while that is unknown."""
         return np.asarray(self._past[_NOT_GOOD] / np.where(self._past[ALL] >= PAST_MIN, self._past[ALL], np.nan))
-
-
-def rejected_signal(windows_s: Sequence[float], in_place: Floats, additional: Floats, ended: Floats) -> RequestCounts:
-    """The signal from the result of `Statuses.rejected`, and all requests that ended; float64[W, N] each."""
-    total = np.where(ended > additional, ended - additional, ended)
-    meaning = "answered with an unusual 3xx or 4xx"
-    return RequestCounts(
-        REJECTED, meaning, ERROR_RATIO, tuple(windows_s), in_place, total, REJECTED_WORSE_BY, is_rejection=True
-    )
 
 
 def answered_errors(counts: Floats) -> tuple[Floats, Floats]:

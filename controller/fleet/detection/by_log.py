@@ -30,11 +30,11 @@ from controller.system.clock import SteadyClock
 from metrics.errors import ConfigInvalidError
 from metrics.excuses import EXCUSED, Excuse
 from metrics.fleet.activity import UNANSWERED, WINDOWS_S
+from metrics.fleet.detector.signals import REJECTED
 from metrics.fleet.logged.judge import ERRORS, LogJudge
 from metrics.fleet.logged.recent import Tally
 from metrics.fleet.logged.servers import LoggedServers
 from metrics.fleet.requests.table import Bools
-from metrics.fleet.statuses import REJECTED
 from metrics.fleet.usual_durations import MEMORY_S
 from metrics.observation import (
     Activity,

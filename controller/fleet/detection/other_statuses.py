@@ -23,6 +23,7 @@ from controller.system.doctor_findings import listed
 from metrics.errors import PlantError
 from metrics.excuses import Excuse, Excused
 from metrics.fleet.activity_excuses import always_rejecting
+from metrics.fleet.detector.signals import REJECTED, rejected_signal
 from metrics.fleet.peers import look_bad
 from metrics.fleet.positions import previous_positions
 from metrics.fleet.statistics import sum_of_others
@@ -31,10 +32,8 @@ from metrics.fleet.statuses import (
     DEVIATIONS,
     MEMORY_S,
     OTHER_KIND,
-    REJECTED,
     REJECTIONS,
     Statuses,
-    rejected_signal,
 )
 from metrics.observation import (
     Fleet,

@@ -9,8 +9,8 @@ from controller.views.report.event_text import named
 from controller.views.status.daemon_status import SEPARATOR, DaemonStatus
 from controller.views.status.servers import bad_nodes
 from metrics.export.snapshot import ServiceSample
+from metrics.fleet.detector.signals import REJECTED
 from metrics.fleet.service_limits import OverLimit, over_limits
-from metrics.fleet.statuses import REJECTED
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.number_text import counted, percent
 from metrics.observation import ServiceId

@@ -3,11 +3,16 @@
 Windows of counts stay beside the detector. They show that a server is healthy, and whether an action has helped.
 """
 
+from collections.abc import Sequence
+
 import numpy as np
 
 from metrics.fleet.statistics import best_quarter
-from metrics.observation import Floats, Indices
+from metrics.kpi import ERROR_RATIO
+from metrics.observation import Floats, Indices, RequestCounts
 
+REJECTED = "rejected"  # the name of a signal
+REJECTED_WORSE_BY = 0.1  # of a server's answers may be rejections beyond the usual ones
 UNPROVEN_MAX = 0.99  # the most excess that windows may show without a proof, where 1 is critical
 PROVEN_MIN = 1.5  # the least excess of a proven fault
 
@@ -17,3 +22,12 @@ def unusual_rejections(rejected: Floats, requests: Floats, group: Indices) -> Fl
     shares = rejected / np.where(requests > 0.0, requests, np.nan)
     usual = np.nan_to_num([best_quarter(share, group)[group] for share in shares])
     return np.asarray(np.maximum(rejected - usual * requests, 0.0))
+
+
+def rejected_signal(windows_s: Sequence[float], in_place: Floats, additional: Floats, ended: Floats) -> RequestCounts:
+    """The signal of unusual 3xx and 4xx, in place of other answers and in addition to them; float64[W, N] each."""
+    total = np.where(ended > additional, ended - additional, ended)
+    meaning = "answered with an unusual 3xx or 4xx"
+    return RequestCounts(
+        REJECTED, meaning, ERROR_RATIO, tuple(windows_s), in_place, total, REJECTED_WORSE_BY, is_rejection=True
+    )

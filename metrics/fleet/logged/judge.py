@@ -13,7 +13,7 @@ import numpy as np
 
 from metrics.excuses import Excuse
 from metrics.fleet.activity import UNANSWERED, WINDOWS_S
-from metrics.fleet.detector.signals import PROVEN_MIN, UNPROVEN_MAX, unusual_rejections
+from metrics.fleet.detector.signals import PROVEN_MIN, REJECTED, UNPROVEN_MAX, rejected_signal, unusual_rejections
 from metrics.fleet.logged.affinity import Affinity
 from metrics.fleet.logged.hangs import PART, Hangs
 from metrics.fleet.logged.recent import OpenRequests, RecentCounts, Tally, tally
@@ -23,7 +23,6 @@ from metrics.fleet.positions import previous_positions, rearranged
 from metrics.fleet.requests.faults import ALL_ROUTES, Fault, FaultKind
 from metrics.fleet.requests.model import RequestModel
 from metrics.fleet.requests.table import Bools, Indices, Integers, Requests
-from metrics.fleet.statuses import REJECTED, rejected_signal
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Floats, PerNode, ProvenFaults, RequestCounts, Traffic
 
