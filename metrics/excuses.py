@@ -37,6 +37,10 @@ EXCUSED = {
         Excuse.ALWAYS_REJECTING: (
             "it has answered with other statuses since IACE first saw it, which may be normal for it"
         ),
+        Excuse.ONE_CLIENT: (
+            "clients stay with their server, and only some of its requests are bad, which one client may cause; IACE "
+            "can decide that from the access log (--log), or from metrics by route"
+        ),
         Excuse.SHARED: "most of its peers answer like that too, and the others might not take their load",
     }.items()
 }

@@ -28,8 +28,6 @@ That bound is Ville's inequality. Real traffic breaks its assumptions, so the li
 | servers do the same work | routes, sticky clients, cold caches | comparison by route, and with the server's past |
 """
 
-import math
-
 import numpy as np
 from numpy.typing import ArrayLike
 
@@ -47,16 +45,6 @@ def share_nats(bad: PerNode, total: PerNode, share: PerNode, usual: PerNode) -> 
     of_bad = np.log(share / (usual + TINY) + TINY)
     of_good = np.log(np.maximum(1.0 - share, 0.0) / (1.0 - usual + TINY) + TINY)
     return np.asarray(bad * of_bad + np.maximum(total - bad, 0.0) * of_good)
-
-
-def bad_nats(added: float, usual: Floats) -> Floats:
-    """`share_nats` of one bad request, for a fault that makes the part `added` of the usual good requests bad."""
-    return np.log1p(added * (1.0 - usual) / usual)
-
-
-def good_nats(added: float) -> float:
-    """The same of one good request, whatever the usual share is."""
-    return math.log1p(-added)
 
 
 def nats_against(bad: PerNode, total: PerNode, usual: PerNode) -> Floats:

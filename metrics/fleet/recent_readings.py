@@ -7,51 +7,55 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.fleet.positions import rearranged
-from metrics.observation import Floats
-
-_ALL = slice(None)
+from metrics.observation import Floats, Indices
 
 
 class RecentReadings:
-    """The readings of the last `span_s` seconds; each is float32[rows, N], with a column for each server."""
+    """The readings of the last `span_s` seconds; each is float32[rows, N], with a column for each server.
+
+    Attributes:
+        at_s: the end of the latest one.
+    """
 
     def __init__(self, span_s: float) -> None:
-        self._span_s = span_s
-        self._rows: deque[tuple[float, NDArray[np.float32]]] = deque()
-        self._sums: dict[tuple[float, float], NDArray[np.float32]] = {}  # of all servers, until the rows change
+        self._span_s, self.at_s = span_s, 0.0
+        self._rows: deque[tuple[float, float, NDArray[np.float32]]] = deque()  # the end of each, and its length
+        self._sums: dict[tuple[float, float], Floats] = {}  # until the rows change
 
-    def add(self, at_s: float, row: NDArray[np.float32]) -> None:
+    @property
+    def latest(self) -> Floats:
+        """The latest reading."""
+        return self._rows[-1][2].astype(np.float64)
+
+    def add(self, at_s: float, length_s: float, row: NDArray[np.float32]) -> None:
         """Add a reading that ends at `at_s`."""
         self._sums.clear()
-        self._rows.append((at_s, row))
+        self._rows.append((at_s, length_s, row))
+        self.at_s = at_s
         while self._rows[0][0] <= at_s - self._span_s:
             self._rows.popleft()
 
-    def total(self, from_s: float, to_s: float, servers: NDArray[np.intp] | slice = _ALL) -> NDArray[np.float32]:
-        """The sum of the rows after `from_s` until `to_s`, 0 without any; of the servers with these indices."""
-        if (from_s, to_s) not in self._sums:
-            total = self._sums[from_s, to_s] = np.zeros_like(self._rows[-1][1])
-            for at_s, row in self._rows:
-                if from_s < at_s <= to_s:
-                    total += row
-        return self._sums[from_s, to_s][:, servers].copy()
+    def totals(self, windows_s: Sequence[float], before_s: float = 0.0) -> Floats:
+        """float64[windows, rows, N], the sums in windows of these lengths that end `before_s` before the latest one."""
+        for window_s in windows_s:
+            if (window_s, before_s) not in self._sums:
+                total = np.zeros_like(self._rows[-1][2])
+                for at_s, _, row in self._rows:
+                    if before_s <= self.at_s - at_s < before_s + window_s:
+                        total += row
+                self._sums[window_s, before_s] = total.astype(np.float64)
+        return np.array([self._sums[window_s, before_s] for window_s in windows_s])
 
-    def totals(self, to_s: float, windows_s: Sequence[float]) -> Floats:
-        """float64[windows, rows, N], the sums in windows of these lengths that end at `to_s`."""
-        return np.array([self.total(to_s - window_s, to_s) for window_s in windows_s], np.float64)
+    def within(self, ages_s: Floats, row: int, servers: Indices) -> Floats:
+        """The sums of a row in the last `ages_s[..., n]` of n servers; infinite where the readings do not reach."""
+        total, oldest_s = np.where(ages_s > self._span_s, np.inf, 0.0), ages_s.max(initial=0.0)
+        for at_s, length_s, values in reversed(self._rows):
+            if self.at_s - at_s >= oldest_s:
+                break
+            total += values[row, servers] * np.clip((ages_s - (self.at_s - at_s)) / length_s, 0.0, 1.0)
+        return total
 
-    def since(self, from_s: float, row: int, nodes: NDArray[np.intp]) -> tuple[Floats, Floats]:
-        """float64[T], the times after `from_s`, and float64[T, n], what a row has of these servers then."""
-        rows = [(at_s, values[row, nodes]) for at_s, values in self._rows if at_s > from_s]
-        times_s, values = zip(*rows, strict=True)
-        return np.array(times_s), np.array(values, np.float64)
-
-    def at(self, at_s: float) -> NDArray[np.float32]:
-        """The latest row that is not later than `at_s`; zeros without one."""
-        rows = (row for row_s, row in reversed(self._rows) if row_s <= at_s)
-        return next(rows, np.zeros_like(self._rows[-1][1]))
-
-    def rearrange(self, positions: NDArray[np.intp]) -> None:
+    def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server, which gets zeros."""
-        self._rows = deque((at_s, rearranged(row, positions)) for at_s, row in self._rows)
+        self._rows = deque((at_s, length_s, rearranged(row, positions)) for at_s, length_s, row in self._rows)
         self._sums.clear()

@@ -50,12 +50,9 @@ def over_limits(
     """
     is_deploying = np.array([service in deploying for service in topology.services])
     by_service: dict[ServiceId, dict[str, OverLimit]] = {}
-    signals = findings.counts.requests
-    for counts in signals:
+    for counts in findings.counts.requests:
         limit = _limit(catalogue, counts.kpi)
-        # Means over long periods show slight changes, and still do so long after their end.
-        is_slight = not counts.counts_requests and counts.windows_s[0] > signals[0].windows_s[0]
-        if limit is None or is_slight:
+        if limit is None:
             continue
         for service, over in _of_servers(findings, topology, active, counts, limit, is_deploying):
             by_kpi = by_service.setdefault(service, {})

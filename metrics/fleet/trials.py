@@ -4,8 +4,7 @@ It was proven bad before. So `bad_min` bad requests of the same kind fail its tr
 the same time: that needs neither a full window nor a confirmation. Wald's sequential test weighs its good requests. A
 few rule out that it fails often, and about ninety rule out a fault of one request in twenty.
 
-Counters have no single durations, so their sum is compared with what is tolerated for so many requests. An early
-reading suffices if it is far slower than some hundred readings of the peers. Slow requests in a histogram must also
+Counters have no single durations, so their slow seconds count like bad requests. Slow requests in a histogram must also
 show in the windows, since only these know routes and cold caches.
 
 A repaired server may be slow while it warms up. Each slow reading then begins its trial anew, so it keeps its low
@@ -28,19 +27,13 @@ import numpy as np
 
 from metrics.findings import Check, Measured, Trial, TrialResult
 from metrics.fleet.comparison import Basis, SignalComparison
-from metrics.fleet.mean_durations import TOLERATED
 from metrics.fleet.model import TRIAL_NATS, nats_between, share_nats
 from metrics.fleet.peer_findings import ComparedNodes, PeerFindings
-from metrics.fleet.usual_durations import REQUESTS_MIN, alike_up_to_ms
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
-from metrics.observation import Count, Counted, Floats, Indices, NodeId, RequestCounts, columns_of
+from metrics.observation import Floats, NodeId, RequestCounts, columns_of
 
 HEALTH_NATS = math.log(100.0)  # evidence that rules a fault out: one in a hundred gets past it
 RARE_SHARE = 0.05  # of the requests: the smallest fault that a trial rules out
-DEVIATIONS = 3.0  # standard deviations by which a sum of durations must exceed the tolerated one
-READING_SHARE_MAX = 0.6  # of that excess, which one reading may supply: a single long request is no fault
-RECORD_READINGS = 250  # of the peers; a healthy server's reading is slower than all of them once in so many
-RECORD_SHARE_MIN = 0.25  # of a peer's answers, below which a reading is too inaccurate to be compared with theirs
 PATIENCE_MIN_S = 15.0  # after which a server without bad requests gets more, however few it has had
 FULL_PATIENCE = 3.0  # times that time, after which it gets all of them
 REPAIRED_PATIENCE_S = 20.0  # the same for a repaired server, whose fault has probably ended
@@ -135,11 +128,6 @@ class _Tick:
         own, sums = self._sums[name]
         return np.asarray(np.maximum(sums[:, self.topology.cluster_of[index]] - own[:, index], 0.0))
 
-    def peers_of(self, index: int) -> Indices:
-        """The healthy peers of the server at this index."""
-        peers = np.flatnonzero(self._peers & (self.topology.cluster_of == self.topology.cluster_of[index]))
-        return np.asarray(peers[peers != index])
-
     def limit(self, limit: float | Floats, index: int) -> float:
         """A limit of all servers or of each, for the server at this index."""
         return float(np.broadcast_to(limit, len(self._peers))[index])
@@ -160,7 +148,7 @@ class _Trial:
     drained_s: float
     began_s: float = 0.0
     is_drained: bool = True
-    tests: dict[str, _RequestTest | _DurationTest] = field(default_factory=dict)
+    tests: dict[str, _RequestTest] = field(default_factory=dict)
     result: Trial = Trial(TrialResult.OPEN, 0.0)  # noqa: RUF009 - it is immutable
     failure: _Failure | None = None
     was_slow: bool = False
@@ -185,7 +173,7 @@ class _Trial:
         for column, counts in enumerate(tick.fleet.counts.requests):
             if counts.kpi == SLOW_RATIO and SLOW_RATIO not in self.faults:
                 continue
-            test = self.tests.setdefault(counts.name, _RequestTest() if counts.counts_requests else _DurationTest())
+            test = self.tests.setdefault(counts.name, _RequestTest())
             if is_drained:
                 test.wait(tick, counts, index)
             elif (verdict := test.add(tick, counts, index, self.began_s)) is not None:
@@ -279,7 +267,7 @@ class _RequestTest:
         totals = self._totals_at(tick.at_s - window_s, began_s) + np.append(own, peers)
         self._totals.append((tick.at_s, totals))
         bad, total, peers_bad, peers_total = totals.tolist()
-        if peers_total <= 0.0:
+        if peers_total <= 0.0 or not (counts.counts_requests or bad):  # quick seconds say less than their requests
             return None
         total, peers_bad = max(total, bad), min(peers_bad, peers_total)
         usual, worse_by = (peers_bad + 1.0) / (peers_total + 2.0), tick.limit(counts.worse_by, index)
@@ -296,7 +284,7 @@ class _RequestTest:
         if not self._has_failed:
             return _Verdict(trial)
         measured = Measured(bad / total, bad, total), Measured(peers_bad / peers_total, peers_bad, peers_total)
-        return _Verdict(trial, Basis(Check.TRIAL, *measured, Counted.REQUESTS, elapsed_s))
+        return _Verdict(trial, Basis(Check.TRIAL, *measured, counts.counted, elapsed_s))
 
     def _totals_at(self, at_s: float, began_s: float) -> Floats:
         """The totals at an earlier time, which is later at each call."""
@@ -305,92 +293,3 @@ class _RequestTest:
         points = [(began_s, np.zeros(4)), *self._totals]
         times_s, totals = [time_s for time_s, _ in points], np.array([own for _, own in points])
         return np.array([np.interp(at_s, times_s, column) for column in totals.T])
-
-
-class _SlowestReading:
-    """The highest mean duration in any reading of a server's peers, which includes rounding and long requests."""
-
-    def __init__(self) -> None:
-        self._mean_ms = self._answered = 0.0
-        self._readings = 0
-
-    def add(self, answered: Floats, took_ms: Floats) -> None:
-        """Take in a reading of each peer."""
-        has_answers = answered > 0.0
-        means_ms = took_ms[has_answers] / np.maximum(answered[has_answers], REQUESTS_MIN)
-        self._mean_ms = max(self._mean_ms, float(means_ms.max(initial=0.0)))
-        self._answered += float(answered[has_answers].sum())
-        self._readings += len(means_ms)
-
-    def is_broken_by(self, answered: float, took_ms: float) -> bool:
-        """Whether this reading is clearly slower than all of the peers', and these were enough to rule chance out."""
-        return (
-            self._readings >= RECORD_READINGS
-            and answered >= max(REQUESTS_MIN, RECORD_SHARE_MIN * self._answered / self._readings)
-            and bool(took_ms / answered > alike_up_to_ms(self._mean_ms, TOLERATED))
-        )
-
-
-class _DurationTest:
-    """Adds up the durations since a return, by a signal that only knows their sum in each reading."""
-
-    def __init__(self) -> None:
-        self._of_peers = np.zeros(5)  # since the drain: answers, their time, and the products of both
-        self._answered = 0.0
-        self._surplus_ms: list[float] = []  # by which the answers of each reading took longer than is tolerated
-        self._slow_s = -math.inf  # the latest reading with a surplus
-        self._record = _SlowestReading()
-
-    def wait(self, tick: _Tick, counts: RequestCounts, index: int) -> None:
-        """Take in a tick of the drain."""
-        if (activity := tick.fleet.counts.activity) is not None:
-
-            def rows() -> list[Floats]:
-                answered, took_ms = activity.counts[[Count.ANSWERED, Count.TOOK_MS]].astype(np.float64)
-                return [answered, took_ms, answered**2, answered * took_ms, took_ms**2]
-
-            self._of_peers += tick.of_peers(counts.name, rows, index)
-            self._record.add(*activity.counts[:, tick.peers_of(index)][[Count.ANSWERED, Count.TOOK_MS]])
-
-    def forget_requests(self) -> None:
-        """Count the server's requests anew."""
-        self._answered = 0.0
-        self._surplus_ms.clear()
-
-    def add(self, tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
-        """Take in a tick of the trial; None while the usual durations are unknown."""
-        self.wait(tick, counts, index)
-        activity, traits, times = tick.fleet.counts.activity, tick.fleet.counts.traits, counts.response_times
-        if activity is None or traits is None or times is None:
-            return None
-        if not math.isfinite(times.limit_ms[index]) or not self._of_peers[0]:
-            return None
-        answered, took_ms = np.nan_to_num(activity.counts[[Count.ANSWERED, Count.TOOK_MS], index]).tolist()
-        elapsed_s = tick.at_s - began_s
-        peers_ms = float(np.nan_to_num(times.peers_ms[index]))  # all servers may be slower than usual now
-        tolerated_ms = max(float(times.limit_ms[index]), float(alike_up_to_ms(peers_ms)))
-        bad_min = tick.limit(tick.fleet.counts.bad_min, index)
-        is_record = self._answered < bad_min < 2.0 * answered and self._record.is_broken_by(answered, took_ms)
-        if answered:
-            self._answered += answered
-            self._surplus_ms.append(took_ms - answered * tolerated_ms)
-            self._slow_s = tick.at_s if self._surplus_ms[-1] > 0.0 else self._slow_s
-        if sum(self._surplus_ms) <= 0.0:
-            nats = _fault_nats(0.0, self._answered, 0.0, 0.0)
-            return _Verdict(Trial(_progress(counts, index, elapsed_s, *nats), self._answered))
-        trial = Trial(TrialResult.DOUBTFUL, self._answered)
-        by_chance_ms = max(traits.took_error_ms, DEVIATIONS * self._deviation_ms() * math.sqrt(self._answered))
-        has_failed = is_record or (
-            tick.at_s - self._slow_s < counts.windows_s[0]
-            and self._answered >= bad_min
-            and np.minimum(self._surplus_ms, READING_SHARE_MAX * by_chance_ms).sum() > by_chance_ms
-        )
-        basis = Basis(Check.TRIAL, Measured(1.0, elapsed_s, elapsed_s), Measured(0.0), Counted.TIME, elapsed_s)
-        return _Verdict(trial, basis if has_failed else None)
-
-    def _deviation_ms(self) -> float:
-        """The standard deviation of one duration at the peers, with rounding errors; at least their mean."""
-        answered, took_ms, answered_squared, product, took_squared = self._of_peers.tolist()
-        mean_ms = took_ms / answered
-        variance = (took_squared - 2.0 * mean_ms * product + mean_ms**2 * answered_squared) / answered
-        return math.sqrt(max(variance, mean_ms**2))

@@ -9,10 +9,11 @@ from collections.abc import Iterable
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.fleet.usual_durations import REQUESTS_MIN, alike_up_to_ms
+from metrics.fleet.counted.durations import alike_up_to_ms
 from metrics.observation import Activity, Count
 
 STEP_S = 30.0
+REQUESTS_MIN = 3  # in a period, or its mean is too uncertain
 LONGEST_S = 900.0  # a server that is slow for longer has another fault
 STARTS_MAX = 6  # the latest ones
 SETTLE_S = 900.0  # after a start, in which slight slowness, or a few slow requests, may still be misses of a cache

@@ -13,9 +13,9 @@ from virtual_fleet import ServerFault
 from metrics.errors import BadDataError
 from metrics.excuses import Excuse, Excused
 from metrics.findings import Check, Finding, Measured, Unjudged, Verdict
+from metrics.fleet.activity import ActivityEvidence
 from metrics.fleet.peers import PeerComparison
-from metrics.fleet.sequential import Hypothesis, SequentialTest
-from metrics.observation import Counted, RouteCounts
+from metrics.observation import Activity, Count, Counted, RouteCounts
 from state.machine.event import EventKind
 
 CRITICAL = 1.5
@@ -66,11 +66,12 @@ def test_routes_are_named(bad, test, route, share):
 
 def test_a_sequential_test_gives_the_counts_since_the_fault_began():
     """The windows do not show the fault yet."""
-    test, group = SequentialTest(Hypothesis(added_share=0.9, lasts_s=1.5, worse_by=0.02)), np.zeros(4, np.int32)
-    test.rearrange(np.full(4, -1))
+    evidence, names = ActivityEvidence(took_error_ms=512.0), ("s0", "s1", "s2", "s3")
     for second in range(1, 64):
-        test.add(second, 1.0, np.array([10.0 * (second > 60), 0, 0, 0]), np.full(4, 10.0), group)
-    finding = finding_of(seen(errors([0] * 4, [50] * 4, proven=test.faults)))
+        counted = {name: dict.fromkeys((Count.STARTED, Count.ENDED, Count.ANSWERED), 10.0) for name in names}
+        counted["s0"][Count.ERRORS] = 10.0 * (second > 60)
+        evidence.add(Activity.of(second, 1.0, names, counted), np.zeros(4, np.int32))
+    finding = finding_of(seen(errors([0] * 4, [50] * 4, proven=evidence.signals()[0].proven)))
     assert (finding.verdict, finding.test, finding.window_s) == (Verdict.SUSPECT, Check.SEQUENTIAL, 3.0)
     assert (finding.own, finding.peers) == (Measured(1.0, 30, 30), Measured(0.0, 0, 90))
 

@@ -12,7 +12,7 @@ from situation_runs import outcomes
 TABLE = run_path(str(Path(__file__).with_name("table.py")))
 SITUATIONS = TABLE["SITUATIONS"]
 WORSE_OFF = 1.1  # factor of the users' cost without IACE, beyond chance
-SAME_SIGNAL = dict.fromkeys(("slightly slow", "slow requests", "latency_ms"), "slow")  # names differ by source
+SAME_SIGNAL = dict.fromkeys(("slow requests", "latency_ms"), "slow")  # names differ by source
 
 
 def is_quick(situation, source):

@@ -31,7 +31,7 @@ KEPT = (
     *("state/action.py", "state/journal/journal.py"),
 )
 # Texts that are values of JSON fields or of the journal, and the styles of a terminal.
-CODES = {"not in use", "slightly slow", "the time", "bold red", "no token"}
+CODES = {"not in use", "the time", "bold red", "no token"}
 CODES |= {"the node no longer exists", "the plant is back", "the plant shows it in service"}
 _WORDS = re.compile(r"[a-z]{2,}[,.:;]? [a-z]|^ [a-z]{2}|[a-z]{2}:? $")
 _LETTERS = re.compile(r"(\{[^}]*\}|%\w|\biace [a-z-]+ NODE[^.]*|NODE)|[a-zA-Z]")

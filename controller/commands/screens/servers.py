@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from controller.views.answers.servers import NodeFields, OutFields, SignalFields
     from controller.views.answers.services import BadNodeFields, ServiceFields
 
-SLOW, SLIGHTLY_SLOW = "slow", "slightly slow"  # signals
 UNUSED = "not in use"  # a status
 LISTED_MAX = 5  # servers that are described in full, and events, so that the rest stays visible
 OBSTACLES_MAX = 3
@@ -74,9 +73,7 @@ def server_lines(node: NodeFields, data: ExplanationFields) -> Iterator[Renderab
             reasons.append(f"it has been isolated {offences} times recently, so it stays out longer each time")
     else:
         reasons = [str((data.get("blocked_by") and node.get("reason")) or node.get("why"))]
-    # A server that is slow is slightly slow as well.
-    is_slow = node.get("reason_signal") == SLOW
-    signals = [item for item in node.get("signals") or () if not (is_slow and item.get("signal") == SLIGHTLY_SLOW)]
+    signals = node.get("signals") or ()
     repeated = {_signal_text(signal) for signal in signals}
     yield styled(title, tables.STATUS_STYLES.get(status, "bold"))
     yield from (line(reason) for reason in reasons if reason not in repeated)

@@ -1,16 +1,13 @@
-"""Follows a source that counts each second, such as a balancer: keeps its past, and reads again when a fault begins."""
+"""Follows a source that counts each second, such as a balancer: reads it, and keeps its past."""
 
 import logging
 import math
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from itertools import takewhile
-from typing import Protocol, runtime_checkable
 
 import numpy as np
-from numpy.typing import NDArray
 
 from controller.fleet.admission import Admission
 from controller.fleet.balancers.kind import Member, ServerCounters
@@ -20,22 +17,21 @@ from controller.fleet.evidence_source import EvidenceSource, Pace, observe
 from controller.fleet.prometheus_client import Span
 from controller.fleet.services import Services
 from controller.system.clock import SteadyClock
-from metrics.errors import IaceError, PlantError, PlantUnavailableError, UnsupportedError
+from metrics.errors import IaceError, PlantUnavailableError, UnsupportedError
 from metrics.fleet.activity import ActivityEvidence
-from metrics.fleet.activity_excuses import excuses
 from metrics.fleet.answer_sizes import AnswerSizes
+from metrics.fleet.detector.references import PAST_S
 from metrics.fleet.ejected_servers import EjectedServers
-from metrics.fleet.usual_durations import MEMORY_S
 from metrics.fleet.warm_up import STEP_S, learned_warm_up_s
 from metrics.observation import (
-    LEVELS,
     Activity,
     Capability,
     Count,
     CounterTraits,
-    Floats,
+    Counts,
     Observation,
     PerNode,
+    RequestCounts,
     ServiceId,
     Topology,
     columns_of,
@@ -47,17 +43,10 @@ _log = logging.getLogger(f"iace.{__name__}")
 
 
 INTERVAL_S = 1.0
-CLOSER_S = (0.25, 0.5, 0.75)  # after a reading, for a closer look at a server that has begun to fail
+USUAL_MIN = 0.85  # part of a server's answers that must have a usual status, for their size to be compared
 KEPT_MIN = 10  # seconds; shorter histories, such as those of read-only commands, are not stored
 FLUSH_S = 60.0  # interval of writes; a killed process loses at most this much
 WARM_UPS_S = 86_400.0  # how far back it searches for starts
-
-
-@runtime_checkable
-class TimesReaching(Protocol):
-    """`ServerCounters` that also know how long health checks and new connections take."""
-
-    reach_ms: Floats  # float64[N], for how long each server delayed one of them in the latest reading; else 0
 
 
 class BalancerEvidence(EvidenceSource):
@@ -70,7 +59,6 @@ class BalancerEvidence(EvidenceSource):
         services: has the limits of each service.
         store: stores the counts; None to store nothing.
         now_s: the clock, time of day in s; the default ignores clock changes.
-        wait: waits for so many seconds; None to take no closer looks, as in virtual time.
     """
 
     past_interval_s = INTERVAL_S
@@ -81,7 +69,6 @@ class BalancerEvidence(EvidenceSource):
         services: Services,
         store: ActivityStore | None = None,
         now_s: Callable[[], float] | None = None,
-        wait: Callable[[float], None] | None = None,
     ) -> None:
         self.name = counters.name
         self._counters = counters
@@ -89,11 +76,9 @@ class BalancerEvidence(EvidenceSource):
         self._warm_up_s: float | None = None  # for how long slowness is normal after a start; None if none was seen
         self._store = store
         self._clock_s = now_s or SteadyClock().now_s
-        self._wait = wait or (time.sleep if now_s is None else None)
         self._evidence = self._new_evidence()
         self._sizes = AnswerSizes()
         self._ejected, self._suspects = EjectedServers(), SuspectReports()
-        self._parts: list[Activity] = []  # of this second, which closer looks have read
         self._unsaved: list[Activity] = []
         self._saved_s = 0.0
 
@@ -114,7 +99,7 @@ class BalancerEvidence(EvidenceSource):
             totals = _in_order(self._store.totals(now_s - WARM_UPS_S, now_s, STEP_S), topology.nodes)
             self._warm_up_s = learned_warm_up_s(_until(begun_s + third_s, totals), topology.service_of)
         self._evidence = self._new_evidence()
-        for activity in _until(begun_s + 2.0 * third_s, self._stored(now_s - MEMORY_S, now_s, members)):
+        for activity in _until(begun_s + 2.0 * third_s, self._stored(now_s - PAST_S, now_s, members)):
             self._add(self._evidence, activity, members)
         self._add(self._evidence, self._read(_names(members), now_s, ends_s), members)
         return Pace(INTERVAL_S, 0.0, len(members), is_live=True)
@@ -127,15 +112,10 @@ class BalancerEvidence(EvidenceSource):
     def latest(self, span: Span, admission: Admission | None, ends_s: float) -> Sequence[Observation]:
         """Read the counters now, for the last tick of the span; earlier ticks cannot be read any more."""
         members = () if admission is None else admission.members
-        read_s, group_of = self._clock_s(), self._services.of_members(members)[0].cluster_of
-        parts, self._parts = self._parts, []
+        group_of = self._services.of_members(members)[0].cluster_of
         activity = self._read(_names(members), span.end_s, ends_s)
-        if parts and parts[0].servers == activity.servers:
-            self._evidence.look_closer(activity, group_of)
-            activity = _joined([*parts, activity])
         self._keep(activity)
-        reach_ms = self._counters.reach_ms if isinstance(self._counters, TimesReaching) else 0.0
-        self._add(self._evidence, activity, members, reach_ms)
+        self._add(self._evidence, activity, members)
         self._evidence.note_trials(
             drained=np.array([member.drained and not member.held for member in members], np.bool_),
             partly=np.array([member.partly for member in members], np.bool_),
@@ -143,8 +123,6 @@ class BalancerEvidence(EvidenceSource):
         self._evidence.note_ejections(np.array([member.is_ejected for member in members], np.bool_))
         if admission is not None:
             self._evidence.note_admissions(admission.since_s)
-        with suppress(PlantError):  # the next tick reports it
-            self._look_closer(activity, read_s, group_of, ends_s)
         observation, counters = self._observation(self._evidence, activity.at_s, members, admission), self._counters
         traits = CounterTraits(
             counters.took_error_ms,
@@ -156,7 +134,7 @@ class BalancerEvidence(EvidenceSource):
         ejected, errors = {member.name for member in members if member.is_ejected}, fleet.counts.requests[0]
         reports = self._suspects.of(self._ejected.suspects(ejected, activity, errors, group_of, fleet.counts.bad_min))
         if isinstance(counters, CountsSizes):
-            is_usual = fleet.servers.active() & ~self._evidence.statuses.is_other_kind
+            is_usual = fleet.servers.active() & (self._evidence.usual > USUAL_MIN)
             reports += unusual_sizes(self._sizes, counters, topology, is_usual)
         # A lower weight does not move the clients that stay with their server.
         signs = {node: own for node, own in self._evidence.early_signs().items() if node not in traits.with_own_clients}
@@ -169,21 +147,10 @@ class BalancerEvidence(EvidenceSource):
         )
         return [replace(observation, fleet=fleet)]
 
-    def _look_closer(self, latest: Activity, read_s: float, group_of: NDArray[np.int32], ends_s: float) -> None:
-        """Read the counters again within the second after `read_s`, until a new fault is proven or over."""
-        for after_s in CLOSER_S:
-            pause_s = read_s + after_s - self._clock_s()
-            has_time = pause_s > 0.0 and time.monotonic() + pause_s + CLOSER_S[0] < ends_s
-            if self._wait is None or not has_time or not self._evidence.needs_closer_look:
-                return
-            self._wait(pause_s)
-            self._parts.append(self._read(latest.servers, latest.at_s + after_s, ends_s))
-            self._evidence.look_closer(self._parts[-1], group_of)
-
     def past(self, span: Span, members: Sequence[Member] | None, ends_s: float) -> Iterator[Observation]:
         """Read the stored counts of these servers; the usual values are learned from the time before."""
         members, evidence = members or (), self._new_evidence()
-        for activity in self._stored(span.start_s - MEMORY_S, span.end_s, members):
+        for activity in self._stored(span.start_s - PAST_S, span.end_s, members):
             if time.monotonic() > ends_s:
                 raise PlantUnavailableError(f"{self.name}: the past of its servers takes too long to read")
             self._add(evidence, activity, members)
@@ -209,13 +176,13 @@ class BalancerEvidence(EvidenceSource):
         counts[Count.STARTED], counts[Count.WAITING] = counts[Count.ENDED] + counts[Count.GIVEN_UP], 0.0
         return replace(activity, counts=counts)
 
-    def _add(
-        self, evidence: ActivityEvidence, activity: Activity, members: Sequence[Member], reach_ms: PerNode = 0.0
-    ) -> None:
-        """Add counts of these servers to the evidence. The durations of health checks are not stored."""
+    def _add(self, evidence: ActivityEvidence, activity: Activity, members: Sequence[Member]) -> None:
+        """Add counts of these servers to the evidence."""
         topology, _ = self._services.of_members(members)
-        evidence.slowness.slower_by_ms = slower_by_ms(self._services, topology)
-        evidence.add(activity, topology.service_of, topology.cluster_of, reach_ms)
+        evidence.slower_by_ms = slower_by_ms(self._services, topology)
+        evidence.add(
+            activity, topology.service_of, topology.cluster_of, np.array([member.weight for member in members])
+        )
 
     def _observation(
         self, evidence: ActivityEvidence, at_s: float, members: Sequence[Member], admission: Admission | None
@@ -245,8 +212,10 @@ class BalancerEvidence(EvidenceSource):
                 len(topology.services), sees_clients_leave=self._counters.sees_clients_leave
             ),
         )
-        excused = excuses(evidence, counts, self._counters.with_own_clients)
-        return replace(observation, fleet=fleet_of(observation)[0].with_excuses(excused)) if excused else observation
+        fleet = fleet_of(observation)[0].with_excuses(evidence.excuses(self._counters.with_own_clients))
+        return replace(
+            observation, fleet=fleet.with_counts(requests=tuple(_after_warm_up(own, fleet.counts) for own in counts))
+        )
 
     def _stored(self, from_s: float, to_s: float, members: Sequence[Member]) -> Iterator[Activity]:
         """The stored counts of these servers, in their order."""
@@ -290,15 +259,19 @@ def slower_by_ms(services: Services, topology: Topology) -> PerNode:
     return services.limits(topology, of_service)
 
 
+def _after_warm_up(signal: RequestCounts, counts: Counts) -> RequestCounts:
+    """A signal in which slowness that outlasts a server's warm-up begins at its end."""
+    if signal.proven is None or not signal.warms_up or counts.up_s is None:
+        return signal
+    age_s = np.minimum(signal.proven.age_s, np.maximum(counts.up_s - counts.warm_up_s, 1.0))
+    return replace(
+        signal,
+        proven=signal.proven._replace(age_s=np.where(counts.up_s < counts.warm_up_s, signal.proven.age_s, age_s)),
+    )
+
+
 def _names(members: Sequence[Member]) -> tuple[str, ...]:
     return tuple(member.name for member in members)
-
-
-def _joined(parts: Sequence[Activity]) -> Activity:
-    """The counts of consecutive readings of the same servers together."""
-    counts = np.sum([part.counts for part in parts], axis=0)
-    counts[[*LEVELS]] = parts[-1].counts[[*LEVELS]]
-    return replace(parts[-1], length_s=sum(part.length_s for part in parts), counts=counts)
 
 
 def _until(ends_s: float, activities: Iterable[Activity]) -> Iterator[Activity]:

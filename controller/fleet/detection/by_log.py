@@ -29,13 +29,13 @@ from controller.fleet.settings import FleetSettings
 from controller.system.clock import SteadyClock
 from metrics.errors import ConfigInvalidError
 from metrics.excuses import EXCUSED, Excuse
-from metrics.fleet.activity import UNANSWERED, WINDOWS_S
-from metrics.fleet.detector.signals import REJECTED
-from metrics.fleet.logged.judge import ERRORS, LogJudge
+from metrics.fleet.activity import WINDOWS_S
+from metrics.fleet.detector.references import PAST_S
+from metrics.fleet.detector.signals import ERRORS, REJECTED, UNANSWERED
+from metrics.fleet.logged.judge import LogJudge
 from metrics.fleet.logged.recent import Tally
 from metrics.fleet.logged.servers import LoggedServers
 from metrics.fleet.requests.table import Bools
-from metrics.fleet.usual_durations import MEMORY_S
 from metrics.observation import (
     Activity,
     Count,
@@ -176,7 +176,7 @@ class LogEvidence(EvidenceSource):
     def latest(self, span: Span, admission: Admission | None, ends_s: float) -> Sequence[Observation]:
         """Read the new lines, for the last tick of the span."""
         if admission is None or self._own is None:
-            (observation,) = self._counted.latest(span, admission, ends_s)  # first, since it may take a closer look
+            (observation,) = self._counted.latest(span, admission, ends_s)
             if admission is None:
                 return [observation]
             reading, _ = self._read(admission)
@@ -199,7 +199,7 @@ class LogEvidence(EvidenceSource):
         """Judge the existing lines of the last minutes, as far as that is possible by `ends_s` (monotonic time)."""
         now_s, servers = self._clock_s(), self._logged(members)
         tries = self._finder.find(self._logs.earlier(), members, round(now_s - self._wall_s()))
-        tries = tries.begun_after(now_s - np.array([min(member.unchanged_s, MEMORY_S) for member in members]))
+        tries = tries.begun_after(now_s - np.array([min(member.unchanged_s, PAST_S) for member in members]))
         step = np.floor((now_s - tries.requests.at_s) / WINDOWS_S[0])
         for number in np.unique(step[step >= 0.0])[::-1].tolist():
             if time.monotonic() < ends_s:
@@ -256,7 +256,9 @@ class LogEvidence(EvidenceSource):
             by_model[UNANSWERED] = is_covered & np.isin(np.arange(len(is_covered)), excused)
         if (rejected := judge.rejected()) is not None:
             counted = counts.get(REJECTED, rejected)
-            counts[REJECTED] = replace(rejected, bad=np.minimum(np.fmax(rejected.bad, counted.bad), rejected.of))
+            counts[REJECTED] = replace(
+                counted, bad=np.minimum(np.fmax(rejected.bad, counted.bad), rejected.of), of=rejected.of
+            )
         slow = judge.slow_requests()
         counts[slow.name] = replace(slow, bad=slow.bad * is_covered, of=slow.of * is_covered)
         valid_s = np.where(is_covered, np.minimum(signals.evidence_s, self._clock_s() - self._gap_s), 0.0)

@@ -14,8 +14,8 @@ from controller.fleet.prometheus_client import Span
 from controller.system.http_client import NoAnswerError
 from metrics.errors import NotPermittedError, PlantError, PlantUnavailableError, UnsupportedError
 from metrics.excuses import Excuse, Excused
+from metrics.fleet.detector.signals import SLOW
 from metrics.fleet.peers import look_bad
-from metrics.fleet.slow_periods import SLOW
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import (
     Bools,

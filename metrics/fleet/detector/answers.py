@@ -55,28 +55,35 @@ class MissingAnswers(ServerState):
     def __init__(self) -> None:
         self._answers = np.zeros((len(Symptom), 0))  # of its past, without those with each symptom
         self._offered_s = np.zeros(0)  # the time of that past, times the server's weight
+        self._missing = np.zeros((2, len(Symptom), 0))  # since its latest request
 
-    def limit(self, hypotheses: Hypotheses, interval: Interval, totals: Floats, trust: Floats) -> Floats:
-        """float64[H, N], the most evidence that these counts allow, in nats; for a silence, all of its evidence.
+    def limit(self, hypotheses: Hypotheses, interval: Interval, totals: Floats, trust: Floats, is_new: Bools) -> Floats:
+        """float64[2, H, N], the most evidence that these counts allow, in nats; for a silence, all of its evidence.
 
         A server rightly rejects what a client sends in addition. So where clients are unknown, a rejection only counts
         in place of another answer.
         """
         is_silence = hypotheses.symptom == Symptom.SILENT
         is_tested = is_silence | (_IS_REJECTION[hypotheses.symptom] & (not interval.knows_clients))
-        limits = np.full((len(is_tested), len(trust)), np.inf)
+        limits = np.full((2, len(is_tested), len(trust)), np.inf)
         if not is_tested.any():
             return limits
         symptom, size, group = hypotheses.symptom[is_tested], hypotheses.size[is_tested], interval.group
         answers, past = totals[Sum.REQUESTS] - totals[symptom], self._answers[symptom]
         # A server that had more requests than its peers may have had a client of its own.
         peers = sums_of_peers(np.array([self._offered_s, *past]) * trust, group)
-        rate = np.minimum(past / (self._offered_s + TINY), peers[1:] / (peers[0] + TINY))
-        usual = rate * (interval.weights * interval.seconds)
-        peers_now, peers_usual = np.split(sums_of_peers(np.concatenate([answers, usual]) * trust, group), 2)
-        expected = UNEVEN * usual * np.minimum(peers_now, peers_usual) / (peers_usual + TINY)
-        expected[is_silence[is_tested]] *= interval.is_overdue
-        limits[is_tested] = size * expected + answers * np.log1p(-size)
+        peers_rate, offered_s = peers[1:] / (peers[0] + TINY), interval.weights * interval.seconds
+        rate = np.minimum(past / (self._offered_s + TINY), peers_rate)
+        peers_now, peers_usual = np.split(sums_of_peers(np.concatenate([answers, rate * offered_s]) * trust, group), 2)
+        expected = UNEVEN * offered_s * np.minimum(peers_now, peers_usual) / (peers_usual + TINY)
+        # A server that has hardly ever given other answers differs from its peers, although it has not changed.
+        lacks_past = _IS_REJECTION[symptom, None] & (past < ALIKE_SHARE * self._answers[Symptom.SILENT] + 1.0)
+        expected = expected * np.where([lacks_past, lacks_past & is_new], peers_rate, rate)
+        expected += self._missing[:, symptom]
+        self._missing[:, symptom] = expected * (_IS_REJECTION[symptom, None] & (totals[Sum.REQUESTS] == 0.0))
+        waiting = expected[:, is_silence[is_tested]] + REQUEST_NATS_MAX * totals[Symptom.SILENT]
+        expected[:, is_silence[is_tested]] = np.minimum(waiting, interval.silence_max) * interval.is_overdue
+        limits[:, is_tested] = size * expected + answers * np.log1p(-size)
         return limits
 
     def learn(self, interval: Interval, totals: Floats, learning: Floats, kept: Floats) -> None:

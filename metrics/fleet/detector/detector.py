@@ -20,20 +20,20 @@ from metrics.excuses import Excuse
 from metrics.fleet.detector.answers import BadAnswers, MissingAnswers
 from metrics.fleet.detector.durations import Durations
 from metrics.fleet.detector.hypotheses import Hypotheses
-from metrics.fleet.detector.interval import Interval, Sum, Symptom
-from metrics.fleet.detector.references import PRESENT_REQUESTS, Comparison, References
+from metrics.fleet.detector.interval import NO_ROUTE, Interval, Sum, Symptom
+from metrics.fleet.detector.references import PAST_REQUESTS, PAST_S, PRESENT_REQUESTS, Comparison, References
 from metrics.fleet.detector.scores import PROOF_NATS, REQUEST_NATS_MAX, SHOWING_NATS, SIGN_NATS, SUSPECT_NATS, Scores
 from metrics.fleet.detector.server_state import ServerState
 from metrics.fleet.model import nats_between
 from metrics.fleet.statistics import group_sizes, sum_of_others
 from metrics.observation import Bools, Floats, Indices
 
-PAST_S, PAST_REQUESTS = 600.0, 100.0  # the past of a server has at least this time, and so many requests
 LEARNING_NATS = 2.0  # the score at which the past of a server learns half as fast
 TRUST_MIN = 1e-3  # if all peers are suspect, they are still the reference
 SAME_TIME_NATS = 8.0
 BACKLOG, BUSY_PERIOD = 3.0, 20.0  # how long each may last, in multiples of its requests' duration
 BUSY_MAX_S = 300.0
+STOP_MAX_S = 8.0  # for which long requests may keep all workers of a server busy
 
 
 class Detector(ServerState):
@@ -77,6 +77,14 @@ class Detector(ServerState):
             for part in self._parts:
                 part.resize(servers)
 
+    def rearrange(self, positions: Indices, group: Indices | None = None) -> None:
+        """Reorder the servers by their previous positions; -1 is a new server. They may get other groups."""
+        super().rearrange(positions)
+        for part in self._parts:
+            part.rearrange(positions)
+        self._group = self._group if group is None else group.copy()
+        self._references.rearrange(positions, self._group)
+
     def forget(self, servers: Indices | Bools) -> None:
         """Drop all that is known of these servers, and expect them to be like their peers."""
         self._references.forget(np.arange(len(self._is_new))[servers])
@@ -94,8 +102,9 @@ class Detector(ServerState):
         self.scores.forget(servers)
         self.is_proven[:, servers] = self.is_suspect[:, servers] = False
 
-    def usual_durations(self, group: Indices, server: Indices, route: Indices) -> Floats:
+    def usual_durations(self, group: Indices, server: Indices, route: Indices | None = None) -> Floats:
         """float64[2, n], on these routes: at the peers, and at least as in the server's past; NaN if unknown."""
+        route = np.full(len(server), NO_ROUTE) if route is None else route
         return np.exp(self._references.usual_levels(group, server, route, self._trust()))
 
     def add(self, interval: Interval) -> None:
@@ -152,18 +161,21 @@ class Detector(ServerState):
         if by_share.any():
             shares = Hypotheses(*(column[by_share] for column in hypotheses))
             evidence[:, by_share] = self._bad.evidence(shares, compared, interval.seconds, self._is_new)
-            np.minimum(evidence, self._missing.limit(hypotheses, interval, compared.totals, trust), out=evidence)
+            np.minimum(
+                evidence, self._missing.limit(hypotheses, interval, compared.totals, trust, self._is_new), out=evidence
+            )
         if is_slow.any():
             factor, peers = hypotheses.size[is_slow], np.exp(compared.peers_level)
             evidence[:, is_slow] = self._durations.evidence(factor, compared, interval, trust, self._is_new)
             self.peers_duration = np.where(compared.timed > 0.0, peers, self.peers_duration)
             timed, log_duration = compared.totals[Sum.TIMED :]
             own_s = interval.unit_s * np.exp(log_duration / np.maximum(timed, 1.0)) * (timed > 0.0)
-            may_queue = is_slow | (hypotheses.symptom == Symptom.LATE)
+            by_chance_s = interval.unit_s * self._durations.by_chance
+            may_queue = is_slow | ((hypotheses.symptom == Symptom.LATE) & interval.may_stall)
             first_s[may_queue] = np.minimum(BACKLOG * own_s, BUSY_MAX_S)
-            needed_s[may_queue] = (BUSY_PERIOD * np.minimum(own_s, interval.unit_s * self._durations.by_chance)).clip(
-                max=BUSY_MAX_S
-            )
+            needed_s[may_queue] = np.minimum(BUSY_PERIOD * np.minimum(own_s, by_chance_s), BUSY_MAX_S)
+            stop_s = np.where(by_chance_s > 0.0, np.minimum(BUSY_PERIOD * by_chance_s, STOP_MAX_S), STOP_MAX_S)
+            needed_s[is_silent] = stop_s * (compared.totals[Symptom.SILENT] > 0.0)
         return evidence, first_s, needed_s
 
     def _exceeds_peers(self, attempts: Bools) -> Bools:

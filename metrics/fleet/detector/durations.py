@@ -55,7 +55,7 @@ class Durations(ServerState):
         deviation = self._lag - _mean(self._habit)
         deviation = np.where(np.abs(deviation) < np.abs(compared.past_lag), deviation, compared.past_lag)
         variance, peers = self._variance(deviation, timed, interval), np.exp(compared.peers_level)
-        self.by_chance = peers * np.expm1(DEVIATIONS * np.sqrt(np.minimum(variance, 100.0)))
+        np.copyto(self.by_chance, peers * np.expm1(DEVIATIONS * np.sqrt(variance.clip(max=100.0))), where=timed > 0.0)
         self._waited_s += interval.seconds
         precision = timed / (variance + timed * WANDER_MIN / self._waited_s)
         self._waited_s *= timed == 0.0

@@ -7,7 +7,9 @@ from typing import NamedTuple
 import numpy as np
 
 from metrics.fleet.detector.interval import Symptom
-from metrics.observation import Floats, Indices
+from metrics.observation import Bools, Floats, Indices
+
+LATE_TIMES = 4.0  # the usual duration, from which a request has `Symptom.LATE`
 
 
 class Hypothesis(NamedTuple):
@@ -66,6 +68,11 @@ class Hypotheses(NamedTuple):
     intervals: Floats
     times: Floats
     more: Floats
+
+    @property
+    def is_largest(self) -> Bools:
+        """bool[H], the first one of each symptom."""
+        return np.asarray(np.diff(self.symptom, prepend=-1) != 0)
 
     @classmethod
     def of(cls, symptoms: Iterable[Symptom]) -> "Hypotheses":

@@ -23,7 +23,7 @@ class Symptom(IntEnum):
     REJECTED = 7  # any other 4xx, or all of them if the source does not tell them apart
     LATE = 8  # took several times as long as usual
     SLOW = 9  # judged by the durations; the count is only reported
-    SILENT = 10  # judged by the answers that are missing; the count is 0
+    SILENT = 10  # judged by the answers that are missing, and by the requests that are known to wait meanwhile
 
     @property
     def is_slowness(self) -> bool:
@@ -58,10 +58,12 @@ class Interval(NamedTuple):
         sums: float64[ROWS, n], by `Symptom` and `Sum`. They show what is usual.
         evidence: the part of `sums` that may count against a server.
         knows_clients: whether `evidence` lacks the bad requests that a single client may have caused.
+        may_stall: False if requests only count as late where no long request is known to hold up others.
         unit_s: of the durations; 0 if it is unknown.
         tolerated: by how much each server may always take longer than its peers, in that unit.
         weights: of each server at the balancer; 0 for one that gets no requests.
         is_overdue: bool[N], the servers whose answers are known to be due, so that their absence is evidence.
+        silence_max: the most evidence that this absence can be, in nats.
     """
 
     seconds: float
@@ -71,7 +73,9 @@ class Interval(NamedTuple):
     sums: Floats
     evidence: Floats
     knows_clients: bool = False
+    may_stall: bool = True
     unit_s: float = 0.0
     tolerated: PerNode = 0.0
     weights: PerNode = 1.0
     is_overdue: Bools | np.bool_ = np.False_
+    silence_max: PerNode = np.inf

@@ -14,6 +14,7 @@ from metrics.fleet.detector.server_state import sums_by
 from metrics.fleet.statistics import TINY
 from metrics.observation import Bools, Floats, Indices
 
+PAST_S, PAST_REQUESTS = 600.0, 100.0  # the past of a server has at least this time, and so many requests
 PRESENT_REQUESTS = 32.0  # of a route: enough for a mean, and few enough to follow a change of all servers
 # A route on which a server has had so many requests only counts in full if its peers have had this part of them.
 OWN_ROUTE_REQUESTS, PEERS_PART = 3.0, 0.1
@@ -67,6 +68,16 @@ class References:
         """Drop the memories of these servers."""
         is_kept = ~np.isin(self._server, servers)
         self._arrange(self._keys[is_kept], self._memories[..., is_kept])
+
+    def rearrange(self, positions: Indices, group: Indices) -> None:
+        """Reorder the servers by their previous positions, and give them these groups."""
+        moved = np.full(max(self._server.max(initial=0), positions.max(initial=0)) + 2, -1)
+        moved[positions] = np.arange(len(positions))
+        server = moved[self._server]
+        kept = np.flatnonzero(server >= 0)
+        routes = self._keys[kept] % (1 << 2 * _BITS) - self._server[kept]
+        keys = (group[server[kept]].astype(np.int64) << 2 * _BITS) + routes + server[kept]
+        self._arrange(np.sort(keys), self._memories[..., kept[keys.argsort()]])
 
     def usual_levels(self, group: Indices, server: Indices, route: Indices, trust: Floats) -> tuple[Floats, Floats]:
         """The level of the peers on these routes, and the higher one of that and the own past; NaN if it is unknown."""

@@ -5,6 +5,7 @@ from typing import Self
 
 import numpy as np
 
+from metrics.fleet.positions import rearranged
 from metrics.observation import Bools, Floats, Indices
 
 
@@ -23,6 +24,12 @@ class ServerState:
             if isinstance(values, np.ndarray):
                 added = np.zeros((*values.shape[:-1], max(servers - values.shape[-1], 0)), values.dtype)
                 setattr(self, name, np.concatenate([values[..., :servers], added], axis=-1))
+
+    def rearrange(self, positions: Indices) -> None:
+        """Reorder the servers by their previous positions; -1 is a new server."""
+        for name, values in vars(self).items():
+            if isinstance(values, np.ndarray):
+                setattr(self, name, rearranged(values, positions))
 
     def forget(self, servers: Indices | Bools) -> None:
         """Drop what is known of these servers."""

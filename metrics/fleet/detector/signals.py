@@ -7,14 +7,24 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from metrics.fleet.detector.interval import Symptom
 from metrics.fleet.statistics import best_quarter
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Floats, Indices, RequestCounts
 
-REJECTED = "rejected"  # the name of a signal
+ERRORS, UNANSWERED, SLOW, REJECTED = "errors", "unanswered", "slow", "rejected"  # names of signals
+ERRORS_WORSE_BY = 0.02  # of a server's requests may fail or stay unanswered, beyond the share of its peers
 REJECTED_WORSE_BY = 0.1  # of a server's answers may be rejections beyond the usual ones
 UNPROVEN_MAX = 0.99  # the most excess that windows may show without a proof, where 1 is critical
 PROVEN_MIN = 1.5  # the least excess of a proven fault
+PART = 0.1  # of its requests, that a server is taken to get while it gets a part of them
+
+
+def signal_of(symptom: Symptom) -> str:
+    """The name of the signal that shows a symptom."""
+    if symptom.is_slowness or symptom.is_rejection:
+        return SLOW if symptom.is_slowness else REJECTED
+    return ERRORS if symptom in (Symptom.ERRORS, Symptom.REFUSED) else UNANSWERED
 
 
 def unusual_rejections(rejected: Floats, requests: Floats, group: Indices) -> Floats:

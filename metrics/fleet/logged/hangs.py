@@ -18,6 +18,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from metrics.fleet.detector.signals import PART
 from metrics.fleet.logged.recent import RecentCounts, Tally
 from metrics.fleet.logged.servers import LoggedServers
 from metrics.fleet.logged.shares import EvenShares
@@ -35,7 +36,6 @@ LAG_S = 2.0  # by which the lines of a stream may be older than the latest ones
 # Evidence that the peers have not got its requests. Beside many peers that hardly shows. So half of what a hang is
 # expected to give is enough, at once if the balancer tells how it chooses servers, and else after some time.
 NOT_MOVED_NATS, UNDECIDED_S = 3.5, 15.0
-PART = 0.1  # of its requests, that a server is taken to get while it gets a part of them
 RETURN_S, RETURN_REQUESTS = 5.0, 12.0  # without an answer after its return, in which it should have got so many
 WAITING_S = 10.0  # for which the clients of a server that hangs are taken to wait
 

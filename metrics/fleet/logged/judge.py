@@ -12,10 +12,20 @@ from itertools import count
 import numpy as np
 
 from metrics.excuses import Excuse
-from metrics.fleet.activity import UNANSWERED, WINDOWS_S
-from metrics.fleet.detector.signals import PROVEN_MIN, REJECTED, UNPROVEN_MAX, rejected_signal, unusual_rejections
+from metrics.fleet.activity import WINDOWS_S
+from metrics.fleet.detector.signals import (
+    ERRORS,
+    ERRORS_WORSE_BY,
+    PART,
+    PROVEN_MIN,
+    REJECTED,
+    UNANSWERED,
+    UNPROVEN_MAX,
+    rejected_signal,
+    unusual_rejections,
+)
 from metrics.fleet.logged.affinity import Affinity
-from metrics.fleet.logged.hangs import PART, Hangs
+from metrics.fleet.logged.hangs import Hangs
 from metrics.fleet.logged.recent import OpenRequests, RecentCounts, Tally, tally
 from metrics.fleet.logged.servers import LoggedServers
 from metrics.fleet.logged.suspects import Suspect, suspects
@@ -26,8 +36,8 @@ from metrics.fleet.requests.table import Bools, Indices, Integers, Requests
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Floats, PerNode, ProvenFaults, RequestCounts, Traffic
 
-ERRORS, SLOW_REQUESTS = "errors", "slow requests"  # names of signals
-SLOW_WORSE_BY, UNANSWERED_WORSE_BY = 0.1, 0.02
+SLOW_REQUESTS = "slow requests"  # the name of a signal
+SLOW_WORSE_BY = 0.1
 TAKEN_OVER = 0.75  # share of a group's requests
 
 _SIGNALS = {
@@ -138,9 +148,7 @@ class LogJudge:
         """The requests that clients gave up, and those that a server that hangs is estimated to have got."""
         given_up, missing, tries = (self.recent.windows[:, row] for row in (Tally.GIVEN_UP, Tally.MISSING, Tally.TRIES))
         bad, total, meaning = given_up + missing, tries + missing, "without an answer"
-        return RequestCounts(
-            UNANSWERED, meaning, ERROR_RATIO, WINDOWS_S, bad, total, UNANSWERED_WORSE_BY, is_waiting=True
-        )
+        return RequestCounts(UNANSWERED, meaning, ERROR_RATIO, WINDOWS_S, bad, total, ERRORS_WORSE_BY, is_waiting=True)
 
     def rejected(self) -> RequestCounts | None:
         """The redirects and 4xx beyond the peers' share, of servers that were lately proven to have too many.
@@ -193,8 +201,10 @@ class LogJudge:
         return replace(
             _with_older_requests(counts, self._is_displaced),
             proven=ProvenFaults(*proven) if proven.any() else None,
-            excess_max=np.where(by_model, UNPROVEN_MAX * suspicion, np.inf),
-            descriptions=texts,
+            excess_max=np.where(
+                by_model, UNPROVEN_MAX * suspicion, np.inf if counts.excess_max is None else counts.excess_max
+            ),
+            descriptions={server: own for server, own in counts.descriptions.items() if not by_model[server]} | texts,
         )
 
     def suspects(self) -> Mapping[int, Suspect]:

@@ -7,13 +7,14 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from metrics.excuses import Excuse
+from metrics.fleet.detector.hypotheses import LATE_TIMES
 from metrics.fleet.detector.interval import NO_ROUTE, Symptom
 from metrics.fleet.requests.table import Answer
 from metrics.number_text import percent, quantity
 from metrics.time_text import duration
 
 ALL_ROUTES = NO_ROUTE
-SLOW_TIMES, LATE_TIMES = 1.25, 4.0  # the usual duration on its route, from which a request has each symptom
+SLOW_TIMES = 1.25  # the usual duration on its route, from which a request is reported as slow
 
 
 class FaultKind(StrEnum):

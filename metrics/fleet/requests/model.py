@@ -9,9 +9,10 @@ from typing import NamedTuple
 import numpy as np
 
 from metrics.fleet.detector.detector import Detector
+from metrics.fleet.detector.hypotheses import LATE_TIMES
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
 from metrics.fleet.requests.clients import RepeatedClients
-from metrics.fleet.requests.faults import KINDS, LATE_TIMES, SLOW_TIMES, Fault, FaultKind
+from metrics.fleet.requests.faults import KINDS, SLOW_TIMES, Fault, FaultKind
 from metrics.fleet.requests.latest import LatestRequests
 from metrics.fleet.requests.table import NO_ANSWER, Answer, Bools, Indices, Integers, Requests, answers_of
 from metrics.observation import Floats, PerNode

@@ -349,23 +349,3 @@ def test_sockets_of_one_process_are_one_source(tmp_path):
         counters = HAProxyCounters([haproxy.readers], SHOP)
         counters.read(NAMES, 100.0, ends_s())
         assert {haproxy.socket, haproxy.readers, haproxy.tcp} <= counters.other_names
-
-
-@pytest.mark.parametrize(
-    ("column", "shown", "expected"),
-    [
-        ("check_duration", ["", 2, 1010, 1010, 3], [0, 2, 1010, 0, 3]),
-        ("ctime", [40, 41, 43, 43, 42], [0, 0, 512, 0, 0]),
-    ],
-)
-def test_each_delay_of_a_check_or_a_connection_counts_once(monkeypatch, column, shown, expected):
-    """HAProxy keeps showing both. Neither a distant server nor a step of rounding is a delay."""
-    shown_ms, seen_ms = iter(shown), []
-    answer = f"Pid: 1\n# pxname,svname,type,stot,{column}\nshop,s0,2,900,{{}}\n"
-    monkeypatch.setattr(StatsSocket, "ask", lambda *_: answer.format(next(shown_ms)))
-    monkeypatch.setattr(StatsSocket, "all_addresses", lambda *_: frozenset())
-    counters = HAProxyCounters(["/none"], SHOP)
-    for second in range(5):
-        counters.read(["s0"], second, time.monotonic() + 60.0)
-        seen_ms += counters.reach_ms.tolist()
-    assert seen_ms == expected

@@ -6,7 +6,7 @@ import pytest
 from counted_servers import CountedFleet
 from governed_fleet import FleetStage
 
-from metrics.fleet.activity_excuses import ONE_CLIENT
+from metrics.excuses import EXCUSED, Excuse
 from state.machine.event import EventKind as E
 
 BEGIN_S = 80
@@ -62,7 +62,7 @@ def test_one_clients_long_requests_are_told_from_a_slow_server(clients_max, took
     for _ in range(BEGIN_S + (12 if expected else 70)):
         stage.tick()
         reasons |= set(watched(stage).items())
-    assert (acted_on(stage), reasons) == (expected, {("web3", ONE_CLIENT)})
+    assert (acted_on(stage), reasons) == (expected, {("web3", EXCUSED[Excuse.ONE_CLIENT])})
 
 
 def test_a_server_that_has_lost_one_route_is_drained():

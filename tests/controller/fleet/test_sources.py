@@ -22,7 +22,7 @@ from controller.loop.plants.fleet_plant import FleetPlant
 from controller.plant import PlantInfo
 from controller.system.http_client import NoAnswerError
 from metrics.errors import PlantUnavailableError
-from metrics.fleet.activity_excuses import DIFFERENT
+from metrics.excuses import EXCUSED, Excuse
 from metrics.fleet.peers import PeerComparison, look_bad
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Activity, BalancerNote, Count, MissingSource, RequestCounts, Topology
@@ -83,9 +83,6 @@ class FailingCounters(ServerCounters):
         self.now_s = self._read_s = 1000.0
         self._from_s, self._to_s = from_s, to_s
 
-    def wait(self, seconds):
-        self.now_s += seconds
-
     def read(self, servers, at_s, ends_s):
         del ends_s
         length_s, counts = self.now_s - self._read_s, np.zeros((len(Count), len(servers)), np.float32)
@@ -97,10 +94,10 @@ class FailingCounters(ServerCounters):
 
 @pytest.mark.parametrize("begins_s", [1020.0, 1020.25, 1020.5, 1020.75])
 @pytest.mark.parametrize(("lasts_s", "is_proven"), [(1.0, False), (9.0, True)])
-def test_a_closer_look_tells_a_fault_from_a_pause_within_two_seconds(begins_s, lasts_s, is_proven):
-    """The additional readings lose no request, and count none twice."""
+def test_a_fault_is_told_from_a_pause_by_two_whole_readings(begins_s, lasts_s, is_proven):
+    """It does not matter when within a second it begins."""
     counters, members = FailingCounters(begins_s, begins_s + lasts_s), members_of(f"s{n}" for n in range(5))
-    evidence = BalancerEvidence(counters, Services(FleetSettings()), None, lambda: counters.now_s, counters.wait)
+    evidence = BalancerEvidence(counters, Services(FleetSettings()), None, lambda: counters.now_s)
     evidence.connect(members, np.inf)
     field, proven_after_s = PeerComparison(), []
     for second in range(1001, 1026):
@@ -109,20 +106,8 @@ def test_a_closer_look_tells_a_fault_from_a_pause_within_two_seconds(begins_s, l
         reading = field.update(observation)
         if reading.proven is not None and reading.proven[0] and reading.score[0] > reading.critical:
             proven_after_s.append(counters.now_s - begins_s)
-    assert (1.5 <= proven_after_s[0] < 2.0) if is_proven else not proven_after_s
+    assert (1.5 <= proven_after_s[0] < 3.0) if is_proven else not proven_after_s
     assert observation.fleet.counts.requests[0].of[1].tolist() == [300.0] * 5
-
-
-def test_a_server_on_trial_gets_no_closer_look():
-    """Its first failed requests end its trial, so the tick does not wait for more."""
-    counters, members = FailingCounters(1020.0, 1030.0), members_of(f"s{n}" for n in range(5))
-    members = (replace(members[0], partly=True), *members[1:])
-    evidence = BalancerEvidence(counters, Services(FleetSettings()), None, lambda: counters.now_s, counters.wait)
-    evidence.connect(members, np.inf)
-    for second in range(1001, 1026):
-        counters.now_s = float(second)
-        evidence.latest(Span(second, 1.0), all_admitted(members), np.inf)
-        assert counters.now_s == second
 
 
 def test_errors_before_an_ejection_do_not_delay_the_proof():
@@ -306,9 +291,15 @@ def test_servers_that_are_slower_by_design_are_only_watched():
     """Either source may know that; what the counters cannot compare is judged by the metrics."""
     both = Both(interval_s=1.0, metrics=[counts("a", SLOW_RATIO, 0.5)], counters=[counts("b", SLOW_RATIO, 0.5)])
     both.metrics.excuses = {"s3": ALWAYS_SLOWER}
-    both.counters.not_comparable, both.counters.excuses = {"s1": "each gets other requests"}, {"s2": DIFFERENT}
+    both.counters.not_comparable, both.counters.excuses = (
+        {"s1": "each gets other requests"},
+        {"s2": EXCUSED[Excuse.ALWAYS_SLOWER]},
+    )
     fleet = both.tick()
-    assert (fleet.excuses, fleet.counts.not_comparable) == ({"s3": ALWAYS_SLOWER, "s2": DIFFERENT}, {})
+    assert (fleet.excuses, fleet.counts.not_comparable) == (
+        {"s3": ALWAYS_SLOWER, "s2": EXCUSED[Excuse.ALWAYS_SLOWER]},
+        {},
+    )
 
 
 def test_one_reading_of_metrics_confirms_nothing():

@@ -7,8 +7,8 @@ import pytest
 from counted_servers import CountedServers, steady
 from fleet_nodes import errors, seen, serving
 
+from metrics.excuses import EXCUSED, Excuse
 from metrics.fleet.activity import GAP_MAX_S, ActivityEvidence
-from metrics.fleet.activity_excuses import DIFFERENT, excuses
 from metrics.fleet.coverage import idle_by_chance, incomparable
 from metrics.fleet.peers import PeerComparison
 from metrics.fleet.service_totals import fleet_shares
@@ -71,15 +71,15 @@ def test_a_server_that_was_always_slower_is_left_to_people():
     """Older hardware and servers for reports are no fault. One that became slower, or that fails, is a fault."""
     servers = CountedServers(seed=11)
     watch = Watch(servers).take(servers.seconds(120, slower_ms={3: 60.0}))
-    assert excuses(watch.evidence, watch.evidence.signals()) == {"s3": DIFFERENT}
+    assert watch.evidence.excuses() == {"s3": EXCUSED[Excuse.ALWAYS_SLOWER]}
     watch.take(servers.seconds(30, slower_ms={3: 60.0, 5: 60.0}))
-    assert excuses(watch.evidence, watch.evidence.signals()) == {"s3": DIFFERENT}
+    assert watch.evidence.excuses() == {"s3": EXCUSED[Excuse.ALWAYS_SLOWER]}
     assert 5 in watch.found
     watch.take(servers.seconds(10, slower_ms={3: 60.0}, errors={3: 0.5}))
-    assert excuses(watch.evidence, watch.evidence.signals()) == {}
+    assert watch.evidence.excuses() == {}
     watch.take(servers.seconds(400))
     watch.take(servers.seconds(60, slower_ms={3: 60.0}))
-    assert excuses(watch.evidence, watch.evidence.signals()) == {}
+    assert watch.evidence.excuses() == {}
 
 
 def test_open_connections_are_no_unanswered_requests():
@@ -105,7 +105,7 @@ def test_a_service_may_tolerate_slower_servers(slower_ms, is_bad):
     """With `slower_by_s = 0.3`, only a server that is slower by more than that is bad."""
     servers = CountedServers(seed=4)
     watch = Watch(servers)
-    watch.evidence.slowness.slower_by_ms = 300.0
+    watch.evidence.slower_by_ms = 300.0
     watch.take(servers.seconds(120)).take(servers.seconds(40, slower_ms={3: slower_ms}))
     assert set(watch.found) == ({3} if is_bad else set())
 

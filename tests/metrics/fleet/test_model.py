@@ -7,13 +7,6 @@ from metrics.fleet import model
 from metrics.fleet.statistics import middle_of_others
 
 
-@pytest.mark.parametrize(("usual", "added"), [(0.001, 0.05), (0.3, 0.9)])
-def test_single_requests_add_up_to_the_evidence_of_their_counts(usual, added):
-    """So it does not matter whether a source shows each request, or their sums."""
-    one_by_one = 7 * model.bad_nats(added, np.array(usual)) + 93 * model.good_nats(added)
-    assert one_by_one == pytest.approx(model.share_nats(7, 100, usual + added * (1 - usual), usual))
-
-
 @pytest.mark.parametrize(("power", "peers"), [(2.0, 3), (5.0, 32), (40.0, 200)])
 def test_the_likelihood_ratio_of_a_healthy_rank_is_one_on_average(power, peers):
     """The bound on chance rests on this."""
@@ -25,7 +18,7 @@ def test_chance_reaches_a_limit_at_most_once_in_so_many_requests():
     """Of 200,000 requests with the usual share of errors, fewer than one in 400 starts a score that reaches ln 400."""
     is_bad = np.random.default_rng(1).random((200, 1000)) < 0.05
     scores, alarms = np.zeros(1000), 0
-    for nats in np.where(is_bad, model.bad_nats(0.3, np.array(0.05)), model.good_nats(0.3)):
+    for nats in model.share_nats(1.0 * is_bad, 1.0, 0.335, 0.05):
         scores = model.accumulated(scores, nats, np.inf)
         is_over = scores > model.limit_nats(400, 0.0)
         alarms, scores[is_over] = alarms + is_over.sum(), 0.0

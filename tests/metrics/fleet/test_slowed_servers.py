@@ -4,7 +4,6 @@ import numpy as np
 import pytest
 
 from metrics.fleet.activity import ActivityEvidence
-from metrics.fleet.activity_excuses import excuses
 from metrics.fleet.evidence import compare_counts
 from metrics.observation import Activity, Count
 
@@ -36,7 +35,7 @@ def is_bad(evidence):
     results = (
         compare_counts(own, GROUP.astype(np.intp), GROUP == 0, evidence.evidence_s, bad_min=5) for own in signals
     )
-    return any(result.excess[0] > 1.0 for result in results) and "s0" not in excuses(evidence, signals)
+    return any(result.excess[0] > 1.0 for result in results) and "s0" not in evidence.excuses()
 
 
 @pytest.mark.parametrize(("times", "from_s", "until_s"), [(5.0, 0, 5), (1.9, 5, 40), (1.65, 230, 270)])

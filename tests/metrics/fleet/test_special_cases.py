@@ -6,11 +6,9 @@ import numpy as np
 import pytest
 from fleet_nodes import WINDOWS_S, errors, in_flight, seen, slow
 
-from metrics.fleet.activity import SOME_ERRORS
 from metrics.fleet.histograms import slow_requests
 from metrics.fleet.mean_durations import MeanDurations
 from metrics.fleet.peers import PeerComparison
-from metrics.fleet.sequential import SequentialTest
 from metrics.observation import RouteCounts
 
 SECONDS = np.array(WINDOWS_S)[:, None, None]
@@ -25,17 +23,6 @@ def look_bad_by_route(bad, total):
     bad, total = SECONDS * bad, SECONDS * total
     by_route = RouteCounts(np.arange(total.shape[1]), tuple(map(str, range(total.shape[2]))), total, bad, bad)
     return look_bad(errors(bad.sum(axis=2), total.sum(axis=2), by_route=(by_route,)))
-
-
-def proven_by_counters(bad, total):
-    """The arguments are requests, float[seconds, servers]."""
-    test, group, found = SequentialTest(SOME_ERRORS), np.arange(total.shape[1]) // 10, set()
-    test.rearrange(np.full(len(group), -1))
-    for second, counts in enumerate(zip(bad * 1.0, total * 1.0, strict=True), start=1):
-        test.add(second, 1.0, *counts, group)
-        if test.faults is not None:
-            found.update(np.flatnonzero((test.faults.excess > 1.0) & (test.faults.bad >= 5)).tolist())
-    return sorted(found)
 
 
 def proven_by_means(means):
@@ -86,27 +73,6 @@ def one_of_three_has_many_open_requests():
     return look_bad(in_flight([10, 14, 45]))
 
 
-def servers_have_always_had_one_percent_errors():
-    """That is tolerated. Whether most of them are found in 15 minutes, by errors that come close together."""
-    total = np.full((900, 500), 10)
-    bad = np.random.default_rng(1).binomial(total, np.where(np.arange(500) % 10, 0.001, 0.01))
-    return len(proven_by_counters(bad, total)) > 25
-
-
-def busy_servers_have_two_errors_in_a_second():
-    """Whether most of them are found within six seconds of 5 % errors."""
-    total, share = np.full((106, 2000), 30), np.full((106, 2000), 0.001)
-    share[100:, ::10] = 0.05
-    return len(proven_by_counters(np.random.default_rng(1).binomial(total, share), total)) > 100
-
-
-def all_fail_after_one_server_was_idle():
-    """Its last request before the pause failed, and its peers' good requests since then are not of the same time."""
-    total, bad = np.full((200, 4), 10), np.zeros((200, 4))
-    total[21:190, 0], bad[20, 0], bad[190:] = 0, 1, 1
-    return proven_by_counters(bad, total)
-
-
 def busy_periods_last_for_a_minute():
     """Whether over 1 % of these healthy servers are found slower in 50 minutes."""
     lags = np.random.default_rng(1).normal(0.0, 0.3, (200, 800))
@@ -128,9 +94,6 @@ CASES = [  # the scenario, its right result, and the name and value that turn th
     (a_quick_route_has_a_tail_beside_a_slow_route, [0], "histograms._with_unused_margin", lambda bad, *_: bad),
     (a_zone_fails_from_the_start, [0], "group_failures.OTHER_ZONE_MORE", 1.0),
     (one_of_three_has_many_open_requests, [2], "gauges.PRIOR_PEERS", 0.0),
-    (servers_have_always_had_one_percent_errors, False, "sequential.OWN_BY_CHANCE", math.inf),
-    (busy_servers_have_two_errors_in_a_second, True, "sequential.PAIR_COUNTS", 1.0),
-    (all_fail_after_one_server_was_idle, [], "sequential.STALE_S", math.inf),
     (busy_periods_last_for_a_minute, False, "mean_durations.WEIGHT_MIN", 1.0),
     (an_older_machine_has_one_very_long_request, [], "mean_durations.LAG_MAX", 30.0),
 ]

@@ -36,7 +36,7 @@ from controller.fleet.balancers.fan_out import ask_each
 from controller.fleet.balancers.kind import ServerCounters
 from controller.system.doctor_findings import listed
 from metrics.errors import PlantError, PlantUnavailableError
-from metrics.fleet.usual_durations import LEARN_S
+from metrics.fleet.counted.durations import LEARN_S
 from metrics.number_text import counted
 from metrics.observation import ANSWER_S, Activity, BalancerNote, Count, Floats, MissingSource
 

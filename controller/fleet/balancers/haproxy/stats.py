@@ -39,7 +39,7 @@ from metrics.observation import ANSWER_S, Activity, BalancerNote, Count, Floats,
 # `req_tot` also counts answers, but HAProxy before 2.2 lacks it.
 _ANSWERS = ("hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx", "hrsp_5xx", "hrsp_other")
 _RISING = (*_ANSWERS, "econ", "eresp", "wredis", "wretr", "stot", "cli_abrt", "bin", "bout")
-_COLUMNS = (*_RISING, "scur", "rtime", "ctime", "check_duration")
+_COLUMNS = (*_RISING, "scur", "rtime")
 _BACKEND_COLUMNS = (*_ANSWERS, "cli_abrt", "dreq", "qcur")
 _IN_TCP_MODE = {"hrsp_other": "lbtot", "rtime": "ttime"}  # whole connections take the place of answers
 # Also for a single backend: a frontend may have the same name, and HAProxy would answer for that one.
@@ -103,7 +103,6 @@ class HAProxyCounters(ServerCounters):
         self._balancers = [_Balancer(StatsSocket(address), backends) for address in sockets]
         self._last_s: float | None = None
         self.sent_bytes = np.zeros(0)  # by each server in the latest reading
-        self.reach_ms = np.zeros(0)  # for how long each one delayed a health check or new connections in it
         self.name = ", ".join(balancer.socket.address for balancer in self._balancers)
 
     @property
@@ -157,7 +156,6 @@ class HAProxyCounters(ServerCounters):
         self.missing = tuple(MissingSource(address, str(error)) for address, error in failed.items())
         answered = [own for own in self._balancers if own.socket.address not in failed]
         self.sent_bytes = np.nansum([own.sent_bytes for own in answered], axis=0)
-        self.reach_ms = np.max([own.reach_ms for own in answered], axis=0)
         length_s = 0.0 if self._last_s is None else at_s - self._last_s
         self._last_s = at_s
         # A server that one balancer does not have, or has not counted before, is counted by the others.
@@ -174,7 +172,6 @@ class _Balancer:
         self._backends = backends
         self.addresses: frozenset[str] = frozenset()  # of all sockets of this process
         self.reading: Reading | None = None  # the latest
-        self.sent_bytes = self.reach_ms = np.zeros(0)  # of each server between the latest two readings
         self._is_late = False  # it did not answer the latest request
         self._since_s = 0.0  # monotonic time of the first reading of this process
         self._connections = ConnectionCounts(socket, backends)
@@ -186,7 +183,7 @@ class _Balancer:
         reading = parse(self.socket.ask(EVERY_SERVER, ends_s), time.monotonic(), self._backends)
         self._is_late = False
         previous, self.reading = self.reading, reading
-        self.sent_bytes = self.reach_ms = np.zeros(len(servers))
+        self.sent_bytes = np.zeros(len(servers))
         if previous is None:
             self._since_s = reading.at_s
             self.addresses = self.socket.all_addresses(ends_s)
@@ -197,7 +194,6 @@ class _Balancer:
             self._since_s = reading.at_s
             return np.where(np.isnan(before[0] + now[0]), np.nan, np.zeros((len(Count), 1)))
         self.sent_bytes = np.fmax((now - before)[_COLUMNS.index("bout")], 0.0)
-        self.reach_ms = _reach_ms(before, now)
         # Otherwise it is not known when the requests in flight began.
         has_waited = reading.at_s - self._since_s > ANSWER_S + 1.0
         in_tcp_mode = np.array([server in reading.in_tcp_mode for server in servers], np.bool_)
@@ -326,18 +322,6 @@ def _of_backend(before: Mapping[str, float], now: Mapping[str, float]) -> tuple[
     unanswered = risen["hrsp_4xx"] + risen["hrsp_other"] - risen["servers"] - risen["dreq"]
     given_up = max(min(risen["cli_abrt"], unanswered), 0.0)
     return sum(risen[column] for column in _ANSWERS), risen["hrsp_5xx"] + given_up, now["qcur"]
-
-
-def _reach_ms(before: Floats, now: Floats) -> Floats:
-    """float64[N], for how long each server delayed a health check or new connections between two readings.
-
-    Response times include neither. HAProxy shows the duration of a check until the next one ends. Of connections it
-    has an average, in which rounding explains a rise of 1 ms.
-    """
-    old, new = dict(zip(_COLUMNS, before, strict=True)), dict(zip(_COLUMNS, now, strict=True))
-    check_ms = np.where(np.abs(new["check_duration"] - old["check_duration"]) > 0.0, new["check_duration"], 0.0)
-    connect_ms = (new["ctime"] - old["ctime"] - 1.0) * np.minimum(old["stot"], SAMPLES)
-    return np.asarray(np.fmax(check_ms, connect_ms))
 
 
 def _between(

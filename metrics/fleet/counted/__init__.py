@@ -1,0 +1,1 @@
+"""Judges servers by what a balancer counts of them each second."""

@@ -1,0 +1,119 @@
+"""Makes mean durations of the sums that a balancer reports, and counts the seconds in which a server was slow.
+
+HAProxy's sum rises in steps of 512 ms. So a server's answers are held back until their sum is larger than that error,
+which takes seconds for a quick server, and a single reading for a slow one.
+
+Slow seconds prove no fault. They show that a whole service is slow, and whether an action has helped.
+"""
+
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.fleet.detector.references import PAST_S
+from metrics.fleet.detector.server_state import ServerState
+from metrics.fleet.statistics import TINY, group_quantile, middle_of_others
+from metrics.observation import Bools, Count, Floats, Indices, PerNode
+
+LEARN_S = 60.0  # of counts before a second can be slow; also the time over which a present mean is taken
+SLOWER_TIMES = 1.75  # multiple of the usual duration from which a second is slow
+REPORTED_TIMES = 1.25  # and from which an operator should see that a server is slower
+RESOLUTION_MS = 5.0  # counters have whole milliseconds, and a difference of a few of them may be rounding
+DEVIATIONS = 1.5  # by which the mean of a second may be above the usual one, and a multiple of the rounding error
+STEADY_S, QUICK_SECOND_S = 20.0, 10.0  # slow seconds that no single client causes; further ones for each quick second
+
+
+def alike_up_to_ms(usual_ms: PerNode, times: PerNode = SLOWER_TIMES, tolerated_ms: PerNode = 0.0) -> Floats:
+    """A multiple of the usual duration, or more if counters could not show that difference, or if it is tolerated."""
+    return np.asarray(np.maximum(times * usual_ms, usual_ms + np.maximum(tolerated_ms, RESOLUTION_MS)))
+
+
+class Means(NamedTuple):
+    """The answers that are released by a reading, float64[N] each; 0 for a server whose answers are held back."""
+
+    worth: Floats  # so many answers without a rounding error would give as accurate a mean
+    level: Floats  # the logarithm of their mean duration in ms
+
+
+class Durations(ServerState):
+    """The durations of N servers; every attribute has an entry for each.
+
+    Args:
+        took_error_ms: by how much the source's sums of durations may be too high, over any time.
+
+    Attributes:
+        usual_ms: the usual duration in the server's service; NaN while that is unknown.
+        limit_ms: the mean above which a second is slow; NaN likewise.
+        seconds: float64[2, N], 1 if the latest reading was slow, and 1 if it was either slow or quick.
+    """
+
+    def __init__(self, took_error_ms: float) -> None:
+        self._error_ms, self._counted_s = took_error_ms, 0.0
+        self.usual_ms, self.limit_ms, self._surplus_ms, self._steady_s = np.zeros((4, 0))
+        self.seconds = np.zeros((2, 0))
+        self._was_due = np.zeros(0, np.bool_)
+        self._held = np.zeros((3, 0))  # answers, the sum of their durations, and the seconds with answers
+        self._past = np.zeros((3, 0))  # the mean of a server's levels, their variance, and the seconds behind both
+        self._present = np.zeros((3, 0))  # fading sums of its levels times their seconds, of these, and of 1
+
+    @property
+    def is_steadily_slow(self) -> Bools:
+        """Whether nearly all of a server's latest seconds were slow. Long requests spoil only those in which they end."""
+        return self._steady_s >= STEADY_S
+
+    def add(self, counts: Floats, length_s: float, service_of: Indices, tolerated_ms: PerNode, usual: Floats) -> Means:
+        """Take in a reading with the rows of `Count`; `usual` is the part of each server's answers that others give too."""
+        answered, took_ms = counts[[Count.ANSWERED, Count.TOOK_MS]]
+        self._counted_s += length_s
+        self._held += [answered, took_ms, length_s * (answered > 0.0)]
+        # Rounding may explain one step, but not the next one as well.
+        is_due = (self._held[0] > 0.0) & (self._held[1] > np.where(self._was_due, 1.0, DEVIATIONS) * self._error_ms)
+        self._was_due = is_due
+        answers, sum_ms, seconds = self._held * is_due
+        self._held[:, is_due] = 0.0
+        level = np.log(np.where(is_due, sum_ms / np.maximum(answers, TINY), 1.0))
+        self._learn(level - np.log(usual), seconds * usual, service_of, tolerated_ms)
+        self._present = self._present * np.exp(-length_s / LEARN_S) + [level * seconds, seconds, is_due] * usual
+
+        # A rounding error is made up for by the next readings, so a server gets credit for its quick seconds.
+        surplus_ms = took_ms - self.limit_ms * answered
+        balance_ms = self._surplus_ms + surplus_ms
+        is_slow, is_quick = (answered > 0.0) & [(balance_ms > 0.0) & (surplus_ms > 0.0), balance_ms <= 0.0]
+        self._surplus_ms = np.fmin(np.fmax(balance_ms, -self._error_ms), self._error_ms / 4.0)
+        self.seconds = np.array([is_slow, is_slow | is_quick], np.float64)
+        self._steady_s = np.clip(self._steady_s + length_s * (is_slow - QUICK_SECOND_S * is_quick), 0.0, 2 * STEADY_S)
+        return Means(answers / (1.0 + answers * (self._error_ms / (sum_ms + 1.0)) ** 2), level)
+
+    def begin_again(self, servers: Bools) -> None:
+        """Drop the latest durations of these servers, and keep their past."""
+        self._held[:, servers] = self._present[:, servers] = self._steady_s[servers] = 0.0
+        self._surplus_ms[servers] = -self._error_ms / 2.0
+
+    def slower(self, group: Indices, tolerated_ms: PerNode) -> dict[int, tuple[float, float]]:
+        """The servers that have lately been slower than their peers beyond chance, with both mean durations in ms."""
+        levels, seconds, means = self._present
+        own, is_known = levels / (seconds + TINY), means >= 1.0
+        own_ms, peers_ms = np.exp([own, middle_of_others(own, is_known, group)[1]])
+        by_chance = 2.0 * DEVIATIONS * np.sqrt(self._past[1] / np.maximum(means, 1.0))
+        is_slower = own_ms > alike_up_to_ms(peers_ms, REPORTED_TIMES * np.exp(by_chance), tolerated_ms)
+        is_slower &= is_known & np.isfinite(self.limit_ms)
+        return {server: (own_ms[server], peers_ms[server]) for server in np.flatnonzero(is_slower).tolist()}
+
+    def _learn(self, level: Floats, seconds: Floats, service_of: Indices, tolerated_ms: PerNode) -> None:
+        """Move each server's past towards its latest level, at a limited speed: slow minutes must not become usual."""
+        mean, variance, known_s = self._past
+        step_max = np.where(known_s > 0.0, np.log(SLOWER_TIMES) + DEVIATIONS * np.sqrt(variance), np.inf)
+        step, part = np.clip(level - mean, -step_max, step_max), seconds / (known_s + seconds + TINY)
+        # Once the usual level is known, only the quicker means show the spread, as the slower ones may be a fault.
+        spread = np.where(known_s > 0.0, 2.0 * np.minimum(step, 0.0) ** 2, 0.0)
+        self._past += [
+            part * np.minimum(step, np.where(known_s > LEARN_S, np.log(SLOWER_TIMES), np.inf)),
+            part * (spread - variance),
+            seconds,
+        ]
+        self._past[2] = np.minimum(self._past[2], PAST_S)
+        past = np.where(known_s > 0.0, self._past[:2], np.nan)
+        mean, variance = (group_quantile(own, service_of, 0.5)[service_of] for own in past)
+        self.usual_ms = np.exp(mean)
+        times = np.maximum(np.exp(DEVIATIONS * np.sqrt(variance)), SLOWER_TIMES)
+        self.limit_ms = np.where(self._counted_s >= LEARN_S, alike_up_to_ms(self.usual_ms, times, tolerated_ms), np.nan)

@@ -1,0 +1,156 @@
+"""Gives a balancer's counts to the detector, and adds its verdicts to the signals.
+
+Counters know no clients. Where these stay with their server, one of them may cause a fault of some of its requests.
+"""
+
+from dataclasses import replace
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.excuses import Excuse
+from metrics.fleet.counted.durations import Means
+from metrics.fleet.counted.open_requests import OpenRequests
+from metrics.fleet.detector.detector import Detector
+from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
+from metrics.fleet.detector.signals import ERRORS, PROVEN_MIN, SLOW, UNANSWERED, UNPROVEN_MAX, signal_of
+from metrics.fleet.statistics import group_sizes, sum_of_others
+from metrics.observation import Bools, ComparedCounts, Count, Floats, Indices, PerNode, ProvenFaults, RequestCounts
+
+MOSTLY = 0.5  # of a peer's answers must be usual ones, for its durations to be a measure
+STALL_NATS = (
+    6.0  # peers that stall in fewer than one of 400 seconds have workers to spare; else late requests say little
+)
+
+_UNSEEN = (Symptom.NOT_FOUND, Symptom.DENIED, Symptom.LIMITED)  # counters have all 4xx together
+
+
+class Timing(NamedTuple):
+    """The durations of a reading.
+
+    Attributes:
+        means: the answers that it releases.
+        usual: float64[N], the part of each server's answers whose status its best peer gives as often.
+        tolerated_ms: by how much each server may take longer than its peers.
+    """
+
+    means: Means
+    usual: Floats
+    tolerated_ms: PerNode
+
+
+class CounterJudge:
+    """The evidence in the counts of N servers.
+
+    Attributes:
+        detector: has the scores.
+        group: intp[N], equal for peers.
+    """
+
+    def __init__(self) -> None:
+        self.detector = Detector(symptom for symptom in Symptom if symptom not in _UNSEEN)
+        self.group: Indices = np.zeros(0, np.intp)
+        self._symptoms = [Symptom(own) for own in self.detector.hypotheses.symptom]
+        self._signals = np.array([signal_of(own) for own in self._symptoms])
+        self._is_largest = self.detector.hypotheses.is_largest
+
+    def follow(self, positions: Indices, group_of: Indices, service_of: Indices) -> None:
+        """Follow servers that came, went or moved. One that is alone in its group joins the largest of its service."""
+        sizes = group_sizes(group_of)
+        by_size, largest = np.argsort(sizes, kind="stable"), np.zeros(service_of.max(initial=0) + 1, np.intp)
+        largest[service_of[by_size]] = group_of[by_size]
+        self.group = np.where(sizes > 1, group_of, largest[service_of])
+        self.detector.rearrange(positions, self.group)
+        self.detector.expect_alike((positions < 0) & (np.bincount(service_of, positions >= 0)[service_of] > 0.0))
+
+    def add(self, length_s: float, counts: Floats, waiting: OpenRequests, timing: Timing, weights: Floats) -> None:
+        """Take in a reading with the rows of `Count`. A server whose weight is 0 is out of service."""
+        good = np.maximum(counts[Count.ENDED] - counts[Count.ERRORS], 0.0)
+        answered_errors = np.clip(counts[Count.ANSWERED] - good, 0.0, counts[Count.ERRORS])
+        # The requests that time out at a silent server were counted when they became late.
+        failed = (counts[Count.ERRORS] - answered_errors) * ~waiting.is_silent
+        # Retries hide whether a request has failed or was refused. A server that restarts gives no answers.
+        answers = (good + answered_errors > 0.0) & (counts[Count.NOT_CONNECTED] == 0.0)
+        sums = np.zeros((ROWS, len(good)))
+        sums[Symptom.ERRORS], sums[Symptom.REFUSED] = answered_errors + failed * answers, failed * ~answers
+        sums[[Symptom.REDIRECTS, Symptom.REJECTED]] = np.minimum(counts[[Count.REDIRECTED, Count.REJECTED]], good)
+        sums[Symptom.GIVEN_UP] = (waiting.given_up + waiting.became_overdue) * ~waiting.is_silent
+        serves = weights > 0.0
+        surprise = waiting.surprise(self.group, serves & ~self.detector.is_proven.any(axis=0))
+        sums[[Symptom.LATE, Symptom.SILENT]] = waiting.became_late * [surprise > STALL_NATS, waiting.is_silent]
+        sums[Sum.REQUESTS] = good + answered_errors + failed + np.maximum(sums[Symptom.GIVEN_UP], waiting.became_late)
+
+        # In doubt, unusual answers took no time at a peer, and as long as the others at the server that is judged.
+        (worth, level), usual, evidence = timing.means, timing.usual, sums.copy()
+        sums[Sum.TIMED :] = worth * usual * [np.ones(len(good)), level - np.log(usual)]
+        has_peers = sum_of_others(1.0 * (serves & (usual > MOSTLY)), self.group) > 0.0
+        evidence[Sum.TIMED :] = worth * usual * has_peers * [np.ones(len(good)), level]
+        servers = np.arange(len(good))
+        interval = Interval(length_s, self.group, servers, servers * 0 + NO_ROUTE, sums * serves, evidence * serves)
+        self.detector.add(
+            interval._replace(
+                may_stall=False,
+                unit_s=0.001,
+                tolerated=timing.tolerated_ms,
+                weights=weights,
+                is_overdue=waiting.is_silent,
+                silence_max=surprise,
+            )
+        )
+
+    def drop_before(self, valid_s: Floats) -> None:
+        """Drop the evidence against the servers of which some is older than these many seconds."""
+        scores = self.detector.scores
+        if (is_too_old := (scores.age_s * (scores.nats > 0.0)).max(axis=(0, 1)) > valid_s).any():
+            self.detector.acquit(is_too_old)
+
+    def faults(self, signal: str) -> dict[int, Symptom]:
+        """The servers that show a fault by the signal with this name, each with the symptom that counts."""
+        return {server: self._symptoms[row] for server, row in self._showing(signal).items()}
+
+    def judged(self, counts: RequestCounts, on_trial: Bools) -> RequestCounts:
+        """A signal by which only the servers with a proven fault are bad.
+
+        A server `on_trial` must show that it is healthy, which takes more than a lack of proof.
+        """
+        counts = replace(counts, excess_max=UNPROVEN_MAX * np.where(on_trial, 1.0, self.detector.suspicion()))
+        if not (showing := self._showing(counts.name)):
+            return counts
+        scores, figures = self.detector.scores, np.zeros((5, len(self.group)))
+        for server, row in showing.items():
+            figures[:, server] = *scores.counts[:, 0, row, server], scores.age_s[0, row, server]
+            if self._symptoms[row] is Symptom.SLOW:  # its requests count as slow in the seconds that spoke for that
+                figures[1, server] = figures[0, server] * scores.shown_s[0, row, server] / figures[4, server]
+        requests, bad, explained, peers_requests, age_s = figures
+        share, peers_share = np.divide([bad, explained], requests, out=np.zeros((2, len(bad))), where=requests > 0.0)
+        excess = np.where(requests > 0.0, PROVEN_MIN + np.maximum(share - peers_share, 0.0) / counts.worse_by, 0.0)
+        compared = ComparedCounts(bad, requests, peers_share * peers_requests, np.maximum(peers_requests, 1.0))
+        proven = ProvenFaults(excess, bad, share, peers_share, age_s, compared, needs_windows=counts.counts_requests)
+        return replace(counts, proven=proven)
+
+    def excuses(self, has_own_clients: Bools, is_steadily_slow: Bools) -> dict[int, Excuse]:
+        """Why some servers may have no fault, although the detector has proven one."""
+        excuses: dict[int, list[Excuse | None]] = {}
+        is_showing = self.detector.is_showing()
+        for row, server in np.argwhere(is_showing).tolist():
+            symptom = self._symptoms[row]
+            is_total = is_showing[self._is_largest & (self.detector.hypotheses.symptom == symptom), server].any()
+            is_own = is_steadily_slow[server] if symptom.is_slowness else is_total or signal_of(symptom) == ERRORS
+            one_client = Excuse.ONE_CLIENT if has_own_clients[server] and not is_own else None
+            excuses.setdefault(server, []).append(self.detector.excuse(server, symptom) or one_client)
+        return {server: own[-1] for server, own in excuses.items() if own[-1] is not None and None not in own}
+
+    def early_signs(self) -> dict[int, str]:
+        """The servers that seem to have begun a large fault in the latest reading, with the name of the signal."""
+        detector, symptom = self.detector, self.detector.hypotheses.symptom
+        is_sudden = self._is_largest & (symptom != Symptom.REFUSED) & (symptom != Symptom.LATE)
+        has_sign = detector.is_suspect & (detector.evidence > 0.0) & is_sudden[:, None]
+        piles_up = detector.stands_out[Symptom.LATE] & (detector.evidence[self._signals == SLOW] > 0.0).any(axis=0)
+        signs = dict.fromkeys(np.flatnonzero(piles_up).tolist(), UNANSWERED)
+        return signs | {server: str(self._signals[row]) for row, server in np.argwhere(has_sign).tolist()[::-1]}
+
+    def _showing(self, signal: str) -> dict[int, int]:
+        """The servers that show a fault by this signal, each with the hypothesis that describes it best."""
+        rows = np.argwhere(self.detector.is_showing() & (self._signals == signal)[:, None]).tolist()
+        rows.sort(key=lambda own: (self._symptoms[own[0]] >= Symptom.SLOW, -own[0]))
+        return {server: row for row, server in rows}

@@ -1,0 +1,67 @@
+"""Follows the requests that wait for an answer, from a balancer's counts of those that began and ended.
+
+Counts do not say which request has ended. So the oldest ones are taken to end first, and all ages are lower bounds.
+"""
+
+import numpy as np
+
+from metrics.fleet.detector.hypotheses import LATE_TIMES
+from metrics.fleet.detector.references import PAST_S
+from metrics.fleet.detector.server_state import ServerState, sums_of_peers
+from metrics.fleet.recent_readings import RecentReadings
+from metrics.fleet.windows import USUAL_WINDOWS_S
+from metrics.observation import ANSWER_S, Bools, Count, Floats, Indices
+
+PATIENCE_TIMES = 5.0  # the usual duration of a service, for which clients wait in any case
+LATE_MIN_S = 0.1  # an earlier request is open at a reading by chance
+RISE_S, FALL_S = 5.0, 120.0  # time constants with which a backlog follows the durations
+STALL_MIN = 2.0  # late requests, with more of which a silent server stalls
+STALLS_UNSEEN = 0.25  # that the peers are taken to have had in any case
+
+
+class OpenRequests(ServerState):
+    """The open requests of N servers; every attribute has an entry for each.
+
+    Attributes:
+        backlog: those without an answer; downloads and WebSockets have one.
+        late, overdue: those that have waited for `LATE_TIMES` the usual duration, and for longer than clients like to.
+        became_late, became_overdue: in the latest reading.
+        given_up: by their clients in that reading.
+        is_silent: whether the server had late requests in that reading, and answered none.
+    """
+
+    def __init__(self) -> None:
+        self.backlog, self.late, self.overdue, self.became_late, self.became_overdue, self.given_up = np.zeros((6, 0))
+        self.is_silent = np.zeros(0, np.bool_)
+        self._past = np.zeros(
+            (2, 0)
+        )  # fading counts of the readings in which it stalled, and of all in which it had requests
+
+    def add(self, recent: RecentReadings, length_s: float, usual_ms: Floats, evidence_s: Floats) -> None:
+        """Take in the latest reading; `usual_ms` is NaN for a server whose peers have not answered yet."""
+        counts = recent.latest
+        started, ended, errors = counts[[Count.STARTED, Count.ENDED, Count.ERRORS]]
+        # Closing a download or a WebSocket looks like giving up.
+        self.given_up = np.clip(self.backlog + started - ended, 0.0, counts[Count.GIVEN_UP])
+        # Some were open before the first reading, and some end without being counted. So the sum is drawn towards the
+        # number that the durations imply, and it never exceeds the requests in flight.
+        error = counts[Count.TOOK_MS] / (1000.0 * length_s) - self.backlog
+        memory_s = np.where((error > 0.0) & (evidence_s < USUAL_WINDOWS_S[1]), RISE_S, FALL_S)
+        change = started - ended + error * np.minimum(length_s / memory_s, 1.0) * ~self.is_silent
+        self.backlog = np.clip(self.backlog + change, 0.0, counts[Count.WAITING])
+
+        before, usual_s = np.array([self.late, self.overdue]), usual_ms / 1000.0
+        ages_s = np.fmax([LATE_TIMES * usual_s, PATIENCE_TIMES * usual_s], [[LATE_MIN_S], [ANSWER_S]])
+        old, busy = np.zeros(before.shape), np.flatnonzero(self.backlog)
+        old[:, busy] = np.maximum(self.backlog[busy] - recent.within(ages_s[:, busy], Count.STARTED, busy), 0.0)
+        self.late, self.overdue = old
+        self.became_late, self.became_overdue = np.maximum(old - np.maximum(before - errors - self.given_up, 0.0), 0.0)
+        has_answered = (ended > errors) | (counts[Count.ANSWERED] > 0.0)
+        self.is_silent = ~has_answered & (np.maximum(self.late, before[0]).round() > 0.0)
+        is_stalled = self.is_silent & (self.late > STALL_MIN)
+        self._past = self._past * np.exp(-length_s / PAST_S) + [is_stalled, self.is_silent | has_answered]
+
+    def surprise(self, group: Indices, is_peer: Bools) -> Floats:
+        """How rare a stall is among each server's peers, in nats. With one worker, any long request causes one."""
+        stalled, readings = sums_of_peers(self._past * is_peer, group)
+        return np.log((readings + STALLS_UNSEEN) / (stalled + STALLS_UNSEEN))
