@@ -2,39 +2,41 @@
 
 Of each measure, such as the share of failed requests, there are three possible results. The new version is *worse* if
 its value exceeds the old one by more than a difference that users notice, *good* if such a difference is excluded, and
-*unclear* otherwise. Both need evidence in nats, the log-likelihood ratio against the opposite assumption, of at least
-ln(1 / error rate). `FALSE_ALARMS` and `FALSE_PASSES` are these error rates.
+*unclear* otherwise.
 
-The variance by which the evidence is computed has three parts, so that more requests alone never give certainty:
+The detector that judges servers finds its faults, whenever they begin or end (`canary_faults.py`). It never proves that
+a server is healthy, and it tolerates differences that a release must not have. So a version without a fault has its
+averages tested against the `Margins`. Either result needs evidence of at least ln(1 / error rate) nats, with the error
+rates `FALSE_ALARMS` and `FALSE_PASSES`. The variance of that test has three parts, so that more requests alone never
+give certainty:
 
 - chance, as few requests have few errors;
 - time: the difference between the versions varies from one block of time to the next. What happens to both versions at
   the same time has no effect;
 - servers: those of one version differ from each other, which the old version shows.
 
-The first third of the time, up to `WARM_UP_S`, does not count, as new processes have cold caches. In the remaining
-time, a problem counts if it lasts until the end, also if it began late. A good version may need another quarter of that
-time to warm up. Failed requests are an exception, as users notice them in a new process too: a waiting command sees
-them at its first looks, and in a recording they count from the start.
+New processes have cold caches. So the first third of the time, up to `WARM_UP_S`, only counts for bad answers. A good
+version may need a quarter of the remaining time as well.
 
 A good version must also have done the same work as the old one, which `canary_work.py` checks.
 """
 
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum, StrEnum
 from functools import partial
-from itertools import count, takewhile
+from itertools import count
 from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.backtest.canary_work import Answers, differences
-from metrics.fleet.routes import ROUTE_WORSE_BY
+from controller.backtest.canary_faults import Fault, Series, find_faults
+from controller.backtest.canary_work import Answers, RouteShare, Shift, differences, route_shares
+from metrics.fleet.detector.interval import Symptom
 from metrics.number_text import percent, quantity
-from metrics.observation import Floats
+from metrics.observation import Floats, Indices
 from metrics.time_text import duration
 
 Bools = NDArray[np.bool_]
@@ -45,9 +47,8 @@ WARM_UP_S = 300.0
 LOOKS = 20  # how often a waiting command compares the versions, evenly spaced
 ROWS_MIN = 10  # times with data of both versions that a result needs
 BLOCKS = 20
-WORSE_FROM = (0.0, 0.5, 0.75)  # where the parts of the time begin in which a version may be worse
-GOOD_FROM = (0.0, 0.25)  # the same for good ones
-BURST_PARTS = 4  # of the time, each of which must have a burst of errors
+GOOD_FROM = (0.0, 0.25)  # where the parts of the time after the warm-up begin in which a version may be good
+END_FROM = 0.75  # the same for the end, which must agree with a result
 SPREAD = 0.03  # assumed difference between servers of one version, which counts as much as `SPREAD_SERVERS` servers
 SPREAD_SERVERS = 4
 RESTARTS_USUAL = 0.1  # of all new servers together, in addition to those of the old version
@@ -56,8 +57,10 @@ SILENT_SHARE_MAX = 0.25  # of the time since its first value, in which a server 
 FAILING_SHARE = 0.5  # of failed requests, from which on a version is not good, whatever the old one does
 BAD_SHARE_MAX = 0.25  # of the old servers, which may be left out as bad
 RISING_NATS = 1.0  # of a rise at the very end, which raises doubt about a version that is proven otherwise
-SHOWN_SHARE = 0.8  # of the clearest difference, which a longer time must have to be reported in its place
 TINY = 1e-24  # a variance
+
+_NOT_ENOUGH = "which is not enough to say whether users notice a difference"
+_TOO_RECENT = "which is too brief to say whether it lasts"
 
 
 class Margins(NamedTuple):
@@ -88,6 +91,15 @@ class Kind(Enum):
     def text(self, value: float) -> str:
         """A value with its unit."""
         return {"share": percent, "slow_share": percent, "s": duration_text}.get(self.unit, quantity)(value)
+
+
+_SYMPTOMS = {
+    Kind.ERRORS: Symptom.ERRORS,
+    Kind.CLIENT_ERRORS: Symptom.REJECTED,
+    Kind.DURATION: Symptom.SLOW,
+    Kind.SLOW: Symptom.LATE,
+    Kind.OTHER: Symptom.SLOW,
+}
 
 
 def duration_text(seconds: float) -> str:
@@ -171,8 +183,6 @@ def judge(versions: Versions, look: int | None = None, *, needs_proof: bool = Tr
 
     Unless it `needs_proof`, a version is good if its values are within the margins, however few they are.
     """
-    # Each look may err, so they share the error rates: the last one has half of them, and the others the rest.
-    looks = {None: 1, LOOKS: 2}.get(look, 2 * (LOOKS - 1))
     new, old = (versions.names(new=of_new) for of_new in (True, False))
     if not new or not old:
         problem = f"no server of the {'old' if new else 'new'} version has sent data"
@@ -180,11 +190,7 @@ def judge(versions: Versions, look: int | None = None, *, needs_proof: bool = Tr
         return Verdict(Result.UNCLEAR, (f"{problem}: {remedy}",), notes=versions.notes)
     measures = [measure for measure in versions.measures if _is_common(versions, measure)]
     measures.sort(key=lambda measure: list(Kind).index(measure.kind))
-    compare = partial(_compare, needs_proof=needs_proof)
-    compared = tuple(
-        (_compare_restarts if item.kind is Kind.RESTARTS else compare)(versions, item, looks) for item in measures
-    )
-    compared = (*_other_work(versions, compared), *compared)
+    compared = tuple(_compare_all(versions, measures, look, needs_proof=needs_proof))
     reasons = {result: tuple(item.reason for item in compared if item.result is result) for result in Result}
     if reasons[Result.WORSE]:
         return Verdict(Result.WORSE, reasons[Result.WORSE], compared, versions.notes)
@@ -203,23 +209,65 @@ def is_final(verdict: Verdict, elapsed_s: float, within_s: float) -> bool:
     return any(item.result is Result.WORSE and item.unit not in slowness for item in verdict.comparisons)
 
 
-def _other_work(versions: Versions, compared: Sequence[Comparison]) -> Iterator[Comparison]:
-    """The differences in routes and answers, except those that repeat a result of the shares of all requests."""
-    has_result = any(item.result is Result.WORSE for item in compared)
-    by_reason = {
-        difference.reason: difference  # several metrics may count the same requests
-        for answers in versions.answers
-        if len(answers.routes) > 1 or not has_result
-        for difference in differences(answers, versions.is_new)
-    }
-    # As for all measures, the first seconds are not enough to condemn a version.
-    rows = max((np.count_nonzero(own.counts.any(axis=(1, 2, 3))) for own in versions.answers), default=0)
-    for item in by_reason.values():
-        result = Result.WORSE if item.is_worse and rows >= ROWS_MIN // 2 else Result.UNCLEAR
-        unit = "" if item.new is None else Kind.ERRORS.unit
-        yield Comparison(
-            item.name, result, item.reason, unit, item.old, item.new, None, item.requests_old, item.requests_new
-        )
+def _compare_all(
+    versions: Versions, measures: Sequence[Measure], look: int | None, *, needs_proof: bool
+) -> Iterator[Comparison]:
+    """The results for the work that the new version has not done, for the measures, and for single routes."""
+    # Each look may err, so they share the error rates: the last one has half of them, and the others the rest.
+    looks = {None: 1, LOOKS: 2}.get(look, 2 * (LOOKS - 1))
+    alarm = math.log(2 * looks * max(len(measures), 1) / FALSE_ALARMS)  # the other half is left to the detector
+    samples = [_sample(versions, measure, alarm) for measure in measures if measure.kind is not Kind.RESTARTS]
+    detected = [sample for sample in samples if sample.measure.kind in _SYMPTOMS]
+    shares = [share for answers in versions.answers for share in route_shares(answers, versions.is_new)]
+    has_ended = _has_ended(versions, [sample.measure for sample in samples])
+    planned_s = float(np.ptp(versions.times_s)) * LOOKS / (look or LOOKS)
+    series = [*map(_series, detected), *(share.series for share in shares)]
+    faults = find_faults(series, versions.times_s, planned_s, has_ended=has_ended)
+    fault_of = dict(zip((sample.measure for sample in detected), faults, strict=False))
+
+    missing = {own.reason: own.name for answers in versions.answers for own in differences(answers, versions.is_new)}
+    yield from (Comparison(name, Result.UNCLEAR, reason) for reason, name in missing.items())
+    for sample in samples:
+        measure, fault = sample.measure, fault_of.get(sample.measure)
+        shortage = _too_few_rows(sample)
+        if fault is not None and fault.is_proven and (has_ended or shortage is None):
+            ending = "after which its data ends" if has_ended else ""
+            yield _described(versions.times_s, measure, fault, Result.WORSE, ending)
+        elif shortage is not None:
+            yield Comparison(measure.name, Result.UNCLEAR, f"{measure.name}: {shortage}", measure.kind.unit)
+        else:
+            comparison = _compare_averages(versions.times_s, sample, looks, alarm, needs_proof=needs_proof)
+            if fault is not None and comparison.result is Result.GOOD:
+                comparison = _described(versions.times_s, measure, fault, Result.UNCLEAR, _TOO_RECENT)
+            yield comparison
+    yield from (_compare_restarts(versions, own, looks) for own in measures if own.kind is Kind.RESTARTS)
+    yield from _worst_routes(versions.times_s, zip(shares, faults[len(detected) :], strict=True))
+
+
+def _worst_routes(times_s: Floats, faults: Iterable[tuple[RouteShare, Fault | None]]) -> Iterator[Comparison]:
+    """For each kind of answers, the route on which a fault has cost most requests."""
+    by_shift: dict[Shift, list[tuple[RouteShare, Fault]]] = {}
+    for share, fault in faults:
+        if fault is not None:
+            by_shift.setdefault(share.shift, []).append((share, fault))
+    for shift, routes in by_shift.items():
+        share, fault = max(routes, key=lambda own: (own[1].is_proven, (own[1].new - own[1].old) * own[1].requests_new))
+        result = Result.WORSE if shift.is_bad and fault.is_proven else Result.UNCLEAR
+        reason = f"{share.name}: {_values_text(times_s, Kind.ERRORS, fault, 'requests')}"
+        if result is Result.UNCLEAR:
+            reason += f", {_TOO_RECENT if shift.is_bad else 'so it may not do the same work'}"
+        figures = fault.old, fault.new, share.series.limit(fault.old)
+        requests = round(fault.requests_old), round(fault.requests_new)
+        yield Comparison(share.measure, result, reason, Kind.ERRORS.unit, *figures, *requests)
+
+
+def _has_ended(versions: Versions, measures: Sequence[Measure]) -> bool:
+    """Whether the new version has had data, and has fallen silent while the old one goes on."""
+    has_data = np.zeros((len(versions.times_s), len(versions.servers)), np.bool_)
+    for measure in measures:
+        has_data |= measure.has_data
+    of_new = has_data[has_data.any(axis=1)][:, versions.is_new].any(axis=1)
+    return bool(of_new.any() and _gaps(of_new)[1][-1])
 
 
 def _missing_data(versions: Versions, measures: Sequence[Measure]) -> Iterator[str]:
@@ -266,6 +314,16 @@ def _is_common(versions: Versions, measure: Measure) -> bool:
     return bool((new.any() and is_needed) or 2 * np.count_nonzero(old) >= len(old))
 
 
+class _Sample(NamedTuple):
+    """The rows and the servers by which a measure is compared."""
+
+    measure: Measure
+    rows: Indices  # with data of both versions
+    warm_rows: Indices  # those of them after the warm-up
+    is_new: Bools
+    is_old: Bools  # without bad servers
+
+
 class _Part(NamedTuple):
     """The two versions in a part of the time."""
 
@@ -280,81 +338,59 @@ class _Part(NamedTuple):
     freedom: float  # degrees of freedom of the first two variances together
 
 
-def _compare(versions: Versions, measure: Measure, looks: int, *, needs_proof: bool) -> Comparison:
+def _sample(versions: Versions, measure: Measure, alarm: float) -> _Sample:
     has_data, is_new = measure.has_data, versions.is_new
-    common = np.flatnonzero(has_data[:, is_new].any(axis=1) & has_data[:, ~is_new].any(axis=1))
-    rows_min = ROWS_MIN // 2 if measure.counts_requests else ROWS_MIN  # as requests are evidence themselves
-    alarm = math.log(looks * len(WORSE_FROM) * len(versions.measures) / FALSE_ALARMS)
-    if failure := _failure_before_end(versions, measure, common, alarm):
-        return failure
-    if len(common) < rows_min:
-        number = f"both versions were measured at the same time in only {len(common)} of {rows_min} required intervals"
-        reason = f"{measure.name}: {number if has_data[:, is_new].any() else 'no data of the new version'}"
-        return Comparison(measure.name, Result.UNCLEAR, reason, measure.kind.unit)
-    times_s = versions.times_s[common]
-    settled_s = times_s[0] + min(WARM_UP_S, (times_s[-1] - times_s[0]) / 3.0)
-    rows = common[times_s >= settled_s]
-    is_old = ~is_new & ~_bad_servers(measure, ~is_new, rows, alarm)
-    parts = {
-        share: _part(measure, is_new, is_old, rows[int(share * len(rows)) :]) for share in {*WORSE_FROM, *GOOD_FROM}
-    }
-    described = partial(_described, versions.times_s, measure)
-    evidence = partial(_nats, measure, margins=measure.kind.worse)
-    from_start = looks == 1 and measure.kind in {Kind.ERRORS, Kind.CLIENT_ERRORS}
-    overall = _part(measure, is_new, is_old, common) if from_start else parts[0.0]
-    suspect = list(takewhile(lambda part: evidence(part) > 0.0, (parts[share] for share in reversed(WORSE_FROM))))
-    if from_start and evidence(overall) > 0.0:
-        suspect.append(_part(measure, is_new, is_old, common[times_s < settled_s]))
-    is_clear = any(evidence(part) >= alarm for part in suspect)
-    if is_clear or (measure.kind is Kind.ERRORS and _nats_of_bursts(measure, is_new, is_old, rows) >= alarm):
-        return described(_worse_part([*suspect, overall], evidence) if is_clear else parts[0.0], Result.WORSE)
-    if measure.kind is Kind.ERRORS and parts[0.0].new >= FAILING_SHARE:
-        return described(parts[0.0], Result.UNCLEAR, "and so many failures hide any difference")
+    rows = np.flatnonzero(has_data[:, is_new].any(axis=1) & has_data[:, ~is_new].any(axis=1))
+    if not len(rows):
+        return _Sample(measure, rows, rows, is_new, ~is_new)
+    elapsed_s = versions.times_s[rows] - versions.times_s[rows[0]]
+    warm_rows = rows[elapsed_s >= min(WARM_UP_S, elapsed_s[-1] / 3.0)]
+    return _Sample(measure, rows, warm_rows, is_new, ~is_new & ~_bad_servers(measure, ~is_new, warm_rows, alarm))
+
+
+def _series(sample: _Sample) -> Series:
+    """The sums of both versions, for the detector."""
+    measure, symptom = sample.measure, _SYMPTOMS[sample.measure.kind]
+    is_used = np.zeros_like(measure.has_data)
+    is_used[sample.warm_rows if symptom.is_slowness else sample.rows] = True
+    values = np.where(is_used & measure.has_data, np.nan_to_num([measure.amounts, measure.counts]), 0.0)
+    amounts, counts = values @ np.column_stack([sample.is_old, sample.is_new])
+    return Series(symptom, amounts, counts, measure.kind.worse.above, measure.counts_requests)
+
+
+def _too_few_rows(sample: _Sample) -> str | None:
+    """Why a measure has too little data for a result; None if it has enough."""
+    rows_min = ROWS_MIN // 2 if sample.measure.counts_requests else ROWS_MIN  # as requests are evidence themselves
+    if len(sample.rows) >= rows_min:
+        return None
+    if not sample.measure.has_data[:, sample.is_new].any():
+        return "no data of the new version"
+    return f"both versions were measured at the same time in only {len(sample.rows)} of {rows_min} required intervals"
+
+
+def _compare_averages(times_s: Floats, sample: _Sample, looks: int, alarm: float, *, needs_proof: bool) -> Comparison:
+    """Test the averages after the warm-up against the margins; `alarm` is the evidence for a worse version."""
+    measure, kind, rows = sample.measure, sample.measure.kind, sample.warm_rows
+    part_of, described = partial(_part, measure, sample.is_new, sample.is_old), partial(_described, times_s, measure)
+    *parts, end = (part_of(rows[int(share * len(rows)) :]) for share in (*GOOD_FROM, END_FROM))
+    warm = parts[0]
+    if _nats(measure, warm, kind.worse) >= alarm and end.new > kind.worse.above(end.old):
+        return described(warm, Result.WORSE)
+    if kind is Kind.ERRORS and warm.new >= FAILING_SHARE:
+        return described(warm, Result.UNCLEAR, "and so many failures hide any difference")
+    if kind is Kind.ERROR_COUNT:  # a server with fewer requests also has fewer errors
+        return described(warm, Result.UNCLEAR, "which says little, as the number of requests was not recorded")
+    # A single look cannot wait for a bad start to be outweighed, so the answers of the warm-up count.
+    from_start = looks == 1 and kind in {Kind.ERRORS, Kind.CLIENT_ERRORS}
+    overall = part_of(sample.rows) if from_start else warm
     enough, rising = (math.log(looks * len(GOOD_FROM) / FALSE_PASSES), 0.0) if needs_proof else (0.0, RISING_NATS)
-    is_rising = _nats(measure, parts[WORSE_FROM[-1]], measure.kind.good) > rising  # too lately to be sure
-    has_failed = from_start and overall.new > measure.kind.good.above(overall.old)
-    for part in [parts[share] for share in GOOD_FROM if not (is_rising or has_failed)]:
-        # A server with fewer requests also has fewer errors, so their number alone never shows a good version.
-        if measure.kind is not Kind.ERROR_COUNT and -_nats(measure, part, measure.kind.good) >= enough:
-            return described(overall if from_start else part, Result.GOOD)
-    doubt = "which is not enough to say whether users notice a difference"
-    if measure.kind is Kind.ERROR_COUNT:
-        doubt = "which says little, as the number of requests was not recorded"
-    return described(overall, Result.UNCLEAR, doubt)
-
-
-def _worse_part(parts: Sequence[_Part], evidence: Callable[[_Part], float]) -> _Part:
-    """The longest part that is about as bad as the clearest one, so that a constant fault does not look brief."""
-    clearest = max(parts, key=evidence)
-    difference_min = SHOWN_SHARE * (clearest.new - clearest.old)
-    alike = (part for part in parts if part.new - part.old >= difference_min and evidence(part) > 0.0)
-    return max(alike, key=lambda part: len(part.rows), default=clearest)
-
-
-def _failure_before_end(
-    versions: Versions, measure: Measure, rows: NDArray[np.intp], alarm: float
-) -> Comparison | None:
-    """The result for a new version whose data ends after many failures: it will neither warm up nor send more."""
-    if measure.kind not in {Kind.ERRORS, Kind.CLIENT_ERRORS} or len(rows) < (1 if measure.is_by_chance else 2):
-        return None
-    with_data = measure.has_data.any(axis=1)
-    of_new = measure.has_data[with_data][:, versions.is_new].any(axis=1)
-    if not _gaps(of_new)[1][-1]:
-        return None
-    part = _part(measure, versions.is_new, ~versions.is_new, rows)
-    if part.new < part.old + ROUTE_WORSE_BY or _nats(measure, part, measure.kind.worse) < alarm:
-        return None
-    return _described(versions.times_s, measure, part, Result.WORSE, "after which its data ends")
-
-
-def _nats_of_bursts(measure: Measure, is_new: Bools, is_old: Bools, rows: NDArray[np.intp]) -> float:
-    """The evidence of errors that come again and again, in bursts that make the variance large.
-
-    By Markov's inequality, a good version exceeds its limit k times in at most one of k parts of the time.
-    """
-    parts = [_part(measure, is_new, is_old, some) for some in np.array_split(rows, BURST_PARTS) if len(some)]
-    times = min(part.new / measure.kind.worse.above(part.old) for part in parts)
-    return len(parts) * math.log(max(times, 1.0))
+    if _nats(measure, end, kind.good) > rising:
+        return described(end, Result.UNCLEAR, _NOT_ENOUGH)
+    if not (from_start and overall.new > kind.good.above(overall.old)):
+        for part in parts:
+            if -_nats(measure, part, kind.good) >= enough:
+                return described(overall if from_start else part, Result.GOOD)
+    return described(overall, Result.UNCLEAR, _NOT_ENOUGH)
 
 
 def _bad_servers(measure: Measure, is_old: Bools, rows: NDArray[np.intp], alarm: float) -> Bools:
@@ -448,14 +484,17 @@ def _compare_restarts(versions: Versions, measure: Measure, looks: int) -> Compa
     return Comparison(measure.name, result, reason, measure.kind.unit, old, new, limit)
 
 
-def _described(times_s: Floats, measure: Measure, part: _Part, result: Result, doubt: str = "") -> Comparison:
+def _described(times_s: Floats, measure: Measure, part: _Part | Fault, result: Result, remark: str = "") -> Comparison:
     kind, limit = measure.kind, measure.kind.worse.above(part.old)
     requests = [round(number) if measure.counts_requests else None for number in (part.requests_old, part.requests_new)]
-    new, old = kind.text(part.new), kind.text(part.old)
-    evidence = f"{part.requests_new:,.0f} {'requests' if measure.counts_requests else 'values'}"
+    reason = f"{measure.name}: {_values_text(times_s, kind, part, 'requests' if measure.counts_requests else 'values')}"
+    reason += f", {remark}" if remark else ""
+    return Comparison(measure.name, result, reason, kind.unit, part.old, part.new, limit, *requests)
+
+
+def _values_text(times_s: Floats, kind: Kind, part: _Part | Fault, counted: str) -> str:
+    """The values of both versions, with how many requests or values were `counted`, and when."""
     # A row has the requests since the row before it.
     begin, end = (duration(float(times_s[row] - times_s[0])) for row in (max(part.rows[0] - 1, 0), part.rows[-1]))
-    evidence += f" of the new one, compared from {begin} to {end}"
-    reason = f"{measure.name}: {new} with the new version, {old} with the old one ({evidence})"
-    reason += f", {doubt}" if doubt else ""
-    return Comparison(measure.name, result, reason, kind.unit, part.old, part.new, limit, *requests)
+    evidence = f"{part.requests_new:,.0f} {counted} of the new one, compared from {begin} to {end}"
+    return f"{kind.text(part.new)} with the new version, {kind.text(part.old)} with the old one ({evidence})"

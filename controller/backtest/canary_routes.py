@@ -15,9 +15,9 @@ from controller.backtest.canary_work import Answers
 from controller.backtest.recorded_signals import Meaning, columns_by_name, counts_in, labels_of, meaning_of, signals_in
 from controller.fleet.request_labels import METHOD_LABELS, ROUTES_MAX, Answer, answer_of, is_probe, route_labels
 from controller.recordings.recording import Recording
-from metrics.fleet.routes import RARE
 from metrics.observation import Bools, Floats
 
+WEIGHTED_MIN = 40.0  # requests of the old version on a route, below which they are too few to be multiplied
 WEIGHTS = (0.05, 10.0)  # the least and the most by which the old version's requests on a route are multiplied
 _CLASS_NAME = re.compile(r"(?:^|[\W_])([1-5]xx|(?<=status.|..code.|..http.)[1-5]\d\d)(?:[\W_]|$)", re.IGNORECASE)
 _NO_COUNT = re.compile(r"ratio|share|percent|pct|%", re.IGNORECASE)
@@ -89,7 +89,8 @@ def with_same_mix(recording: Recording, is_new: Bools) -> Recording | None:
         old, new = (requests[:, servers].sum(axis=1) for servers in (~is_new, is_new))
         if not (old.any() and new.any()):
             continue
-        weights = np.where(old >= RARE, np.clip(new / new.sum() * old.sum() / np.maximum(old, 1.0), *WEIGHTS), 1.0)
+        weights = np.clip(new / new.sum() * old.sum() / np.maximum(old, 1.0), *WEIGHTS)
+        weights[old < WEIGHTED_MIN] = 1.0
         of_route = dict(zip(by_route, weights * old.sum() / (weights @ old), strict=True))
         for column in (own for part in ("count", "sum", "bucket") for own in columns.get(f"{stem}_{part}", ())):
             factors[column] = of_route.get(_route_of(recording.metrics[column]), 1.0)

@@ -1,25 +1,23 @@
 """Checks that a new version did the same work as the old one: the same routes, with the same kinds of answers.
 
-Shares of all requests hide a small route that always fails, and say nothing about a route that got no request. Routes
-are compared by `compare_counts`, as the daemon does it, with each version as one node.
+Shares of all requests hide a small route that always fails, and say nothing about a route that got no request. So the
+answers on each route are a series of their own for the detector, and routes without requests are reported.
 """
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import partial
+from operator import add
 from typing import NamedTuple
 
 import numpy as np
-from numpy.typing import NDArray
 
+from controller.backtest.canary_faults import NEW, OLD, Series
 from controller.fleet.request_labels import Answer
 from controller.views.report.event_text import named
-from metrics.fleet.evidence import compare_counts
-from metrics.fleet.routes import ROUTE_WORSE_BY, worst_route
-from metrics.kpi import ERROR_RATIO
-from metrics.number_text import percent
-from metrics.observation import Bools, Floats, RequestCounts, RouteCounts
+from metrics.fleet.detector.interval import Symptom
+from metrics.observation import Bools, Floats
 
-DOUBT = 0.5  # of the excess that makes a version worse, from which on it does not pass
 EXPECTED_MIN = 15.0  # requests that the new version should have had on a route, for their absence to be no chance
 SERVED_SHARE = 0.1  # of these, which it must have had
 PERIODS = 4  # of the time; a route that the old version serves in just one of them is no regular work
@@ -43,97 +41,87 @@ class Answers:
 
 
 class Difference(NamedTuple):
-    """A way in which the new version did other work."""
+    """A way in which the new version did other work, which prevents a pass."""
 
     name: str
-    is_worse: bool  # otherwise it only prevents a pass
     reason: str  # as a sentence without full stop
-    old: float | None = None  # share of the requests
-    new: float | None = None
-    requests_old: int | None = None
-    requests_new: int | None = None
 
 
-class _Shift(NamedTuple):
-    """Answers that may take the place of others, and by how much their share may grow."""
+class Shift(NamedTuple):
+    """Answers that may take the place of others on a route, and by how much their share may grow."""
 
     text: str
+    symptom: Symptom
     answer: Answer
     among: tuple[Answer, ...]
     worse_by: float
-    is_bad: bool
+    is_bad: bool = True  # otherwise it only prevents a pass
 
 
 _SHIFTS = (
-    _Shift("errors", Answer.ERROR, tuple(Answer), ROUTE_WORSE_BY, is_bad=True),
+    Shift("errors", Symptom.ERRORS, Answer.ERROR, tuple(Answer), 0.2),
     # Clients cause most of the others, so these may differ more.
-    _Shift("status 4xx", Answer.REJECTION, tuple(Answer), 2 * ROUTE_WORSE_BY, is_bad=True),
-    _Shift("status 3xx", Answer.REDIRECT, tuple(Answer), 2 * ROUTE_WORSE_BY, is_bad=True),
-    _Shift("pages in place of redirects", Answer.SUCCESS, (Answer.SUCCESS, Answer.REDIRECT), 0.9, is_bad=False),
+    Shift("status 4xx", Symptom.REJECTED, Answer.REJECTION, tuple(Answer), 0.4),
+    Shift("status 3xx", Symptom.REDIRECTS, Answer.REDIRECT, tuple(Answer), 0.4),
+    Shift(
+        "pages in place of redirects",
+        Symptom.REDIRECTS,
+        Answer.SUCCESS,
+        (Answer.SUCCESS, Answer.REDIRECT),
+        0.9,
+        is_bad=False,
+    ),
 )
 
 
+class RouteShare(NamedTuple):
+    """The share of one kind of answers on one route."""
+
+    name: str
+    measure: str  # the same with the name of the metric
+    shift: Shift
+    series: Series
+
+
+def route_shares(answers: Answers, is_new: Bools) -> Iterator[RouteShare]:
+    """The shares on single routes in which the new version may exceed its limit."""
+    counts = answers.counts * _users_by_version(answers, is_new).all(axis=0)[:, np.newaxis, np.newaxis, np.newaxis]
+    by_version = np.stack([counts[:, servers].sum(axis=1) for servers in (~is_new, is_new)], axis=1)
+    for shift in _SHIFTS:
+        amounts, totals = by_version[..., shift.answer], by_version[..., list(shift.among)].sum(axis=3)
+        may_differ = amounts[:, NEW].any(axis=0) & (amounts[:, OLD] < totals[:, OLD]).any(axis=0)
+        for index in np.flatnonzero(may_differ).tolist():
+            route = answers.routes[index] if len(answers.routes) > 1 else ""
+            if route or not shift.is_bad:  # the bad answers of all routes are a measure already
+                name = f"{shift.text} on {route}" if route else shift.text
+                series = Series(shift.symptom, amounts[..., index], totals[..., index], partial(add, shift.worse_by))
+                yield RouteShare(name, answers.title(name), shift, series)
+
+
 def differences(answers: Answers, is_new: Bools) -> Iterator[Difference]:
-    """How the work of the new servers differs, in the time in which both versions had requests of users."""
-    requests = answers.counts[:, :, ~answers.is_probe].sum(axis=(2, 3))
-    of_old, of_new = (requests[:, servers].any(axis=1) for servers in (~is_new, is_new))
+    """The work that the new servers have not done, in the time in which both versions had requests of users."""
+    of_old, of_new = _users_by_version(answers, is_new)
     if of_old.any() and not of_new.any():
         if probes := np.flatnonzero(answers.counts[:, is_new].any(axis=(0, 1, 3))).tolist():
             routes = named([answers.routes[route] for route in probes])
             reason = f"the new version has answered only probes ({routes}): check that users' requests reach it"
-            yield Difference(answers.title("routes"), is_worse=False, reason=reason)
+            yield Difference(answers.title("routes"), reason)
         return
     if not (counts := answers.counts[of_old & of_new]).size:
         return
-    versions = np.stack([counts[:, servers].sum(axis=1) for servers in (~is_new, is_new)], axis=1)
-    for shift in _SHIFTS:
-        yield from _shifted(answers, versions, shift)
     yield from _missing_routes(answers, counts, is_new)
-    if answers.unassigned >= UNASSIGNED_SHARE * (of_new_version := versions[:, 1].sum()):
+    if answers.unassigned >= UNASSIGNED_SHARE * (of_new_version := counts[:, is_new].sum()):
         reason = (
             f"the balancer does not say which servers gave {answers.unassigned:,.0f} answers with 3xx or 4xx, which "
             f"may be most of the new version's {of_new_version:,.0f}: give each server a zone, or use --prometheus"
         )
-        yield Difference("statuses", is_worse=False, reason=reason)
+        yield Difference("statuses", reason)
 
 
-def _shifted(answers: Answers, versions: Floats, shift: _Shift) -> Iterator[Difference]:
-    """The shift, if there is one; `versions` is float64[T, 2, R, len(Answer)], with the old one first."""
-    overall, recent = (
-        _by_route(answers, part.sum(axis=0), shift) for part in (versions, versions[len(versions) // 2 :])
-    )
-    excess, recent_excess = _excess(overall, shift), _excess(recent, shift)
-    if max(excess, recent_excess) < DOUBT:
-        return
-    counts = overall if excess >= recent_excess else recent
-    route = worst_route(counts, 1)
-    routes = [answers.routes.index(route.name)] if route else slice(None)
-    bad, total = (values[0][:, routes].sum(axis=1) for values in (counts.bad, counts.of))
-    old, new = (bad / np.maximum(total, 1.0)).tolist()
-    name = f"{shift.text} on {route.name}" if route else shift.text
-    if not route and len(answers.routes) > 1:
-        name += " on some routes"
-    is_worse = shift.is_bad and max(excess, recent_excess) >= 1.0 and recent_excess >= DOUBT
-    reason = f"{name}: {percent(new)} with the new version, {percent(old)} with the old one"
-    reason += f" ({total[1]:,.0f} requests of the new one){'' if is_worse else ', so it may not do the same work'}"
-    yield Difference(answers.title(name), is_worse, reason, old, new, round(total[0]), round(total[1]))
-
-
-def _by_route(answers: Answers, sums: Floats, shift: _Shift) -> RouteCounts:
-    bad, total = sums[np.newaxis, :, :, shift.answer], sums[np.newaxis][..., list(shift.among)].sum(axis=3)
-    return RouteCounts(np.arange(2), answers.routes, total, bad, bad)
-
-
-def _excess(counts: RouteCounts, shift: _Shift) -> float:
-    """By how much the new version is worse, overall or on a route; 1 would make the daemon isolate a server."""
-    bad, total = counts.bad.sum(axis=2), counts.of.sum(axis=2)
-    old, new = np.column_stack([counts.bad[0], bad[0]]) / np.maximum(np.column_stack([counts.of[0], total[0]]), 1e-9)
-    if (new - old).max() < DOUBT * shift.worse_by:  # as usual, and much faster
-        return 0.0
-    by_route = (counts,) if len(counts.routes) > 1 else ()
-    signal = RequestCounts(shift.text, shift.text, ERROR_RATIO, (1.0,), bad, total, shift.worse_by, by_route)
-    group: NDArray[np.intp] = np.zeros(2, np.intp)
-    return float(np.nan_to_num(compare_counts(signal, group, group == 0, np.ones(2), bad_min=1.0).excess[1]))
+def _users_by_version(answers: Answers, is_new: Bools) -> Bools:
+    """bool[2, T], the rows in which the old and the new version had requests of users."""
+    requests = answers.counts[:, :, ~answers.is_probe].sum(axis=(2, 3))
+    return np.array([requests[:, servers].any(axis=1) for servers in (~is_new, is_new)])
 
 
 def _missing_routes(answers: Answers, counts: Floats, is_new: Bools) -> Iterator[Difference]:
@@ -151,4 +139,4 @@ def _missing_routes(answers: Answers, counts: Floats, is_new: Bools) -> Iterator
             f"the new version has had {new[missing].sum():,.0f} requests on {routes}, where "
             f"{expected[missing].sum():,.0f} were expected: send it these too, or add --ignore-route PATTERN"
         )
-        yield Difference(answers.title("routes"), is_worse=False, reason=reason)
+        yield Difference(answers.title("routes"), reason)

@@ -169,6 +169,7 @@ SITUATIONS = {
     "the same routes": (counters(USUAL), GOOD),
     "a tenth of the requests": (counters({key: a_row / 10 for key, a_row in USUAL.items()}), GOOD),
     "a further route": (counters({**USUAL, ("/new", "200"): 50}), GOOD),
+    "a further route that redirects": (counters({**USUAL, ("/login", "302"): 5}), GOOD),
     "a scanner at the new server": (counters({**USUAL, ("/users/{id}", "404"): 15}), GOOD),
     "pages from the cache": (counters(answering("/", "304")), GOOD),
     "a route of one old server": ([*counters(USUAL), counters({}, {("/cron", "200"): 5})[0]], GOOD),
@@ -268,7 +269,9 @@ SITUATIONS = {
     "a problem that begins late": (old() + new(at_first(0.002, 0.3, 90)), WORSE),
     "errors at the start": (old() + new(at_first(0.15, 0.002, 20)), WORSE),
     "errors in the first seconds": (old() + new(at_first(0.1, 0.002, 2)), GOOD),
-    "errors that have ended": (old() + new(lambda row: 0.15 if 22 < row < 42 else 0.002), UNCLEAR),
+    "errors that have ended": (old() + new(lambda row: 0.15 if 22 < row < 42 else 0.002), WORSE),
+    "a minute of errors that the whole time outweighs": (old() + new(lambda row: 0.1 if 22 < row < 27 else 0.002), GOOD),
+    "one burst of errors": (old() + new(lambda row: 1 if 22 < row < 26 else 0.002), UNCLEAR),
     "gaps": (old() + new(rows=[row for row in range(ROWS) if row % 7 and not 40 < row < 50]), GOOD),
     "crashed": (old() + new(rows=range(80)), UNCLEAR),
     "two values": (old() + new(rows=range(118, 120)), UNCLEAR),
@@ -290,7 +293,37 @@ def test_a_recording_shows_whether_the_new_version_is_worse(canary, situation):
     assert result["causes"]
 
 
-@pytest.mark.parametrize(("first_row", "begin"), [(0, "4 min 45 s"), (92, "23 min 30 s")])
+@pytest.mark.parametrize("form", ["counters", "counters that stand still", "ratios"])
+@pytest.mark.parametrize("step_s", [15, 60, 120])
+@pytest.mark.parametrize("healthy_s", [0, 600, 3000])
+def test_a_version_that_fails_and_then_dies_is_worse(canary, form, step_s, healthy_s):
+    """Half of its requests fail for two minutes, whenever that begins and however often it is measured."""
+    failing_from, last = healthy_s // step_s, (healthy_s + 120) // step_s
+    rows = range(last + 600 // step_s)
+
+    def recorded(value, name=ERRORS, rows=rows, **labels):
+        values = [[START_S + step_s * row, str(value(row))] for row in rows]
+        return {"metric": {"__name__": name, **labels}, "values": values}
+
+    def counted(pod, failed_rows, end, rows):
+        by_code = {"500": failed_rows, "200": lambda row: 2 * row - failed_rows(row)}
+        return [
+            recorded(lambda row, own=own: step_s * own(min(row, end)), "http_requests_total", rows, pod=pod, code=code)
+            for code, own in by_code.items()
+        ]
+
+    own_rows = rows if form == "counters that stand still" else rows[: last + 1]
+    if form == "ratios":
+        recording = [recorded(lambda _row: 0.002, pod=pod) for pod in ("web-1", "web-2")]
+        recording.append(recorded(lambda row: 0.5 * (failing_from < row <= last), rows=own_rows, pod="web-canary"))
+    else:
+        recording = [own for pod in ("web-1", "web-2") for own in counted(pod, lambda _row: 0, len(rows), rows)]
+        recording += counted("web-canary", lambda row: max(row - failing_from, 0), last, own_rows)
+    code, result = canary(recording)
+    assert code == WORSE, result["causes"]
+
+
+@pytest.mark.parametrize(("first_row", "begin"), [(0, "4 min 45 s"), (92, "22 min 45 s")])
 def test_the_result_names_the_time_of_the_difference(canary, first_row, begin):
     """A constant fault is reported for all the compared time, even if its end is the clearest; a late one is not."""
 
