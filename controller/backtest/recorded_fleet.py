@@ -1,11 +1,8 @@
 """Backtests a recording of servers that do the same work, with the policy and the comparison of a live fleet.
 
-The name of a metric shows which side of it is bad. The detector judges durations, and errors and statuses where
-requests were recorded as well. Anything else is compared as a gauge: its latest value, and its mean over the longest
-window, which shows a small difference that lasts. Servers are compared within their service.
+Servers are compared within their service. `recorded_readers.py` turns their rows into signals.
 """
 
-import math
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -17,161 +14,44 @@ from controller.backtest import backtest
 from controller.backtest.backtest import base_name, names_of_servers
 from controller.backtest.documents import Description, NamedOutcome, SuspectsAt
 from controller.backtest.fleet import BadNodes, FleetReplay
+from controller.backtest.recorded_readers import SignalReaders, requests_and_errors
 from controller.backtest.recorded_signals import (
     Meaning,
     RecordedSignal,
-    as_share,
-    counts_in,
-    meaning_of,
+    compared_values,
     signals_in,
-    sum_of_known,
-    summed,
 )
 from controller.backtest.recorded_statuses import status_columns
-from controller.backtest.recorded_verdicts import AnswerJudge, DurationJudge
 from controller.backtest.traffic import TrafficLog
 from controller.config import loader as configuration
 from controller.config.settings import Config
 from controller.config.sizes import SMALL, for_size
-from controller.fleet.promql import windows_s
 from controller.fleet.roles import ALIKE_TIMES, Levels, find_roles, name_pattern, usual_levels
-from controller.fleet.services import WARM_UP_S
 from controller.recordings.notation import Hints
 from controller.recordings.recording import Recording
 from controller.recordings.tables import HAPROXY_STATUSES
 from controller.views.report.event_text import named
 from controller.views.telemetry.counters import heaviest
-from metrics.excuses import Excused
-from metrics.fleet.detector.interval import Symptom
-from metrics.fleet.detector.signals import rejected_signal, unusual_rejections
-from metrics.fleet.evidence import LONGER_MAX
-from metrics.fleet.model import limit_nats
-from metrics.fleet.statistics import group_median
-from metrics.kpi import ERROR_RATIO
 from metrics.number_text import moment
 from metrics.observation import (
     SIGNAL_NAMES,
-    Counts,
     Fleet,
     Floats,
-    GaugeValues,
-    Indices,
     Observation,
-    RequestCounts,
     Servers,
     ServiceNaming,
     Topology,
 )
-from metrics.time_text import duration
-
-LASTING_ROWS = 5  # a mean counts only if most of these latest rows are as high
-ROUNDED_DIGITS_MAX = 6
-POSITIVE_MIN = 0.9  # share of the values without a name that must be above 0, for them to be compared like durations
-
-
-class UsualLevel:
-    """The usual values of one metric in each service, learned row by row.
-
-    `service` has the number of each server's service, and `rounding` the unit to which its values are rounded. A server
-    may have `times` the value of the others, and by chance more than that: one has three rare errors while the others
-    have none. The variance of a series is assumed to be proportional to its mean, as for counted events.
-    """
-
-    def __init__(self, service: Indices, rounding: Floats, times: float) -> None:
-        self._service, self._rounding = service, rounding
-        sizes, members = np.bincount(service), len(service)
-        self._nats = limit_nats(sizes)
-        # By service and value: the service of each place, and whether that is among its lower three quarters.
-        self._ordered_service = np.sort(service)
-        rank = np.arange(members) - (np.cumsum(sizes) - sizes)[self._ordered_service]
-        self._is_lower = rank <= (3 * sizes // 4)[self._ordered_service]
-        self._tolerated = max(times - 1.0, 0.0)
-        self._sum, self._squares, self._count = np.zeros(members), np.zeros(members), np.zeros(members)
-        self._previous = np.full(members, np.nan)
-
-    def gauges(self, rows: Floats, recent: int) -> tuple[Floats, Floats]:
-        """The latest values and the means over `rows`, float64[rows, members], as float64[2, members].
-
-        Also, in the same shape, by how much two servers may differ in each by chance. A server's latest value is
-        looked for from the row `recent` on.
-        """
-        self._learn(rows[-1])
-        latest = latest_values(rows[recent:])
-        is_finite = np.isfinite(rows)
-        finite_rows, counts = np.where(is_finite, rows, 0.0), is_finite.sum(axis=0)
-        mean = np.where(counts > 0, finite_rows.sum(axis=0) / np.maximum(counts, 1), np.nan)
-        usual = np.nan_to_num(group_median(mean, self._service))[self._service]
-        middle = (min(len(rows), LASTING_ROWS) - 1) // 2
-        newest = np.partition(finite_rows[-LASTING_ROWS:], middle, axis=0)[middle]
-        mean_max = usual + LONGER_MAX * np.maximum(newest - usual, 0)
-        mean = np.where(np.isfinite(latest), np.minimum(mean, mean_max), np.nan)
-        event, level = self._event_and_level()
-        # By how much a value exceeds its usual level so rarely that it counts as evidence: Bernstein's bound.
-        nats = event * self._nats / np.array([[1], [len(rows)]])
-        by_chance = np.maximum(nats / 3 + np.sqrt(nats**2 / 9 + 2 * nats * np.maximum(level, 0.0)), math.ulp(0.0))
-        tolerated = np.maximum(by_chance[:, self._service] + self._tolerated * usual, self._rounding)
-        return np.stack([latest, mean]), tolerated
-
-    def _learn(self, row: Floats) -> None:
-        is_finite = np.isfinite(row)
-        self._sum[is_finite] += row[is_finite]
-        self._count += is_finite
-        steps = row - self._previous
-        has_step = np.isfinite(steps)
-        self._squares[has_step] += steps[has_step] ** 2 / 2
-        self._previous[is_finite] = row[is_finite]
-
-    def _event_and_level(self) -> tuple[Floats, Floats]:
-        """For each service the size of one event, as the variance of healthy servers shows it, and their mean value."""
-        service = self._service
-        event = group_median(self._squares / np.where(self._sum > 0.0, self._sum, np.nan), service)
-        means = self._sum / np.maximum(self._count, 1.0)
-        lower, of_lower = means[np.lexsort((means, service))][self._is_lower], self._ordered_service[self._is_lower]
-        level = np.bincount(of_lower, lower) / np.bincount(of_lower)
-        level += event / np.maximum(np.bincount(service, self._count), 1.0)
-        is_active = ~np.isnan(event)
-        return np.where(is_active, event, 0.0), np.where(is_active, level, 0.0)
-
-
-def rounding_unit(values: Floats) -> float:
-    """The unit to which measured values are rounded: 1 ms and 2 ms may differ by very little. 0 if that is unclear."""
-    finite = values[np.isfinite(values)]
-    units = (10.0**-digits for digits in range(ROUNDED_DIGITS_MAX + 1))
-    return next(
-        (unit for unit in units if np.allclose(finite, np.rint(finite / unit) * unit, rtol=0, atol=unit / 1e3)), 0.0
-    )
-
-
-def latest_values(rows: Floats) -> Floats:
-    """The last known value of each column."""
-    if np.isfinite(rows[-1]).all():
-        return np.asarray(rows[-1])
-    latest = np.where(np.isfinite(rows), np.arange(len(rows))[:, np.newaxis], 0).max(axis=0)
-    values: Floats = rows[latest, np.arange(rows.shape[1])]
-    return values
-
 
 FLEET = "recording"  # the name of the group where all servers do the same work
-ERRORS_WORSE_BY = 0.02  # as the live signal of errors has it
 GAP_ROWS = 10  # without data of a server, from which on the gap is reported
 GAPS_SHOWN = 5
-
-_Reader = Callable[[Sequence[int], int], Sequence[RequestCounts | GaugeValues]]
-"""Takes in the next row, given the first row of each window and their common end; returns its signals."""
 
 
 def members_by_service(recording: Recording) -> dict[str, NDArray[np.intp]]:
     """The indices of the servers of each service; all under "" where they do the same work."""
     services = np.array(recording.services or [""] * len(recording.nodes))
     return {str(service): np.flatnonzero(services == service) for service in np.unique(services)}
-
-
-def compared_values(values: Floats, signal: RecordedSignal) -> Floats:
-    """float64[T, N], what servers are compared by, from the metrics float64[T, N, K]; NaN where that is not known."""
-    if not signal.per:
-        return summed(values, signal.bad)
-    count = summed(values, signal.per)
-    return summed(values, signal.bad) / np.where(count > 0.0, count, np.nan)
 
 
 class RecordedFleet:
@@ -181,153 +61,29 @@ class RecordedFleet:
         self._recording = recording
         self.members = list(members_by_service(recording).values())
         self._topology = _topology(recording)
-        self._step_s = recording.step_s
-        self._windows_s = windows_s(self._step_s)
         self._signals = signals_in(recording.metrics, worse)
-        self._service_of = self._topology.cluster_of.astype(np.intp)
-        self._has_data: NDArray[np.bool_] = np.any(np.isfinite(recording.values), axis=2)
-        self._first_s = recording.times_s[self._has_data.argmax(axis=0)]
-        self._joins = self._first_s > self._first_s.min() + self._windows_s[-1]
 
     def observations(self) -> Iterator[Observation]:
         """The rows of the recording, oldest first."""
-        times_s, nodes = self._recording.times_s, self._topology.nodes
-        all_nodes, statuses = np.ones(len(nodes), np.bool_), self._statuses()
-        rejections = None if statuses is None else self._rejections(statuses)
-        readers = [self._reader(signal, statuses) for signal in self._signals]
-        for end, now_s in enumerate(times_s.tolist(), start=1):
-            begins = times_s.searchsorted(now_s - np.array(self._windows_s), side="right").tolist()
-            signals = [signal for read in readers for signal in read(begins, end)]
-            rejected, excuses = rejections(begins, end) if rejections else ([], {})
-            if not self._signals:
-                is_known = self._has_data[begins[0] : end].any(axis=0)
-                signals.append(GaugeValues("rows", np.where(is_known, 0.0, np.nan), 1.0, 1.0))
-            counts = [signal for signal in signals if isinstance(signal, RequestCounts)]
-            for own in (own.proven for own in counts if own.proven is not None):  # errors outweigh any excuse
-                excuses = {node: text for node, text in excuses.items() if not own.excess[self._topology.index[node]]}
-            gauges = tuple(signal for signal in signals if isinstance(signal, GaugeValues))
-            evidence_s = np.full(len(nodes), max(now_s - times_s[0] + self._step_s, self._windows_s[0]))
-            measured = Counts((*counts, *rejected), gauges, evidence_s)
-            fleet = Fleet(Servers(all_nodes, all_nodes, ~all_nodes), measured, excuses)
+        readers = SignalReaders(self._recording, self._signals, self._topology)
+        all_nodes = np.ones(len(self._topology.nodes), np.bool_)
+        for end, now_s in enumerate(self._recording.times_s.tolist(), start=1):
+            fleet = Fleet(Servers(all_nodes, all_nodes, ~all_nodes), *readers.read(end))
             yield Observation(end, now_s, now_s, {}, self._topology, fleet=fleet)
 
     def requests_and_errors(self) -> tuple[Floats, Floats]:
         """The requests and the errors of each row, float64[T, N] each; zeros unless both were recorded."""
-        recording, signals = self._recording, sorted(self._signals, key=lambda signal: not signal.requests)
-        errors = next((signal for signal in signals if signal.meaning is Meaning.ERRORS), None)
-        request_columns = [
-            column for column, name in enumerate(recording.metrics) if meaning_of(name) is Meaning.REQUESTS
-        ]
-        if errors is None or not (columns := errors.requests or request_columns[:1]):
-            return np.zeros(self._has_data.shape), np.zeros(self._has_data.shape)
-        requests = counts_in(recording, columns)
-        if errors.requests:
-            return requests, counts_in(recording, errors.bad)
-        return requests, requests * as_share(errors.name, summed(recording.values, errors.bad))
+        return requests_and_errors(self._recording, self._signals)
 
     def gaps(self) -> list[str]:
         """The times without data of a server, in words, up to a few."""
         texts, times_s = [], self._recording.times_s
-        for node, rows in zip(self._topology.nodes, map(np.flatnonzero, self._has_data.T), strict=True):
+        has_data: NDArray[np.bool_] = np.any(np.isfinite(self._recording.values), axis=2)
+        for node, rows in zip(self._topology.nodes, map(np.flatnonzero, has_data.T), strict=True):
             gaps = [times_s[rows[at : at + 2]].tolist() for at in np.flatnonzero(np.diff(rows) > GAP_ROWS)]
             texts += [f"no data of {node} from {moment(from_s)} to {moment(to_s)}" for from_s, to_s in gaps]
         more = [f"and {len(texts) - GAPS_SHOWN} more times without data of a server"]
         return texts[:GAPS_SHOWN] + (more if len(texts) > GAPS_SHOWN else [])
-
-    def _columns(self, signal: RecordedSignal) -> list[Floats]:
-        """float64[T, N] each: the values of a signal; then its bad and all requests, if it counts these."""
-        recording, values = self._recording, compared_values(self._recording.values, signal)
-        is_shared = np.count_nonzero(np.isfinite(values).any(axis=0)) != 1
-        # If only one server has a metric from the start, the others may record it under another name.
-        if signal.meaning is Meaning.ERRORS and (signal.requests or is_shared or np.isnan(values[0]).all()):
-            for servers in self.members:
-                values[:, servers] = _with_zero_errors(values[:, servers], self._has_data[:, servers])
-        counted = (signal.bad, signal.requests) if signal.requests else ()
-        return [values, *(counts_in(recording, columns, like=signal.bad) for columns in counted)]
-
-    def _statuses(self) -> Floats | None:
-        """float64[4, T, N], the sums of the `StatusColumns`; None unless 3xx or 4xx were recorded."""
-        if (columns := status_columns(self._recording.metrics)) is None:
-            return None
-        none = np.zeros(self._has_data.shape)
-        counts = [counts_in(self._recording, own, like=columns.answers) if own else none for own in columns]
-        return np.asarray(np.minimum(np.fmax(counts, 0.0), np.fmax(counts[-1], 0.0)))
-
-    def _reader(self, signal: RecordedSignal, statuses: Floats | None) -> _Reader:
-        """What compares the servers by a signal."""
-        values, *events = self._columns(signal)
-        if events and not np.nansum(events[0]) > np.nansum(events[1]):  # otherwise their units differ
-            return self._errors(signal.name, *events)
-        rounding = np.zeros(len(self._service_of))
-        if signal.meaning is not Meaning.ERRORS and not signal.per:
-            for servers in self.members:
-                rounding[servers] = rounding_unit(self._recording.values[:, servers][:, :, signal.bad])
-        if _is_duration(signal, self._recording.values):
-            return self._durations(signal.name, values, rounding, statuses)
-        level = UsualLevel(self._service_of, rounding, signal.meaning.value)
-        names = (signal.name, f"{signal.name} over {duration(self._windows_s[-1])}")
-
-        def read(begins: Sequence[int], end: int) -> list[GaugeValues]:
-            latest, by_chance = level.gauges(values[begins[-1] : end], begins[0] - begins[-1])
-            return [GaugeValues(name, latest[i], by_chance[i], signal.meaning.value) for i, name in enumerate(names)]
-
-        return read
-
-    def _errors(self, name: str, errors: Floats, requests: Floats) -> _Reader:
-        judge = AnswerJudge([Symptom.ERRORS], self._service_of, self._step_s, self._joins)
-
-        def read(begins: Sequence[int], end: int) -> list[RequestCounts]:
-            judge.add(requests[end - 1], {Symptom.ERRORS: errors[end - 1]})
-            kind = name, "answered with an error", ERROR_RATIO, self._windows_s
-            bad, total = (_in_windows(own, begins, end) for own in (errors, requests))
-            return [judge.judged(RequestCounts(*kind, bad, total, ERRORS_WORSE_BY))]
-
-        return read
-
-    def _durations(self, name: str, values: Floats, rounding: Floats, statuses: Floats | None) -> _Reader:
-        judge, times_s = DurationJudge(self._service_of, self._step_s, self._joins, rounding), self._recording.times_s
-        requests, bad = self.requests_and_errors() if statuses is None else (statuses[-1], statuses[:-1].sum(axis=0))
-        requests = np.where(np.nansum(requests, axis=0) > 0.0, requests, np.nan)
-        bad_share = np.fmin(np.fmax(bad / np.where(requests > 0.0, requests, np.nan), 0.0), 1.0)
-
-        def read(begins: Sequence[int], end: int) -> list[GaugeValues]:
-            judge.add(values[end - 1], requests[end - 1], bad_share[end - 1])
-            is_warming_up = self._joins & (times_s[end - 1] < self._first_s + WARM_UP_S)
-            return [judge.gauge(name, latest_values(values[begins[0] : end]), is_warming_up)]
-
-        return read
-
-    def _rejections(
-        self, statuses: Floats
-    ) -> Callable[[Sequence[int], int], tuple[list[RequestCounts], dict[str, Excused]]]:
-        """Like a `_Reader`, with excuses. The signal is there from the first server on that is found to reject."""
-        judge = AnswerJudge([Symptom.REDIRECTS, Symptom.REJECTED], self._service_of, self._step_s, self._joins)
-        (redirects, rejections, _, answers), has_rejected = statuses, np.zeros(len(self._service_of), np.bool_)
-
-        def read(begins: Sequence[int], end: int) -> tuple[list[RequestCounts], dict[str, Excused]]:
-            judge.add(answers[end - 1], {Symptom.REDIRECTS: redirects[end - 1], Symptom.REJECTED: rejections[end - 1]})
-            has_rejected[judge.has_fault()] = True
-            if not has_rejected.any():
-                return [], {}
-            total = _in_windows(answers, begins, end)
-            by_kind = (_in_windows(own, begins, end) for own in (redirects, rejections))
-            bad = np.add(*(unusual_rejections(own, total, self._service_of) for own in by_kind)) * judge.has_fault()
-            signal = rejected_signal(self._windows_s, bad, np.zeros_like(bad), total)
-            return [judge.judged(signal)], judge.excuses(self._topology.nodes)
-
-        return read
-
-
-def _in_windows(rows: Floats, begins: Sequence[int], end: int) -> Floats:
-    return np.stack([sum_of_known(rows[begin:end]) for begin in begins])
-
-
-def _is_duration(signal: RecordedSignal, values: Floats) -> bool:
-    """Whether a signal is a duration, or has no name and may be one; `values` are all metrics, float64[T, N, K]."""
-    if signal.meaning is not Meaning.UNNAMED:
-        return signal.meaning is Meaning.SLOWNESS
-    own = compared_values(values, signal)
-    return bool(np.count_nonzero(own > 0.0) >= POSITIVE_MIN * np.count_nonzero(np.isfinite(own)))
 
 
 def _topology(recording: Recording) -> Topology:
@@ -337,13 +93,6 @@ def _topology(recording: Recording) -> Topology:
         return Topology(recording.nodes, (FLEET,), service_of)
     services = tuple(name or FLEET for name in names.tolist())
     return Topology(recording.nodes, services, service_of, services, service_of)
-
-
-def _with_zero_errors(values: Floats, has_data: NDArray[np.bool_]) -> Floats:
-    """The errors, with 0 where most servers with data in a row have none: many tools omit zeros."""
-    missing = has_data & np.isnan(values)
-    is_usual = 2 * missing.sum(axis=1) > has_data.sum(axis=1)
-    return np.where(missing & is_usual[:, np.newaxis], 0.0, values)
 
 
 ALWAYS = 0.05  # quantile of a server's values that it has exceeded for the whole time, apart from single rows

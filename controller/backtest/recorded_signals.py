@@ -175,3 +175,11 @@ def sum_of_known(rows: Floats) -> Floats:
     if len(rows) and np.isfinite(total := rows.sum(axis=0)).all():  # as usual, and five times as fast
         return np.asarray(total)
     return np.where(np.isfinite(rows).any(axis=0), np.nansum(rows, axis=0), np.nan)
+
+
+def compared_values(values: Floats, signal: RecordedSignal) -> Floats:
+    """float64[T, N], what servers are compared by, from the metrics float64[T, N, K]; NaN where that is not known."""
+    if not signal.per:
+        return summed(values, signal.bad)
+    count = summed(values, signal.per)
+    return summed(values, signal.bad) / np.where(count > 0.0, count, np.nan)
