@@ -94,6 +94,15 @@ class Totals(TypedDict):
     collateral_node_s: float
 
 
+class Tolerated(TypedDict):
+    """A proven fault in a log that is no reason to drain its server."""
+
+    node: str
+    since_s: float
+    until_s: float
+    reason: str
+
+
 class Decided(TypedDict):
     """What a configuration would have done."""
 
@@ -105,6 +114,7 @@ class Decided(TypedDict):
     anomalies: list[DatedAnomalies]
     totals: Totals
     unread: NotRequired[dict[str, str]]  # the nodes with values that could not be used, each with the reason
+    tolerated: NotRequired[list[Tolerated]]
 
 
 class Outcome(Decided):

@@ -5,7 +5,8 @@ from dataclasses import replace
 
 import numpy as np
 
-from metrics.excuses import EXCUSED, Excuse, Excused
+from controller.backtest.excuses import accepted
+from metrics.excuses import Excused
 from metrics.fleet.detector.detector import Detector
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
 from metrics.fleet.detector.references import PRESENT_REQUESTS
@@ -74,7 +75,7 @@ class AnswerJudge(_RowJudge):
         symptoms = self._detector.hypotheses.symptom
         pairs = zip(*(own.tolist() for own in self._shown()), strict=True)
         excuses = {nodes[server]: self._detector.excuse(server, Symptom(symptoms[row])) for server, row in pairs}
-        return {node: EXCUSED[excuse] for node, excuse in excuses.items() if excuse is not None}
+        return {node: excused for node, excuse in excuses.items() if (excused := accepted(excuse))}
 
 
 class DurationJudge(_RowJudge):
@@ -110,15 +111,11 @@ class DurationJudge(_RowJudge):
         np.copyto(self._slow_row, row, where=(self._detector.evidence > 0.0).any(axis=0))
 
     def gauge(self, name: str, durations: Floats, may_be_slow: Bools) -> GaugeValues:
-        """The latest `durations` as a signal, by which only a server with a proven fault is bad.
-
-        One that differs from the start may have had its fault before the recording began, so that is no excuse.
-        """
+        """The latest `durations` as a signal, by which only a server with a proven fault and no excuse is bad."""
         detector, lasting = self._detector, None
         for server, hypothesis in zip(*(own.tolist() for own in self._shown()), strict=True):
             own, peers = self._slow_row[:, server]
-            is_overtaken = detector.excuse(server, Symptom.SLOW) is Excuse.OVERTAKEN
-            if not is_overtaken and not may_be_slow[server]:
+            if not accepted(detector.excuse(server, Symptom.SLOW)) and not may_be_slow[server]:
                 lasting = lasting or SlowerServers(*np.zeros((4, len(durations))))
                 lasting.excess[server] = max((own - peers) / (2.0 * detector.peers_duration[server]), PROVEN_MIN)
                 lasting.age_s[server] = detector.scores.age_s[0, hypothesis, server]

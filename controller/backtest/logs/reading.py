@@ -8,13 +8,13 @@ from dataclasses import dataclass, field, replace
 
 import numpy as np
 
+from controller.backtest.excuses import is_fault
 from controller.backtest.logs.ordering import Batch, Tries, in_order
 from controller.backtest.logs.pacing import PacedModel
 from controller.backtest.logs.sums import BUCKETS, LogSums, ServerSums, buckets_of, quantile_ms, spread
 from controller.backtest.logs.timeline import Timeline
 from controller.backtest.logs.unknown_tries import UnknownTries
 from controller.fleet.logs.requests import NO_SERVER, Names, Requests as LoggedRequests
-from metrics.excuses import Excuse
 from metrics.fleet.requests.faults import ALL_ROUTES, BAD_ANSWERS, Fault, FaultKind
 from metrics.fleet.requests.table import NO_ROUTE, Answer, Bools, Indices, Integers, Requests, answers_of
 from metrics.observation import Floats
@@ -124,8 +124,7 @@ class _Reader:
 
     def _end_pass(self) -> None:
         faults, self._ended = [*self._ended, *self._paced.model.open_faults()], []
-        # A server that differs from the start may have had its fault before the log began.
-        for group in _overlapping(own for own in faults if own.excuse is not Excuse.OVERTAKEN):
+        for group in _overlapping(own for own in faults if is_fault(own.excuse)):
             kind = min(group, key=lambda own: own.proven_s).kind  # each kind counts other requests as bad
             self._past.faults.append(
                 self._merged(group, _with_other_requests(own for own in group if own.kind is kind))

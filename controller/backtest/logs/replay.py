@@ -16,15 +16,16 @@ from operator import itemgetter
 import numpy as np
 
 from controller.backtest.backtest import ShadowGovernor, periods_out
-from controller.backtest.documents import Decided, Outcome
+from controller.backtest.documents import Decided, Outcome, Tolerated
+from controller.backtest.excuses import accepted
 from controller.backtest.logs.findings import LogFindings, score_of
 from controller.backtest.logs.reading import LogPast
 from controller.backtest.moments import Moment, Suspects
 from controller.backtest.settings import ReplaySettings
 from metrics.assessment import UNKNOWN, Assessment
-from metrics.excuses import Excuse
+from metrics.findings import SHOWN_CRITICAL
 from metrics.fleet.requests.faults import Fault, FaultKind
-from metrics.observation import Floats, NodeId, Servers, Topology
+from metrics.observation import Floats, Indices, NodeId, Servers, Topology
 from state.journal.records import NodeStatus
 from state.machine.event import Phase
 from state.nodes.isolation import RENEW_BEFORE_S
@@ -46,17 +47,22 @@ def in_service_until_s(past: LogPast) -> Floats:
 
 def replay(past: LogPast, settings: ReplaySettings, services: Container[str] | None = None) -> Decided:
     """What a configuration would have done in some services or in all, as the JSON values of every backtest."""
-    service_of, by_service = past.service_of(), defaultdict(list)
-    for fault in _after_warm_up(past, settings):
+    service_of, nodes = past.service_of(), past.nodes()
+    by_service: dict[int, list[Fault]] = defaultdict(list)
+    tolerated: list[Tolerated] = []
+    for fault in past.faults:
         service = int(service_of[fault.server])
-        if services is not None and past.names.services[service] not in services:
+        name = past.names.services[service]
+        if services is not None and name not in services:
             continue
-        has_enough = fault.kind is FaultKind.SILENT or fault.bad >= settings.bad_min(past.names.services[service])
-        if has_enough and fault.excuse is not Excuse.SHARED:
-            by_service[service].append(fault)
+        counts_from_s = _counts_from_s(fault, past, service_of, settings)
+        if reason := _why_tolerated(fault, counts_from_s, settings, name):
+            node = nodes[fault.server]
+            tolerated.append({"node": node, "since_s": fault.since_s, "until_s": fault.until_s, "reason": reason})
+        else:
+            by_service[service].append(replace(fault, proven_s=max(fault.proven_s, counts_from_s)))
     outcomes = [_ServiceReplay(past, service, faults, settings).run() for service, faults in by_service.items()]
     decisions = sorted((decision for part in outcomes for decision in part["decisions"]), key=itemgetter("at_s"))
-    nodes = past.nodes()
     periods = {
         node: [(from_s, min(to_s, past.last_s)) for from_s, to_s, _ in times_out if from_s < past.last_s]
         for node, times_out in periods_out(decisions).items()
@@ -70,6 +76,7 @@ def replay(past: LogPast, settings: ReplaySettings, services: Container[str] | N
     return {
         "decisions": decisions,
         "withheld": [refusal for part in outcomes for refusal in part["withheld"]],
+        "tolerated": tolerated,
         "anomalies": [],
         "totals": {
             "wells": sum(part["wells"] for part in totals),
@@ -95,18 +102,29 @@ def _length_s(periods: Sequence[tuple[float, float]]) -> float:
     return length_s
 
 
-def _after_warm_up(past: LogPast, settings: ReplaySettings) -> Iterator[Fault]:
-    """The faults as they count; a server that has joined its service may be slow at first."""
-    service_of, first_s = past.service_of(), past.servers.first_s
-    for fault in past.faults:
-        service, started_s = service_of[fault.server], float(first_s[fault.server])
-        if fault.kind.is_slowness and started_s > first_s[service_of == service].min() + GONE_S:
-            warm_up_s = settings.warm_up_s(past.names.services[service])
-            warm_s = started_s + (WARM_UP_S if warm_up_s is None else warm_up_s)
-            if warm_s < fault.until_s:
-                yield replace(fault, proven_s=max(fault.proven_s, warm_s))
-        else:
-            yield fault
+def _counts_from_s(fault: Fault, past: LogPast, service_of: Indices, settings: ReplaySettings) -> float:
+    """The end of the warm-up, if a fault is the slowness of a server that has joined its service; else -inf."""
+    service, first_s = service_of[fault.server], past.servers.first_s
+    started_s = float(first_s[fault.server])
+    if not fault.kind.is_slowness or started_s <= first_s[service_of == service].min() + GONE_S:
+        return -math.inf
+    warm_up_s = settings.warm_up_s(past.names.services[service])
+    return started_s + (WARM_UP_S if warm_up_s is None else warm_up_s)
+
+
+def _why_tolerated(fault: Fault, counts_from_s: float, settings: ReplaySettings, service: str) -> str | None:
+    """Why a fault is no reason to drain its server; None if the governor decides that."""
+    if excused := accepted(fault.excuse):
+        return excused.text
+    if counts_from_s >= fault.until_s:
+        return "it had just joined, and may be slow while it warms up (fleet.warm_up_s)"
+    if fault.kind is not FaultKind.SILENT and fault.bad < (bad_min := settings.bad_min(service)):
+        return f"{fault.bad:,} of its requests were bad, and a drain needs {bad_min:,.0f} (fleet.bad_min)"
+    if (score := SHOWN_CRITICAL * score_of(fault)) <= settings.gravity_critical:
+        return (
+            f"its score was {score:.1f}, and a drain needs more than {settings.gravity_critical:g} (gravity.critical)"
+        )
+    return None
 
 
 class _ServiceReplay(ShadowGovernor):

@@ -8,7 +8,7 @@ from itertools import pairwise
 from textwrap import fill
 
 from controller.backtest.backtest import NO_DATA, comparison_lines, periods_out, span_text
-from controller.backtest.documents import Backtest, LogFinding, RequestFigures, Results
+from controller.backtest.documents import Backtest, LogFinding, Outcome, RequestFigures, Results
 from controller.backtest.logs.document import UNREAD_MAX, reading_text
 from controller.backtest.logs.incidents import Scope
 from controller.fleet.logs.masking import HIDDEN
@@ -183,21 +183,27 @@ def _reaction(finding: LogFinding, document: Results) -> str:
         return "That is too brief, or not clear enough, for IACE to drain it."
     outcome = document["configurations"][0]
     server = finding["server"] or ""
-    starts_s = [from_s for from_s, _, _ in periods_out(outcome["decisions"]).get(server, ())]
-    if starts_s := [at_s for at_s in starts_s if finding["since_s"] <= at_s <= finding["until_s"] + 1.0]:
+    periods = periods_out(outcome["decisions"]).get(server, ())
+    if starts_s := [at_s for at_s, _, _ in periods if finding["since_s"] <= at_s <= finding["until_s"] + 1.0]:
         drained = f"IACE would have drained it after {duration(round(starts_s[0] - finding['since_s']))}"
         if retries := len(starts_s) - 1:
             again = "each time" if retries > 1 else "again"
             return f"{drained}, readmitted it on probation {times(retries)}, and drained it {again}."
         return f"{drained}."
+    if any(from_s < finding["since_s"] < to_s for from_s, to_s, _ in periods):
+        return "IACE would already have drained it for an earlier fault."
+    return f"IACE would not have drained it: {_why_not_drained(finding, outcome)}."
+
+
+def _why_not_drained(finding: LogFinding, outcome: Outcome) -> str:
+    """Why a server with a proven fault stays in service."""
+    for fault in outcome.get("tolerated", ()):
+        if (fault["node"], fault["until_s"]) == (finding["server"], finding["until_s"]):
+            return fault["reason"]
     for refusal in outcome["withheld"]:
-        if refusal["subject"] == server and refusal["rule"] == "isolate":
-            reason = because(refusal["guard"], refusal["observed"], refusal["limit"], refusal["servers"])
-            return f"IACE would not have drained it: {reason}."
-    return (
-        "IACE would not have drained it for this: it was warming up or out already, most servers answered like that, "
-        "or the settings allow it."
-    )
+        if refusal["subject"] == finding["server"] and refusal["rule"] == "isolate":
+            return because(refusal["guard"], refusal["observed"], refusal["limit"], refusal["servers"])
+    return f"the {'log' if finding['lasts'] else 'fault'} ended before IACE would have acted (isolation.confirm_ticks)"
 
 
 _ANY_SERVER = "This log cannot show whether one server caused it."

@@ -270,7 +270,10 @@ SITUATIONS = {
     "errors at the start": (old() + new(at_first(0.15, 0.002, 20)), WORSE),
     "errors in the first seconds": (old() + new(at_first(0.1, 0.002, 2)), GOOD),
     "errors that have ended": (old() + new(lambda row: 0.15 if 22 < row < 42 else 0.002), WORSE),
-    "a minute of errors that the whole time outweighs": (old() + new(lambda row: 0.1 if 22 < row < 27 else 0.002), GOOD),
+    "a minute of errors that the whole time outweighs": (
+        old() + new(lambda row: 0.1 if 22 < row < 27 else 0.002),
+        GOOD,
+    ),
     "one burst of errors": (old() + new(lambda row: 1 if 22 < row < 26 else 0.002), UNCLEAR),
     "gaps": (old() + new(rows=[row for row in range(ROWS) if row % 7 and not 40 < row < 50]), GOOD),
     "crashed": (old() + new(rows=range(80)), UNCLEAR),

@@ -279,6 +279,24 @@ def test_a_hang_begins_with_its_silence(iace):
     assert isolations(document)[0] == (BAD, pytest.approx(ONSET_S + 10, abs=8))
 
 
+@pytest.mark.parametrize(
+    ("requests", "settings", "cause"),
+    [
+        (lambda: [r for r in with_fault(ms=400) if r.server != BAD or r.end_s >= ONSET_S], "", "fleet.warm_up_s"),
+        (lambda: with_fault(from_s=0, until_s=np.inf, status=301), "", "other statuses since IACE first saw it"),
+        (with_fault, "[fleet]\nbad_min = 1000\n", "a drain needs 1,000 (fleet.bad_min)"),
+        (with_fault, "[gravity]\ncritical = 9\n", "a drain needs more than 9 (gravity.critical)"),
+        (with_fault, "[isolation]\nconfirm_ticks = 150\n", "the fault ended before IACE would have acted"),
+    ],
+    ids=["warm-up", "excuse", "few requests", "low score", "long confirmation"],
+)
+def test_the_answer_says_why_a_server_is_not_drained(iace, requests, settings, cause):
+    """It names the one cause, with the setting that changes it."""
+    Path("iace.toml").write_text(settings)
+    text = " ".join(iace(requests())[1].split())
+    assert cause in text.partition("IACE would not have drained it: ")[2], text
+
+
 def test_guards_and_settings_apply(iace):
     """One of two servers is not drained, and a new server may be slow while it warms up."""
     _, text = iace(with_fault(lambda r: r.server.startswith("10.0.0.1"), requests=healthy(servers=2)))
