@@ -85,7 +85,8 @@ class RouteShare(NamedTuple):
 
 def route_shares(answers: Answers, is_new: Bools) -> Iterator[RouteShare]:
     """The shares on single routes in which the new version may exceed its limit."""
-    counts = answers.counts * _users_by_version(answers, is_new).all(axis=0)[:, np.newaxis, np.newaxis, np.newaxis]
+    of_old, of_new = _users_by_version(answers, is_new)
+    counts = answers.counts * (of_old & of_new)[:, np.newaxis, np.newaxis, np.newaxis]
     by_version = np.stack([counts[:, servers].sum(axis=1) for servers in (~is_new, is_new)], axis=1)
     for shift in _SHIFTS:
         amounts, totals = by_version[..., shift.answer], by_version[..., list(shift.among)].sum(axis=3)
