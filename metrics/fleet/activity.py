@@ -122,6 +122,7 @@ class ActivityEvidence:
         judge.drop_before(self.evidence_s - length_s + 0.5)
         durations.begin_again(self._is_drained | (self.evidence_s <= length_s))
 
+        durations.hurry(self._on_trial)
         self.usual = self._usual_answers()
         means = durations.add(counts, length_s, self._service_of, self.slower_by_ms, self.usual)
         servers = np.arange(len(self.servers))
@@ -277,7 +278,7 @@ class ActivityEvidence:
         return replace(counts, warms_up=True, counted=Counted.TIME, response_times=times)
 
     def _means_ms(self, window_s: float) -> Floats:
-        """float64[2, N], each server's mean duration in this time, and that of its healthy peers; NaN if it is unknown."""
+        """float64[2, N], each server's mean duration in this time, and its healthy peers'; NaN if it is unknown."""
         own = self._counts.totals([window_s])[0, [Count.ANSWERED, Count.TOOK_MS]]
         is_peer = ~self._judge.detector.is_proven.any(axis=0) * self.usual.round()
         answered, took_ms = np.stack([own, [sum_of_others(row * is_peer, self._judge.group) for row in own]], axis=1)

@@ -4,8 +4,8 @@ It was proven bad before. So `bad_min` bad requests of the same kind fail its tr
 the same time: that needs neither a full window nor a confirmation. Wald's sequential test weighs its good requests. A
 few rule out that it fails often, and about ninety rule out a fault of one request in twenty.
 
-Counters have no single durations, so their slow seconds count like bad requests. Slow requests in a histogram must also
-show in the windows, since only these know routes and cold caches.
+Counters have no single durations, so a server fails as soon as the detector suspects it of slowness again. Slow
+requests in a histogram must also show in the windows, since only these know routes and cold caches.
 
 A repaired server may be slow while it warms up. Each slow reading then begins its trial anew, so it keeps its low
 weight until it is quick, or until the end of its warm-up lets the trial fail.
@@ -30,7 +30,7 @@ from metrics.fleet.comparison import Basis, SignalComparison
 from metrics.fleet.model import TRIAL_NATS, nats_between, share_nats
 from metrics.fleet.peer_findings import ComparedNodes, PeerFindings
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
-from metrics.observation import Floats, NodeId, RequestCounts, columns_of
+from metrics.observation import Counted, Floats, NodeId, RequestCounts, columns_of
 
 HEALTH_NATS = math.log(100.0)  # evidence that rules a fault out: one in a hundred gets past it
 RARE_SHARE = 0.05  # of the requests: the smallest fault that a trial rules out
@@ -148,7 +148,7 @@ class _Trial:
     drained_s: float
     began_s: float = 0.0
     is_drained: bool = True
-    tests: dict[str, _RequestTest] = field(default_factory=dict)
+    tests: dict[str, _RequestTest | _SecondsTest] = field(default_factory=dict)
     result: Trial = Trial(TrialResult.OPEN, 0.0)  # noqa: RUF009 - it is immutable
     failure: _Failure | None = None
     was_slow: bool = False
@@ -173,7 +173,7 @@ class _Trial:
         for column, counts in enumerate(tick.fleet.counts.requests):
             if counts.kpi == SLOW_RATIO and SLOW_RATIO not in self.faults:
                 continue
-            test = self.tests.setdefault(counts.name, _RequestTest())
+            test = self.tests.setdefault(counts.name, _RequestTest() if counts.counts_requests else _SecondsTest())
             if is_drained:
                 test.wait(tick, counts, index)
             elif (verdict := test.add(tick, counts, index, self.began_s)) is not None:
@@ -267,7 +267,7 @@ class _RequestTest:
         totals = self._totals_at(tick.at_s - window_s, began_s) + np.append(own, peers)
         self._totals.append((tick.at_s, totals))
         bad, total, peers_bad, peers_total = totals.tolist()
-        if peers_total <= 0.0 or not (counts.counts_requests or bad):  # quick seconds say less than their requests
+        if peers_total <= 0.0:
             return None
         total, peers_bad = max(total, bad), min(peers_bad, peers_total)
         usual, worse_by = (peers_bad + 1.0) / (peers_total + 2.0), tick.limit(counts.worse_by, index)
@@ -284,7 +284,7 @@ class _RequestTest:
         if not self._has_failed:
             return _Verdict(trial)
         measured = Measured(bad / total, bad, total), Measured(peers_bad / peers_total, peers_bad, peers_total)
-        return _Verdict(trial, Basis(Check.TRIAL, *measured, counts.counted, elapsed_s))
+        return _Verdict(trial, Basis(Check.TRIAL, *measured, Counted.REQUESTS, elapsed_s))
 
     def _totals_at(self, at_s: float, began_s: float) -> Floats:
         """The totals at an earlier time, which is later at each call."""
@@ -293,3 +293,22 @@ class _RequestTest:
         points = [(began_s, np.zeros(4)), *self._totals]
         times_s, totals = [time_s for time_s, _ in points], np.array([own for _, own in points])
         return np.array([np.interp(at_s, times_s, column) for column in totals.T])
+
+
+class _SecondsTest:
+    """Follows a signal that counts slow seconds. Quick ones say less than their requests, which other signals count."""
+
+    def wait(self, tick: _Tick, counts: RequestCounts, index: int) -> None:
+        """Take in a tick of the drain."""
+
+    def forget_requests(self) -> None:
+        """Count the server's requests anew."""
+
+    def add(self, tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
+        """Take in a tick of the trial; None while nothing speaks against the server."""
+        trial, elapsed_s = Trial(TrialResult.DOUBTFUL, 0.0), tick.at_s - began_s
+        if counts.in_doubt is not None and counts.in_doubt[index]:
+            own = Measured(1.0, elapsed_s, elapsed_s)
+            return _Verdict(trial, Basis(Check.TRIAL, own, Measured(0.0), Counted.TIME, elapsed_s))
+        is_slow = counts.bad[0, index] > tick.limit(counts.worse_by, index) * counts.of[0, index]
+        return _Verdict(trial) if is_slow else None

@@ -29,7 +29,7 @@ from state.journal.records import POLICY, LoadLimit, NodeRecord, NodeStatus
 from state.nodes.evidence import Evidence
 from state.nodes.isolation import ROUNDING, IsolationPolicy
 from state.nodes.queueing import NO_QUEUE_MAX, Queue, Sensitivity
-from state.nodes.reduction import fault_of, recovery
+from state.nodes.reduction import fault_of, recovery, window_s
 from state.nodes.workload import (
     BACKLOG_TICKS,
     HANGING,
@@ -342,6 +342,7 @@ class CapacityWatch:
             return None
         if isolation.fault.is_errors:  # they may be rare, and need the longest window
             has_recovered = recovery(view, view.among([node]), view.group_of(index), fault_of(record)).is_proven
+            has_recovered &= draft.now_s - record.isolated_s >= window_s(view, fault_of(record))
             share = (isolation.fault.harm_s - isolation.before_s) / PATIENCE_S
             has_stopped = self._workload.lacks_errors(isolation.periods[-1][0], share)
             return None if has_recovered or has_stopped else isolation.target

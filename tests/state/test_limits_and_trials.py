@@ -122,14 +122,15 @@ def test_a_server_that_is_slow_only_under_full_load():
             0.0,
         ),
     )
-    stage.until(E.NODE_READMITTED)
+    while stage.until(E.PROBATION_ADVANCED).data["earned_share"] < 1.0:
+        pass
     again = stage.until(E.ISOLATION_INTENDED, 40)
     assert again.data["backoff_s"] > 110
 
 
 @pytest.mark.parametrize("by_client", [True, False])
 def test_errors_that_move_with_a_client(by_client):
-    """One server is drained for a few seconds; nothing follows the client from server to server."""
+    """One server is drained for a few seconds, and one more if the client stays there; then nothing follows it."""
     stage = counted(
         8,
         lambda _server, client, second: (0.0, float(client == "broken" and second > 30)),
@@ -137,8 +138,10 @@ def test_errors_that_move_with_a_client(by_client):
         by_client=by_client,
         keeps_server=not by_client,
     )
-    stage.tick(130)
+    stage.tick(70)
     (judged,) = stage.of(E.ISOLATION_JUDGED)
     assert (judged.data["helped"], stage.isolated()) == (False, [judged.data["node"]])
     assert stage.state.left_in[judged.data["moved_to"]].moved_from == judged.data["node"]
+    stage.tick(150)
+    assert stage.isolated()[1:] == ([] if by_client else [judged.data["moved_to"]])
     assert stage.plant.isolated() == frozenset()

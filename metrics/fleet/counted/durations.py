@@ -58,11 +58,11 @@ class Durations(ServerState):
 
     @property
     def is_steadily_slow(self) -> Bools:
-        """Whether nearly all of a server's latest seconds were slow. Long requests spoil only those in which they end."""
+        """Whether nearly all of a server's latest seconds were slow; a long request spoils only one."""
         return self._steady_s >= STEADY_S
 
     def add(self, counts: Floats, length_s: float, service_of: Indices, tolerated_ms: PerNode, usual: Floats) -> Means:
-        """Take in a reading with the rows of `Count`; `usual` is the part of each server's answers that others give too."""
+        """Take in a reading with the rows of `Count`; `usual` is the part of each server's answers with a usual status."""
         answered, took_ms = counts[[Count.ANSWERED, Count.TOOK_MS]]
         self._counted_s += length_s
         self._held += [answered, took_ms, length_s * (answered > 0.0)]
@@ -83,6 +83,10 @@ class Durations(ServerState):
         self.seconds = np.array([is_slow, is_slow | is_quick], np.float64)
         self._steady_s = np.clip(self._steady_s + length_s * (is_slow - QUICK_SECOND_S * is_quick), 0.0, 2 * STEADY_S)
         return Means(answers / (1.0 + answers * (self._error_ms / (sum_ms + 1.0)) ** 2), level)
+
+    def hurry(self, servers: Bools) -> None:
+        """Let a single step of rounding release the next answers of these servers."""
+        self._was_due = self._was_due | servers
 
     def begin_again(self, servers: Bools) -> None:
         """Drop the latest durations of these servers, and keep their past."""

@@ -13,6 +13,7 @@ from metrics.fleet.counted.durations import Means
 from metrics.fleet.counted.open_requests import OpenRequests
 from metrics.fleet.detector.detector import Detector
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
+from metrics.fleet.detector.scores import SIGN_NATS, SUSPECT_NATS
 from metrics.fleet.detector.signals import ERRORS, PROVEN_MIN, SLOW, UNANSWERED, UNPROVEN_MAX, signal_of
 from metrics.fleet.statistics import group_sizes, sum_of_others
 from metrics.observation import Bools, ComparedCounts, Count, Floats, Indices, PerNode, ProvenFaults, RequestCounts
@@ -21,6 +22,7 @@ MOSTLY = 0.5  # of a peer's answers must be usual ones, for its durations to be 
 STALL_NATS = (
     6.0  # peers that stall in fewer than one of 400 seconds have workers to spare; else late requests say little
 )
+SUDDEN_SHARE = 0.3  # of the requests: the smallest fault of which a single reading gives an early sign
 
 _UNSEEN = (Symptom.NOT_FOUND, Symptom.DENIED, Symptom.LIMITED)  # counters have all 4xx together
 
@@ -114,6 +116,9 @@ class CounterJudge:
         A server `on_trial` must show that it is healthy, which takes more than a lack of proof.
         """
         counts = replace(counts, excess_max=UNPROVEN_MAX * np.where(on_trial, 1.0, self.detector.suspicion()))
+        if counts.name == SLOW:
+            is_rising = (self.detector.scores.nats[1] >= SIGN_NATS) & (self.detector.evidence > 0.0)
+            counts = replace(counts, in_doubt=on_trial & is_rising[self._signals == SLOW].any(axis=0))
         if not (showing := self._showing(counts.name)):
             return counts
         scores, figures = self.detector.scores, np.zeros((5, len(self.group)))
@@ -142,12 +147,14 @@ class CounterJudge:
 
     def early_signs(self) -> dict[int, str]:
         """The servers that seem to have begun a large fault in the latest reading, with the name of the signal."""
-        detector, symptom = self.detector, self.detector.hypotheses.symptom
-        is_sudden = self._is_largest & (symptom != Symptom.REFUSED) & (symptom != Symptom.LATE)
-        has_sign = detector.is_suspect & (detector.evidence > 0.0) & is_sudden[:, None]
-        piles_up = detector.stands_out[Symptom.LATE] & (detector.evidence[self._signals == SLOW] > 0.0).any(axis=0)
-        signs = dict.fromkeys(np.flatnonzero(piles_up).tolist(), UNANSWERED)
-        return signs | {server: str(self._signals[row]) for row, server in np.argwhere(has_sign).tolist()[::-1]}
+        detector, hypotheses = self.detector, self.detector.hypotheses
+        symptom = hypotheses.symptom[:, None]
+        is_suspect = (symptom == hypotheses.symptom) @ detector.is_suspect
+        has_sign = is_suspect & (detector.evidence > 0.0) & self._is_largest[:, None] & (symptom != Symptom.REFUSED)
+        is_sudden = np.isin(symptom, (Symptom.ERRORS, Symptom.LATE)) & (hypotheses.size >= SUDDEN_SHARE)
+        has_sign |= is_sudden & (detector.evidence >= SUSPECT_NATS)
+        names = np.where(hypotheses.symptom == Symptom.LATE, UNANSWERED, self._signals)
+        return {server: str(names[row]) for row, server in np.argwhere(has_sign).tolist()[::-1]}
 
     def _showing(self, signal: str) -> dict[int, int]:
         """The servers that show a fault by this signal, each with the hypothesis that describes it best."""

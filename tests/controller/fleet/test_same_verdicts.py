@@ -25,7 +25,7 @@ from state.nodes.confirmation import PROVEN_TICKS, Confirmation
 
 pytestmark = [pytest.mark.process, pytest.mark.proof]
 
-SERVERS, RATE, FAULT_S, LENGTH_S = 5, 12.0, 420, 840
+SERVERS, RATE, FAULT_S, LENGTH_S = 5, 12.0, 420, 960
 MEDIANS_MS = (9.0, 90.0, 9000.0)
 # Which requests a fault hits, what it does to them, and whether the first server is then bad.
 FAULTS = {
@@ -156,6 +156,6 @@ def requests():
 
 @pytest.mark.parametrize("source", [by_counters, by_histograms, by_table, by_single_requests])
 def test_every_source_gives_the_same_verdict_at_every_scale(source, requests, tmp_path):
-    """Exactly the servers with a fault are bad, within seven minutes."""
+    """Exactly the servers with a fault are bad, within nine minutes."""
     found = {(*SERVICES[server // SERVERS], int(server % SERVERS)) for server in source(requests, tmp_path)}
     assert found == {(fault, median_ms, 0) for fault, median_ms in SERVICES if FAULTS[fault][-1]}

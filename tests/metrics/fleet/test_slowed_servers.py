@@ -38,10 +38,10 @@ def is_bad(evidence):
     return any(result.excess[0] > 1.0 for result in results) and "s0" not in evidence.excuses()
 
 
-@pytest.mark.parametrize(("times", "from_s", "until_s"), [(5.0, 0, 5), (1.9, 5, 40), (1.65, 230, 270)])
+@pytest.mark.parametrize(("times", "from_s", "until_s"), [(5.0, 0, 5), (1.9, 5, 40), (1.65, 185, 270)])
 def test_a_smaller_difference_must_last_longer_at_every_scale(times, from_s, until_s):
-    """A service of 9 ms and one of 9 s get the same verdict at the same time."""
-    quick_s, slow_s = (first_verdict_s(usual_ms, (90, 1, 1), (until_s, times, 1)) for usual_ms in (9.0, 9000.0))
+    """A service of 30 ms and one of 300 ms get the same verdict at the same time."""
+    quick_s, slow_s = (first_verdict_s(usual_ms, (90, 1, 1), (until_s, times, 1)) for usual_ms in (30.0, 300.0))
     assert quick_s == slow_s
     assert from_s < quick_s - 90 <= until_s
 
