@@ -133,7 +133,8 @@ class ActivityEvidence:
         tolerated_ms = np.fmax(np.maximum(self.slower_by_ms, RESOLUTION_MS), 1.5 * durations.usual_ms * is_settling)
         tolerated_ms[np.isnan(durations.limit_ms)] = 1000.0 * WINDOWS_S[-1]  # it is not known yet what is usual
         weights = weights * np.where(self._on_trial, PART, 1.0) * ~(self._is_drained | is_new)
-        judge.add(length_s, counts, self._open, Timing(means, self.usual, tolerated_ms), weights)
+        slow, measured = (np.bincount(self._service_of, own)[self._service_of] for own in durations.seconds)
+        judge.add(length_s, counts, self._open, Timing(means, self.usual, tolerated_ms, 2.0 * slow > measured), weights)
         self._rejected_s[list(judge.faults(REJECTED))] = self._at_s
         self._rejected_s[(self._is_drained | self._on_trial) & self._has_rejected()] = self._at_s
 
@@ -171,7 +172,8 @@ class ActivityEvidence:
         if (self._rejected_s > -np.inf).any():
             bad = unusual_rejections(totals[Count.REDIRECTED] + totals[Count.REJECTED], ended, self._judge.group)
             signals.append(rejected_signal(WINDOWS_S, bad * self._has_rejected(), np.zeros_like(bad), ended))
-        return tuple(self._described(self._judge.judged(own, self._on_trial)) for own in signals)
+        has_requests = (ended[1] > 0.0) | (self._open.late > 0.0)
+        return tuple(self._described(self._judge.judged(own, has_requests, self._on_trial)) for own in signals)
 
     def excuses(self, with_own_clients: frozenset[NodeId] = frozenset()) -> dict[NodeId, Excused]:
         """Why some servers that look bad may have no fault. Clients stay with the servers `with_own_clients`."""

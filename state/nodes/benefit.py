@@ -50,8 +50,10 @@ def _total_share(part: ServicePart, signal: str, total: FleetFigure) -> Share:
     counts = findings.counts.named(signal)
     if counts is None or counts.counts_requests:
         return Share(total.share, total.requests, {})
-    bad, periods = (float(values[part.of(~part.view.reduced)].sum()) for values in findings.requests(signal))
-    return Share(bad / periods if periods else math.nan, periods, {})
+    others = part.of(~part.view.reduced)
+    bad, periods = np.array([findings.requests(signal, window) for window in (counts.middle, -1)]).dot(others).T
+    # A few servers have too few seconds in the middle window to show that none is slow.
+    return Share(float((bad / periods).max()) if periods[0] else math.nan, float(periods[1]), {})
 
 
 class BenefitWatch:

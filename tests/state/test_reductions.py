@@ -164,7 +164,7 @@ def test_more_requests_than_by_the_weight_are_noted(is_followed):
 
 def test_without_requests_nothing_changes_until_the_time_limit():
     """No data is no sign of health, but it does not renew a reduction either."""
-    stage = reduced_pair({"ttl_s": 200.0})
+    stage = reduced_pair({"ttl_s": 212.0})  # its last requests leave the windows before a renewal is due
     stage.plant.stop_clients()
     stage.tick(160)
     assert (stage.state.reduced(), stage.refusals[-1].guard) == ({"web2"}, Guard.EVIDENCE_TICKS)

@@ -33,6 +33,7 @@ class Means(NamedTuple):
 
     worth: Floats  # so many answers without a rounding error would give as accurate a mean
     level: Floats  # the logarithm of their mean duration in ms
+    as_peer: Floats  # the part of that worth in a mean of all servers, since one that stays slow has a mean more often
 
 
 class Durations(ServerState):
@@ -82,7 +83,8 @@ class Durations(ServerState):
         self._surplus_ms = np.fmin(np.fmax(balance_ms, -self._error_ms), self._error_ms / 4.0)
         self.seconds = np.array([is_slow, is_slow | is_quick], np.float64)
         self._steady_s = np.clip(self._steady_s + length_s * (is_slow - QUICK_SECOND_S * is_quick), 0.0, 2 * STEADY_S)
-        return Means(answers / (1.0 + answers * (self._error_ms / (sum_ms + 1.0)) ** 2), level)
+        as_peer = 1.0 / self._steady_s.clip(1.0, 5.0)
+        return Means(answers / (1.0 + answers * (self._error_ms / (sum_ms + 1.0)) ** 2), level, as_peer)
 
     def hurry(self, servers: Bools) -> None:
         """Let a single step of rounding release the next answers of these servers."""

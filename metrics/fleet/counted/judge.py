@@ -23,6 +23,7 @@ STALL_NATS = (
     6.0  # peers that stall in fewer than one of 400 seconds have workers to spare; else late requests say little
 )
 SUDDEN_SHARE = 0.3  # of the requests: the smallest fault of which a single reading gives an early sign
+SIGN_BAD_MIN = 2.5  # bad requests of an early sign
 
 _UNSEEN = (Symptom.NOT_FOUND, Symptom.DENIED, Symptom.LIMITED)  # counters have all 4xx together
 
@@ -34,11 +35,13 @@ class Timing(NamedTuple):
         means: the answers that it releases.
         usual: float64[N], the part of each server's answers whose status its best peer gives as often.
         tolerated_ms: by how much each server may take longer than its peers.
+        are_most_slow: in each server's service, as while its database is.
     """
 
     means: Means
     usual: Floats
     tolerated_ms: PerNode
+    are_most_slow: Bools
 
 
 class CounterJudge:
@@ -54,6 +57,7 @@ class CounterJudge:
         self.group: Indices = np.zeros(0, np.intp)
         self._symptoms = [Symptom(own) for own in self.detector.hypotheses.symptom]
         self._signals = np.array([signal_of(own) for own in self._symptoms])
+        self._is_late = self.detector.hypotheses.symptom == Symptom.LATE
         self._is_largest = self.detector.hypotheses.is_largest
 
     def follow(self, positions: Indices, group_of: Indices, service_of: Indices) -> None:
@@ -83,8 +87,8 @@ class CounterJudge:
         sums[Sum.REQUESTS] = good + answered_errors + failed + np.maximum(sums[Symptom.GIVEN_UP], waiting.became_late)
 
         # In doubt, unusual answers took no time at a peer, and as long as the others at the server that is judged.
-        (worth, level), usual, evidence = timing.means, timing.usual, sums.copy()
-        sums[Sum.TIMED :] = worth * usual * [np.ones(len(good)), level - np.log(usual)]
+        (worth, level, as_peer), usual, evidence = timing.means, timing.usual, sums.copy()
+        sums[Sum.TIMED :] = worth * as_peer * usual * [np.ones(len(good)), level - np.log(usual)]
         has_peers = sum_of_others(1.0 * (serves & (usual > MOSTLY)), self.group) > 0.0
         evidence[Sum.TIMED :] = worth * usual * has_peers * [np.ones(len(good)), level]
         servers = np.arange(len(good))
@@ -92,6 +96,7 @@ class CounterJudge:
         self.detector.add(
             interval._replace(
                 may_stall=False,
+                usual=1.0 - timing.are_most_slow,
                 unit_s=0.001,
                 tolerated=timing.tolerated_ms,
                 weights=weights,
@@ -110,8 +115,8 @@ class CounterJudge:
         """The servers that show a fault by the signal with this name, each with the symptom that counts."""
         return {server: self._symptoms[row] for server, row in self._showing(signal).items()}
 
-    def judged(self, counts: RequestCounts, on_trial: Bools) -> RequestCounts:
-        """A signal by which only the servers with a proven fault are bad.
+    def judged(self, counts: RequestCounts, has_requests: Bools, on_trial: Bools) -> RequestCounts:
+        """A signal by which only the servers with a proven fault are bad, as long as they have requests.
 
         A server `on_trial` must show that it is healthy, which takes more than a lack of proof.
         """
@@ -126,9 +131,13 @@ class CounterJudge:
             figures[:, server] = *scores.counts[:, 0, row, server], scores.age_s[0, row, server]
             if self._symptoms[row] is Symptom.SLOW:  # its requests count as slow in the seconds that spoke for that
                 figures[1, server] = figures[0, server] * scores.shown_s[0, row, server] / figures[4, server]
+            elif self._symptoms[row] is Symptom.SILENT:  # with those that came just after its last answer
+                figures[:2, server] = max(figures[1, server], scores.counts[1, 0, self._is_late, server][0])
         requests, bad, explained, peers_requests, age_s = figures
         share, peers_share = np.divide([bad, explained], requests, out=np.zeros((2, len(bad))), where=requests > 0.0)
-        excess = np.where(requests > 0.0, PROVEN_MIN + np.maximum(share - peers_share, 0.0) / counts.worse_by, 0.0)
+        excess = np.where(
+            has_requests & (requests > 0.0), PROVEN_MIN + np.maximum(share - peers_share, 0.0) / counts.worse_by, 0.0
+        )
         compared = ComparedCounts(bad, requests, peers_share * peers_requests, np.maximum(peers_requests, 1.0))
         proven = ProvenFaults(excess, bad, share, peers_share, age_s, compared, needs_windows=counts.counts_requests)
         return replace(counts, proven=proven)
@@ -153,11 +162,14 @@ class CounterJudge:
         has_sign = is_suspect & (detector.evidence > 0.0) & self._is_largest[:, None] & (symptom != Symptom.REFUSED)
         is_sudden = np.isin(symptom, (Symptom.ERRORS, Symptom.LATE)) & (hypotheses.size >= SUDDEN_SHARE)
         has_sign |= is_sudden & (detector.evidence >= SUSPECT_NATS)
-        names = np.where(hypotheses.symptom == Symptom.LATE, UNANSWERED, self._signals)
+        has_sign &= (detector.scores.counts[1, 0] >= SIGN_BAD_MIN) | (symptom == Symptom.SLOW)
+        names = np.where(self._is_late, UNANSWERED, self._signals)
         return {server: str(names[row]) for row, server in np.argwhere(has_sign).tolist()[::-1]}
 
     def _showing(self, signal: str) -> dict[int, int]:
         """The servers that show a fault by this signal, each with the hypothesis that describes it best."""
-        rows = np.argwhere(self.detector.is_showing() & (self._signals == signal)[:, None]).tolist()
+        is_showing = self.detector.is_showing()
+        is_showing[self._is_late] &= ~is_showing[self.detector.hypotheses.symptom == Symptom.SILENT]  # it hangs
+        rows = np.argwhere(is_showing & (self._signals == signal)[:, None]).tolist()
         rows.sort(key=lambda own: (self._symptoms[own[0]] >= Symptom.SLOW, -own[0]))
         return {server: row for row, server in rows}

@@ -194,6 +194,7 @@ class Detector(ServerState):
         was_alike[Symptom.SLOW] = self._durations.was_alike
         differs, has_changed = self.scores.nats
         learning = _odds_below(LEARNING_NATS, np.where(was_alike[self.hypotheses.symptom], differs, has_changed))
+        learning *= interval.usual
         usual_requests = np.bincount(interval.group, compared.totals[Sum.REQUESTS])[interval.group]
         passed = np.minimum(interval.seconds / PAST_S, usual_requests / group_sizes(interval.group) / PAST_REQUESTS)
         kept = np.exp(-passed * learning)
