@@ -141,7 +141,8 @@ def find_fault(view: NodeView, nodes: Bools, peers: Bools) -> Fault | None:
         others_share = max(_share(view, other, peers, window)[0] for other in alike for window in (0, other.middle))
         is_known = _share(view, counts, peers)[1] > 0.0
         is_worse = is_known and latest[0] >= BAD_TOO * share and others_share < CLEARLY_BETTER * share
-        if is_worse and beyond_chance(share, requests, expected=others_share, nats_min=LIKELY_NATS_MIN):
+        is_proven = counts.proven is not None and bool((counts.proven.excess[nodes] > 1.0).all())
+        if is_worse and (is_proven or beyond_chance(share, requests, expected=others_share, nats_min=LIKELY_NATS_MIN)):
             faults.append(Fault(counts.name, share))
     return max(faults, key=lambda fault: fault.share, default=None)
 

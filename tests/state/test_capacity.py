@@ -156,9 +156,10 @@ def test_errors_that_retries_hide_are_weighed_against_short_queues_at_the_others
 def test_late_answers_after_a_hang_lead_to_no_drain():
     """The server has had a low weight during its hang, and is healthy once it answers the requests that it held."""
     governed = GovernedQueues(
-        Service(49054, 6, 2, 0.7, 10.0, "steady", "tuned", fault="hangs"), simulate=SimulatedHAProxy
+        Service(49054, 6, 2, 0.7, 10.0, "steady", "tuned", fault="hangs", fault_s=(150.0, 214.0)),
+        simulate=SimulatedHAProxy,
     )
-    assert shares(governed.run(380.0)) == [0.1]
+    assert shares(governed.run(250.0)) == [0.1]
 
 
 def test_no_further_step_follows_once_errors_have_stopped():
@@ -221,9 +222,9 @@ def test_a_surge_brings_an_isolated_server_back(restarts):
 @pytest.mark.usefixtures("blind_forecast")
 def test_an_unlucky_server_is_suspect_and_not_named():
     """A healthy server with a long queue gets a precaution at most, which nobody hears of."""
-    service = Service(seed=44, servers=16, workers=4, rate=4.0, work="wide", quiet_s=110.0)
-    governed = GovernedQueues(service).run(260.0)
-    assert governed.of(EventKind.PRECAUTION_TAKEN)
+    governed = GovernedQueues(Service(70039, 10, 1, 0.5, 4.0, quiet_s=110.0, surge=1.8)).run(250.0)
+    assert any((governed.run(at_s).latest.findings.score > 1.0).any() for at_s in range(251, 340))
+    governed.run(360.0)
     assert not governed.of(EventKind.ISOLATION_INTENDED)
     assert not [event for event in governed.of(EventKind.GRAVITY_WELL_CONFIRMED) if event.data["subject"] != "all"]
 

@@ -52,7 +52,7 @@ class Durations(ServerState):
         self._error_ms, self._counted_s = took_error_ms, 0.0
         self.usual_ms, self.limit_ms, self._surplus_ms, self._steady_s = np.zeros((4, 0))
         self.seconds = np.zeros((2, 0))
-        self._was_due = np.zeros(0, np.bool_)
+        self._had_step = np.zeros(0, np.bool_)
         self._held = np.zeros((3, 0))  # answers, the sum of their durations, and the seconds with answers
         self._past = np.zeros((3, 0))  # the mean of a server's levels, their variance, and the seconds behind both
         self._present = np.zeros((3, 0))  # fading sums of its levels times their seconds, of these, and of 1
@@ -68,8 +68,8 @@ class Durations(ServerState):
         self._counted_s += length_s
         self._held += [answered, took_ms, length_s * (answered > 0.0)]
         # Rounding may explain one step, but not the next one as well.
-        is_due = (self._held[0] > 0.0) & (self._held[1] > np.where(self._was_due, 1.0, DEVIATIONS) * self._error_ms)
-        self._was_due = is_due
+        is_due = (self._held[0] > 0.0) & (self._held[1] > np.where(self._had_step, 1.0, DEVIATIONS) * self._error_ms)
+        self._had_step = is_due & (took_ms > self._error_ms)
         answers, sum_ms, seconds = self._held * is_due
         self._held[:, is_due] = 0.0
         level = np.log(np.where(is_due, sum_ms / np.maximum(answers, TINY), 1.0))
@@ -88,7 +88,7 @@ class Durations(ServerState):
 
     def hurry(self, servers: Bools) -> None:
         """Let a single step of rounding release the next answers of these servers."""
-        self._was_due = self._was_due | servers
+        self._had_step = self._had_step | servers
 
     def begin_again(self, servers: Bools) -> None:
         """Drop the latest durations of these servers, and keep their past."""

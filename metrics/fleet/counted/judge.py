@@ -91,6 +91,9 @@ class CounterJudge:
         sums[Sum.TIMED :] = worth * as_peer * usual * [np.ones(len(good)), level - np.log(usual)]
         has_peers = sum_of_others(1.0 * (serves & (usual > MOSTLY)), self.group) > 0.0
         evidence[Sum.TIMED :] = worth * usual * has_peers * [np.ones(len(good)), level]
+        # A new fault has begun within its first reading, after half of the good answers on average.
+        is_first = (sums[Symptom.ERRORS] > 0.0) & ~self.detector.scores.nats[0, self._signals == ERRORS].any(axis=0)
+        evidence[Sum.REQUESTS] -= is_first * good / 2.0
         servers = np.arange(len(good))
         interval = Interval(length_s, self.group, servers, servers * 0 + NO_ROUTE, sums * serves, evidence * serves)
         self.detector.add(

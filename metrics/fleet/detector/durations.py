@@ -74,6 +74,10 @@ class Durations(ServerState):
         for sums in (self._scatter, self._wander, self._outliers):
             sums *= kept  # noqa: PLW2901 - in place
 
+    def forget_outliers(self, servers: Indices | Bools, had_fault: Bools) -> None:
+        """Keep the slow intervals of those of these servers that `had_fault` from excusing their peers."""
+        self._outliers[:, servers] *= ~had_fault
+
     def _unexplained(self, compared: Comparison, variance: Floats, is_new: Bools) -> Floats:
         """float64[2, N], the lags beyond what older hardware explains, and beyond what the server's past does."""
         habit = _mean(self._habit)
