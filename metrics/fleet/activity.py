@@ -115,7 +115,7 @@ class ActivityEvidence:
         """
         self._arrange(activity, service_of, service_of if group_of is None else group_of)
         self._at_s, length_s = activity.at_s, max(activity.length_s, 1e-3)
-        is_new = np.isnan(activity.counts).any(axis=0) | np.bool_(length_s > GAP_MAX_S)
+        is_new = np.asarray(np.isnan(activity.counts).any(axis=0) | (length_s > GAP_MAX_S))
         self._counts.add(activity.at_s, length_s, np.where(is_new, np.float32(0.0), activity.counts))
         counts, judge, durations = self._counts.latest, self._judge, self._durations
         self._note_pauses(counts, length_s, is_new)

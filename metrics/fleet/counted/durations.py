@@ -63,7 +63,7 @@ class Durations(ServerState):
         return self._steady_s >= STEADY_S
 
     def add(self, counts: Floats, length_s: float, service_of: Indices, tolerated_ms: PerNode, usual: Floats) -> Means:
-        """Take in a reading with the rows of `Count`; `usual` is the part of each server's answers with a usual status."""
+        """Take in a reading with the rows of `Count`; `usual` is the part of answers that have a usual status."""
         answered, took_ms = counts[[Count.ANSWERED, Count.TOOK_MS]]
         self._counted_s += length_s
         self._held += [answered, took_ms, length_s * (answered > 0.0)]

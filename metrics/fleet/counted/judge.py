@@ -89,7 +89,7 @@ class CounterJudge:
         # In doubt, unusual answers took no time at a peer, and as long as the others at the server that is judged.
         (worth, level, as_peer), usual, evidence = timing.means, timing.usual, sums.copy()
         sums[Sum.TIMED :] = worth * as_peer * usual * [np.ones(len(good)), level - np.log(usual)]
-        has_peers = sum_of_others(1.0 * (serves & (usual > MOSTLY)), self.group) > 0.0
+        has_peers = sum_of_others(np.where(usual > MOSTLY, serves, 0.0), self.group) > 0.0
         evidence[Sum.TIMED :] = worth * usual * has_peers * [np.ones(len(good)), level]
         # A new fault has begun within its first reading, after half of the good answers on average.
         is_first = (sums[Symptom.ERRORS] > 0.0) & ~self.detector.scores.nats[0, self._signals == ERRORS].any(axis=0)
@@ -99,7 +99,7 @@ class CounterJudge:
         self.detector.add(
             interval._replace(
                 may_stall=False,
-                usual=1.0 - timing.are_most_slow,
+                usual=np.where(timing.are_most_slow, 0.0, 1.0),
                 unit_s=0.001,
                 tolerated=timing.tolerated_ms,
                 weights=weights,

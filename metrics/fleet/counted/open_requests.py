@@ -64,4 +64,4 @@ class OpenRequests(ServerState):
     def surprise(self, group: Indices, is_peer: Bools) -> Floats:
         """How rare a stall is among each server's peers, in nats. With one worker, any long request causes one."""
         stalled, readings = sums_of_peers(self._past * is_peer, group)
-        return np.log((readings + STALLS_UNSEEN) / (stalled + STALLS_UNSEEN))
+        return np.asarray(np.log((readings + STALLS_UNSEEN) / (stalled + STALLS_UNSEEN)))

@@ -99,7 +99,7 @@ class Detector(ServerState):
 
     def acquit(self, servers: Indices | Bools) -> None:
         """Drop the evidence against these servers, and keep their past."""
-        self._durations.forget_outliers(servers, self.is_proven[:, servers].any(axis=0))
+        self._durations.forget_outliers(servers, np.asarray(self.is_proven[:, servers].any(axis=0)))
         self.scores.forget(servers)
         self.is_proven[:, servers] = self.is_suspect[:, servers] = False
 
