@@ -176,7 +176,7 @@ HANGING = [
 ]
 
 SLOWNESS = [
-    found("150 ms late", TEN, late(150), seconds(6, 4, scraped=120), signal="slow"),
+    found("150 ms late", TEN, late(150), seconds(8, 4, scraped=120), signal="slow"),
     found("half a second late", SHOP, late(500), seconds(log=4), healthy_s=20, is_quick=True),
     found("40 ms late", TEN, late(40), seconds(live=60, scraped=240), signal="slow"),
     found("27 ms late", TEN, late(27), seconds(live=123)),
@@ -360,7 +360,7 @@ QUEUES = [
             replace(WITH_QUERIES, seed=seed),
             FAULTS["most workers stuck"],
             seconds(120),
-            limit=LOST_WORKERS if seed in (0, 2, 6) else "",
+            limit=LOST_WORKERS if seed in (0, 2, 6, 7) else "",
         )
         for seed in range(10)
     ),

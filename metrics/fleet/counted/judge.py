@@ -24,6 +24,7 @@ STALL_NATS = (
 )
 SUDDEN_SHARE = 0.3  # of the requests: the smallest fault of which a single reading gives an early sign
 SIGN_BAD_MIN = 2.5  # bad requests of an early sign
+SOON_S = 6.0  # within which its evidence must have come, and its proof may follow
 
 _UNSEEN = (Symptom.NOT_FOUND, Symptom.DENIED, Symptom.LIMITED)  # counters have all 4xx together
 
@@ -161,7 +162,8 @@ class CounterJudge:
         """The servers that seem to have begun a large fault in the latest reading, with the name of the signal."""
         detector, hypotheses = self.detector, self.detector.hypotheses
         symptom = hypotheses.symptom[:, None]
-        is_suspect = (symptom == hypotheses.symptom) @ detector.is_suspect
+        is_soon = np.maximum(detector.scores.age_s[1], detector.scores.needed_s[1] * (symptom == Symptom.SLOW)) < SOON_S
+        is_suspect = (symptom == hypotheses.symptom) @ (detector.is_suspect & is_soon)
         has_sign = is_suspect & (detector.evidence > 0.0) & self._is_largest[:, None] & (symptom != Symptom.REFUSED)
         is_sudden = np.isin(symptom, (Symptom.ERRORS, Symptom.LATE)) & (hypotheses.size >= SUDDEN_SHARE)
         has_sign |= is_sudden & (detector.evidence >= SUSPECT_NATS)
