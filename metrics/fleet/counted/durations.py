@@ -20,6 +20,7 @@ SLOWER_TIMES = 1.75  # multiple of the usual duration from which a second is slo
 REPORTED_TIMES = 1.25  # and from which an operator should see that a server is slower
 RESOLUTION_MS = 5.0  # counters have whole milliseconds, and a difference of a few of them may be rounding
 DEVIATIONS = 1.5  # by which the mean of a second may be above the usual one, and a multiple of the rounding error
+WORTH_MAX = 12.0  # of a mean, in answers: one long request may rule it, however many it has
 STEADY_S, QUICK_SECOND_S = 20.0, 10.0  # slow seconds that no single client causes; further ones for each quick second
 
 
@@ -69,7 +70,7 @@ class Durations(ServerState):
         self._held += [answered, took_ms, length_s * (answered > 0.0)]
         # Rounding may explain one step, but not the next one as well.
         is_due = (self._held[0] > 0.0) & (self._held[1] > np.where(self._had_step, 1.0, DEVIATIONS) * self._error_ms)
-        self._had_step = is_due & (took_ms > self._error_ms)
+        self._had_step = np.where(is_due, took_ms > self._error_ms, self._had_step)
         answers, sum_ms, seconds = self._held * is_due
         self._held[:, is_due] = 0.0
         level = np.log(np.where(is_due, sum_ms / np.maximum(answers, TINY), 1.0))
@@ -84,7 +85,8 @@ class Durations(ServerState):
         self.seconds = np.array([is_slow, is_slow | is_quick], np.float64)
         self._steady_s = np.clip(self._steady_s + length_s * (is_slow - QUICK_SECOND_S * is_quick), 0.0, 2 * STEADY_S)
         as_peer = 1.0 / self._steady_s.clip(1.0, 5.0)
-        return Means(answers / (1.0 + answers * (self._error_ms / (sum_ms + 1.0)) ** 2), level, as_peer)
+        noise = (self._error_ms / 2.0 / (sum_ms + 1.0)) ** 2 + 1.0 / WORTH_MAX
+        return Means(answers / (1.0 + answers * noise), level, as_peer)
 
     def hurry(self, servers: Bools) -> None:
         """Let a single step of rounding release the next answers of these servers."""
