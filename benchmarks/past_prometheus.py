@@ -38,7 +38,7 @@ PRESENT_S = 1200.0  # the time that the real Prometheus knows
 NEAR = 1.1  # how far a window may extend beyond its samples to be filled by them, in average distances
 
 _GROUPED = re.compile(r"(sum|min|max|count) by \(([^)]*)\) \((.*)\)")
-_OVER_TIME = re.compile(r"(increase|irate|last_over_time)\((.*)\[(\d+)s\]\)")
+_OVER_TIME = re.compile(r"(increase|irate|last_over_time)\((.*)\[(\d+)(m?)s\]\)")
 _MEAN = re.compile(r"(sum .*) / \((sum .*) > 0\)")
 _CURRENT = re.compile(r"\((.*) and (last_over_time\(\1\[\d+s\]\))\) >= -Inf")
 _SHARES = re.compile(r"(.*) / on \(([^)]*)\) group_left \(\) (.*) > ([\d.]+)")
@@ -193,7 +193,7 @@ class PastPrometheus(Prometheus):
             columns = self._columns(match[2])
             evaluate = {"increase": self._increase, "irate": self._last_rate, "last_over_time": self._last}[match[1]]
             labels = [self._series[column].labels for column in columns]
-            return Table(labels, evaluate(columns, times_s, float(match[3])))
+            return Table(labels, evaluate(columns, times_s, float(match[3]) / (1000.0 if match[4] else 1.0)))
         raise ValueError(f"expected one of the queries that IACE sends about the past, got {query}")
 
     def _matching(self, selector: str) -> NDArray[np.intp]:

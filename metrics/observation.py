@@ -297,6 +297,7 @@ class RequestCounts:
         excess_max: float64[N], the most that the windows can say against each node, where only `proven` may convict it.
         in_doubt: bool[N], the nodes that were drained for a fault that the windows miss, and may still have it.
         descriptions: sentences that describe the faults of some nodes better than their shares do, by index.
+        routes: the route that has most of the proven fault of some nodes, by index.
         bounds_s: the duration above which a request is slow, by service, where that is known.
         is_rejection: whether its errors are redirects and 4xx, which a balancer passes on to users like good answers.
     """
@@ -321,6 +322,7 @@ class RequestCounts:
     descriptions: Mapping[int, str] = field(default_factory=dict)
     bounds_s: Mapping[ServiceId, float] = field(default_factory=dict)
     is_rejection: bool = False
+    routes: Mapping[int, str] = field(default_factory=dict)
 
     @property
     def counts_requests(self) -> bool:

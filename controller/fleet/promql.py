@@ -202,12 +202,6 @@ def rate_of_last_scrape(counter: Selector, window_s: float, labels: Sequence[str
     return _sum(labels, f"irate({counter}[{_duration(window_s)}])")
 
 
-def mean_of_last_scrape(time: Selector, work: Selector, window_s: float, labels: Sequence[str]) -> str:
-    """The time for a unit of work between the last two samples in the window; no value without work."""
-    spent, done = (rate_of_last_scrape(counter, window_s, labels) for counter in (time, work))
-    return f"{spent} / ({done} > 0)"
-
-
 def stalled(busy: Selector, progress: Selector, window_s: float, labels: Sequence[str]) -> str:
     """1 where a gauge has been above 0 throughout the window, and a counter has not risen; else 0.
 

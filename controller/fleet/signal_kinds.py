@@ -16,18 +16,16 @@ from statistics import median_low
 from typing import Any, ClassVar, NamedTuple, Protocol, Self, TypeAlias
 
 import numpy as np
-from numpy.typing import NDArray
 
 from controller.fleet import promql
 from controller.fleet.prometheus_client import NATIVE_HISTOGRAM, Moment, Prometheus, Span
 from controller.fleet.promql import Selector, parse_selector
 from controller.fleet.request_labels import failed_calls
 from controller.fleet.signal_settings import SignalKind, SignalSettings
-from metrics.fleet.histograms import duration_at, slow_buckets, slow_requests
+from metrics.fleet.histograms import SLOW_BOUND_TIMES, duration_at, slow_buckets
 from metrics.fleet.statistics import BEST_QUARTER
-from metrics.fleet.usual_durations import FAR_SLOWER_TIMES
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
-from metrics.observation import Floats, GaugeValues, RequestCounts, RouteCounts, ServiceId, Topology
+from metrics.observation import Floats, GaugeValues, RequestCounts, ServiceId, Topology
 
 LOOK_S = 300.0  # as long as Prometheus returns a series without new samples
 # Counters of requests that lack failed ones: Envoy does not count refused requests as sent, Triton only successes.
@@ -43,15 +41,6 @@ Labels = Mapping[str, str]  # of a series
 Matched = Mapping[str, Sequence[Labels]]  # by selector, the labels of the series that it has matched
 
 _log = logging.getLogger(f"iace.{__name__}")
-
-
-@dataclass(frozen=True, slots=True, eq=False)
-class RouteCube:
-    """Answers by node and route for one tick."""
-
-    routes: tuple[str, ...]  # name of each route
-    buckets: tuple[float, ...]  # the bound of each bucket, in the histogram's unit; a single one without buckets
-    values: Floats  # float64[queries, nodes, routes, buckets], NaN without a series
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,18 +122,6 @@ class Signal(Queried):
     def read(self, windows_s: Sequence[float], rows: Floats, topology: Topology) -> RequestCounts | GaugeValues:
         """Convert the answers, float64[queries, N], to values for each node."""
 
-    def route_queries(self, windows_s: Sequence[float]) -> list[str]:
-        """Return the queries for requests by node and route; none if routes add no information."""
-        del windows_s
-        return []
-
-    def read_routes(self, cube: RouteCube, nodes: NDArray[np.intp], settings: SignalSettings) -> RouteCounts:
-        """Convert the answers to `route_queries` for one tick and service.
-
-        `nodes` are the indices of those in the cube, and `settings` are those of the signal in their service.
-        """
-        raise NotImplementedError
-
     def mismatches(self, matched: Matched, moment: Moment) -> Iterator[str]:
         """Describe the problems of its selectors, each with its remedy, by the series of the last `LOOK_S` seconds."""
         if not matched[str(self.measure)]:
@@ -199,18 +176,6 @@ class Errors(Signal):
             total = np.where(bad > 2.0 * total, bad, total)
         meaning = "answered with an error" if self.name == "errors" else f"counted as {self.name}"
         return RequestCounts(self.name, meaning, ERROR_RATIO, tuple(windows_s), bad, total, self.worse_by)
-
-    def route_queries(self, windows_s: Sequence[float]) -> list[str]:
-        """Return a query for all requests and one for the bad ones of each window, by node and route."""
-        labels = (*self.node, *self.route)
-        counters = ((self.measure, ()), (self.bad, failed_calls(self.bad))) if self.route else ()
-        return [promql.increase(own, window_s, labels, also) for own, also in counters for window_s in windows_s]
-
-    def read_routes(self, cube: RouteCube, nodes: NDArray[np.intp], settings: SignalSettings) -> RouteCounts:
-        """Convert the answers to `route_queries` for one tick and service."""
-        del settings
-        total, bad = np.nan_to_num(cube.values[..., 0]).reshape(2, -1, *cube.values.shape[1:3])
-        return RouteCounts(nodes, cube.routes, total, bad.clip(max=total), bad.clip(max=total))
 
     def mismatches(self, matched: Matched, moment: Moment) -> Iterator[str]:
         """Describe the problems of its selectors: no requests, errors of other targets, or a label that none has."""
@@ -497,15 +462,6 @@ class Slow(Signal):
             bounds_s={service: bound.seconds for service, bound in self.bounds.items() if isinstance(bound, SlowBound)},
         )
 
-    def route_queries(self, windows_s: Sequence[float]) -> list[str]:
-        """Return a query for all buckets in each window, by node and route."""
-        return [promql.increase(self.buckets, window_s, (*self.node, *self.route, "le")) for window_s in windows_s]
-
-    def read_routes(self, cube: RouteCube, nodes: NDArray[np.intp], settings: SignalSettings) -> RouteCounts:
-        """Convert the answers to `route_queries` for one tick and service."""
-        bounds_s = np.array(cube.buckets) * self.unit_s
-        return slow_requests(nodes, cube.routes, cube.values, bounds_s, settings.slower_by_s)
-
     def mismatches(self, matched: Matched, moment: Moment) -> Iterator[str]:
         """Describe the problems of its selectors, each with its remedy."""
         if matched[str(self.measure)] and not matched[str(self.buckets)]:
@@ -520,7 +476,7 @@ def _read(signal: Slow, services: ServiceLookup, moment: Moment) -> Reading:
     """The ten minutes before a time. A tail takes a second query, since it may be that of a slower server."""
     buckets, is_mixed = _read_buckets(signal, services, moment)
     tables = [_counts(own) for service, own in buckets.items() if services.slower_by_s(signal, service) is None]
-    has_tail = any(_quantile(USUAL_SHARE, own) > FAR_SLOWER_TIMES * _quantile(0.5, own) for own in tables)
+    has_tail = any(_quantile(USUAL_SHARE, own) > SLOW_BOUND_TIMES * _quantile(0.5, own) for own in tables)
     return Reading(buckets, is_mixed, _read_tails(signal, services, moment) if has_tail else {})
 
 

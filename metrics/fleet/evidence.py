@@ -23,7 +23,7 @@ the counts for nodes that serve routes in different proportions.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import combinations
 from typing import NamedTuple
 
@@ -65,7 +65,7 @@ def compare_counts(
     if counts.excess_max is not None:
         result = result._replace(excess=np.minimum(result.excess, counts.excess_max))
     if counts.proven is not None:
-        proven = _by_sequential_tests(counts.proven, evidence_s, bad_min)
+        proven = _by_sequential_tests(counts.proven, counts.routes, evidence_s, bad_min)
         # A quiet node may have too few requests for the windows, and one that holds on to them may get no new ones.
         stands_alone = counts.is_waiting or not counts.proven.needs_windows
         in_windows = np.where(able & stands_alone, np.nan_to_num(result.excess), result.excess)
@@ -76,13 +76,16 @@ def compare_counts(
     return _with_narrow_faults(result, narrow)
 
 
-def _by_sequential_tests(proven: ProvenFaults, evidence_s: Floats, bad_min: PerNode) -> SignalComparison:
+def _by_sequential_tests(
+    proven: ProvenFaults, routes: Mapping[int, str], evidence_s: Floats, bad_min: PerNode
+) -> SignalComparison:
     """The result of the sequential tests, in the form of the others."""
 
     def basis(node: int) -> Basis:
         age_s = float(proven.age_s[node])
         if proven.counts is not None:
-            return Basis.of_counts(Check.SEQUENTIAL, proven.counts, node, proven.counted, age_s)
+            counted = Basis.of_counts(Check.SEQUENTIAL, proven.counts, node, proven.counted, age_s)
+            return counted._replace(route=routes.get(node, ""))
         own = Measured(float(proven.share[node]), bad=float(proven.bad[node]))
         return Basis(Check.SEQUENTIAL, own, Measured(float(proven.peers_share[node])), proven.counted, age_s)
 

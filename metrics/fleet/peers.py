@@ -21,7 +21,6 @@ from metrics.fleet.evidence import NEGLIGIBLE, compare_counts, proven_excess
 from metrics.fleet.gauges import compare_gauge
 from metrics.fleet.group_failures import GroupFailures
 from metrics.fleet.peer_findings import ComparedNodes, PeerFindings
-from metrics.fleet.routes import may_fail_on_a_route
 from metrics.fleet.service_totals import (
     service_totals,
 )
@@ -37,7 +36,6 @@ from metrics.observation import (
     Indices,
     Observation,
     RequestCounts,
-    ServiceId,
     Topology,
     fleet_of,
     in_both,
@@ -104,27 +102,6 @@ class PeerComparison:
         trusted = has_evidence & (tick != self._tick)
         self._tick, self._nodes, self._samples = tick, nodes, samples + trusted
         return trusted
-
-
-def suspicious_services(observation: Observation, signal: str) -> frozenset[ServiceId]:
-    """The services in which some node may be bad by this signal, and should be compared route by route."""
-    topology, fleet = observation.topology, observation.fleet
-    counts = None if fleet is None else fleet.counts.named(signal)
-    if topology is None or fleet is None or counts is None:
-        return frozenset()
-    suspicious, may_exceed = possible_faults(fleet, topology, counts)
-    if np.any(may_exceed & ~suspicious):
-        suspicious |= _compare_nodes(fleet.with_counts(requests=(counts,), gauges=()), topology).excess > SUSPICIOUS
-    return frozenset(topology.services[service] for service in np.unique(topology.service_of[suspicious]).tolist())
-
-
-def possible_faults(fleet: Fleet, topology: Topology, counts: RequestCounts) -> tuple[Bools, Bools]:
-    """bool[N] each: the nodes that may fail on a route, and those that would be suspicious beside perfect peers."""
-    bad_min = fleet.counts.bad_min
-    on_a_route = may_fail_on_a_route(counts, topology.cluster_of.astype(np.intp), fleet.servers.active(), bad_min)
-    is_over = counts.bad > SUSPICIOUS * np.maximum(counts.worse_by * counts.of, bad_min)
-    is_proven = False if counts.proven is None else counts.proven.excess > 1.0
-    return on_a_route, np.asarray(is_over.any(axis=0) | is_proven)
 
 
 def look_bad(fleet: Fleet, topology: Topology) -> Bools:

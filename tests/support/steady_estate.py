@@ -23,7 +23,7 @@ SCRAPE_S = 5
 START_S = 1_800_000_000.0  # a multiple of ten minutes
 BUCKETS = {"0.1": 0.9, "0.25": 0.99, "1": 1.0, "+Inf": 1.0}  # share of requests within each bound, s
 
-_GROUPED = re.compile(r"(?:sum|max|count) by \(([^)]*)\) \(+(?:(\w+)\()?(\w+(?:\{.*?\})?)(?:\[(\d+)s\])?")
+_GROUPED = re.compile(r"(?:sum|max|count) by \(([^)]*)\) \(+(?:(\w+)\()?(\w+(?:\{.*?\})?)(?:\[(\d+)(m?)s\])?")
 _SAMPLES = re.compile(r"(\w+\{.*\})\[(\d+)s\]")
 
 
@@ -103,7 +103,7 @@ class SteadyEstate(Governing):
         names, sums = sorted(match[1].split(",")), defaultdict(float)
         for labels, value in self._matching(match[3]):
             group = tuple((name, labels[name]) for name in names if name in labels)
-            sums[group] += value * int(match[4]) if match[2] == "increase" else value
+            sums[group] += value * int(match[4]) / (1000 if match[5] else 1) if match[2] == "increase" else value
         return [{"metric": dict(group), "value": [START_S, repr(value)]} for group, value in sums.items()]
 
     def _matching(self, text):

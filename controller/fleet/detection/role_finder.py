@@ -29,7 +29,7 @@ _log = logging.getLogger(f"iace.{__name__}")
 class RoleFinder:
     """Sets `Services.roles` for fleets with a mean time for a unit of work, such as inference servers.
 
-    Servers that are compared only by a histogram are left to `normal_slowness.UsuallySlow`.
+    Servers that are compared only by a histogram have an excuse if they have always been slower.
     """
 
     def __init__(self, services: Services) -> None:

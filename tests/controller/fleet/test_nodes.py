@@ -11,7 +11,7 @@ from controller.fleet.admission import Admission, Admissions, remaining_requests
 from controller.fleet.balancers.kind import Member
 from controller.fleet.balancers.kubernetes import KubernetesKind
 from controller.fleet.balancers.kubernetes.pod_series import by_pod, of_namespace
-from controller.fleet.detection.normal_slowness import WarmUpTimes
+from controller.fleet.detection.warm_up_times import WarmUpTimes
 from controller.fleet.nodes import NO_NODE, NodeIndex
 from controller.fleet.prometheus_client import Moment, Table
 from controller.fleet.promql import Selector, parse_selector

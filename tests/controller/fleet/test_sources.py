@@ -13,7 +13,6 @@ from controller.fleet.admission import Admissions, all_admitted
 from controller.fleet.balancers.kind import Actuator, Member, ServerCounters
 from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.detection.combined import READINGS_REQUIRED, RETRY_S, CombinedEvidence
-from controller.fleet.detection.normal_slowness import ALWAYS_SLOWER
 from controller.fleet.evidence_source import EvidenceSource, Pace, observe
 from controller.fleet.prometheus_client import Span
 from controller.fleet.services import WARM_UP_S, Services
@@ -22,11 +21,14 @@ from controller.loop.plants.fleet_plant import FleetPlant
 from controller.plant import PlantInfo
 from controller.system.http_client import NoAnswerError
 from metrics.errors import PlantUnavailableError
+from metrics.excuses import EXCUSED, Excuse
 from metrics.fleet.activity_excuses import DIFFERENT
 from metrics.fleet.peers import PeerComparison, look_bad
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Activity, BalancerNote, Count, MissingSource, RequestCounts, Topology
 from metrics.store.activity_store import ActivityStore
+
+ALWAYS_SLOWER = EXCUSED[Excuse.ALWAYS_SLOWER]
 
 
 def members_of(names):

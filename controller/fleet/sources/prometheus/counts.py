@@ -9,7 +9,7 @@ Nodes may join and leave: without balancers, the nodes of a tick are those for w
 import logging
 import math
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import reduce
@@ -23,11 +23,11 @@ from controller.fleet.attributes import LabelAttributes
 from controller.fleet.balancers.kind import BalancerKind, Member
 from controller.fleet.evidence_source import Pace, observe
 from controller.fleet.nodes import NodeIndex, NodeSeries, NodesOfSeries
-from controller.fleet.prometheus_client import Moment, Prometheus, Span, Table, TokenRefusedError, scrape_interval_s
+from controller.fleet.prometheus_client import Moment, Prometheus, Span, TokenRefusedError, scrape_interval_s
 from controller.fleet.server_notes import ServerNotes
 from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
-from controller.fleet.signal_kinds import READ_EVERY_S, RouteCube, Signal
+from controller.fleet.signal_kinds import READ_EVERY_S, Signal
 from controller.fleet.sources.prometheus import quiet_services
 from controller.fleet.sources.prometheus.quiet_services import Estimate, QuietServices
 from controller.fleet.sources.prometheus.scrape import Scrape
@@ -38,13 +38,11 @@ from metrics.observation import (
     Bools,
     Floats,
     GaugeValues,
-    NodeId,
     Observation,
     PerNode,
     RequestCounts,
     ServiceId,
     Topology,
-    fleet_of,
 )
 
 PART_S = 60.0  # for a part of the past, which is up to 600 ticks, and again for its details
@@ -153,7 +151,7 @@ class PrometheusCounts:
             latest = addition.added_to(latest, self.scrape, moment)
         return with_traffic(latest, self.scrape, moment) if has_balancer and not self._fleet.has_counters else latest
 
-    def skips_quiet(self, span: Span) -> bool:
+    def _skips_quiet(self, span: Span) -> bool:
         """Whether `past` reads less of the quiet services in this span, as the fleet is large."""
         usual, *rare = self._survey.scraped
         return (
@@ -163,7 +161,7 @@ class PrometheusCounts:
     def past(self, span: Span, members: Sequence[Member] | None, ends_s: float) -> Iterator[Sequence[Observation]]:
         """Read every tick of a past span, part by part; with former nodes that the balancer recognises by name."""
         balancer, parts, quiet = self._fleet.actuator.balancer, list(self._parts(span)), None
-        if self.skips_quiet(span):
+        if self._skips_quiet(span):
             blocks, windows_s = quiet_services.in_blocks(parts, self._ticks_max), self._survey.scraped[0].windows_s
             quiet = QuietServices(
                 self._prometheus, self._services.labels, windows_s, blocks, ends_s, differing=self._detector.differing
@@ -174,23 +172,6 @@ class PrometheusCounts:
             if members and balancer is not None:
                 nodes += self._former_members(balancer, members, part, part_ends_s)
             yield self._read_by_role(part, None if members is None else all_admitted(nodes), part_ends_s, quiet)
-
-    def with_routes(
-        self, run: Sequence[Observation], signal: Signal, services: Collection[ServiceId], step_s: float, ends_s: float
-    ) -> list[Observation]:
-        """Add a signal's requests by route, for these services, to consecutive ticks of the part that was read last."""
-        index, start_s, refined = self._nodes.index, run[0].plant_time_s, list(run)
-        ticks = [round((own.plant_time_s - start_s) / step_s) for own in run]
-        nodes = np.unique(index.places([node for own in run for node in _nodes_of(fleet_of(own)[1], services)]))
-        narrowed = signal.among(self._series[signal.name].of(nodes)) if len(nodes) < len(index.names) else signal
-        for scraped in self._survey.scraped:
-            queries = scraped.select(narrowed).route_queries(scraped.windows_s)
-            tables = self._prometheus.ask(queries, Span(start_s, step_s, ticks[-1] + 1), ends_s)
-            answers = RouteAnswers(tables, signal, index)
-            refined = [
-                answers.added_to(own, tick, services, self._services) for own, tick in zip(refined, ticks, strict=True)
-            ]
-        return refined
 
     def _former_members(
         self, balancer: BalancerKind, members: Sequence[Member], part: Span, ends_s: float
@@ -339,60 +320,3 @@ class PrometheusCounts:
 def _services(members: Sequence[Member] | None) -> list[ServiceId] | None:
     """The service of each node at its balancer."""
     return None if members is None else [member.service for member in members]
-
-
-def _nodes_of(topology: Topology, services: Collection[ServiceId]) -> Iterator[NodeId]:
-    """The nodes of these services."""
-    is_selected = [service in services for service in topology.services]
-    return (
-        node for node, service in zip(topology.nodes, topology.service_of.tolist(), strict=True) if is_selected[service]
-    )
-
-
-class RouteAnswers:
-    """The answers to the queries of one signal by node and route."""
-
-    def __init__(self, tables: Sequence[Table], signal: Signal, index: NodeIndex) -> None:
-        self._index, self._signal = index, signal
-        self._queries = len(tables)
-        routes, buckets = dict[str, int](), dict[float, int]()
-        cells, values = [], []
-        for query, table in enumerate(tables):
-            answer = index.series(table.labels, signal.node)
-            series, node = answer.series, answer.positions
-            names = [" ".join(labels.get(label, "") for label in signal.route).strip() for labels in table.labels]
-            route = np.array([routes.setdefault(name, len(routes)) for name in names], np.intp)
-            bounds = [float(labels.get("le", "inf")) for labels in table.labels]
-            bucket = np.array([buckets.setdefault(bound, len(buckets)) for bound in bounds], np.intp)
-            cells.append(np.array([np.full_like(node, query), node, route[series], bucket[series]]))
-            values.append(table.values[:, series])
-        self._cells = np.concatenate(cells, axis=1)  # intp[4, series]: the query, node, route and bucket of each series
-        self._values = np.concatenate(values, axis=1)  # float64[T, series]
-        self._routes, self._buckets = tuple(routes), tuple(buckets)
-
-    def added_to(
-        self, observation: Observation, tick: int, names: Collection[ServiceId], services: Services
-    ) -> Observation:
-        """The observation of a tick with the signal's requests by route, for the services with these names."""
-        fleet, topology = fleet_of(observation)
-        positions, by_route = self._index.places(topology.nodes), []
-        for number, service in enumerate(topology.services):
-            if service not in names:
-                continue
-            nodes, row_at = np.flatnonzero(topology.service_of == number), np.full(len(self._index.names), -1)
-            row_at[positions[nodes]] = np.arange(len(nodes))
-            own = np.flatnonzero((row_at[self._cells[1]] >= 0) & np.isfinite(self._values[tick]))
-            if own.size:
-                query, node, route, bucket = self._cells[:, own]
-                own_routes, route = np.unique(route, return_inverse=True)
-                values = np.full((self._queries, len(nodes), len(own_routes), len(self._buckets)), np.nan)
-                values[query, row_at[node], route, bucket] = 0.0
-                np.add.at(values, (query, row_at[node], route, bucket), self._values[tick, own])
-                cube = RouteCube(tuple(self._routes[at] for at in own_routes), self._buckets, values)
-                settings = services.settings(service).signals[self._signal.name]
-                by_route.append(self._signal.read_routes(cube, nodes, settings))
-        counts = tuple(
-            replace(total, by_route=(*total.by_route, *by_route)) if total.name == self._signal.name else total
-            for total in fleet.counts.requests
-        )
-        return replace(observation, fleet=fleet.with_counts(requests=counts))

@@ -1,10 +1,10 @@
 """Reads the past of a large fleet quickly, by leaving out what quiet services do not need.
 
-A service is *quiet* in a part of the past if none of its servers differs from the others by nearly enough to look bad;
-the detector says which do. Only the shortest window is read of it, and the longer ones are estimated from that. Its
+A service is *quiet* in a part of the past if none of its servers differs from the others enough to be examined; the
+detector says which do. Only the shortest window is read of it, and the longer ones are estimated from that. Its
 durations are read for several scrapes together; its requests and errors are read for each, because the rules of
 balancers are replayed on them. All other services are read in full, so the same servers look bad, with the same
-figures. The test of mean durations has its own query, for all servers and every scrape.
+figures. An examination has its own queries.
 
 Prometheus answers the queries for the next *block* of parts while this one is replayed.
 """
@@ -32,14 +32,12 @@ BLOCK_S = 300.0  # timeout of the queries for a block
 
 
 class Estimate(NamedTuple):
-    """The requests of all nodes by one signal and window in a part of the past, as far as they were read."""
+    """The requests of all nodes by one signal in its longest window in a part of the past, as far as they were read."""
 
     signal: Signal
     bad: Floats  # float64[T, N]
     total: Floats  # float64[T, N]
     window_s: float
-    is_longest: bool  # whether it is the signal's longest window
-    ticks: int  # that were read together
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,16 +170,17 @@ class QuietServices:
             self._read_in_full(answers, nodes, differs, part, ends_s)
 
     def _estimates(self, answers: Floats) -> Iterator[Estimate]:
-        """The counts of each signal and window."""
+        """The counts of each signal."""
         for at, query in enumerate(self._queries):
             signal = query.queried
             if not isinstance(signal, Signal) or not signal.counts_requests or query.number < len(self._windows_s):
                 continue  # the first queries of a signal count all requests, and the others a part of them
+            if query.window < len(self._windows_s) - 1:
+                continue
             total = np.fmax(answers[at - query.number + query.window], 0.0)
             selected = np.fmin(np.fmax(answers[at], 0.0), total)
             bad = total - selected if isinstance(signal, Slow) else selected
-            is_longest = query.window == len(self._windows_s) - 1
-            yield Estimate(signal, bad, total, self._windows_s[query.window], is_longest, query.ticks)
+            yield Estimate(signal, bad, total, self._windows_s[query.window])
 
     def _read_in_full(self, answers: Floats, nodes: NodesOfSeries, chosen: Bools, part: Span, ends_s: float) -> None:
         """Replace the estimates of the `chosen` nodes, bool[N], by answers."""

@@ -1,0 +1,208 @@
+"""Examines the services in Prometheus that have a suspicious server, one signal and kind of fault at a time.
+
+Scrapes by route cost many times as much as totals, so they are read only of these services. An examination begins with
+their past: samples of the last 16 hours show what is usual, and the latest scrapes show when a fault began.
+"""
+
+import time
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+import numpy as np
+
+from controller.fleet.prometheus_client import Span
+from controller.fleet.services import Services
+from controller.fleet.signal_kinds import Slow
+from controller.fleet.sources.prometheus.details import NODES_MAX, Details
+from controller.fleet.sources.prometheus.scrape import LOOK_EVERY_S
+from metrics.errors import PlantError
+from metrics.fleet.detector.interval import Symptom
+from metrics.fleet.detector.signals import REJECTED_WORSE_BY
+from metrics.fleet.scraped.examination import Examination
+from metrics.fleet.scraped.scrapes import Scrapes, Standing
+from metrics.fleet.scraped.screening import WORSE_PART, surplus, takes_longer
+from metrics.observation import Floats, Indices, NodeId, Observation, ServiceId, Topology, fleet_of
+
+CALM_S = 600.0  # without a suspicion, after which an examination ends
+PAST_STEPS_S = (120.0, 1800.0)  # between the samples of the past, before its latest scrapes
+SAMPLES = 32  # with each step; fewer of a very large service
+
+Members = Mapping[NodeId, str]  # the servers of a service, each with its group
+
+
+class Case:
+    """Services whose examination began together; one detector for all of them takes about as long as for one.
+
+    Attributes:
+        services: those that it still judges.
+        nodes: the servers, by their numbers in the examination.
+        at_s: the end of its latest interval.
+        expires_s: when it begins again, because a part of its past could not be read.
+        totals: the sums of each server in the latest intervals, each after its time.
+    """
+
+    def __init__(self, kind: Symptom, services: Mapping[ServiceId, Members], seconds: float) -> None:
+        self.services = dict(services)
+        self.nodes = [node for members in services.values() for node in members]
+        groups = [group for members in services.values() for group in members.values()]
+        self.examination = Examination(kind, self.nodes, np.unique(groups, return_inverse=True)[1], seconds)
+        self.at_s, self.expires_s = -np.inf, np.inf
+        self.totals = deque[tuple[float, Floats]]()
+        self._places: tuple[object, Indices] = None, np.zeros(0, np.intp)
+
+    def places(self, topology: Topology) -> Indices:
+        """The index of each server in a tick; -1 if it is absent, or no longer judged here."""
+        if self._places[0] != (topology, len(self.services)):
+            judged = {node for members in self.services.values() for node in members}
+            places = [topology.index.get(node, -1) if node in judged else -1 for node in self.nodes]
+            self._places = (topology, len(self.services)), np.array(places, np.intp)
+        return self._places[1]
+
+
+class Examinations:
+    """The cases of one signal and one kind of fault."""
+
+    def __init__(self, kind: Symptom, services: Services) -> None:
+        self.kind, self._services = kind, services
+        self._cases: dict[ServiceId, Case] = {}
+        self._suspicious_s: dict[ServiceId, float] = {}  # when each service was last so
+        self._looked_s = -np.inf  # at statuses or mean durations
+
+    def follow(
+        self, observations: Sequence[Observation], details: Details, step_s: float, ends_s: float
+    ) -> Iterator[Sequence[Case]]:
+        """Take in consecutive ticks, and yield the cases after each; raises `PlantError` like a query."""
+        first_s, last_s = observations[0].plant_time_s, observations[-1].plant_time_s
+        span = Span(first_s, step_s, round((last_s - first_s) / step_s) + 1)
+        longest_s = details.scrape.survey.scraped[-1].windows_s[-1]
+        in_service, drained = self._with_proofs(observations[-1])
+        self._suspicious_s |= dict.fromkeys(in_service | self._suspicious(observations, details, ends_s), last_s)
+        self._suspicious_s = {name: at_s for name, at_s in self._suspicious_s.items() if abs(last_s - at_s) < CALM_S}
+        members = _members(drained | self._suspicious_s.keys(), observations)
+        for service, case in list(self._cases.items()):
+            is_current = abs(first_s - case.at_s) <= longest_s + step_s and first_s < case.expires_s
+            if not (is_current and service in members and members[service].items() <= case.services[service].items()):
+                del self._cases[service], case.services[service]
+        waiting = {service: own for service, own in members.items() if service not in self._cases}
+        self._begin(waiting, observations[0], details, (time.monotonic() + ends_s) / 2.0)
+        cases = [*dict.fromkeys(self._cases.values())]
+        if not cases:
+            yield from (() for _ in observations)
+            return
+        # During a drain a case keeps its proof, and reads nothing unless another server is suspicious.
+        resting = {own for own in drained if last_s - self._suspicious_s.get(own, -np.inf) > LOOK_EVERY_S}
+        nodes = [node for service in self._cases if service not in resting for node in members[service]]
+        scrapes = details.scrapes(self.kind, nodes, span, ends_s)
+        for case in cases:
+            case.examination.follow(scrapes)
+        for observation in observations:
+            at_s = observation.plant_time_s
+            for case in (case for case in cases if at_s > case.at_s):
+                standing = self._standing(case, observation, details)
+                case.examination.add(scrapes, round((at_s - first_s) / step_s), standing)
+                case.at_s = at_s
+                case.totals.append((at_s, case.examination.totals))
+                while case.totals[0][0] <= at_s - longest_s:
+                    case.totals.popleft()
+            yield cases
+
+    def _suspicious(self, observations: Sequence[Observation], details: Details, ends_s: float) -> set[ServiceId]:
+        """The services in which a server differs from its peers at one of these ticks."""
+        services = set[ServiceId]()
+        for observation in observations if self.kind is not Symptom.REJECTED else ():
+            fleet, topology = fleet_of(observation)
+            counts = next(own for own in fleet.counts.requests if own.name == details.signal.name)
+            bad, total, group = counts.bad[-1:], counts.of[-1:] * fleet.servers.active(), topology.cluster_of
+            excess = surplus(bad, total, group.astype(np.intp), counts.worse_by, counts.windows_s[-1])[0]
+            services |= _services_of(topology, np.flatnonzero(excess > 1.0))
+        if self.kind is not Symptom.ERRORS:
+            services |= _services_of(fleet_of(observations[-1])[1], self._by_details(observations, details, ends_s))
+        return services
+
+    def _with_proofs(self, observation: Observation) -> tuple[set[ServiceId], set[ServiceId]]:
+        """The services with a proof against a server in service, and those with one against a server that is out."""
+        (fleet, topology), cases = fleet_of(observation), dict.fromkeys(self._cases.values())
+        places = (place for case in cases for place in case.places(topology)[case.examination.has_proof()])
+        nodes = np.array([place for place in places if place >= 0], np.intp)
+        is_active = fleet.servers.active()[nodes]
+        return _services_of(topology, nodes[is_active]), _services_of(topology, nodes[~is_active])
+
+    def _by_details(self, observations: Sequence[Observation], details: Details, ends_s: float) -> Indices:
+        """The servers of the last tick with other statuses or mean durations than their peers, if a look is due."""
+        (fleet, topology), last_s = fleet_of(observations[-1]), observations[-1].plant_time_s
+        counts = next(own for own in fleet.counts.requests if own.name == details.signal.name)
+        if 0.0 < last_s - self._looked_s < min(LOOK_EVERY_S, counts.windows_s[0]):
+            return np.zeros(0, np.intp)
+        window_s, group = counts.windows_s[counts.middle], topology.cluster_of.astype(np.intp)
+        earlier = int((last_s - observations[0].plant_time_s) / window_s)
+        span, places = (
+            Span(last_s - earlier * window_s, window_s, earlier + 1),
+            details.scrape.nodes.places(topology.nodes),
+        )
+        if self.kind is Symptom.SLOW and isinstance(details.signal, Slow):
+            means = details.mean_durations(details.signal, span, ends_s)[:, places]
+            differs = [
+                takes_longer(np.where(fleet.servers.active(), own, np.nan), counts.of[-1], group) for own in means
+            ]
+        else:
+            shares = details.rejected_shares(span, ends_s)[:, places]
+            total = np.broadcast_to(counts.of[counts.middle] * fleet.servers.active(), shares.shape)
+            differs = list(surplus(shares * total, total, group, REJECTED_WORSE_BY / WORSE_PART, np.inf) > 1.0)
+        self._looked_s = last_s
+        return np.flatnonzero(np.any(differs, axis=0))
+
+    def _begin(self, waiting: dict[ServiceId, Members], first: Observation, details: Details, ends_s: float) -> None:
+        """Open cases, with their past up to the `first` tick. Services for which no time is left wait for the next."""
+        interval_s, began_s = details.scrape.survey.interval_s, time.monotonic()
+        while waiting:
+            services = dict[ServiceId, Members]()
+            while waiting and sum(map(len, services.values())) < NODES_MAX:
+                service = next(iter(waiting))
+                services[service] = waiting.pop(service)
+            case, past = Case(self.kind, services, interval_s), list[tuple[Span, Scrapes]]()
+            count, end_s = (
+                max(SAMPLES // 4, min(SAMPLES, 4 * NODES_MAX * SAMPLES // len(case.nodes))),
+                first.plant_time_s,
+            )
+            try:
+                for step_s in (interval_s, *(own_s for own_s in PAST_STEPS_S if own_s > interval_s)):
+                    span = Span(end_s - count * step_s, step_s, count)
+                    past.append((span, details.scrapes(self.kind, case.nodes, span, ends_s)))
+                    end_s = span.start_s
+            except PlantError:  # without a past, a difference counts as one that has always been there
+                case.expires_s = first.plant_time_s + CALM_S
+            standing = self._standing(case, first, details)
+            for span, scrapes in reversed(past):
+                case.examination.follow(scrapes)
+                for row in range(span.count):
+                    case.examination.add(
+                        scrapes, row, standing.earlier(first.plant_time_s - span.start_s - row * span.step_s)
+                    )
+            case.at_s = first.plant_time_s - interval_s
+            self._cases |= dict.fromkeys(services, case)
+            if time.monotonic() > (began_s + ends_s) / 2.0:
+                return
+
+    def _standing(self, case: Case, observation: Observation, details: Details) -> Standing:
+        fleet, topology = fleet_of(observation)
+        places, counts = case.places(topology), fleet.counts
+        services = (topology.services[number] for number in topology.service_of[places].tolist())
+        tolerated_s = np.array([self._services.slower_by_s(details.signal, own) or 0.0 for own in services])
+        times_s = (counts.evidence_s, np.inf if counts.up_s is None else counts.up_s, counts.warm_up_s)
+        own_s = (np.where(places < 0, np.inf, np.broadcast_to(own, len(topology.nodes))[places]) for own in times_s)
+        return Standing(fleet.servers.active()[places] & (places >= 0), *own_s, tolerated_s)
+
+
+def _services_of(topology: Topology, nodes: Indices) -> set[ServiceId]:
+    return {topology.services[number] for number in topology.service_of[nodes].tolist()}
+
+
+def _members(services: Iterable[ServiceId], observations: Sequence[Observation]) -> dict[ServiceId, Members]:
+    """The servers that these services have in any of these ticks."""
+    members: dict[ServiceId, dict[NodeId, str]] = {}
+    for topology in dict.fromkeys(fleet_of(observation)[1] for observation in observations):
+        for service in sorted(own for own in services if own in topology.services):
+            nodes = np.flatnonzero(topology.service_of == topology.services.index(service)).tolist()
+            groups = {topology.nodes[node]: topology.clusters[topology.cluster_of[node]] for node in nodes}
+            members.setdefault(service, {}).update(groups)
+    return members

@@ -1,0 +1,163 @@
+"""Adds the verdicts of the examinations to the signals from Prometheus.
+
+Only a proven fault makes a server bad. The windows show that a server is healthy, and whether an action has helped.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from controller.fleet.detection.examinations import Case, Examinations
+from controller.fleet.prometheus_client import Prometheus
+from controller.fleet.services import Services
+from controller.fleet.signal_kinds import Errors, Signal, Slow
+from controller.fleet.sources.prometheus.details import Details
+from controller.fleet.sources.prometheus.scrape import Scrape
+from metrics.excuses import EXCUSED, Excuse, Excused
+from metrics.fleet.detector.interval import Sum, Symptom
+from metrics.fleet.detector.signals import PROVEN_MIN, REJECTED, UNPROVEN_MAX, rejected_signal, unusual_rejections
+from metrics.fleet.peers import look_bad
+from metrics.fleet.requests.faults import milliseconds
+from metrics.fleet.scraped.examination import Fault
+from metrics.number_text import percent
+from metrics.observation import (
+    ComparedCounts,
+    Fleet,
+    NodeId,
+    Observation,
+    ProvenFaults,
+    RequestCounts,
+    Topology,
+    fleet_of,
+)
+from metrics.time_text import duration
+
+_EXCUSED = {
+    **EXCUSED,
+    Excuse.COLD_CACHE: Excused(
+        Excuse.COLD_CACHE, "it may be slow because its caches are empty, as after a start; IACE lets them fill"
+    ),
+}
+
+
+class ScrapedVerdicts:
+    """Judges the ticks of a fleet, in the order of their times."""
+
+    def __init__(self, prometheus: Prometheus, services: Services) -> None:
+        self._prometheus, self._services = prometheus, services
+        self._examinations: dict[tuple[Symptom, str], Examinations] = {}  # by the kind of fault and the signal
+        self._has_rejected = False  # whether any server has ever been found to reject requests
+
+    def added_to(
+        self, observations: Sequence[Observation], scrape: Scrape, step_s: float, ends_s: float
+    ) -> list[Observation]:
+        """Consecutive ticks with their verdicts; raises `PlantError` like a query that times out at `ends_s`."""
+        ticks = [_Verdicts(*fleet_of(observation)) for observation in observations]
+        questions = [(Symptom.ERRORS, own) for own in scrape.signals if isinstance(own, Errors)]
+        questions += [(Symptom.SLOW, own) for own in scrape.signals if isinstance(own, Slow)]
+        questions += [(Symptom.REJECTED, own) for _, own in questions if own.status][:1]
+        for kind, signal in questions if observations else ():
+            examinations = self._examinations.setdefault((kind, signal.name), Examinations(kind, self._services))
+            details = Details(signal, scrape, self._prometheus)
+            for tick, cases in zip(ticks, examinations.follow(observations, details, step_s, ends_s), strict=True):
+                if kind is not Symptom.REJECTED:
+                    tick.judge(tick.signals[signal.name], signal.kind.worse_by, cases)
+                    continue
+                self._has_rejected |= any(case.examination.has_proof().any() for case in cases)
+                if self._has_rejected:
+                    rejected = _rejected(signal, scrape, tick, cases)
+                    tick.judge(rejected, np.max(rejected.worse_by), cases)
+        return [replace(own, fleet=tick.result()) for own, tick in zip(observations, ticks, strict=True)]
+
+
+class _Verdicts:
+    """Collects the verdicts of one tick."""
+
+    def __init__(self, fleet: Fleet, topology: Topology) -> None:
+        self.topology, self._fleet = topology, fleet
+        self.signals = {counts.name: counts for counts in fleet.counts.requests}
+        self._excuses: dict[NodeId, list[Excuse | None]] = {}
+        self._slower: dict[NodeId, str] = {}
+
+    def judge(self, counts: RequestCounts, usual_worse_by: float, cases: Sequence[Case]) -> None:
+        """Add a signal with the faults in these cases. Where `worse_by` is not the usual one, it has the last word."""
+        nodes, measured = self.topology.nodes, self._fleet.counts
+        worse_by, excess_max = np.broadcast_to(counts.worse_by, len(nodes)), np.full(len(nodes), UNPROVEN_MAX)
+        faults, texts, in_doubt = dict[int, Fault](), dict[int, str](), np.zeros(len(nodes), np.bool_)
+        for case in cases:
+            examination, places = case.examination, case.places(self.topology)
+            is_judged = (places >= 0) & (examination.totals[Sum.REQUESTS] > 0.0)
+            excess_max[places[is_judged]] *= examination.suspicion()[is_judged]
+            is_suspect = is_judged & examination.detector.is_suspect.any(axis=0)
+            excess_max[places[is_suspect & (worse_by[places] < usual_worse_by)]] = np.inf
+            in_doubt[places[(places >= 0) & examination.has_changed()]] = counts.warms_up
+            for fault in examination.faults():
+                place, surplus = int(places[fault.server]), np.subtract(*fault.counts[1:3]) / fault.counts[0]
+                if place >= 0 and not max(surplus, usual_worse_by) < worse_by[place]:
+                    faults[place], texts[place] = fault, _text(fault, case, counts)
+                    self._excuses.setdefault(nodes[place], []).append(fault.excuse)
+            for server in np.flatnonzero(examination.slower() & is_judged).tolist():
+                self._slower[nodes[places[server]]] = _response_time(case, server)
+        counts = replace(counts, excess_max=excess_max, in_doubt=in_doubt if in_doubt.any() else None)
+        if faults:
+            figures = np.zeros((7, len(nodes)))
+            figures[:, [*faults]] = np.array([[*own.counts, own.age_s, *own.shares] for own in faults.values()]).T
+            requests, bad, explained, peers_requests, age_s, share, peers_share = figures
+            excess = np.maximum((share - peers_share) / worse_by, PROVEN_MIN) * (requests > 0.0)
+            peers_requests = np.maximum(peers_requests, 1.0)
+            compared = ComparedCounts(
+                bad, requests, explained * peers_requests / np.maximum(requests, 1.0), peers_requests
+            )
+            valid_s = measured.evidence_s
+            if counts.warms_up and measured.up_s is not None:
+                valid_s = np.minimum(valid_s, np.maximum(measured.up_s - measured.warm_up_s, 1.0))
+            shown = requests if counts.warms_up else bad  # a mean may rise without any request in a slower bucket
+            proven = ProvenFaults(excess, shown, share, peers_share, np.minimum(age_s, valid_s), compared)
+            routes = {place: fault.route for place, fault in faults.items() if fault.route}
+            counts = replace(counts, proven=proven, descriptions=texts, routes=routes)
+        self.signals[counts.name] = counts
+
+    def result(self) -> Fleet:
+        """The tick with all verdicts. A server has an excuse only if each of its faults has one."""
+        fleet = self._fleet.with_counts(requests=tuple(self.signals.values()), slower=self._slower)
+        excuses = {node: _EXCUSED[own[0]] for node, own in self._excuses.items() if own[0] and None not in own}
+        if excuses and fleet.counts.gauges:
+            unproven = tuple(replace(counts, proven=None) for counts in fleet.counts.requests)
+            is_bad = look_bad(fleet.with_counts(requests=unproven), self.topology)
+            excuses = {node: own for node, own in excuses.items() if not is_bad[self.topology.index[node]]}
+        return fleet.with_excuses(excuses)
+
+
+def _rejected(signal: Signal, scrape: Scrape, tick: _Verdicts, cases: Sequence[Case]) -> RequestCounts:
+    """The signal of the redirects and 4xx beyond the peers' share, of the servers that are proven to have too many."""
+    counts = tick.signals[signal.name]
+    shares = np.zeros_like(counts.of)
+    for case in cases:
+        places, examination = case.places(tick.topology), case.examination
+        windows = np.array(
+            [sum(own for at_s, own in case.totals if at_s > case.at_s - window_s) for window_s in counts.windows_s]
+        )
+        rejected, requests = windows[:, [Symptom.REDIRECTS, Symptom.REJECTED]].sum(axis=1), windows[:, Sum.REQUESTS]
+        unusual = unusual_rejections(rejected, requests, examination.group) / np.maximum(requests, 1.0)
+        has_proof = (places >= 0) & examination.has_proof()
+        shares[:, places[has_proof]] = unusual[:, has_proof]
+    rejected_counts = rejected_signal(counts.windows_s, shares * counts.of, np.zeros_like(shares), counts.of)
+    is_taken = any(own.name == REJECTED for own in scrape.signals)
+    return replace(rejected_counts, name=f"{REJECTED} by status") if is_taken else rejected_counts
+
+
+def _text(fault: Fault, case: Case, counts: RequestCounts) -> str:
+    """The server beside its peers."""
+    if fault.symptom is Symptom.SLOW:
+        text = f"{_response_time(case, fault.server)}, for {duration(fault.age_s)}"
+        return f"{text}, mostly on {fault.route}" if fault.route else text
+    meaning = "far slower than usual" if fault.symptom is Symptom.LATE else counts.meaning
+    (own, peers), on_route = map(percent, fault.shares.tolist()), [*map(percent, fault.route_shares.tolist())]
+    where = f", most of them on {fault.route} ({on_route[0]}, peers {on_route[1]})" if fault.route else ""
+    return f"{own} of requests {meaning}, peers {peers}{where}"
+
+
+def _response_time(case: Case, server: int) -> str:
+    own, peers = (milliseconds(1000.0 * own_s) for own_s in case.examination.durations_s()[:, server].tolist())
+    return f"response time {own}, peers {peers}"

@@ -1,0 +1,1 @@
+"""Judges servers by the scrapes of their own metrics."""

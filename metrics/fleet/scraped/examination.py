@@ -1,0 +1,258 @@
+"""Gives the scrapes of some services to the detector, and describes the faults that it proves.
+
+The detector judges each server on all routes together. A fault of one rare route is lost in that, so a second detector
+takes each route of each server for a server of its own. Only large faults count there, as there are many routes.
+
+A proof outlasts a drain. It convicts the server again once the requests since its return have confirmed it, and until
+they do so or end it, the server is in doubt.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.excuses import Excuse
+from metrics.fleet.detector.detector import Detector
+from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
+from metrics.fleet.detector.references import WEIGHT_MIN
+from metrics.fleet.detector.scores import SCORE_MAX
+from metrics.fleet.detector.server_state import sums_by
+from metrics.fleet.histograms import Histograms
+from metrics.fleet.model import TRIAL_NATS, accumulated
+from metrics.fleet.requests.faults import LATE_TIMES, SLOW_TIMES
+from metrics.fleet.scraped.scrapes import Scrapes, Standing
+from metrics.fleet.statistics import TINY, group_quantile
+from metrics.fleet.warm_up import SETTLE_S, YOUNGER
+from metrics.observation import Bools, Floats, Indices, NodeId
+
+STUCK_TIMES = 12.0  # the usual duration, which a miss of a cache stays below
+MACHINE_TIMES = 5.0  # the peers' duration, which a slower machine stays below
+STUCK_PER_LAG = 0.15  # the most stuck requests of a cold cache, for each unit of the logarithm of its durations
+CACHE_WAIT_S = 300.0
+LARGE = 0.2  # the size of a hypothesis, or the suspicion, that is beyond everyday differences
+LATEST_S = 60.0  # with which the figures of a server fade
+SHOWN_REQUESTS = 100.0  # from which these figures show a small difference
+_STUCK = ROWS  # a further row of sums
+# On a single route, one client may cause the errors. So they count like rejections, only in place of other answers.
+_ON_A_ROUTE = {Symptom.ERRORS: (Symptom.ERRORS, Symptom.REJECTED), Symptom.SLOW: (_STUCK, Symptom.LATE)}
+_SHOWN_BY = {Symptom.SLOW: (Symptom.LATE,), Symptom.REJECTED: (Symptom.REDIRECTS,)}  # besides the symptom itself
+
+
+class Fault(NamedTuple):
+    """A proven fault of a server.
+
+    Attributes:
+        server: its number.
+        symptom: how it shows.
+        counts: since it began, as in `Scores.counts`; those of the route if only that shows the fault.
+        age_s: the length of that time.
+        shares: of requests with the symptom, at the server and at its peers.
+        route, route_shares: the route that has most of the fault, and the same on it; "" without one.
+        excuse: why it may be no fault.
+    """
+
+    server: int
+    symptom: Symptom
+    counts: Floats
+    age_s: float
+    shares: Floats
+    route: str
+    route_shares: Floats
+    excuse: Excuse | None = None
+
+
+class _ConfirmingDetector(Detector):
+    """A detector whose proofs only show while the evidence since each server's latest start or return confirms them."""
+
+    def __init__(self, symptoms: Sequence[Symptom]) -> None:
+        super().__init__(symptoms)
+        self._new_nats = self.evidence.copy()
+
+    def confirm(self, is_valid: Bools) -> None:
+        """Count the latest interval for these servers, and begin anew for the others."""
+        self._new_nats = accumulated(self._new_nats, self.evidence, SCORE_MAX) * is_valid
+
+    def is_showing(self) -> Bools:
+        """bool[H, N], the proven faults that are confirmed."""
+        return np.asarray(super().is_showing() & (self._new_nats >= TRIAL_NATS))
+
+
+class Examination:
+    """Follows some servers, interval by interval.
+
+    Args:
+        kind: what to look for: `Symptom.ERRORS`, `Symptom.REJECTED` or `Symptom.SLOW`.
+        nodes: the names of the N servers.
+        group: intp[N], equal for peers.
+        seconds: the length of an interval.
+
+    Attributes:
+        detector: judges the servers on all routes together.
+        totals: float64[ROWS, N], the sums of the latest interval.
+    """
+
+    def __init__(self, kind: Symptom, nodes: Sequence[NodeId], group: Indices, seconds: float) -> None:
+        self.kind, self.group, self._seconds = kind, group, seconds
+        self.detector = _ConfirmingDetector([kind, *_SHOWN_BY.get(kind, ())])
+        self.detector.resize(len(nodes))
+        self.totals = np.zeros((ROWS, len(nodes)))
+        self._of_routes = _ConfirmingDetector(_ON_A_ROUTE.get(kind, ())[1:])
+        self._numbers = {node: number for number, node in enumerate(nodes)}
+        self._routes: dict[str, int] = {}
+        self._pairs: dict[tuple[int, int], int] = {}  # by the numbers of the server and the route
+        self._server = self._route = self._route_group = self._columns = self._places = np.zeros(0, np.intp)
+        self._latest = np.zeros((2, ROWS + 1, 0))  # the fading sums of each pair, and what they would be at its peers
+        self._known_s = np.zeros(len(nodes))  # for how long there has been data of each server
+        self._is_young, self._may_be_cold = np.zeros((2, len(nodes)), np.bool_)
+
+    def follow(self, scrapes: Scrapes) -> None:
+        """Find its servers in the scrapes that `add` gets next."""
+        columns = [column for column, (node, _) in enumerate(scrapes.pairs) if node in self._numbers]
+        pairs = (scrapes.pairs[column] for column in columns)
+        keys = [(self._numbers[node], self._routes.setdefault(route, len(self._routes))) for node, route in pairs]
+        self._places = np.array([self._pairs.setdefault(key, len(self._pairs)) for key in keys], np.intp)
+        self._columns = np.array(columns, np.intp)
+        if added := len(self._pairs) - len(self._server):
+            self._server, self._route = np.array([*self._pairs], np.intp).T
+            groups: dict[tuple[int, int], int] = {}
+            keys = list(zip(self.group[self._server].tolist(), self._route.tolist(), strict=True))
+            self._route_group = np.array([groups.setdefault(key, len(groups)) for key in keys], np.intp)
+            self._latest = np.pad(self._latest, [(0, 0), (0, 0), (0, added)])
+            self._of_routes.resize(len(self._pairs))
+
+    def add(self, scrapes: Scrapes, row: int, standing: Standing) -> None:
+        """Take in the interval at this index."""
+        server, detector, sums = self._server, self.detector, np.full((ROWS + 1, len(self._server)), np.nan)
+        sums[:ROWS, self._places] = scrapes.sums[row][:, self._columns]
+        has_data = np.bincount(server, np.isfinite(sums[Sum.REQUESTS]), len(self.group)) > 0.0
+        self._known_s += self._seconds * (has_data | (self._known_s > 0.0))
+        if not self._known_s.any():
+            return
+        is_valid = standing.is_active & (standing.evidence_s >= 2.0 * self._seconds)  # a scrape may be that late
+        takes_part = has_data & (is_valid | (standing.is_active & (standing.evidence_s < 0.0)))
+        if self.kind is Symptom.SLOW:
+            takes_part &= ~self._note_starts(standing)
+            self._add_durations(sums, scrapes, row, standing.tolerated_s[server])
+        sums = np.where(takes_part[server] & (sums[Sum.REQUESTS] > 0.0) & np.isfinite(sums), sums, 0.0)
+        suspicion, weights = detector.suspicion(), takes_part * 1.0
+        interval = Interval(self._seconds, self.group, server, self._route, sums[:ROWS], sums[:ROWS], weights=weights)
+        detector.add(interval._replace(unit_s=1.0, tolerated=standing.tolerated_s))
+        detector.confirm(is_valid)
+        if self.kind in _ON_A_ROUTE and len(self._routes) > 1:
+            self._judge_routes(sums, weights[server])
+            self._of_routes.confirm(is_valid[server])
+        self.totals = sums_by(server, sums[:ROWS], len(self.group))
+        peers = sums_by(self._route_group, sums, len(server))[:, self._route_group] - sums
+        expected = peers * (sums[Sum.REQUESTS] / np.maximum(peers[Sum.REQUESTS], WEIGHT_MIN))
+        begins = (suspicion < LARGE) & (detector.suspicion() >= LARGE)  # what came before would dilute the figures
+        self._latest *= np.exp(-self._seconds / LATEST_S) * ~begins[server]
+        self._latest += np.array([sums, expected]) * (peers[Sum.REQUESTS] > WEIGHT_MIN)
+
+    def faults(self) -> Iterator[Fault]:
+        """A fault of each server that shows any; if possible, one without an excuse."""
+        detector = self.detector
+        is_showing = detector.is_showing()
+        on_a_route = self._of_routes.is_showing() & self._has_large_fault()
+        for server in np.union1d(is_showing.nonzero()[1], self._server[on_a_route.nonzero()[1]]).tolist():
+            rows = sorted(np.flatnonzero(is_showing[:, server]), key=lambda row: -detector.hypotheses.symptom[row])
+            faults = [self._of_server(server, row) for row in rows]
+            faults += [self._of_route(*own) for own in np.argwhere(on_a_route & (self._server == server))[:1]]
+            fault = min(faults, key=lambda own: own.excuse is not None)
+            if all(own.excuse is not Excuse.OVERTAKEN for own in faults) or fault.excuse is None:
+                yield fault
+
+    def has_changed(self) -> Bools:
+        """bool[N], the servers that are proven to have become worse, confirmed or not."""
+        on_a_route = np.bincount(self._server, self._has_large_fault().any(axis=0), len(self.group)) > 0.0
+        return np.asarray(on_a_route | self.detector.scores.is_proven.all(axis=0).any(axis=0))
+
+    def has_proof(self) -> Bools:
+        """bool[N], the same with the servers that have always been worse."""
+        return np.asarray(self.has_changed() | self.detector.is_proven.any(axis=0))
+
+    def suspicion(self) -> Floats:
+        """float64[N], from 0 to 1; see `Detector.suspicion`."""
+        return np.maximum(self.detector.suspicion(), self.has_changed())
+
+    def durations_s(self) -> Floats:
+        """float64[2, N], the latest typical duration of each server, and that of its peers on the same routes."""
+        timed = np.bincount(self._server, self._latest[0, Sum.TIMED], len(self.group))
+        return np.exp(sums_by(self._server, self._latest[:, Sum.LOG_DURATION], len(self.group)) / (timed + TINY))
+
+    def slower(self) -> Bools:
+        """bool[N], the servers that have lately been slower than their peers, if only a little."""
+        own_s, peers_s = self.durations_s()
+        is_known = np.bincount(self._server, self._latest[0, Sum.TIMED], len(self.group)) >= SHOWN_REQUESTS
+        return np.asarray((own_s > SLOW_TIMES * peers_s) & (is_known | self.detector.is_suspect.any(axis=0)))
+
+    def _has_large_fault(self) -> Bools:
+        """bool[H, pairs], the proofs that count on a single route."""
+        return np.asarray(self._of_routes.scores.is_proven.all(axis=0) & (self._of_routes.hypotheses.size >= LARGE))
+
+    def _note_starts(self, standing: Standing) -> Bools:
+        """Return bool[N], the servers that warm up. If all were started together, none has that excuse."""
+        up_s, self._may_be_cold = standing.up_s, standing.warm_up_s > 0.0
+        self._is_young = (up_s > 0.0) & (up_s < np.maximum(standing.warm_up_s, SETTLE_S * self._may_be_cold))
+        if not self._is_young.any():
+            return self._is_young
+        oldest_s = group_quantile(np.where(standing.is_active, up_s, np.nan), self.group, 1.0)[self.group]
+        self._is_young &= standing.is_active & (up_s < YOUNGER * oldest_s)
+        warms_up = self._is_young & (up_s < standing.warm_up_s)
+        self.detector.acquit(warms_up)
+        self._of_routes.acquit(warms_up[self._server])
+        return np.asarray(warms_up)
+
+    def _add_durations(self, sums: Floats, scrapes: Scrapes, row: int, tolerated_s: Floats) -> None:
+        """Fill in the rows that follow from the histograms."""
+        places, columns = self._places, self._columns
+        histograms = Histograms.of(scrapes.upto[row, columns], scrapes.bounds_s, self._route_group[places])
+        durations_s, requests = histograms.durations(scrapes.took_s[row, columns]), histograms.requests
+        peers_s, usual_s = self.detector.usual_durations(self.group, self._server, self._route)[:, places]
+        sums[Sum.REQUESTS, places] = sums[Sum.TIMED, places] = requests.sum(axis=1)
+        sums[Sum.LOG_DURATION, places] = (requests * np.log(durations_s)).sum(axis=1)
+        sums[Symptom.SLOW, places] = (requests * (durations_s > SLOW_TIMES * peers_s[:, None])).sum(axis=1)
+        for late, times in ((Symptom.LATE, LATE_TIMES), (_STUCK, STUCK_TIMES)):
+            sums[late, places] = histograms.longer_than(np.maximum(times * usual_s, usual_s + tolerated_s[places]))
+
+    def _judge_routes(self, sums: Floats, weights: Floats) -> None:
+        (counted, symptom), own = _ON_A_ROUTE[self.kind], np.zeros_like(sums[:ROWS])
+        own[[Sum.REQUESTS, symptom]] = sums[[Sum.REQUESTS, counted]]
+        pairs, no_routes = np.arange(len(weights)), np.full(len(weights), NO_ROUTE)
+        self._of_routes.add(Interval(self._seconds, self._route_group, pairs, no_routes, own, own, weights=weights))
+
+    def _of_server(self, server: int, row: int) -> Fault:
+        """The fault that the hypothesis at this index shows on all routes together."""
+        scores, symptom = self.detector.scores, Symptom(self.detector.hypotheses.symptom[row])
+        counts, age_s = scores.counts[:, 0, row, server], float(scores.age_s[0, row, server])
+        latest, routes = self._latest[..., self._server == server], self._route[self._server == server]
+        surplus = np.subtract(*latest[:, Sum.LOG_DURATION if symptom is Symptom.SLOW else symptom]).clip(min=0.0)
+        worst = surplus.argmax()
+        route = [*self._routes][routes[worst]] if len(routes) > 1 and surplus[worst] > 2.0 * surplus.sum() / 3.0 else ""
+        on_route = latest[:, symptom, worst] / (latest[0, Sum.REQUESTS, worst] + TINY)
+        excuse = self.detector.excuse(server, symptom)
+        if symptom.is_slowness:
+            excuse = self._excuse_of_slowness(server, excuse, latest, age_s)
+        return Fault(server, symptom, counts, age_s, counts[1:3] / (counts[0] + TINY), route, on_route, excuse)
+
+    def _of_route(self, row: int, pair: int) -> Fault:
+        """The fault that the hypothesis at this index shows on the route of a pair alone."""
+        scores, server = self._of_routes.scores, int(self._server[pair])
+        counts, age_s = scores.counts[:, 0, row, pair], float(scores.age_s[0, row, pair])
+        symptom = Symptom.LATE if self.kind is Symptom.SLOW else self.kind
+        latest = self._latest[..., self._server == server].sum(axis=2)
+        shares, route = latest[:, symptom] / (latest[0, Sum.REQUESTS] + TINY), [*self._routes][self._route[pair]]
+        return Fault(server, symptom, counts, age_s, shares, route, counts[1:3] / (counts[0] + TINY))
+
+    def _excuse_of_slowness(self, server: int, excuse: Excuse | None, latest: Floats, age_s: float) -> Excuse | None:
+        """The detector's excuse, corrected by the age of the server and by the pattern of its `latest` routes."""
+        requests, (lag, stuck) = latest[0, Sum.REQUESTS], np.subtract(*latest[:, [Sum.LOG_DURATION, _STUCK]])
+        times = np.exp(lag.sum() / (requests.sum() + TINY))
+        has_joined = self._known_s[server] < self._known_s[self.group == self.group[server]].max() - 2.0 * self._seconds
+        if excuse is Excuse.ALWAYS_SLOWER and has_joined and times > MACHINE_TIMES:
+            return None
+        if excuse is not None or times > LATE_TIMES or stuck.sum() > STUCK_PER_LAG * lag.sum():
+            return excuse
+        has_quick_route = ((requests >= LARGE * requests.mean()) & (lag < np.log(SLOW_TIMES) * requests)).any()
+        is_cold = self._is_young[server] or (has_quick_route and len(requests) > 1 and age_s < CACHE_WAIT_S)
+        return Excuse.COLD_CACHE if is_cold and self._may_be_cold[server] else None
