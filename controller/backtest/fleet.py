@@ -29,8 +29,7 @@ from metrics.assessment import Assessment
 from metrics.errors import BadDataError
 from metrics.findings import SHOWN_CRITICAL, TrialResult
 from metrics.fleet.peer_findings import PeerFindings
-from metrics.fleet.peers import SUSPICIOUS, PeerComparison
-from metrics.fleet.routes import may_fail_on_a_route
+from metrics.fleet.peers import PeerComparison
 from metrics.observation import (
     Bools,
     Fleet,
@@ -39,7 +38,6 @@ from metrics.observation import (
     Observation,
     PerNode,
     RequestCounts,
-    RouteCounts,
     ServiceId,
     ServiceRequests,
     Topology,
@@ -279,22 +277,15 @@ class _Candidate:
         is_proven = any(counts.proven is not None for counts in fleet.counts.requests)
         if is_proven or fleet.counts.repeated is not None or fleet.counts.missing_data or fleet.servers.reduced:
             return None
-        has_routes, group = (
-            any(counts.by_route for counts in fleet.counts.requests),
-            topology.cluster_of.astype(np.intp),
-        )
-        # A live controller reads the routes of a service only while a server in it is suspicious.
-        limits = np.full(len(group), min(self._bad_g / SHOWN_CRITICAL, SUSPICIOUS if has_routes else math.inf))
+        group = topology.cluster_of.astype(np.intp)
+        limits = np.full(len(group), self._bad_g / SHOWN_CRITICAL)
         readmitted = [topology.index[node] for node in self.governor.readmitted_s if node in topology.index]
         limits[readmitted] = np.minimum(limits[readmitted], self._clean_g / SHOWN_CRITICAL)
         over, known = list(_over_limits(fleet, limits)), [np.isfinite(gauge.value) for gauge in fleet.counts.gauges]
-        for counts in fleet.counts.requests:
-            over += (
-                [may_fail_on_a_route(counts, group, fleet.servers.serving, fleet.counts.bad_min)]
-                if counts.by_route
-                else []
-            )
-            known.append((counts.of > 0.0) & (fleet.counts.evidence_s >= np.array(counts.windows_s)[:, None]))
+        known += [
+            (counts.of > 0.0) & (fleet.counts.evidence_s >= np.array(counts.windows_s)[:, None])
+            for counts in fleet.counts.requests
+        ]
         if any((own & fleet.servers.serving).any() for own in over):
             return None
         return (
@@ -376,15 +367,15 @@ def _of_nodes(value: Any, chosen: NDArray[np.intp], nodes: int) -> Any:  # noqa:
     """The same with only the chosen ones out of so many nodes."""
     if isinstance(value, np.ndarray):
         return value[..., chosen] if value.shape[-1:] == (nodes,) else value
-    if isinstance(value, RouteCounts):  # which has some of the nodes, each by its index
-        is_chosen = np.isin(value.nodes, chosen)
-        parts = {name: getattr(value, name)[:, is_chosen] for name in ("of", "bad", "bad_of_peer")}
-        return replace(value, nodes=np.searchsorted(chosen, value.nodes[is_chosen]), **parts)
+    if isinstance(value, RequestCounts):  # which has texts of some nodes, each by its index
+        descriptions, routes = (
+            {number: texts[node] for number, node in enumerate(chosen.tolist()) if node in texts}
+            for texts in (value.descriptions, value.routes)
+        )
+        value = replace(value, descriptions=descriptions, routes=routes)
     if isinstance(value, tuple):
         items = [_of_nodes(item, chosen, nodes) for item in value]
-        if type(value) is not tuple:  # a named one
-            return type(value)(*items)
-        return tuple(item for item in items if not isinstance(item, RouteCounts) or len(item.nodes))
+        return tuple(items) if type(value) is tuple else type(value)(*items)
     if is_dataclass(value) and not isinstance(value, type | ServiceRequests):  # which are by service
         changes = {item.name: _of_nodes(getattr(value, item.name), chosen, nodes) for item in fields(value)}
         return replace(value, **changes)

@@ -35,9 +35,7 @@ from metrics.fleet.statistics import TINY
 from metrics.observation import Floats, PerNode
 
 NATS_MIN = 10.0  # one of 22,000 windows
-INTERVAL_NATS = 12.0  # one of 160,000 intervals
 TRIAL_NATS = 7.0  # one of 1,100 trials
-OUTLIERS = 0.1  # share of a slow server's values that may be as low as ever
 
 
 def share_nats(bad: PerNode, total: PerNode, share: PerNode, usual: PerNode) -> Floats:
@@ -56,28 +54,6 @@ def nats_between(bad: PerNode, total: PerNode, peers_bad: PerNode, peers_total: 
     """The evidence for two different shares of bad requests, against a common one."""
     common = np.minimum((bad + peers_bad) / (total + peers_total), 1.0)
     return np.asarray(nats_against(bad, total, common) + nats_against(peers_bad, peers_total, common))
-
-
-def over_nats(bad: Floats, total: Floats, share: Floats) -> Floats:
-    """The evidence that a fault with this `share` of bad requests is over; 0 where as many of the latest are bad."""
-    return np.where(bad < share * total, nats_against(bad, total, share), 0.0)
-
-
-def rank_nats(low: Floats, high: Floats, power: PerNode) -> Floats:
-    """The evidence in a rank, known to lie between two shares of the peers' values, against a uniform one.
-
-    With a fault, a value is like the largest of `power` values of a peer, apart from `OUTLIERS`.
-    """
-    return np.asarray(np.log(OUTLIERS + (1.0 - OUTLIERS) * (high**power - low**power) / (high - low)))
-
-
-def independence(near: PerNode, far: PerNode, least: float = 0.0) -> Floats:
-    """What an observation is worth as evidence, from `least` to 1, by von Neumann's ratio.
-
-    In a busy period, the peers' values change less from one to the next than over many. `near` and `far` are the sums
-    of the squares of these changes, which are equal for independent values.
-    """
-    return np.asarray(np.clip(np.divide(near, far), least, 1.0))
 
 
 def accumulated(scores: Floats, nats: Floats, most: float) -> Floats:

@@ -53,26 +53,6 @@ def sum_of_others(values: Floats, group: NDArray[np.integer]) -> Floats:
     return np.asarray(np.maximum(np.bincount(group, values)[group] - values, 0.0))
 
 
-def sum_of_others_along(values: Floats, axis: int) -> Floats:
-    """The same as `sum_of_others` for the nodes of a single group, which lie along an axis."""
-    return np.asarray(np.maximum(values.sum(axis=axis, keepdims=True) - values, 0.0))
-
-
-def sum_of_peers(values: Floats, included: Floats | Bools, group: NDArray[np.integer]) -> Floats:
-    """The sum of the values of the other nodes in the group that are included; float64[N] or float64[N, routes]."""
-    values = (values.T * included).T
-    if values.ndim == 1:
-        return sum_of_others(values, group)
-    sums = np.zeros((int(group.max(initial=0)) + 1, *values.shape[1:]))
-    np.add.at(sums, group, values)
-    return np.asarray(np.maximum(sums[group] - values, 0.0))
-
-
-def renumbered(group: NDArray[np.integer]) -> Indices:
-    """The same groups, numbered from 0 without gaps: the cost of sums by group grows with the highest number."""
-    return np.asarray(np.unique(group).searchsorted(group))
-
-
 def group_sizes(group: NDArray[np.integer]) -> Indices:
     """intp[N], the number of nodes in each one's group."""
     return np.asarray(np.bincount(group)[group])

@@ -259,8 +259,8 @@ SLOWNESS = [
         "always slower than its peers",
         SHOP,
         [Change(Fault(times=4.0), from_s=ALWAYS)],
-        seconds(live=45),
-        excuse={COUNTERS: Excuse.ALWAYS_SLOWER, LOG: Excuse.ALWAYS_SLOWER},
+        seconds(live=45, prometheus=300),
+        excuse=dict.fromkeys((COUNTERS, LOG, PROMETHEUS), Excuse.ALWAYS_SLOWER),
     ),
     harmless(
         "the peers become far quicker",
@@ -490,7 +490,7 @@ LIMITS = [
         "slow from the start",
         SHOP,
         [Change(Fault(times=5.0), from_s=ALWAYS)],
-        seconds(live=45),
+        seconds(live=45, prometheus=120),
         limit="A server that has been slow since IACE first saw it is not drained, since it may be slower by design.",
     ),
     found(

@@ -13,7 +13,7 @@ from controller.config.settings import Config
 from controller.system.clock import VirtualClock
 from metrics.errors import BadDataError
 from metrics.fleet.peers import PeerComparison
-from metrics.observation import Observation, RequestCounts, RouteCounts, ServiceNaming, Topology
+from metrics.observation import Observation, RequestCounts, ServiceNaming, Topology
 
 PLANT = {"kind": "fleet", "url": "http://127.0.0.1:9090"}
 SIGNALS = {"errors": {"bad": "e", "of": "r"}}
@@ -178,11 +178,8 @@ def two_services():
     """Two services of four servers; server 3, in the second, fails, all of it on one route."""
     bad, requests = [0.0, 0, 0, 30, 0, 0, 0, 0], np.full(8, 100.0)
     counts = errors(bad, requests)
-    nodes = np.array([1, 3, 5])
-    route_requests = np.full((3, 3, 1), 100.0)
-    failed = 0.3 * route_requests * (nodes == 3)[:, None]
-    routes = RouteCounts(nodes, ("/buy",), route_requests, failed, failed)
-    return seen(replace(counts, by_route=(routes,)), groups=SERVICES, services=SERVICES)
+    counts = replace(counts, descriptions={3: "it fails on /buy"}, routes={3: "/buy"})
+    return seen(counts, groups=SERVICES, services=SERVICES)
 
 
 def test_a_selected_service_gives_the_same_verdicts():
@@ -190,7 +187,8 @@ def test_a_selected_service_gives_the_same_verdicts():
     observation = two_services()
     part = select_service(observation, "service-1")
     assert part.topology.nodes == ("s1", "s3", "s5", "s7")
-    assert part.fleet.counts.requests[0].by_route[0].nodes.tolist() == [0, 1, 2]
+    (counts,) = part.fleet.counts.requests
+    assert (counts.descriptions, counts.routes) == ({1: "it fails on /buy"}, {1: "/buy"})
     all_services, one_service = PeerComparison().update(observation), PeerComparison().update(part)
     np.testing.assert_allclose(one_service.shown_scores(), all_services.shown_scores()[1::2], rtol=0.1)
     assert (one_service.shown_scores() > 1.5).tolist() == [False, True, False, False]
@@ -199,7 +197,7 @@ def test_a_selected_service_gives_the_same_verdicts():
 def test_routes_of_other_services_are_left_out():
     """Without them, a healthy service beside a bad one can be judged."""
     part = select_service(two_services(), "service-0")
-    assert part.fleet.counts.requests[0].by_route == ()
+    assert part.fleet.counts.requests[0].routes == {}
     assert (PeerComparison().update(part).shown_scores() < 1.5).all()
 
 

@@ -1,17 +1,9 @@
 """The arithmetic that all sources share, beside its definitions."""
 
 import numpy as np
-import pytest
 
 from metrics.fleet import model
 from metrics.fleet.statistics import middle_of_others
-
-
-@pytest.mark.parametrize(("power", "peers"), [(2.0, 3), (5.0, 32), (40.0, 200)])
-def test_the_likelihood_ratio_of_a_healthy_rank_is_one_on_average(power, peers):
-    """The bound on chance rests on this."""
-    edges = np.linspace(0.0, 1.0, peers + 2)
-    assert np.exp(model.rank_nats(edges[:-1], edges[1:], power)).mean() == pytest.approx(1.0)
 
 
 def test_chance_reaches_a_limit_at_most_once_in_so_many_requests():
