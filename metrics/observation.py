@@ -199,34 +199,6 @@ class NodeSignals:
 SIGNAL_NAMES: tuple[str, ...] = tuple(item.name for item in fields(NodeSignals))
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class RouteCounts:
-    """Requests of some nodes by route, float64[W, M, R] in the windows of `RequestCounts`; 0 where there were none.
-
-    Attributes:
-        nodes: intp[M], indices of the nodes; those that look bad when their routes are taken together, and peers.
-        routes: name of each route.
-        of: all requests.
-        bad: bad requests.
-        bad_of_peer: the bad requests of a node in its role as a peer. These are more than `bad` if a node must be
-            clearly slower than its peers, and not just a little.
-        far_slower: the same requests by other thresholds, above which no slower machine explains them.
-        like_cold_cache: bool[M], nodes that are slow as with an empty cache; None for errors.
-        has_stuck_route: bool[M], nodes that are far slower on some routes, and usual on others; None for errors.
-        like_slower_machine: bool[M], nodes that take a few times as long as their peers at most; None for errors.
-    """
-
-    nodes: NDArray[np.intp]
-    routes: tuple[str, ...]
-    of: Floats
-    bad: Floats
-    bad_of_peer: Floats
-    far_slower: tuple[RouteCounts, ...] = ()
-    like_cold_cache: NDArray[np.bool_] | None = None
-    has_stuck_route: NDArray[np.bool_] | None = None
-    like_slower_machine: NDArray[np.bool_] | None = None
-
-
 class Counted(StrEnum):
     """What the bad and total counts of a signal are of, worded to follow a share."""
 
@@ -285,7 +257,6 @@ class RequestCounts:
         bad: float64[W, N], bad requests; NaN where none was ever counted, which means 0 if there are requests.
         of: float64[W, N], all requests; 0 or NaN where there is no evidence.
         worse_by: by how much a node's share of bad requests may exceed its peers'; equal for all nodes of a service.
-        by_route: the same requests by route, for each service in which some node looks bad without that.
         warms_up: whether a node that has just been started may look bad without a fault.
         unknown: why nothing is known of any node, where that is so.
         counted: requests, or periods of time. A node with few requests has no periods, and is judged by its other
@@ -309,7 +280,6 @@ class RequestCounts:
     bad: Floats
     of: Floats
     worse_by: PerNode
-    by_route: tuple[RouteCounts, ...] = ()
     warms_up: bool = False
     unknown: str = ""
     counted: Counted = Counted.REQUESTS

@@ -60,7 +60,7 @@ class SignalSettings(Section):
         None,
         "s",
         "With `histogram`: a request is slow from the next bucket above its service's median plus this. Not set: "
-        "two to five times the median. Setting it, or `worse_by`, turns the test of mean durations off.",
+        "two to five times the median. A server may always take this much longer than its peers.",
         ge=0,
     )
     worse_by: float | None = number(
@@ -74,11 +74,6 @@ class SignalSettings(Section):
     def kind(self) -> SignalKind | None:
         """The kind of the signal; None if the selectors fit none."""
         return next((kind for kind in SignalKind if self._configured == {*kind.keys}), None)
-
-    @property
-    def has_limits(self) -> bool:
-        """Whether they say how much worse a node may be, in place of the defaults."""
-        return self.worse_by is not None or self.slower_by_s is not None
 
     @property
     def _configured(self) -> set[str]:

@@ -21,7 +21,6 @@ from metrics.fleet import coverage
 from metrics.fleet.comparison import SignalComparison
 from metrics.fleet.failing_nodes import failing_nodes
 from metrics.fleet.group_failures import GroupFigures, failing_releases, outages
-from metrics.fleet.routes import BadRoute, worst_route
 from metrics.fleet.service_totals import ServiceTotals
 from metrics.kpi import ERROR_RATIO
 from metrics.number_text import percent
@@ -121,7 +120,7 @@ class PeerFindings(Findings):
             peers=basis.peers,
             counted=basis.counted,
             window_s=basis.window_s,
-            route=basis.route or next((route.name for route in self._worst_routes(node, signal)), ""),
+            route=basis.route,
             excuse=excused.excuse if looks_bad and excused else None,
             text=self.reason(node),
         )
@@ -272,11 +271,6 @@ class PeerFindings(Findings):
     def _worst_signal(self, node: int) -> int:
         return int(np.nanargmax(self.signal_scores[node]))
 
-    def _worst_routes(self, node: int, signal: int) -> list[BadRoute]:
-        """The route with most of a node's unexpected bad requests, if there is one."""
-        by_route = self.counts.requests[signal].by_route if signal < len(self.counts.requests) else ()
-        return [route for routes in by_route if (route := worst_route(routes, node))]
-
     def _figure(self, node: int, signal: int) -> NodeFigure:
         name, comparison = self.names[signal], self.nodes.comparisons[signal]
         own, peers = float(comparison.own[node]), float(comparison.peers[node])
@@ -290,8 +284,6 @@ class PeerFindings(Findings):
         else:
             meaning = counts.meaning_in(self.topology.services[service])
             text = f"{percent(own)} of requests {meaning}, peers {percent(peers)}"
-            for route in self._worst_routes(node, signal):
-                text += f", most of them on {route.name} ({percent(route.share)}, peers {percent(route.peers_share)})"
         bad, total = float(self.by_service.bad[service, signal]), float(self.by_service.total[service, signal])
         everyone, without = bad / total if total else math.nan, float(self.by_service.without[node, signal])
         is_clear = everyone - without >= CLEAR_EFFECT and counts.counts_requests

@@ -25,9 +25,7 @@ from metrics.fleet.service_totals import (
     service_totals,
 )
 from metrics.fleet.statistics import group_quantile
-from metrics.fleet.statuses import OTHER_KIND
-from metrics.fleet.warm_up import SETTLE_S, YOUNGER
-from metrics.kpi import ERROR_RATIO, SLOW_RATIO
+from metrics.fleet.warm_up import YOUNGER
 from metrics.observation import (
     Bools,
     Counts,
@@ -41,7 +39,6 @@ from metrics.observation import (
     in_both,
 )
 
-SUSPICIOUS = 0.6  # excess from which requests are compared by route
 OLDER_QUARTER = 0.75  # quantile of the peers' uptimes for `YOUNGER`, so that half way through a rollout is young too
 
 
@@ -151,7 +148,6 @@ def _compare_groups(fleet: Fleet, group: Indices, able: Bools) -> ComparedNodes:
     counts, has_requests = fleet.counts, coverage.requested(fleet)
     busy = able & has_requests.any(axis=0) if counts.requests else able
     comparisons = [_compare_signal(signal, counts, group, able) for signal in counts.requests]
-    comparisons = _without_quick_failures(comparisons, counts, group, able)
     comparisons += [compare_gauge(gauge, group, able, busy) for gauge in counts.gauges]
     by_signal = np.array([comparison.excess for comparison in comparisons]).reshape(len(comparisons), len(group))
     excess = np.fmax.reduce(by_signal, axis=0, initial=np.nan)
@@ -168,27 +164,6 @@ def _compare_groups(fleet: Fleet, group: Indices, able: Bools) -> ComparedNodes:
     return ComparedNodes(excess, by_signal.T, comparisons, widely=np.zeros_like(able))
 
 
-def _without_quick_failures(
-    comparisons: list[SignalComparison], counts: Counts, group: Indices, able: Bools
-) -> list[SignalComparison]:
-    """The comparisons by each signal, in which no node is slow only beside nodes that fail many requests at once."""
-    fails, results = np.zeros_like(able), []
-    for signal, comparison in zip(counts.requests, comparisons, strict=True):
-        if signal.kpi == ERROR_RATIO and not signal.is_waiting:
-            fails |= (comparison.excess > 1.0) & (comparison.own > OTHER_KIND)
-    if not fails.any():
-        return comparisons
-    for signal, comparison in zip(counts.requests, comparisons, strict=True):
-        looks_slow = (comparison.excess > 1.0) & ~fails & (np.bincount(group, fails)[group] > 0.0)
-        if signal.kpi == SLOW_RATIO and looks_slow.any():
-            alike = _compare_signal(signal, counts, group, able & ~fails)
-            alone = comparison._replace(excess=np.zeros(len(able)))
-            results.append(comparison.replaced(looks_slow, alike.replaced(np.isnan(alike.excess), alone)))
-        else:
-            results.append(comparison)
-    return results
-
-
 def _has_peer_among(nodes: Bools, group: Indices) -> Bools:
     """bool[N], whether another node of each one's group is among these."""
     return np.asarray(np.bincount(group, nodes)[group] > nodes)
@@ -200,14 +175,13 @@ def _compare_signal(signal: RequestCounts, counts: Counts, group: Indices, able:
     if not signal.warms_up or counts.up_s is None:
         return compare_counts(signal, group, able, evidence_s, bad_min=bad_min)
     warm_s = np.minimum(evidence_s, counts.up_s - counts.warm_up_s)
-    settled_s = np.minimum(warm_s, counts.up_s - SETTLE_S * (counts.warm_up_s > 0.0))
-    result = compare_counts(signal, group, able, evidence_s, bad_min=bad_min, warm_s=settled_s)
+    result = compare_counts(signal, group, able, evidence_s, bad_min=bad_min)
     doubted = (warm_s < signal.windows_s[-1]) & (result.excess > NEGLIGIBLE)
     if doubted.any():
         older_s = group_quantile(np.where(able, counts.up_s, np.nan), group, OLDER_QUARTER)
         doubted &= counts.up_s < YOUNGER * older_s[group]
     if doubted.any():
         evidence_s = np.where(doubted, warm_s, evidence_s)
-        after_warm_up = compare_counts(signal, group, able, evidence_s, bad_min=bad_min, warm_s=settled_s)
+        after_warm_up = compare_counts(signal, group, able, evidence_s, bad_min=bad_min)
         result = result.replaced(doubted, after_warm_up)
     return result

@@ -15,7 +15,7 @@ from metrics.excuses import Excuse, Excused
 from metrics.findings import Check, Finding, Measured, Unjudged, Verdict
 from metrics.fleet.activity import ActivityEvidence
 from metrics.fleet.peers import PeerComparison
-from metrics.observation import Activity, Count, Counted, RouteCounts
+from metrics.observation import Activity, Count, Counted
 from state.machine.event import EventKind
 
 CRITICAL = 1.5
@@ -26,13 +26,6 @@ def finding_of(observation, node=0):
     finding = PeerComparison().update(observation).finding(node, CRITICAL)
     assert Finding.from_json(json.loads(json.dumps(finding.to_json(), allow_nan=False))) == finding
     return finding
-
-
-def by_route(bad, total):
-    """Errors of four servers on two routes, with the same rate in each window."""
-    bad, total = (np.array(own, float) * np.array([1, 3, 12])[:, None, None] for own in (bad, total))
-    routes = RouteCounts(np.arange(4), ("/home", "/buy"), total, bad, bad)
-    return errors(bad.sum(axis=2), total.sum(axis=2), by_route=(routes,))
 
 
 def test_a_window_gives_the_counts_of_the_server_and_of_its_peers():
@@ -51,17 +44,6 @@ def test_a_gauge_has_no_counts():
     finding = finding_of(seen(in_flight([90, 2, 3, 4])))
     assert (finding.test, finding.own, finding.peers) == (Check.GAUGE, Measured(90), Measured(3))
     assert (finding.counted, finding.window_s) == (None, None)
-
-
-@pytest.mark.parametrize(
-    ("bad", "test", "route", "share"),
-    [([300, 3], Check.ROUTES, "/home", 0.3), ([0, 8], Check.ONE_ROUTE, "/buy", 0.8)],
-)
-def test_routes_are_named(bad, test, route, share):
-    """A fault of a rare route has the counts of that route alone."""
-    finding = finding_of(seen(by_route([bad, [0, 0], [0, 0], [0, 0]], [[1000, 10]] * 4)))
-    assert (finding.verdict, finding.test, finding.route) == (Verdict.SUSPECT, test, route)
-    assert finding.own.value == pytest.approx(share)
 
 
 def test_a_sequential_test_gives_the_counts_since_the_fault_began():

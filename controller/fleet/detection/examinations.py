@@ -21,7 +21,7 @@ from metrics.fleet.detector.signals import REJECTED_WORSE_BY
 from metrics.fleet.scraped.examination import Examination
 from metrics.fleet.scraped.scrapes import Scrapes, Standing
 from metrics.fleet.scraped.screening import WORSE_PART, surplus, takes_longer
-from metrics.observation import Floats, Indices, NodeId, Observation, ServiceId, Topology, fleet_of
+from metrics.observation import Fleet, Floats, Indices, NodeId, Observation, ServiceId, Topology, fleet_of
 
 CALM_S = 600.0  # without a suspicion, after which an examination ends
 PAST_STEPS_S = (120.0, 1800.0)  # between the samples of the past, before its latest scrapes
@@ -112,8 +112,8 @@ class Examinations:
         for observation in observations if self.kind is not Symptom.REJECTED else ():
             fleet, topology = fleet_of(observation)
             counts = next(own for own in fleet.counts.requests if own.name == details.signal.name)
-            bad, total, group = counts.bad[-1:], counts.of[-1:] * fleet.servers.active(), topology.cluster_of
-            excess = surplus(bad, total, group.astype(np.intp), counts.worse_by, counts.windows_s[-1])[0]
+            bad, total = counts.bad[-1:], counts.of[-1:] * fleet.servers.active()
+            excess = surplus(bad, total, _peer_groups(fleet, topology), counts.worse_by, counts.windows_s[-1])[0]
             services |= _services_of(topology, np.flatnonzero(excess > 1.0))
         if self.kind is not Symptom.ERRORS:
             services |= _services_of(fleet_of(observations[-1])[1], self._by_details(observations, details, ends_s))
@@ -133,7 +133,7 @@ class Examinations:
         counts = next(own for own in fleet.counts.requests if own.name == details.signal.name)
         if 0.0 < last_s - self._looked_s < min(LOOK_EVERY_S, counts.windows_s[0]):
             return np.zeros(0, np.intp)
-        window_s, group = counts.windows_s[counts.middle], topology.cluster_of.astype(np.intp)
+        window_s, group = counts.windows_s[counts.middle], _peer_groups(fleet, topology)
         earlier = int((last_s - observations[0].plant_time_s) / window_s)
         span, places = (
             Span(last_s - earlier * window_s, window_s, earlier + 1),
@@ -189,20 +189,33 @@ class Examinations:
         services = (topology.services[number] for number in topology.service_of[places].tolist())
         tolerated_s = np.array([self._services.slower_by_s(details.signal, own) or 0.0 for own in services])
         times_s = (counts.evidence_s, np.inf if counts.up_s is None else counts.up_s, counts.warm_up_s)
-        own_s = (np.where(places < 0, np.inf, np.broadcast_to(own, len(topology.nodes))[places]) for own in times_s)
-        return Standing(fleet.servers.active()[places] & (places >= 0), *own_s, tolerated_s)
+        evidence_s, up_s, warm_up_s = (
+            np.where(places < 0, np.inf, np.broadcast_to(own, len(topology.nodes))[places]) for own in times_s
+        )
+        return Standing(fleet.servers.active()[places] & (places >= 0), evidence_s, up_s, warm_up_s, tolerated_s)
+
+
+def _peer_groups(fleet: Fleet, topology: Topology) -> Indices:
+    """intp[N], the group of each server. One that is alone in its own joins the largest group of the wider one."""
+    group, wider = topology.cluster_of.astype(np.intp), fleet.counts.wider
+    if wider is None:
+        return group
+    order = np.lexsort((-topology.sizes[group], wider))
+    largest = group[order][wider[order].searchsorted(wider)]
+    return np.where(topology.sizes[group] == 1, largest, group)
 
 
 def _services_of(topology: Topology, nodes: Indices) -> set[ServiceId]:
     return {topology.services[number] for number in topology.service_of[nodes].tolist()}
 
 
-def _members(services: Iterable[ServiceId], observations: Sequence[Observation]) -> dict[ServiceId, Members]:
+def _members(services: Iterable[ServiceId], observations: Sequence[Observation]) -> Mapping[ServiceId, Members]:
     """The servers that these services have in any of these ticks."""
     members: dict[ServiceId, dict[NodeId, str]] = {}
-    for topology in dict.fromkeys(fleet_of(observation)[1] for observation in observations):
+    for topology, fleet in {topology: fleet for fleet, topology in map(fleet_of, observations)}.items():
+        group = _peer_groups(fleet, topology)
         for service in sorted(own for own in services if own in topology.services):
             nodes = np.flatnonzero(topology.service_of == topology.services.index(service)).tolist()
-            groups = {topology.nodes[node]: topology.clusters[topology.cluster_of[node]] for node in nodes}
+            groups = {topology.nodes[node]: topology.clusters[group[node]] for node in nodes}
             members.setdefault(service, {}).update(groups)
     return members

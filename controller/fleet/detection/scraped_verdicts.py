@@ -54,7 +54,9 @@ class ScrapedVerdicts:
     ) -> list[Observation]:
         """Consecutive ticks with their verdicts; raises `PlantError` like a query that times out at `ends_s`."""
         ticks = [_Verdicts(*fleet_of(observation)) for observation in observations]
-        questions = [(Symptom.ERRORS, own) for own in scrape.signals if isinstance(own, Errors)]
+        questions: list[tuple[Symptom, Signal]] = [
+            (Symptom.ERRORS, own) for own in scrape.signals if isinstance(own, Errors)
+        ]
         questions += [(Symptom.SLOW, own) for own in scrape.signals if isinstance(own, Slow)]
         questions += [(Symptom.REJECTED, own) for _, own in questions if own.status][:1]
         for kind, signal in questions if observations else ():

@@ -14,25 +14,28 @@ import numpy as np
 
 from metrics.excuses import Excuse
 from metrics.fleet.detector.detector import Detector
+from metrics.fleet.detector.hypotheses import LATE_TIMES
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
 from metrics.fleet.detector.references import WEIGHT_MIN
 from metrics.fleet.detector.scores import SCORE_MAX
 from metrics.fleet.detector.server_state import sums_by
 from metrics.fleet.histograms import Histograms
 from metrics.fleet.model import TRIAL_NATS, accumulated
-from metrics.fleet.requests.faults import LATE_TIMES, SLOW_TIMES
+from metrics.fleet.requests.faults import SLOW_TIMES
 from metrics.fleet.scraped.scrapes import Scrapes, Standing
-from metrics.fleet.statistics import TINY, group_quantile
+from metrics.fleet.statistics import TINY, group_quantile, group_sizes
 from metrics.fleet.warm_up import SETTLE_S, YOUNGER
 from metrics.observation import Bools, Floats, Indices, NodeId
 
 STUCK_TIMES = 12.0  # the usual duration, which a miss of a cache stays below
 MACHINE_TIMES = 5.0  # the peers' duration, which a slower machine stays below
 STUCK_PER_LAG = 0.15  # the most stuck requests of a cold cache, for each unit of the logarithm of its durations
-CACHE_WAIT_S = 300.0
-LARGE = 0.2  # the size of a hypothesis, or the suspicion, that is beyond everyday differences
+CACHE_WAIT_S = 300.0  # for which slowness on only some routes may be a cache that fills
+LARGE = 0.2  # a share, a suspicion or a lag that is beyond everyday differences
+CONFIRMED_S = 120.0  # with which the evidence for a proven fault fades, unless new requests confirm it
 LATEST_S = 60.0  # with which the figures of a server fade
-SHOWN_REQUESTS = 100.0  # from which these figures show a small difference
+BEHIND_S = 90.0  # after which a small difference is reported
+JOINED_REQUESTS = 100.0  # of its peers before its first, from which a server has joined later
 _STUCK = ROWS  # a further row of sums
 # On a single route, one client may cause the errors. So they count like rejections, only in place of other answers.
 _ON_A_ROUTE = {Symptom.ERRORS: (Symptom.ERRORS, Symptom.REJECTED), Symptom.SLOW: (_STUCK, Symptom.LATE)}
@@ -63,14 +66,15 @@ class Fault(NamedTuple):
 
 
 class _ConfirmingDetector(Detector):
-    """A detector whose proofs only show while the evidence since each server's latest start or return confirms them."""
+    """A detector whose proofs only show while recent evidence confirms them; it begins at a start or a return."""
 
     def __init__(self, symptoms: Sequence[Symptom]) -> None:
         super().__init__(symptoms)
         self._new_nats = self.evidence.copy()
 
-    def confirm(self, is_valid: Bools) -> None:
+    def confirm(self, seconds: float, is_valid: Bools) -> None:
         """Count the latest interval for these servers, and begin anew for the others."""
+        self._new_nats[self.is_proven] *= np.exp(-seconds / CONFIRMED_S)
         self._new_nats = accumulated(self._new_nats, self.evidence, SCORE_MAX) * is_valid
 
     def is_showing(self) -> Bools:
@@ -103,7 +107,9 @@ class Examination:
         self._pairs: dict[tuple[int, int], int] = {}  # by the numbers of the server and the route
         self._server = self._route = self._route_group = self._columns = self._places = np.zeros(0, np.intp)
         self._latest = np.zeros((2, ROWS + 1, 0))  # the fading sums of each pair, and what they would be at its peers
-        self._known_s = np.zeros(len(nodes))  # for how long there has been data of each server
+        # The requests of each server so far, and those that an average one had before its first.
+        self._requests, self._missed = np.zeros((2, len(nodes)))
+        self._behind_s = np.zeros(len(nodes))  # for how long each has been slower than its peers in every interval
         self._is_young, self._may_be_cold = np.zeros((2, len(nodes)), np.bool_)
 
     def follow(self, scrapes: Scrapes) -> None:
@@ -126,8 +132,7 @@ class Examination:
         server, detector, sums = self._server, self.detector, np.full((ROWS + 1, len(self._server)), np.nan)
         sums[:ROWS, self._places] = scrapes.sums[row][:, self._columns]
         has_data = np.bincount(server, np.isfinite(sums[Sum.REQUESTS]), len(self.group)) > 0.0
-        self._known_s += self._seconds * (has_data | (self._known_s > 0.0))
-        if not self._known_s.any():
+        if not (has_data.any() or self._requests.any()):
             return
         is_valid = standing.is_active & (standing.evidence_s >= 2.0 * self._seconds)  # a scrape may be that late
         takes_part = has_data & (is_valid | (standing.is_active & (standing.evidence_s < 0.0)))
@@ -135,31 +140,42 @@ class Examination:
             takes_part &= ~self._note_starts(standing)
             self._add_durations(sums, scrapes, row, standing.tolerated_s[server])
         sums = np.where(takes_part[server] & (sums[Sum.REQUESTS] > 0.0) & np.isfinite(sums), sums, 0.0)
-        suspicion, weights = detector.suspicion(), takes_part * 1.0
+        suspicion, weights = detector.suspicion(), takes_part.astype(np.float64)
         interval = Interval(self._seconds, self.group, server, self._route, sums[:ROWS], sums[:ROWS], weights=weights)
         detector.add(interval._replace(unit_s=1.0, tolerated=standing.tolerated_s))
-        detector.confirm(is_valid)
+        detector.confirm(self._seconds, is_valid)
         if self.kind in _ON_A_ROUTE and len(self._routes) > 1:
             self._judge_routes(sums, weights[server])
-            self._of_routes.confirm(is_valid[server])
+            self._of_routes.confirm(self._seconds, is_valid[server])
         self.totals = sums_by(server, sums[:ROWS], len(self.group))
+        self._requests += (requests := self.totals[Sum.REQUESTS])
+        self._missed += (
+            (self._requests == 0.0) * np.bincount(self.group, requests)[self.group] / group_sizes(self.group)
+        )
         peers = sums_by(self._route_group, sums, len(server))[:, self._route_group] - sums
         expected = peers * (sums[Sum.REQUESTS] / np.maximum(peers[Sum.REQUESTS], WEIGHT_MIN))
         begins = (suspicion < LARGE) & (detector.suspicion() >= LARGE)  # what came before would dilute the figures
         self._latest *= np.exp(-self._seconds / LATEST_S) * ~begins[server]
-        self._latest += np.array([sums, expected]) * (peers[Sum.REQUESTS] > WEIGHT_MIN)
+        self._latest += (compared := np.array([sums, expected]) * (peers[Sum.REQUESTS] > WEIGHT_MIN))
+        lag = np.bincount(server, np.subtract(*compared[:, Sum.LOG_DURATION]), len(self.group))
+        self._behind_s = (self._behind_s + self._seconds * (requests > 0.0)) * (lag >= LARGE * requests)
 
     def faults(self) -> Iterator[Fault]:
-        """A fault of each server that shows any; if possible, one without an excuse."""
+        """A fault of each server that shows any; if possible, one without an excuse.
+
+        It is none if the peers have only become quicker, or if most servers have always been like that.
+        """
         detector = self.detector
         is_showing = detector.is_showing()
+        is_common = 2 * np.bincount(self.group, is_showing.any(axis=0))[self.group] > group_sizes(self.group)
         on_a_route = self._of_routes.is_showing() & self._has_large_fault()
         for server in np.union1d(is_showing.nonzero()[1], self._server[on_a_route.nonzero()[1]]).tolist():
             rows = sorted(np.flatnonzero(is_showing[:, server]), key=lambda row: -detector.hypotheses.symptom[row])
-            faults = [self._of_server(server, row) for row in rows]
+            faults = [self._of_server(server, int(row)) for row in rows]
             faults += [self._of_route(*own) for own in np.argwhere(on_a_route & (self._server == server))[:1]]
             fault = min(faults, key=lambda own: own.excuse is not None)
-            if all(own.excuse is not Excuse.OVERTAKEN for own in faults) or fault.excuse is None:
+            is_usual = is_common[server] and fault.excuse in (Excuse.ALWAYS_SLOWER, Excuse.ALWAYS_REJECTING)
+            if fault.excuse is None or not (is_usual or Excuse.OVERTAKEN in (own.excuse for own in faults)):
                 yield fault
 
     def has_changed(self) -> Bools:
@@ -181,10 +197,9 @@ class Examination:
         return np.exp(sums_by(self._server, self._latest[:, Sum.LOG_DURATION], len(self.group)) / (timed + TINY))
 
     def slower(self) -> Bools:
-        """bool[N], the servers that have lately been slower than their peers, if only a little."""
+        """bool[N], the servers that have been slower than their peers for a while, if only a little."""
         own_s, peers_s = self.durations_s()
-        is_known = np.bincount(self._server, self._latest[0, Sum.TIMED], len(self.group)) >= SHOWN_REQUESTS
-        return np.asarray((own_s > SLOW_TIMES * peers_s) & (is_known | self.detector.is_suspect.any(axis=0)))
+        return np.asarray((own_s > SLOW_TIMES * peers_s) & ((self._behind_s >= BEHIND_S) | self.has_changed()))
 
     def _has_large_fault(self) -> Bools:
         """bool[H, pairs], the proofs that count on a single route."""
@@ -228,8 +243,10 @@ class Examination:
         latest, routes = self._latest[..., self._server == server], self._route[self._server == server]
         surplus = np.subtract(*latest[:, Sum.LOG_DURATION if symptom is Symptom.SLOW else symptom]).clip(min=0.0)
         worst = surplus.argmax()
-        route = [*self._routes][routes[worst]] if len(routes) > 1 and surplus[worst] > 2.0 * surplus.sum() / 3.0 else ""
-        on_route = latest[:, symptom, worst] / (latest[0, Sum.REQUESTS, worst] + TINY)
+        requests = latest[0, Sum.REQUESTS] + TINY
+        stands_out = 2.0 * surplus[worst] > surplus.sum() * (1.0 + requests[worst] / requests.sum())
+        route = [*self._routes][routes[worst]] if stands_out else ""
+        on_route = latest[:, symptom, worst] / requests[worst]
         excuse = self.detector.excuse(server, symptom)
         if symptom.is_slowness:
             excuse = self._excuse_of_slowness(server, excuse, latest, age_s)
@@ -248,9 +265,8 @@ class Examination:
         """The detector's excuse, corrected by the age of the server and by the pattern of its `latest` routes."""
         requests, (lag, stuck) = latest[0, Sum.REQUESTS], np.subtract(*latest[:, [Sum.LOG_DURATION, _STUCK]])
         times = np.exp(lag.sum() / (requests.sum() + TINY))
-        has_joined = self._known_s[server] < self._known_s[self.group == self.group[server]].max() - 2.0 * self._seconds
-        if excuse is Excuse.ALWAYS_SLOWER and has_joined and times > MACHINE_TIMES:
-            return None
+        if excuse is Excuse.ALWAYS_SLOWER and self._missed[server] >= JOINED_REQUESTS and times > MACHINE_TIMES:
+            return None  # it has joined later, and may have had its fault from the start
         if excuse is not None or times > LATE_TIMES or stuck.sum() > STUCK_PER_LAG * lag.sum():
             return excuse
         has_quick_route = ((requests >= LARGE * requests.mean()) & (lag < np.log(SLOW_TIMES) * requests)).any()

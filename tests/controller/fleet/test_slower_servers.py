@@ -1,5 +1,6 @@
 """Slowness that only the mean durations in Prometheus show, such as within the first bucket."""
 
+import json
 import time
 from contextlib import closing
 from dataclasses import replace
@@ -15,6 +16,7 @@ from real_servers import need
 from repository import ROOT
 from virtual_fleet import RecordedFleet, Work, isolated, isolations
 
+from controller.cli import main
 from controller.fleet.prometheus_client import Prometheus, Span
 from controller.fleet.signal_kinds import make_signal
 from controller.fleet.signal_settings import SignalSettings
@@ -171,3 +173,18 @@ def test_routes_are_compared_although_the_busiest_service_has_none(tmp_path, cap
         config = CONFIG.format(url=prometheus.url).partition("[services")[0]
         (tmp_path / "iace.toml").write_text(config, encoding="utf-8")
         assert not isolated(tmp_path / "iace.toml", capsys, last="10m")
+
+
+def test_the_only_server_of_a_group_is_compared_with_the_wider_one(tmp_path, capsys):
+    """A canary that becomes slow is found, although no other server has its version."""
+    need("prometheus", "promtool")
+    fleet = RecordedFleet(tmp_path, span_s=900.0, has_sums=True)
+    fleet.server("canary", Work(60, np.where(fleet.ago_s < 300, 0.3, 0.03)), version="new")
+    for number in range(5):
+        fleet.server(f"shop-{number}", Work(60, 0.03), version="old")
+    with fleet.serve() as prometheus:
+        config = CONFIG.format(url=prometheus.url).partition("[services")[0].replace('"job"]', '"job", "version"]')
+        (tmp_path / "iace.toml").write_text(config, encoding="utf-8")
+        assert main(["backtest", "--config", str(tmp_path / "iace.toml"), "--last", "10m", "--format", "json"]) == 0
+    decisions = json.loads(capsys.readouterr().out)["configurations"][0]["decisions"]
+    assert {own["subject"] for own in decisions if own["kind"] == "GRAVITY_WELL_CONFIRMED"} == {"canary", "shop/new"}

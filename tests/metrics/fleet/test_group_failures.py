@@ -9,11 +9,8 @@ import pytest
 from fleet_nodes import errors, seen, slow
 
 from metrics.fleet.assessor import FleetAssessor
-from metrics.fleet.evidence import compare_counts
 from metrics.fleet.group_failures import failing_releases, outages
-from metrics.fleet.peers import PeerComparison, suspicious_services
-from metrics.fleet.routes import worst_route
-from metrics.observation import RouteCounts
+from metrics.fleet.peers import PeerComparison
 
 TWO = [0] * 5 + [1] * 5
 
@@ -151,92 +148,6 @@ def test_each_service_has_faults_of_its_own():
     (release,) = failing_releases(observation.fleet, observation.topology)
     assert (release.service, release.servers) == ("service-11", 2)
     assert (release.share, release.older_share) == pytest.approx((0.13, 0.001))
-
-
-CRITICAL = 1.0
-
-
-def excess(total, bad, *, worse_by=0.1, by_route=True):
-    """How much worse each node is than the others, by requests and bad ones of each node and route in one window."""
-    total, bad = np.array(total, dtype=float), np.array(bad, dtype=float)
-    everyone = np.arange(len(total))
-    routes = RouteCounts(everyone, tuple(map(str, range(total.shape[1]))), total[None], bad[None], bad[None])
-    counts = errors([bad.sum(axis=1)], [total.sum(axis=1)], windows_s=(60.0,), worse_by=worse_by)
-    counts = replace(counts, by_route=(routes,) if by_route else ())
-    able = np.ones(len(total), dtype=bool)
-    return compare_counts(counts, np.zeros(len(total), np.intp), able, np.full(len(total), np.inf), bad_min=5.0).excess
-
-
-def test_more_of_a_slow_route_is_no_fault():
-    """A node with most of the slow route looks bad with all its requests together, and like its peers by route."""
-    total = [[900, 100]] * 5 + [[200, 800]]
-    bad = [[9, 50]] * 5 + [[2, 400]]
-    assert excess(total, bad, by_route=False)[5] > CRITICAL
-    assert excess(total, bad).max() < 0.2
-
-
-def test_a_node_that_fails_on_one_route_is_found():
-    """Its quick routes do not hide it, and neither does a small part of the route in question."""
-    total = [[300, 700]] * 5 + [[800, 200]]
-    bad = [[0, 350]] * 5 + [[0, 200]]
-    assert excess(total, bad, by_route=False)[5] == 0.0
-    excesses = excess(total, bad, worse_by=0.05)
-    assert excesses[5] > CRITICAL
-    assert excesses[:5].max() < CRITICAL
-
-
-@pytest.mark.parametrize(
-    ("requests", "failed", "is_bad"),
-    [
-        pytest.param(60, 36, True, id="a small route fails"),
-        pytest.param(60, 8, False, id="few requests"),
-        pytest.param(96, 36, False, id="additional broken requests of one client"),
-    ],
-)
-def test_a_fault_on_one_small_route_is_found(requests, failed, is_bad):
-    """It counts although it is less than 1 % of all requests, if it takes the place of good ones."""
-    total, bad = np.full((6, 2), [9940, 60]), np.zeros((6, 2))
-    total[5, 1], bad[5, 1] = requests, failed
-    excesses = excess(total, bad, worse_by=0.02)
-    assert (excesses[5] > CRITICAL) is np.bool_(is_bad)
-    assert excesses[:5].max() < 0.2
-    counts = errors([bad.sum(axis=1)] * 3, [total.sum(axis=1)] * 3)
-    assert bool(suspicious_services(seen(counts), "errors")) is (failed > 8)
-
-
-def test_a_route_that_one_node_serves_alone_says_nothing():
-    """A route that only one node serves cannot be compared."""
-    total = [[1000, 0]] * 5 + [[600, 400]]
-    bad = [[10, 0]] * 5 + [[6, 400]]
-    assert excess(total, bad).max() == pytest.approx(0.0, abs=0.05)
-
-
-def test_rare_routes_are_compared_together():
-    """Each has too few requests for itself, as paths with identifiers in them do."""
-    bad = np.zeros((6, 300))
-    bad[5, :150] = 1.0
-    excesses = excess(np.ones((6, 300)), bad)
-    assert excesses[5] > CRITICAL
-    assert excesses[:5].max() < 0.2
-
-
-def test_a_server_is_not_blamed_for_getting_less_of_a_route_that_often_fails():
-    """A third of the requests on one route fail everywhere, and all of them on the last server."""
-    total = np.array([[20_000.0, 900.0]] * 4 + [[20_000.0, 300.0]] * 4)
-    bad = total * [0.0, 0.33]
-    bad[-1, 1] = 300.0
-    assert np.flatnonzero(excess(total, bad) > CRITICAL).tolist() == [7]
-
-
-def test_the_route_with_most_of_the_fault_is_named():
-    """A fault on several routes has no such route."""
-    total = np.full((1, 4, 3), 100.0)
-    bad = np.zeros((1, 4, 3))
-    bad[0, 3] = 2.0, 60.0, 2.0
-    routes = RouteCounts(np.arange(4), ("/quick", "/slow", "/rare"), total, bad, bad)
-    assert (worst_route(routes, 3), worst_route(routes, 0)) == (("/slow", 0.6, 0.0), None)
-    bad[0, 3] = 60.0
-    assert worst_route(routes, 3) is None
 
 
 def anomalies(assessor, ticks, bad):

@@ -1,78 +1,48 @@
-"""Slow requests by route: rare ones, those of a single route, slower machines and cold caches."""
+"""What follows from the buckets of a histogram and its sum."""
 
 import math
-from dataclasses import replace
 
 import numpy as np
 import pytest
-from fleet_nodes import seen
 
-from controller.fleet.detection.normal_slowness import CACHE_WAIT_S, ColdCaches, only_slow_nodes
-from metrics.fleet.histograms import slow_requests
-from metrics.kpi import SLOW_RATIO
-from metrics.observation import RequestCounts
+from metrics.fleet.histograms import Histograms
 
-BOUNDS_S = np.array([0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, math.inf])
-WINDOWS_S = (35.0, 60.0, 180.0)
-ROUTES = {"/home": (20.0, 0.02), "/search": (10.0, 0.06), "/buy": (1.0, 0.04)}  # requests a second, median in s
+BOUNDS_S = np.array([0.005, 0.01, 0.05, 0.1, 1.0, math.inf])
 
 
-def below(median_s):
-    """The share of log-normal durations up to each bound."""
-    return np.array([0.5 * math.erfc(-math.log(bound_s / median_s) / 0.5 / math.sqrt(2)) for bound_s in BOUNDS_S])
+def histograms(*upto, group=None):
+    return Histograms.of(np.array(upto, float), BOUNDS_S, np.array(group or [0] * len(upto)))
 
 
-def observed(times, shares=(1.0, 1.0, 1.0), routes=tuple(ROUTES), at_s=0.0):
-    """Six servers; on these routes, a share of the first one's requests in each window takes so many times as long."""
-    upto = np.zeros((3, 6, len(ROUTES), len(BOUNDS_S)))
-    for number, (route, (rate, median_s)) in enumerate(ROUTES.items()):
-        for window, (window_s, share) in enumerate(zip(WINDOWS_S, shares, strict=True)):
-            upto[window, :, number] = rate * window_s * below(median_s)
-            if route in routes:
-                upto[window, 0, number] += rate * window_s * share * (below(times * median_s) - below(median_s))
-    by_route = slow_requests(np.arange(6), tuple(ROUTES), upto, BOUNDS_S, 0.05)
-    total, quick = upto.sum(axis=2)[..., -1], upto.sum(axis=2)[..., 4]
-    counts = RequestCounts("slow", "over 100 ms", SLOW_RATIO, WINDOWS_S, total - quick, total, 0.1, (by_route,))
-    observation = seen(replace(counts, warms_up=True))
-    return replace(observation, plant_time_s=at_s, fleet=observation.fleet.with_counts(warm_up_s=180.0))
+def typical_s(own, took_s):
+    return np.exp((own.requests * np.log(own.durations(np.array(took_s)))).sum(axis=1) / own.requests.sum(axis=1))
 
 
-def bad_nodes(observation):
-    return only_slow_nodes(observation.fleet, observation.topology, observation.fleet.counts.requests[0])
+def test_the_sum_shows_a_difference_within_a_bucket():
+    """Also in the first bucket and in the last one, which has no upper bound."""
+    own = histograms(*[[100] * 6] * 2, *[[0] * 5 + [100]] * 2)
+    assert typical_s(own, [0.05, 0.15, 200.0, 900.0]) == pytest.approx([0.0005, 0.0015, 2.0, 9.0])
+
+
+def test_one_long_request_hardly_moves_the_others():
+    """It raises the mean to twenty times what the others take."""
+    (own_s,) = typical_s(histograms([0, 99, 99, 99, 99, 100]), [99 * 0.0075 + 15.0])
+    assert own_s == pytest.approx(0.0075, rel=0.1)
 
 
 @pytest.mark.parametrize(
-    ("fault", "is_bad"),
-    [
-        ({"times": 30.0, "shares": (0.06, 0.06, 0.06)}, True),
-        ({"times": 50.0, "shares": (0.6, 0.6, 0.6), "routes": ["/buy"]}, True),
-        ({"times": 3.0}, True),
-        ({"times": 1.4}, False),
-        ({"times": 30.0, "shares": (0.02, 0.02, 0.02)}, False),
-        ({"times": 30.0, "shares": (1.5 / 35, 1.5 / 60, 1.5 / 180)}, False),
-    ],
-    ids=["lost packets", "one route", "slow server", "older machine", "tolerated", "a pause"],
+    ("duration_s", "expected"), [(0.01, 64), (0.1, 16), (0.1**0.5, 8), (1.0, 4), (2.0, 0), (math.nan, 0)]
 )
-def test_few_far_slower_requests_are_a_fault_and_many_slightly_slower_ones_are_not(fault, is_bad):
-    """A request that takes a second instead of 30 ms matters, even if it is one of twenty."""
-    assert bad_nodes(observed(**fault)) == [0] * is_bad
+def test_requests_thin_out_within_a_bucket(duration_s, expected):
+    """Nothing is claimed above the last finite bound, or without a duration."""
+    own = histograms([0, 36, 68, 84, 96, 100])
+    assert own.longer_than(np.array([duration_s])) == pytest.approx([expected], abs=1e-6)
 
 
-@pytest.mark.parametrize(
-    ("fault", "is_watched"),
-    [
-        ({"times": 5.0, "shares": (0.5, 0.55, 0.7), "routes": ["/search"]}, [True, True, True]),
-        ({"times": 5.0, "shares": (0.7, 0.7, 0.7), "routes": ["/search"]}, [True, True, False]),
-        ({"times": 50.0, "shares": (0.7, 0.7, 0.7), "routes": ["/search"]}, [False, False, False]),
-        ({"times": 5.0}, [False, False, False]),
-    ],
-    ids=["its cache fills", "it does not improve", "far slower", "all routes"],
-)
-def test_a_server_that_may_have_a_cold_cache_gets_time(fault, is_watched):
-    """It is only watched for three minutes, and for longer while it improves."""
-    caches, watched = ColdCaches(), []
-    for at_s in (0.0, CACHE_WAIT_S / 2, CACHE_WAIT_S):
-        observation = observed(**fault, at_s=at_s)
-        assert bad_nodes(observation) == [0]
-        watched.append(bool(caches.among(observation, observation.fleet.counts.requests[0], [0])))
-    assert watched == is_watched
+def test_a_missing_bucket_is_filled_in_from_peers_only():
+    """A server with fewer buckets looks like its peers, and another service's buckets change nothing."""
+    fine, coarse = [10, 40, 90, 100, 100, 100], [math.nan] * 4 + [100, 100]
+    own = histograms(fine, coarse, coarse, [math.nan] * 6, group=[0, 0, 1, 0])
+    np.testing.assert_allclose(own.requests[1], own.requests[0])
+    assert (own.low[2, 4], own.high[2, 4], own.requests[2, 4]) == (0.0, 1.0, 100.0)
+    assert not own.requests[3].any()

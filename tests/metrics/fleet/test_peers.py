@@ -44,15 +44,6 @@ def test_a_node_that_answers_errors_is_named_at_the_first_tick():
     assert reading.reason(0) == "errors: 100 % of requests answered with an error, peers 0 %"
 
 
-@pytest.mark.parametrize(
-    ("slow_requests", "expected"), [([0, 40], [0]), ([0, 40, 40], [0]), ([0, 10, 10, 90], [0, 3])], ids=str
-)
-def test_quick_errors_make_no_other_node_slow(slow_requests, expected):
-    """A node that fails at once has no slow requests. The others are compared with each other."""
-    total = [100] * len(slow_requests)
-    assert ill(read(errors([100] + [0] * (len(total) - 1), total), slow(slow_requests, total))) == expected
-
-
 def test_nobody_stands_out_where_all_are_equally_slow():
     """If all nodes have 90 % slow requests, none is an outlier; the fleet's KPI shows the problem."""
     observation = seen(slow([450] * 10, [500] * 10))
@@ -62,13 +53,6 @@ def test_nobody_stands_out_where_all_are_equally_slow():
     assert fleet_shares(observation.fleet, observation.topology) == {"slow_ratio": pytest.approx(0.9)}
 
 
-def test_a_node_with_most_of_its_requests_during_a_common_fault_is_not_bad():
-    """All nodes have been slow for 4 s. One of them gets its full share of the requests since 12 s only."""
-    requests = np.full((3, 8), 10.0) * np.array(WINDOWS_S)[:, None]
-    requests[:, 0] = 50.0, 123.0, 168.0
-    assert ill(read(slow(np.full((3, 8), 40.0), requests))) == []
-
-
 @pytest.mark.parametrize(
     ("bad", "total", "expected"),
     [
@@ -76,8 +60,6 @@ def test_a_node_with_most_of_its_requests_during_a_common_fault_is_not_bad():
         pytest.param([30, 0], [90, 90], [0], id="one of two"),
         pytest.param([30, 30], [90, 90], [], id="both of two"),
         pytest.param([[0, 30, 0, 0], [0, 90, 0, 0], [240, 360, 0, 0]], [[30] * 4, [90] * 4, [360] * 4], [1], id="over"),
-        # All requests failed for 2 s, and none since 6 s: the last 15 s show this clearly, a minute alone would not.
-        pytest.param([[0] * 10, *[[20] + [0] * 9] * 2], [[50] * 10, [150] * 10, [600] * 10], [], id="short"),
     ],
 )
 def test_nodes_that_fail_now_are_bad(bad, total, expected):

@@ -76,7 +76,9 @@ class Details:
                         cells.append((pairs.setdefault((node, route), len(pairs)), key))
                         columns.append(column)
                 parts.append(table.values[:, columns] * part)
-        places = NodeSeries((), np.arange(len(cells)), np.array(cells, np.intp).reshape(-1, 2) @ [len(keys), 1])
+        places = NodeSeries(
+            (), np.arange(len(cells)), np.array([pair * len(keys) + key for pair, key in cells], np.intp)
+        )
         values = places.by_node(np.hstack(parts), len(pairs) * len(keys)).reshape(span.count, len(pairs), len(keys))
         return _arranged(kind, self.signal, [*pairs], dict(zip(keys, np.moveaxis(values, 2, 0), strict=True)))
 
