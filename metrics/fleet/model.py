@@ -1,31 +1,9 @@
-"""States the model by which servers are judged from every source.
+"""Has the arithmetic of evidence that the detector, the trials and the windows share.
 
-A server is compared with its peers. The evidence is a log-likelihood ratio in *nats*, of "it has a fault" against "it
-is as good as its peers, within a tolerance". There are two kinds of observations, and neither has a unit of time:
-
-- a *share* of bad requests, or of bad seconds: `share_nats`,
-- the *rank* of a duration among the peers' durations: `rank_nats`.
-
-Evidence counts less where observations depend on each other (`independence`). It is added up by Page's test
-(`accumulated`), or over a window with the fault's share estimated from that window (`nats_between`). A healthy server
-reaches x nats in at most one of eˣ attempts, so a limit is the logarithm of a number of attempts (`limit_nats`).
-
-| source | applies it in | limit |
-|---|---|---|
-| access logs and recordings | `detector/` | `PROOF_NATS` |
-| Prometheus, in windows | `evidence.py` | `NATS_MIN`, for each server of the group |
-| a balancer's counters | `sequential.py` | the attempts in 1,000 hours |
-| their mean durations, and Prometheus' | `mean_durations.py` | `INTERVAL_NATS` |
-| a server that was proven bad, and returns | `trials.py` | `TRIAL_NATS` |
-
-That bound is Ville's inequality. Real traffic breaks its assumptions, so the limits are no guarantee:
-
-| assumption | broken by | remedy |
-|---|---|---|
-| observations are independent | bursts, queues, retries | a burst counts as a few requests; a fault must last |
-| the peers' share is known | few peers, a shared fault | the peers must be clearly better in the same seconds |
-| most peers are healthy | a bad release | shares are compared with the best quarter |
-| servers do the same work | routes, sticky clients, cold caches | comparison by route, and with the server's past |
+Evidence is a log-likelihood ratio in *nats*, of "the server has a fault" against "it is as good as its peers". It is
+added up by Page's test (`accumulated`), or over a window with the fault's share estimated from it (`nats_between`).
+With independent requests, a healthy server reaches x nats in at most one of eˣ attempts (Ville's inequality). Real
+traffic has bursts, queues and retries, so the limits are no guarantee; `detector/detector.py` has the remedies.
 """
 
 import numpy as np
