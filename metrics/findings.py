@@ -55,6 +55,7 @@ class Check(StrEnum):
 
     WINDOW = "window"  # its share of bad requests in a window, against that of its peers
     SEQUENTIAL = "sequential"  # a sequential test of each reading has proven a fault
+    # The next three only occur in stored findings.
     ROUTES = "routes"  # as `WINDOW`, against peers that are given the node's mix of routes
     ONE_ROUTE = "one_route"  # its share of bad requests on a single route
     FAR_SLOWER = "far_slower"  # its share of requests that are too slow for a slower machine
