@@ -122,7 +122,7 @@ class ActivityEvidence:
         judge.drop_before(self.evidence_s - length_s + 0.5)
         durations.begin_again(self._is_drained | (self.evidence_s <= length_s))
 
-        durations.hurry(self._on_trial)
+        durations.hurry(self._on_trial | self._is_drained)
         self.usual = self._usual_answers()
         means = durations.add(counts, length_s, self._service_of, self.slower_by_ms, self.usual)
         servers = np.arange(len(self.servers))
@@ -132,7 +132,10 @@ class ActivityEvidence:
         is_settling = np.minimum(self.evidence_s, self.up_s) < min(SETTLE_S, YOUNGER * self.evidence_s.max(initial=0.0))
         tolerated_ms = np.fmax(np.maximum(self.slower_by_ms, RESOLUTION_MS), 1.5 * durations.usual_ms * is_settling)
         tolerated_ms[np.isnan(durations.limit_ms)] = 1000.0 * WINDOWS_S[-1]  # it is not known yet what is usual
-        weights = weights * np.where(self._on_trial, PART, 1.0) * ~(self._is_drained | is_new)
+        # A drained server has returned with its first requests. Those of clients that stay with it are no evidence.
+        started = self._counts.totals(WINDOWS_S)[1, Count.STARTED]
+        is_out = is_new | (self._is_drained & ((started == 0.0) | (started > counts[Count.STARTED])))
+        weights = weights * np.where(self._on_trial | self._is_drained, PART, 1.0) * ~is_out
         slow, measured = (np.bincount(self._service_of, own)[self._service_of] for own in durations.seconds)
         judge.add(length_s, counts, self._open, Timing(means, self.usual, tolerated_ms, 2.0 * slow > measured), weights)
         self._rejected_s[list(judge.faults(REJECTED))] = self._at_s
@@ -160,8 +163,8 @@ class ActivityEvidence:
         self._down_s[ejected & (self._at_s - np.maximum(self._refused_s, self._down_s) < WINDOWS_S[1])] = self._at_s
 
     def note_admissions(self, since_s: Floats) -> None:
-        """Note since when each server has been in service, float64[N]. A test that began earlier can prove nothing."""
-        self._judge.drop_before(self._at_s - since_s)
+        """Note since when each server has been in service, float64[N]. Older evidence can prove nothing."""
+        self._judge.drop_before(self._at_s - since_s + ANSWER_S)  # a return is seen only after its first reading
 
     def signals(self) -> tuple[RequestCounts, ...]:
         """The signals at the time of the latest counts; "rejected" only once a server has been found to reject."""

@@ -65,14 +65,14 @@ def test_a_broken_server_is_drained_again_after_a_few_requests(fault, govern):
 
 @pytest.mark.proof
 @pytest.mark.parametrize(("afterwards", "drains"), [(Fault(late_s=0.15), 2), (HEALTHY, 1)], ids=["slower", "healthy"])
-def test_three_readings_can_end_a_trial_behind_leastconn(afterwards, drains, monkeypatch):
+def test_two_readings_can_end_a_trial_behind_leastconn(afterwards, drains, monkeypatch):
     """That balancer ignores the lower weight of an idle server, so each second of the trial costs several requests."""
     monkeypatch.setattr(queueing_servers, "PROBATION_SHARE", 1.0)
     governed, server = returned(Fault(late_s=0.15), afterwards, replace(IDLE, balance="leastconn"))
     before = server.answered
     governed.run(governed.servers.now_s + 15.0)
     assert len(governed.drains()) == drains
-    assert drains == 1 or server.answered - before <= 20
+    assert drains == 1 or server.answered - before <= 10
 
 
 @BALANCERS

@@ -214,7 +214,7 @@ class BalancerEvidence(EvidenceSource):
         )
         fleet = fleet_of(observation)[0].with_excuses(evidence.excuses(self._counters.with_own_clients))
         return replace(
-            observation, fleet=fleet.with_counts(requests=tuple(_after_warm_up(own, fleet.counts) for own in counts))
+            observation, fleet=fleet.with_counts(requests=tuple(_since_return(own, fleet.counts) for own in counts))
         )
 
     def _stored(self, from_s: float, to_s: float, members: Sequence[Member]) -> Iterator[Activity]:
@@ -259,15 +259,15 @@ def slower_by_ms(services: Services, topology: Topology) -> PerNode:
     return services.limits(topology, of_service)
 
 
-def _after_warm_up(signal: RequestCounts, counts: Counts) -> RequestCounts:
-    """A signal in which slowness that outlasts a server's warm-up begins at its end."""
-    if signal.proven is None or not signal.warms_up or counts.up_s is None:
+def _since_return(signal: RequestCounts, counts: Counts) -> RequestCounts:
+    """A signal whose faults begin no earlier than a server's return, and its slowness at the end of its warm-up."""
+    if signal.proven is None:
         return signal
-    age_s = np.minimum(signal.proven.age_s, np.maximum(counts.up_s - counts.warm_up_s, 1.0))
-    return replace(
-        signal,
-        proven=signal.proven._replace(age_s=np.where(counts.up_s < counts.warm_up_s, signal.proven.age_s, age_s)),
-    )
+    age_s = np.minimum(signal.proven.age_s, counts.evidence_s)
+    if signal.warms_up and counts.up_s is not None:
+        warm_s = counts.up_s - counts.warm_up_s
+        age_s = np.where(warm_s < 0.0, age_s, np.minimum(age_s, np.maximum(warm_s, 1.0)))
+    return replace(signal, proven=signal.proven._replace(age_s=age_s))
 
 
 def _names(members: Sequence[Member]) -> tuple[str, ...]:
