@@ -135,9 +135,9 @@ class ActivityEvidence:
         # A drained server has returned with its first requests. Those of clients that stay with it are no evidence.
         started = self._counts.totals(WINDOWS_S)[1, Count.STARTED]
         is_out = is_new | (self._is_drained & ((started == 0.0) | (started > counts[Count.STARTED])))
-        weights = weights * np.where(self._on_trial | self._is_drained, PART, 1.0) * ~is_out
+        shares = weights * np.where(self._on_trial | self._is_drained, PART, 1.0) * ~is_out
         slow, measured = (np.bincount(self._service_of, own)[self._service_of] for own in durations.seconds)
-        judge.add(length_s, counts, self._open, Timing(means, self.usual, tolerated_ms, 2.0 * slow > measured), weights)
+        judge.add(length_s, counts, self._open, Timing(means, self.usual, tolerated_ms, 2.0 * slow > measured), shares)
         self._rejected_s[list(judge.faults(REJECTED))] = self._at_s
         self._rejected_s[(self._is_drained | self._on_trial) & self._has_rejected()] = self._at_s
 
