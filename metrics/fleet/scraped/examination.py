@@ -250,7 +250,16 @@ class Examination:
         excuse = self.detector.excuse(server, symptom)
         if symptom.is_slowness:
             excuse = self._excuse_of_slowness(server, excuse, latest, age_s)
-        return Fault(server, symptom, counts, age_s, counts[1:3] / (counts[0] + TINY), route, on_route, excuse)
+        shares = counts[1:3] / (counts[0] + TINY)
+        shares[1] = np.fmin(shares[1], self._share_of_healthy(server, symptom))
+        return Fault(server, symptom, counts, age_s, shares, route, on_route, excuse)
+
+    def _share_of_healthy(self, server: int, symptom: Symptom) -> float:
+        """The latest share at its healthy peers if others have a fault too, as these were peers at first; else NaN."""
+        is_peer, has_fault = self.group == self.group[server], self.detector.is_proven.any(axis=0)
+        sums = self._latest[0][:, (is_peer & ~has_fault)[self._server]].sum(axis=1)
+        is_known = np.count_nonzero(is_peer & has_fault) > 1 and sums[Sum.REQUESTS] > 0.0
+        return float(sums[symptom] / sums[Sum.REQUESTS]) if is_known else np.nan
 
     def _of_route(self, row: int, pair: int) -> Fault:
         """The fault that the hypothesis at this index shows on the route of a pair alone."""
