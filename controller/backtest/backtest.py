@@ -41,6 +41,7 @@ from controller.recordings.samples import Loss
 from controller.views.report.event_text import because, named, reduced, refused_action, texts, times, visible, with_time
 from controller.views.report.isolation_history import IsolationHistory
 from metrics.assessment import Anomaly, Assessment
+from metrics.kpi import ERROR_RATIO
 from metrics.number_text import UNIX_FROM_S, counted, moment as as_text
 from metrics.observation import PARAMETER_BOUNDS, Capability, NodeId, Observation, Parameters
 from metrics.time_text import duration
@@ -58,6 +59,7 @@ if TYPE_CHECKING:
 SHARE_MIN = 0.5  # of a recording's values, below which there is no verdict
 PEERS = "peers"  # the evidence of a fleet, which takes no rows
 GAP_STEPS_MAX = 10  # a longer gap in a recording counts as so many of its usual steps
+SUSPECT_SCORE = 0.25  # a single interval of errors gives a server more, and a proof takes 1
 NOT_APPLIED = (
     "The sensors are not cross-checked, as that needs recorded phases.",
     "All nodes count as one cluster, as recordings name none.",
@@ -130,7 +132,7 @@ class ShadowGovernor:
         self._bad, index = bad, moment.topology.index
         self._gone_bad = {node for node in self._last_bad if node not in index}
         self._last_bad = {node for node in self._last_bad if node not in index or not moment.trusted[index[node]]}
-        self._last_bad.update(bad)
+        self._last_bad.update(bad, _begin_to_fail(assessment))
         self._times_s.append(moment.at_s)
         self._bad_in_service.append(len(bad - out))
         self._healthy_out.append(len(out - bad))
@@ -607,3 +609,17 @@ def base_name(metric: str) -> str:
     """The metric's name without the labels that distinguish its series."""
     result = LABELLED.fullmatch(metric)
     return metric if result is None else result[1]
+
+
+def _begin_to_fail(assessment: Assessment) -> list[NodeId]:
+    """The servers whose latest errors speak for a fault, although there has been no time to prove it."""
+    findings, topology = assessment.findings, assessment.topology
+    if findings is None or topology is None:
+        return []
+    return [
+        topology.nodes[index]
+        for column, counts in enumerate(findings.counts.requests)
+        if counts.kpi == ERROR_RATIO
+        for index in np.flatnonzero(findings.signal_scores[:, column] > SUSPECT_SCORE).tolist()
+        if counts.bad[0, index] >= np.max(findings.counts.bad_min)
+    ]
