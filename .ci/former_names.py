@@ -51,8 +51,8 @@ def main() -> int:
             known = table.get(module, "")
             main_home = written[module] = known if known in available else counted.most_common(1)[0][0]
             written |= {f"{module}.{name}": home for name, home in homes.items() if home != f"{main_home}.{name}"}
-        elif module in table:
-            target = table[module]  # which may have moved since
+        else:
+            target = table.get(module, module.rpartition(".")[0])  # which may have moved since; else its package
             written[module] = target if target in available else table.get(target, target)
             written |= {f"{module}.{name}": home for name, home in homes.items()}
     for package in sorted({old.rpartition(".")[0] for old in written if old.count(".")} - available.keys()):
