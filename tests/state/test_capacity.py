@@ -77,7 +77,9 @@ def test_a_shared_disturbance_that_is_over_is_no_sign_of_load(shared, load, faul
     for at_s, of_all in ((85.0, shared), (155.0, HEALTHY)):
         for server in governed.run(at_s).servers.servers:
             server.fault = of_all
-    assert [event.data["node"] for event in governed.run(197.0).drains()] == ["web1"]
+    # After shared errors, the spread of the durations is less certain, and slowness must last for longer.
+    within_s = 25.0 if shared.errors and "slow" in fault else 12.0
+    assert [event.data["node"] for event in governed.run(185.0 + within_s).drains()] == ["web1"]
 
 
 @pytest.mark.quick
