@@ -19,9 +19,8 @@ from metrics.fleet.statistics import group_sizes, sum_of_others
 from metrics.observation import Bools, ComparedCounts, Count, Floats, Indices, PerNode, ProvenFaults, RequestCounts
 
 MOSTLY = 0.5  # of a peer's answers must be usual ones, for its durations to be a measure
-STALL_NATS = (
-    6.0  # peers that stall in fewer than one of 400 seconds have workers to spare; else late requests say little
-)
+# Late requests only count where the peers stall in fewer than one of 400 seconds, and so have workers to spare.
+STALL_NATS = 6.0
 SUDDEN_SHARE = 0.3  # of the requests: the smallest fault of which a single reading gives an early sign
 SIGN_BAD_MIN = 2.5  # bad requests of an early sign
 SOON_S = 6.0  # within which its evidence must have come, and its proof may follow
@@ -95,10 +94,14 @@ class CounterJudge:
         # A new fault has begun within its first reading, after half of the good answers on average.
         is_first = (sums[Symptom.ERRORS] > 0.0) & ~self.detector.scores.nats[0, self._signals == ERRORS].any(axis=0)
         evidence[Sum.REQUESTS] -= is_first * good / 2.0
-        servers = np.arange(len(good))
-        interval = Interval(length_s, self.group, servers, servers * 0 + NO_ROUTE, sums * serves, evidence * serves)
         self.detector.add(
-            interval._replace(
+            Interval(
+                seconds=length_s,
+                group=self.group,
+                server=np.arange(len(good)),
+                route=np.full(len(good), NO_ROUTE),
+                sums=sums * serves,
+                evidence=evidence * serves,
                 may_stall=False,
                 usual=np.where(timing.are_most_slow, 0.0, 1.0),
                 unit_s=0.001,

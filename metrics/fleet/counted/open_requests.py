@@ -33,9 +33,7 @@ class OpenRequests(ServerState):
     def __init__(self) -> None:
         self.backlog, self.late, self.overdue, self.became_late, self.became_overdue, self.given_up = np.zeros((6, 0))
         self.is_silent = np.zeros(0, np.bool_)
-        self._past = np.zeros(
-            (2, 0)
-        )  # fading counts of the readings in which it stalled, and of all in which it had requests
+        self._past = np.zeros((2, 0))  # fading counts of the readings with a stall, and of all with requests
 
     def add(self, recent: RecentReadings, length_s: float, usual_ms: Floats, evidence_s: Floats) -> None:
         """Take in the latest reading; `usual_ms` is NaN for a server whose peers have not answered yet."""
