@@ -22,7 +22,6 @@ that the detector has proven. `bad` and `of` of a node must come from the same s
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import NamedTuple
 
 import numpy as np
 
@@ -90,88 +89,66 @@ def proven_excess(proven: ProvenFaults, evidence_s: Floats, bad_min: PerNode) ->
 def _compare_windows(
     counts: RequestCounts, group: Indices, able: Bools, evidence_s: Floats, bad_min: PerNode
 ) -> SignalComparison:
-    """Compare the nodes by all of their requests, window by window."""
-    chance = limit_nats(group_sizes(group))
-    worse_by = np.broadcast_to(counts.worse_by, len(group))
+    """Compare the nodes by all of their requests, in each window."""
     has_evidence = able & (evidence_s >= np.array(counts.windows_s)[:, None]) & has_requests(counts.bad, counts.of)
+    usable, windows = _with_peers(counts, group, np.logical_and.accumulate(has_evidence))
+    by_window = np.minimum(_excess(windows, group, counts.worse_by), windows.bad / bad_min)
+    shares, peers_shares = windows.bad / windows.total, windows.peers_bad / windows.peers_total
+    longer_max = LONGER_MAX * ((shares - peers_shares) / counts.worse_by)
 
-    excess, own, peers = np.full((3, len(group)), np.nan)
+    excess = np.where(usable[0], by_window[0], np.nan)
     decisive = np.zeros(len(group), np.intp)  # the index of the window that each node's result is from
-    usable, windows = able, list[_Window]()
-    for number in range(len(counts.windows_s)):
-        usable = usable & has_evidence[number]
-        has_peers, window = _with_peers(counts.bad[number], counts.of[number], group, usable, worse_by)
-        usable &= has_peers
-        in_window = np.minimum(_excess(window, chance), window.bad / bad_min)
-        if windows:
-            in_window = np.minimum(
-                in_window, np.maximum(LONGER_MAX * windows[-1].effect(), np.fmax(excess, NEGLIGIBLE))
-            )
-        windows.append(window)
+    for number in range(1, len(counts.windows_s)):
+        in_window = np.minimum(by_window[number], np.maximum(longer_max[number - 1], np.fmax(excess, NEGLIGIBLE)))
         # For a healthy node the longest window is reported, because it has the most requests.
-        decides = usable & ~((in_window < excess) & (excess > NEGLIGIBLE))
+        decides = usable[number] & ~((in_window < excess) & (excess > NEGLIGIBLE))
         np.copyto(excess, in_window, where=decides)
-        np.divide(window.bad, window.total, out=own, where=decides)
-        np.divide(window.peers_bad, window.peers_total, out=peers, where=decides)
         decisive[decides] = number
+    nodes = np.arange(len(group))
+    own, peers = (np.where(usable[0], values[decisive, nodes], np.nan) for values in (shares, peers_shares))
 
     def basis(node: int) -> Basis:
         number = int(decisive[node])
-        return Basis.of_counts(Check.WINDOW, windows[number].counts, node, counts.counted, counts.windows_s[number])
+        window = ComparedCounts(*(values[number] for values in windows))
+        return Basis.of_counts(Check.WINDOW, window, node, counts.counted, counts.windows_s[number])
 
     return SignalComparison(excess, own, peers, basis)
 
 
-class _Window(NamedTuple):
-    """Requests in one window, float64[N] each: bad ones and all, of the node and of its peers; the tolerated excess."""
-
-    bad: Floats
-    total: Floats
-    peers_bad: Floats
-    peers_total: Floats
-    worse_by: Floats
-
-    @property
-    def counts(self) -> ComparedCounts:
-        """The requests alone."""
-        return ComparedCounts(self.bad, self.total, self.peers_bad, self.peers_total)
-
-    def of_nodes(self, at: Indices) -> _Window:
-        """The requests of the nodes at these indices."""
-        return _Window(*(values[at] for values in self))
-
-    def effect(self) -> Floats:
-        """Excess of the node's share of bad requests over its peers', relative to the tolerated difference."""
-        return np.asarray((self.bad / self.total - self.peers_bad / self.peers_total) / self.worse_by)
-
-
-def _with_peers(bad: Floats, total: Floats, group: Indices, usable: Bools, worse_by: Floats) -> tuple[Bools, _Window]:
-    """Which nodes have usable peers, bool[N], and the requests of all nodes; unusable nodes get placeholders.
+def _with_peers(counts: RequestCounts, group: Indices, usable: Bools) -> tuple[Bools, ComparedCounts]:
+    """Which usable nodes have usable peers, bool[W, N], and the requests in all W windows, float64[W, N] each.
 
     A node none of whose peers qualifies as a reference is the best of its group, and is compared with all of them.
+    Unusable nodes get placeholders.
     """
-    if not usable.all():  # the others form a group of their own, so that no node is compared with them
-        group, total = np.where(usable, group, group.max() + 1), np.where(usable, total, 1.0)
-    bad = np.minimum(np.fmax(bad, 0.0), total)  # where there are requests, a missing error series means no errors
-    tolerated = (best_quarter(bad / total, group)[group] + worse_by) * total
-    reference = (bad <= tolerated + CHANCE_DEVIATIONS * np.sqrt(tolerated) + 1.0).astype(np.float64)
-    peers_bad, peers_total = sum_of_others(bad * reference, group), sum_of_others(total * reference, group)
-    if not peers_total.all():
-        without_reference = peers_total == 0.0
+    total = np.where(usable, counts.of, 1.0)
+    bad = np.minimum(np.fmax(counts.bad, 0.0), total) * usable  # a missing error series means no errors
+    # Each window has its own groups. Unusable nodes form group 0, so that no node is compared with them.
+    cell = (group * len(usable) + np.arange(1, len(usable) + 1)[:, None]) * usable
+    is_reference = bad <= counts.worse_by * total + 1.0  # whatever the best quarter shows
+    for number in np.flatnonzero(~is_reference.all(axis=1)):
+        best = best_quarter(np.where(usable[number], bad[number] / total[number], np.nan), group)[group]
+        tolerated = (best + counts.worse_by) * total[number]
+        is_reference[number] = bad[number] <= tolerated + CHANCE_DEVIATIONS * np.sqrt(tolerated) + 1.0
+    peers_bad, peers_total = sum_of_others(bad * is_reference, cell), sum_of_others(total * is_reference, cell)
+    if (without_reference := usable & (peers_total == 0.0)).any():
         for peer_values, values in ((peers_bad, bad), (peers_total, total)):
-            peer_values[without_reference] = sum_of_others(values, group)[without_reference]
-    return peers_total > 0.0, _Window(bad, total, peers_bad, peers_total + TINY, worse_by)
+            peer_values[without_reference] = sum_of_others(values, cell)[without_reference]
+    return usable & (peers_total > 0.0), ComparedCounts(bad, total, peers_bad, peers_total + TINY)
 
 
-def _excess(window: _Window, chance: Floats) -> Floats:
-    """float64[N], the smaller of effect and evidence in a window, 0 for nodes that are no worse than their peers.
+def _excess(windows: ComparedCounts, group: Indices, worse_by: PerNode) -> Floats:
+    """float64[W, N], the smaller of effect and evidence in each window, 0 for nodes that are no worse than their peers.
 
     One bad and one good request are added to the peers' (Laplace smoothing): few requests without errors do not prove
     that errors are impossible.
     """
-    window = window._replace(peers_bad=window.peers_bad + 1.0, peers_total=window.peers_total + 2.0)
-    effect = window.effect()
-    at = np.flatnonzero(effect > 0.0)
-    excess = np.zeros_like(effect)
-    excess[at] = np.minimum(effect[at], nats_between(*window.of_nodes(at).counts) / chance[at])
+    excess = np.zeros(windows.bad.shape)
+    if windows.bad.any():
+        bad, total, peers_bad, peers_total = windows
+        peers_bad, peers_total = peers_bad + 1.0, peers_total + 2.0
+        effect = (bad / total - peers_bad / peers_total) / worse_by
+        at = np.flatnonzero(effect > 0.0)
+        nats = nats_between(bad.take(at), total.take(at), peers_bad.take(at), peers_total.take(at))
+        excess.put(at, np.minimum(effect.take(at), nats / limit_nats(group_sizes(group))[at % len(group)]))
     return excess

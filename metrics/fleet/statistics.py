@@ -26,10 +26,13 @@ def best_quarter(values: Floats, group: Indices) -> Floats:
 def group_quantile(values: Floats, group: NDArray[np.integer], share: float) -> Floats:
     """float64[groups], the value that this share of each group's known values does not exceed; NaN without any."""
     sizes = np.bincount(group)
+    if len(sizes) == 1:  # the usual case, in which a plain sort is enough
+        known = np.sort(values[~np.isnan(values)])
+        return np.array([known[int(share * (len(known) - 1))] if len(known) else np.nan], np.float64)
     value_count = np.bincount(group[~np.isnan(values)], minlength=len(sizes))
-    ordered = np.append(values[np.lexsort((values, group))], np.nan)  # unknown ones come last in each group
-    at = np.cumsum(sizes) - sizes + (share * np.maximum(value_count - 1, 0)).astype(np.intp)
-    return np.asarray(ordered[np.where(value_count > 0, at, -1)])
+    ordered = values[np.lexsort((values, group))]  # unknown ones come last in each group
+    at = sizes.cumsum() - sizes + (share * np.maximum(value_count - 1, 0)).astype(np.intp)
+    return np.asarray(np.where(value_count > 0, ordered[at], np.nan), np.float64)
 
 
 def group_median(values: Floats, group: NDArray[np.integer]) -> Floats:
@@ -49,8 +52,8 @@ def group_limits(limit: PerNode, group_of: NDArray[np.int32]) -> Floats:
 
 
 def sum_of_others(values: Floats, group: NDArray[np.integer]) -> Floats:
-    """float64[N], the sum of the values of the other nodes in each one's group."""
-    return np.asarray(np.maximum(np.bincount(group, values)[group] - values, 0.0))
+    """The sum of the values of the other nodes in each one's group; both arrays and the result have the same shape."""
+    return np.asarray(np.maximum(np.bincount(group.ravel(), values.ravel())[group] - values, 0.0))
 
 
 def group_sizes(group: NDArray[np.integer]) -> Indices:
@@ -65,7 +68,7 @@ def middle_of_others(values: Floats, is_peer: Bools, group: Indices) -> tuple[Fl
     """
     sizes, others = np.bincount(group), np.bincount(group, is_peer).astype(np.intp)[group] - is_peer
     of_peers = np.where(is_peer, values, np.nan)
-    ordered = np.append(of_peers[np.lexsort((of_peers, group))], np.nan)  # unknown ones come last in each group
-    middle = (np.cumsum(sizes) - sizes)[group] + np.maximum([others - 1, others], 0) // 2
+    ordered = np.concatenate([of_peers[np.lexsort((of_peers, group))], [np.nan]])  # unknown ones last in each group
+    middle = (sizes.cumsum() - sizes)[group] + np.maximum([others - 1, others], 0) // 2
     low, high = np.where(others > 0, ordered[middle + (of_peers <= ordered[middle])], np.nan)  # skipping its own
     return low, high
