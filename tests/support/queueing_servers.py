@@ -238,6 +238,10 @@ class QueueingServers(Actuator, ServerCounters):
         self._weights = weights
         self._send_queued()
         while True:
+            while self._unanswered and not self._unanswered[0].has_user:
+                self._unanswered.popleft()
+            while self._sent and not self._sent[0][0].is_open:
+                self._sent.popleft()
             arrival_s = self._arrivals[0][0] if self._arrivals else math.inf
             event_s = self._events[0][0] if self._events else math.inf
             give_up_s = self._unanswered[0].at_s + self._service.patience_s if self._unanswered else math.inf
@@ -493,7 +497,10 @@ class QueueingServers(Actuator, ServerCounters):
 
     def weights(self, *_) -> Sequence[WeightTable]:
         """The only table."""
-        table = {name: replace(weight, serves=not self._named[name].drained) for name, weight in self._table.items()}
+        table = dict(self._table)
+        for name, weight in table.items():
+            if weight.serves == self._named[name].drained:
+                table[name] = replace(weight, serves=not weight.serves)
         return [WeightTable(table, 256, self._write)] * self._service.has_weights
 
     def _write(self, weights: Mapping[str, Weight], _ends_s: float) -> None:
