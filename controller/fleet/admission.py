@@ -239,17 +239,21 @@ def remaining_requests(
     `counts` are the nodes' own counters at the time `at_s`, s.
     """
     notes: dict[NodeId, BalancerNote] = {}
+    # If the balancer does not report since when a node is out, a window may include earlier requests.
+    isolated = ~(admission.admitted | admission.serving | admission.held) & np.isfinite(admission.since_s)
+    if not isolated.any():
+        return notes
     # Requests that end now may be old ones that time out. So count those that began, or else those that succeeded.
     began = [signal for signal in counts if signal.name == "unanswered"]  # its windows end `ANSWER_S` ago
     for signal in began or counts:
         new = signal.of if began else signal.of - np.nan_to_num(signal.bad)
         for requests, window_s in zip(new, signal.windows_s, strict=True):  # the longest suitable window is used
+            reached = isolated & (admission.since_s + window_s + ANSWER_S * bool(began) <= at_s) & (requests > 0.0)
+            if not reached.any():
+                continue
             serving = requests[admission.serving]
             usual = float(np.nanmedian(serving)) if np.isfinite(serving).any() else 0.0
-            # If the balancer does not report since when a node is out, a window may include earlier requests.
-            isolated = ~(admission.admitted | admission.serving | admission.held) & np.isfinite(admission.since_s)
-            fits = (admission.since_s + window_s + ANSWER_S * bool(began) <= at_s) & (usual > 0.0)
-            for index in np.flatnonzero(isolated & fits & (requests > _SHARE_MIN * usual)).tolist():
+            for index in np.flatnonzero(reached & (usual > 0.0) & (requests > _SHARE_MIN * usual)).tolist():
                 notes[topology.nodes[index]] = BalancerNote(
                     f"{requests[index]:.0f} requests in the last {window_s:.0f} s still reached it, over connections "
                     "that were open before, or by a cookie",

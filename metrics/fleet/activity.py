@@ -145,7 +145,7 @@ class ActivityEvidence:
         patience_ms = np.maximum(PATIENCE_MS, PATIENCE_TIMES * durations.usual_ms)
         is_late = (answered >= REQUESTS_MIN) & (took_ms > answered * patience_ms)
         late = np.maximum(counts[Count.ENDED] - counts[Count.ERRORS], 0.0) * is_late
-        self._slow.add(activity.at_s, length_s, np.vstack([durations.seconds, late], dtype=np.float32))
+        self._slow.add(activity.at_s, length_s, np.array([*durations.seconds, late], np.float32))
 
     def note_trials(self, *, drained: Bools, partly: Bools) -> None:
         """Note which servers the controller has drained, and which ones get only a part of their requests.
@@ -254,12 +254,11 @@ class ActivityEvidence:
 
     def _usual_answers(self) -> Floats:
         """The new value of `usual`. Rejections whose server is unknown may be those of any that has become quicker."""
-        shares = []
-        for counts in self._counts.totals(WINDOWS_S[:2]):
-            answered, service_of = counts[Count.ANSWERED], self._service_of
-            good = counts[Count.ENDED] - counts[[Count.ERRORS, Count.REDIRECTED, Count.REJECTED]].sum(axis=0)
-            share = np.clip(good / np.where(answered > 0.0, answered, np.nan), 0.0, 1.0) + 0.01
-            shares.append(share / group_quantile(share, service_of, 1.0)[service_of])
+        totals, service_of = self._counts.totals(WINDOWS_S[:2]).swapaxes(0, 1), self._service_of
+        good = totals[Count.ENDED] - (totals[Count.ERRORS] + totals[Count.REDIRECTED] + totals[Count.REJECTED])
+        good /= np.where(totals[Count.ANSWERED] > 0.0, totals[Count.ANSWERED], np.nan)
+        shares = [share / group_quantile(share, service_of, 1.0)[service_of] for share in good.clip(0.0, 1.0) + 0.01]
+        counts, answered = totals[:, 1], totals[Count.ANSWERED, 1]
         unassigned = np.bincount(service_of, counts[Count.SERVICE_REJECTED])[service_of]
         quicker = (counts[Count.TOOK_MS] + self._error_ms) / (self._durations.usual_ms * answered + TINY)
         shares.append(np.maximum(quicker, 1.0 - unassigned / (answered + 1.0)).clip(min=0.01))
@@ -278,7 +277,8 @@ class ActivityEvidence:
     def _slow_seconds(self) -> RequestCounts:
         """Seconds in which the mean duration was unusual."""
         slow, measured, _ = self._slow.totals(WINDOWS_S).swapaxes(0, 1)
-        times = ResponseTimes(np.nan_to_num(self._durations.limit_ms, nan=np.inf), *self._means_ms(WINDOWS_S[0]))
+        limit_ms = self._durations.limit_ms
+        times = ResponseTimes(np.where(np.isnan(limit_ms), np.inf, limit_ms), *self._means_ms(WINDOWS_S[0]))
         counts = RequestCounts(SLOW, "slower than usual", SLOW_RATIO, WINDOWS_S, slow, measured, SLOW_WORSE_BY)
         return replace(counts, warms_up=True, counted=Counted.TIME, response_times=times)
 
@@ -286,7 +286,7 @@ class ActivityEvidence:
         """float64[2, N], each server's mean duration in this time, and its healthy peers'; NaN if it is unknown."""
         own = self._counts.totals([window_s])[0, [Count.ANSWERED, Count.TOOK_MS]]
         is_peer = ~self._judge.detector.is_proven.any(axis=0) * self.usual.round()
-        answered, took_ms = np.stack([own, [sum_of_others(row * is_peer, self._judge.group) for row in own]], axis=1)
+        answered, took_ms = (np.array([row, sum_of_others(row * is_peer, self._judge.group)]) for row in own)
         return np.where((answered >= REQUESTS_MIN) & (took_ms > 0.0), took_ms / np.maximum(answered, 1.0), np.nan)
 
     def _described(self, counts: RequestCounts) -> RequestCounts:

@@ -79,7 +79,7 @@ def quiet(fleet: Fleet) -> bool:
 
 def starved(fleet: Fleet) -> Bools:
     """bool[N], nodes with a part of their requests only, and so few that they could not look bad if all were."""
-    if fleet.servers.partly is None or not fleet.counts.requests:
+    if fleet.servers.partly is None or not fleet.servers.partly.any() or not fleet.counts.requests:
         return np.zeros(len(fleet.servers.serving), np.bool_)
     most = np.zeros(len(fleet.servers.serving))
     for counts in fleet.counts.requests:

@@ -23,7 +23,7 @@ from metrics.fleet.coverage import served
 from metrics.fleet.model import limit_nats, nats_against
 from metrics.fleet.statistics import TINY, group_limits, group_quantile, has_requests
 from metrics.number_text import percent
-from metrics.observation import Fleet, Floats, RequestCounts, Topology, in_both
+from metrics.observation import Fleet, Floats, Indices, RequestCounts, Topology, in_both
 
 USUAL_S = 3600.0  # time constant of a group's usual share, and how long a failure lasts before it counts as usual
 KNOWN_AFTER_S = 600.0  # of evidence before its usual share counts
@@ -94,31 +94,32 @@ class GroupFailures:
         The excess is limited by the evidence as for single nodes. A group that has just begun to fail teaches nothing.
         """
         bad, total = counts.bad[counts.middle], counts.of[counts.middle]
-        able = np.flatnonzero(fleet.servers.active() & has_requests(bad, total))
+        able = fleet.servers.active() & has_requests(bad, total)
         bad, total = np.minimum(np.fmax(bad[able], 0.0), total[able]), total[able]
         groups, group = len(topology.clusters), topology.cluster_of[able].astype(np.intp)
-        order, sizes = np.lexsort((bad / total, group)), np.bincount(group, minlength=groups)
-        rank = np.arange(len(order)) - (np.cumsum(sizes) - sizes)[group[order]]  # within its group
-        better = order[rank < (sizes[group[order]] + 1) // 2]
+        sizes = np.bincount(group, minlength=groups)
+        better = _better_half(bad / total, group, sizes) if bad.any() else slice(None)  # else all shares are 0
         bad, total = (np.bincount(group[better], values[better], groups) for values in (bad, total))
         total, has_data = np.maximum(total, TINY), sizes > 0
         share = bad / total
 
         usual_share, known_s, failing_s = self._pasts[counts.name]
         is_known = known_s >= KNOWN_AFTER_S
-        worse_by, bad_min = (
-            group_limits(limit, topology.cluster_of) for limit in (counts.worse_by, fleet.counts.bad_min)
-        )
-        unusual = np.full(groups, UNUSUAL)
-        if fleet.counts.wider is not None and not counts.warms_up:  # a distant zone may be slower by design
-            best = group_quantile(((bad + 1.0) / (total + 2.0))[group], fleet.counts.wider[able], 0.0)
-            unusual[group] = np.minimum(UNUSUAL, OTHER_ZONE_TIMES * best[fleet.counts.wider[able]] + OTHER_ZONE_MORE)
-        usual, tolerated = np.where(is_known, usual_share, 0.0), np.where(is_known, worse_by, unusual)
-        nats = nats_against(np.asarray(bad, np.float64), total, np.maximum(usual, 1.0 / (total + 2.0)))
-        known_count = sum(np.count_nonzero(past.known_s >= 0.0) for past in self._pasts.values())
-        chance = limit_nats(max(known_count, np.count_nonzero(has_data), 1))
-        limits = (share - usual) / tolerated, nats / chance, bad / bad_min
-        excess = np.clip(np.minimum.reduce(limits), 0.0, EXCESS_MAX)
+        usual, excess = np.where(is_known, usual_share, 0.0), np.zeros(groups)
+        if (share > usual).any():
+            worse_by, bad_min = (
+                group_limits(limit, topology.cluster_of) for limit in (counts.worse_by, fleet.counts.bad_min)
+            )
+            unusual = np.full(groups, UNUSUAL)
+            if fleet.counts.wider is not None and not counts.warms_up:  # a distant zone may be slower by design
+                wider = fleet.counts.wider[able]
+                best = group_quantile(((bad + 1.0) / (total + 2.0))[group], wider, 0.0)
+                unusual[group] = np.minimum(UNUSUAL, OTHER_ZONE_TIMES * best[wider] + OTHER_ZONE_MORE)
+            nats = nats_against(np.asarray(bad, np.float64), total, np.maximum(usual, 1.0 / (total + 2.0)))
+            known_count = sum(np.count_nonzero(past.known_s >= 0.0) for past in self._pasts.values())
+            chance = limit_nats(max(known_count, np.count_nonzero(has_data), 1))
+            limits = (share - usual) / np.where(is_known, worse_by, unusual), nats / chance, bad / bad_min
+            excess = np.clip(np.minimum.reduce(limits), 0.0, EXCESS_MAX)
 
         failing_s = np.where(has_data, np.where(excess > 1.0, failing_s + passed_s, 0.0), failing_s)
         learning = has_data & ~((excess > 1.0) & (failing_s < USUAL_S))
@@ -185,6 +186,13 @@ def outages(fleet: Fleet, topology: Topology, share_max: float) -> list[SharedFa
             fault = SharedFault(*figures, service=topology.services[service], busy=int(count[service]))
             faults.setdefault(service, fault)
     return [faults[service] for service in sorted(faults)]
+
+
+def _better_half(shares: Floats, group: Indices, sizes: Indices) -> Indices:
+    """The indices of the half of each group's nodes that has the lower shares; `sizes` are those of the groups."""
+    order = np.lexsort((shares, group))
+    rank = np.arange(len(order)) - (sizes.cumsum() - sizes)[group[order]]  # within its group
+    return np.asarray(order[rank < (sizes[group[order]] + 1) // 2])
 
 
 def _compare_nodes(node_excess: Floats, topology: Topology) -> GroupFigures:

@@ -36,7 +36,7 @@ def nats_between(bad: PerNode, total: PerNode, peers_bad: PerNode, peers_total: 
 
 def accumulated(scores: Floats, nats: Floats, most: float) -> Floats:
     """A step of Page's test (CUSUM). A score begins again at 0, and stops at `most` to fall soon after its fault."""
-    return np.clip(scores + nats, 0.0, most)
+    return np.minimum(np.maximum(scores + nats, 0.0), most)
 
 
 def limit_nats(attempts: ArrayLike, nats: ArrayLike = NATS_MIN) -> Floats:

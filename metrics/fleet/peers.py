@@ -157,7 +157,7 @@ def _compare_groups(fleet: Fleet, group: Indices, able: Bools) -> ComparedNodes:
     has_values = [*has_requests, *(np.isfinite(gauge.value) for gauge in counts.gauges)]
     is_required = [*(signal.counts_requests for signal in counts.requests), *(True for _ in counts.gauges)]
     for signal_excess, has_value, required in zip(by_signal, has_values, is_required, strict=True):
-        if required:
+        if required and np.isnan(signal_excess).any():
             lacks_evidence |= np.isnan(signal_excess) & _has_peer_among(able & has_value, group)
     excess[lacks_evidence & ~(excess > 1.0)] = np.nan
     by_signal[:, np.isnan(excess)] = np.nan

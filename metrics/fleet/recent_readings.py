@@ -52,7 +52,7 @@ class RecentReadings:
         for at_s, length_s, values in reversed(self._rows):
             if self.at_s - at_s >= oldest_s:
                 break
-            total += values[row, servers] * np.clip((ages_s - (self.at_s - at_s)) / length_s, 0.0, 1.0)
+            total += values[row, servers] * np.minimum(np.maximum(ages_s - (self.at_s - at_s), 0.0) / length_s, 1.0)
         return total
 
     def rearrange(self, positions: Indices) -> None:

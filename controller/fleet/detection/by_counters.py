@@ -72,6 +72,7 @@ class BalancerEvidence(EvidenceSource):
     ) -> None:
         self.name = counters.name
         self._counters = counters
+        self._size_counters = counters if isinstance(counters, CountsSizes) else None
         self._services = services
         self._warm_up_s: float | None = None  # for how long slowness is normal after a start; None if none was seen
         self._store = store
@@ -133,9 +134,9 @@ class BalancerEvidence(EvidenceSource):
         fleet, topology = fleet_of(observation)
         ejected, errors = {member.name for member in members if member.is_ejected}, fleet.counts.requests[0]
         reports = self._suspects.of(self._ejected.suspects(ejected, activity, errors, group_of, fleet.counts.bad_min))
-        if isinstance(counters, CountsSizes):
+        if self._size_counters is not None:
             is_usual = fleet.servers.active() & (self._evidence.usual > USUAL_MIN)
-            reports += unusual_sizes(self._sizes, counters, topology, is_usual)
+            reports += unusual_sizes(self._sizes, self._size_counters, topology, is_usual)
         # A lower weight does not move the clients that stay with their server.
         signs = {node: own for node, own in self._evidence.early_signs().items() if node not in traits.with_own_clients}
         fleet = fleet.with_counts(
@@ -167,9 +168,9 @@ class BalancerEvidence(EvidenceSource):
     def _read(self, servers: Sequence[str], at_s: float, ends_s: float) -> Activity:
         """Read the counters. For a source that only sees requests end, each of them has started in the same second."""
         activity = self._counters.read(servers, at_s, ends_s)
-        if isinstance(self._counters, CountsSizes):
+        if self._size_counters is not None:
             answers = activity.counts[Count.ANSWERED].astype(np.float64)
-            self._sizes.add(activity.servers, self._counters.sent_bytes, answers)
+            self._sizes.add(activity.servers, self._size_counters.sent_bytes, answers)
         if self._counters.counts_open_requests:
             return activity
         counts = activity.counts.copy()

@@ -215,7 +215,7 @@ class FleetPlant(Plant):
         """
         if self._actuator is not None and self._left is not None and self._reductions is not None:
             self._left.end_expired(deadline_s)
-            on_probation = on_probation if self._fleet.kpis else frozenset()
+            on_probation = on_probation if on_probation and self._fleet.kpis else frozenset()
             self._actuator.complete(on_probation, deadline_s)
             now_s = self._monotonic_s()
             self._precautions = {node: until_s for node, until_s in self._precautions.items() if now_s < until_s}
