@@ -23,8 +23,8 @@ from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, IneffectiveIsolation, IntentKind, NodeRecord, NodeStatus
 from state.machine.event import EventKind
 from state.nodes.benefit_verdict import ENOUGH, ExpectedEffect, Share, Verdict, by_node, healthy_share, is_cause, judge
-from state.nodes.evidence import LAG_TICKS, Evidence
-from state.nodes.isolation import TICK_MAX_S, IsolationPolicy
+from state.nodes.evidence import Evidence
+from state.nodes.isolation import LAG_TICKS, TICK_MAX_S, IsolationPolicy
 from state.nodes.moved_errors import MovedErrors
 
 NOT_EFFECTIVE = "isolating it did not help"

@@ -7,8 +7,6 @@ must last for many response times.
 Source: docs/capacity.md.
 """
 
-import math
-
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
@@ -16,10 +14,10 @@ from numpy.typing import NDArray
 from metrics.fleet.positions import previous_positions, rearranged
 from metrics.fleet.statistics import group_median
 from metrics.observation import Bools, Floats, NodeId
+from state.nodes.isolation import TICKS_MIN
+from state.nodes.queueing import are_more
 
-BETTER_TIMES = 2.0  # the usual harm of a request at a calm node, in multiples of the latest one
-CALM_S, CALM_TICKS, CALM_DURATIONS = 15.0, 3, 100.0  # for which a calm period must last, the last in response times
-FEWER_TIMES, FEWER_DEVIATIONS = 1.05, 3.0  # by which the busiest time may exceed it, and standard deviations more
+CALM_S, CALM_DURATIONS = 15.0, 100.0  # for which a calm period must last, in seconds and in response times
 
 
 class CalmPeriods:
@@ -47,7 +45,7 @@ class CalmPeriods:
 
     def have_lasted(self, duration_s: Floats, group_of: NDArray[np.int32], tick_s: float) -> list[int]:
         """The groups that have been calm for longer than chance explains, if their nodes take `duration_s`."""
-        has_lasted = (self.ticks >= CALM_TICKS) & (self.ticks * tick_s >= CALM_S)
+        has_lasted = (self.ticks >= TICKS_MIN) & (self.ticks * tick_s >= CALM_S)
         if not has_lasted.any():
             return []
         typical_s = group_median(np.where(duration_s > 0.0, duration_s, np.nan), group_of)[group_of]
@@ -62,4 +60,4 @@ def has_fewer_requests(rates: Floats, ticks: int, tick_s: float) -> bool:
     rates = np.nan_to_num(rates[:, rates[-1] > 0.0])
     means = sliding_window_view(rates, ticks, axis=0).mean(axis=2)
     requests = np.median(means, axis=1) * rates.shape[1] * ticks * tick_s
-    return bool(requests.max() > FEWER_TIMES * requests[-1] + FEWER_DEVIATIONS * math.sqrt(requests[-1]))
+    return are_more(requests.max(), than=requests[-1])

@@ -28,13 +28,15 @@ from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, LoadLimit, NodeRecord, NodeStatus
 from state.nodes.evidence import Evidence
 from state.nodes.isolation import ROUNDING, IsolationPolicy
-from state.nodes.queueing import NO_QUEUE_MAX, Queue, Sensitivity
-from state.nodes.reduction import fault_of, recovery, window_s
+from state.nodes.queueing import MORE_TIMES, NO_QUEUE_MAX, Queue, Sensitivity
+from state.nodes.reduction import SHARE_MAX, fault_of, recovery, window_s
 from state.nodes.workload import (
     BACKLOG_TICKS,
     HANGING,
+    HISTORY_TICKS,
     IDLE_MAX,
     MAY_QUEUE,
+    MEMORY_MAX_S,
     PATIENCE_S,
     Work,
     busy_period_s,
@@ -45,28 +47,21 @@ from state.nodes.workload import (
 
 STEP = 1.12  # the factor by which one step may raise the requests of the others
 URGENT_STEP = 4 / 3  # the same if the node does almost no useful work: the drain of one node of four
-FIRST_SHARE = 0.5  # of its requests, which a node keeps at first if a queue may explain its fault
-SHARE_MIN = 0.1  # below which the next step is the drain
+SHARE_MIN = 0.1  # of its requests, which a node keeps at least before its drain
 STEP_MIN = 0.05  # of its requests; a smaller step is not worth taking
 USELESS_ERRORS = 0.5  # share of errors from which a node does almost no useful work
-SHARES_TRIED = 21
-PERIODS_MAX = 30
 LONG_WAIT_S = 1.5  # peers that take so long, partly in a queue, get no more requests: their users would give up
 GAIN_MAX_S = 1.0  # a longer queue at the others is the start of a collapse, whatever the isolation saves
 SETTLING_DURATIONS = 5.0  # response times after which a step shows its effect, besides the window
 WORSE = 1.15  # ratio of two response times that counts as a difference
-NOISE = 0.1  # share by which the others' harm varies without a cause
-NOISE_MIN_S = 0.02
+NOISE_S = 0.02  # by which they may differ in addition
 # An action is undone once its net cost, summed over time, exceeds the first plus the usual harm for so many seconds.
 DEBT_MIN, DEBT_USUAL_S = 0.6, 1.5
 NOTICED_MIN = 0.5  # share of the errors that reach users; with fewer, retries hide the fault
 FAR_SLOWER = 3.0  # times the response time of its peers; a quicker node still adds capacity that they may need
-LARGE_FLEET = 1.05  # the factor by which a drain raises the requests of the others there at most
 DOUBT_MAX = 0.3  # the most that is added to the sensitivity if there are no steps, and no queue explains a fault
 MILD_LASTS = 0.5  # part of a fault's harm that counts as saved if it is mild, or its peers queue: it may end by itself
 COSTLY = 0.5  # the sensitivity from which more requests cost the users of the peers noticeably
-CEILING_S = 300.0  # for which a service stays below a load that was too much, at most
-SENSITIVITY_TICKS = 60  # for which an estimate, or a sign of queues, is kept
 CAUGHT_UP_S = 120.0  # a node that looks bad again so soon after it has caught up was not only unlucky
 
 
@@ -107,7 +102,7 @@ class _Isolation:
     fault: _Fault | None = None
     target: float | None = None
     debt: float = 0.0
-    periods: deque[tuple[Work, Work]] = field(default_factory=lambda: deque(maxlen=PERIODS_MAX))
+    periods: deque[tuple[Work, Work]] = field(default_factory=lambda: deque(maxlen=HISTORY_TICKS // 4))
 
 
 class Overload(NamedTuple):
@@ -144,7 +139,8 @@ class CapacityWatch:
 
     @property
     def _memory_s(self) -> float:
-        return min(SENSITIVITY_TICKS * self._evidence.tick_s, CEILING_S)
+        """For how long an estimate, or a sign of queues, is kept: until half of the history is new."""
+        return min(HISTORY_TICKS / 2.0 * self._evidence.tick_s, MEMORY_MAX_S)
 
     @property
     def is_in_debt(self) -> bool:
@@ -176,7 +172,7 @@ class CapacityWatch:
         if usual is None or was_overloaded or has_queues:
             return None
         load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
-        shares = np.append(np.linspace(lowest, FIRST_SHARE, SHARES_TRIED), 1.0)
+        shares = np.append(_weights_between(lowest, SHARE_MAX), 1.0)
         if usual.open * load.more(shares)[0] < MAY_QUEUE:
             return lowest
         sensitivity = self._workload.sensitivity(peers)
@@ -188,7 +184,7 @@ class CapacityWatch:
         """The result of `share_to_keep` for a node that has the share `present` now."""
         node, servers, usual = view.topology.nodes[index], view.servers, self._workload.usual(_peers(view, index))
         fault = None if usual is None else self._fault(view, index, usual)
-        is_adjustable = node in servers.adjustable and self.policy.reduced_share <= FIRST_SHARE
+        is_adjustable = node in servers.adjustable and self.policy.reduced_share <= SHARE_MAX
         if usual is None or fault is None or node in servers.has_backup:
             return target
         load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
@@ -198,27 +194,27 @@ class CapacityWatch:
         if is_adjustable and present == 1.0 and usual.open >= MAY_QUEUE and not fault.is_errors:
             is_far_slower = fault.harm_s >= FAR_SLOWER * usual.harm_s
             if is_in_doubt or not is_far_slower or self._sensitivity(draft, view, index).may_queue:
-                limits.append(SHARE_MIN if fault.is_total else FIRST_SHARE)
+                limits.append(SHARE_MIN if fault.is_total else SHARE_MAX)
         if is_in_doubt:
-            shares = np.linspace(target, present, SHARES_TRIED if is_adjustable else 2)
-            limits += self._limits_in_doubt(draft, view, index, _Choice(load, fault, usual, shares))
+            shares = _weights_between(target, present) if is_adjustable else np.array([target, present])
+            limits += self._limits_in_doubt(draft, view, index, _Choice(load, fault, usual, shares, is_adjustable))
         return _step(max(limits), present, target, is_adjustable=is_adjustable)
 
     def _limit(self, draft: Draft, group: str) -> LoadLimit | None:
         """The load that has lately overloaded a group; None once the step that led there may be tried again."""
-        limit, lasts_s = draft.state.limits.get(group), min(2.0 * self._memory_s, CEILING_S)
+        limit, lasts_s = draft.state.limits.get(group), min(2.0 * self._memory_s, MEMORY_MAX_S)
         return limit if limit is not None and 0.0 <= draft.now_s - limit.since_s < lasts_s else None
 
     def _limits_in_doubt(self, draft: Draft, view: NodeView, index: int, choice: _Choice) -> Iterator[float]:
         """The shares that a node must keep if its peers may lack capacity."""
-        load, fault, peers, shares = choice
+        load, fault, peers, shares, has_steps = choice
         limit = self._limit(draft, _group(view, index))
         if limit is not None:
-            has_recovered = peers.harm_s <= WORSE * limit.harm_s + NOISE_MIN_S
+            has_recovered = peers.harm_s <= _alike_up_to_s(limit.harm_s)
             yield load.share_for(limit.rate / STEP) if has_recovered else 1.0
         if self.policy.load_max is not None:  # a gauge says more
             return
-        sensitivity, has_steps = self._sensitivity(draft, view, index), len(shares) == SHARES_TRIED
+        sensitivity = self._sensitivity(draft, view, index)
         if (not fault.is_total or sensitivity.value >= COSTLY) and self.is_settling(draft, view, index):
             yield 1.0
         healthy = self._healthy_peers(view, index)
@@ -243,8 +239,8 @@ class CapacityWatch:
         if has_steps:
             is_urgent = fault.is_total and limit is None
             yield load.share_for((URGENT_STEP if is_urgent else STEP) * load.at(float(shares[-1])))
-        if has_steps and is_mild and load.at(0.0) > LARGE_FLEET * load.at(1.0):
-            yield FIRST_SHARE
+        if has_steps and is_mild and load.at(0.0) > MORE_TIMES * load.at(1.0):
+            yield SHARE_MAX
 
     def _queued_lately(self, draft: Draft, group: str, *, has_queues: bool) -> bool:
         """Whether a group shows queues, or has for a while. A quiet moment of a busy service is no spare capacity."""
@@ -352,7 +348,8 @@ class CapacityWatch:
         # The first answers after a hang are late, and make a node look slow that has just recovered.
         has_answered = [work.ended > work.errors for work, _ in isolation.periods][-BACKLOG_TICKS - 1 :]
         is_catching_up |= has_answered[-1] and not all(has_answered)
-        has_lasted = len(isolation.periods) * self._evidence.tick_s >= min(busy_period_s(peers.duration_s), PERIODS_MAX)
+        has_lasted = len(isolation.periods) == isolation.periods.maxlen
+        has_lasted |= len(isolation.periods) * self._evidence.tick_s >= busy_period_s(peers.duration_s)
         is_slower = min(own.duration_s, latest.duration_s) > WORSE**2 * peers.duration_s and own.ended < peers.ended
         return isolation.target if has_lasted and is_slower and not is_catching_up else None
 
@@ -378,7 +375,7 @@ class CapacityWatch:
         debt_max = DEBT_MIN + DEBT_USUAL_S * isolation.before_s
         if self._workload.is_surging(view.group_of(index)):  # no gain outweighs a queue that keeps growing
             gain_s, debt_max = 0.0, debt_max / 2.0
-        tolerated_s = (1.0 + NOISE) * isolation.before_s + NOISE_MIN_S + gain_s
+        tolerated_s = _alike_up_to_s(isolation.before_s) + gain_s
         if view.reduced[index] and np.count_nonzero(_peers(view, index)) == 1:
             peers = peers._replace(errors=0.0)  # they may be its own fault: `reduction.py` decides on these
         excess_s = (peers.harm_s if peers.open > IDLE_MAX else 0.0) - tolerated_s
@@ -451,17 +448,28 @@ class _Choice(NamedTuple):
     fault: _Fault
     peers: Work
     shares: Floats
+    has_steps: bool
 
     def best_share(self, queue: Queue, lasts: float, beyond_weight: float) -> float:
         """The one with which users fare best, if the peers are this queue, and this part of the fault's harm lasts.
 
         The node gets `beyond_weight` times the requests of its share.
         """
-        load, fault, peers, _ = self
+        load, fault, peers = self.load, self.fault, self.peers
         shares = beyond_weight * self.shares
         own_s = peers.harm_s + lasts * (fault.harm_s - peers.harm_s)
         peers_s = peers.duration_s * queue.slowdown(load.more(shares)) + PATIENCE_S * peers.error_share
         return float(self.shares[np.argmin(load.harm_s(shares, own_s, peers_s))])
+
+
+def _weights_between(lowest: float, highest: float) -> Floats:
+    """The shares from one to another, a per cent apart, as weights are."""
+    return np.linspace(lowest, highest, max(2, round(100.0 * (highest - lowest)) + 1))
+
+
+def _alike_up_to_s(harm_s: float) -> float:
+    """The highest harm of a request that does not count as worse than this one."""
+    return WORSE * harm_s + NOISE_S
 
 
 def _step(share: float, present: float, target: float, *, is_adjustable: bool) -> float | None:

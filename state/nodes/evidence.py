@@ -11,8 +11,6 @@ from state.governor_inputs import NodeView
 from state.nodes.bad_nodes import BadNodeDetector
 from state.nodes.workload import Workload
 
-LAG_TICKS = 3  # by which the evidence may lag behind the balancer's state
-
 
 class ServingChanges:
     """The latest change of each service, in plant time and by the controller's monotonic time of receipt.

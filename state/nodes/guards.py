@@ -15,6 +15,7 @@ from typing import Self
 import numpy as np
 
 from metrics.assessment import Assessment
+from metrics.time_text import MINUTE_S
 from state.action import ExemptionKind, Refusal
 from state.journal.records import POLICY, DurableState, NodeStatus
 from state.journal.repair_records import UNDER_WAY, WITH_PROGRAM
@@ -26,7 +27,6 @@ from state.nodes.candidate import Candidate, Origin, ReturnCandidate
 from state.nodes.isolation import ROUNDING, BudgetState, IsolationPolicy, Mode, Removal
 from state.nodes.repair_candidate import RepairCandidate
 
-MINUTE_S = 60.0
 MINUTE_MIN = 10  # isolations in all services together that are always allowed within a minute
 
 

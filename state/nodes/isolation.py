@@ -40,6 +40,7 @@ KNOWN_MIN = 0.5  # share of the serving nodes that must report their load
 TICK_MAX_S = 15.0  # longest tick for which rules count ticks; with longer ticks fewer are enough
 RENEW_BEFORE_S = 120.0  # a trial forbids renewals for some 70 s, and no isolation may expire meanwhile
 PROBATION_TICKS = 60  # by default; a probation of another length was chosen on purpose, and is not taken in steps
+LAG_TICKS = 3  # by which the evidence may lag behind the balancer's state
 TICKS_MIN = 3  # fewest ticks that such a rule needs, however long they are
 
 

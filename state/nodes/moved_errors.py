@@ -18,7 +18,8 @@ from metrics.observation import NodeId
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import NodeStatus
 from state.nodes.benefit_verdict import by_node
-from state.nodes.evidence import LAG_TICKS, Evidence
+from state.nodes.evidence import Evidence
+from state.nodes.isolation import LAG_TICKS
 
 MOVED_RATIO = (0.5, 2.0)  # bad requests a second after they have moved, relative to those before
 PRESENT_SHARE = 0.7  # of the time since the drain, in which errors that have moved were at their new node

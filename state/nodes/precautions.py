@@ -22,9 +22,8 @@ from state.machine.event import EventKind
 from state.nodes import guards
 from state.nodes.candidate import Candidate, Origin, Situation
 from state.nodes.capacity import CAUGHT_UP_S
-from state.nodes.evidence import LAG_TICKS
 from state.nodes.guards import Guard
-from state.nodes.isolation import ROUNDING
+from state.nodes.isolation import LAG_TICKS, ROUNDING
 from state.nodes.reduction import SHARE_MAX, Reduction, worst_fault
 from state.nodes.workload import FEWER, MAY_QUEUE
 

@@ -22,10 +22,10 @@ BURST_BY_CHANCE = 1.5  # the mean size of bursts that is estimated at most for i
 NORMAL_RANGE = 2.563  # standard deviations between the 10 % and the 90 % quantile of a normal distribution
 VARIANCE_ERROR = 1.8  # relative standard error of a variance from these quantiles, times the root of the samples
 ERROR_MAX = 1.0  # the standard error of a sensitivity where nothing is known
-CAUTION = 1.5  # standard errors by which it may be higher than its estimate
+CAUTION = 1.5  # standard errors by which an estimate may be wrong
+MORE_TIMES, MORE_DEVIATIONS = 1.05, 2.0  # a rise in requests counts from this factor, plus so many standard deviations
 NO_QUEUE_MAX = 0.25  # the sensitivity of servers that show no queue
 _BUSY = np.linspace(0.02, 0.98, 97)  # the shares of time for which workers may be busy
-_FULL = 0.999
 
 
 class Sensitivity(NamedTuple):
@@ -65,11 +65,16 @@ class Queue(NamedTuple):
         return np.asarray(_response_time(_BUSY[busiest] * more, workers[[busiest]]) / times[busiest])
 
 
+def are_more(requests: float, *, than: float) -> bool:
+    """Whether a number of requests exceeds another one noticeably, and beyond chance."""
+    return bool(requests > MORE_TIMES * than + MORE_DEVIATIONS * math.sqrt(than))
+
+
 def at_present_load(rate: Floats, tick_s: float) -> slice:
     """The latest ticks of a history of requests a second that were about as busy as now; quieter ones hide queues."""
     means = np.cumsum(rate[::-1]) / np.arange(1, len(rate) + 1)
     present = means[HISTORY_MIN - 1]
-    lowest = SIMILAR_LOAD * (present - 2.0 * math.sqrt(present / (HISTORY_MIN * tick_s)))
+    lowest = SIMILAR_LOAD * (present - MORE_DEVIATIONS * math.sqrt(present / (HISTORY_MIN * tick_s)))
     return slice(-1 - int(np.flatnonzero(means >= lowest)[-1]), None)
 
 
@@ -100,6 +105,6 @@ def by_means(rate: Floats, open_requests: Floats) -> Sensitivity:
 
 def _response_time(busy: Floats, workers: Floats) -> Floats:
     """That of a queue with random arrivals, in multiples of the work; by Sakasegawa's approximation (1977)."""
-    bounded = np.minimum(busy, _FULL)
+    bounded = np.where(busy < 1.0, busy, 0.0)
     waiting = bounded ** (np.sqrt(2.0 * (workers + 1.0)) - 1.0) / (workers * (1.0 - bounded))
-    return np.asarray(np.where(busy < _FULL, 1.0 + waiting, np.inf))
+    return np.asarray(np.where(busy < 1.0, 1.0 + waiting, np.inf))

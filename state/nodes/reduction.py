@@ -22,8 +22,8 @@ from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import NodeRecord, ZoneShift
 from state.nodes import isolation
 from state.nodes.benefit_verdict import LIKELY_NATS_MIN, beyond_chance
-from state.nodes.evidence import LAG_TICKS, Evidence
-from state.nodes.isolation import BudgetState, IsolationPolicy
+from state.nodes.evidence import Evidence
+from state.nodes.isolation import LAG_TICKS, BudgetState, IsolationPolicy
 from state.nodes.return_causes import ReturnCause
 
 SHARE_MAX = 0.5  # of its requests; a node that would have to keep more is left as it is

@@ -7,6 +7,7 @@ import numpy as np
 
 from metrics.fleet.common_causes import SERVERS_MIN, Attribute, common_causes
 from metrics.observation import Bools, NodeId
+from metrics.time_text import HOUR_S
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, DurableState
 from state.journal.repair_records import RepairRecord, RepairStage
@@ -15,7 +16,6 @@ from state.nodes.evidence import Evidence
 from state.nodes.isolation import IsolationPolicy, Mode
 from state.nodes.repair_policy import RepairPolicy
 
-HOUR_S = 3600.0
 SHARED_SHARE = 0.5  # of a group; so many servers hardly fail independently
 TOGETHER_S = 600.0  # servers whose repairs are due within this time of each other may have the same fault
 ROLLOUT_S = 60.0  # a server that has started so lately, among older ones, is a sign of a rolling deployment

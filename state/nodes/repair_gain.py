@@ -16,12 +16,10 @@ from state.governor_inputs import NodeView
 from state.nodes.capacity import USELESS_ERRORS
 from state.nodes.evidence import Evidence
 from state.nodes.isolation import ROUNDING, TICKS_MIN
-from state.nodes.workload import Work, busy_period_s
+from state.nodes.workload import FEWER, HARM_TIMES, Work, busy_period_s
 
 SLOW_S = 12.0  # in which a healthy server with half of its requests works off a queue of several seconds
 FAILING_S = 5.0
-HARM_TIMES = 2.0
-ANSWERS_MAX = 0.7  # share of a peer's good answers, below which a server with its full weight is not merely busy
 SETBACK = 2.0  # ticks for a fault that one tick against it cancels
 
 
@@ -60,5 +58,5 @@ class RepairGain:
 
 
 def _is_of_little_use(work: Work, peers: Work) -> bool:
-    answers_fewer = work.ended - work.errors < ANSWERS_MAX * (peers.ended - peers.errors)
+    answers_fewer = work.ended - work.errors < FEWER * (peers.ended - peers.errors)
     return answers_fewer and work.harm_s >= HARM_TIMES * peers.harm_s

@@ -18,8 +18,8 @@ from state.journal.records import POLICY, NodeStatus, left_s
 from state.journal.repair_records import WITH_PROGRAM, Purpose, RepairRecord, RepairStage
 from state.machine.event import EventKind
 from state.nodes import guards
-from state.nodes.evidence import LAG_TICKS, Evidence
-from state.nodes.isolation import IsolationPolicy, lasting_ticks
+from state.nodes.evidence import Evidence
+from state.nodes.isolation import LAG_TICKS, IsolationPolicy, lasting_ticks
 from state.nodes.repair_candidate import RepairCandidate
 
 DRAINED_MIN_S = 3.0  # in which the balancer reports the open requests

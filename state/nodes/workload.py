@@ -12,6 +12,7 @@ Source: docs/capacity.md.
 import math
 from collections import deque
 from collections.abc import Callable
+from enum import IntEnum
 from itertools import islice
 from typing import NamedTuple
 
@@ -22,10 +23,12 @@ from metrics.kpi import ERROR_RATIO
 from metrics.observation import ANSWER_S, Bools, Floats, NodeId, PerNode, RequestCounts, Topology, columns_of
 from state.governor_inputs import NodeView
 from state.nodes import queueing
-from state.nodes.calm_periods import BETTER_TIMES, CalmPeriods, has_fewer_requests
-from state.nodes.queueing import HISTORY_MIN, Sensitivity
+from state.nodes.calm_periods import CalmPeriods, has_fewer_requests
+from state.nodes.isolation import LAG_TICKS
+from state.nodes.queueing import HISTORY_MIN, Sensitivity, are_more
 
 PATIENCE_S = 10.0  # a failed request does as much harm as waiting for so long
+HARM_TIMES = 2.0  # ratio of two harms that makes a clear difference to users
 USUAL_S = 60.0  # time constant of the usual work
 QUIET_S = 600.0  # time constant with which a longer response time becomes the quiet level
 QUIET_BY_CHANCE = 1.4  # ratio to that level which needs no queue
@@ -39,14 +42,19 @@ CATCHING_UP_S = 2.0 * PATIENCE_S  # for the longest request, and the backlog beh
 BACKLOG_MIN, BACKLOG_TICKS = 4.0, 5  # open requests that a node has worked off in so many ticks, if it is catching up
 HANGING = 0.9  # share of requests without an answer
 HISTORY_TICKS = 120  # from which the sensitivity is estimated
-MISSED_MAX = 3
-SURGE, SURGE_DEVIATIONS = 1.15, 2.0  # times the usual requests, and standard deviations above them
-ERROR_DEVIATIONS = 1.5  # standard deviations by which the latest share of errors may be too high
 ERRORS_EXPECTED = 3.0  # of which chance leaves none in one of twenty cases
 SEEN_MIN = 0.25  # part of a node's errors that a balancer counts if it can see them, although the windows differ
 FEWER = 0.8  # share of a peer's answers, below which a node is not merely busy
-UNTESTED_MAX_S = 300.0  # after which slowness among peers that queue is confirmed without a test
-_STARTED, _ENDED, _ERRORS, _OPEN = range(4)
+MEMORY_MAX_S = 300.0  # for which a sign of queues may keep IACE from confirming a fault, or from acting
+
+
+class _Row(IntEnum):
+    """The fields of `Work` as rows of an array."""
+
+    STARTED = 0
+    ENDED = 1
+    ERRORS = 2
+    OPEN = 3
 
 
 class Work(NamedTuple):
@@ -97,7 +105,7 @@ class Workload:
         self._tick_s, self._estimates = tick_s, {}
         self._now_s += tick_s
         self._missed = self._missed + 1 if view.findings.counts.traffic is None else 0
-        if 0 < self._missed <= MISSED_MAX and view.topology.nodes == self._nodes:
+        if 0 < self._missed <= LAG_TICKS and view.topology.nodes == self._nodes:
             return
         if view.topology.nodes != self._nodes:
             before, self._nodes = self._nodes, view.topology.nodes
@@ -109,12 +117,14 @@ class Workload:
         latest, self._has_instants = self._latest, waiting is not None
         if view.findings.counts.traffic is not None:
             self._window_s = view.findings.counts.traffic.window_s
-        is_open = latest[_OPEN] if waiting is None else waiting
-        self._history.append(np.array([latest[_STARTED], is_open, latest[_ENDED] - latest[_ERRORS]], np.float32))
-        age_s, quiet_s = np.nan_to_num(self._quiet[0]) + tick_s * np.isfinite(latest[_OPEN]), self._quiet[1]
+        is_open = latest[_Row.OPEN] if waiting is None else waiting
+        self._history.append(
+            np.array([latest[_Row.STARTED], is_open, latest[_Row.ENDED] - latest[_Row.ERRORS]], np.float32)
+        )
+        age_s, quiet_s = np.nan_to_num(self._quiet[0]) + tick_s * np.isfinite(latest[_Row.OPEN]), self._quiet[1]
         learned = self._usual + tick_s / np.clip(age_s, tick_s, max(USUAL_S, tick_s)) * (latest - self._usual)
         self._usual = np.where(np.isnan(learned), np.fmax(latest, self._usual), learned)
-        usual_s = np.where((age_s >= USUAL_S) & (self._usual[_ENDED] > 0.0), _duration_s(self._usual), np.nan)
+        usual_s = np.where((age_s >= USUAL_S) & (self._usual[_Row.ENDED] > 0.0), _duration_s(self._usual), np.nan)
         good_s = usual_s / np.maximum(1.0 - _error_share(self._usual), 1e-9)  # quick errors are no quiet level
         quiet_s = np.where(np.isnan(quiet_s), usual_s, quiet_s + (usual_s - quiet_s) * min(1.0, tick_s / QUIET_S))
         self._quiet = np.array([age_s, np.fmin(good_s, quiet_s)])
@@ -123,9 +133,11 @@ class Workload:
     def _forget_disturbances(self, topology: Topology) -> None:
         """Keep only the work since the end of a disturbance that a group shared; see `calm_periods.py`."""
         calm, usual, group_of = self._calm, self._usual.copy(), topology.cluster_of
-        usual[_ERRORS] = np.maximum(usual[_ERRORS] - 1.0 / self._window_s, 0.0)  # a window may lack one by chance
-        is_better = BETTER_TIMES * _harm_s(self._latest) < _harm_s(usual)
-        calm.add(self._latest, is_better, self._latest[_STARTED] > 0.0, group_of)
+        usual[_Row.ERRORS] = np.maximum(
+            usual[_Row.ERRORS] - 1.0 / self._window_s, 0.0
+        )  # a window may lack one by chance
+        is_better = HARM_TIMES * _harm_s(self._latest) < _harm_s(usual)
+        calm.add(self._latest, is_better, self._latest[_Row.STARTED] > 0.0, group_of)
         for group in calm.have_lasted(_duration_s(calm.work), group_of, self._tick_s):
             nodes = np.flatnonzero(group_of == group)
             ticks, work = min(int(calm.ticks[nodes].max()), len(self._history)), calm.work[:, nodes]
@@ -146,7 +158,7 @@ class Workload:
 
     def least_error_share(self, work: Work) -> float:
         """The share of errors in this latest work, less what chance may have added among so few requests."""
-        return least_share(work.error_share, work.errors * self._window_s, ERROR_DEVIATIONS)
+        return least_share(work.error_share, work.errors * self._window_s, queueing.CAUTION)
 
     def lacks_errors(self, work: Work, share: float) -> bool:
         """Whether this latest work has no errors, although a fault with this share should have caused several."""
@@ -162,16 +174,15 @@ class Workload:
 
     def demand(self, nodes: Bools) -> float:
         """The requests a second of these nodes together, in the last minute."""
-        return float(np.nansum(self._usual[_STARTED, nodes]))
+        return float(np.nansum(self._usual[_Row.STARTED, nodes]))
 
     def is_surging(self, nodes: Bools) -> bool:
         """Whether these nodes together get more requests than usual, beyond chance, and work off no backlog.
 
         A source that counts only answers has as many started requests as ended ones.
         """
-        started, ended = np.nansum(self._latest[[_STARTED, _ENDED]][:, nodes], axis=1) * self._window_s
-        usual = self.demand(nodes) * self._window_s
-        return bool(started >= ended and started > max(SURGE * usual, usual + SURGE_DEVIATIONS * math.sqrt(usual)))
+        started, ended = np.nansum(self._latest[[_Row.STARTED, _Row.ENDED]][:, nodes], axis=1) * self._window_s
+        return bool(started >= ended) and are_more(started, than=self.demand(nodes) * self._window_s)
 
     def sensitivity(self, nodes: Bools) -> Sensitivity:
         """That of these nodes (see `queueing.py`); at least what a rise above their quiet level implies."""
@@ -235,7 +246,7 @@ class Workload:
         return np.asarray(np.maximum(chance_s, CATCHING_UP_S * (suspects & self._is_catching_up())))
 
     def untested_s(self, view: NodeView, suspects: Bools, critical: float) -> Floats:
-        """float64[N], `UNTESTED_MAX_S` for the slow `suspects` whose peers queue, until they have failed a test.
+        """float64[N], `MEMORY_MAX_S` for the slow `suspects` whose peers queue, until they have failed a test.
 
         A healthy node with a long queue answers as many requests as its peers, or more, until it has caught up. A bad
         one stays slow while it answers fewer, because it cannot do more, or because it gets fewer.
@@ -259,7 +270,7 @@ class Workload:
             answers = np.nan_to_num(np.array([row[2] for row in recent])).mean(axis=0)
             answers_fewer = answers < FEWER * np.median(answers[peers])
             is_slower = FEWER * _duration_s(self._latest) > usual.duration_s
-            untested_s[members & slow & ~(answers_fewer & is_slower)] = UNTESTED_MAX_S
+            untested_s[members & slow & ~(answers_fewer & is_slower)] = MEMORY_MAX_S
         return untested_s
 
     def test_s(self, peers: Work) -> float:
@@ -373,22 +384,22 @@ def _latest_work(view: NodeView) -> tuple[Floats, Floats | None]:
     def total(values: Floats) -> Floats:
         return np.asarray(np.bincount(service_of, values, len(service.queued)), np.float64)
 
-    part = known[_STARTED] / np.maximum(total(known[_STARTED]), 1e-9)[service_of]
-    refused = np.maximum(service.failed[0] / service.windows_s[0] - total(known[_ERRORS]), 0.0)
-    refused[total(known[_OPEN] * ~view.active) > 0.0] = 0.0  # users give up the last requests of a drained node
-    work[[_STARTED, _ENDED, _ERRORS]] += part * refused[service_of]
+    part = known[_Row.STARTED] / np.maximum(total(known[_Row.STARTED]), 1e-9)[service_of]
+    refused = np.maximum(service.failed[0] / service.windows_s[0] - total(known[_Row.ERRORS]), 0.0)
+    refused[total(known[_Row.OPEN] * ~view.active) > 0.0] = 0.0  # users give up the last requests of a drained node
+    work[[_Row.STARTED, _Row.ENDED, _Row.ERRORS]] += part * refused[service_of]
     queued = part * np.nan_to_num(service.queued)[service_of]
-    work[_OPEN] += queued
+    work[_Row.OPEN] += queued
     return work, None if traffic.waiting is None else traffic.waiting + queued
 
 
 def _duration_s(work: Floats) -> Floats:
-    rate = np.maximum((work[_STARTED] + work[_ENDED]) / 2.0, 1e-9)
-    return np.asarray(np.minimum(work[_OPEN] / rate, 3.0 * PATIENCE_S))
+    rate = np.maximum((work[_Row.STARTED] + work[_Row.ENDED]) / 2.0, 1e-9)
+    return np.asarray(np.minimum(work[_Row.OPEN] / rate, 3.0 * PATIENCE_S))
 
 
 def _error_share(work: Floats) -> Floats:
-    return np.asarray(np.minimum(work[_ERRORS] / np.where(work[_ENDED] == 0.0, np.inf, work[_ENDED]), 1.0))
+    return np.asarray(np.minimum(work[_Row.ERRORS] / np.where(work[_Row.ENDED] == 0.0, np.inf, work[_Row.ENDED]), 1.0))
 
 
 def _harm_s(work: Floats) -> Floats:
