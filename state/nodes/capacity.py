@@ -7,7 +7,8 @@ no useful work takes larger ones. One that was only unlucky catches up after the
 After an action: it is undone as soon as it costs the users of the other nodes more than it saves those of the isolated
 one. No back-off and no doubt about the evidence delays that. For a while, the service then stays below that load.
 
-Both compare `Work.harm_s`, what a request costs its user. Without a measurement of durations neither rule applies.
+Both compare `Work.harm_s`, what a request costs its user. Without a measurement of durations nothing would show an
+overload, so the others get a single step: the more requests the node fails, the larger.
 
 Source: docs/capacity.md.
 """
@@ -50,6 +51,7 @@ URGENT_STEP = 4 / 3  # the same if the node does almost no useful work: the drai
 SHARE_MIN = 0.1  # of its requests, which a node keeps at least before its drain
 STEP_MIN = 0.05  # of its requests; a smaller step is not worth taking
 USELESS_ERRORS = 0.5  # share of errors from which a node does almost no useful work
+PERIODS_MAX = 30  # ticks by which the effect of a step is measured
 LONG_WAIT_S = 1.5  # peers that take so long, partly in a queue, get no more requests: their users would give up
 GAIN_MAX_S = 1.0  # a longer queue at the others is the start of a collapse, whatever the isolation saves
 SETTLING_DURATIONS = 5.0  # response times after which a step shows its effect, besides the window
@@ -102,7 +104,7 @@ class _Isolation:
     fault: _Fault | None = None
     target: float | None = None
     debt: float = 0.0
-    periods: deque[tuple[Work, Work]] = field(default_factory=lambda: deque(maxlen=HISTORY_TICKS // 4))
+    periods: deque[tuple[Work, Work]] = field(default_factory=lambda: deque(maxlen=PERIODS_MAX))
 
 
 class Overload(NamedTuple):
@@ -159,6 +161,10 @@ class CapacityWatch:
                 return present if share is None else share
         return self._step_from(draft, view, index, _share(draft, view, index), target)
 
+    def knows_load(self, view: NodeView, index: int) -> bool:
+        """Whether the work of a node and of its peers is known."""
+        return self._workload.of(index) is not None and self._workload.usual(_peers(view, index)) is not None
+
     def spare_share(self, draft: Draft, view: NodeView, index: int, lowest: float) -> float | None:
         """The share of its requests, from `lowest` to a half, that a node keeps so that its peers hardly notice.
 
@@ -185,9 +191,15 @@ class CapacityWatch:
         node, servers, usual = view.topology.nodes[index], view.servers, self._workload.usual(_peers(view, index))
         fault = None if usual is None else self._fault(view, index, usual)
         is_adjustable = node in servers.adjustable and self.policy.reduced_share <= SHARE_MAX
-        if usual is None or fault is None or node in servers.has_backup:
+        if node in servers.has_backup:
             return target
         load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
+        if usual is None or fault is None:
+            if self.policy.load_max is not None:  # a gauge says more
+                return target
+            failed = 1.0 if hanging(view)[index] else _judged_error_share(view, index)
+            share = load.share_for(min(max(1.0 + failed, STEP), URGENT_STEP) * load.at(1.0))
+            return _step(share, present, target, is_adjustable=is_adjustable)
         # If retries hide its errors, users gain so little that even short queues at the others may outweigh it.
         open_max = MAY_QUEUE if fault.is_hidden else IDLE_MAX
         limits, is_in_doubt = [target], usual.open * load.at(target) > open_max * load.at(present)
@@ -348,7 +360,7 @@ class CapacityWatch:
         # The first answers after a hang are late, and make a node look slow that has just recovered.
         has_answered = [work.ended > work.errors for work, _ in isolation.periods][-BACKLOG_TICKS - 1 :]
         is_catching_up |= has_answered[-1] and not all(has_answered)
-        has_lasted = len(isolation.periods) == isolation.periods.maxlen
+        has_lasted = len(isolation.periods) == PERIODS_MAX
         has_lasted |= len(isolation.periods) * self._evidence.tick_s >= busy_period_s(peers.duration_s)
         is_slower = min(own.duration_s, latest.duration_s) > WORSE**2 * peers.duration_s and own.ended < peers.ended
         return isolation.target if has_lasted and is_slower and not is_catching_up else None

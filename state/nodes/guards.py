@@ -15,6 +15,7 @@ from typing import Self
 import numpy as np
 
 from metrics.assessment import Assessment
+from metrics.observation import NodeId
 from metrics.time_text import MINUTE_S
 from state.action import ExemptionKind, Refusal
 from state.journal.records import POLICY, DurableState, NodeStatus
@@ -160,11 +161,23 @@ def _is_being_deployed(candidate: Candidate) -> Objection:
 
 def _did_not_help(candidate: Candidate) -> Objection:
     """An isolation [did not solve](#did-it-help) the same problem before."""
-    earlier = candidate.state.left_in.get(candidate.server)
-    if earlier is None:
+    if not candidate.state.left_in:
         return None
-    signals = bad_signals(candidate.view, candidate.index, candidate.policy.gravity_critical)
-    return set(signals) <= set(earlier.signals) and Figures(earlier.after, earlier.before)
+    signals = set(bad_signals(candidate.view, candidate.index, candidate.policy.gravity_critical))
+    for node, earlier in candidate.state.left_in.items():
+        if signals <= set(earlier.signals) and (node == candidate.server or _may_stand_in_for(candidate, node)):
+            return Figures(earlier.after, earlier.before)
+    return None
+
+
+def _may_stand_in_for(candidate: Candidate, node: NodeId) -> bool:
+    """Whether the server's latest requests may be those of a peer whose isolation did not help."""
+    earlier, evidence = candidate.state.left_in[node], candidate.situation.evidence
+    if earlier.cluster != candidate.view.topology.clusters[candidate.group]:
+        return False
+    if earlier.back_s is None:
+        return node in candidate.state.out_of_service()
+    return candidate.now_s - earlier.back_s < reduction.settling_s(candidate.view, evidence.tick_s)
 
 
 def _is_in_bad_cluster(candidate: Candidate) -> Objection:
@@ -227,6 +240,8 @@ def _lacks_capacity(candidate: Candidate) -> Objection:
     """The other servers [cannot take](capacity.md) even a part of the server's requests."""
     if capacity_steps.safe_step(candidate) is not None:
         return None
+    if not candidate.situation.capacity.knows_load(candidate.view, candidate.index):
+        return Figures(candidate.score, candidate.policy.gravity_critical, reported_as=Guard.CAPACITY_UNKNOWN)
     if capacity_steps.awaits_peer(candidate):
         return Figures(candidate.score, candidate.policy.gravity_critical, reported_as=Guard.LOOK_AGAIN)
     return True
@@ -533,6 +548,11 @@ class Guard(StrEnum):
         exempt=(Origin.OPERATOR, Origin.ZONE, Origin.REPAIR),
         because="a person has decided; the requests leave the group that this guard measures, a quarter at a time; or "
         "the drain is short, and [worth it](repair.md#busy-services)",
+    )
+    CAPACITY_UNKNOWN = Row(
+        "capacity_unknown",
+        kind=Kind.SAFETY,
+        note="Reported in place of `capacity` if IACE has [no response times](capacity.md#what-iace-needs).",
     )
     RETURN_RATE = Row("return_rate", readmission=_exceeds_return_rate)
     WORSE = Row("worse_since_return", readmission=_is_worse_since_return)

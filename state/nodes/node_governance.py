@@ -225,9 +225,10 @@ class NodeGovernance:
     def end_outages(self, draft: Draft) -> None:
         """Restore isolated nodes of services that have no node in service, and others that their service needs."""
         view = self._view
-        if view is None or not draft.state.nodes:
+        if view is None:
             return
-        for part in parts(view, draft.state.nodes):
+        precautions.end_in_surge(draft, view, self.evidence.workload)
+        for part in parts(view, draft.state.nodes) if draft.state.nodes else ():
             service = part.record(draft.state)
             if service is not None and service.pause is not None and service.pause.by != POLICY:
                 continue

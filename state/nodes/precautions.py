@@ -16,7 +16,7 @@ from dataclasses import replace
 import numpy as np
 
 from state.action import IsolateNode, Reply
-from state.governor_inputs import Draft, known
+from state.governor_inputs import Draft, NodeView, known
 from state.journal.records import NodeStatus
 from state.machine.event import EventKind
 from state.nodes import guards
@@ -25,7 +25,7 @@ from state.nodes.capacity import CAUGHT_UP_S
 from state.nodes.guards import Guard
 from state.nodes.isolation import LAG_TICKS, ROUNDING
 from state.nodes.reduction import SHARE_MAX, Reduction, worst_fault
-from state.nodes.workload import FEWER, MAY_QUEUE
+from state.nodes.workload import FEWER, IDLE_MAX, MAY_QUEUE, Workload
 
 PRECAUTION_S = 12.0
 KEPT_PER_S = 2.0  # requests that a node keeps at least, so that the proof can follow within that time
@@ -105,6 +105,18 @@ def end_expired(draft: Draft) -> None:
     for node, precaution in sorted(draft.state.precautions.items()):
         if draft.now_s >= precaution.until_s:
             draft.record(EventKind.PRECAUTION_ENDED, node=node, reason="no fault was proven in its time")
+
+
+def end_in_surge(draft: Draft, view: NodeView, workload: Workload) -> None:
+    """End the precautions in groups that get more requests than usual: the peers had room only for the usual ones."""
+    for node, precaution in sorted(draft.state.precautions.items()):
+        if node not in view.topology.index:
+            continue
+        group = view.group_of(view.topology.index[node])
+        peers = workload.typical(group & view.active & ~view.among([node]))
+        if peers is not None and peers.open > IDLE_MAX and workload.is_surging(group):
+            draft.record(EventKind.PRECAUTION_ENDED, node=node, reason="the service gets more requests than usual")
+            draft.act(IsolateNode(precaution.key, node, 0.0, weight_share=precaution.weight_share, is_precaution=True))
 
 
 def replied(draft: Draft, key: str, reply: Reply, reason: str) -> None:

@@ -25,7 +25,9 @@ from state.status import RepairRequest, ServerState, ServerStatus, ServiceState,
 Foresight = Callable[[NodeId], Refusal | None]  # what would forbid the isolation of a server now
 
 # Only a tick can tell whether these refuse, so they hold until the next one.
-_OF_THE_TICK = frozenset({Guard.CAPACITY, Guard.LOOK_AGAIN, Guard.EVIDENCE_TICKS, Guard.DRIFT, Guard.STORM})
+_OF_THE_TICK = frozenset(
+    {Guard.CAPACITY, Guard.CAPACITY_UNKNOWN, Guard.LOOK_AGAIN, Guard.EVIDENCE_TICKS, Guard.DRIFT, Guard.STORM}
+)
 _MAY_BE_ISOLATED = frozenset({ServerState.SUSPECT, ServerState.BAD, ServerState.PROBATION})
 _BY_VERDICT = {
     Verdict.HEALTHY: ServerState.HEALTHY,

@@ -126,6 +126,16 @@ def test_isolation_is_retried_after_the_longest_back_off():
     assert stage.isolated()[:4] == ["s1", "s2", "s1", "s2"]
 
 
+@pytest.mark.parametrize(("lasts_s", "isolated"), [(3, ["s1"]), (FOREVER, ["s1", "s4"])])
+def test_a_peer_that_has_taken_over_the_bad_requests_stays_in_service(lasts_s, isolated):
+    """It begins to look bad just as the first server returns. Only a fault that outlasts the return is its own."""
+    judged_s = FleetStage(6, shared=[DATABASE]).until(E.ISOLATION_JUDGED).at_s - 1000.0
+    stage = FleetStage(6, shared=[DATABASE], faults=[errors_on("s4", begins_s=judged_s, ends_s=judged_s + lasts_s)])
+    stage.tick(round(judged_s) + 40)
+    assert "s4" in {event.data["subject"] for event in stage.of(E.GRAVITY_WELL_CONFIRMED)}
+    assert stage.isolated() == isolated
+
+
 def test_peers_with_the_same_problem_stay_in_service_too():
     """If one of six may be isolated, the second server of the slow database is not tried after the first."""
     stage = FleetStage(6, shared=[DATABASE])

@@ -7,11 +7,12 @@ from dataclasses import replace
 import numpy as np
 import pytest
 from governed_queues import GovernedQueues, by_counters
-from queueing_servers import HEALTHY, Fault, QueueingServers, Service, SimulatedHAProxy
+from queueing_servers import HEALTHY, Client, Fault, QueueingServers, Service, SimulatedHAProxy
 from repository import ROOT
 
 from controller.views.report.event_text import sentence
 from controller.views.report.timeline import timeline, undone_isolations
+from metrics.fleet.activity import ActivityEvidence
 from state.governor import Governor
 from state.governor_inputs import Restarted
 from state.journal.journal import restored
@@ -104,6 +105,38 @@ def test_the_check_can_be_turned_off():
 
     service = Service(workers=32, rate=20.0, load=0.1, work="steady", fault="30 % errors", **SHORT)
     assert shares(GovernedQueues(service, unchecked).run(105.0)) == [0.0]
+
+
+@pytest.mark.parametrize(
+    ("servers", "fault", "has_weights", "expected"),
+    [
+        (3, "only errors", True, [0.34]),
+        (3, "only errors", False, []),
+        (4, "only errors", False, [0.0]),
+        (4, "5 % errors", False, []),
+        (10, "30 % errors", False, [0.0]),
+    ],
+)
+def test_missing_figures_on_load_allow_a_single_step(monkeypatch, servers, fault, has_weights, expected):
+    """The peers get an eighth to a third more, by the share that fails. A refusal names what is missing."""
+    monkeypatch.setattr(ActivityEvidence, "traffic", lambda _: None)
+    service = Service(servers=servers, load=0.1, rate=40.0, fault=fault, has_weights=has_weights, fault_s=(30.0, 90.0))
+    governed = GovernedQueues(service).run(70.0)
+    assert shares(governed) == expected
+    assert (Guard.CAPACITY_UNKNOWN in {refusal.guard for refusal in governed.refusals}) == (not expected)
+
+
+def test_a_surge_ends_the_test_of_a_slow_server():
+    """Its peers had room for its requests only at the usual load."""
+    governed = GovernedQueues(Service(84058, 16, 1, 0.85, 4.0, "wide", "leastconn"), simulate=SimulatedHAProxy)
+    while not governed.of(EventKind.PRECAUTION_TAKEN):
+        assert governed.run(governed.servers.now_s + 1.0).servers.now_s < 200.0
+    (test,) = governed.of(EventKind.PRECAUTION_TAKEN)
+    governed.servers.add_client(Client(40.0, work_s=0.2), test.at_s, test.at_s + 10.0)
+    assert test.data["weight_share"] < 1.0
+    governed.run(test.at_s + 5.0)
+    assert len(governed.of(EventKind.PRECAUTION_ENDED)) == 1
+    assert {weight.value for weight in governed.servers.weights()[0].weights.values()} == {100}
 
 
 def test_servers_that_queue_already_get_no_more_requests():

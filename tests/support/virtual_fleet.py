@@ -18,10 +18,21 @@ from real_servers import Prometheus
 
 from controller.cli import main
 from controller.plant import Plant, PlantInfo
-from metrics.observation import BalancerNote, Capability, Counts, Fleet, Observation, RequestCounts, Servers, Topology
+from metrics.observation import (
+    BalancerNote,
+    Capability,
+    Counts,
+    Fleet,
+    Observation,
+    RequestCounts,
+    Servers,
+    Topology,
+    Traffic,
+)
 
 RATE = 10.0
 WINDOWS_S = (5.0, 15.0, 60.0)
+IDLE_S = 0.001  # the mean response time, so that the servers have capacity to spare
 QUIET = 0.004  # the share of bad requests of every server
 
 
@@ -176,7 +187,8 @@ class VirtualFleet(Plant):
             restarted=frozenset(node for node, out_s in self._out.items() if out_s < started_s[node]),
         )
         up_s = after_s - self._started_s
-        fleet = Fleet(servers, Counts(counts, (), evidence_s, load=load, up_s=up_s))
+        traffic = Traffic(1.0, requests, requests, bad["errors"], IDLE_S * requests)
+        fleet = Fleet(servers, Counts(counts, (), evidence_s, load=load, up_s=up_s, traffic=traffic))
         received_s = self._clock.monotonic_s()
         return [Observation(round(self._now_s), self._now_s, received_s, {}, self._topology, fleet=fleet)]
 
