@@ -29,7 +29,7 @@ class Excused(NamedTuple):
 EXCUSED = {
     excuse: Excused(excuse, text)
     for excuse, text in {
-        Excuse.ALWAYS_SLOWER: "it has been slower than the others since IACE first saw it, which may be normal for it",
+        Excuse.ALWAYS_SLOWER: "it was already slower than its peers when IACE first saw it, which may be normal for it",
         Excuse.OVERTAKEN: (
             "it is as fast as before, and the others have become quicker; "
             "check whether they reject requests or send error pages"
