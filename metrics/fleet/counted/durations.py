@@ -1,7 +1,8 @@
 """Makes mean durations of the sums that a balancer reports, and counts the seconds in which a server was slow.
 
 HAProxy's sum rises in steps of 512 ms. So a server's answers are held back until their sum is larger than that error,
-which takes seconds for a quick server, and a single reading for a slow one.
+which takes seconds for a quick server, and a single reading for a slow one. The first step of a fault thus vanishes
+among quick answers. It counts afterwards if the next reading has a step too, which rounding cannot explain.
 
 Slow seconds prove no fault. They show that a whole service is slow, and whether an action has helped.
 """
@@ -15,7 +16,7 @@ from metrics.fleet.detector.server_state import ServerState
 from metrics.fleet.statistics import TINY, group_quantile, middle_of_others
 from metrics.observation import Bools, Count, Floats, Indices, PerNode
 
-LEARN_S = 60.0  # of counts before a second can be slow; also the time over which a present mean is taken
+LEARN_S = 60.0  # of a service's counts before a second can be slow; also the time over which a present mean is taken
 SLOWER_TIMES = 1.75  # multiple of the usual duration from which a second is slow
 REPORTED_TIMES = 1.25  # and from which an operator should see that a server is slower
 RESOLUTION_MS = 5.0  # counters have whole milliseconds, and a difference of a few of them may be rounding
@@ -35,6 +36,7 @@ class Means(NamedTuple):
     worth: Floats  # so many answers without a rounding error would give as accurate a mean
     level: Floats  # the logarithm of their mean duration in ms
     as_peer: Floats  # the part of that worth in a mean of all servers, since one that stays slow has a mean more often
+    is_second: Bools  # whether the reading before was as slow, and that was not believed then
 
 
 class Durations(ServerState):
@@ -50,8 +52,9 @@ class Durations(ServerState):
     """
 
     def __init__(self, took_error_ms: float) -> None:
-        self._error_ms, self._counted_s = took_error_ms, 0.0
-        self.usual_ms, self.limit_ms, self._surplus_ms, self._steady_s = np.zeros((4, 0))
+        self._error_ms = took_error_ms
+        self.usual_ms, self.limit_ms, self._surplus_ms, self._steady_s, self._counted_s = np.zeros((5, 0))
+        self._steps = np.zeros(0)  # the latest readings in a row whose sum was mostly a step of rounding
         self.seconds = np.zeros((2, 0))
         self._had_step = np.zeros(0, np.bool_)
         self._held = np.zeros((3, 0))  # answers, the sum of their durations, and the seconds with answers
@@ -71,6 +74,8 @@ class Durations(ServerState):
         # Rounding may explain one step, but not the next one as well.
         is_due = (self._held[0] > 0.0) & (self._held[1] > np.where(self._had_step, 1.0, DEVIATIONS) * self._error_ms)
         self._had_step = np.where(is_due, took_ms > self._error_ms, self._had_step)
+        has_step = (took_ms > self._error_ms) & (self._error_ms > 2.0 * self.usual_ms * answered)
+        self._steps = (self._steps + 1.0) * has_step
         answers, sum_ms, seconds = self._held * is_due
         self._held[:, is_due] = 0.0
         level = np.log(np.where(is_due, sum_ms / np.maximum(answers, TINY), 1.0))
@@ -86,7 +91,7 @@ class Durations(ServerState):
         self._steady_s = np.clip(self._steady_s + length_s * (is_slow - QUICK_SECOND_S * is_quick), 0.0, 2 * STEADY_S)
         as_peer = 1.0 / self._steady_s.clip(1.0, 5.0)
         noise = (self._error_ms / 2.0 / (sum_ms + 1.0)) ** 2 + 1.0 / WORTH_MAX
-        return Means(answers / (1.0 + answers * noise), level, as_peer)
+        return Means(answers / (1.0 + answers * noise), level, as_peer, self._steps > 1.0)
 
     def hurry(self, servers: Bools) -> None:
         """Let a single step of rounding release the next answers of these servers."""
@@ -94,7 +99,7 @@ class Durations(ServerState):
 
     def begin_again(self, servers: Bools) -> None:
         """Drop the latest durations of these servers, and keep their past."""
-        self._held[:, servers] = self._present[:, servers] = self._steady_s[servers] = 0.0
+        self._held[:, servers] = self._present[:, servers] = self._steady_s[servers] = self._steps[servers] = 0.0
         self._surplus_ms[servers] = -self._error_ms / 2.0
 
     def slower(self, group: Indices, tolerated_ms: PerNode) -> dict[int, tuple[float, float]]:
@@ -124,4 +129,5 @@ class Durations(ServerState):
         mean, variance = (group_quantile(own, service_of, 0.5)[service_of] for own in past)
         self.usual_ms = np.exp(mean)
         times = np.maximum(np.exp(DEVIATIONS * np.sqrt(variance)), SLOWER_TIMES)
-        self.limit_ms = np.where(self._counted_s >= LEARN_S, alike_up_to_ms(self.usual_ms, times, tolerated_ms), np.nan)
+        has_learned = np.bincount(service_of, self._counted_s >= LEARN_S)[service_of] > 0.0
+        self.limit_ms = np.where(has_learned, alike_up_to_ms(self.usual_ms, times, tolerated_ms), np.nan)

@@ -87,7 +87,7 @@ class CounterJudge:
         sums[Sum.REQUESTS] = good + answered_errors + failed + np.maximum(sums[Symptom.GIVEN_UP], waiting.became_late)
 
         # In doubt, unusual answers took no time at a peer, and as long as the others at the server that is judged.
-        (worth, level, as_peer), usual, evidence = timing.means, timing.usual, sums.copy()
+        (worth, level, as_peer, is_second), usual, evidence = timing.means, timing.usual, sums.copy()
         sums[Sum.TIMED :] = worth * as_peer * usual * [np.ones(len(good)), level - np.log(usual)]
         has_peers = sum_of_others(np.where(usual > MOSTLY, serves, 0.0), self.group) > 0.0
         evidence[Sum.TIMED :] = worth * usual * has_peers * [np.ones(len(good)), level]
@@ -109,6 +109,7 @@ class CounterJudge:
                 weights=weights,
                 is_overdue=waiting.is_silent,
                 silence_max=surprise,
+                is_second=is_second,
             )
         )
 

@@ -118,7 +118,8 @@ class Detector(ServerState):
         counts = np.array(
             [requests, compared.totals[symptom], requests * compared.peers_share[symptom], peers_requests]
         )
-        is_due = self.scores.add(interval.seconds, evidence, counts, first_s, needed_s)
+        is_second = (symptom == Symptom.SLOW)[:, None] & interval.is_second
+        is_due = self.scores.add(interval.seconds, evidence, counts, (first_s, needed_s), is_second)
         self.scores.is_proven |= self._exceeds_peers(is_due)
         # A server is only excused once it is clear that it has not changed.
         differs, has_changed = self.scores.is_proven

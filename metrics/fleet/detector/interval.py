@@ -65,6 +65,7 @@ class Interval(NamedTuple):
         weights: of each server at the balancer; 0 for one that gets no requests.
         is_overdue: bool[N], the servers whose answers are known to be due, so that their absence is evidence.
         silence_max: the most evidence that this absence can be, in nats.
+        is_second: bool[N], the servers that are now known to have been as slow in the interval before.
     """
 
     seconds: float
@@ -81,3 +82,4 @@ class Interval(NamedTuple):
     weights: PerNode = 1.0
     is_overdue: Bools | np.bool_ = np.False_
     silence_max: PerNode = np.inf
+    is_second: Bools | np.bool_ = np.False_

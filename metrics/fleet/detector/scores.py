@@ -41,19 +41,26 @@ class Scores(ServerState):
         self.counts = np.zeros((4, *shape))
         self.is_proven = np.zeros(shape, np.bool_)
 
-    def add(self, seconds: float, evidence: Floats, counts: Floats, first_s: Floats, needed_s: Floats) -> Bools:
+    def add(
+        self, seconds: float, evidence: Floats, counts: Floats, times_s: tuple[Floats, Floats], is_second: Bools
+    ) -> Bools:
         """Take in an interval, and return the attempts that would prove their faults with it.
 
-        The arguments other than `evidence` lack the first axis. `first_s` is needed of attempts that begin now.
+        The arguments other than `evidence` lack the first axis. `times_s` are needed of attempts that begin now, and of
+        all. Where the evidence `is_second`, an attempt has at least two such intervals.
         """
+        first_s, needed_s = times_s
         goes_on, rises = self.nats > 0.0, evidence > 0.0
         step_max = PROOF_NATS / (self._hypotheses.intervals - 0.5)  # so many suffice, and one fewer does not
-        self.nats = accumulated(self.nats, np.clip(evidence, -step_max, step_max), SCORE_MAX)
+        steps = np.clip(evidence, -step_max, step_max)
+        self.nats = accumulated(self.nats, steps, SCORE_MAX)
         self.counts = self.counts * goes_on + counts[:, None]
         self.age_s = self.age_s * goes_on + seconds
         self._idle_s = self._idle_s * goes_on + seconds  # an interval without requests counts like the next one
         self.shown_s = self.shown_s * goes_on + self._idle_s * rises
         self._idle_s *= evidence == 0.0
+        for total, each in ((self.nats, steps), (self.age_s, seconds), (self.shown_s, seconds)):
+            np.maximum(total, 2.0 * each, out=total, where=is_second & rises)
         self.needed_s = np.maximum(np.where(goes_on, self.needed_s, first_s), needed_s)
         if (is_over := self.is_proven & (self.nats <= SIGN_NATS)).any():
             self._end(is_over, evidence)
