@@ -230,9 +230,7 @@ class QueueingServers(Actuator, ServerCounters):
     def advance_to(self, until_s: float) -> None:
         """Simulate the time until then."""
         weights = [
-            (server, self._table[server.name].value * (PROBATION_SHARE if server.on_probation else 1.0))
-            for server in self.servers
-            if not server.drained and not server.fault.is_down
+            (server, self._weight(server)) for server in self.servers if not server.drained and not server.fault.is_down
         ]
         self.weight_changes += bool(self._weights) and weights != self._weights
         self._weights = weights
@@ -313,6 +311,9 @@ class QueueingServers(Actuator, ServerCounters):
             self._failed += 1
 
     # The balancer
+
+    def _weight(self, server: _Server) -> float:
+        return self._table[server.name].value * (PROBATION_SHARE if server.on_probation else 1.0)
 
     def _send_queued(self) -> None:
         while self._queue:
@@ -473,6 +474,7 @@ class QueueingServers(Actuator, ServerCounters):
                 passes_check=not server.fault.is_down,
                 has_weight=self._service.has_weights,
                 keeps_clients=self._service.is_sticky,
+                turns=0.0 if self._service.is_sticky else self._weight(server),
             )
             for server in self.servers
         ]

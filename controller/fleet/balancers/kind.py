@@ -84,6 +84,7 @@ class Member:
     keeps_clients: bool = False
     goes_by_times: bool = False  # the balancer prefers quick servers, and may leave a healthy one without requests
     weight: float = 1.0  # as configured, if the balancer tells
+    turns: float = 0.0  # its present weight if the balancer is known to deal each single request by weight; else 0
     open_requests: int = 0  # of a drained server, such as WebSockets, as far as the balancer tells
 
 

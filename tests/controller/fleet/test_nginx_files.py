@@ -134,6 +134,7 @@ def test_weights_are_not_used_with_a_hash(members, method, has_weight, keeps_cli
     """A `down` moves only the server's own clients, but other weights would move those of all."""
     own = members(f"{method} server 10.0.0.1; server 10.0.0.2;")["10.0.0.1"]
     assert (own.has_weight, own.keeps_clients, own.drain_problem) == (has_weight, keeps_clients, "")
+    assert own.turns == (0 if keeps_clients else 1)
 
 
 def test_the_last_server_stays_unless_it_has_a_backup(members):

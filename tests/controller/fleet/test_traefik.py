@@ -1,6 +1,7 @@
 """Isolating servers in the file that Traefik watches."""
 
 import json
+import re
 import time
 from contextlib import closing
 
@@ -120,6 +121,16 @@ def test_servers_that_two_services_share_are_not_changed(path):
     with pytest.raises(ValueError, match="cannot be changed alone"):
         ServiceFile(path, "shop").change({"web1:8080": Absence(MARK)})
     assert path.read_text() == before
+
+
+@pytest.mark.proof
+def test_servers_take_turns_unless_clients_stay_with_them(tmp_path):
+    """With a sticky cookie, a healthy server may get no requests."""
+    with TraefikStage(tmp_path) as stage, closing(stage.actuator()) as actuator:
+        assert all(member.turns for member in actuator.nodes(frozenset(), DEADLINE_S))
+        text = stage.traefik.file.read_text()
+        stage.traefik.file.write_text(re.sub(r"( +)servers:", r"\1sticky: {cookie: {}}\n\g<0>", text))
+        until(lambda: not any(member.turns for member in actuator.nodes(frozenset(), DEADLINE_S)))
 
 
 @pytest.mark.proof

@@ -63,6 +63,7 @@ def members_of(
             keeps_clients=upstream.is_hashed or goes_by_times,
             goes_by_times=goes_by_times,
             weight=float(server.weight),
+            turns=server.weight if upstream.deals_requests else 0.0,
         )
         if is_one_machine(own) or server.is_down or server.note:
             yield member

@@ -63,6 +63,11 @@ class Upstream:
         """Whether clients keep their server, so that other weights would move them."""
         return self.method in _HASHES
 
+    @property
+    def deals_requests(self) -> bool:
+        """Whether an idle server gets its share of the requests, whichever clients send them."""
+        return self.method in ("", "least_conn", "random") and not self.name.startswith(STREAM)
+
 
 @dataclass(frozen=True, slots=True)
 class Edit:

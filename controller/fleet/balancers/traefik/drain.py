@@ -67,6 +67,7 @@ class _Service:
     down: frozenset[str]  # the servers that fail their health check
     health_check: Mapping[str, Any]  # its settings; empty without one
     strategy: str  # by which it chooses a server; Traefik 2, which would reject a file with weights, reports none
+    is_sticky: bool
 
     @property
     def has_weights(self) -> bool:
@@ -195,6 +196,7 @@ class Traefik(Driver):
                 frozenset(address_of(url) for url, state in status.items() if state == "DOWN"),
                 balancer.get("healthCheck") or {},
                 balancer.get("strategy") or "",
+                balancer.get("sticky") is not None,
             )
         except (LookupError, TypeError, ValueError, AttributeError) as error:
             raise PlantUnavailableError(
@@ -289,6 +291,7 @@ def _member(name: str, server: Server, service: _Service, *, ours: bool) -> Memb
         has_weight=service.has_weights,
         returns_by_weight=service.has_weights and server.state.is_isolated,
         goes_by_times=service.strategy == "leasttime",
+        turns=weight if service.strategy in ("", "wrr") and not service.is_sticky else 0.0,
         note=_COMMENTED_OUT if server.state.is_held and server.listed_weight is None else None,
     )
 
