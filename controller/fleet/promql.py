@@ -166,7 +166,7 @@ def current(selector: Selector, window_s: float, labels: Sequence[str], *, how: 
     """The current values of gauges, without those whose latest sample is older than the window.
 
     After its own restart, Prometheus returns old values for up to five minutes. `how` combines several series of a
-    node: "sum" or "max".
+    node: "sum", "max" or "count".
     """
     return _sum(labels, _numbers(selector, window_s), how)
 

@@ -156,13 +156,22 @@ ERRORS = [
 
 HANGING = [
     found("a server hangs", FEW_WORKERS, HANGS, seconds(5, 8), signal="unanswered", healthy_s=20, is_quick=True),
-    found("a server hangs and is named", FEW_WORKERS, HANGS, seconds(prometheus=120), want=Want.NAMED),
     found(
-        "a server hangs without a gauge of open requests",
-        FEW_WORKERS,
+        "a server hangs and its metrics stand still", FEW_WORKERS, HANGS, seconds(prometheus=120), signal="unanswered"
+    ),
+    found(
+        "a server hangs and is named",
+        replace(FEW_WORKERS, is_sticky=True),
+        HANGS,
+        seconds(prometheus=120),
+        want=Want.NAMED,
+    ),
+    found(
+        "a server hangs where its clients may have left",
+        replace(FEW_WORKERS, is_sticky=True),
         HANGS,
         seconds(scraped=300),
-        limit="With Prometheus alone, a hung server is drained only if a gauge shows its open requests.",
+        limit="With Prometheus alone, a drain for a hang may need a gauge of open requests, as in Kubernetes.",
     ),
     found(
         "a server hangs behind leastconn",

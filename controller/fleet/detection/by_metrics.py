@@ -8,6 +8,7 @@ import numpy as np
 
 from controller.fleet.admission import Admission
 from controller.fleet.balancers.kind import Member
+from controller.fleet.detection.hung_servers import HungServers
 from controller.fleet.detection.missing_data import MissingDataFinder
 from controller.fleet.detection.role_finder import RoleFinder
 from controller.fleet.detection.scraped_verdicts import ScrapedVerdicts
@@ -43,6 +44,7 @@ class PrometheusEvidence(EvidenceSource):
         )
         self._source = PrometheusCounts(prometheus, fleet, self._services, judgements)
         self._missing_data = MissingDataFinder(can_isolate=fleet.actuator.balancer is not None)
+        self._hung = HungServers()
         self._verdicts = ScrapedVerdicts(prometheus, self._services)
 
     @property
@@ -83,8 +85,10 @@ class PrometheusEvidence(EvidenceSource):
             )
         ends_s = min(ends_s, time.monotonic() + WARM_UP_MAX_S)
         moment = Moment(self._prometheus, observations[-1].plant_time_s, ends_s)
-        latest = self._missing_data.added_to(observations[-1], self._source.scrape, moment)
-        observations[-1] = self._source.described(latest, moment, has_balancer=admission is not None)
+        latest = self._missing_data.added_to(observations.pop(), self._source.scrape, moment)
+        observations = [self._hung.added_to(own, admission, ()) for own in observations]
+        latest = self._hung.added_to(latest, admission, self._missing_data.lost)
+        observations.append(self._source.described(latest, moment, has_balancer=admission is not None))
         return observations
 
     def past(self, span: Span, members: Sequence[Member] | None, ends_s: float) -> Iterator[Observation]:

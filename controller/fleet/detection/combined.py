@@ -177,7 +177,8 @@ class CombinedEvidence(EvidenceSource):
         is_steady = (self._bad_readings == 0) | (self._bad_readings >= READINGS_REQUIRED) | (pace.interval_s <= 1.0)
         is_steady &= admission.since_s <= counters.plant_time_s - age_s
         usable_s = np.where(is_steady, metrics.evidence_s, 0.0)
-        by_metrics = [within_evidence(counts, usable_s) for counts in metrics.requests]
+        # The balancer knows better whether a server hangs.
+        by_metrics = [within_evidence(counts, usable_s) for counts in metrics.requests if not counts.is_waiting]
         has_histogram = _have_data([counts for counts in by_metrics if counts.kpi == SLOW_RATIO], topology)
         own_errors = [own for own in by_metrics if own.kpi == ERROR_RATIO and own.name not in self._by_balancer]
         has_errors = _have_data(own_errors, topology)
@@ -196,7 +197,6 @@ class CombinedEvidence(EvidenceSource):
             traffic=fleet.counts.traffic,
             warm_up_s=metrics.warm_up_s,
             missing=tuple(missing),
-            # The balancer knows better whether a server hangs.
             missing_data=(*fleet.counts.missing_data, *(item for item in metrics.missing_data if not item.may_hang)),
             not_judged={node: note for node, note in not_judged.items() if not has_errors[topology.index[node]]},
         )

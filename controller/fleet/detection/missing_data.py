@@ -2,7 +2,8 @@
 
 A server that hangs answers no requests, so its own metrics count none, like those of a server without clients. It is
 reported if it had its even share of the requests until it stopped, while its peers go on as before. That is no proof,
-since all of its clients may have left together. So IACE names such a server, but does not isolate it.
+since all of its clients may have left together. If it answers nothing at all and its requests have not moved to its
+peers, they are lost, and `hung_servers.py` asks the balancer whether clients can have left.
 
 A standby server, one with a few fixed clients, or the last one of a balancer that fills one after the other had no
 even share. A server that was restarted since, or that has missed too few requests, is not reported either.
@@ -22,7 +23,7 @@ from controller.fleet.promql import parse_selector
 from controller.fleet.signal_kinds import TOO_FEW, Signal
 from controller.fleet.sources.prometheus.scrape import LOOK_EVERY_S, Scrape
 from metrics.errors import PlantError
-from metrics.fleet.model import limit_nats
+from metrics.fleet.model import TRIAL_NATS, limit_nats, share_nats
 from metrics.observation import Bools, Fleet, Floats, MissingData, NodeId, Observation, Topology, fleet_of
 from metrics.shell_text import iace_command
 from metrics.time_text import duration
@@ -31,6 +32,7 @@ IDLE_S = 600.0  # after which a server without an even share is looked at again
 PERIODS = 240  # of the past in which a server is compared with its peers
 BEFORE = 20  # periods before its silence in which it must have had its share,
 STEADY = 0.9  # in this part of them at least
+AROUND = 4  # the most periods on each side of its last answer that show whether its requests have moved
 EVEN = 0.5  # an even share is at least this part of the peers' usual requests, and at most twice as many
 FEW = 0.2  # part of the peers' requests: health checks are often counted, and a server that hangs may answer them
 BUSY_MIN = 5.0  # requests of a peer in a period, so that none of a server's is no chance
@@ -65,6 +67,24 @@ def silent_periods(requests: Floats, server: int) -> int | None:
     return len(own) - 1 - last if was_steady and had_share and peers_are_even else None
 
 
+def are_requests_lost(requests: Floats, server: int, periods: int) -> bool:
+    """Whether a server has answered nothing in the latest `periods`, and its group lacks just these answers.
+
+    Any other change of the peers' answers counts like a rise, since it could hide one. `requests` is as in
+    `silent_periods`.
+    """
+    after = requests[-periods:][:AROUND]
+    before = requests[: -periods - 1][-len(after) :]
+    before = before[np.isfinite(before[:, server])]
+    is_peer = np.isfinite(before).all(axis=0) & (after > 0.0).all(axis=0)
+    if not ((requests[-periods:, server] == 0.0).all() and before[:, is_peer].any()):
+        return False
+    earlier, ratio = before[:, is_peer].sum(), len(after) / len(before)
+    later = ratio * earlier + abs(after[:, is_peer].sum() - ratio * earlier)
+    if_moved = ratio * (1.0 + before[:, server].sum() / np.nansum(np.delete(before, server, axis=1)))
+    return bool(share_nats(later, earlier + later, ratio / (1.0 + ratio), if_moved / (1.0 + if_moved)) >= TRIAL_NATS)
+
+
 def _is_even(requests: Floats, usual: Floats) -> Bools:
     return np.asarray((requests >= EVEN * usual) & (requests * EVEN <= usual) & (usual > 0.0))
 
@@ -76,9 +96,14 @@ def signals_with_data(fleet: Fleet) -> dict[str, Bools]:
 
 
 class MissingDataFinder:
-    """Looks for missing data every `LOOK_EVERY_S`, and keeps the result until then."""
+    """Looks for missing data every `LOOK_EVERY_S`, and keeps the result until then.
+
+    Attributes:
+        lost: the silent servers whose requests have not moved to their peers.
+    """
 
     def __init__(self, *, can_isolate: bool) -> None:
+        self.lost: set[NodeId] = set()
         self._can_isolate = can_isolate
         self._latest: tuple[MissingData, ...] = ()
         self._next_s = -math.inf
@@ -89,6 +114,7 @@ class MissingDataFinder:
         fleet, topology = fleet_of(observation)
         if not self._next_s - LOOK_EVERY_S <= observation.plant_time_s < self._next_s:
             self._next_s = observation.plant_time_s + LOOK_EVERY_S
+            self.lost = set()
             with suppress(PlantError):
                 self._latest = tuple(self._find(fleet, topology, scrape, moment))
         return replace(observation, fleet=fleet.with_counts(missing_data=self._latest)) if self._latest else observation
@@ -128,6 +154,11 @@ class MissingDataFinder:
                 if periods is None or periods * period_s > fleet.counts.evidence_s[node]:
                     idle_until_s[names[number]] = moment.now_s + IDLE_S
                 elif periods:
+                    since_s = (periods + 1) * period_s  # it was still answering then
+                    has_served = since_s + period_s <= fleet.counts.evidence_s[node]
+                    is_lost = has_served and are_requests_lost(answered, number, periods)
+                    if is_lost and _has_all_series(names[number], signal, since_s, scrape, moment):
+                        self.lost.add(names[number])
                     rate = of_a_peer[node] / counts.windows_s[counts.middle]
                     yield self._may_hang(names[number], periods * period_s, float(requests[node]), rate)
 
@@ -152,6 +183,16 @@ def _answered(names: Sequence[NodeId], signal: Signal, period_s: float, scrape: 
     times = Span(moment.now_s - (PERIODS - 1) * period_s, period_s, PERIODS)
     (table,) = moment.prometheus.ask([query], times, moment.ends_s)
     return _by_node(table, signal, scrape.nodes)[:, scrape.nodes.places(names)]
+
+
+def _has_all_series(node: NodeId, signal: Signal, since_s: float, scrape: Scrape, moment: Moment) -> bool:
+    """Whether a server has as many counters as so long ago. Else only its idle ones may be left."""
+    place, window_s = scrape.nodes.places([node]), scrape.survey.scraped[-1].windows_s[0]
+    counters = signal.among(scrape.series[signal.name].of(place)).measure
+    query = promql.current(counters, window_s, signal.node, how="count")
+    (table,) = moment.prometheus.ask([query], Span(moment.now_s - since_s, since_s, 2), moment.ends_s)
+    earlier, latest = _by_node(table, signal, scrape.nodes)[:, place[0]]
+    return bool(latest >= earlier)
 
 
 def _by_node(table: Table, signal: Signal, index: NodeIndex) -> Floats:

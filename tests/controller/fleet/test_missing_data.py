@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from controller.fleet.detection.missing_data import silent_periods
+from controller.fleet.detection.missing_data import are_requests_lost, silent_periods
 
 STEADY = np.full((60, 5), 100.0)
 
@@ -39,3 +39,24 @@ CASES = {
 def test_a_server_seems_to_hang_only_if_it_had_its_share(requests, expected):
     """Returns for how many periods it has been silent, 0 if it is too early to say, and None if that is usual."""
     assert silent_periods(requests, 0) == expected
+
+
+HANGS, PEERS = changed(0, LATEST, 0.0), slice(1, None)
+LOST = {
+    "hangs": (HANGS, True),
+    "two hang": (changed(1, LATEST, 0.0, HANGS), True),
+    "a peer is not scraped": (changed(2, LATEST, np.nan, HANGS), True),
+    "moved to its peers": (changed(PEERS, LATEST, 1.25, HANGS), False),
+    "moved while traffic halves": (changed(PEERS, LATEST, 0.625, HANGS), False),
+    "moved, and traffic falls later": (changed(PEERS, slice(-10, -5), 1.25, HANGS), False),
+    "answers health checks": (changed(0, LATEST, 0.05), False),
+    "a gap in its data": (changed(0, -3, np.nan, HANGS), False),
+    "too few requests to tell": (HANGS / 20.0, False),
+    "all are silent": (changed(PEERS, LATEST, 0.0, HANGS), False),
+}
+
+
+@pytest.mark.parametrize(("requests", "expected"), LOST.values(), ids=LOST)
+def test_requests_are_lost_only_if_the_peers_go_on_as_before(requests, expected):
+    """The server must answer nothing, and its group must lack just its share."""
+    assert are_requests_lost(requests, 0, 10) == expected

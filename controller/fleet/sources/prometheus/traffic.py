@@ -53,10 +53,14 @@ def with_traffic(observation: Observation, scrape: Scrape, moment: Moment) -> Ob
                 newest_rate = by_node(newest, promql.rate_of_last_scrape(slow.measure, window_s, slow.node))
                 has_jumped &= np.isfinite(newest_rate + newest_took)
                 rate, took = np.where(has_jumped, [newest_rate, newest_took], [rate, took])
-    error_share = np.zeros(len(topology.nodes))
+    error_share, waiting = np.zeros((2, len(topology.nodes)))
     for counts in (counts for counts in fleet.counts.requests if counts.kpi == ERROR_RATIO):
-        error_share = np.fmax(error_share, counts.bad[0] / np.maximum(counts.of[0], 1.0))
-    traffic = Traffic(window_s, rate, rate, rate * np.minimum(error_share, 1.0), took * slow.unit_s)
+        if counts.is_waiting:  # at a server that hangs; its histogram lacks them
+            waiting = counts.bad[0]
+        else:
+            error_share = np.fmax(error_share, counts.bad[0] / np.maximum(counts.of[0], 1.0))
+    errors = rate * np.minimum(error_share, 1.0)
+    traffic = Traffic(window_s, rate + waiting / window_s, rate, errors, took * slow.unit_s + waiting)
     return replace(observation, fleet=fleet.with_counts(traffic=traffic))
 
 
