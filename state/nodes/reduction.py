@@ -209,11 +209,24 @@ def remaining_fault(draft: Draft, view: NodeView, node: NodeId) -> float | None:
 
 
 def recovery(view: NodeView, nodes: Bools, peers: Bools, fault: Fault) -> Recovery:
-    """How far reduced nodes have recovered from a fault, compared with their peers."""
+    """How far reduced nodes have recovered from a fault, compared with their peers.
+
+    A hang lasts until requests get good answers. Once as many time out as begin, they only count as errors.
+    Slowness lasts as long as its proof, since a few quick answers are too little for a second to count as slow.
+    """
+
+    def by_signal(counts: RequestCounts | None) -> Recovery:
+        share, requests = _share(view, counts, nodes & view.active, -1)
+        peers_share, _ = _share(view, counts, peers & view.active & ~view.reduced, -1)
+        proven = None if counts is None or counts.counts_requests else counts.proven
+        if proven is not None and (proven.excess[nodes] > 1.0).any():
+            share = 1.0
+        return Recovery(requests, share, peers_share + RECOVERED * fault.share)
+
     counts = _counts(view, fault.signal)
-    share, requests = _share(view, counts, nodes & view.active, -1)
-    peers_share, _ = _share(view, counts, peers & view.active & ~view.reduced, -1)
-    return Recovery(requests, share, peers_share + RECOVERED * fault.share)
+    is_hang = counts is not None and counts.is_waiting
+    by_errors = (by_signal(other) for other in view.findings.counts.requests if is_hang and other.kpi == ERROR_RATIO)
+    return next((result for result in by_errors if result.has_evidence and not result.is_proven), by_signal(counts))
 
 
 def window_s(view: NodeView, fault: Fault) -> float:

@@ -289,6 +289,7 @@ class ServiceGovernance:
             if any(record.status is NodeStatus.PROBATION for record in records.values()):  # it may need the place
                 continue
             is_bad = view.assessed()[index] and view.findings.shown_score(index) > self.policy.gravity_critical
+            is_bad = is_bad and reduction.remaining_fault(draft, view, node) is not None  # a proof ends late
             if is_bad and records[node].zone is None and node not in draft.state.left_in:
                 self._propose(Candidate(self._situation(draft, part), index, Origin.LOWER_WEIGHT))
 

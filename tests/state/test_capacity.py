@@ -197,6 +197,22 @@ def test_late_answers_after_a_hang_lead_to_no_drain():
     assert shares(governed.run(250.0)) == [0.1]
 
 
+def test_a_hung_server_has_not_recovered_when_its_requests_time_out():
+    """It keeps most of its weight, and its failures count as errors after 30 s."""
+    service = Service(84013, 16, 4, 0.85, 4.0, "wide", fault="hangs")
+    governed = GovernedQueues(service).run(275.0)
+    assert shares(governed)
+    assert all("cause" in event.data for event in governed.of(EventKind.RESTORATION_INTENDED))
+
+
+def test_a_slow_server_returns_only_after_its_proof_has_ended():
+    """At a low weight, HAProxy's sums show neither its fault nor the end of it for most of a minute."""
+    service = Service(84030, 6, 2, 0.1, 8.0, "reports", fault="five times as slow", faulty=2)
+    governed = GovernedQueues(service, simulate=SimulatedHAProxy).run()
+    assert shares(governed) == [0.1]
+    assert governed.of(EventKind.ISOLATION_INTENDED)[-1].at_s < service.fault_s[1]
+
+
 def test_no_further_step_follows_once_errors_have_stopped():
     """They end at 350 s, and the windows still show them for a minute."""
     service = Service(49282, 6, 4, 0.85, 10.0, "steady", fault="30 % errors")

@@ -236,6 +236,32 @@ def test_slow_peers_are_not_described_as_quick():
     assert int(re.search(r"peers (?:take )?(\d+) ms", text)[1]) == pytest.approx(650, abs=30)
 
 
+def test_the_first_step_of_rounding_counts_once_the_next_one_follows():
+    """Three slow seconds are a proof, although the first one is hidden among quick answers. Two are none."""
+    for slow_seconds, found in ((2, []), (3, [3])):
+        servers = CountedServers(seed=1)
+        watch = Watch(servers)
+        for second, activity in enumerate(servers.seconds(135)):
+            activity.counts[[Count.STARTED, Count.ENDED, Count.ANSWERED]] = 4.0
+            activity.counts[Count.TOOK_MS] = 80.0
+            activity.counts[Count.TOOK_MS, 3] += 512.0 * (125 <= second < 125 + slow_seconds)
+            watch.take([activity])
+        assert list(watch.found) == found
+
+
+def test_each_service_has_its_own_minute_of_learning():
+    """No second of a service that was added later counts as slow before then."""
+    evidence = ActivityEvidence(took_error_ms=512.0)
+    service_of = (np.arange(10) >= 5).astype(np.int32)
+    for second, activity in enumerate(CountedServers(seed=1).seconds(110)):
+        known = slice(5 if second < 70 else 10)
+        evidence.add(
+            Activity(activity.at_s, 1.0, activity.servers[known], activity.counts[:, known]), service_of[known]
+        )
+    slow = next(signal for signal in evidence.signals() if signal.name == "slow")
+    assert (slow.of[0] > 0.0).tolist() == [True] * 5 + [False] * 5
+
+
 def test_a_trial_with_few_very_slow_answers_fails():
     """Its answers come in one second of six, and are not taken for single long requests."""
     servers = CountedServers(seed=1)
