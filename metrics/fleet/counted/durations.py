@@ -58,6 +58,7 @@ class Durations(ServerState):
         self.seconds = np.zeros((2, 0))
         self._had_step = np.zeros(0, np.bool_)
         self._held = np.zeros((3, 0))  # answers, the sum of their durations, and the seconds with answers
+        self._latest = np.zeros((3, 0))  # the same in the latest reading
         self._past = np.zeros((3, 0))  # the mean of a server's levels, their variance, and the seconds behind both
         self._present = np.zeros((3, 0))  # fading sums of its levels times their seconds, of these, and of 1
 
@@ -70,14 +71,8 @@ class Durations(ServerState):
         """Take in a reading with the rows of `Count`; `usual` is the part of answers that have a usual status."""
         answered, took_ms = counts[[Count.ANSWERED, Count.TOOK_MS]]
         self._counted_s += length_s
-        self._held += [answered, took_ms, length_s * (answered > 0.0)]
-        # Rounding may explain one step, but not the next one as well.
-        is_due = (self._held[0] > 0.0) & (self._held[1] > np.where(self._had_step, 1.0, DEVIATIONS) * self._error_ms)
-        self._had_step = np.where(is_due, took_ms > self._error_ms, self._had_step)
-        has_step = (took_ms > self._error_ms) & (self._error_ms > 2.0 * self.usual_ms * answered)
-        self._steps = (self._steps + 1.0) * has_step
-        answers, sum_ms, seconds = self._held * is_due
-        self._held[:, is_due] = 0.0
+        answers, sum_ms, seconds = self._release(np.array([answered, took_ms, length_s * (answered > 0.0)]))
+        is_due = answers > 0.0
         level = np.log(np.where(is_due, sum_ms / np.maximum(answers, TINY), 1.0))
         self._learn(level - np.log(usual), seconds * usual, service_of, tolerated_ms)
         self._present = self._present * np.exp(-length_s / LEARN_S) + [level * seconds, seconds, is_due] * usual
@@ -111,6 +106,21 @@ class Durations(ServerState):
         is_slower = own_ms > alike_up_to_ms(peers_ms, REPORTED_TIMES * np.exp(by_chance), tolerated_ms)
         is_slower &= is_known & np.isfinite(self.limit_ms)
         return {server: (own_ms[server], peers_ms[server]) for server in np.flatnonzero(is_slower).tolist()}
+
+    def _release(self, reading: Floats) -> Floats:
+        """Hold back a reading, which has the rows of `_held`, and return the answers that are due."""
+        answered, took_ms, _ = reading
+        has_step = (took_ms > self._error_ms) & (self._error_ms > 2.0 * self.usual_ms * answered)
+        # Rounding may explain one step, but not the next one as well. The quick answers before these say nothing now.
+        is_confirmed = has_step & (self._steps > 0.0) & (self._held[0] > 0.0)
+        self._held = np.where(is_confirmed, self._latest, self._held) + reading
+        self._steps, self._latest = (self._steps + 1.0) * has_step, reading
+        errors = np.where(self._had_step | is_confirmed, 1.0, np.where(has_step, 2.0, DEVIATIONS))
+        is_due = (self._held[0] > 0.0) & (self._held[1] > errors * self._error_ms)
+        self._had_step = np.where(is_due, took_ms > self._error_ms, self._had_step)
+        released = self._held * is_due
+        self._held[:, is_due] = 0.0
+        return np.asarray(released)
 
     def _learn(self, level: Floats, seconds: Floats, service_of: Indices, tolerated_ms: PerNode) -> None:
         """Move each server's past towards its latest level, at a limited speed: slow minutes must not become usual."""
