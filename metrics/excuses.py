@@ -1,7 +1,10 @@
 """Names the reasons for which a node may look bad without a fault. Such a node is only watched."""
 
+from collections.abc import Mapping, Sequence
 from enum import StrEnum
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
+
+_Server = TypeVar("_Server")
 
 
 class Excuse(StrEnum):
@@ -23,6 +26,11 @@ class Excused(NamedTuple):
 
     excuse: Excuse
     text: str
+
+
+def excused_of_all(excuses: Mapping[_Server, Sequence[Excuse | None]]) -> dict[_Server, Excuse]:
+    """The servers that have an excuse for each of their faults, with the first one."""
+    return {server: own[0] for server, own in excuses.items() if own[0] is not None and None not in own}
 
 
 # What IACE says where it knows no more than the excuse.

@@ -44,6 +44,13 @@ def group_median(values: Floats, group: NDArray[np.integer]) -> Floats:
     return np.where(value_count > 0, (low + high) / 2.0, np.nan)
 
 
+def without_lone_servers(group: Indices, wider: NDArray[np.integer]) -> Indices:
+    """intp[N], the group of each server. One that is alone in its own joins the largest group of the wider one."""
+    sizes = group_sizes(group)
+    order = np.lexsort((-sizes, wider))
+    return np.where(sizes == 1, group[order][wider[order].searchsorted(wider)], group)
+
+
 def group_limits(limit: PerNode, group_of: NDArray[np.int32]) -> Floats:
     """float64[groups], a limit that is equal for all nodes of a group."""
     limits = np.ones(int(group_of.max(initial=0)) + 1)

@@ -361,7 +361,7 @@ class CapacityWatch:
         has_answered = [work.ended > work.errors for work, _ in isolation.periods][-BACKLOG_TICKS - 1 :]
         is_catching_up |= has_answered[-1] and not all(has_answered)
         has_lasted = len(isolation.periods) == PERIODS_MAX
-        has_lasted |= len(isolation.periods) * self._evidence.tick_s >= busy_period_s(peers.duration_s)
+        has_lasted |= len(isolation.periods) * self._evidence.tick_s >= float(busy_period_s(peers.duration_s))
         is_slower = min(own.duration_s, latest.duration_s) > WORSE**2 * peers.duration_s and own.ended < peers.ended
         return isolation.target if has_lasted and is_slower and not is_catching_up else None
 

@@ -21,6 +21,7 @@ from metrics.fleet.detector.signals import REJECTED_WORSE_BY
 from metrics.fleet.scraped.examination import Examination
 from metrics.fleet.scraped.scrapes import Scrapes, Standing
 from metrics.fleet.scraped.screening import WORSE_PART, surplus, takes_longer
+from metrics.fleet.statistics import without_lone_servers
 from metrics.observation import Fleet, Floats, Indices, NodeId, Observation, ServiceId, Topology, fleet_of
 
 CALM_S = 600.0  # without a suspicion, after which an examination ends
@@ -196,13 +197,9 @@ class Examinations:
 
 
 def _peer_groups(fleet: Fleet, topology: Topology) -> Indices:
-    """intp[N], the group of each server. One that is alone in its own joins the largest group of the wider one."""
+    """intp[N], the group of each server."""
     group, wider = topology.cluster_of.astype(np.intp), fleet.counts.wider
-    if wider is None:
-        return group
-    order = np.lexsort((-topology.sizes[group], wider))
-    largest = group[order][wider[order].searchsorted(wider)]
-    return np.where(topology.sizes[group] == 1, largest, group)
+    return group if wider is None else without_lone_servers(group, wider)
 
 
 def _services_of(topology: Topology, nodes: Indices) -> set[ServiceId]:

@@ -14,7 +14,7 @@ from controller.fleet.services import Services
 from controller.fleet.signal_kinds import Errors, Signal, Slow
 from controller.fleet.sources.prometheus.details import Details
 from controller.fleet.sources.prometheus.scrape import Scrape
-from metrics.excuses import EXCUSED, Excuse, Excused
+from metrics.excuses import EXCUSED, Excuse, Excused, excused_of_all
 from metrics.fleet.detector.interval import Sum, Symptom
 from metrics.fleet.detector.signals import PROVEN_MIN, REJECTED, UNPROVEN_MAX, rejected_signal, unusual_rejections
 from metrics.fleet.peers import look_bad
@@ -123,7 +123,7 @@ class _Verdicts:
     def result(self) -> Fleet:
         """The tick with all verdicts. A server has an excuse only if each of its faults has one."""
         fleet = self._fleet.with_counts(requests=tuple(self.signals.values()), slower=self._slower)
-        excuses = {node: _EXCUSED[own[0]] for node, own in self._excuses.items() if own[0] and None not in own}
+        excuses = {node: _EXCUSED[excuse] for node, excuse in excused_of_all(self._excuses).items()}
         if excuses and fleet.counts.gauges:
             unproven = tuple(replace(counts, proven=None) for counts in fleet.counts.requests)
             is_bad = look_bad(fleet.with_counts(requests=unproven), self.topology)

@@ -8,14 +8,14 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.excuses import Excuse
+from metrics.excuses import Excuse, excused_of_all
 from metrics.fleet.counted.durations import Means
 from metrics.fleet.counted.open_requests import OpenRequests
 from metrics.fleet.detector.detector import Detector
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
 from metrics.fleet.detector.scores import SIGN_NATS, SUSPECT_NATS
 from metrics.fleet.detector.signals import ERRORS, PROVEN_MIN, SLOW, UNANSWERED, UNPROVEN_MAX, signal_of
-from metrics.fleet.statistics import group_sizes, sum_of_others
+from metrics.fleet.statistics import sum_of_others, without_lone_servers
 from metrics.observation import Bools, ComparedCounts, Count, Floats, Indices, PerNode, ProvenFaults, RequestCounts
 
 MOSTLY = 0.5  # of a peer's answers must be usual ones, for its durations to be a measure
@@ -62,10 +62,7 @@ class CounterJudge:
 
     def follow(self, positions: Indices, group_of: Indices, service_of: Indices) -> None:
         """Follow servers that came, went or moved. One that is alone in its group joins the largest of its service."""
-        sizes = group_sizes(group_of)
-        by_size, largest = np.argsort(sizes, kind="stable"), np.zeros(service_of.max(initial=0) + 1, np.intp)
-        largest[service_of[by_size]] = group_of[by_size]
-        self.group = np.where(sizes > 1, group_of, largest[service_of])
+        self.group = without_lone_servers(group_of, service_of)
         self.detector.rearrange(positions, self.group)
         self.detector.expect_alike((positions < 0) & (np.bincount(service_of, positions >= 0)[service_of] > 0.0))
 
@@ -154,13 +151,13 @@ class CounterJudge:
         """Why some servers may have no fault, although the detector has proven one."""
         excuses: dict[int, list[Excuse | None]] = {}
         is_showing = self.detector.is_showing()
-        for row, server in np.argwhere(is_showing).tolist():
+        for row, server in np.argwhere(is_showing).tolist()[::-1]:
             symptom = self._symptoms[row]
             is_total = is_showing[self._is_largest & (self.detector.hypotheses.symptom == symptom), server].any()
             is_own = is_steadily_slow[server] if symptom.is_slowness else is_total or signal_of(symptom) == ERRORS
             one_client = Excuse.ONE_CLIENT if has_own_clients[server] and not is_own else None
             excuses.setdefault(server, []).append(self.detector.excuse(server, symptom) or one_client)
-        return {server: own[-1] for server, own in excuses.items() if own[-1] is not None and None not in own}
+        return excused_of_all(excuses)
 
     def early_signs(self) -> dict[int, str]:
         """The servers that seem to have begun a large fault in the latest reading, with the name of the signal."""

@@ -11,7 +11,7 @@ from itertools import count
 
 import numpy as np
 
-from metrics.excuses import Excuse
+from metrics.excuses import Excuse, excused_of_all
 from metrics.fleet.activity import WINDOWS_S
 from metrics.fleet.detector.signals import (
     ERRORS,
@@ -217,7 +217,7 @@ class LogJudge:
         excuses: dict[int, list[Excuse | None]] = {}
         for fault in self._faults:
             excuses.setdefault(fault.server, []).append(fault.excuse)
-        return {server: own[0] for server, own in excuses.items() if own[0] is not None and None not in own}
+        return excused_of_all(excuses)
 
     def _follow(self, servers: LoggedServers) -> None:
         """Follow servers that came, went, or were taken out of service."""
