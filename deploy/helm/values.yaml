@@ -24,6 +24,9 @@ config: |
   [fleet.signals.errors]
   bad = 'http_requests_total{code=~"5.."}'
   of = 'http_requests_total'
+  # Without response times, a small Service may keep a bad pod: see docs/capacity.md.
+  # [fleet.signals.slow]
+  # histogram = 'http_request_duration_seconds'
 
 # Holds IACE to labels and marks of pods, as a Role knows no fields. Left out before Kubernetes 1.30, which lacks it.
 policy: true

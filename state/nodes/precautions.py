@@ -21,7 +21,7 @@ from state.journal.records import NodeStatus
 from state.machine.event import EventKind
 from state.nodes import guards
 from state.nodes.candidate import Candidate, Origin, Situation
-from state.nodes.capacity import CAUGHT_UP_S
+from state.nodes.capacity import CAUGHT_UP_S, WORSE
 from state.nodes.guards import Guard
 from state.nodes.isolation import LAG_TICKS, ROUNDING
 from state.nodes.reduction import SHARE_MAX, Reduction, worst_fault
@@ -108,13 +108,16 @@ def end_expired(draft: Draft) -> None:
 
 
 def end_in_surge(draft: Draft, view: NodeView, workload: Workload) -> None:
-    """End the precautions in groups that get more requests than usual: the peers had room only for the usual ones."""
+    """End the precautions whose peers slow down under more requests than usual: they had room only for those."""
     for node, precaution in sorted(draft.state.precautions.items()):
         if node not in view.topology.index:
             continue
         group = view.group_of(view.topology.index[node])
-        peers = workload.typical(group & view.active & ~view.among([node]))
-        if peers is not None and peers.open > IDLE_MAX and workload.is_surging(group):
+        peers = group & view.active & ~view.among([node])
+        latest, usual = workload.typical(peers), workload.usual(peers)
+        if latest is None or usual is None or not workload.is_surging(group):
+            continue
+        if latest.open > IDLE_MAX and latest.duration_s > WORSE * usual.duration_s:
             draft.record(EventKind.PRECAUTION_ENDED, node=node, reason="the service gets more requests than usual")
             draft.act(IsolateNode(precaution.key, node, 0.0, weight_share=precaution.weight_share, is_precaution=True))
 
