@@ -156,6 +156,10 @@ class TraefikStage:
         self._edit(rf"( +)(?:#\|)?(- url: {url}\n)( +weight:.*\n)?", r"\g<1>\g<2>")
         until(lambda: self.traefik.weights().get(url) == 1)
 
+    def make_sticky(self) -> None:
+        """Let clients stay with their server, by a cookie."""
+        self._edit(r"( +)servers:", r"\1sticky: {cookie: {}}\n\g<0>")
+
     def forbidden(self) -> Traefik:
         folder = self._directory / "forbidden"
         (folder / f".{self.traefik.file.name}.iace").mkdir(parents=True, exist_ok=True)  # where the new file would go

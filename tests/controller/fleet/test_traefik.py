@@ -1,7 +1,6 @@
 """Isolating servers in the file that Traefik watches."""
 
 import json
-import re
 import time
 from contextlib import closing
 
@@ -128,8 +127,7 @@ def test_servers_take_turns_unless_clients_stay_with_them(tmp_path):
     """With a sticky cookie, a healthy server may get no requests."""
     with TraefikStage(tmp_path) as stage, closing(stage.actuator()) as actuator:
         assert all(member.turns for member in actuator.nodes(frozenset(), DEADLINE_S))
-        text = stage.traefik.file.read_text()
-        stage.traefik.file.write_text(re.sub(r"( +)servers:", r"\1sticky: {cookie: {}}\n\g<0>", text))
+        stage.make_sticky()
         until(lambda: not any(member.turns for member in actuator.nodes(frozenset(), DEADLINE_S)))
 
 
