@@ -210,7 +210,8 @@ def test_a_slow_server_returns_only_after_its_proof_has_ended():
     service = Service(84030, 6, 2, 0.1, 8.0, "reports", fault="five times as slow", faulty=2)
     governed = GovernedQueues(service, simulate=SimulatedHAProxy).run()
     assert shares(governed) == [0.1]
-    assert governed.of(EventKind.ISOLATION_INTENDED)[-1].at_s < service.fault_s[1]
+    returns = [event for event in governed.of(EventKind.RESTORATION_INTENDED) if event.data["node"] == "web1"]
+    assert all(event.at_s > service.fault_s[1] for event in returns)
 
 
 def test_no_further_step_follows_once_errors_have_stopped():
