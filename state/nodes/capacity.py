@@ -303,7 +303,11 @@ class CapacityWatch:
             self._isolations[node] = _Isolation(usual.harm_s, min(gain_s, max(GAIN_MAX_S, usual.harm_s)), fault, target)
 
     def overloads(self, draft: Draft, part: ServicePart) -> list[Overload]:
-        """Count a tick, and return the isolations and probations that must end now."""
+        """Count a tick, and return the isolations and probations that must end now.
+
+        A queue at the peers is due to all isolations of their group, and goes only slowly while one of them lasts. So
+        these end together, except those of nodes that do almost no useful work.
+        """
         if not self.applies:
             return []
         view = part.view
@@ -314,7 +318,7 @@ class CapacityWatch:
             if part.has(node) and record.by == POLICY and record.status is not NodeStatus.HEALTHY
         }
         self._isolations = {node: own for node, own in self._isolations.items() if node in records}
-        overloads = []
+        may_end, overloaded_groups = [], set()
         for node, record in sorted(records.items()):
             index = view.topology.index[node]
             peers = self._workload.typical(_peers(view, index))
@@ -322,12 +326,19 @@ class CapacityWatch:
             if peers is None or not is_withheld or node in in_flight or view.is_drained(node) or record.to_backup:
                 continue
             isolation = self._isolations.setdefault(node, _after_restart(record, peers, view, index))
-            if self._count(draft, view, index, isolation, peers):
-                load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
-                rate = load.at(_share(draft, view, index))
-                overloads.append(Overload(node, _group(view, index), isolation.before_s, peers.harm_s, rate))
-                del self._isolations[node]
-        return overloads
+            if is_too_costly := self._count(draft, view, index, isolation, peers):
+                overloaded_groups.add(_group(view, index))
+            if is_too_costly or (isolation.fault is not None and not isolation.fault.is_total):
+                may_end.append((index, peers))
+        ending = [(index, peers) for index, peers in may_end if _group(view, index) in overloaded_groups]
+        return [self._end(draft, view, index, peers) for index, peers in ending]
+
+    def _end(self, draft: Draft, view: NodeView, index: int, peers: Work) -> Overload:
+        """Forget an isolation that overloads these peers, and return its figures."""
+        node = view.topology.nodes[index]
+        load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
+        before_s, rate = self._isolations.pop(node).before_s, load.at(_share(draft, view, index))
+        return Overload(node, _group(view, index), before_s, peers.harm_s, rate)
 
     def is_settling(self, draft: Draft, view: NodeView, index: int) -> bool:
         """Whether the latest action against another node of this one's group has not shown its effect yet."""

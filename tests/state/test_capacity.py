@@ -221,6 +221,13 @@ def test_no_further_step_follows_once_errors_have_stopped():
     assert 300.0 < steps[-1].at_s <= 355.0
 
 
+def test_an_overload_ends_all_isolations_of_its_group():
+    """The return of one of two failing servers would leave the peers nearly full, and their queue would stay."""
+    service = Service(90094, 10, 1, 0.85, 4.0, "steady", fault="30 % errors", faulty=2)
+    first, second = undone(GovernedQueues(service, simulate=SimulatedHAProxy).run(210.0))
+    assert (first.data["node"], second.data["node"], second.at_s) == ("web1", "web2", first.at_s)
+
+
 def test_a_surge_ends_a_drain_within_three_seconds():
     """It begins at 250 s, and overloads the service. Each second without the slow server lengthens the queue."""
     service = Service(49010, 4, 4, 0.5, 8.0, "steady", "tuned", fault="five times as slow", surge=1.8)
