@@ -175,8 +175,8 @@ def _may_stand_in_for(candidate: Candidate, node: NodeId) -> bool:
     earlier, evidence = candidate.state.left_in[node], candidate.situation.evidence
     if earlier.cluster != candidate.view.topology.clusters[candidate.group]:
         return False
-    if earlier.back_s is None:
-        return node in candidate.state.out_of_service()
+    if earlier.back_s is None:  # a later isolation, such as an operator's, is not the one that was judged
+        return node in candidate.state.out_of_service() and candidate.state.nodes[node].isolated_s <= earlier.since_s
     return candidate.now_s - earlier.back_s < reduction.settling_s(candidate.view, evidence.tick_s)
 
 

@@ -223,7 +223,10 @@ class NodeGovernance:
         return self.statuses.status(draft, view, allowed, errors_max, foresee)
 
     def end_outages(self, draft: Draft) -> None:
-        """Restore isolated nodes of services that have no node in service, and others that their service needs."""
+        """Restore isolated nodes of services that have no node in service, and others that their service needs.
+
+        Precautions end too if their service needs the capacity.
+        """
         view = self._view
         if view is None:
             return

@@ -136,6 +136,16 @@ def test_a_peer_that_has_taken_over_the_bad_requests_stays_in_service(lasts_s, i
     assert stage.isolated() == isolated
 
 
+def test_an_operators_later_drain_of_a_peer_protects_no_bad_server():
+    """The peer had the problem that no isolation has solved, but nothing was learned from its own drain."""
+    stage = FleetStage(6, shared=[DATABASE], faults=[errors_on("s4", begins_s=150)])
+    stage.tick(120)
+    stage.command(Isolate("s2"))
+    stage.tick(40)
+    guards = {refusal.guard for refusal in stage.refusals if refusal.subject == "s4"}
+    assert guards == {Guard.BUDGET_FRACTION}
+
+
 def test_peers_with_the_same_problem_stay_in_service_too():
     """If one of six may be isolated, the second server of the slow database is not tried after the first."""
     stage = FleetStage(6, shared=[DATABASE])
