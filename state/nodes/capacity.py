@@ -8,7 +8,7 @@ After an action: it is undone as soon as it costs the users of the other nodes m
 one. No back-off and no doubt about the evidence delays that. For a while, the service then stays below that load.
 
 Both compare `Work.harm_s`, what a request costs its user. Without a measurement of durations nothing would show an
-overload, so the others get a single step: the more requests the node fails, the larger.
+overload, so the others get a single step, and no further one.
 
 Source: docs/capacity.md.
 """
@@ -48,6 +48,7 @@ from state.nodes.workload import (
 
 STEP = 1.12  # the factor by which one step may raise the requests of the others
 URGENT_STEP = 4 / 3  # the same if the node does almost no useful work: the drain of one node of four
+BLIND_STEP = 1.2  # the same if nothing shows their load, the node fails as much, and it has no weight: one of six
 SHARE_MIN = 0.1  # of its requests, which a node keeps at least before its drain
 STEP_MIN = 0.05  # of its requests; a smaller step is not worth taking
 USELESS_ERRORS = 0.5  # share of errors from which a node does almost no useful work
@@ -198,8 +199,8 @@ class CapacityWatch:
             if self.policy.load_max is not None:  # a gauge says more
                 return target
             failed = 1.0 if hanging(view)[index] else _judged_error_share(view, index)
-            share = load.share_for(min(max(1.0 + failed, STEP), URGENT_STEP) * load.at(1.0))
-            return _step(share, present, target, is_adjustable=is_adjustable)
+            step = STEP if is_adjustable else min(max(1.0 + failed, STEP), BLIND_STEP)
+            return _step(load.share_for(step * load.at(1.0)), present, target, is_adjustable=is_adjustable)
         # If retries hide its errors, users gain so little that even short queues at the others may outweigh it.
         open_max = MAY_QUEUE if fault.is_hidden else IDLE_MAX
         limits, is_in_doubt = [target], usual.open * load.at(target) > open_max * load.at(present)

@@ -302,7 +302,7 @@ def governing(plane, start_iace, directory, config, matcher='pod!=""'):
 
 def test_daemon_governs_services_that_opt_in(new_shop, plane, start_iace, tmp_path):
     """A bad pod of each is replaced, except where an annotation says that IACE only observes."""
-    governed, observed = (new_shop({"app": "shop"}, {"app": "shop"}, pods=5) for _ in range(2))
+    governed, observed = (new_shop({"app": "shop"}, {"app": "shop"}, pods=6) for _ in range(2))
     for shop, notes in ((governed, {}), (observed, {"iace.dev/mode": "observe"})):
         metadata = {"labels": {"iace.dev/govern": "yes"}, "annotations": {"requests": "200", **notes}}
         shop.patch("v1", "services", "shop", {"metadata": metadata})
@@ -311,7 +311,7 @@ def test_daemon_governs_services_that_opt_in(new_shop, plane, start_iace, tmp_pa
         for shop in (governed, observed):
             bad[shop] = min(shop.pods())
             shop.patch("v1", "pods", bad[shop], {"metadata": {"annotations": {"errors": "0.4"}}})
-        until(lambda: len(governed.endpoints() - {bad[governed]}) == 5, (daemon.cwd / "stderr").read_text)
+        until(lambda: len(governed.endpoints() - {bad[governed]}) == 6, (daemon.cwd / "stderr").read_text)
         assert bad[governed] not in governed.endpoints()
         assert bad[governed] in governed.pods()
         describe = ("describe", "pod", bad[governed], "--namespace", governed.namespace)

@@ -110,15 +110,16 @@ def test_the_check_can_be_turned_off():
 @pytest.mark.parametrize(
     ("servers", "fault", "has_weights", "expected"),
     [
-        (3, "only errors", True, [0.34]),
-        (3, "only errors", False, []),
-        (4, "only errors", False, [0.0]),
-        (4, "5 % errors", False, []),
-        (10, "30 % errors", False, [0.0]),
+        (4, "only errors", True, [0.64]),
+        (6, "only errors", True, [0.4]),
+        (5, "only errors", False, []),
+        (6, "only errors", False, [0.0]),
+        (6, "5 % errors", False, []),
+        (10, "30 % errors", True, [0.0]),
     ],
 )
 def test_missing_figures_on_load_allow_a_single_step(monkeypatch, servers, fault, has_weights, expected):
-    """The peers get an eighth to a third more, by the share that fails. A refusal names what is missing."""
+    """The peers get an eighth more, or without weights up to the fifth that fails. A refusal names what is missing."""
     monkeypatch.setattr(ActivityEvidence, "traffic", lambda _: None)
     service = Service(servers=servers, load=0.1, rate=40.0, fault=fault, has_weights=has_weights, fault_s=(30.0, 90.0))
     governed = GovernedQueues(service).run(70.0)
