@@ -369,7 +369,7 @@ QUEUES = [
             replace(WITH_QUERIES, seed=seed),
             FAULTS["most workers stuck"],
             seconds(120),
-            limit=LOST_WORKERS if seed in (0, 2, 6, 7) else "",
+            limit=LOST_WORKERS if seed in (0, 2) else "",
         )
         for seed in range(10)
     ),

@@ -19,7 +19,7 @@ import numpy as np
 from metrics.excuses import Excuse
 from metrics.fleet.detector.answers import BadAnswers, MissingAnswers
 from metrics.fleet.detector.durations import Durations
-from metrics.fleet.detector.hypotheses import Hypotheses
+from metrics.fleet.detector.hypotheses import LATE_TIMES, Hypotheses
 from metrics.fleet.detector.interval import NO_ROUTE, Interval, Sum, Symptom
 from metrics.fleet.detector.references import PAST_REQUESTS, PAST_S, PRESENT_REQUESTS, Comparison, References
 from metrics.fleet.detector.scores import PROOF_NATS, REQUEST_NATS_MAX, SHOWING_NATS, SIGN_NATS, SUSPECT_NATS, Scores
@@ -33,6 +33,7 @@ TRUST_MIN = 1e-3  # if all peers are suspect, they are still the reference
 SAME_TIME_NATS = 8.0
 BACKLOG, BUSY_PERIOD = 3.0, 20.0  # how long each may last, in multiples of its requests' duration
 BUSY_MAX_S = 300.0
+LATE_MAX_S = 20.0  # the same for late requests, where long ones are known not to hold up others
 STOP_MAX_S = 8.0  # for which long requests may keep all workers of a server busy
 
 
@@ -173,7 +174,9 @@ class Detector(ServerState):
             timed, log_duration = compared.totals[Sum.TIMED :]
             own_s = interval.unit_s * np.exp(log_duration / np.maximum(timed, 1.0)) * (timed > 0.0)
             by_chance_s = interval.unit_s * self._durations.by_chance
-            may_queue = is_slow | ((hypotheses.symptom == Symptom.LATE) & interval.may_stall)
+            is_late, late_s = hypotheses.symptom == Symptom.LATE, LATE_TIMES * interval.unit_s * self.peers_duration
+            needed_s[is_late] = np.minimum(BUSY_PERIOD * late_s, LATE_MAX_S)
+            may_queue = is_slow | (is_late & interval.may_stall)
             first_s[may_queue] = np.minimum(BACKLOG * own_s, BUSY_MAX_S)
             needed_s[may_queue] = np.minimum(BUSY_PERIOD * np.minimum(own_s, by_chance_s), BUSY_MAX_S)
             stop_s = np.where(by_chance_s > 0.0, np.minimum(BUSY_PERIOD * by_chance_s, STOP_MAX_S), STOP_MAX_S)

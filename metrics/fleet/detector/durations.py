@@ -1,8 +1,8 @@
 """Weighs the lag of each server behind its peers, which is taken as normally distributed.
 
 Its variance is measured at the peers: from one interval to the next, and over `WANDER_S`. The latter is far larger
-where queues build up and drain, so requests count for less there. Real lags have a heavier tail. So an interval
-counts for less where the peers have as slow ones now and then.
+where queues build up and drain, so requests count for less there. Real lags have a heavier tail. That is left out of
+the variance. Instead, an interval is no more evidence than it is rare for the peers to have as slow a one.
 """
 
 import numpy as np
@@ -20,6 +20,7 @@ PAST_BENEFIT = 0.12  # so that a change shows from 1.25 times its past on: it mu
 WANDER_S = 20.0
 WANDER_MIN = 0.15  # the least variance of the lag in a second, however many requests it has
 PRIOR_INTERVALS = 8.0  # on which a variance must rest, for half of the doubt in it to go
+FAULTY_SHARE = 0.75  # of the intervals of a server with a fault, which speak for it
 DEVIATIONS = 2.0  # by which a duration, or the mean of a server's past, may differ by chance
 
 
@@ -34,7 +35,7 @@ class Durations(ServerState):
     def __init__(self, hypotheses: int) -> None:
         self.was_alike, self.by_chance = np.zeros(0, np.bool_), np.zeros(0)
         # Each of these has a fading sum, and its weight.
-        self._habit, self._recent, self._drift, self._scatter, self._wander = np.zeros((5, 2, 0))
+        self._habit, self._recent, self._drift, self._scatter, self._wander, self._tail = np.zeros((6, 2, 0))
         self._outliers = np.zeros((hypotheses, 0))  # the intervals among those of `_scatter` that spoke for each
         self._lag = np.zeros(0)  # of the latest interval
         self._waited_s = np.zeros(0)  # since the interval before that had a duration
@@ -54,48 +55,51 @@ class Durations(ServerState):
         # A lag behind the past may be that of all servers, and one behind the peers may come from a peer's fault.
         deviation = self._lag - _mean(self._habit)
         deviation = np.where(np.abs(deviation) < np.abs(compared.past_lag), deviation, compared.past_lag)
-        variance, peers = self._variance(deviation, timed, interval), np.exp(compared.peers_level)
-        np.copyto(self.by_chance, peers * np.expm1(DEVIATIONS * np.sqrt(variance.clip(max=100.0))), where=timed > 0.0)
+        with_tail, variance = self._variances(deviation, faulty.max() / 2.0, timed, interval)
+        peers = np.exp(compared.peers_level)
+        np.copyto(self.by_chance, peers * np.expm1(DEVIATIONS * np.sqrt(with_tail.clip(max=100.0))), where=timed > 0.0)
         self._waited_s += interval.seconds
         precision = timed / (variance + timed * WANDER_MIN / self._waited_s)
         self._waited_s *= timed == 0.0
         tolerated = np.maximum(faulty / 2.0, np.log1p(interval.tolerated / peers))
-        nats = faulty * (self._unexplained(compared, variance, is_new)[:, None] - tolerated) * precision
+        nats = faulty * self._unexplained(compared, variance, tolerated, is_new) * precision
 
         self._outliers += deviation > faulty / 2.0
         intervals, *outliers = sums_of_peers(np.vstack([self._scatter[1], self._outliers]) * trust, group)
-        surprise = np.log(intervals + 1.0) - np.log(np.array(outliers) + WEIGHT_MIN)
-        surprise = np.maximum(surprise, REQUEST_NATS_MAX)
-        return np.asarray(np.clip(nats, -surprise, np.minimum(surprise, REQUEST_NATS_MAX * timed)))
+        surprise = np.log(np.maximum(FAULTY_SHARE * (intervals + 1.0) / (np.array(outliers) + WEIGHT_MIN), 1.0))
+        lowest, highest = -np.maximum(surprise, REQUEST_NATS_MAX), np.minimum(surprise, REQUEST_NATS_MAX * timed)
+        return np.asarray(np.clip(nats, lowest, highest))
 
     def learn(self, compared: Comparison, learning: Floats, kept: Floats) -> None:
         """Add the part `learning` of the latest interval to each server's past, of which the part `kept` stays."""
         self._habit = self._habit * kept + learning * [self._lag * compared.timed, compared.timed]
-        for sums in (self._scatter, self._wander, self._outliers):
+        for sums in (self._scatter, self._wander, self._tail, self._outliers):
             sums *= kept  # noqa: PLW2901 - in place
 
     def forget_outliers(self, servers: Indices | Bools, had_fault: Bools) -> None:
         """Keep the slow intervals of those of these servers that `had_fault` from excusing their peers."""
         self._outliers[:, servers] *= ~had_fault
 
-    def _unexplained(self, compared: Comparison, variance: Floats, is_new: Bools) -> Floats:
-        """float64[2, N], the lags beyond what older hardware explains, and beyond what the server's past does."""
-        habit = _mean(self._habit)
-        habit_max = habit + DEVIATIONS * np.sqrt(variance / (self._habit[1] + WEIGHT_MIN))
-        self.was_alike |= habit_max <= HABIT_MAX
-        excused = np.clip(habit, 0.0, HABIT_MAX)
-        changed = self._lag - np.where(self.was_alike | is_new, excused, np.maximum(habit_max, excused))
-        return np.array([self._lag - excused, np.minimum(changed, compared.past_lag + PAST_BENEFIT)])
+    def _unexplained(self, compared: Comparison, variance: Floats, tolerated: Floats, is_new: Bools) -> Floats:
+        """float64[2, H, N], the lags beyond the `tolerated` ones: with older hardware, and with the server's past."""
+        habit, doubt = _mean(self._habit), DEVIATIONS * np.sqrt(variance / (self._habit[1] + WEIGHT_MIN))
+        self.was_alike |= habit + doubt <= HABIT_MAX
+        of_hardware = np.clip(habit, 0.0, HABIT_MAX) + tolerated
+        of_past = np.maximum(habit + np.hypot(doubt, tolerated), of_hardware)  # two margins for chance, not their sum
+        changed = self._lag - np.where(self.was_alike | is_new, of_hardware, of_past)
+        return np.array([self._lag - of_hardware, np.minimum(changed, compared.past_lag + PAST_BENEFIT - tolerated)])
 
-    def _variance(self, deviation: Floats, timed: Floats, interval: Interval) -> Floats:
-        """float64[N], the variance of one request's lag at the peers."""
+    def _variances(self, deviation: Floats, tail_from: float, timed: Floats, interval: Interval) -> Floats:
+        """float64[2, N], the variance of one request's lag at the peers: with its tail, and without."""
         scaled, is_timed, kept = deviation * np.sqrt(timed), timed > 0.0, np.exp(-interval.seconds / WANDER_S)
         self._drift = self._drift * [[kept], [kept**2]] + [scaled, is_timed]
         self._scatter += np.array([scaled**2, is_timed])
         self._wander += [is_timed * self._drift[0] ** 2 / (self._drift[1] + TINY), is_timed]
+        self._tail[0] += np.maximum(deviation**2 - tail_from**2, 0.0) * timed
         larger = np.maximum(self._scatter, self._wander)
         doubt = 1.0 / (1.0 + np.bincount(interval.group, larger[1])[interval.group] / PRIOR_INTERVALS)
-        return np.asarray(np.fmax(_median_of_peers(larger, interval.group), 0.0) + doubt)
+        medians = [_median_of_peers(sums, interval.group) for sums in (larger, larger - self._tail)]
+        return np.asarray(np.fmax(medians, 0.0) + doubt)
 
 
 def _mean(sums: Floats) -> Floats:

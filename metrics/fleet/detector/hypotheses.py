@@ -51,7 +51,7 @@ HYPOTHESES = (
         )
     ),
     Hypothesis(Symptom.LATE, 0.5, lasts_s=15.0, times=2.0, more=0.01),  # a balancer may leave it few requests
-    Hypothesis(Symptom.LATE, 0.06, lasts_s=20.0, times=2.0, more=0.01),
+    Hypothesis(Symptom.LATE, 0.06, lasts_s=12.0, times=2.0, more=0.01),
     Hypothesis(Symptom.SLOW, 6.0, lasts_s=2.5, intervals=3),
     Hypothesis(Symptom.SLOW, 3.0, lasts_s=30.0),
     Hypothesis(Symptom.SLOW, 2.0, lasts_s=190.0),  # a nightly job or a busy neighbour does as much for minutes

@@ -33,8 +33,10 @@ def test_a_fault_is_proven_in_time(seed, share, change, kind, within_s):
     requests = healthy(seed, length_s=230)
     faults = faults_in(changed(requests, hit(requests, share=share), **change))
     assert {fault.server for fault in faults} == {0}
-    assert faults[0].kind is kind
-    assert ONSET_S < faults[0].proven_s <= ONSET_S + within_s
+    # The slowest requests of a slow server may be proven before the others.
+    first = next(fault for fault in faults if (kind, fault.kind) != (FaultKind.SLOW, FaultKind.SLOW_TAIL))
+    assert first.kind is kind
+    assert ONSET_S < faults[0].proven_s <= first.proven_s <= ONSET_S + within_s
 
 
 def test_a_few_requests_prove_that_a_starved_server_is_far_slower():
