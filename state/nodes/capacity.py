@@ -174,7 +174,7 @@ class CapacityWatch:
         if not self.applies:
             return lowest
         peers, group = _peers(view, index), _group(view, index)
-        usual, was_overloaded = self._workload.usual(peers), self._limit(draft, group) is not None
+        usual, was_overloaded = self._workload.usual(peers), self._limit(draft, view, index) is not None
         has_queues = self._workload.rise(peers) > 1.0 or self._queued_lately(draft, group, has_queues=False)
         if usual is None or was_overloaded or has_queues:
             return None
@@ -213,15 +213,21 @@ class CapacityWatch:
             limits += self._limits_in_doubt(draft, view, index, _Choice(load, fault, usual, shares, is_adjustable))
         return _step(max(limits), present, target, is_adjustable=is_adjustable)
 
-    def _limit(self, draft: Draft, group: str) -> LoadLimit | None:
-        """The load that has lately overloaded a group; None once the step that led there may be tried again."""
-        limit, lasts_s = draft.state.limits.get(group), min(2.0 * self._memory_s, MEMORY_MAX_S)
-        return limit if limit is not None and 0.0 <= draft.now_s - limit.since_s < lasts_s else None
+    def _limit(self, draft: Draft, view: NodeView, index: int) -> LoadLimit | None:
+        """The load that has lately overloaded a node's group; None once the step that led there may be tried again.
+
+        A small step may have been undone for a queue by chance, and costs little if not. So it is tried again sooner.
+        """
+        limit, node = draft.state.limits.get(_group(view, index)), view.topology.nodes[index]
+        record, lasts_s = draft.state.nodes.get(node), 2.0 * self._memory_s
+        if record is not None and record.offences <= 1 and node in view.servers.adjustable:
+            lasts_s = self._memory_s / 2.0
+        return limit if limit and 0.0 <= draft.now_s - limit.since_s < min(lasts_s, MEMORY_MAX_S) else None
 
     def _limits_in_doubt(self, draft: Draft, view: NodeView, index: int, choice: _Choice) -> Iterator[float]:
         """The shares that a node must keep if its peers may lack capacity."""
         load, fault, peers, shares, has_steps = choice
-        limit = self._limit(draft, _group(view, index))
+        limit = self._limit(draft, view, index)
         if limit is not None:
             has_recovered = peers.harm_s <= _alike_up_to_s(limit.harm_s)
             yield load.share_for(limit.rate / STEP) if has_recovered else 1.0

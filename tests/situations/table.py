@@ -374,6 +374,10 @@ QUEUES = [
         for seed in range(10)
     ),
     *(
+        found(f"250 ms late, with queries, seed {seed}", replace(WITH_QUERIES, seed=seed), late(250), seconds(60))
+        for seed in range(3)
+    ),
+    *(
         harmless(
             f"long queries at servers with {workers} workers",
             replace(WITH_QUERIES, workers=workers, load=0.003 * 4.5 / workers),

@@ -265,6 +265,15 @@ def test_a_drain_that_was_undone_is_tried_again():
     assert governed.drains()[1].at_s - undone(governed)[0].at_s >= 120.0
 
 
+def test_a_lower_weight_that_was_undone_by_chance_is_soon_tried_again():
+    """Single workers at half load have long queues now and then. The slow server's own queue grows without end."""
+    service = Service(91003, 4, 1, 0.5, 8.0, quiet_s=110.0, fault="five times as slow")
+    governed = GovernedQueues(service, simulate=SimulatedHAProxy).run(230.0)
+    (undoing,) = undone(governed)
+    assert 30.0 <= governed.of(EventKind.ISOLATION_INTENDED)[1].at_s - undoing.at_s < 40.0
+    assert shares(governed)[-1] == 0.0
+
+
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_surge_brings_an_isolated_server_back(restarts):
     """Once the service needs its capacity, a slow server returns before its back-off ends, also after a restart."""
