@@ -15,6 +15,7 @@ from typing import Self
 import numpy as np
 
 from metrics.assessment import Assessment
+from metrics.fleet.detector.signals import problems_of
 from metrics.observation import NodeId
 from metrics.time_text import MINUTE_S
 from state.action import ExemptionKind, Refusal
@@ -163,9 +164,11 @@ def _did_not_help(candidate: Candidate) -> Objection:
     """An isolation [did not solve](#did-it-help) the same problem before."""
     if not candidate.state.left_in:
         return None
-    signals = set(bad_signals(candidate.view, candidate.index, candidate.policy.gravity_critical))
+    problems = problems_of(bad_signals(candidate.view, candidate.index, candidate.policy.gravity_critical))
     for node, earlier in candidate.state.left_in.items():
-        if signals <= set(earlier.signals) and (node == candidate.server or _may_stand_in_for(candidate, node)):
+        if problems <= problems_of(earlier.signals) and (
+            node == candidate.server or _may_stand_in_for(candidate, node)
+        ):
             return Figures(earlier.after, earlier.before)
     return None
 

@@ -1,6 +1,7 @@
 """Isolations that do not help are reverted and not repeated."""
 
 import math
+from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -134,6 +135,23 @@ def test_a_peer_that_has_taken_over_the_bad_requests_stays_in_service(lasts_s, i
     stage.tick(round(judged_s) + 40)
     assert "s4" in {event.data["subject"] for event in stage.of(E.GRAVITY_WELL_CONFIRMED)}
     assert stage.isolated() == isolated
+
+
+def test_the_same_problem_from_another_source_leads_to_no_second_drain():
+    """The isolation was judged by the metrics, and now the balancer's counters show the slowness."""
+    stage = FleetStage(6, shared=[DATABASE])
+    stage.until(E.ISOLATION_JUDGED)
+    observe = stage.plant.observe
+
+    def by_counters():
+        (observation,) = observe()
+        failed, slow = observation.fleet.counts.requests
+        fleet = observation.fleet.with_counts(requests=(failed, replace(slow, name="slow at the balancer")))
+        return [replace(observation, fleet=fleet)]
+
+    stage.plant.observe = by_counters
+    stage.tick(60)
+    assert stage.isolated() == ["s1"]
 
 
 def test_an_operators_later_drain_of_a_peer_protects_no_bad_server():

@@ -14,7 +14,7 @@ from controller.fleet.prometheus_client import Span
 from controller.system.http_client import NoAnswerError
 from metrics.errors import NotPermittedError, PlantError, PlantUnavailableError, UnsupportedError
 from metrics.excuses import Excuse, Excused
-from metrics.fleet.detector.signals import SLOW
+from metrics.fleet.detector.signals import AT_BALANCER, SLOW
 from metrics.fleet.peers import look_bad
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import (
@@ -229,7 +229,7 @@ def _by_counters(
     taken_names = {counts.name for counts in by_metrics}
     for counts in fleet.counts.requests:
         is_unused = by_metrics_alone | has_histogram & (counts.kpi == SLOW_RATIO)
-        name = f"{counts.name} at the balancer" if counts.name in taken_names else counts.name
+        name = counts.name + AT_BALANCER if counts.name in taken_names else counts.name
         yield replace(within_evidence(counts, np.where(is_unused, 0.0, fleet.counts.evidence_s)), name=name)
 
 

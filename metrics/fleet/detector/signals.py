@@ -3,7 +3,7 @@
 Windows of counts stay beside the detector. They show that a server is healthy, and whether an action has helped.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import numpy as np
 
@@ -13,6 +13,7 @@ from metrics.kpi import ERROR_RATIO
 from metrics.observation import Floats, Indices, RequestCounts
 
 ERRORS, UNANSWERED, SLOW, REJECTED = "errors", "unanswered", "slow", "rejected"  # names of signals
+AT_BALANCER = " at the balancer"  # added to the name of a signal of counters, if the metrics have one of that name
 ERRORS_WORSE_BY = 0.02  # of a server's requests may fail or stay unanswered, beyond the share of its peers
 REJECTED_WORSE_BY = 0.1  # of a server's answers may be rejections beyond the usual ones
 UNPROVEN_MAX = 0.99  # the most excess that windows may show without a proof, where 1 is critical
@@ -25,6 +26,11 @@ def signal_of(symptom: Symptom) -> str:
     if symptom.is_slowness or symptom.is_rejection:
         return SLOW if symptom.is_slowness else REJECTED
     return ERRORS if symptom in (Symptom.ERRORS, Symptom.REFUSED) else UNANSWERED
+
+
+def problems_of(signals: Iterable[str]) -> set[str]:
+    """What the signals with these names show. Metrics and counters may both show the same problem."""
+    return {name.removesuffix(AT_BALANCER) for name in signals}
 
 
 def unusual_rejections(rejected: Floats, requests: Floats, group: Indices) -> Floats:
