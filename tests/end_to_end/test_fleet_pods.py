@@ -35,6 +35,7 @@ class Pods:
         self.server.rights[""] = EVERYTHING
         for name, node in zip(PODS, nodes, strict=True):
             node.labels = {"pod": name, "namespace": NAMESPACE}
+            node.took_s = 0.001  # which shows that the others have room
             self.server.add_pod(name, {"app": "shop", LABEL: "yes"}, node.address)
         namesake.labels = {"pod": PODS[0], "namespace": "other"}
         self.apart = stack.enter_context(UsualNode())

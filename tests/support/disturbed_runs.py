@@ -25,7 +25,7 @@ REPEATED_AT_DELAY = "repeated_at_delay_s"
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
     """Run a test that depends on timing, and again if it was disturbed."""
-    if not is_punctual(item) and "need_programs" not in item.fixturenames:
+    if not is_punctual(item) and {"need_programs", "start_qecs"}.isdisjoint(item.fixturenames):
         return None
     item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
     # The punctual tests of a module run side by side, so a delay during one of them concerns the later ones too.

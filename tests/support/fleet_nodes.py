@@ -167,9 +167,11 @@ class UsualNode(FleetNode):
 
     Attributes:
         failing_scrapes: for how many further scrapes all of its requests fail.
+        took_s: the duration of each request; 0 for a histogram without a sum.
     """
 
     failing_scrapes = 0
+    took_s = 0.0
 
     def scrape(self):
         """The metrics for Prometheus."""
@@ -178,6 +180,8 @@ class UsualNode(FleetNode):
             self.errors, self.failing_scrapes = self.requests, self.failing_scrapes - 1
         text = super().scrape().replace("took_seconds", "http_request_duration_seconds")
         self.errors = errors
+        if self.took_s:
+            text += f'http_request_duration_seconds_sum{{version="{self.version}"}} {self.took_s * self._all}\n'
         return text.replace("requests_total", "http_requests_total")
 
 

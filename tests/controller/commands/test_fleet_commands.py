@@ -30,7 +30,7 @@ def fleets(tmp_path_factory):
     with contextlib.ExitStack() as stack:
         running = Fleets(tmp_path_factory.mktemp("f"), stack)
         for node in running.shop[1:3]:
-            node.failing_scrapes = 17  # not longer than the back-off, or they would be isolated again
+            node.failing_scrapes = 18  # not longer than the back-off, or they would be isolated again
         until(lambda: not any(node.failing_scrapes for node in running.shop))
         yield running
 
