@@ -87,7 +87,7 @@ def by_next_step():
 def by_repair():
     governed = GovernedQueues(NO_SPARE_SERVER)
     governed.governor.configure(governed.settings.with_isolation(repair=RepairPolicy((("restart",),))))
-    return governed.run(140.0)
+    return governed.run(130.0)  # before the detector tries again
 
 
 # For each origin a situation in which it isolates web1, and how many isolations of web1 come before.
