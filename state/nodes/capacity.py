@@ -216,11 +216,11 @@ class CapacityWatch:
     def _limit(self, draft: Draft, view: NodeView, index: int) -> LoadLimit | None:
         """The load that has lately overloaded a node's group; None once the step that led there may be tried again.
 
-        A small step may have been undone for a queue by chance, and costs little if not. So it is tried again sooner.
+        A small step may have been undone for a queue by chance, and costs little if not. So it is tried again sooner,
+        unless a single peer must take it: all good answers would be at stake.
         """
-        limit, node = draft.state.limits.get(_group(view, index)), view.topology.nodes[index]
-        record, lasts_s = draft.state.nodes.get(node), 2.0 * self._memory_s
-        if record is not None and record.offences <= 1 and node in view.servers.adjustable:
+        limit, lasts_s = draft.state.limits.get(_group(view, index)), 2.0 * self._memory_s
+        if view.topology.nodes[index] in view.servers.adjustable and np.count_nonzero(_peers(view, index)) > 1:
             lasts_s = self._memory_s / 2.0
         return limit if limit and 0.0 <= draft.now_s - limit.since_s < min(lasts_s, MEMORY_MAX_S) else None
 
