@@ -48,7 +48,7 @@ from state.nodes.workload import (
 
 STEP = 1.12  # the factor by which one step may raise the requests of the others
 URGENT_STEP = 4 / 3  # the same if the node does almost no useful work: the drain of one node of four
-BLIND_STEP = 1.2  # the same if nothing shows their load, the node fails as much, and it has no weight: one of six
+BLIND_STEP = 1.2  # the largest factor if their load is unknown and the node has no weight: the drain of one of six
 SHARE_MIN = 0.1  # of its requests, which a node keeps at least before its drain
 STEP_MIN = 0.05  # of its requests; a smaller step is not worth taking
 USELESS_ERRORS = 0.5  # share of errors from which a node does almost no useful work
@@ -216,8 +216,8 @@ class CapacityWatch:
     def _limit(self, draft: Draft, view: NodeView, index: int) -> LoadLimit | None:
         """The load that has lately overloaded a node's group; None once the step that led there may be tried again.
 
-        A small step may have been undone for a queue by chance, and costs little if not. So it is tried again sooner,
-        unless a single peer must take it: all good answers would be at stake.
+        A lower weight may have been undone because the peers queued by chance, so it is tried again sooner. With a
+        single peer it is not: a second overload would leave no healthy server.
         """
         limit, lasts_s = draft.state.limits.get(_group(view, index)), 2.0 * self._memory_s
         if view.topology.nodes[index] in view.servers.adjustable and np.count_nonzero(_peers(view, index)) > 1:

@@ -112,6 +112,8 @@ def test_the_check_can_be_turned_off():
     [
         (4, "only errors", True, [0.64]),
         (6, "only errors", True, [0.4]),
+        (3, "only errors", False, []),
+        (4, "only errors", False, []),
         (5, "only errors", False, []),
         (6, "only errors", False, [0.0]),
         (6, "5 % errors", False, []),

@@ -33,7 +33,7 @@ TRUST_MIN = 1e-3  # if all peers are suspect, they are still the reference
 SAME_TIME_NATS = 8.0
 BACKLOG, BUSY_PERIOD = 3.0, 20.0  # how long each may last, in multiples of its requests' duration
 BUSY_MAX_S = 300.0
-LATE_MAX_S = 20.0  # the same for late requests, where long ones are known not to hold up others
+LATE_MAX_S = 20.0  # the longest busy period for late requests, if long requests are known not to block a server
 STOP_MAX_S = 8.0  # for which long requests may keep all workers of a server busy
 
 

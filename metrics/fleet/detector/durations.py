@@ -2,7 +2,7 @@
 
 Its variance is measured at the peers: from one interval to the next, and over `WANDER_S`. The latter is far larger
 where queues build up and drain, so requests count for less there. Real lags have a heavier tail. That is left out of
-the variance. Instead, an interval is no more evidence than it is rare for the peers to have as slow a one.
+the variance, and limits the evidence instead: the more often the peers have a slow interval, the less one counts.
 """
 
 import numpy as np
@@ -20,7 +20,7 @@ PAST_BENEFIT = 0.12  # so that a change shows from 1.25 times its past on: it mu
 WANDER_S = 20.0
 WANDER_MIN = 0.15  # the least variance of the lag in a second, however many requests it has
 PRIOR_INTERVALS = 8.0  # on which a variance must rest, for half of the doubt in it to go
-FAULTY_SHARE = 0.75  # of the intervals of a server with a fault, which speak for it
+FAULTY_SHARE = 0.75  # of a slow server's intervals are taken to look slow
 DEVIATIONS = 2.0  # by which a duration, or the mean of a server's past, may differ by chance
 
 
