@@ -33,11 +33,11 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "support"))
 from child_process import ChildProcess
-from counted_servers import Move, ServerWatch
 from fleet_governor import iace_govern
 from fleet_load import RATE_MAX, Outcomes
 from fleet_servers import DOWN, HANGING, HEALTHY, MANY_ERRORS, ONLY_ERRORS, SLOW, SOME_ERRORS, Fault
 from fleet_stack import FleetStack, missing_packages
+from server_watch import Move, ServerWatch
 
 IACE, COUNTERS, OBSERVE, CHECKS = "iace", "counters", "observe", "checks"
 FLEETS = {IACE: "", COUNTERS: "", OBSERVE: "observe layer7 error-limit 10 on-error mark-down", CHECKS: ""}

@@ -31,11 +31,11 @@ from state.machine.event import EventKind
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "support"))
 import child_process
 from child_process import ChildProcess
-from counted_servers import LOOK_EVERY_S, Move, ServerWatch
 from fleet_governor import iace_govern
 from fleet_load import Outcomes
 from fleet_servers import Fault
 from fleet_stack import FleetStack, missing_packages
+from server_watch import LOOK_EVERY_S, Move, ServerWatch
 
 GOVERNED, ALONE = "shop", "shop-alone"
 SERVERS, RATE = 8, 40.0

@@ -6,7 +6,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 from fleet_nodes import errors, in_flight, seen, slow
-from governed_fleet import FleetStage
+from fleet_stage import FleetStage
 from governor_stage import governing
 from virtual_fleet import ServerFault
 
@@ -89,7 +89,7 @@ def test_events_of_a_fleet_have_scores_on_the_scale_of_the_settings():
     stage = FleetStage(6, faults=[ServerFault(10, 100, "errors", ["s2"], share=0.5)])
     stage.until(EventKind.GRAVITY_WELL_CONFIRMED)
     (event,) = stage.of(EventKind.GRAVITY_WELL_CONFIRMED)
-    assert event.data["gravity"] == event.data["components"]["errors"] == 1.5 * stage.seen.findings.score[1]
+    assert event.data["gravity"] == event.data["components"]["errors"] == 1.5 * stage.latest.findings.score[1]
 
 
 @pytest.mark.parametrize(

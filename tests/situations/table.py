@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from logging_servers import LeastTime
-from queueing_servers import FAULTS, Client, Fault, Mix, Service
+from queueing_servers import FAULTS, Client, Fault, Mix, Service, idle, late
 from situation import ALWAYS, Change, Risk, Situation, Source, Visit, Want
 
 from metrics.excuses import Excuse
@@ -27,13 +27,6 @@ def seconds(counters=None, log=None, prometheus=None, table=None, *, live=None, 
     return {source: time_s for source, time_s in zip(Source, times, strict=True) if time_s}
 
 
-def idle(took_ms, servers=6, rate=8.0, **fields):
-    """Servers with so many workers that no request waits; each gets `rate` requests a second."""
-    workers = 10_000
-    load = took_ms / 1000.0 * rate / workers
-    return Service(1, servers, workers, load, rate, **{"work": "steady", "length_s": 0.0, **fields})
-
-
 def found(name, service, changes, within, **fields):
     """The first server is bad, and must be drained."""
     changes = (Change(changes),) if isinstance(changes, Fault) else tuple(changes)
@@ -43,11 +36,6 @@ def found(name, service, changes, within, **fields):
 def harmless(name, service, changes, lasting, **fields):
     """No server may be drained or blamed, except those in `bad`."""
     return Situation(name, Risk.HARM, service, tuple(changes), lasting, **fields)
-
-
-def late(ms, share=1.0):
-    """A fault by which this share of the answers is late."""
-    return Fault(late_s=ms / 1000.0, late_share=share)
 
 
 def everyone(service):
@@ -206,6 +194,7 @@ SLOWNESS = [
         want=Want.RELIEVED,
     ),
     found("12 ms late in a service of 3 ms", idle(3, rate=40.0), late(12), seconds(25, 20)),
+    found("820 ms late at a request every five seconds", idle(80, 5, 0.2), late(820), seconds(280), healthy_s=200),
     found("lost packets", idle(9, servers=4, rate=4.5), late(240, share=0.125), seconds(40, 90)),
     *(
         found(
@@ -292,6 +281,16 @@ STATUSES = [
         for usual, status, within_s in ((200, 404, 3), (200, 307, 3), (302, 404, 15))
     ),
     found("only 404 at a request every five seconds", idle(80, 5, 0.2), NOT_FOUND, seconds(280), healthy_s=200),
+    *(
+        harmless(
+            f"one client exceeds its rate limit at its server after {healthy_s} s",
+            PAGES,
+            [Visit(Client(40.0, status=429, server="web1"))],
+            seconds(100),
+            healthy_s=healthy_s,
+        )
+        for healthy_s in (20, 80)
+    ),
     found(
         "a short error page with status 200",
         idle(80, 4, 12.0),

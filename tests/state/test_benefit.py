@@ -6,7 +6,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 from fleet_nodes import errors, seen
-from governed_fleet import FleetStage
+from fleet_stage import FleetStage
 from virtual_fleet import ServerFault, SharedWork
 
 from metrics.errors import InvariantBreachError
@@ -70,7 +70,7 @@ def test_a_restarted_node_returns_early_once(fault_s):
     assert returned.data["reason"].startswith("its health check failed and passes again, was out for 1")
     stage.tick(60)
     assert stage.isolated() == (["s3"] if fault_s < FOREVER else ["s3", "s3"])
-    assert ("s3" in stage.seen.servers.restarted) == (fault_s == FOREVER)
+    assert ("s3" in stage.latest.servers.restarted) == (fault_s == FOREVER)
     assert len(stage.of(E.RESTORATION_INTENDED)) == 1
 
 
@@ -143,7 +143,7 @@ def test_the_same_problem_from_another_source_leads_to_no_second_drain():
     stage.until(E.ISOLATION_JUDGED)
     observe = stage.plant.observe
 
-    def by_counters():
+    def by_counters(*_):
         (observation,) = observe()
         failed, slow = observation.fleet.counts.requests
         fleet = observation.fleet.with_counts(requests=(failed, replace(slow, name="slow at the balancer")))
@@ -250,9 +250,9 @@ def test_the_invariant_detects_a_repeated_ineffective_isolation():
     stage.state.left_in["s1"] = IneffectiveIsolation("shop", ["slow"], 0.0, 1e9, 0.1, 0.1, 0.05)
     stage.state.nodes["s1"] = NodeRecord(NodeStatus.ISOLATED, 10.0, isolated_s=10.0, signals=["slow"])
     with pytest.raises(InvariantBreachError, match="ineffective_isolations_end"):
-        invariants.check(stage.state, stage.governor.policies, stage.seen.topology, isolated=())
+        invariants.check(stage.state, stage.governor.policies, stage.latest.topology, isolated=())
     stage.state.nodes["s1"].signals = ["errors", "slow"]
-    invariants.check(stage.state, stage.governor.policies, stage.seen.topology, isolated=())
+    invariants.check(stage.state, stage.governor.policies, stage.latest.topology, isolated=())
 
 
 MANY, FEW = 10_000.0, 20.0

@@ -6,15 +6,13 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from governed_queues import GovernedQueues, by_counters
+from governed_queues import GovernedQueues
 from queueing_servers import HEALTHY, Client, Fault, QueueingServers, Service, SimulatedHAProxy
 from repository import ROOT
 
 from controller.views.report.event_text import sentence
 from controller.views.report.timeline import timeline, undone_isolations
 from metrics.fleet.activity import ActivityEvidence
-from state.governor import Governor
-from state.governor_inputs import Restarted
 from state.journal.journal import restored
 from state.machine.event import EventKind
 from state.nodes.guards import Guard
@@ -97,14 +95,8 @@ def test_in_doubt_the_weight_is_lowered_in_steps():
 
 def test_the_check_can_be_turned_off():
     """With `isolation.checks_capacity = false` the same server is drained without steps."""
-
-    def unchecked(servers):
-        evidence, config = by_counters(servers)
-        isolation = config.isolation.model_copy(update={"checks_capacity": False})
-        return evidence, config.model_copy(update={"isolation": isolation})
-
     service = Service(workers=32, rate=20.0, load=0.1, work="steady", fault="30 % errors", **SHORT)
-    assert shares(GovernedQueues(service, unchecked).run(105.0)) == [0.0]
+    assert shares(GovernedQueues(service, policy={"checks_capacity": False}).run(105.0)) == [0.0]
 
 
 @pytest.mark.parametrize(
@@ -283,9 +275,7 @@ def test_a_surge_brings_an_isolated_server_back(restarts):
     governed = GovernedQueues(replace(service, fault_s=(90.0, 190.0))).run(130.0)
     assert governed.drains()
     if restarts:
-        settings, state = governed.settings, governed.governor.state
-        governed.governor = Governor(settings, restored(state.as_plain(), daemon=True))
-        governed.submit(Restarted(2, governed.capabilities, governed.servers.now_s, {}))
+        governed.restart()
     governed.run(160.0)
     assert [140.0 < event.at_s < 155.0 for event in undone(governed)] == [True]
 

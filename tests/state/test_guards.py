@@ -5,12 +5,12 @@ import textwrap
 import tomllib
 
 import pytest
-from governed_fleet import FleetStage
+from fleet_stage import FleetStage
 from governed_queues import GovernedQueues, by_counters
+from idle_service import BROKEN, FAILING, WeightedStage
 from queueing_servers import Service
 from repository import ROOT
 from virtual_fleet import ServerFault
-from weighted_fleet import FAILING, WeightedStage
 
 from controller.config.settings import ServiceSettings
 from controller.views.report.event_text import texts
@@ -23,7 +23,6 @@ from state.nodes.guards import Guard, Row
 from state.nodes.isolation import Mode
 from state.nodes.repair_policy import RepairPolicy
 
-BROKEN = (0.0, 0.8)
 IN_ONE_STEP = {"checks_capacity": False}
 BUSY = {"fault_s": (90.0, 220.0), "length_s": 200.0}
 SPARE_WORKERS = Service(workers=32, rate=20.0, load=0.1, work="steady", fault="30 % errors", **BUSY)
@@ -155,8 +154,8 @@ def test_an_operator_hears_of_a_pause_first():
 def test_an_operator_isolates_a_server_while_all_are_down():
     """No server counts for the budgets then, and the command is refused."""
     stage = WeightedStage(3)
-    for server in stage.plant.servers.values():
-        server.passes_check = False
+    for server in stage.servers.servers:
+        server.fails_check = True
     stage.tick(2)
     assert stage.command(Isolate("web1")).guard is Guard.IN_FLIGHT
 

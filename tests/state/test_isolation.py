@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import numpy as np
 import pytest
-from governed_fleet import FleetStage
+from fleet_stage import FleetStage
 from governor_stage import governing, topology_of
 from virtual_fleet import ServerFault
 

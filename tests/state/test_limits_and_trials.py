@@ -1,10 +1,9 @@
 """Which servers are out when a limit allows only some, and how short the trials of servers are that nobody repaired."""
 
-import random
-
 import pytest
-from counted_servers import CountedFleet, usual_ms
-from governed_fleet import FleetStage
+from fleet_stage import FleetStage
+from governed_queues import GovernedQueues
+from queueing_servers import HEALTHY, Client, Fault, idle
 from virtual_fleet import ServerFault
 
 from state.action import Isolate
@@ -15,6 +14,7 @@ SLOW, FAILS = (
     ServerFault(60, FOREVER, "slow", ["s1"], share=0.9),
     ServerFault(100, FOREVER, "errors", ["s2"], share=0.9),
 )
+LATE = Fault(late_s=0.15)
 ONE_OUT = {"absolute_max": 1, "evidence_nodes_min": 4}
 
 
@@ -70,78 +70,57 @@ def test_the_least_bad_of_two_isolated_servers_returns():
     assert (stage.isolated(), stage.plant.isolated()) == (["s3", "s1", "s2"], {"s2", "s3"})
 
 
-def counted(size, serve, **fleet):
-    """A governed fleet whose balancer counts requests; `serve` gets a server, a client and a second."""
-    draw = random.Random(5)
-
-    def answer(server, client, second):
-        more_ms, fails = serve(server, client, second)
-        return usual_ms(draw) + more_ms, fails > 0 and draw.random() < fails
-
-    return FleetStage(size, plant=CountedFleet(size, answer, **fleet))
+def with_a_slow_server():
+    """Eight idle servers, of which web2 becomes slow after 65 s."""
+    stage = GovernedQueues(idle(20, 8, 11.0, length_s=300.0))
+    stage.servers.schedule(65.0, LATE, "web2")
+    return stage
 
 
 def test_a_slow_server_that_nobody_repaired_gets_few_requests():
     """Its trials take about ten seconds with a tenth of its requests, and the pauses between them grow."""
-    stage = counted(8, lambda server, _client, second: (150.0 * (server == "web2" and second > 65), 0.0))
+    stage = with_a_slow_server()
     stage.until(E.RESTORATION_INTENDED)
-    returned_s = stage.now_s
+    returned_s, answered = stage.now_s, stage.servers.named["web2"].answered
     second = stage.until(E.ISOLATION_INTENDED, 20)
     assert second.at_s - returned_s < 15
     assert second.data["backoff_s"] > 110
-    assert sum(at_s + 1000.0 > returned_s for at_s, _ in stage.plant.bad) < 30
+    assert stage.servers.named["web2"].answered - answered < 30
 
 
 def test_a_restarted_server_has_time_to_warm_up():
     """A server that was restarted while it was isolated is slow for a minute afterwards, and stays in service."""
-    restarted_s = 100.0
-
-    def serve(server, _client, second):
-        if server != "web2" or second < 65:
-            return 0.0, 0.0
-        return (150.0, 0.0) if second < restarted_s + 60.0 else (0.0, 0.0)
-
-    stage = counted(8, serve)
+    stage = with_a_slow_server()
     stage.until(E.ISOLATION_INTENDED)
     stage.tick(5)
-    for passes in (False, True):
-        stage.plant.servers["web2"].passes_check = passes
+    for fails_check in (True, False):
+        stage.servers.named["web2"].fails_check = fails_check
         stage.tick(5)
-    restarted_s = stage.now_s - 1000.0
+    stage.servers.schedule(stage.now_s + 60.0, HEALTHY, "web2")
     stage.tick(90)
     assert stage.isolated() == ["web2"]
-    assert stage.plant.isolated() == frozenset()
+    assert not stage.servers.named["web2"].drained
 
 
 def test_a_server_that_is_slow_only_under_full_load():
     """It passes its trial, fails with all of its requests, and then stays out for longer."""
-    stage = counted(
-        8,
-        lambda server, _client, second: (
-            150.0 * (server == "web2" and second > 65 and stage.plant.servers[server].weight == 1.0),
-            0.0,
-        ),
-    )
+    stage = with_a_slow_server()
+    stage.until(E.ISOLATION_INTENDED)
+    stage.servers.suffer(HEALTHY, "web2")
     while stage.until(E.PROBATION_ADVANCED).data["earned_share"] < 1.0:
         pass
+    stage.servers.suffer(LATE, "web2")
     again = stage.until(E.ISOLATION_INTENDED, 40)
     assert again.data["backoff_s"] > 110
 
 
-@pytest.mark.parametrize("by_client", [True, False])
-def test_errors_that_move_with_a_client(by_client):
+@pytest.mark.parametrize("returns", [True, False])
+def test_errors_that_move_with_a_client(returns):
     """One server is drained for a few seconds, and one more if the client stays there; then nothing follows it."""
-    stage = counted(
-        8,
-        lambda _server, client, second: (0.0, float(client == "broken" and second > 30)),
-        clients=lambda draw: "broken" if draw.random() < 0.05 else str(draw.randrange(679)),
-        by_client=by_client,
-        keeps_server=not by_client,
-    )
-    stage.tick(70)
-    (judged,) = stage.of(E.ISOLATION_JUDGED)
+    stage = GovernedQueues(idle(20, 8, 11.0, length_s=180.0))
+    stage.servers.add_client(Client(4.5, status=500, server="web3", returns=returns), 30.0, 180.0)
+    (judged,) = stage.run(70.0).of(E.ISOLATION_JUDGED)
     assert (judged.data["helped"], stage.isolated()) == (False, [judged.data["node"]])
     assert stage.state.left_in[judged.data["moved_to"]].moved_from == judged.data["node"]
-    stage.tick(150)
-    assert stage.isolated()[1:] == ([] if by_client else [judged.data["moved_to"]])
-    assert stage.plant.isolated() == frozenset()
+    assert stage.run().isolated()[1:] == ([] if returns else [judged.data["moved_to"]])
+    assert all(server.serves for server in stage.servers.servers)

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from weighted_fleet import FAILING, LEARNED_S, SLOW, WeightedStage
+from idle_service import BROKEN, FAILING, LEARNED_S, SLOW, WeightedStage
 
 from controller.fleet.balancers.kind import Weight, WeightTable
 from controller.fleet.balancers.plan import planned_weights
@@ -15,7 +15,6 @@ from state.nodes.return_causes import ReturnCause
 
 pytestmark = pytest.mark.proof
 
-BROKEN = (0.0, 0.8)
 IN_ONE_STEP = {"checks_capacity": False}  # test_capacity.py has the steps for busy servers
 ZONE = {"web1": BROKEN, "web4": BROKEN}  # of six servers in the zones a, b and c
 
@@ -56,10 +55,10 @@ def test_one_bad_server_of_two(fault, before):
     stage.suffer(15, web2=fault)
     assert stage.suffer(80, web2=fault) < 0.115 * before  # a tenth, and what chance adds
     assert [event.data["helped"] for event in stage.of(E.ISOLATION_JUDGED)] == [True]
-    assert (stage.refusals[-1].guard, stage.state.wells, stage.plant.isolated()) == (Guard.STILL_BAD, set(), set())
+    assert (stage.refusals[-1].guard, stage.state.wells, stage.servers.drained()) == (Guard.STILL_BAD, set(), set())
     stage.suffer(70)
     assert (stage.isolated(), return_reasons(stage)) == (["web2"], ["it has recovered"])
-    assert list(stage.plant.table.values()) == [Weight(1), Weight(1)]
+    assert list(stage.servers.table.values()) == [Weight(1), Weight(1)]
 
 
 @pytest.mark.parametrize(("fault", "other"), [(FAILING, FAILING), (SLOW, SLOW), (SLOW, FAILING)])
@@ -68,7 +67,7 @@ def test_both_bad_share_equally_at_once(fault, other):
     stage = WeightedStage(2, IN_ONE_STEP, healthy_s=LEARNED_S if fault is SLOW else 15)
     stage.suffer(30, web2=fault)
     stage.suffer(8, web1=other, web2=fault)
-    assert (stage.plant.values(), return_reasons(stage)) == ([1, 1], [ReturnCause.OTHERS_BAD.row.text])
+    assert (stage.servers.values(), return_reasons(stage)) == ([1, 1], [ReturnCause.OTHERS_BAD.row.text])
     stage.suffer(40, web1=other, web2=fault)
     assert set(stage.isolated()[1:]) <= ({"web1"} if fault is not other else set())
 
@@ -78,11 +77,11 @@ def test_a_slow_peer_does_not_give_a_failing_server_its_weight_back(other, reduc
     """Of five servers two are down, and an isolated one returns although it is still bad."""
     stage = WeightedStage(5, healthy_s=LEARNED_S)
     stage.suffer(20, web3=other)
-    stage.plant.servers["web1"].passes_check = stage.plant.servers["web2"].passes_check = False
+    stage.servers.named["web1"].fails_check = stage.servers.named["web2"].fails_check = True
     stage.suffer(20, web3=other, web4=FAILING)
-    assert (stage.plant.isolated(), stage.state.reduced()) == ({"web3"}, {"web4"})
+    assert (stage.servers.drained(), stage.state.reduced()) == ({"web3"}, {"web4"})
     stage.suffer(90, web3=other, web4=FAILING)
-    assert (stage.plant.isolated(), stage.state.reduced(), "web3" in stage.state.blocked) == (set(), reduced, True)
+    assert (stage.servers.drained(), stage.state.reduced(), "web3" in stage.state.blocked) == (set(), reduced, True)
     assert ("still_bad" in stage.of(E.RESTORATION_INTENDED)[-1].data) is (not reduced)
 
 
@@ -90,21 +89,21 @@ def test_a_slow_peer_does_not_give_a_failing_server_its_weight_back(other, reduc
 def test_the_only_server_left_gets_its_weight_back():
     """If the other one goes down, the reduction ends."""
     stage = reduced_pair()
-    stage.plant.servers["web1"].passes_check = False
+    stage.servers.named["web1"].fails_check = True
     stage.suffer(2, web2=FAILING)
-    assert stage.plant.values() == [1, 1]
+    assert stage.servers.values() == [1, 1]
 
 
 def test_a_reduction_that_overloads_the_other_server_is_not_repeated():
     """The other server fails with all requests, so the reduction has not helped."""
     stage = WeightedStage(2, capacity=30.0, overload=FAILING)
     stage.suffer(70, web2=FAILING)
-    assert (stage.isolated(), stage.plant.values(), stage.state.blocked["web2"]) == (["web2"], [1, 1], Guard.NO_HELP)
+    assert (stage.isolated(), stage.servers.values(), stage.state.blocked["web2"]) == (["web2"], [1, 1], Guard.NO_HELP)
 
 
 @pytest.mark.parametrize(
     ("fleet", "low", "high"),
-    [({}, 0.02, 0.05), ({"rate": 6.0}, 0.08, 0.2), ({"capacity": 44.0}, 0.3, 0.4)],
+    [({}, 0.02, 0.05), ({"rate": 3.0}, 0.08, 0.2), ({"capacity": 44.0}, 0.3, 0.4)],
 )
 def test_the_share_depends_on_requests_and_load(fleet, low, high):
     """A failing server keeps few requests, but enough to show its recovery, and those that the other cannot take."""
@@ -127,7 +126,7 @@ def test_no_weight_changes_where_that_is_forbidden(settings):
     if not settings:
         stage.command(Exempt("web2", ExemptionKind.VETO, 600.0))
     stage.suffer(15, web2=FAILING)
-    assert ("web2" in stage.state.wells, stage.isolated(), stage.plant.values()) == (True, [], [1, 1])
+    assert ("web2" in stage.state.wells, stage.isolated(), stage.servers.values()) == (True, [], [1, 1])
 
 
 @pytest.mark.parametrize(
@@ -139,7 +138,7 @@ def test_watching_names_the_weight_that_it_would_set(settings, guard):
     stage = WeightedStage(2, **settings)
     stage.suffer(15, web2=FAILING)
     (refusal,) = (refusal for refusal in stage.refusals if refusal.rule == "reduce")
-    assert (refusal.subject, refusal.guard, stage.plant.values(), stage.state.blocked) == ("web2", guard, [1, 1], {})
+    assert (refusal.subject, refusal.guard, stage.servers.values(), stage.state.blocked) == ("web2", guard, [1, 1], {})
     assert 0.0 < refusal.observed <= 0.1
 
 
@@ -156,52 +155,52 @@ def test_a_dry_run_names_the_mode_that_would_stop_a_daemon(size):
 def test_more_requests_than_by_the_weight_are_noted(is_followed):
     """With `leastconn`, idle servers get requests whatever their weights."""
     stage = reduced_pair()
-    stage.plant.ignores_weights = not is_followed
+    stage.servers.ignores_weights = not is_followed
     stage.suffer(10, web2=FAILING)
-    notes = stage.plant.observe()[-1].fleet.servers.notes
+    notes = stage.latest.servers.notes
     assert ["it still gets" in note.text for note in notes.values()] == ([] if is_followed else [True])
 
 
 def test_without_requests_nothing_changes_until_the_time_limit():
     """No data is no sign of health, but it does not renew a reduction either."""
     stage = reduced_pair({"ttl_s": 212.0})  # its last requests leave the windows before a renewal is due
-    stage.plant.stop_clients()
+    stage.servers.end_traffic()
     stage.tick(160)
     assert (stage.state.reduced(), stage.refusals[-1].guard) == ({"web2"}, Guard.EVIDENCE_TICKS)
     stage.tick(30)
-    assert (stage.plant.values(), return_reasons(stage)) == ([1, 1], ["its time limit has passed"])
+    assert (stage.servers.values(), return_reasons(stage)) == ([1, 1], ["its time limit has passed"])
 
 
 def test_a_restarted_controller_renews_the_reduction():
     """The weights stay as they are."""
     stage = reduced_pair()
-    before = stage.plant.values()
+    before = stage.servers.values()
     stage.restart()
     stage.suffer(5, web2=FAILING)
-    assert (stage.plant.values(), len(stage.of(E.RENEWAL_VERIFIED)), stage.isolated()) == (before, 1, ["web2"])
+    assert (stage.servers.values(), len(stage.of(E.RENEWAL_VERIFIED)), stage.isolated()) == (before, 1, ["web2"])
 
 
 @pytest.mark.parametrize(("node", "expected"), [("web1", [7, 1]), ("web2", [1, 7])])
 def test_an_operators_weight_stays(node, expected):
     """The reduction ends, and the server is not reduced again although it is still bad."""
     stage = reduced_pair()
-    stage.plant.table[node] = replace(stage.plant.table[node], value=7)
+    stage.servers.table[node] = replace(stage.servers.table[node], value=7)
     stage.suffer(25, web2=FAILING)
-    assert (stage.plant.values(), stage.isolated(), set(stage.state.exemptions)) == (expected, ["web2"], {"web2"})
+    assert (stage.servers.values(), stage.isolated(), set(stage.state.exemptions)) == (expected, ["web2"], {"web2"})
 
 
 def test_an_operators_drain_of_a_reduced_server_stays():
     """Only the weights are restored."""
     stage = reduced_pair()
-    stage.plant.servers["web2"].by_operator = True
+    stage.servers.named["web2"].held = True
     stage.tick(3)
-    assert (stage.plant.values(), len(stage.of(E.NODE_TAKEN_OVER)), return_reasons(stage)) == ([1, 1], 1, [])
+    assert (stage.servers.values(), len(stage.of(E.NODE_TAKEN_OVER)), return_reasons(stage)) == ([1, 1], 1, [])
 
 
 def test_a_weight_without_effect_is_restored():
     """If the server gets as many requests as before, it is not shown as reduced for long."""
     stage = WeightedStage(2)
-    stage.plant.ignores_weights = True
+    stage.servers.ignores_weights = True
     stage.suffer(50, web2=FAILING)
     assert (stage.isolated(), return_reasons(stage)) == (["web2"], [ReturnCause.NO_EFFECT.row.text])
 
@@ -211,12 +210,12 @@ def test_operators_approve_and_end_a_reduction():
     stage = WeightedStage(2, {"mode": Mode.APPROVE})
     stage.suffer(15, web2=FAILING)
     assert stage.state.requests["web2"].weight_share
-    assert stage.plant.values() == [1, 1]
+    assert stage.servers.values() == [1, 1]
     assert "% of its requests" in stage.command(Approve("web2")).text
     stage.tick(2)
     assert stage.state.reduced() == {"web2"}
     assert stage.command(Restore("web2")).accepted
-    assert stage.plant.values() == [1, 1]
+    assert stage.servers.values() == [1, 1]
 
 
 def test_the_pause_of_an_unnamed_service_keeps_the_weights_and_can_be_ended():
@@ -234,11 +233,11 @@ def test_a_server_beyond_the_limit_is_reduced_and_drained_later():
     stage = WeightedStage(3, {"backoff_base_s": 20.0, "probation_ticks": 10, **IN_ONE_STEP})
     stage.suffer(10, web2=FAILING)
     stage.suffer(10, web3=FAILING)
-    assert (stage.plant.isolated(), stage.state.reduced()) == ({"web2"}, {"web3"})
-    stage.plant.faults = {"web3": FAILING}
+    assert (stage.servers.drained(), stage.state.reduced()) == ({"web2"}, {"web3"})
+    stage.servers.faults = {"web3": FAILING}
     stage.until(E.ISOLATION_INTENDED)
     stage.tick(2)
-    assert (stage.plant.isolated(), stage.state.reduced(), stage.plant.values()) == ({"web3"}, set(), [1, 1, 1])
+    assert (stage.servers.drained(), stage.state.reduced(), stage.servers.values()) == ({"web3"}, set(), [1, 1, 1])
 
 
 def test_a_reduced_server_that_a_deployment_has_restarted_is_not_drained():
@@ -247,12 +246,12 @@ def test_a_reduced_server_that_a_deployment_has_restarted_is_not_drained():
     stage.suffer(10, web2=FAILING)
     stage.suffer(10, web3=FAILING)
     assert stage.command(StartDeployment("", 600.0)).accepted
-    for passes_check in (False, True):
-        stage.plant.servers["web3"].passes_check = passes_check
+    for fails_check in (True, False):
+        stage.servers.named["web3"].fails_check = fails_check
         stage.tick(2)
     stage.suffer(70, web3=FAILING)
     assert "web2" not in stage.state.out_of_service()
-    assert not stage.plant.isolated()
+    assert not stage.servers.drained()
 
 
 def test_a_zone_is_left_in_steps_after_one_approval():
@@ -266,7 +265,7 @@ def test_a_zone_is_left_in_steps_after_one_approval():
     assert second.at_s - first.at_s >= 18
     assert stage.suffer(15, **ZONE) < 0.1 * 0.8 / 3
     stage.suffer(90)
-    assert (stage.state.zones, stage.plant.values(), stage.isolated()) == ({}, [1] * 6, ["web1", "web4"])
+    assert (stage.state.zones, stage.servers.values(), stage.isolated()) == ({}, [1] * 6, ["web1", "web4"])
 
 
 @pytest.mark.parametrize(("bad", "requests"), [((1, 4), {"a"}), (range(1, 7), set())])
@@ -281,7 +280,7 @@ def test_a_zone_keeps_the_requests_that_the_others_cannot_take():
     """With a gauge of the load, the shift stops below its limit."""
     stage = WeightedStage(6, {"zone_mode": "act", "load_max": 0.8}, zones="abc", capacity=32.0)
     stage.suffer(70, **ZONE)
-    weights = stage.plant.values()
+    weights = stage.servers.values()
     assert (stage.state.reduced(), stage.of(E.ZONE_SHIFT_ENDED)) == ({"web1"}, [])
     assert 120.0 * max(weights) / sum(weights) / 32.0 <= 0.8
 
@@ -295,7 +294,7 @@ def test_an_ended_shift_is_not_started_again(by_operator):
     if by_operator:
         assert stage.command(Restore("a")).accepted
     stage.suffer(50, **ZONE)
-    assert (len(stage.of(E.ZONE_SHIFT_STARTED)), stage.state.zones, stage.plant.values()) == (1, {}, [1] * 6)
+    assert (len(stage.of(E.ZONE_SHIFT_STARTED)), stage.state.zones, stage.servers.values()) == (1, {}, [1] * 6)
 
 
 @pytest.mark.parametrize("bad", [("web1", "web2", "web4", "web5"), [f"web{number}" for number in range(1, 7)]])
@@ -315,7 +314,7 @@ def test_a_backup_takes_over_after_approval(is_shared):
     assert stage.isolated() == []
     assert stage.command(Approve("web1")).accepted
     stage.suffer(45, **faults)
-    assert (stage.plant.isolated(), stage.state.requests) == (set() if is_shared else {"web1"}, {})
+    assert (stage.servers.drained(), stage.state.requests) == (set() if is_shared else {"web1"}, {})
 
 
 @pytest.mark.parametrize("has_requests", [True, False])
@@ -329,6 +328,6 @@ def test_the_approval_of_a_backup_lasts_until_the_server_has_recovered(has_reque
     stage.suffer(35, web1=BROKEN)
     assert (stage.isolated(), stage.state.requests) == (["web1", "web1"], {})
     if not has_requests:
-        stage.plant.stop_clients()
+        stage.servers.end_traffic()
     stage.suffer(70)
-    assert (stage.plant.isolated(), len(stage.of(E.NODE_READMITTED))) == (set(), int(has_requests))
+    assert (stage.servers.drained(), len(stage.of(E.NODE_READMITTED))) == (set(), int(has_requests))

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 from fleet_nodes import errors, seen
-from governed_fleet import FleetStage
+from fleet_stage import FleetStage
 from virtual_fleet import ServerFault
 
 from metrics.fleet.assessor import FleetAssessor

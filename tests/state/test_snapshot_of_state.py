@@ -1,6 +1,6 @@
 """A snapshot of the durable state stays as it was, while the governor goes on."""
 
-from governed_fleet import FleetStage
+from fleet_stage import FleetStage
 
 from state.action import Isolate, Pause
 from state.journal.snapshot import snapshot_of
@@ -11,7 +11,7 @@ def test_later_events_do_not_change_a_snapshot():
     stage = FleetStage(8, services=["shop", "api"])
     stage.tick(20)
     taken = []
-    for command in (Isolate(stage.seen.topology.nodes[0], 10.0), Pause(10.0, "shop"), Pause(10.0)):
+    for command in (Isolate(stage.latest.topology.nodes[0], 10.0), Pause(10.0, "shop"), Pause(10.0)):
         assert stage.command(command).accepted
         for _ in range(13):
             taken.append((snapshot_of(stage.state), stage.state.snapshot()))

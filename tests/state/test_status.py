@@ -3,12 +3,11 @@
 from dataclasses import replace
 
 import pytest
-from governed_fleet import FleetStage
-from weighted_fleet import FAILING, WeightedStage
+from fleet_stage import FleetStage
+from idle_service import BROKEN, FAILING, WeightedStage
 
 from metrics.findings import Verdict
 from state.action import EndExemption, Exempt, ExemptionKind, Isolate, Pause, Resume
-from state.governor import Governor
 from state.governor_inputs import PlantLost
 from state.journal.records import POLICY
 from state.machine.event import EventKind
@@ -16,7 +15,6 @@ from state.nodes.guards import Guard
 from state.nodes.isolation import Mode
 from state.status import ServerState, ServiceState
 
-BROKEN = (0.0, 0.8)
 IN_ONE_STEP = {"checks_capacity": False}
 
 
@@ -120,7 +118,7 @@ def test_a_bad_zone_is_a_problem_of_its_service():
 def test_an_outage_has_a_beginning():
     """It stays the same while the outage lasts."""
     stage = WeightedStage(4)
-    stage.governor = Governor(replace(stage._settings, errors_max=0.05), stage.state)
+    stage.governor.configure(replace(stage.settings, errors_max=0.05))
     statuses = []
     for seconds in (20, 5):
         stage.suffer(seconds, **{f"web{number}": BROKEN for number in range(1, 5)})

@@ -12,7 +12,6 @@ import urllib.request
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import replace
 from pathlib import Path
 from typing import Any, Self
 
@@ -24,30 +23,15 @@ from fleet_servers import HEALTHY, Fault
 from fleet_stack import (
     FleetStack,
 )
-from governor_stage import reread
 from relays import SocketRelay
 from virtual_fleet import VirtualFleet
 
 from controller.config import loader as configuration
 from controller.loop.lifecycle import plant_connection
-from controller.system.clock import SystemClock, VirtualClock
+from controller.system.clock import SystemClock
 from controller.system.data_dir import journal_path
-from controller.views.status import daemon_status, servers as server_views
-from metrics.fleet.assessor import FleetAssessor
-from metrics.observation import Capability
-from state import invariants
-from state.action import IsolateNode, Reply
-from state.exit_codes import CheckResult, CheckStatus, PhaseResult
-from state.governor import Governor, GovernorSettings
-from state.governor_inputs import Assessed, Commanded, PhaseEnded, Replied, Restarted, Started, view_nodes
-from state.journal.journal import Journal, restored
-from state.journal.records import DurableState
-from state.journal.replay import replay
-from state.machine.event import Event, EventKind, Phase
-from state.machine.state_machine import PhaseMachine
-from state.nodes.isolation import IsolationPolicy
-from state.nodes.readmission import nodes_with_partial_load
-from state.tuner import HealingPolicy
+from state.journal.journal import Journal
+from state.machine.event import Event, EventKind
 
 PATIENCE_S = 180.0  # for what takes 4 to 30 s on an idle machine
 READY_S = 180.0
@@ -257,123 +241,6 @@ class GoverningFleet(Governing):
 
     def load(self):
         return configuration.load(None, self.settings)
-
-
-CAPABILITIES = frozenset({Capability.NODES, Capability.ISOLATE})
-WEDNESDAY_NOON_S = 1_767_787_200.0  # 2026-01-07 12:00:00Z
-
-
-class FleetStage:
-    """A governed fleet.
-
-    Args:
-        size: number of servers, in one group or in each of several `services`.
-        policy: changes to the usual policy of a fleet.
-        own: further changes for single services, by name.
-        dry_run: whether actions are only logged.
-        plant: the fleet itself; by default a `VirtualFleet`.
-        passed: the phases that it has passed; by default those before governing.
-        fleet: its faults, see `VirtualFleet`.
-
-    Attributes:
-        plant: the fleet.
-        events, refusals: all events and refusals so far.
-        seen: the latest assessment.
-        started_unix_s: the wall-clock time of second 0; a test may set it.
-    """
-
-    def __init__(self, size, *, policy=None, own=None, dry_run=False, services=None, plant=None, passed=None, **fleet):
-        self.policy = IsolationPolicy(**{"judges_benefit": True, **(policy or {})})
-        own_policy = None if own is None else lambda name, _: replace(self.policy, **own.get(name, {}))
-        self._settings = GovernorSettings(
-            self.policy, HealingPolicy(enabled=False), dry_run=dry_run, daemon=True, own_isolation=own_policy
-        )
-        self.plant = plant or VirtualFleet(VirtualClock(), services or ["shop"], size, services=bool(services), **fleet)
-        self.events, self.refusals, self.seen, self.now_s = [], [], None, 0.0
-        self.started_unix_s = WEDNESDAY_NOON_S
-        self._assessor, self.governor = FleetAssessor(), Governor(self._settings)
-        self._shadow = DurableState(PhaseMachine(daemon=True))
-        self.submit(Started(1, CAPABILITIES, {}))
-        for phase in (Phase.PHASE_I, Phase.PHASE_II, Phase.PHASE_III) if passed is None else passed:
-            self.submit(PhaseEnded(PhaseResult(phase, (CheckResult("a.check", CheckStatus.PASSED, ""),))))
-
-    @property
-    def state(self):
-        return self.governor.state
-
-    def submit(self, stimulus):
-        """One step, its checks, and the answers to its actions."""
-        decision = self.governor.step(stimulus, self.now_s, self.started_unix_s + self.now_s)
-        self.events += decision.events
-        self.refusals += decision.refusals
-        if decision.events:
-            replay(self._shadow, map(reread, decision.events))
-            assert self._shadow.snapshot() == self.governor.snapshot()
-            assert restored(self.state.as_plain(), daemon=True).snapshot() == self.governor.snapshot()
-        topology = None if self.seen is None else self.seen.topology
-        invariants.check(self.state, self.governor.policies, topology, isolated=())
-        for action in decision.actions:
-            if not isinstance(action, IsolateNode):
-                self.plant.restore(action.node)
-            elif action.weight_share is None:
-                self.plant.isolate(action.node)
-            else:
-                self.plant.reduce(action.node, action.weight_share)
-            self.submit(Replied(action.key, Reply.APPLIED, "", self.now_s))
-        return decision
-
-    def tick(self, seconds=1):
-        """Advance the time by so many seconds."""
-        for _ in range(seconds):
-            self.plant.remember(frozenset(self.state.out_of_service()))
-            self.plant.share_work(self._with_partial_load(), 60.0)
-            (observation,) = self.plant.observe()
-            self.seen, self.now_s = self._assessor.assess(observation), observation.plant_time_s
-            self.submit(Assessed(self.seen, None))
-
-    def _with_partial_load(self):
-        """The servers that get a part of their requests only."""
-        view = None if self.seen is None else view_nodes(self.seen)
-        return nodes_with_partial_load(self.state, self.governor.policies, view, self.now_s, 1.0)
-
-    def until(self, kind, seconds=300):
-        """Advance the time until an event of this kind, and return it."""
-        for _ in range(seconds):
-            before = len(self.events)
-            self.tick()
-            if matching := [event for event in self.events[before:] if event.kind is kind]:
-                return matching[0]
-        raise AssertionError(f"no {kind} within {seconds} s: {[(e.at_s, e.kind, dict(e.data)) for e in self.events]}")
-
-    def of(self, kind):
-        """The events of a kind so far."""
-        return [event for event in self.events if event.kind is kind]
-
-    def isolated(self):
-        """All servers that were ever isolated, in order."""
-        return [event.data["node"] for event in self.of(EventKind.ISOLATION_INTENDED)]
-
-    def shown(self, server):
-        """The fields of a server in `iace status` and the API, such as `status`, `guard` and `why`."""
-        plant = {"kind": "fleet", "url": "http://127.0.0.1:9"}  # never asked
-        config = configuration.load(None, {"plant": plant, "fleet": {"signals": SIGNALS}}, {})
-        status = daemon_status.DaemonStatus(
-            record=plant_connection.new_record(config, "test", dry_run=self._settings.dry_run),
-            decided=self.governor.status(),
-            durable=self.state,
-            assessment=self.seen,
-            now_s=self.now_s,
-        )
-        return next(node for node in server_views.nodes(status) if node["node"] == server)
-
-    def command(self, command, by="ada"):
-        """Give an operator's command and return the answer."""
-        return self.submit(Commanded(command, by, "because")).answer
-
-    def restart(self):
-        """Continue with a new controller from the journal."""
-        self.governor = Governor(self._settings, restored(self.state.as_plain(), daemon=True))
-        self.submit(Restarted(self.state.epoch + 1, CAPABILITIES, self.now_s, {}))
 
 
 Test = Callable[[Any], None]

@@ -54,6 +54,7 @@ class Client(NamedTuple):
     work_s: float = WRONG_S
     status: int = 200
     server: str = ""  # with which it stays, or with the next one in service; "" if it goes to all
+    returns: bool = True  # to that server when it is back, as by a hash; with a cookie it stays at the next one
 
 
 class Mix(NamedTuple):
@@ -62,6 +63,11 @@ class Mix(NamedTuple):
     share: float
     shortest_s: float
     longest_s: float
+
+
+def late(ms: float, share: float = 1.0) -> Fault:
+    """A fault by which this share of the answers is late."""
+    return Fault(late_s=ms / 1000.0, late_share=share)
 
 
 HEALTHY = Fault()
@@ -139,6 +145,13 @@ class Service:
         return list(zip(at_s.tolist(), work.tolist(), draw.random(len(at_s)).tolist(), strict=True))
 
 
+def idle(took_ms: float, servers: int = 6, rate: float = 8.0, **fields) -> Service:
+    """Servers with so many workers that no request waits; each gets `rate` requests a second."""
+    workers = 10_000
+    load = took_ms / 1000.0 * rate / workers
+    return replace(Service(1, servers, workers, load, rate, "steady", length_s=0.0), **fields)
+
+
 class UserResult(NamedTuple):
     """What users got: their requests, those that failed in the end, and their time spent waiting."""
 
@@ -171,7 +184,9 @@ class _Request:
 class _Server:
     name: str
     fault: Fault = HEALTHY
-    drained: bool = False
+    drained: bool = False  # by IACE
+    held: bool = False  # drained by an operator
+    fails_check: bool = False  # whatever its fault
     on_probation: bool = False
     credit: float = 0.0  # of the weighted round robin
     busy: int = 0
@@ -188,6 +203,14 @@ class _Server:
     started_s: float = -86_400.0
     sent_bytes: int = 0
 
+    @property
+    def passes_check(self) -> bool:
+        return not self.fails_check and not self.fault.is_down
+
+    @property
+    def serves(self) -> bool:
+        return self.passes_check and not self.drained and not self.held
+
 
 class QueueingServers(Actuator, ServerCounters):
     """The servers web1, web2 and so on, their balancer and their users.
@@ -198,7 +221,8 @@ class QueueingServers(Actuator, ServerCounters):
 
     Attributes:
         now_s: simulated time since the start.
-        servers: all of them.
+        servers, named: all of them, in order and by name.
+        table: their weights.
         weight_changes: how often their weights have changed, drains included.
         domain: follows a server's name in its address.
     """
@@ -213,8 +237,8 @@ class QueueingServers(Actuator, ServerCounters):
         self.servers = [_Server(f"web{number + 1}") for number in range(service.servers)]
         self._service, self._shuffle = service, random.Random(shuffle) if shuffle else None
         self._timeout_s = TIMEOUT_S * service.patience_s / PATIENCE_S
-        self._named = {server.name: server for server in self.servers}
-        self._table = {server.name: Weight(100) for server in self.servers}
+        self.named = {server.name: server for server in self.servers}
+        self.table = {server.name: Weight(100) for server in self.servers}
         self._weights: list[tuple[_Server, float]] = []
         self._arrivals = deque(service.requests())
         self._requests, self._failed, self._waited_s = len(self._arrivals), 0, 0.0
@@ -224,14 +248,13 @@ class QueueingServers(Actuator, ServerCounters):
         self._queue: deque[_Request] = deque()  # at the balancer
         self._read = np.zeros((2, service.servers))
         self._read_s = 0.0
+        self._moved: dict[Client, str] = {}  # the server of each client that does not return
         self._at(service.fault_s[0], self._set_fault, FAULTS.get(service.fault, HEALTHY))
         self._at(service.fault_s[1], self._set_fault, HEALTHY)
 
     def advance_to(self, until_s: float) -> None:
         """Simulate the time until then."""
-        weights = [
-            (server, self._weight(server)) for server in self.servers if not server.drained and not server.fault.is_down
-        ]
+        weights = [(server, self._weight(server)) for server in self._serving()]
         self.weight_changes += bool(self._weights) and weights != self._weights
         self._weights = weights
         self._send_queued()
@@ -266,13 +289,13 @@ class QueueingServers(Actuator, ServerCounters):
 
     def give_share(self, name: str, share: float) -> None:
         """Set the weight of a server as an operator would; 0 drains it."""
-        self._named[name].drained = not share
-        self._table[name] = Weight(round(100 * share) or 100)
+        self.named[name].drained = not share
+        self.table[name] = Weight(round(100 * share) or 100)
 
     def suffer(self, fault: Fault | str, *names: str) -> None:
         """Give servers a fault, or one of `FAULTS` by its name. One that was down or refusing starts anew."""
         for name in names:
-            server = self._named[name]
+            server = self.named[name]
             if server.fault.is_down or server.fault.refuses:
                 server.started_s = self.now_s
             server.fault = FAULTS[fault] if isinstance(fault, str) else fault
@@ -316,8 +339,11 @@ class QueueingServers(Actuator, ServerCounters):
 
     # The balancer
 
+    def _serving(self) -> list[_Server]:
+        return [server for server in self.servers if server.serves]
+
     def _weight(self, server: _Server) -> float:
-        return self._table[server.name].value * (PROBATION_SHARE if server.on_probation else 1.0)
+        return self.table[server.name].value * (PROBATION_SHARE if server.on_probation else 1.0)
 
     def _send_queued(self) -> None:
         while self._queue:
@@ -338,8 +364,11 @@ class QueueingServers(Actuator, ServerCounters):
 
     def _choose(self, request: _Request) -> _Server | None:
         choices, balance = self._weights, self._service.balance
-        if request.client and request.client.server and choices:
-            return next((server for server, _ in choices if server.name >= request.client.server), choices[0][0])
+        if (client := request.client) and client.server and choices:
+            name = client.server if client.returns else self._moved.get(client, client.server)
+            own = next((server for server, _ in choices if server.name >= name), choices[0][0])
+            self._moved[client] = own.name
+            return own
         if balance == "tuned":
             choices = [choice for choice in choices if choice[0].open < self._service.workers]
             choices = [choice for choice in choices if choice[0] is not request.retried_from] or choices
@@ -461,7 +490,7 @@ class QueueingServers(Actuator, ServerCounters):
     @property
     def with_own_clients(self) -> frozenset[str]:
         """All servers, if their clients stay with them."""
-        return frozenset(self._named if self._service.is_sticky else ())
+        return frozenset(self.named if self._service.is_sticky else ())
 
     def nodes(self, *_) -> Sequence[Member]:
         """All servers."""
@@ -470,12 +499,12 @@ class QueueingServers(Actuator, ServerCounters):
                 server.name,
                 f"{server.name}{self.domain}:80",
                 None,
-                admitted=not server.drained,
-                serving=not server.drained and not server.fault.is_down,
-                held=False,
-                drained=server.drained,
+                admitted=not server.drained and not server.held,
+                serving=server.serves,
+                held=server.held,
+                drained=server.drained or server.held,
                 partly=server.on_probation,
-                passes_check=not server.fault.is_down,
+                passes_check=server.passes_check,
                 has_weight=self._service.has_weights,
                 keeps_clients=self._service.is_sticky,
                 turns=0.0 if self._service.is_sticky else self._weight(server),
@@ -485,11 +514,11 @@ class QueueingServers(Actuator, ServerCounters):
 
     def isolate(self, node: str, *_) -> None:
         """Drain a server."""
-        self._named[node].drained = True
+        self.named[node].drained = True
 
     def restore(self, node: str, *_) -> None:
         """End a drain."""
-        server = self._named[node]
+        server = self.named[node]
         server.drained, server.on_probation = False, server.drained and self._service.has_weights
 
     def complete(self, on_probation: frozenset[str], *_, **__) -> None:
@@ -499,16 +528,16 @@ class QueueingServers(Actuator, ServerCounters):
 
     def weights(self, *_) -> Sequence[WeightTable]:
         """The only table."""
-        table = dict(self._table)
+        table = dict(self.table)
         for name, weight in table.items():
-            if weight.serves == self._named[name].drained:
+            if weight.serves == self.named[name].drained:
                 table[name] = replace(weight, serves=not weight.serves)
         return [WeightTable(table, 256, self._write)] * self._service.has_weights
 
     def _write(self, weights: Mapping[str, Weight], _ends_s: float) -> None:
-        self._table.update(weights)
+        self.table.update(weights)
         for name in weights:
-            self._named[name].on_probation = False
+            self.named[name].on_probation = False
 
 
 class SimulatedHAProxy(QueueingServers):

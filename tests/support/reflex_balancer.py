@@ -51,7 +51,7 @@ class ReflexBalancer(QueueingServers):
 
     def weight(self, server: str) -> int:
         """The present weight of a server; usually 100."""
-        return self._table[server].value
+        return self.table[server].value
 
     def _ask(self, request) -> None:
         if self._draw.random() < POSTS:

@@ -20,17 +20,15 @@ from unittest.mock import Mock
 import pytest
 from child_process import Governing
 from governed_fleet import SIGNALS, NamedFleet
+from governed_queues import by_counters
+from idle_service import WeightedServers, idle_service
 from queueing_servers import QueueingServers
 from rich.console import Console
-from scenarios import RESTART, SCENARIOS, Counted, Qecs, Queued, Scraped
-from weighted_fleet import WeightedFleet
+from scenarios import RESTART, SCENARIOS, Counted, Qecs, Scraped
 
 from controller.commands.screens.explanation import explanation as explanation_screen
 from controller.commands.screens.status import status as status_screen
 from controller.config import loader
-from controller.fleet.detection.by_counters import BalancerEvidence
-from controller.fleet.services import Services
-from controller.fleet.settings import FleetSettings
 from controller.leadership import plant_lease
 from controller.loop.lifecycle import cleanup, daemon, plant_connection
 from controller.loop.plants.fleet_plant import FleetPlant
@@ -90,10 +88,8 @@ class ScenarioRun(Governing):
     def ticks(self, count):
         for _ in range(count):
             self.second += 1
-            if isinstance(self.servers, QueueingServers):
+            if self.servers is not None:
                 self.servers.advance_to(float(self.second))
-            elif self.servers is not None:
-                self.servers.now_s += 1.0
             super().ticks(1)
 
     def take_step(self, step):
@@ -139,17 +135,13 @@ class ScenarioRun(Governing):
         scenario = self.scenario
         if isinstance(scenario, Scraped):
             return NamedFleet(list(scenario.services), **scenario.fleet)
-        zones = ()
         if isinstance(scenario, Counted):
-            self.servers = WeightedFleet(scenario.size, **{"rate": 20.0 * scenario.size, **scenario.fleet})
-            zones = scenario.fleet.get("zones", ())
-        elif isinstance(scenario, Queued):
+            self.servers = WeightedServers(idle_service(scenario.size, length_s=scenario.seconds), **scenario.fleet)
+            source, config = self.servers.evidence()
+        else:
             self.servers = QueueingServers(scenario.service)
-        settings = FleetSettings(group=("zone",) if zones else (), actuator=self.load().fleet.actuator)
-        services = Services(settings)
-        for number, name in enumerate(self.servers.servers if zones else ()):
-            services.learn(name, {"zone": zones[number % len(zones)]})
-        source = BalancerEvidence(self.servers, services, now_s=lambda: self.servers.now_s + 0.5)
+            source, config = by_counters(self.servers)
+        settings = config.fleet.model_copy(update={"actuator": self.load().fleet.actuator})
         return FleetPlant(source, settings, self.servers, deadline_s=60.0, monotonic_s=time.monotonic)
 
 
@@ -190,7 +182,7 @@ class Recorder:
     def _step(self, step):
         answer = self.run.take_step(step)
         if answer is None:
-            self._write(f"step {step}")
+            self._write(f"step {_faults_text(step) if isinstance(self.run.scenario, Counted) else step}")
             return
         command = " ".join(str(value) for value in described(step).values() if value is not None)
         self._write(f"command {command} -> {'accepted' if answer.accepted else f'refused {answer.guard}'}", answer.text)
@@ -245,6 +237,14 @@ class Recorder:
         console = Console(file=io.StringIO(), width=200, color_system=None)
         console.print(view)
         self.lines += ["", f"$ {command}", *(line.rstrip() for line in console.file.getvalue().splitlines())]
+
+
+def _faults_text(faults):
+    """How each of these servers differs from a healthy one."""
+    return {
+        server: {name: value for name, value in fault._asdict().items() if value != fault._field_defaults[name]}
+        for server, fault in faults.items()
+    }
 
 
 def _rounded(value):

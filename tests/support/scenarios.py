@@ -6,9 +6,9 @@ Times are seconds after the first tick. A new scenario needs an entry here, and 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from idle_service import BROKEN, FAILING, SLOW
 from queueing_servers import Service
 from virtual_fleet import ServerFault, SharedWork
-from weighted_fleet import FAILING, SLOW
 
 from state.action import (
     Approve,
@@ -24,7 +24,6 @@ from state.action import (
 
 END = 5000  # of a fault that lasts
 RESTART = "restart"  # a step: IACE is killed and started again
-BROKEN = (0.0, 0.8)
 QUICK = {"backoff_base_s": 20.0, "probation_ticks": 10}  # a server returns soon
 
 
@@ -54,7 +53,7 @@ class Scraped(Scenario):
 
 @dataclass(frozen=True, kw_only=True)
 class Counted(Scenario):
-    """A balancer's counters; `fleet` has the arguments of `WeightedFleet`, and a step sets its `faults`."""
+    """A balancer's counters; `fleet` has the arguments of `WeightedServers`, and a step sets its `faults`."""
 
     size: int
     fleet: Mapping[str, object] = field(default_factory=dict)

@@ -96,7 +96,7 @@ class VirtualFleet(Plant):
         group_of = np.repeat(np.arange(len(groups)), size).astype(np.int32)
         of_services = {"services": tuple(groups), "service_of": group_of} if services else {}
         self._topology = Topology(nodes, tuple(groups), group_of, **of_services)
-        self._clock, self._held, self._load = clock, held, load
+        self.clock, self._held, self._load = clock, held, load
         self._faults, self._shared = faults, shared
         self._now_s = 1000.0
         self._watched_only = dict.fromkeys(watched_only, "too little is known of it")
@@ -137,7 +137,7 @@ class VirtualFleet(Plant):
 
     def observe(self, *_):
         self._now_s += 1.0
-        self._clock.advance_to(self._now_s)
+        self.clock.advance_to(self._now_s)
         nodes, after_s = self._topology.nodes, self._now_s - 1000.0
         drained = {
             name for name, since_s, *until_s in self._held if since_s <= after_s <= min(until_s, default=after_s)
@@ -189,7 +189,7 @@ class VirtualFleet(Plant):
         up_s = after_s - self._started_s
         traffic = Traffic(1.0, requests, requests, bad["errors"], IDLE_S * requests)
         fleet = Fleet(servers, Counts(counts, (), evidence_s, load=load, up_s=up_s, traffic=traffic))
-        received_s = self._clock.monotonic_s()
+        received_s = self.clock.monotonic_s()
         return [Observation(round(self._now_s), self._now_s, received_s, {}, self._topology, fleet=fleet)]
 
     def _windows(self, seconds):

@@ -8,8 +8,9 @@ from dataclasses import replace
 import pytest
 import real_servers
 from haproxy_server import HAProxyServer, WebServer
+from idle_service import FAILING, LEARNED_S, SLOW, WeightedServers, WeightedStage
+from queueing_servers import Fault
 from waiting import until
-from weighted_fleet import FAILING, LEARNED_S, SLOW, WeightedFleet, WeightedStage
 
 from controller.fleet.balancers.backends import EVERY_BACKEND
 from controller.fleet.balancers.haproxy import HAProxyKind, drain
@@ -226,11 +227,11 @@ def test_the_type_of_a_hash_is_inherited_from_defaults():
     assert consistent_backends(config.split("|")) == {"a", "d", "e"}
 
 
-@pytest.mark.parametrize(("fault", "isolated"), [(SLOW, []), ((0.0, 0.04), []), (FAILING, ["web2"])])
+@pytest.mark.parametrize(("fault", "isolated"), [(SLOW, []), (Fault(errors=0.04), []), (FAILING, ["web2"])])
 def test_only_many_failures_are_worth_moving_the_clients_of_others(monkeypatch, fault, isolated):
     """Behind a hash that is not consistent, a server that is slow, or fails rarely, is only reported."""
-    nodes = WeightedFleet.nodes
-    monkeypatch.setattr(WeightedFleet, "nodes", lambda *a: [replace(m, drain_moves_clients=True) for m in nodes(*a)])
+    nodes = WeightedServers.nodes
+    monkeypatch.setattr(WeightedServers, "nodes", lambda *a: [replace(m, drain_moves_clients=True) for m in nodes(*a)])
     stage = WeightedStage(6, healthy_s=LEARNED_S)
     stage.suffer(45, web2=fault)
     assert stage.isolated() == isolated

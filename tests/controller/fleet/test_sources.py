@@ -58,7 +58,7 @@ def store(tmp_path):
 @pytest.fixture
 def source(store):
     """A source of five servers that was connected at 1000 s, and its members."""
-    servers = CountedServers(seed=1, count=5)
+    servers = CountedServers(seed=1, count=5, rate=12.0)
     members = members_of(servers.names)
     services = Services(FleetSettings(group=("zone",)))
     evidence = BalancerEvidence(Counters(servers), services, store, now_s=lambda: 1000.5)

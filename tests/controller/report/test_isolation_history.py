@@ -4,7 +4,7 @@ import math
 from dataclasses import replace
 
 import pytest
-from governed_fleet import FleetStage
+from fleet_stage import FleetStage
 from virtual_fleet import ServerFault
 
 from controller.backtest.backtest import periods_out

@@ -5,7 +5,8 @@ import re
 from html import unescape
 
 import pytest
-from governed_fleet import FleetStage, GoverningFleet, NamedFleet
+from fleet_stage import FleetStage
+from governed_fleet import GoverningFleet, NamedFleet
 from virtual_fleet import ServerFault
 
 from controller.cli import main

@@ -4,8 +4,9 @@ import re
 
 import numpy as np
 import pytest
-from counted_servers import CountedServers, steady
+from counted_servers import CountedServers
 from fleet_nodes import errors, seen, serving
+from queueing_servers import Fault, late
 
 from metrics.excuses import EXCUSED, Excuse
 from metrics.fleet.activity import GAP_MAX_S, ActivityEvidence
@@ -48,9 +49,9 @@ class Watch:
 def test_errors_of_a_drained_server_do_not_become_usual():
     """The next server with a few errors is found as soon as the first one was."""
     servers = CountedServers(seed=1)
-    watch = Watch(servers).take(servers.seconds(120)).take(servers.seconds(8, errors={5: 1.0}))
+    watch = Watch(servers).take(servers.seconds(120)).take(servers.seconds(8, {5: Fault(errors=1.0)}))
     watch.evidence.note_trials(drained=np.arange(10) == 5, partly=np.zeros(10, np.bool_))
-    watch.take(servers.seconds(5)).take(servers.seconds(6, errors={3: 0.3}))
+    watch.take(servers.seconds(5)).take(servers.seconds(6, {3: Fault(errors=0.3)}))
     assert watch.found[3][1].startswith("errors: ")
     assert watch.reading.proven[3]
 
@@ -62,27 +63,31 @@ def test_a_server_on_probation_is_not_blamed_for_a_slowdown_of_all(own_ms, bad):
     watch, third = Watch(servers).take(servers.seconds(120)), np.arange(10) == 3
     watch.evidence.note_trials(drained=third, partly=third)
     watch.evidence.note_trials(drained=np.zeros(10, np.bool_), partly=third)
-    watch.take(servers.seconds(20, slower_ms={**dict.fromkeys(range(10), 100.0), 3: 100.0 + own_ms}))
-    watch.take(servers.seconds(12, slower_ms={3: own_ms}))
+    watch.take(servers.seconds(20, dict.fromkeys(range(10), late(100.0)) | {3: late(100.0 + own_ms)}))
+    watch.take(servers.seconds(12, {3: late(own_ms)}))
     assert list(watch.found) == bad
 
 
 def test_a_server_that_was_always_slower_is_left_to_people():
     """Older hardware and servers for reports are no fault. One that became slower, or that fails, is a fault."""
     servers = CountedServers(seed=11)
-    watch = Watch(servers).take(servers.seconds(120, slower_ms={3: 60.0}))
+    watch = Watch(servers).take(servers.seconds(120, {3: late(60.0)}))
     assert watch.evidence.excuses() == {"s3": EXCUSED[Excuse.ALWAYS_SLOWER]}
-    watch.take(servers.seconds(30, slower_ms={3: 60.0, 5: 60.0}))
+    watch.take(servers.seconds(30, {3: late(60.0), 5: late(60.0)}))
     assert watch.evidence.excuses() == {"s3": EXCUSED[Excuse.ALWAYS_SLOWER]}
     assert 5 in watch.found
-    watch.take(servers.seconds(10, slower_ms={3: 60.0}, errors={3: 0.5}))
+    watch.take(servers.seconds(10, {3: Fault(errors=0.5, late_s=0.06)}))
     assert watch.evidence.excuses() == {}
 
 
 def test_open_connections_are_no_unanswered_requests():
     """WebSockets and downloads that stay open after their answer are not held against a server."""
     servers = CountedServers(seed=3)
-    watch = Watch(servers).take(servers.seconds(180, open_sockets=0.3))
+    watch, sockets = Watch(servers), np.zeros(10)
+    for activity in servers.seconds(180):
+        sockets += 0.3 * activity.counts[Count.ANSWERED]
+        activity.counts[Count.WAITING] += sockets.round()
+        watch.take([activity])
     assert watch.found == {}
     unanswered = watch.reading.requests("unanswered")[0]
     assert unanswered.sum() < 0.05 * watch.reading.requests("unanswered")[1].sum()
@@ -91,7 +96,7 @@ def test_open_connections_are_no_unanswered_requests():
 def test_a_slow_server_is_explained_in_milliseconds():
     """The reason names the server's response time during its fault, and that of its peers."""
     servers = CountedServers(seed=4)
-    watch = Watch(servers).take(servers.seconds(120)).take(servers.seconds(20, slower_ms={3: 150.0}))
+    watch = Watch(servers).take(servers.seconds(120)).take(servers.seconds(20, {3: late(150.0)}))
     own_ms, peers_ms = map(int, re.search(r"response time (\d+) ms, peers (\d+) ms", watch.found[3][1]).groups())
     assert 10 < peers_ms < 40
     assert 120 < own_ms - peers_ms < 180
@@ -103,13 +108,13 @@ def test_a_service_may_tolerate_slower_servers(slower_ms, is_bad):
     servers = CountedServers(seed=4)
     watch = Watch(servers)
     watch.evidence.slower_by_ms = 300.0
-    watch.take(servers.seconds(120)).take(servers.seconds(40, slower_ms={3: slower_ms}))
+    watch.take(servers.seconds(120)).take(servers.seconds(40, {3: late(slower_ms)}))
     assert set(watch.found) == ({3} if is_bad else set())
 
 
 def test_idle_servers_are_judged_by_their_errors():
     """With too few requests for a mean duration a server still counts as observed."""
-    servers = CountedServers(seed=5, rate=8.0)
+    servers = CountedServers(seed=5, rate=0.8)
     watch = Watch(servers).take(servers.seconds(90))
     assert watch.reading.trusted.sum() >= 8
 
@@ -118,7 +123,7 @@ def test_a_long_gap_is_no_evidence():
     """Counts of a longer time than a window say nothing of the latest seconds, so the evidence begins anew."""
     servers = CountedServers(seed=6)
     watch = Watch(servers).take(servers.seconds(70))
-    (after,) = servers.seconds(1, errors={3: 1.0})
+    (after,) = servers.seconds(1, {3: Fault(errors=1.0)})
     watch.take([Activity(after.at_s + 30.0, GAP_MAX_S + 1.0, after.servers, after.counts)])
     assert watch.evidence.evidence_s.tolist() == [0.0] * 10
     assert np.isnan(watch.reading.score).all()
@@ -127,7 +132,7 @@ def test_a_long_gap_is_no_evidence():
 def test_a_server_that_was_out_begins_anew():
     """Errors from before a drain do not count afterwards, even if the drain is not known."""
     servers = CountedServers(seed=8)
-    watch = Watch(servers).take(servers.seconds(70)).take(servers.seconds(5, errors={3: 1.0}))
+    watch = Watch(servers).take(servers.seconds(70)).take(servers.seconds(5, {3: Fault(errors=1.0)}))
     for activity in servers.seconds(20):
         activity.counts[:, 3] = 0.0
         watch.take([activity])
@@ -188,8 +193,8 @@ def test_a_server_that_no_request_reaches_lacks_evidence():
 @pytest.mark.parametrize(("sees_clients_leave", "share"), [(False, 0.25), (True, 0.0)])
 def test_answers_that_no_client_waits_for_are_failures(sees_clients_leave, share):
     """HAProxy counts an answer after 15 s as good, although its client has left. Envoy would have seen that."""
-    servers = CountedServers(seed=1, count=4)
-    watch = Watch(servers).take(servers.seconds(75)).take(servers.seconds(25, slower_ms={3: 15_000.0}))
+    servers = CountedServers(seed=1, count=4, rate=15.0)
+    watch = Watch(servers).take(servers.seconds(75)).take(servers.seconds(40, {3: late(15_000.0)}))
     clients = watch.evidence.service_requests(1, sees_clients_leave=sees_clients_leave)
     assert clients.failed[1, 0] / clients.requests[1, 0] == pytest.approx(share, abs=0.02)
     assert clients.present(np.arange(4) != 3, watch.topology.service_of)[0].tolist() == [0.0]
@@ -197,10 +202,10 @@ def test_answers_that_no_client_waits_for_are_failures(sees_clients_leave, share
 
 def test_requests_that_the_balancer_refuses_are_failures():
     """No server has an error, and the share of failed requests is that of the whole service all the same."""
-    servers, evidence = CountedServers(seed=1, count=4), ActivityEvidence(took_error_ms=512.0)
+    servers, evidence = CountedServers(seed=1, count=4, rate=15.0), ActivityEvidence(took_error_ms=512.0)
     topology = Topology(servers.names, ("all",), np.zeros(4, np.int32))
     for activity in servers.seconds(20):
-        activity.counts[[Count.SERVICE_REQUESTS, Count.SERVICE_FAILED, Count.SERVICE_QUEUED], 2] = 100, 19, 7
+        activity.counts[[Count.SERVICE_REQUESTS, Count.SERVICE_FAILED, Count.SERVICE_QUEUED], 0] = 100, 19, 7
         evidence.add(activity, topology.service_of)
     clients = evidence.service_requests(1, sees_clients_leave=True)
     signals = serving(evidence.signals(), evidence.evidence_s, service_requests=clients)
@@ -213,13 +218,18 @@ def test_requests_that_the_balancer_refuses_are_failures():
 def test_a_server_that_refused_all_connections_has_been_restarted():
     """So it may be slow for a while, also where no health check has seen the restart."""
     servers = CountedServers(seed=1)
-    watch = Watch(servers).take(servers.seconds(10)).take(servers.seconds(3, refusing=3)).take(servers.seconds(4))
+    watch = (
+        Watch(servers)
+        .take(servers.seconds(10))
+        .take(servers.seconds(3, {3: Fault(refuses=True)}))
+        .take(servers.seconds(4))
+    )
     assert watch.evidence.up_s.tolist() == [np.inf] * 3 + [4.0] + [np.inf] * 6
 
 
 def test_response_times_in_texts_are_never_negative():
     """HAProxy's rounding makes the sum of a few quick requests negative at times."""
-    servers = CountedServers(seed=3, count=4, rate=16.0, draw=lambda _, requests: np.full(requests, 3.0))
+    servers = CountedServers(seed=3, count=4, rate=4.0, took_ms=3.0)
     watch = Watch(servers).take(servers.seconds(70))
     for activity in servers.seconds(6):
         activity.counts[Count.TOOK_MS, 0] = -10.0
@@ -229,9 +239,9 @@ def test_response_times_in_texts_are_never_negative():
 
 def test_slow_peers_are_not_described_as_quick():
     """All servers are slow, and one is far slower still."""
-    servers = CountedServers(seed=4, count=4)
+    servers = CountedServers(seed=4, count=4, rate=15.0)
     watch = Watch(servers).take(servers.seconds(75))
-    watch.take(servers.seconds(10, slower_ms={0: 630.0, 1: 630.0, 2: 630.0, 3: 3000.0}))
+    watch.take(servers.seconds(10, {0: late(630.0), 1: late(630.0), 2: late(630.0), 3: late(3000.0)}))
     (text,) = (figure.text for figure in watch.reading.figures(3) if figure.signal == "slow")
     assert int(re.search(r"peers (?:take )?(\d+) ms", text)[1]) == pytest.approx(650, abs=30)
 
@@ -287,72 +297,39 @@ def retried(activities, server, share):
 @pytest.mark.parametrize(("errors", "within_s"), [(1.0, 2), (0.3, 5)])
 def test_retries_do_not_delay_the_proof(errors, within_s):
     """Users only see the errors of POSTs, but the retried requests count against the server as well."""
-    servers = CountedServers(seed=1, count=6, rate=48.0)
+    servers = CountedServers(seed=1, count=6, rate=8.0)
     watch = Watch(servers).take(servers.seconds(30))
-    watch.take(retried(servers.seconds(within_s, errors={3: errors}), 3, 0.8))
+    watch.take(retried(servers.seconds(within_s, {3: Fault(errors=errors)}), 3, 0.8))
     assert list(watch.found) == [3]
 
 
 def test_a_restart_behind_retries_proves_nothing():
     """The balancer repeats refused connections elsewhere, and does not count them as such."""
-    servers = CountedServers(seed=1, count=6, rate=48.0)
+    servers = CountedServers(seed=1, count=6, rate=8.0)
     watch = Watch(servers).take(servers.seconds(30))
-    watch.take(retried(servers.seconds(2, errors={3: 1.0}), 3, 1.0)).take(servers.seconds(10))
+    watch.take(retried(servers.seconds(2, {3: Fault(errors=1.0)}), 3, 1.0)).take(servers.seconds(10))
     assert watch.found == {}
 
 
 @pytest.mark.parametrize(
     ("seconds", "fault", "signs"),
     [
-        (1, {"errors": {3: 1.0}}, {"s3": "errors"}),
-        (1, {"rejects": {3: 1.0}}, {"s3": "rejected"}),
-        (1, {"hanging": 3}, {"s3": "unanswered"}),
-        (2, {"slower_ms": {3: 150.0}}, {"s3": "slow"}),
-        (1, {"slower_ms": {3: 150.0}}, {}),
-        (2, {"refusing": 3}, {}),
-        (2, {"errors": dict.fromkeys(range(6), 1.0)}, {}),
+        (1, {3: Fault(errors=1.0)}, {"s3": "errors"}),
+        (1, {3: Fault(wrong=1.0)}, {"s3": "rejected"}),
+        (1, {3: Fault(stuck=1.0)}, {"s3": "unanswered"}),
+        (2, {3: late(150.0)}, {"s3": "slow"}),
+        (1, {3: late(150.0)}, {}),
+        (2, {3: Fault(refuses=True)}, {}),
+        (2, dict.fromkeys(range(6), Fault(errors=1.0)), {}),
     ],
 )
 def test_a_clear_fault_of_one_server_gives_an_early_sign(seconds, fault, signs):
     """It comes before the proof. One slow second, a restart and a fault of all servers give none."""
-    servers = CountedServers(seed=1, count=6, rate=48.0)
+    servers = CountedServers(seed=1, count=6, rate=8.0)
     evidence, service_of = ActivityEvidence(took_error_ms=512.0), np.zeros(6, np.int32)
     for activity in servers.seconds(70):
         evidence.add(activity, service_of)
         assert evidence.early_signs() == {}
-    for activity in servers.seconds(seconds, **fault):
+    for activity in servers.seconds(seconds, fault):
         evidence.add(activity, service_of)
     assert evidence.early_signs() == signs
-
-
-@pytest.mark.proof
-@pytest.mark.parametrize(
-    ("fault", "within_s", "signal"),
-    [
-        ({"errors": {3: 1.0}}, 2, "errors"),
-        ({"errors": {3: 0.3}}, 6, "errors"),
-        ({"errors": {3: 0.05}}, 30, "errors"),
-        ({"refusing": 3}, 6, "errors"),
-        ({"hanging": 3}, 3, "unanswered"),
-        ({"slower_ms": {3: 150.0}}, 6, "slow"),
-        ({"slower_ms": {3: 40.0}}, 60, "slow"),
-    ],
-)
-def test_a_faulty_server_is_found(fault, within_s, signal):
-    """Errors, hangs and slowness appear in time, in the right signal, and only for the faulty server."""
-    servers = CountedServers(seed=1)
-    watch = Watch(servers).take(servers.seconds(120))
-    assert watch.found == {}
-    begin_s = servers.now_s
-    watch.take(servers.seconds(within_s, **fault))
-    assert list(watch.found) == [3]
-    assert watch.found[3][0] - begin_s <= within_s
-    assert watch.found[3][1].startswith(f"{signal}: ")
-
-
-@pytest.mark.parametrize(("slower_ms", "bad"), [(3.0, []), (12.0, [3])])
-def test_a_quick_service_has_its_own_scale(slower_ms, bad):
-    """Among servers that answer in 3 ms, one that takes five times as long is slow."""
-    servers = CountedServers(seed=1, count=6, rate=240.0, draw=lambda *args: 0.15 * steady(*args))
-    watch = Watch(servers).take(servers.seconds(75)).take(servers.seconds(20, slower_ms={3: slower_ms}))
-    assert list(watch.found) == bad

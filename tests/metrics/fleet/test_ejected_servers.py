@@ -5,6 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 from counted_servers import CountedServers
+from queueing_servers import Fault
 
 from controller.fleet.admission import Admissions
 from controller.fleet.balancers.kind import Member
@@ -15,11 +16,13 @@ GROUP = np.zeros(6, np.int32)
 
 
 def suspects_by_ejection(spells, *, peers_fail=0.0, is_seen_serving=True):
-    """The suspects at the end of each ejection of s0; a spell has its seconds in service and its share of errors."""
-    servers, evidence, ejected = CountedServers(seed=1, count=6, rate=48.0), ActivityEvidence(0.0), EjectedServers()
+    """The suspects after each ejection of s0; a spell has a pause, the seconds in service and the share of errors."""
+    servers, evidence, ejected = CountedServers(seed=1, count=6, rate=8.0), ActivityEvidence(0.0), EjectedServers()
 
     def run(seconds, share, out):
-        for activity in servers.seconds(seconds, errors=dict.fromkeys(range(6), peers_fail) | {0: share}):
+        for activity in servers.seconds(
+            seconds, dict.fromkeys(range(6), Fault(errors=peers_fail)) | {0: Fault(errors=share)}
+        ):
             own = replace(activity, counts=activity.counts * np.float32([name not in out for name in activity.servers]))
             evidence.add(own, GROUP)
             suspects = ejected.suspects(
@@ -29,7 +32,8 @@ def suspects_by_ejection(spells, *, peers_fail=0.0, is_seen_serving=True):
 
     results = []
     run(20, peers_fail, ())
-    for seconds, share in spells:
+    for pause_s, seconds, share in spells:
+        servers.now_s += pause_s
         assert not run(seconds, share, ()) or not is_seen_serving
         results.append(run(10, 0.0, {"s0"}))
     return results
@@ -37,7 +41,7 @@ def suspects_by_ejection(spells, *, peers_fail=0.0, is_seen_serving=True):
 
 @pytest.mark.parametrize(
     ("spell", "is_seen_serving"),
-    [((1, 1.0), True), ((1, 1.0), False), ((15, 0.07), True)],
+    [((0, 1, 1.0), True), ((0, 1, 1.0), False), ((0, 15, 0.07), True)],
     ids=["only errors", "back between two readings", "some errors"],
 )
 def test_a_failing_server_is_named_at_its_second_ejection(spell, is_seen_serving):
@@ -49,7 +53,7 @@ def test_a_failing_server_is_named_at_its_second_ejection(spell, is_seen_serving
 
 @pytest.mark.parametrize(
     ("spells", "peers_fail"),
-    [([(10, 0.005)] * 3, 0.001), ([(10, 0.3)] * 2, 0.3), ([(1, 1.0), (int(MEMORY_S) + 1, 0.0)], 0.0)],
+    [([(0, 10, 0.005)] * 3, 0.001), ([(0, 10, 0.3)] * 2, 0.3), ([(0, 1, 1.0), (MEMORY_S, 2, 0.0)], 0.0)],
     ids=["ejected for single errors", "all fail", "long ago"],
 )
 def test_ejections_alone_name_no_server(spells, peers_fail):
@@ -57,16 +61,21 @@ def test_ejections_alone_name_no_server(spells, peers_fail):
     assert not any(suspects_by_ejection(spells, peers_fail=peers_fail))
 
 
-@pytest.mark.parametrize("refusing", [None, 0], ids=["errors", "refused connections"])
+@pytest.mark.parametrize("refusing", [False, True], ids=["errors", "refused connections"])
 def test_an_ejection_is_a_restart_only_after_refused_connections(refusing):
     """Otherwise a single error would excuse a server's slowness for a whole warm-up."""
-    servers, evidence = CountedServers(seed=1, count=6, rate=48.0), ActivityEvidence(0.0)
-    for seconds, is_ejected, refuses in ((20, False, None), (1, False, refusing), (40, True, None), (2, False, None)):
+    servers, evidence = CountedServers(seed=1, count=6, rate=8.0), ActivityEvidence(0.0)
+    for seconds, is_ejected, refuses in (
+        (20, False, False),
+        (1, False, refusing),
+        (40, True, False),
+        (2, False, False),
+    ):
         ejected = is_ejected & (np.arange(6) == 0)
-        for activity in servers.seconds(seconds, refusing=refuses):
+        for activity in servers.seconds(seconds, {0: Fault(refuses=refuses)}):
             evidence.add(replace(activity, counts=activity.counts * ~ejected), GROUP)
             evidence.note_ejections(ejected)
-    assert min(evidence.up_s[0], evidence.evidence_s[0]) == (62.0 if refusing is None else 2.0)
+    assert min(evidence.up_s[0], evidence.evidence_s[0]) == (2.0 if refusing else 62.0)
 
 
 @pytest.mark.parametrize(("passes_check", "let_in_s"), [(None, -np.inf), (True, -np.inf), (False, 30.0)])

@@ -7,6 +7,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 from counted_servers import CountedServers
+from queueing_servers import late
 
 from metrics.errors import StoreFailedError
 from metrics.fleet.warm_up import STEP_S, learned_warm_up_s
@@ -50,6 +51,8 @@ def test_a_row_can_be_written_while_it_grows(store):
 def test_a_file_of_schema_1_is_read_and_continued(store):
     """It has seven kinds of counts; the further ones are 0 there, or unknown like the others."""
     written = list(CountedServers(seed=2).seconds(20))
+    for activity in written:
+        activity.counts[7:] = 0.0
     written[0].counts[:] = np.nan
     store.write([replace(activity, counts=activity.counts[:7]) for activity in written[:10]])
     with closing(sqlite3.connect(store.path)) as database:
@@ -74,7 +77,7 @@ def test_old_counts_are_deleted(tmp_path):
 
 def test_a_day_of_a_server_takes_as_much_as_is_said(store):
     """The size is what an operator plans the disk by."""
-    store.write(list(CountedServers(seed=4, rate=60.0).seconds(300)))
+    store.write(list(CountedServers(seed=4).seconds(300)))
     with store.path.open("rb") as file:
         size = len(file.read())
     assert size / 10 * 86_400 / 300 < BYTES_A_DAY + 86_400 / 300 / 10 * 5 * 4096  # with SQLite's own pages
@@ -96,11 +99,11 @@ def test_no_counts_are_stored_on_a_full_disk(tmp_path):
 
 def test_the_warm_up_is_learned_from_a_start(store):
     """The warm-up time is learned from a server that was slow for two minutes after its return."""
-    servers, written = CountedServers(seed=7, count=4, rate=40.0), []
+    servers, written = CountedServers(seed=7, count=4, rate=10.0, length_s=1080.0), []
     for activity in servers.seconds(60):
         activity.counts[:, 2] = 0.0
         written.append(activity)
-    written += servers.seconds(120, slower_ms={2: 200.0})
+    written += servers.seconds(120, {2: late(200.0)})
     written += servers.seconds(900)
     store.write(written)
     totals = list(store.totals(0.0, 1e9, STEP_S))
