@@ -89,7 +89,8 @@ class MovedErrors:
                 if self._both_fail(part.view, signal, source, node, draft.now_s - back_s):
                     yield from ((name, f"{source} and {node} fail at the same time") for name in (source, node))
             elif draft.now_s - back_s > proof_s and left.back_s is None:
-                moves = sum(item.moved_from is not None for item in left_in.values() if item.cluster == left.cluster)
+                alike = (own for own in left_in.values() if (own.cluster, own.signals[0]) == (left.cluster, signal))
+                moves = sum(own.back_s is not None for own in alike)  # each has ended with a node's return
                 if moves < MOVES_MAX:
                     yield node, f"{source} is healthy again, and {node} still fails"
 
@@ -114,7 +115,9 @@ def _have_moved(view: NodeView, index: int, before: _Rates, source: NodeId, isol
     gained, lost = bad - bad_before, before.bad.get(source, 0.0)
     lowest, highest = MOVED_RATIO
     was_healthy = requests_before > 0.0 and bad_before <= gained / 4
-    if not was_healthy or not lowest * lost <= gained <= highest * lost:
+    counts = view.findings.counts.named(before.signal)
+    filled = 1.0 if counts is None else min(isolated_for_s / counts.windows_s[0], 1.0)  # of the rates' window
+    if not was_healthy or not lowest * filled * lost <= gained <= highest * lost:
         return False
     good, good_before = requests - bad, requests_before - bad_before
     has_own_fault = good + gained / 2 < good_before
