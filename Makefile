@@ -70,7 +70,7 @@ bench: $(VENV)/installed  ## what it costs, as ratios
 	@failed=0; for bench in benchmarks/bench_*.py; do \
 	  printf '\n== %s\n' $$bench; $(BIN)/python $$bench || failed=1; done; exit $$failed
 
-crashes: compiled  ## 208 times kill -9 of a daemon that acts, instead of the 13 of make proof
+crashes: compiled  ## 208 times kill -9 of a daemon that acts, instead of the 7 of make proof
 	@CRASH_LIVES=16 $(PYTEST) -n 2 tests/end_to_end/test_crash_govern.py
 
 failovers: $(VENV)/installed-test  ## 300 faults against two controllers that share a journal; ARGS: --rounds N --seed N

@@ -48,6 +48,7 @@ hypothesis.settings.load_profile("ci")
 providers._get_local_constants = lambda: providers._local_constants  # stays empty
 
 real_servers.use_memory()
+os.environ.setdefault("GOGC", "400")  # Prometheus, Kubernetes and others in Go then spend less time on their memory
 child_process.mark()
 
 E = EventKind

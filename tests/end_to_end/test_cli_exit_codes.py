@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 from jsonschema import Draft202012Validator
+from night import at_night
 from real_servers import small_disk, without_root_privileges
-from repository import DOCS
+from repository import DOCS, ROOT
 from waiting import until
 
 from controller.cli import main
@@ -241,13 +242,24 @@ DAMAGE = {  # the check that finds it
     "entropy-spike": "kpi.delta_entropy",
 }
 
+# The rows of the README's table of features, by their scenario: a word of the row, and what the screen must show.
+FEATURES = {
+    "ledger-fork": ("Audit the ledger", r"ledger\.fork"),
+    "byzantine-node": ("gravity well", r"\nIsolations.*Still isolated"),
+    "heal-lambda": ("HARU λ", r"\nHealing.*kept +HARU λ1.* gas "),
+    "heal-alpha": ("CAF α", r"\nHealing.*kept +CAF α"),
+    "heal-i-eff": ("I_eff", r"\nHealing.*kept +I_eff limit"),
+    "demand-surge": ("anomalies", r"\nAnomalies.*transaction_rate"),
+    "slow-node": ("improvements", r"\nProposals.*Repair node-"),
+}
+
 
 @pytest.mark.parametrize(("name", "end"), [(row[0], row[2]) for row in ROWS], ids=[row[0] for row in ROWS])
-def test_a_scenario_ends_as_the_page_says(name, end, tmp_path):
+def test_a_scenario_ends_as_the_page_says(name, end, tmp_path, capsys):
     """Exit code, time to the isolation, and whether it was healed are what a run of 50 nodes with seed 0 gives.
 
     A bad node is isolated with evidence, a fault of all nodes isolates none, and that of a cluster only as many as the
-    budget allows. Damage to the ledger is found by the check for it.
+    budget allows. Damage to the ledger is found by the check for it. The screen shows what the README promises.
     """
     report = tmp_path / "report"
     code = main(["run", "--scenario", name, "--data-dir", str(tmp_path / "data"), "--report", str(report)])
@@ -262,6 +274,18 @@ def test_a_scenario_ends_as_the_page_says(name, end, tmp_path):
         assert [phase["phase"] for phase in document["phases"]] == ["PHASE_I", "PHASE_II"]
     for guard in re.findall("`(.+?)`", end):
         assert guard in {blocked["guard"] for blocked in document["blocked"]}
+    if name in FEATURES:
+        screen = capsys.readouterr().err
+        assert re.search(FEATURES[name][1], screen, re.DOTALL)
+        assert screen.count(ExitCode(code).name) == 1
+
+
+def test_every_feature_of_the_readme_is_checked():
+    """Each row of its table has the command of one of these scenarios."""
+    readme = (ROOT / "README.md").read_text(encoding="utf-8")
+    rows = {name: row for row, name in re.findall(r"^\|([^|]*)\| `iace run --scenario ([\w-]+)`", readme, re.MULTILINE)}
+    assert rows.keys() == FEATURES.keys() <= {row[0] for row in ROWS}
+    assert all(word in rows[name] for name, (word, _) in FEATURES.items())
 
 
 def test_every_row_is_checked():
@@ -284,9 +308,9 @@ def traces(iace):
 @pytest.mark.parametrize(
     ("scenario", "nodes", "seed"),
     [
-        pytest.param("byzantine-node", 20, 3, marks=pytest.mark.night),
+        at_night("byzantine-node", 20, 3),
         ("frequency-drift", 10, 1),
-        pytest.param("cluster-fault", 20, 2, marks=pytest.mark.night),  # the next test repeats this run as well
+        at_night("cluster-fault", 20, 2),  # the next test repeats this run as well
     ],
 )
 def test_equal_runs_leave_equal_traces(iace, traces, tmp_path, scenario, nodes, seed):

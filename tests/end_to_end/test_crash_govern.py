@@ -41,10 +41,9 @@ pytestmark = pytest.mark.process
 
 E = EventKind
 TICK_S_CRASH_GOVERN = 0.05
-KILLS = (
-    13  # a life: more would ruin nodes, since each isolation costs one half of its money, and a poor one serves badly
-)
 LIVES = int(os.environ.get("CRASH_LIVES", "1"))  # `make crashes` has 16, with 208 kills
+# In a life. More would ruin nodes, since each isolation costs one half of its money, and a poor one serves badly.
+KILLS = 13 if LIVES > 1 else 7
 WALL = "2030-01-01T00:00:00Z"
 VERIFIED_WITHIN_S = 200.0  # what a kill has left unknown is given up after verify_s by the clock
 
@@ -102,7 +101,7 @@ def lines(entries):
 
 @pytest.mark.parametrize("seed", range(11, 11 + LIVES))
 def test_a_killed_daemon_repeats_and_loses_no_action(seed, start_qecs, start_iace, tmp_path):
-    """Over 13 kills no acknowledged event is lost, each key has one effect, and budgets and back-offs are respected."""
+    """No acknowledged event is lost, each key has one effect, and budgets and back-offs are respected."""
     rng = random.Random(seed)
     plant = BusyPlant(start_qecs(NODES, clusters=NODES // SIZE, interval_s=TICK_S_CRASH_GOVERN, live=True))
     life = Life(start_iace, plant, tmp_path / "data")
@@ -144,18 +143,14 @@ def test_a_killed_daemon_repeats_and_loses_no_action(seed, start_qecs, start_iac
     check_repairs(entries, life.data)
 
 
-ROUNDS = 10  # `make failovers` has 300
-
-
 def test_governing_continues_after_every_failure(start_qecs, postgresql, tmp_path):
-    """Through ten faults no event is lost, each key has one effect, and budgets are kept."""
+    """With each kind of fault no event is lost, each key has one effect, and budgets are kept."""
     plant = BusyPlant(start_qecs(NODES, clusters=NODES // SIZE, interval_s=TICK_S, live=True))
     with Campaign(plant, postgresql, tmp_path, seed=7) as campaign:
-        names = list(campaign.faults)
-        for number in range(ROUNDS):
-            campaign.round(names[number % len(names)])
+        for name in campaign.faults:  # `make failovers` has 300 rounds
+            campaign.round(name)
         campaign.check()
-    assert sum(map(len, campaign.times_s.values())) == ROUNDS
+    assert campaign.times_s.keys() == campaign.faults.keys()
 
 
 def test_protection_is_back_after_every_event(tmp_path, monkeypatch):

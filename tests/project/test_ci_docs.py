@@ -350,11 +350,11 @@ def test_argo_rollouts_selects_the_pods_of_both_versions():
 
 @contextmanager
 def requests_to(url):
-    """Some hundred requests a second, until the end of `with`."""
+    """About a hundred requests a second, until the end of `with`."""
     is_over = threading.Event()
 
     def send():
-        while not is_over.is_set():
+        while not is_over.wait(0.03):
             with suppress(OSError):  # also an answer with status 500
                 urllib.request.urlopen(url, timeout=5).close()
 

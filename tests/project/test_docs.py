@@ -262,29 +262,6 @@ def test_the_commands_of_the_features_exist():
     assert scenarios <= SCENARIOS
 
 
-@pytest.mark.proof
-@pytest.mark.process
-@pytest.mark.parametrize(
-    ("feature", "code", "shown_text"),
-    [
-        ("Audit the ledger", 20, r"ledger\.fork"),
-        ("gravity well", 0, r"\nIsolations.*Still isolated"),
-        ("HARU λ", 0, r"\nHealing.*kept +HARU λ1.* gas "),
-        ("CAF α", 0, r"\nHealing.*kept +CAF α"),
-        ("I_eff", 0, r"\nHealing.*kept +I_eff limit"),
-        ("anomalies", 0, r"\nAnomalies.*transaction_rate"),
-        ("improvements", 0, r"\nProposals.*Repair node-"),
-    ],
-)
-def test_the_readme_shows_each_feature(tmp_path, feature, code, shown_text):
-    """The command in each row of its table shows that feature on the screen, and the verdict once."""
-    (command,) = re.findall(rf"^\|[^|]*{feature}[^|]*\| `(iace run [^`]+)`", text("README.md"), re.MULTILINE)
-    result = _bash(command, tmp_path)
-    assert result.returncode == code
-    assert re.search(shown_text, result.stderr, re.DOTALL)
-    assert result.stderr.count(ExitCode(code).name) == 1
-
-
 @pytest.mark.process
 @pytest.mark.xdist_group("punctual")
 def test_the_readme_leads_to_a_governed_fleet(need_programs, tmp_path):

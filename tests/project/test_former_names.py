@@ -1,7 +1,6 @@
 """All names that could be imported from an earlier release can still be imported."""
 
 import importlib
-import json
 import subprocess
 import sys
 from pkgutil import resolve_name
@@ -38,23 +37,23 @@ def test_what_has_moved_is_found_by_its_old_path():
         assert f"{old} has moved: import {new}" in [str(item.message) for item in warnings_raised]
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_every_public_name_of_a_release_can_be_imported(release):
+def test_every_public_name_of_a_release_can_be_imported():
     """Programs written for an earlier release can import every module, class and function from its old path."""
-    names = json.loads((RELEASED / release / "names.json").read_text(encoding="utf-8"))
-    code = f"""
-import importlib, json, warnings
+    assert RELEASES
+    code = """
+import importlib, json, pathlib, sys, warnings
 warnings.simplefilter("ignore", DeprecationWarning)
 gone = []
-for module, members in json.loads({json.dumps(json.dumps(names))}).items():
+for module, members in (row for path in sys.argv[1:] for row in json.loads(pathlib.Path(path).read_text()).items()):
     try:
         there = importlib.import_module(module)
-        gone += [f"{{module}}.{{name}}" for name in members if not hasattr(there, name)]
+        gone += [f"{module}.{name}" for name in members if not hasattr(there, name)]
     except ImportError as error:
-        gone.append(f"{{module}}: {{error}}")
+        gone.append(f"{module}: {error}")
 print(*gone, sep="\\n", end="")
 """
-    result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False, timeout=120)
+    command = [sys.executable, "-c", code, *(RELEASED / release / "names.json" for release in RELEASES)]
+    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
     assert (result.stdout, result.returncode) == ("", 0), result.stderr
 
 

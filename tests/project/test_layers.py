@@ -89,6 +89,7 @@ def test_no_files_import_each_other():
         pytest.fail(f"{' imports '.join(reversed(circle.args[1]))}: move what they share into a file of its own")
 
 
+@pytest.mark.xdist_group("imports")  # one worker parses all modules
 @pytest.mark.parametrize("library", HOMES)
 def test_each_library_stays_at_home(library):
     """A library is imported in its own modules and nowhere else; the governed system likewise."""

@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 from fleet_nodes import errors, seen
 from fleet_stage import FleetStage
+from night import at_night
 from virtual_fleet import ServerFault, SharedWork
 
 from metrics.errors import InvariantBreachError
@@ -86,7 +87,7 @@ def test_a_bad_node_behind_a_slow_database_is_found_by_its_return():
     assert sorted(stage.state.left_in) == ["s1", "s2"]
 
 
-@pytest.mark.parametrize("apart_s", [0, 2, 4, 20])
+@pytest.mark.parametrize("apart_s", [0, at_night(2), 4, at_night(20)])
 @pytest.mark.parametrize("signal", ["errors", "slow"])
 def test_several_bad_nodes_stay_isolated(apart_s, signal):
     """The bad requests of a fourth bad node do not make the isolation of three others ineffective."""

@@ -3,6 +3,7 @@
 import pytest
 from fault_sequences import DRIFT, run_sequence
 from governed_cluster import GovernedCluster
+from night import at_night
 
 from state.machine.event import EventKind
 
@@ -11,7 +12,7 @@ def isolated(governed):
     return [event.data["node"] for event in governed.of_kind(EventKind.ISOLATION_INTENDED)]
 
 
-@pytest.mark.parametrize("seed", [0, 1, 3])
+@pytest.mark.parametrize("seed", [0, at_night(1), at_night(3)])
 def test_faults_in_a_row_cost_no_healthy_node(seed):
     """Only the faulty nodes are isolated, each once, and in the end all are back and the KPIs healthy."""
     result = run_sequence(seed)

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 from governed_cluster import GovernedCluster
+from night import at_night
 
 from metrics.kpi import CATALOGUE, KpiStatus
 from qecs.cluster import Cluster
@@ -37,7 +38,7 @@ def replayed(scenario, seed, trials, names):
     return snapshots
 
 
-@pytest.mark.parametrize("seed", [0, 1, 2])
+@pytest.mark.parametrize("seed", [0, at_night(1), at_night(2)])
 @pytest.mark.parametrize("scenario", HEALED_BY)
 def test_the_named_parameter_is_what_heals(scenario, seed):
     """The cluster ends healthy without an isolation; the changes of that parameter suffice, and all others do not."""

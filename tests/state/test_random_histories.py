@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 from governor_stage import FakePlant, Stage
 from hypothesis import stateful, strategies as st
+from night import at_night
 from planted_bugs import BUGS, plant
 
 from metrics.errors import InvariantBreachError
@@ -302,13 +303,11 @@ def test_no_history_breaks_a_rule():
 
 
 # Its search takes twice as long as all others together. CI plants the same bug in test_simulation.py.
-RARELY_MET = "a failed health check is a failure"
+SOON_MET = ("a pause is ignored", "a rollback is not sent", "the budget is counted before the action")
 
 
 @pytest.mark.proof
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=pytest.mark.night if name == RARELY_MET else ()) for name in BUGS]
-)
+@pytest.mark.parametrize("name", [name if name in SOON_MET else at_night(name) for name in BUGS])
 def test_planted_bugs_are_found(name, monkeypatch):
     """Each bug breaks a rule within so many histories."""
     plant(name, monkeypatch)

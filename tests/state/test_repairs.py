@@ -1,6 +1,7 @@
 """The daemon finds, drains, repairs, verifies and returns a bad server, and no repair starts against a guard."""
 
 from dataclasses import replace
+from functools import partial
 
 import pytest
 from queueing_servers import Fault
@@ -30,6 +31,12 @@ def repaired(tmp_path, monkeypatch):
     fleets[0].die()
 
 
+@pytest.fixture
+def repaired_soon(repaired):
+    """The same for tests with errors, which need no minute of healthy durations before them."""
+    return partial(repaired, knows_durations=False)
+
+
 @pytest.mark.parametrize("fault", [pytest.param(SLOW, marks=pytest.mark.quick), ERRORS, "hangs"])
 def test_a_restart_returns_the_full_capacity_at_once(repaired, fault):
     """Evidence is saved first, the state is HEALING meanwhile, no back-off applies, and the trial gives the verdict."""
@@ -50,9 +57,11 @@ def test_a_restart_returns_the_full_capacity_at_once(repaired, fault):
     assert [event.data["output"] for event in programs] == ["dump is done", "restart is done"]
 
 
-def test_steps_escalate_and_none_is_repeated(repaired):
+def test_steps_escalate_and_none_is_repeated(repaired_soon):
     """After the last step the server goes through the usual trials, and is repaired anew once its fault has ended."""
-    fleet = repaired(further_commands=[["reboot"]], settings={"isolation": {"forgive_s": 30, "probation_ticks": 10}})
+    fleet = repaired_soon(
+        further_commands=[["reboot"]], settings={"isolation": {"forgive_s": 30, "probation_ticks": 10}}
+    )
     fleet.effects = {}
     fleet.servers.suffer(ERRORS, "web2")
     verdicts = [fleet.until_event(E.REPAIR_JUDGED).data for _ in range(2)]
@@ -78,9 +87,9 @@ def test_steps_escalate_and_none_is_repeated(repaired):
     ]
 
 
-def test_a_fault_that_has_ended_counts_anew(repaired):
+def test_a_fault_that_has_ended_counts_anew(repaired_soon):
     """The first step is used again."""
-    fleet = repaired(settings={"isolation": {"forgive_s": 20, "probation_ticks": 10, "backoff_base_s": 5}})
+    fleet = repaired_soon(settings={"isolation": {"forgive_s": 20, "probation_ticks": 10, "backoff_base_s": 5}})
     fleet.effects = {}
     fleet.servers.suffer(ERRORS, "web2")
     fleet.until_event(E.REPAIR_JUDGED)
@@ -90,9 +99,9 @@ def test_a_fault_that_has_ended_counts_anew(repaired):
     assert fleet.until_event(E.REPAIR_PROGRAM_INTENDED).data["step"] == 1
 
 
-def test_a_fault_that_keeps_coming_back_becomes_a_proposal(repaired, tmp_path):
+def test_a_fault_that_keeps_coming_back_becomes_a_proposal(repaired_soon, tmp_path):
     """The report says for how long each repair has helped."""
-    fleet = repaired(settings={"isolation": {"probation_ticks": 5}})
+    fleet = repaired_soon(settings={"isolation": {"probation_ticks": 5}})
     for _ in range(3):
         fleet.servers.suffer(ERRORS, "web2")
         assert fleet.until_event(E.REPAIR_JUDGED).data["helped"]
@@ -124,9 +133,9 @@ def test_slowness_after_the_warm_up_is_a_verdict(repaired):
     assert (verdict.data["helped"], 19 <= verdict.at_s - back.at_s <= 45) == (False, True)
 
 
-def test_the_trial_waits_for_the_start_and_streams_get_a_bounded_time(repaired):
+def test_the_trial_waits_for_the_start_and_streams_get_a_bounded_time(repaired_soon):
     """A server that stays down has not been helped, and gets the next step."""
-    fleet = repaired(further_commands=[["reboot"]], start_timeout_s=20, requests_timeout_s=25)
+    fleet = repaired_soon(further_commands=[["reboot"]], start_timeout_s=20, requests_timeout_s=25)
     fleet.effects = {"restart": fleet.servers.down.add, "reboot": fleet.servers.down.discard}
     fleet.servers.streams["web2"] = 3
     fleet.servers.suffer(ERRORS, "web2")
@@ -136,18 +145,18 @@ def test_the_trial_waits_for_the_start_and_streams_get_a_bounded_time(repaired):
     assert fleet.until_event(E.REPAIR_TRIAL_BEGAN).data["step"] == 2
 
 
-def test_two_bad_servers_are_repaired_in_turn(repaired):
+def test_two_bad_servers_are_repaired_in_turn(repaired_soon):
     """The second repair begins after the verdict on the first."""
-    fleet = repaired(replace(QUIET, servers=8), settings={"isolation": {"probation_ticks": 10}})
+    fleet = repaired_soon(replace(QUIET, servers=8), settings={"isolation": {"probation_ticks": 10}})
     fleet.servers.suffer(ERRORS, "web2", "web5")
     first = fleet.until_event(E.REPAIR_JUDGED)
     assert (len(fleet.calls), fleet.repair_guards()) == (1, ["other_repair"])
     assert {first.data["node"], fleet.until_event(E.REPAIR_JUDGED).data["node"]} == {"web2", "web5"}
 
 
-def test_a_step_that_has_not_helped_one_server_spares_its_bad_peer(repaired):
+def test_a_step_that_has_not_helped_one_server_spares_its_bad_peer(repaired_soon):
     """They probably share the cause."""
-    fleet = repaired(replace(QUIET, servers=8))
+    fleet = repaired_soon(replace(QUIET, servers=8))
     fleet.effects = {}
     fleet.servers.suffer(ERRORS, "web2", "web5")
     fleet.until_event(E.REPAIR_JUDGED)
@@ -176,9 +185,9 @@ def test_a_fault_that_spreads_is_not_repaired(repaired, fault, later):
         (Exempt("web2", ExemptionKind.VETO, 600.0), "left_to_operator"),
     ],
 )
-def test_a_command_stops_a_repair_that_has_begun(repaired, command, guard):
+def test_a_command_stops_a_repair_that_has_begun(repaired_soon, command, guard):
     """The guards are asked again before the program runs."""
-    fleet = repaired()
+    fleet = repaired_soon()
     fleet.servers.suffer(ERRORS, "web2")
     fleet.until_event(E.REPAIR_STARTED)
     assert fleet.submit(command).accepted
@@ -190,9 +199,9 @@ def test_a_command_stops_a_repair_that_has_begun(repaired, command, guard):
         assert fleet.calls == RESTARTED
 
 
-def test_a_server_that_a_person_has_taken_out_is_left_alone(repaired):
+def test_a_server_that_a_person_has_taken_out_is_left_alone(repaired_soon):
     """Only that person's own order repairs it, and it stays isolated afterwards."""
-    fleet = repaired(replace(QUIET, servers=8))
+    fleet = repaired_soon(replace(QUIET, servers=8))
     fleet.servers.suffer(ERRORS, "web2")
     fleet.until_event(E.REPAIR_STARTED)
     fleet.servers.held.add("web2")
@@ -206,9 +215,9 @@ def test_a_server_that_a_person_has_taken_out_is_left_alone(repaired):
     assert (fleet.calls, fleet.node("web4")["status"]) == ([("restart", "web4", True)], "isolated")
 
 
-def test_a_repair_by_hand_drains_first(repaired):
+def test_a_repair_by_hand_drains_first(repaired_soon):
     """The server returns afterwards, and its repair does not count as a cure."""
-    fleet = repaired(mode="observe", settings={"isolation": {"probation_ticks": 10}})
+    fleet = repaired_soon(mode="observe", settings={"isolation": {"probation_ticks": 10}})
     assert fleet.submit(Repair("web2")).accepted
     assert [fleet.submit(Repair(server)).accepted for server in ("web2", "web3")] == [False, False]
     fleet.until_event(E.RESTORATION_VERIFIED, 20)
@@ -217,9 +226,9 @@ def test_a_repair_by_hand_drains_first(repaired):
 
 
 @pytest.mark.parametrize("mode", ["observe", "approve"])
-def test_modes_apply(repaired, mode):
+def test_modes_apply(repaired_soon, mode):
     """The server is drained, but only an approval starts its repair."""
-    fleet = repaired(mode=mode)
+    fleet = repaired_soon(mode=mode)
     fleet.servers.suffer(ERRORS, "web2")
     fleet.until_event(E.REPAIR_BLOCKED if mode == "observe" else E.REPAIR_REQUESTED)
     fleet.ticks(15)
@@ -230,9 +239,9 @@ def test_modes_apply(repaired, mode):
 
 
 @pytest.mark.parametrize("budget", ["server", "service"])
-def test_budgets_outlast_the_controller(repaired, budget):
+def test_budgets_outlast_the_controller(repaired_soon, budget):
     """They are in the journal."""
-    fleet = repaired(settings={"isolation": {"probation_ticks": 10}}, **{f"{budget}_per_hour": 1})
+    fleet = repaired_soon(settings={"isolation": {"probation_ticks": 10}}, **{f"{budget}_per_hour": 1})
     fleet.servers.suffer(ERRORS, "web2")
     fleet.until_event(E.REPAIR_JUDGED)
     fleet.restart()
@@ -242,9 +251,9 @@ def test_budgets_outlast_the_controller(repaired, budget):
 
 
 @pytest.mark.parametrize("last", [E.REPAIR_STARTED, E.REPAIR_PROGRAM_INTENDED, E.REPAIR_PROGRAM_ENDED])
-def test_a_repair_runs_once_whenever_the_controller_is_killed(repaired, last):
+def test_a_repair_runs_once_whenever_the_controller_is_killed(repaired_soon, last):
     """A program whose result is lost keeps its server drained until its time limit."""
-    fleet = repaired(timeout_s=70)
+    fleet = repaired_soon(timeout_s=70)
     fleet.servers.suffer(ERRORS, "web2")
     killed = fleet.until_event(last)
     fleet.restart()
@@ -256,9 +265,9 @@ def test_a_repair_runs_once_whenever_the_controller_is_killed(repaired, last):
     ("address", "guard"),
     [("-oProxyCommand=x:80", "unsafe_name"), ("a;reboot:80", "unsafe_name"), ("web3:80", "serves_elsewhere")],
 )
-def test_an_address_may_forbid_a_repair(repaired, address, guard):
+def test_an_address_may_forbid_a_repair(repaired_soon, address, guard):
     """Not even an operator's order passes these guards."""
-    fleet = repaired()
+    fleet = repaired_soon()
     fleet.servers.addresses["web2"] = address
     fleet.ticks(2)
     assert fleet.submit(Repair("web2")).guard == guard

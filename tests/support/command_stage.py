@@ -77,21 +77,24 @@ class CommandStage:
         return self._broken(f"cut:{count}")
 
     def program(self, name: str, *arguments: str) -> list[str]:
-        """One of deploy/actuators. By its first line `env` would find a python3 that may change PATH."""
-        return [sys.executable, str(PROGRAMS / name), *arguments]
+        """One of deploy/actuators. By its first line `env` would find a python3 that may change PATH.
+
+        These programs need the standard library alone, and start sooner without the other packages.
+        """
+        return [sys.executable, "-S", str(PROGRAMS / name), *arguments]
 
     def put_on_path(self, name: str, text: str) -> None:
         """Install this Python program as `name` in front of all others on the path."""
         programs = self.directory / "bin"
         programs.mkdir()
-        (programs / name).write_text(f"#!{sys.executable}\n{text}")
+        (programs / name).write_text(f"#!{sys.executable} -S\n{text}")
         (programs / name).chmod(0o755)
         before = os.environ["PATH"]
         os.environ["PATH"] = str(programs)
         self.stack.callback(os.environ.__setitem__, "PATH", before)
 
     def _broken(self, fate: str) -> Command:
-        return Command([sys.executable, BROKEN, fate, *self.command])
+        return Command([sys.executable, "-S", BROKEN, fate, *self.command])
 
 
 class NginxStage(CommandStage):

@@ -41,7 +41,6 @@ SETTINGS = {
     "schedule.persistence_ticks": 10,
     "isolation.backoff_base_s": 10,
     "isolation.probation_ticks": 5,
-    "isolation.checks_capacity": "false",  # these servers only sleep, and a busy machine makes them look queued
     "plant.deadline_s": 10,
     "plant.connect_s": 30,
 }

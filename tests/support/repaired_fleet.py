@@ -3,7 +3,8 @@
 from dataclasses import replace
 
 from child_process import Governing
-from governed_queues import BY_COUNTERS, DEADLINE_S
+from governed_queues import BY_COUNTERS
+from loop_stage import DEADLINE_S
 from queueing_servers import HEALTHY, Service, SimulatedHAProxy
 
 from controller.config import loader
@@ -49,6 +50,7 @@ class RepairedFleet(Governing):
         directory, monkeypatch: of the test.
         service: what is simulated.
         settings: further sections of the configuration.
+        knows_durations: whether it has governed for the minute that it needs to judge slowness.
         repair: further settings of [repair].
 
     Attributes:
@@ -56,7 +58,7 @@ class RepairedFleet(Governing):
         calls: the program and the server of each call, with whether the server was drained then.
     """
 
-    def __init__(self, directory, monkeypatch, service=QUIET, settings=None, **repair):
+    def __init__(self, directory, monkeypatch, service=QUIET, settings=None, *, knows_durations=True, **repair):
         self.servers, self.calls, self._running = Servers(replace(service, fault="", fault_s=(0.0, 0.0))), [], []
         self.effects = {"restart": self.cure}
         self.settings = {**BY_COUNTERS, "repair": {"command": ["restart"], **repair}, **(settings or {})}
@@ -69,7 +71,7 @@ class RepairedFleet(Governing):
         monkeypatch.setattr(plant_connection.cleanup, "ReadmissionProcess", lambda *_, **__: None)
         super().__init__(directory)
         self.governing()
-        self.ticks(45)
+        self.ticks(45 * knows_durations)
 
     def load(self):
         return loader.load(None, self.settings)

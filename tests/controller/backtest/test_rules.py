@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
+from night import at_night
 from repository import ROOT
 
 from controller.backtest import fleet
@@ -225,7 +226,7 @@ def test_a_past_without_requests_is_refused(backtest, tmp_path):
 
 @pytest.mark.process
 @pytest.mark.proof
-@pytest.mark.parametrize("interval_s", [15, 60])
+@pytest.mark.parametrize("interval_s", [at_night(15), 60])
 def test_a_large_past_gives_the_same_result_without_the_shortcuts(interval_s, tmp_path, monkeypatch, capsys):
     """Reading less of quiet services, and comparing the servers less often, changes no isolation and no figure."""
     monkeypatch.syspath_prepend(ROOT / "benchmarks")

@@ -41,9 +41,9 @@ def backtested(fleet, capsys):
 
 def test_server_with_more_requests_to_slow_routes_is_not_isolated(tmp_path, capsys):
     """Servers are compared route by route, and only a server that is slower on the same routes is isolated."""
-    fleet = RecordedFleet(tmp_path)
+    fleet = RecordedFleet(tmp_path, span_s=1800)
     for number, name in enumerate(SERVERS):
-        slow = fleet.ago_s < 1200
+        slow = fleet.ago_s < 600
         work = [
             Work(60 if number == 1 else 200, route="/cart", median_s=np.where(slow & (number == 3), 0.25, 0.02)),
             Work(200 if number == 1 else 20, route="/report", median_s=0.4),
@@ -105,9 +105,9 @@ def test_wrong_answers_are_faults(tmp_path, capsys):
 @pytest.mark.parametrize("cold_s", [120, 420])
 def test_rolling_restart_with_cold_caches_is_normal(tmp_path, capsys, cold_s):
     """Slowness after a restart is normal, but a server that fails since its restart is isolated."""
-    fleet = RecordedFleet(tmp_path)
+    fleet = RecordedFleet(tmp_path, span_s=3000)
     for number, name in enumerate(SERVERS):
-        since_s = 3000 - 180 * number
+        since_s = 2100 - 180 * number
         up_s = since_s - fleet.ago_s
         cold = (up_s >= 0) & (up_s < cold_s)
         broken = (up_s >= 0) & (number == 5)
@@ -133,8 +133,8 @@ def test_older_hardware_and_a_nightly_job_are_not_faults(tmp_path, capsys):
 
 def test_many_fast_404s_do_not_change_the_threshold(tmp_path, capsys):
     """After ten minutes with thousands of fast 404s, only the slow server is isolated."""
-    fleet = RecordedFleet(tmp_path)
-    scan = (fleet.ago_s < 2400) & (fleet.ago_s > 1800)
+    fleet = RecordedFleet(tmp_path, span_s=3000)
+    scan = (fleet.ago_s < 2100) & (fleet.ago_s > 1500)
     for number, name in enumerate(SERVERS):
         slow = (fleet.ago_s < 900) & (number == 7)
         fleet.server(name, Work(200, np.where(slow, 0.35, 0.15)), Work(np.where(scan, 4000, 0), 0.0005, code="404"))
@@ -208,7 +208,7 @@ def one_hangs(fleet):
 )
 def test_doctor_names_unusual_data(tmp_path, capsys, fill, late_s, expected):
     """`iace doctor` names late samples, and data that IACE cannot judge, with the remedy."""
-    fleet = RecordedFleet(tmp_path, late_s=late_s)
+    fleet = RecordedFleet(tmp_path, span_s=2400, late_s=late_s)
     fill(fleet)
     with fleet.serve() as prometheus:
         config = proposed(prometheus.url, tmp_path, capsys)
@@ -222,9 +222,9 @@ def test_doctor_names_unusual_data(tmp_path, capsys, fill, late_s, expected):
 )
 def test_servers_with_other_buckets_are_compared(tmp_path, capsys, buckets, usual_s, slow_s):
     """During an upgrade some servers have another histogram; only a slow one among them is isolated."""
-    fleet = RecordedFleet(tmp_path)
+    fleet = RecordedFleet(tmp_path, span_s=1800)
     for number, name in enumerate(SERVERS):
-        median_s = np.where((fleet.ago_s < 1200) & (number == 3), slow_s, usual_s)
+        median_s = np.where((fleet.ago_s < 600) & (number == 3), slow_s, usual_s)
         fleet.server(name, Work(200, median_s), buckets=buckets if number % 3 == 0 else BUCKETS)
     with backtested(fleet, capsys) as (_, out):
         assert list(out) == [SERVERS[3]]
@@ -232,7 +232,7 @@ def test_servers_with_other_buckets_are_compared(tmp_path, capsys, buckets, usua
 
 def test_slow_route_with_one_request_a_second_is_found(tmp_path, capsys):
     """The route has a sixtieth of the server's requests, and the reason names it with its own figures."""
-    fleet = RecordedFleet(tmp_path)
+    fleet = RecordedFleet(tmp_path, span_s=1800)
     for number, name in enumerate(SERVERS):
         median_s = np.where((fleet.ago_s < 600) & (number == 3), 1.0, 0.02)
         fleet.server(name, Work(900, 0.02, route="/home"), Work(15, median_s, route="/buy"))
@@ -244,11 +244,11 @@ def test_slow_route_with_one_request_a_second_is_found(tmp_path, capsys):
 @pytest.mark.parametrize("route", ["method", "query"])
 def test_gauge_of_an_idle_route_hides_no_slow_server(tmp_path, capsys, route):
     """A summary is NaN without requests, and slower on some routes: these are compared, whatever their label is."""
-    fleet = RecordedFleet(tmp_path)
+    fleet = RecordedFleet(tmp_path, span_s=1800)
     for number, name in enumerate(SERVERS):
         fleet.server(name, Work(200))
         labels = {"instance": name, "job": "shop", "quantile": "0.99"}
-        search = np.where((fleet.ago_s < 1200) & (number == 3), 2.0, 0.09)
+        search = np.where((fleet.ago_s < 600) & (number == 3), 2.0, 0.09)
         export = np.where(fleet.rng.random(len(search)) < 0.2, 0.4, np.nan)
         fleet.series("rpc_duration_seconds", {**labels, route: "Search"}, search)
         fleet.series("rpc_duration_seconds", {**labels, route: "Export"}, export)

@@ -5,6 +5,7 @@ import math
 import random
 
 import pytest
+from night import at_night
 
 from metrics.fleet.common_causes import CHANCE_MAX, common_causes
 
@@ -66,7 +67,9 @@ def false_names(services, size, bad_count, trials):
 
 
 @pytest.mark.proof
-@pytest.mark.parametrize(("services", "size", "bad_count"), [(1, 9, 3), (5, 10, 2), (5, 10, 6), (3, 40, 12)])
+@pytest.mark.parametrize(
+    ("services", "size", "bad_count"), [(1, 9, 3), (5, 10, 2), at_night(5, 10, 6), at_night(3, 40, 12)]
+)
 def test_unrelated_servers_rarely_get_a_cause(services, size, bad_count):
     """The measured rate of false names is about the promised one, within the error of the simulation."""
     rate = false_names(services, size, bad_count, trials=2000)
