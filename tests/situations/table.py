@@ -437,6 +437,31 @@ QUEUES = [
 ]
 
 
+CAPACITY = [
+    *(
+        harmless(
+            f"long reports fill all servers to {load:.0%} behind {balance}".replace("%", " %"),
+            Service(seed=3, load=load, balance=balance, quiet_s=100.0, length_s=260.0),
+            [],
+            seconds(185),
+        )
+        for load in (0.7, 0.85)
+        for balance in ("roundrobin", "tuned")
+    ),
+    *(
+        found(
+            f"{fault} half a minute after {shared_name} of all servers",
+            service := Service(servers=8, workers=64, rate=11.0, load=load, work="steady"),
+            [Change(shared, everyone(service), 0, 70), Change(FAULTS[fault], from_s=100)],
+            # After shared errors, the spread of the durations is less certain, and slowness must last for longer.
+            seconds(125 if shared.errors and "slow" in fault else 112),
+            healthy_s=85,
+        )
+        for shared_name, shared in (("0.3 s", late(300)), ("1.5 s", late(1500)), ("errors", Fault(errors=0.2)))
+        for load, fault in ((0.004, "0.5 s late"), (0.004, "30 % errors"), (0.02, "five times as slow"))
+    ),
+]
+
 LIMITS = [
     found(
         "3 ms late in a service of 3 ms",
@@ -529,7 +554,7 @@ LIMITS = [
     ),
 ]
 
-SITUATIONS = (*ERRORS, *HANGING, *SLOWNESS, *STATUSES, *CLIENTS, *QUEUES, *LIMITS)
+SITUATIONS = (*ERRORS, *HANGING, *SLOWNESS, *STATUSES, *CLIENTS, *QUEUES, *CAPACITY, *LIMITS)
 
 
 class Limit(NamedTuple):

@@ -7,7 +7,8 @@ from dataclasses import replace
 import numpy as np
 import pytest
 from governed_queues import GovernedQueues
-from queueing_servers import HEALTHY, Client, Fault, QueueingServers, Service, SimulatedHAProxy
+from governed_together import Run, all_governed, governs, own_result  # noqa: F401 - fixtures that pytest finds here
+from queueing_servers import Client, QueueingServers, Service, SimulatedHAProxy
 from repository import ROOT
 
 from controller.views.report.event_text import sentence
@@ -22,6 +23,7 @@ from state.nodes.return_causes import ReturnCause
 pytestmark = pytest.mark.proof
 
 SHORT = {"fault_s": (90.0, 220.0), "length_s": 200.0}
+NEARLY_FULL = Service(324, 4, 8, 0.95, 15.0, "steady", fault="only errors", quiet_s=110.0, length_s=185.0)
 
 
 @pytest.fixture
@@ -40,45 +42,22 @@ def undone(governed):
     return [event for event in governed.of(EventKind.RESTORATION_INTENDED) if "harm_after_s" in event.data]
 
 
-@pytest.mark.parametrize("balance", ["roundrobin", "tuned"])
-@pytest.mark.parametrize("load", [0.7, 0.85])
-def test_a_busy_healthy_service_loses_no_server(load, balance):
-    """When long reports fill the workers of all servers, none is drained, and hardly more requests fail."""
-    service = Service(seed=3, load=load, balance=balance, quiet_s=100.0, length_s=260.0)
-    governed = GovernedQueues(service).run()
-    assert not governed.drains()
-    without = QueueingServers(service).result()
-    assert governed.servers.result().failed <= 1.2 * without.failed + 10
-
-
-@pytest.mark.parametrize("fault", ["30 % errors", "only errors", "0.5 s late", "hangs"])
-def test_idle_peers_take_all_requests_at_once(fault):
+@governs(
+    *(
+        Run(Service(load=0.05, rate=10.0, work="steady", fault=fault, **SHORT), 110.0)
+        for fault in ("30 % errors", "only errors", "0.5 s late", "hangs")
+    )
+)
+def test_idle_peers_take_all_requests_at_once(governed):
     """Servers with hardly any open request have capacity, so the bad one is drained within seconds, without steps."""
-    governed = GovernedQueues(Service(load=0.05, rate=10.0, work="steady", fault=fault, **SHORT)).run(110.0)
     assert shares(governed) == [0.0]
     assert governed.drains()[0].at_s < 100.0
 
 
-def test_a_far_slower_server_among_peers_without_queues_is_drained_at_once():
+@governs(Run(Service(servers=10, workers=32, rate=20.0, load=0.018, work="steady", fault="0.5 s late", **SHORT), 102.0))
+def test_a_far_slower_server_among_peers_without_queues_is_drained_at_once(governed):
     """No queue by chance explains it, so it needs no first step, although its peers have some requests open."""
-    service = Service(servers=10, workers=32, rate=20.0, load=0.018, work="steady", fault="0.5 s late", **SHORT)
-    assert shares(GovernedQueues(service).run(102.0)) == [0.0]
-
-
-@pytest.mark.parametrize("shared", [Fault(late_s=0.3), Fault(late_s=1.5), Fault(errors=0.2)])
-@pytest.mark.parametrize(
-    ("load", "fault"), [(0.004, "0.5 s late"), (0.004, "30 % errors"), (0.02, "five times as slow")]
-)
-def test_a_shared_disturbance_that_is_over_is_no_sign_of_load(shared, load, fault):
-    """Half a minute after a slow or failing database has recovered, a bad server is drained within seconds."""
-    service = Service(servers=8, workers=64, rate=11.0, load=load, work="steady", fault=fault, fault_s=(185.0, 420.0))
-    governed = GovernedQueues(service, simulate=SimulatedHAProxy)
-    for at_s, of_all in ((85.0, shared), (155.0, HEALTHY)):
-        for server in governed.run(at_s).servers.servers:
-            server.fault = of_all
-    # After shared errors, the spread of the durations is less certain, and slowness must last for longer.
-    within_s = 25.0 if shared.errors and "slow" in fault else 12.0
-    assert [event.data["node"] for event in governed.run(185.0 + within_s).drains()] == ["web1"]
+    assert shares(governed) == [0.0]
 
 
 @pytest.mark.quick
@@ -134,99 +113,112 @@ def test_a_surge_ends_the_test_of_a_slow_server():
     assert {weight.value for weight in governed.servers.weights()[0].weights.values()} == {100}
 
 
-def test_servers_that_queue_already_get_no_more_requests():
+@governs(Run(Service(workers=2, rate=20.0, load=0.92, work="wide", fault="5 % errors", **SHORT)))
+def test_servers_that_queue_already_get_no_more_requests(governed):
     """A few errors are not worth overloading the others, whose queues show that they have no capacity left."""
-    service = Service(workers=2, rate=20.0, load=0.92, work="wide", fault="5 % errors", **SHORT)
-    governed = GovernedQueues(service).run()
     assert not governed.drains()
     assert Guard.CAPACITY in {refusal.guard for refusal in governed.refusals if refusal.subject == "web1"}
 
 
-@pytest.mark.parametrize("has_weights", [True, False])
-def test_nearly_full_servers_get_no_more_than_they_can_take(has_weights):
+@governs(Run(NEARLY_FULL), Run(replace(NEARLY_FULL, has_weights=False)))
+def test_nearly_full_servers_get_no_more_than_they_can_take(governed):
     """Steady requests hardly queue until workers are full. A server that only fails is no reason to overload them."""
-    service = Service(seed=324, workers=8, rate=15.0, load=0.95, work="steady", fault="only errors", quiet_s=110.0)
-    governed = GovernedQueues(replace(service, has_weights=has_weights, length_s=185.0)).run()
     assert min(shares(governed), default=1.0) > 0.75
     assert Guard.CAPACITY in {refusal.guard for refusal in governed.refusals}
 
 
-def test_a_quiet_moment_of_a_busy_service_is_no_spare_capacity():
+@governs(
+    Run(
+        Service(
+            3,
+            10,
+            1,
+            0.85,
+            4.0,
+            "wide",
+            "leastconn",
+            has_weights=False,
+            fault="five times as slow",
+            fault_s=(90.0, 300.0),
+            length_s=300.0,
+        ),
+        230.0,
+    )
+)
+def test_a_quiet_moment_of_a_busy_service_is_no_spare_capacity(governed):
     """`leastconn` already spares a slow server. It stays in service, also when its peers' queues are briefly short."""
-    service = Service(seed=3, servers=10, workers=1, rate=4.0, work="wide", balance="leastconn", has_weights=False)
-    service = replace(service, fault="five times as slow", fault_s=(90.0, 300.0), length_s=300.0)
-    governed = GovernedQueues(service).run(230.0)
     assert not governed.drains()
     assert Guard.CAPACITY in {refusal.guard for refusal in governed.refusals}
 
 
-@pytest.mark.parametrize(
-    "service",
-    [
-        pytest.param(Service(45002, 10, 2, 0.85, 4.0, "wide", "leastconn", fault="hangs"), id="leastconn spares it"),
-        pytest.param(Service(45134, 16, 4, 0.85, 4.0, "steady", fault="5 % errors"), id="errors bunch by chance"),
-        pytest.param(Service(46102, 3, 2, 0.85, 8.0, "steady", "tuned", fault="30 % errors"), id="weights are ignored"),
-    ],
+@governs(
+    Run(Service(45002, 10, 2, 0.85, 4.0, "wide", "leastconn", fault="hangs"), 360.0),  # `leastconn` spares it
+    Run(Service(45134, 16, 4, 0.85, 4.0, "steady", fault="5 % errors"), 360.0),  # errors bunch by chance
+    Run(Service(46102, 3, 2, 0.85, 8.0, "steady", "tuned", fault="30 % errors"), 360.0),  # weights are ignored
 )
-def test_a_fault_that_costs_little_takes_no_server_from_busy_peers(service):
+def test_a_fault_that_costs_little_takes_no_server_from_busy_peers(governed):
     """The gain of a drain is that of the requests which the server still gets, at its true share of errors."""
-    governed = GovernedQueues(service).run(360.0)
     assert not governed.drains()
     assert "web1" in {refusal.subject for refusal in governed.refusals}
 
 
-def test_errors_that_retries_hide_are_weighed_against_short_queues_at_the_others():
+@governs(Run(Service(48122, 4, 1, 0.5, 15.0, "reports", "tuned", fault="5 % errors", quiet_s=110.0)))
+def test_errors_that_retries_hide_are_weighed_against_short_queues_at_the_others(governed):
     """Single workers keep up with 0.7 open requests each, but users would wait a quarter longer."""
-    service = Service(48122, 4, 1, 0.5, 15.0, "reports", "tuned", fault="5 % errors", quiet_s=110.0, length_s=420.0)
-    governed = GovernedQueues(service).run()
     assert Guard.CAPACITY in {refusal.guard for refusal in governed.refusals if refusal.subject == "web1"}
-    assert governed.servers.result().cost_s < 1.02 * QueueingServers(service).result().cost_s
+    assert governed.servers.result().cost_s < 1.02 * QueueingServers(governed.service).result().cost_s
 
 
-def test_late_answers_after_a_hang_lead_to_no_drain():
-    """The server has had a low weight during its hang, and is healthy once it answers the requests that it held."""
-    governed = GovernedQueues(
+@governs(
+    Run(
         Service(49054, 6, 2, 0.7, 10.0, "steady", "tuned", fault="hangs", fault_s=(150.0, 214.0)),
-        simulate=SimulatedHAProxy,
+        250.0,
+        has_cheap_weights=True,
     )
-    assert shares(governed.run(250.0)) == [0.1]
+)
+def test_late_answers_after_a_hang_lead_to_no_drain(governed):
+    """The server has had a low weight during its hang, and is healthy once it answers the requests that it held."""
+    assert shares(governed) == [0.1]
 
 
-def test_a_hung_server_has_not_recovered_when_its_requests_time_out():
+@governs(Run(Service(84013, 16, 4, 0.85, 4.0, "wide", fault="hangs"), 275.0))
+def test_a_hung_server_has_not_recovered_when_its_requests_time_out(governed):
     """It keeps most of its weight, and its failures count as errors after 30 s."""
-    service = Service(84013, 16, 4, 0.85, 4.0, "wide", fault="hangs")
-    governed = GovernedQueues(service).run(275.0)
     assert shares(governed)
     assert all("cause" in event.data for event in governed.of(EventKind.RESTORATION_INTENDED))
 
 
-def test_a_slow_server_returns_only_after_its_proof_has_ended():
+@governs(Run(Service(84030, 6, 2, 0.1, 8.0, "reports", fault="five times as slow", faulty=2), has_cheap_weights=True))
+def test_a_slow_server_returns_only_after_its_proof_has_ended(governed):
     """At a low weight, HAProxy's sums show neither its fault nor the end of it for most of a minute."""
-    service = Service(84030, 6, 2, 0.1, 8.0, "reports", fault="five times as slow", faulty=2)
-    governed = GovernedQueues(service, simulate=SimulatedHAProxy).run()
     assert shares(governed) == [0.1]
     returns = [event for event in governed.of(EventKind.RESTORATION_INTENDED) if event.data["node"] == "web1"]
-    assert all(event.at_s > service.fault_s[1] for event in returns)
+    assert all(event.at_s > governed.service.fault_s[1] for event in returns)
 
 
-def test_no_further_step_follows_once_errors_have_stopped():
+@governs(Run(Service(49282, 6, 4, 0.85, 10.0, "steady", fault="30 % errors"), 380.0, has_cheap_weights=True))
+def test_no_further_step_follows_once_errors_have_stopped(governed):
     """They end at 350 s, and the windows still show them for a minute."""
-    service = Service(49282, 6, 4, 0.85, 10.0, "steady", fault="30 % errors")
-    steps = GovernedQueues(service, simulate=SimulatedHAProxy).run(380.0).of(EventKind.ISOLATION_INTENDED)
+    steps = governed.of(EventKind.ISOLATION_INTENDED)
     assert 300.0 < steps[-1].at_s <= 355.0
 
 
-def test_an_overload_ends_all_isolations_of_its_group():
+@governs(Run(Service(90094, 10, 1, 0.85, 4.0, "steady", fault="30 % errors", faulty=2), 210.0, has_cheap_weights=True))
+def test_an_overload_ends_all_isolations_of_its_group(governed):
     """The return of one of two failing servers would leave the peers nearly full, and their queue would stay."""
-    service = Service(90094, 10, 1, 0.85, 4.0, "steady", fault="30 % errors", faulty=2)
-    first, second = undone(GovernedQueues(service, simulate=SimulatedHAProxy).run(210.0))
+    first, second = undone(governed)
     assert (first.data["node"], second.data["node"], second.at_s) == ("web1", "web2", first.at_s)
 
 
-def test_a_surge_ends_a_drain_within_three_seconds():
+@governs(
+    Run(
+        Service(49010, 4, 4, 0.5, 8.0, "steady", "tuned", fault="five times as slow", surge=1.8),
+        260.0,
+        has_cheap_weights=True,
+    )
+)
+def test_a_surge_ends_a_drain_within_three_seconds(governed):
     """It begins at 250 s, and overloads the service. Each second without the slow server lengthens the queue."""
-    service = Service(49010, 4, 4, 0.5, 8.0, "steady", "tuned", fault="five times as slow", surge=1.8)
-    governed = GovernedQueues(service, simulate=SimulatedHAProxy).run(260.0)
     (undoing,) = undone(governed)
     assert 0.0 < undoing.at_s - max(250.0, governed.drains()[-1].at_s) <= 3.0
 
@@ -259,10 +251,9 @@ def test_a_drain_that_was_undone_is_tried_again():
     assert governed.drains()[1].at_s - undone(governed)[0].at_s >= 120.0
 
 
-def test_a_lower_weight_that_was_undone_by_chance_is_soon_tried_again():
+@governs(Run(Service(91003, 4, 1, 0.5, 8.0, quiet_s=110.0, fault="five times as slow"), 230.0, has_cheap_weights=True))
+def test_a_lower_weight_that_was_undone_by_chance_is_soon_tried_again(governed):
     """Single workers at half load have long queues now and then. The slow server's own queue grows without end."""
-    service = Service(91003, 4, 1, 0.5, 8.0, quiet_s=110.0, fault="five times as slow")
-    governed = GovernedQueues(service, simulate=SimulatedHAProxy).run(230.0)
     (undoing,) = undone(governed)
     assert 30.0 <= governed.of(EventKind.ISOLATION_INTENDED)[1].at_s - undoing.at_s < 40.0
     assert shares(governed)[-1] == 0.0

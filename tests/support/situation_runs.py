@@ -14,23 +14,22 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, redirect_stdout
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import numpy as np
-from governed_queues import GovernedQueues
+from governed_together import INDEPENDENT, GovernedEstate, estate_by_counters
 from logging_servers import BY_LOG, by_log
 from queueing_estate import SIGNALS, Estate, ScrapedEstate
-from queueing_servers import HEALTHY, QueueingServers, Service
+from queueing_servers import HEALTHY, QueueingServers
 from real_servers import need
 from situation import ALWAYS, Change, Situation, Source, Want
 from writable_prometheus import WritablePrometheus
 
 from controller.cli import main
 from controller.config import loader
-from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.detection.by_metrics import PrometheusEvidence
-from controller.fleet.services import Services
 from metrics.excuses import Excuse
 from metrics.findings import SHOWN_CRITICAL
 from state.machine.event import EventKind
@@ -41,9 +40,6 @@ CONNECT_S = 120.0  # at which IACE starts beside a Prometheus
 AFTERMATH_S = 5.0  # for which a situation goes on once IACE has done what it must
 LENGTH_S = 810.0  # of the traffic; it follows from its length, so a row's times must not decide that
 BUSY = 0.3  # the load from which on the users' cost is compared with a run without IACE
-# The only limit that services share does not apply to a single one; see docs/services.md.
-INDEPENDENT = {"isolation": {"minute_share_max": 1.0}}
-HAPROXY = {"kind": "haproxy", "sockets": ["/none"], "backends": "all"}
 INCLUDED = (Want.DRAINED, Want.RELIEVED, Want.NAMED, Want.SHOWN)
 
 
@@ -140,11 +136,6 @@ def outcomes(situations: Sequence[Situation], source: Source) -> list[Outcome]:
     return [run.outcome for run in runs.values()]
 
 
-class _GovernedEstate(GovernedQueues):
-    def _check_journal(self, _events) -> None:
-        """The state of a hundred services takes too long to compare after each decision."""
-
-
 def _number(node: str) -> int:
     return int(node.rpartition("web")[2])
 
@@ -152,7 +143,7 @@ def _number(node: str) -> int:
 def _govern(runs: Mapping[str, _Run], estate: Estate, source: Source, settings: Mapping, directory: Path) -> None:
     with ExitStack() as stack:
         connect = _evidence(source, settings, directory, stack)
-        governed = stack.enter_context(closing(_GovernedEstate(Service(), connect, simulate=lambda _: estate)))
+        governed = stack.enter_context(closing(GovernedEstate(estate, connect)))
         while estate.services:
             findings, now_s = governed.run(estate.now_s + 0.01).latest.findings, estate.now_s
             for event in governed.events:
@@ -180,10 +171,6 @@ def _govern(runs: Mapping[str, _Run], estate: Estate, source: Source, settings: 
 def _evidence(source: Source, settings: Mapping, directory: Path, stack: ExitStack) -> Callable:
     """What makes the source of evidence and the configuration for an estate."""
 
-    def by_counters(estate: Estate):
-        config = loader.load(None, {"plant": {"kind": "fleet"}, "fleet": {"actuator": HAPROXY}, **settings})
-        return BalancerEvidence(estate, Services(config.fleet), now_s=lambda: estate.now_s + 0.5), config
-
     def by_prometheus(estate: Estate):
         need("prometheus")
         server = stack.enter_context(WritablePrometheus(directory))
@@ -195,8 +182,8 @@ def _evidence(source: Source, settings: Mapping, directory: Path, stack: ExitSta
         config = loader.load(None, {"plant": {"kind": "fleet", "url": server.url}, "fleet": fleet, **settings})
         return PrometheusEvidence(prometheus, config.fleet), config
 
-    live = {Source.COUNTERS: by_counters, Source.LOG: lambda estate: by_log(estate, settings)}
-    return live.get(source, by_prometheus)
+    live = {Source.COUNTERS: estate_by_counters, Source.LOG: by_log}
+    return partial(live[source], settings=settings) if source in live else by_prometheus
 
 
 def _backtest(runs: Mapping[str, _Run], estate: Estate, _source: Source, settings: Mapping, directory: Path) -> None:
