@@ -152,9 +152,9 @@ def test_a_bad_node_stays_in_service_while_the_others_are_busy(load, guard):
     stage = FleetStage(10, policy={"load_max": 0.8}, faults=[SLOW], load=lambda s: [load if s < 120 else 0.5] * 10)
     stage.tick(110)
     assert (stage.isolated(), stage.governor.blocked()) == ([], (f"s3 ({guard})",))
-    if guard is Guard.LOAD:
-        (blocked,) = stage.of(E.ISOLATION_BLOCKED)
-        assert (blocked.data["observed"], blocked.data["limit"]) == (pytest.approx(7.5 / 9), 0.8)
+    (blocked,) = stage.of(E.ISOLATION_BLOCKED)
+    figures = (pytest.approx(7.5 / 9), 0.8) if guard is Guard.LOAD else (0, 10)
+    assert (blocked.data["observed"], blocked.data["limit"]) == figures
     answer = stage.command(Isolate("s3"))
     assert (answer.accepted, answer.guard) == (False, guard)
     stage.tick(20)

@@ -418,3 +418,22 @@ def test_operators_isolations_and_pauses_remain(isolated, command):
     stage.down.update({*NODES} - {"n1"})
     stage.tick(5)
     assert list(stage.plant.out) == ["n1"]
+
+
+def test_an_outage_ends_the_isolation_of_a_flapping_server():
+    """Otherwise it would wait for an operator while no server answers."""
+    stage = with_isolated("n1")
+    for state in (stage.state, stage.shadow):
+        state.nodes["n1"].flapping = True
+    stage.down.update({*NODES} - {"n1"})
+    stage.tick(2)
+    assert stage.plant.out == {}
+
+
+def test_the_rest_return_in_an_outage_if_the_first_return_has_no_effect():
+    """The balancer has accepted it, and the next tick still shows no server in service."""
+    stage = with_isolated("n1", "n2", "n3")
+    stage.down.update({*NODES} - {"n1", "n2", "n3"})
+    stage.plant.obeys = False
+    stage.tick(2)
+    assert [event.at_s - stage.now_s for event in stage.of(E.RESTORATION_INTENDED)] == [-1.0, 0.0, 0.0]

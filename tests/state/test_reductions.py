@@ -189,6 +189,28 @@ def test_an_operators_weight_stays(node, expected):
     assert (stage.servers.values(), stage.isolated(), set(stage.state.exemptions)) == (expected, ["web2"], {"web2"})
 
 
+def test_an_operators_weight_stays_also_before_the_reduction_is_verified():
+    """The action is given up, and does not count as a failure of the balancer."""
+    stage = WeightedStage(2)
+    stage.servers.faults = {"web2": FAILING}
+    stage.until(E.ISOLATION_INTENDED)
+    stage.servers.table["web2"] = replace(stage.servers.table["web2"], value=7)
+    stage.tick(15)
+    assert (stage.servers.values(), len(stage.of(E.ACTION_ABANDONED)), stage.of(E.ISOLATION_FAILED)) == ([1, 7], 1, [])
+    assert set(stage.state.exemptions) == {"web2"}
+
+
+def test_an_approval_drains_no_server_that_has_recovered():
+    """The operator may answer long after the request."""
+    stage = WeightedStage(6, {"mode": Mode.APPROVE})
+    stage.suffer(6, web2=BROKEN)
+    stage.servers.faults = {}
+    while stage.latest.findings.score[1] > 1.0:
+        stage.tick()
+    assert "web2" in stage.state.requests
+    assert (stage.command(Approve("web2")).accepted, stage.isolated()) == (False, [])
+
+
 def test_an_operators_drain_of_a_reduced_server_stays():
     """Only the weights are restored."""
     stage = reduced_pair()

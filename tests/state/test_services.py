@@ -6,8 +6,19 @@ from fleet_nodes import errors, seen
 from fleet_stage import FleetStage
 from virtual_fleet import ServerFault
 
+from metrics.errors import PlantRefusedError
 from metrics.fleet.assessor import FleetAssessor
-from state.action import Approve, EndDeployment, EndExemption, Exempt, ExemptionKind, Pause, Resume, StartDeployment
+from state.action import (
+    Approve,
+    EndDeployment,
+    EndExemption,
+    Exempt,
+    ExemptionKind,
+    Pause,
+    Restore,
+    Resume,
+    StartDeployment,
+)
 from state.governor_inputs import ServicePart, view_nodes
 from state.machine.event import EventKind, Phase
 from state.nodes.isolation import Mode
@@ -212,3 +223,25 @@ def test_servers_in_maintenance_do_not_count(out, size):
     changes = {"held": ~few} if out == "held" else {"serving": few}
     observation = seen(errors([0.0] * 8, [100.0] * 8), **changes)
     assert ServicePart(view_nodes(FleetAssessor().assess(observation))).size == size
+
+
+@pytest.mark.parametrize("is_refused", [True, False])
+def test_a_failed_action_pauses_only_its_service(is_refused):
+    """The balancer refuses the drain of one server, or ignores its end. Another service is still governed."""
+    stage = FleetStage(SIZE, services=NAMES[:2], faults=[errors_of(["s1"]), errors_of(["s9"], first_s=20)])
+    plant, isolate, restore = stage.plant, stage.plant.isolate, stage.plant.restore
+
+    def refusing(node, **mark):
+        if node == "s1" and is_refused:
+            raise PlantRefusedError("the drain", "no such server")
+        isolate(node, **mark)
+
+    plant.isolate = refusing
+    if not is_refused:
+        plant.restore = lambda node, **mark: node == "s1" or restore(node, **mark)
+        stage.until(EventKind.ISOLATION_VERIFIED)
+        assert stage.command(Restore("s1")).accepted
+    paused = stage.until(EventKind.SERVICE_PAUSED, 60)
+    stage.tick(25)
+    assert (paused.data["service"], stage.state.services[NAMES[0]].pause is not None) == (NAMES[0], True)
+    assert (stage.isolated(), "s9" in plant.isolated(), stage.state.phase) == (["s1", "s9"], True, Phase.GOVERNING)

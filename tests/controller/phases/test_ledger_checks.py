@@ -168,6 +168,72 @@ def test_a_forger_who_makes_all_hashes_fit_is_found_out(kind, change, claim):
     assert claim in findings(forged(height_of(kind), change))
 
 
+def add(column, amount):
+    """Change the first node's entry in a column of the body."""
+
+    def change(block):
+        block["body"][column][0] += amount
+
+    return change
+
+
+def move(column):
+    """Move a token between two nodes of a column, so that its sum stays."""
+
+    def change(block):
+        values = block["body"][column]
+        richest = values.index(max(values))
+        values[richest] -= 1
+        values[richest - 1] += 1
+
+    return change
+
+
+@pytest.mark.parametrize(
+    ("kind", "change", "claim", "text"),
+    [
+        ("genesis", add("balances", 1), Claim.SUPPLY, "supply"),
+        ("commit", header(emission=1), Claim.EMISSION, "a commit block mints 1"),
+        ("commit", other("height"), Claim.CHAIN, "states height"),
+        ("commit", other("tick"), Claim.CHAIN, "cannot follow"),
+        ("commit", entry(credited=1), Claim.SUPPLY, "credited 1"),
+        ("tick", add("received", 1), Claim.SUPPLY, "received"),
+        ("tick", add("emitted", 1), Claim.EMISSION, "emission"),
+        ("tick", other("burn"), Claim.BURN, "burn"),
+        ("tick", move("burned"), Claim.BURN, "a node burned"),
+        ("tick", move("paid"), Claim.SUPPLY, "a node paid"),
+        ("tick", add("emitted", -(10**9)), Claim.CHAIN, "whole numbers"),
+        ("tick", add("emitted", 10**13), Claim.CHAIN, "whole numbers"),
+        ("tick", other("supply_genesis"), Claim.EMISSION, "states genesis supply"),
+        ("tick", header(emission=10**9), Claim.EMISSION, "are allowed"),
+        ("tick", header(coherence_30=(1.5).hex()), Claim.EMISSION, "impossible"),
+        ("tick", header(gas_target=(1.5).hex()), Claim.EMISSION, "impossible"),
+        ("tick", header(alpha=(2.5).hex()), Claim.EMISSION, "impossible"),
+        ("tick", header(carry="inf"), Claim.EMISSION, "impossible"),
+    ],
+)
+def test_each_rule_finds_its_forgery_by_itself(kind, change, claim, text):
+    """Most forgeries break several rules, so that one rule could fail unnoticed. Each names the forged block."""
+    height = 0 if kind == "genesis" else height_of(kind)
+    assert [
+        own for own in findings(forged(height, change))[claim] if own.startswith(f"block {height}:") and text in own
+    ]
+
+
+@pytest.mark.parametrize(
+    ("change", "text"),
+    [
+        (lambda chain: chain[-1].update(hash="00" * 32), "its hash does not match"),
+        (lambda chain: chain[-2].update(forged(len(chain) - 2, header())[-2], hash="00" * 32), "does not continue"),
+    ],
+)
+def test_the_tip_must_have_its_own_hash_and_that_of_the_block_before(change, text):
+    """No later block would show that."""
+    chain = copy.deepcopy(CHAIN)
+    change(chain)
+    assert text in findings(chain)[Claim.CHAIN][-1]
+
+
 @pytest.mark.parametrize("tokens", [-0.001, 0.001])
 def test_a_carry_must_be_what_the_previous_tick_left_over(tokens):
     """A thousandth of a token too little is a finding, and so is one too much, even in the latest block."""
@@ -299,6 +365,12 @@ def giving(amount, first=1):
     return answer_to
 
 
+def numbering():
+    """Every approval has another id."""
+    numbers = count(1)
+    return lambda _, answer, __: replace(answer, body={"tx_id": next(numbers)}) if answer.approved else answer
+
+
 @pytest.mark.parametrize(
     ("answer_to", "question", "message"),
     [
@@ -307,6 +379,8 @@ def giving(amount, first=1):
         (approving(tx_id="x", C_system=True), "good", "not a number"),
         (approving(tx_id="x", C_system=math.inf), "good", "inf"),
         (lambda *_: CommitAnswer(400, "REJECTED", {"reason": "no mood"}), "good", "no mood"),
+        (lambda *_: CommitAnswer(503, "BUSY", {}), "good", "answered 503"),
+        (numbering(), "replay", "another answer"),
         (giving(50), "good", "holds 1045 tokens"),
         (giving(1000, first=2), "replay", "executed twice"),
     ],
@@ -352,6 +426,12 @@ def test_a_configured_sender_pays(embedded):
     _, results = asked(embedded, serving=["node-0000"], sender="node-0007")
     assert results["good"].status is CheckStatus.PASSED
     assert embedded.balance("node-0007") < balance_before
+
+
+def test_an_account_that_cannot_pay_is_rightly_refused(embedded):
+    """The next one pays, and a number as the system's coherence is accepted."""
+    _, results = asked(Wrong(embedded, approving(tx_id="x", C_system=0.96)), serving=["nobody", "node-0001"])
+    assert set(statuses(results).values()) == {CheckStatus.PASSED}
 
 
 def test_a_repetition_may_be_marked_as_one(embedded):

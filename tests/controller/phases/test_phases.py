@@ -25,7 +25,7 @@ from controller.loop.phases import (
 )
 from controller.loop.phases.chain_audit import ChainAudit, Claim
 from controller.loop.phases.session import Session, caught_up, settle, until
-from controller.plant import LedgerState, LedgerTip, PlantInfo
+from controller.plant import CommitAnswer, LedgerState, LedgerTip, PlantInfo
 from controller.simulation.world import reading_of
 from controller.system.clock import VirtualClock
 from metrics.errors import ConfigInvalidError, PlantUnavailableError, StoreFailedError
@@ -34,8 +34,9 @@ from metrics.kpi import CATALOGUE, KpiStatus
 from metrics.observation import Capability, Topology
 from state.action import Pause, Resume
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult, PhaseVerdict
+from state.governor_inputs import CorrectionsClosed, CorrectionsOpened, ProbeEnded, ProbeIntended
 from state.journal.records import PauseRecord, ServiceRecord
-from state.machine.event import Phase
+from state.machine.event import Event, EventKind, Phase
 from state.operator_commands import PAUSE_MAX_S
 
 EVERYTHING = frozenset(Capability)
@@ -262,6 +263,9 @@ def modules(capabilities):
         (lambda: corrections("gas", loop=Loop(phase=Phase.SAFE_MODE)), SKIPPED, "nothing is changed in SAFE_MODE"),
         (lambda: corrections("gas", capabilities=frozenset()), SKIPPED, "offers no parameters"),
         (lambda: corrections("gas", dry_run=True), SKIPPED, "left to operators"),
+        (lambda: corrections("gas", config=Config(healing={"auto_apply": False})), SKIPPED, "left to operators"),
+        (lambda: corrections("gas", config=Config(healing={"enabled": False})), SKIPPED, "left to operators"),
+        (lambda: corrections(dry_run=True), PASSED, "nothing to correct"),
         (corrections, PASSED, "nothing to correct"),
         # Every module that the plant offers is called once.
         (lambda: modules(EVERYTHING), FAILED, "ledger offline: no answer within 2 s"),
@@ -405,6 +409,132 @@ def test_a_probed_node_that_leaves_decides_nothing():
     result = waited(field._gating(session_of(loop=loop, plant=plant)), repeat(seen(1, {"coherence": 0.96})))
     assert result.status is INCONCLUSIVE
     assert "n5, which had an injected dissonance, has left the plant" in result.message
+
+
+@pytest.mark.parametrize(
+    ("isolated_after", "undone", "recovered_after", "status"),
+    [(9, True, 5, PASSED), (None, True, 5, FAILED), (9, False, None, FAILED), (9, True, None, FAILED)],
+)
+def test_gating_needs_the_isolation_the_return_and_the_recovery(isolated_after, undone, recovered_after, status):
+    """The message names the step that is missing, and no other."""
+    result = field._judge(session_of(), "n5", isolated_after, undone=undone, recovered_after=recovered_after)
+    assert result.status is status
+    named = [text in result.message for text in ("not isolated", "not restored", "did not recover")]
+    assert named == [isolated_after is None, not undone, undone and recovered_after is None]
+
+
+def test_a_dissonance_that_cannot_be_injected_leaves_no_open_probe():
+    """Otherwise the next start would try to undo it."""
+    loop, submitted = Loop(), []
+    loop.governor.state.epoch, loop.submit = 1, submitted.append
+    plant = SimpleNamespace(inject=Mock(side_effect=PlantUnavailableError("gone")))
+    assert waited(field._gating(session_of(loop=loop, plant=plant))).status is ERROR
+    assert [type(stimulus) for stimulus in submitted] == [ProbeIntended, ProbeEnded]
+
+
+def corrected(events, *, healthy_from=math.inf):
+    """Phase IV corrects `gas`; `events` changes the state at some ticks. Returns its result, and its last tick."""
+    loop, submitted, ticks = Loop(phase=Phase.PHASE_IV), [], [0]
+    state, record = loop.governor.state, SimpleNamespace(events=[])
+    state.trials, state.exhausted_until_s = 0, 0.0
+    loop.unhealthy = lambda: ("gas",) * (ticks[0] < healthy_from)
+    loop.submit = lambda stimulus: submitted.append((type(stimulus), ticks[0]))
+
+    def observed():
+        for ticks[0] in count(1):
+            change = events.get(ticks[0], {})
+            if isinstance(change, Event):
+                record.events.append(SimpleNamespace(event=change))
+            else:
+                vars(state).update(change)
+            yield SimpleNamespace(assessment=SimpleNamespace(unhealthy=loop.unhealthy))
+
+    result = waited(improvement._corrections(session_of(loop=loop, record=record), ("gas",)), observed())
+    assert [kind for kind, _ in submitted] == [CorrectionsOpened, CorrectionsClosed]
+    return result, submitted[1][1], ticks[0]
+
+
+@pytest.mark.parametrize(
+    ("events", "healthy_from", "closed_at"),
+    [
+        ({}, 7, 7),
+        ({2: {"phase": Phase.HEALING}, 20: {"phase": Phase.PHASE_IV}}, 7, 20),
+        ({9: {"exhausted_until_s": 100.0}}, math.inf, 9),
+        ({9: {"phase": Phase.SAFE_MODE}}, math.inf, 9),
+        ({}, math.inf, improvement.CORRECTION_TICKS_MAX),
+    ],
+    ids=["healthy", "a trial is open", "nothing is left to try", "safe mode", "time limit"],
+)
+def test_corrections_end_when_no_further_one_can_help(events, healthy_from, closed_at):
+    """A KPI that is still outside its limit then gets some ticks to follow the last correction."""
+    result, closed, ended = corrected(events, healthy_from=healthy_from)
+    assert (result.status, closed, ended > closed) == (PASSED, closed_at, healthy_from > closed_at)
+
+
+def test_a_refused_correction_fails_its_check():
+    """The message has the plant's reason."""
+    result, *_ = corrected({3: Event(EventKind.ACTION_REFUSED, 3.0, {"reason": "read only"})}, healthy_from=5)
+    assert (result.status, result.required, "read only" in result.message) == (FAILED, False, True)
+
+
+@pytest.mark.parametrize(("fault", "status"), [(None, PASSED), ("refuses one", FAILED), ("loses a token", FAILED)])
+def test_the_stress_test_counts_every_token(embedded, monkeypatch, fault, status):
+    """Its account is empty afterwards, also if the ledger has failed."""
+    monkeypatch.setattr(transactions, "STRESS_TRANSACTIONS", 20)
+    loop = Loop()
+    loop.topology = loop.assessment.topology = replace(TOPOLOGY, nodes=tuple(f"node-{n:04}" for n in range(6)))
+
+    def commit(transaction):
+        is_hit = transaction["id"] == "stress/7"
+        answer = embedded.commit({**transaction, "amount": 21} if is_hit and fault == "loses a token" else transaction)
+        return CommitAnswer(400, "REJECTED", {}) if is_hit and fault == "refuses one" else answer
+
+    plant = SimpleNamespace(commit=commit, balance=embedded.balance)
+    assert waited(transactions._stress(session_of(plant=plant, loop=loop), "stress")).status is status
+    assert embedded.balance("stress") == 0
+
+
+def test_the_probes_are_journaled_and_their_tokens_returned(embedded):
+    """The journal has their intent before the first transaction, so that a crash leaves a trace."""
+    loop, balances = Loop(), []
+    loop.submit = lambda stimulus: balances.append((type(stimulus), embedded.balance("node-0001")))
+    config = Config(plant={"probe_sender": "node-0001", "allow_probes": True})
+    session = session_of(plant=embedded, loop=loop, config=config, capabilities=EVERYTHING - {Capability.NODES})
+    before = embedded.balance("node-0001")
+    assert {check.status for check in waited(transactions._live_ledger(session))} == {PASSED}
+    assert balances == [(ProbeIntended, before), (ProbeEnded, before - 9)]  # what two payments burn
+
+
+@pytest.mark.parametrize(("coherence", "unhealthy"), [(0.89, ()), (0.96, ("gas",))])
+def test_an_unhealthy_cluster_gets_no_dissonance(coherence, unhealthy):
+    """The session has no plant, so an injection would raise an error."""
+    loop = Loop()
+    loop.unhealthy = lambda: unhealthy
+    result = waited(field.field(session_of(loop=loop)), repeat(seen(1, {"coherence": coherence}, gravity=[0.2] * 6)))
+    assert (result.checks[-1].name, result.checks[-1].status) == ("field.gating", SKIPPED)
+
+
+@pytest.mark.parametrize(
+    "session",
+    [
+        {"capabilities": EVERYTHING - {Capability.COMMIT}},
+        {"dry_run": True},
+        {"config": Config(plant={"allow_probes": False})},
+    ],
+)
+def test_no_token_moves_without_permission(session):
+    """The session has no plant, so any transaction would raise an error."""
+    assert {check.status for check in waited(transactions._live_ledger(session_of(**session)))} == {SKIPPED}
+
+
+@pytest.mark.parametrize(
+    ("factor", "status", "counts"), [(0.5, PASSED, True), (1.5, FAILED, False), (2.5, FAILED, True)]
+)
+def test_a_slight_excess_of_entropy_is_left_to_governing(factor, status, counts):
+    """From twice its limit on, it fails the phase."""
+    value = factor * CATALOGUE["delta_entropy"].limit.healthy
+    result = transactions._entropy(session_of(), [seen(tick, {"delta_entropy": value}) for tick in range(5)])
+    assert (result.status, not result.only_reported) == (status, counts)
 
 
 def test_waiting_counts_the_ticks():
