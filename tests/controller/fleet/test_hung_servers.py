@@ -118,7 +118,7 @@ class PassedOver(QueueingServers):
 
     def advance_to(self, until_s):
         super().advance_to(until_s)
-        self._table["web1"] = replace(self._table["web1"], value=1e-9 if until_s >= 300.0 else 100)
+        self.table["web1"] = replace(self.table["web1"], value=1e-9 if until_s >= 300.0 else 100)
 
     def nodes(self, *_):
         return [replace(member, turns=100.0, has_weight=False) for member in super().nodes()]
