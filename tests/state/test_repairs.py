@@ -283,3 +283,14 @@ def test_a_server_that_cannot_be_spared_is_drained_for_its_repair_alone(repaired
     started = fleet.until_event(E.REPAIR_STARTED, 90)
     back = fleet.until_event(E.RESTORATION_VERIFIED, 90)
     assert (fleet.calls, started.data["has_own_drain"], back.at_s - started.at_s < 25) == (RESTARTED, True, True)
+
+
+def test_no_repair_begins_while_peers_are_being_restarted(repaired):
+    """Nobody has announced this rollout; the bad server is drained all the same."""
+    fleet = repaired(replace(QUIET, servers=8))
+    for fails_check in (True, False):
+        fleet.servers.named["web5"].fails_check = fails_check
+        fleet.ticks(6)
+    fleet.servers.suffer(ERRORS, "web2")
+    assert (fleet.until_event(E.REPAIR_BLOCKED, 30).data["guard"], fleet.calls) == ("repair_in_deployment", [])
+    assert fleet.servers.named["web2"].drained

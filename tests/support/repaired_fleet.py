@@ -35,7 +35,7 @@ class Servers(SimulatedHAProxy):
             replace(
                 member,
                 address=self.addresses.get(member.name, member.address),
-                passes_check=member.name not in self.down,
+                passes_check=member.passes_check and member.name not in self.down,
                 held=member.name in self.held,
                 open_requests=(server.open + self.streams.get(member.name, 0)) * member.drained,
             )
