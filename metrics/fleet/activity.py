@@ -124,7 +124,8 @@ class ActivityEvidence:
 
         durations.hurry(self._on_trial | self._is_drained)
         self.usual = self._usual_answers()
-        means = durations.add(counts, length_s, self._service_of, self.slower_by_ms, self.usual, self._sound_answers())
+        error_free = self._error_free_shares()
+        means = durations.add(counts, length_s, self._service_of, self.slower_by_ms, self.usual, error_free)
         servers = np.arange(len(self.servers))
         usual_ms = judge.detector.usual_durations(judge.group, servers)[1]
         self._open.add(self._counts, length_s, usual_ms, self.evidence_s)
@@ -264,7 +265,7 @@ class ActivityEvidence:
         shares.append(np.maximum(quicker, 1.0 - unassigned / (answered + 1.0)).clip(min=0.01))
         return np.asarray(np.fmin.reduce(shares, initial=1.0))
 
-    def _sound_answers(self) -> Floats:
+    def _error_free_shares(self) -> Floats:
         """The part of each server's answers in the shortest window that were no errors; never 0."""
         ended, errors, answered = self._counts.totals(WINDOWS_S[:1])[0, [Count.ENDED, Count.ERRORS, Count.ANSWERED]]
         return np.asarray(np.minimum((np.maximum(ended - errors, 0.0) + 1.0) / (answered + 1.0), 1.0))

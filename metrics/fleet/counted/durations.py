@@ -68,19 +68,25 @@ class Durations(ServerState):
         return self._steady_s >= STEADY_S
 
     def add(
-        self, counts: Floats, length_s: float, service_of: Indices, tolerated_ms: PerNode, usual: Floats, sound: Floats
+        self,
+        counts: Floats,
+        length_s: float,
+        service_of: Indices,
+        tolerated_ms: PerNode,
+        usual: Floats,
+        error_free: Floats,
     ) -> Means:
         """Take in a reading with the rows of `Count`.
 
-        `usual` is the part of the answers that have a usual status, and `sound` the part that are no errors. Quick
-        errors must not become the usual duration, even if all servers give them.
+        `usual` is the part of the answers that have a usual status, and `error_free` the part without an error.
+        Quick errors must not become the usual duration, even if all servers give them.
         """
         answered, took_ms = counts[[Count.ANSWERED, Count.TOOK_MS]]
         self._counted_s += length_s
         answers, sum_ms, seconds = self._release(np.array([answered, took_ms, length_s * (answered > 0.0)]))
         is_due = answers > 0.0
         level = np.log(np.where(is_due, sum_ms / np.maximum(answers, TINY), 1.0))
-        learned = np.minimum(usual, sound)
+        learned = np.minimum(usual, error_free)
         self._learn(level - np.log(learned), seconds * learned, service_of, tolerated_ms)
         self._present = self._present * np.exp(-length_s / LEARN_S) + [level * seconds, seconds, is_due] * usual
 
