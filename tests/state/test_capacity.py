@@ -23,6 +23,7 @@ from state.nodes.return_causes import ReturnCause
 pytestmark = pytest.mark.proof
 
 SHORT = {"fault_s": (90.0, 220.0), "length_s": 200.0}
+SINGLE_WORKERS = Service(seed=3, servers=10, workers=1, rate=4.0, work="wide", balance="leastconn", has_weights=False)
 NEARLY_FULL = Service(324, 4, 8, 0.95, 15.0, "steady", fault="only errors", quiet_s=110.0, length_s=185.0)
 
 
@@ -127,24 +128,7 @@ def test_nearly_full_servers_get_no_more_than_they_can_take(governed):
     assert Guard.CAPACITY in {refusal.guard for refusal in governed.refusals}
 
 
-@governs(
-    Run(
-        Service(
-            3,
-            10,
-            1,
-            0.85,
-            4.0,
-            "wide",
-            "leastconn",
-            has_weights=False,
-            fault="five times as slow",
-            fault_s=(90.0, 300.0),
-            length_s=300.0,
-        ),
-        230.0,
-    )
-)
+@governs(Run(replace(SINGLE_WORKERS, fault="five times as slow", fault_s=(90.0, 300.0), length_s=300.0), 230.0))
 def test_a_quiet_moment_of_a_busy_service_is_no_spare_capacity(governed):
     """`leastconn` already spares a slow server. It stays in service, also when its peers' queues are briefly short."""
     assert not governed.drains()

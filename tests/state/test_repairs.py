@@ -204,7 +204,7 @@ def test_a_server_that_a_person_has_taken_out_is_left_alone(repaired_soon):
     fleet = repaired_soon(replace(QUIET, servers=8))
     fleet.servers.suffer(ERRORS, "web2")
     fleet.until_event(E.REPAIR_STARTED)
-    fleet.servers.held.add("web2")
+    fleet.servers.named["web2"].held = True
     fleet.until_event(E.REPAIR_ABANDONED)
     assert fleet.submit(Isolate("web4")).accepted
     fleet.ticks(25)

@@ -22,13 +22,13 @@ EPOCH_S = 1_900_000_000.0
 
 
 class Servers(SimulatedHAProxy):
-    """The servers, of which those in `down` fail their health check, and those in `held` are in maintenance."""
+    """The servers, of which those in `down` fail their health check before the balancer takes them out."""
 
     reports_open_requests = True
 
     def __init__(self, service):
         super().__init__(service)
-        self.down, self.held, self.streams, self.addresses = set(), set(), {}, {}
+        self.down, self.streams, self.addresses = set(), {}, {}
 
     def nodes(self, *_):
         return [
@@ -36,7 +36,6 @@ class Servers(SimulatedHAProxy):
                 member,
                 address=self.addresses.get(member.name, member.address),
                 passes_check=member.passes_check and member.name not in self.down,
-                held=member.name in self.held,
                 open_requests=(server.open + self.streams.get(member.name, 0)) * member.drained,
             )
             for member, server in zip(super().nodes(), self.servers, strict=True)
@@ -71,7 +70,8 @@ class RepairedFleet(Governing):
         monkeypatch.setattr(plant_connection.cleanup, "ReadmissionProcess", lambda *_, **__: None)
         super().__init__(directory)
         self.governing()
-        self.ticks(45 * knows_durations)
+        if knows_durations:
+            self.ticks(45)
 
     def load(self):
         return loader.load(None, self.settings)

@@ -7,6 +7,7 @@ from itertools import count, islice
 from pathlib import Path
 
 import pytest
+from night import at_night
 from simulation_bugs import BUGS, plant_bug
 
 from controller.cli import main
@@ -87,7 +88,7 @@ def test_no_invariant_is_violated_in_the_light_world(part, record_property):
 
 @pytest.mark.process
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("part", [pytest.param(0, marks=pytest.mark.night), 1])
+@pytest.mark.parametrize("part", [at_night(0), 1])
 def test_no_invariant_is_violated_with_the_full_plant(part, record_property):
     """Every invariant holds with the real plant and the real gravity field."""
     tally = simulate(schedules(1_000 * part + 1, FULL_HOURS / FULL_PARTS, world="full"))
