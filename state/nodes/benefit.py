@@ -83,7 +83,7 @@ class BenefitWatch:
         self._has_price = has_price
         waiting = [node for node, record in part.nodes(draft.state).items() if record.signals]
         self._healthy_before = {node: share for node, share in self._healthy_before.items() if node in waiting}
-        self._moved_errors.keep_only(waiting)
+        self._moved_errors.keep_only(part.view, waiting)
         if not waiting and not part.left_in(draft.state):
             return
         totals = part.view.findings.totals(part.index)
@@ -161,7 +161,7 @@ class BenefitWatch:
     def _notice_moved_errors(
         self, draft: Draft, part: ServicePart, index: int, totals: Mapping[str, FleetFigure]
     ) -> None:
-        """Record that isolating a node did not help if its errors have moved to the node at this index."""
+        """Judge the isolation of a node if its errors have moved to the node at this index."""
         view, node = part.view, part.view.topology.nodes[index]
         signal = next(iter(self._signals(view, index)), "")
         if signal not in totals:
@@ -169,6 +169,7 @@ class BenefitWatch:
         source = self._moved_errors.find_source(draft, view, index, signal, totals[signal].window_s)
         if source is not None:
             verdict = _ineffective(source, draft.state.nodes[source])
+            verdict = verdict._replace(helped=self._moved_errors.has_own_fault(source))
             self._record_verdict(draft, view, verdict, index, signal, totals[signal].share, moved_to=node)
 
     def _judge(self, draft: Draft, part: ServicePart, signal: str, total: FleetFigure) -> None:
@@ -209,7 +210,7 @@ class BenefitWatch:
         """
         record, cluster_of = draft.state.nodes[verdict.node], view.topology.cluster_of
         details: dict[str, object] = {}
-        if not verdict.helped:
+        if moved or not verdict.helped:
             alike = self._evidence.detector.looking_bad & (cluster_of == cluster_of[index])
             peers = [peer for peer in np.flatnonzero(alike).tolist() if self._signals(view, peer)[:1] == [signal]]
             details |= {"others": [view.topology.nodes[peer] for peer in peers], **moved}

@@ -7,17 +7,21 @@ second as before. Its good requests do not become fewer, as they would if it wer
 Two servers may fail in the same way within seconds. So the first one returns, and if both are bad then, both are
 isolated. If the first one is healthy on its return and the other one still bad, the other one is isolated once: the
 errors move again if they are a client's.
+
+Nor can a client shield a server: once errors replace most of its good answers, it may be isolated again.
 """
 
 from collections.abc import Collection, Iterator, Mapping
+from itertools import pairwise
 from typing import NamedTuple
 
 import numpy as np
 
+from metrics.kpi import ERROR_RATIO
 from metrics.observation import NodeId
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import NodeStatus
-from state.nodes.benefit_verdict import by_node
+from state.nodes.benefit_verdict import ENOUGH, beyond_chance, by_node
 from state.nodes.evidence import Evidence
 from state.nodes.isolation import LAG_TICKS
 
@@ -28,11 +32,15 @@ MOVES_MAX = 2  # after so many, no node of the group is isolated for these error
 
 
 class _Rates(NamedTuple):
-    """The bad and all requests a second of each node by one signal, when a node was isolated."""
+    """The bad and all requests a second of each node by one signal, when a node was isolated.
+
+    If that node `has_own_fault`, its bad requests are only those that it had before the fault.
+    """
 
     signal: str
     bad: Mapping[NodeId, float]
     requests: Mapping[NodeId, float]
+    has_own_fault: bool
 
 
 class MovedErrors:
@@ -42,15 +50,27 @@ class MovedErrors:
         self._evidence = evidence
         self._before: dict[NodeId, _Rates] = {}  # of each isolation that is not judged yet
         self._moved: dict[NodeId, float] = {}  # bad requests a second that have moved away, by the node they left
+        self._before_fault: dict[NodeId, float] = {}  # errors a second, of the nodes that now fail themselves
 
     def begin(self, view: NodeView, node: NodeId, signal: str) -> None:
         """Note where the errors of its service are before a node is isolated for this signal."""
         is_member = view.topology.service_of == view.topology.service_of[view.topology.index[node]]
         bad, requests = (np.where(is_member, rates, 0.0) for rates in view.findings.latest_rates(signal))
-        self._before[node] = _Rates(signal, by_node(view, bad), by_node(view, requests))
+        has_own_fault = node in self._before_fault
+        if has_own_fault:
+            bad[view.topology.index[node]] = self._before_fault.pop(node)
+        self._before[node] = _Rates(signal, by_node(view, bad), by_node(view, requests), has_own_fault)
 
-    def keep_only(self, nodes: Collection[NodeId]) -> None:
-        """Forget the isolations of all other nodes."""
+    def has_own_fault(self, node: NodeId) -> bool:
+        """Whether an isolated node has failed itself, besides the errors that may move."""
+        return self._before[node].has_own_fault
+
+    def keep_only(self, view: NodeView, nodes: Collection[NodeId]) -> None:
+        """Forget the isolations of all other nodes, and the faults that have ended without one."""
+        for node in list(self._before_fault):
+            index = view.topology.index.get(node)
+            if index is None or not self._evidence.detector.looking_bad[index]:
+                del self._before_fault[node]
         self._before = {node: rates for node, rates in self._before.items() if node in nodes}
 
     def find_source(self, draft: Draft, view: NodeView, index: int, signal: str, window_s: float) -> NodeId | None:
@@ -79,6 +99,10 @@ class MovedErrors:
         left_in, index, findings = part.left_in(draft.state), part.view.topology.index, part.view.findings
         looking_bad = self._evidence.detector.looking_bad
         for node, left in left_in.items():
+            errors_before = _errors_before_fault(part.view, node, left.signals[0], draft.now_s - left.since_s)
+            if errors_before is not None:
+                self._before_fault[node] = errors_before
+                yield node, f"{node} now fails requests that it used to answer"
             source = left.moved_from
             if source is None or source not in left_in or source not in index or node not in index:
                 continue
@@ -105,6 +129,34 @@ class MovedErrors:
         of_node, of_source = (float(bad[view.topology.index[name]]) for name in (node, source))
         moved = self._moved.get(source, 0.0)
         return of_node >= MOVED_RATIO[0] * moved and of_node + of_source >= BOTH_MORE * moved
+
+
+def _errors_before_fault(view: NodeView, node: NodeId, signal: str, within_s: float) -> float | None:
+    """A node's earlier errors a second, if errors have replaced most of its good answers in the last `within_s`.
+
+    Each window is compared with the rest of the next longer one. Slowness does not count, as a client can cause that
+    for others. Nor do the good answers beyond those of a peer, which may have been the client's own.
+    """
+    counts, index = view.findings.counts.named(signal), view.topology.index.get(node)
+    if counts is None or index is None or counts.kpi != ERROR_RATIO or counts.is_waiting:
+        return None
+    is_peer = view.active & (view.topology.cluster_of == view.topology.cluster_of[index])
+    is_peer[index] = False
+    for window, (short_s, long_s) in enumerate(pairwise(counts.windows_s)):
+        if long_s > within_s or not is_peer.any():
+            break
+        latest = np.array(view.findings.requests(signal, window))
+        earlier = (np.array(view.findings.requests(signal, window + 1)) - latest) * short_s / (long_s - short_s)
+        bad, requests = latest
+        earlier_bad, earlier_requests = earlier[:, index]
+        good = requests - bad
+        expected = min(earlier_requests - earlier_bad, float(np.median(good[is_peer])))
+        replaced = min(expected - good[index], bad[index] - earlier_bad)
+        if replaced > ENOUGH * expected > 0.0:
+            answers = good[index] + expected
+            if beyond_chance(good[index] / answers, answers, expected=0.5):
+                return float(earlier_bad / short_s)
+    return None
 
 
 def _have_moved(view: NodeView, index: int, before: _Rates, source: NodeId, isolated_for_s: float) -> bool:

@@ -3,6 +3,7 @@
 import pytest
 from fleet_stage import FleetStage
 from governed_queues import GovernedQueues
+from night import at_night
 from queueing_servers import HEALTHY, Client, Fault, idle
 from virtual_fleet import ServerFault
 
@@ -114,13 +115,31 @@ def test_a_server_that_is_slow_only_under_full_load():
     assert again.data["backoff_s"] > 110
 
 
-@pytest.mark.parametrize("returns", [True, False])
-def test_errors_that_move_with_a_client(returns):
-    """One server is drained for a few seconds, and one more if the client stays there; then nothing follows it."""
-    stage = GovernedQueues(idle(20, 8, 11.0, length_s=180.0))
-    stage.servers.add_client(Client(4.5, status=500, server="web3", returns=returns), 30.0, 180.0)
+@pytest.mark.parametrize(("returns", "rate"), [(True, 4.5), (False, 4.5), at_night(False, 30.0)])
+def test_errors_that_move_with_a_client(returns, rate):
+    """One server is drained for a few seconds, and one more if the client stays there; then nothing follows it.
+
+    When the client's server really fails, it is drained and stays out, and no other one is.
+    """
+    stage = GovernedQueues(idle(20, 8, 11.0, length_s=220.0))
+    stage.servers.add_client(Client(rate, status=500, server="web3", returns=returns), 30.0, 220.0)
     (judged,) = stage.run(70.0).of(E.ISOLATION_JUDGED)
     assert (judged.data["helped"], stage.isolated()) == (False, [judged.data["node"]])
     assert stage.state.left_in[judged.data["moved_to"]].moved_from == judged.data["node"]
-    assert stage.run().isolated()[1:] == ([] if returns else [judged.data["moved_to"]])
+    assert stage.run(180.0).isolated()[1:] == ([] if returns else [judged.data["moved_to"]])
     assert all(server.serves for server in stage.servers.servers)
+
+    earlier, failing = stage.isolated(), "web3" if returns else "web5"
+    stage.servers.suffer(Fault(errors=0.8), failing)
+    assert stage.run(190.0).isolated() == [*earlier, failing]
+    assert stage.run().isolated() == [*earlier, failing]
+    assert stage.servers.named[failing].drained
+
+
+def test_a_client_cannot_pass_its_errors_off_as_a_fault_of_its_server():
+    """It sends many good requests, and then as many bad ones in their place."""
+    stage = GovernedQueues(idle(20, 8, 11.0, length_s=130.0))
+    stage.servers.add_client(Client(4.5, status=500, server="web3"), 30.0, 130.0)
+    stage.servers.add_client(Client(40.0, server="web3"), 60.0, 110.0)
+    stage.servers.add_client(Client(40.0, status=500, server="web3"), 110.0, 130.0)
+    assert stage.run().isolated() == ["web3"]

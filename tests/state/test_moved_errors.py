@@ -14,7 +14,7 @@ def view_of(*bad):
     rates = np.array(bad), np.array(bad) + 4.0
     findings = Fields(
         names=("slow",),
-        counts=Fields(named=lambda _signal: Fields(windows_s=(5.0, 15.0, 60.0))),
+        counts=Fields(named=lambda _signal: Fields(kpi="slow_ratio", windows_s=(5.0, 15.0, 60.0))),
         latest_rates=lambda _signal: rates,
         requests=lambda _signal: (5.0 * rates[0], 5.0 * rates[1]),
     )
@@ -34,7 +34,8 @@ def test_both_fail_only_if_the_second_keeps_its_bad_requests(back_for_s, at_seco
     state = Fields(nodes={"s1": Fields(status=NodeStatus.ISOLATED, isolated_s=0.0)}, left_in={})
     assert moved.find_source(Fields(state=state, now_s=6.0), view_of(0.0, 8.0), 1, "slow", 15.0) == "s1"
 
-    left_in = {"s1": Fields(moved_from=None, back_s=7.0), "s2": Fields(moved_from="s1", signals=("slow",))}
+    judged = {"signals": ("slow",), "since_s": 6.0}
+    left_in = {"s1": Fields(moved_from=None, back_s=7.0, **judged), "s2": Fields(moved_from="s1", **judged)}
     part = Fields(view=view_of(16.5, at_second), left_in=lambda _state: left_in)
     faults = moved.own_faults(Fields(state=state, now_s=7.0 + back_for_s), part, 54.0)
     assert [node for node, _ in faults] == at_fault

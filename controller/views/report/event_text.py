@@ -146,6 +146,8 @@ def changes(old: Mapping[str, float], new: Mapping[str, float]) -> str:
 
 def benefit(data: Mapping[str, Any]) -> str:
     """Whether an isolation has helped, with the figures of the whole fleet, from the data of ISOLATION_JUDGED."""
+    if data["helped"] and "moved_to" in data:
+        return f"ended its own errors, but other errors moved to {data['moved_to']}: look for a client that causes them"
     share_before, share_after = percent(data["before"]), percent(data["after"])
     figures = f"{data['signal']}: {share_before} of its service's requests before, {share_after} after"
     if not data["helped"] and data["after"] < _UNCHANGED * data["before"]:
